@@ -34,15 +34,18 @@ test-package: deps ## install the package on a bare Debian, use it, remove it
 	cargo build --locked --workspace --bins
 	bash scripts/package/test.sh $(TARGET_DIR)/debug
 
-# Dev builds: the same that `make test` has made already. Quipu 0.1 is built from its commit, once.
-# Another build to come from: make test-upgrade ARGS="--from OTHER/target/debug/quipud".
-test-upgrade: BUILT = --from "$$(bash scripts/old-release.sh 0.1)"
-test-upgrade: FROM = $(if $(findstring --from,$(ARGS)),,$(BUILT))
+# Dev builds: the same that `make test` has made already. Releases are built from their commits,
+# once. Another build to come from: make test-upgrade ARGS="--from OTHER/target/debug/quipud".
+test-upgrade: IS_NAMED = $(findstring --from,$(ARGS))
+test-upgrade: RELEASES = $(if $(IS_NAMED),named,0.1 0.2)
+test-upgrade: FROM = $(if $(IS_NAMED),,--from "$$(bash scripts/old-release.sh $$release)")
 test-upgrade: PLAN = $(filter-out --kill,$(ARGS))
-test-upgrade: deps ## 0.1 to 0.2 node by node under load, back, forward, finalize
-	cargo build --locked --package quipud --package quipu --package jepsen-style-tests --bins
-	$(TARGET_DIR)/debug/quipu-live upgrade $(FROM) $(PLAN)
-	$(TARGET_DIR)/debug/quipu-live upgrade --kill $(FROM) $(PLAN)
+test-upgrade: deps ## from 0.1 and 0.2 node by node under load, back, forward, finalize
+	cargo build --locked --workspace --bins
+	for release in $(RELEASES); do \
+	  $(TARGET_DIR)/debug/quipu-live upgrade $(FROM) $(PLAN); \
+	  $(TARGET_DIR)/debug/quipu-live upgrade --kill $(FROM) $(PLAN); \
+	done
 
 # Dev builds. The clients come by the package managers that are there, into the user's cache.
 test-clients: deps ## Kafka clients of five languages, while nodes are killed

@@ -18,7 +18,8 @@ fail() {
 # docs/compatibility.md says the same.
 case $RELEASE in
   0.1) commit=cf7e042 ;;
-  *) fail "no release '$RELEASE' is recorded; there is 0.1" ;;
+  0.2) commit=5a9fa51 ;;
+  *) fail "no release '$RELEASE' is recorded; there are 0.1 and 0.2" ;;
 esac
 
 readonly commit

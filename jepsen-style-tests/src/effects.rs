@@ -48,6 +48,9 @@ pub fn count(counts: &mut FaultCounts, nodes: &[NodeHost], notes: &LineNotes) {
     counts.count("removals that ended", nodes.iter().map(NodeHost::goings).sum());
     counts.count("ends of nodes by their disks", nodes.iter().map(NodeHost::falls).sum());
     count_disk_effects(counts, nodes);
+    for (effect, count) in nodes.iter().flat_map(|node| node.store().effects()) {
+        counts.count(effect, count);
+    }
     let lost = nodes.iter().filter(|node| node.was_lost());
     let made_again = lost.filter_map(|node| probe::replicas(node.disk()).ok()).map(|it| it.len());
     counts.count(MADE_AGAIN, made_again.map(|count| u64::try_from(count).unwrap_or(0)).sum());

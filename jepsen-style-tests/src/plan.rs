@@ -37,6 +37,9 @@ pub struct Plan {
     /// Nodes are of two releases; `None`: all are of this build.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub versions: Option<Versions>,
+    /// Stores never begin segments, and keep the write-ahead log that RocksDB has.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub without_segments: bool,
     /// The topic that all but a few clients work on.
     pub topic: TopicPlan,
     /// Least time of a message between two hosts.
@@ -155,6 +158,8 @@ pub struct Wishes {
     pub workload: Workload,
     /// Nodes are of two releases, as they are in a quarter of all seeds.
     pub mixed_versions: bool,
+    /// See [`Plan::without_segments`].
+    pub without_segments: bool,
 }
 
 /// What clients do.
@@ -220,6 +225,7 @@ impl Plan {
             nodes,
             spares,
             versions: None,
+            without_segments: wishes.without_segments,
             topic,
             latency_min_ms: 1,
             latency_max_ms,
@@ -367,6 +373,7 @@ mod tests {
             faults: FaultChoice::Swarm,
             workload: Workload::Mixed,
             mixed_versions: false,
+            without_segments: false,
         })
     }
 
@@ -405,6 +412,7 @@ mod tests {
                 faults,
                 workload,
                 mixed_versions: false,
+                without_segments: false,
             });
             assert!(groups.groups.iter().all(|members| *members >= 2) && !groups.groups.is_empty());
             let mut mixed = plan(seed).faults;
@@ -425,6 +433,7 @@ mod tests {
                 faults: FaultChoice::parse(faults).expect("both exist"),
                 workload: Workload::Mixed,
                 mixed_versions,
+                without_segments: false,
             });
             assert!(plan.versions.is_some() && !plan.faults.is_empty(), "{faults}");
         }

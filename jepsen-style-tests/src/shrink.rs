@@ -91,6 +91,7 @@ mod tests {
             faults,
             workload: Workload::Mixed,
             mixed_versions: false,
+            without_segments: false,
         })
     }
 

@@ -166,6 +166,9 @@ specimens! {
         Kafka("move-leader,isolate-leader,slow-disk"), false;
     GenerationForgotten: "one owner", ["group_partitions_have_one_owner"],
         Kafka("client-crash"), true;
+    FrameOfEarlierLife: "durable", [CUTS], Cuts, true;
+    LivingSegmentReused: "durable", [CUTS], Cuts, true;
+    PlacesBeforeValues: "durable", [CUTS], Cuts, true;
 }
 
 #[cfg(test)]

@@ -40,7 +40,7 @@ pub struct Env {
 /// Where a node keeps its bytes.
 #[derive(Clone)]
 pub enum Disk {
-    /// RocksDB in the data directory, with a writer thread.
+    /// Segments and RocksDB in the data directory, with a writer thread.
     Directory(PathBuf),
     /// A simulated disk that loses un-synced writes when its host crashes. A sync takes `sync`.
     Simulated {
@@ -48,6 +48,13 @@ pub enum Disk {
         engine: Arc<MemoryEngine>,
         /// Simulated time of one sync.
         sync: Duration,
+    },
+    /// A store that a simulation has opened.
+    SimulatedStore {
+        /// Outlives the simulated host.
+        engine: Arc<dyn crate::storage::Engine>,
+        /// Simulated time of the next sync.
+        sync: Arc<dyn Fn() -> Duration + Send + Sync>,
     },
     /// Whatever a test has made, with a writer thread.
     #[cfg(test)]

@@ -105,7 +105,7 @@ impl Formation {
         self.check_spoken(level)?;
         let mut identity = self.identity.lock().await;
         if identity.level < level {
-            *identity = identity.raise_level(&*self.ground.engine, level)?;
+            *identity = crate::env::in_place(|| identity.raise_level(&*self.ground.engine, level))?;
             tracing::info!(%level, "the cluster's feature level is finalized");
         }
         Ok(())

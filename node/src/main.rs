@@ -8,6 +8,7 @@ use std::convert::Infallible;
 use std::ffi::c_long;
 use std::future::Future;
 use std::io::{self, Write};
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +18,7 @@ use node::config::{self, ConfigError, NodeConfig};
 use node::env::Env;
 use node::http::{self, Readiness, Sources};
 use node::metrics::{Exposition, Metrics};
+use node::storage::segments::inspect;
 use node::version::Release;
 use node::{Node, limits, signals, telemetry, version};
 use tokio::net::TcpListener;
@@ -69,6 +71,9 @@ fn main() -> ExitCode {
     }
     if loaded.print_versions {
         return print(format!("{}\n", loaded.config.release.to_json()).as_bytes());
+    }
+    if let Some(file) = &loaded.print_segment {
+        return print_segment(file);
     }
     if loaded.print_config {
         return print(loaded.to_toml().as_bytes());
@@ -142,7 +147,17 @@ fn print(bytes: &[u8]) -> ExitCode {
     if printed.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn usage(error: &dyn std::error::Error) -> ExitCode {
+fn print_segment(file: &Path) -> ExitCode {
+    match inspect::file(file) {
+        Ok(found) => {
+            let printed = print(found.text.as_bytes());
+            if found.damaged == 0 { printed } else { ExitCode::FAILURE }
+        }
+        Err(reason) => usage(&reason),
+    }
+}
+
+fn usage(error: &dyn std::fmt::Display) -> ExitCode {
     let _ = writeln!(io::stderr(), "quipud: {error}");
     ExitCode::from(EXIT_USAGE)
 }

@@ -24,6 +24,7 @@ use crate::service::Door;
 use crate::storage::identity::{ExpectedIdentity, IdentityError, NodeIdentity};
 use crate::storage::log_writer::{LogWriter, SyncDelay};
 use crate::storage::rocks::{RocksEngine, RocksOptions};
+use crate::storage::segments::{Directory, SegmentEngine, SegmentOptions};
 use crate::storage::{Engine, StorageError};
 
 /// Why a node did not start.
@@ -259,11 +260,15 @@ struct Opened {
 fn open_disk(config: &NodeConfig, env: &Env) -> Result<Opened, StorageError> {
     match &env.disk {
         Disk::Directory(path) => {
-            let engine = RocksEngine::open(path, RocksOptions::from(&config.storage))?;
+            let rows = RocksEngine::open(path, RocksOptions::from(&config.storage))?;
             // Twice the reserve: space shall come back before appends are refused.
-            engine.keep_free(config.disk_reserve_bytes.saturating_mul(2));
-            let store = engine.until_closed();
-            let engine: Arc<dyn Engine> = Arc::new(engine);
+            let free_bytes_wanted = config.disk_reserve_bytes.saturating_mul(2);
+            rows.keep_free(free_bytes_wanted);
+            let store = rows.until_closed();
+            let options = SegmentOptions::new(crate::env::random_u64());
+            let options = SegmentOptions { free_bytes_wanted, ..options };
+            let files = Arc::new(Directory::of_store(path));
+            let engine = Arc::new(SegmentEngine::open(Arc::new(rows), files, options)?);
             let writer = LogWriter::on_thread(engine.clone())?;
             Ok(Opened { engine, writer, store })
         }
@@ -273,6 +278,11 @@ fn open_disk(config: &NodeConfig, env: &Env) -> Result<Opened, StorageError> {
             let delay = SyncDelay::drawn(move || sync + disk.sync_delay());
             let writer = LogWriter::on_task(engine.clone(), delay);
             Ok(Opened { engine, writer, store: Weak::new() })
+        }
+        Disk::SimulatedStore { engine, sync } => {
+            let sync = sync.clone();
+            let writer = LogWriter::on_task(engine.clone(), SyncDelay::drawn(move || sync()));
+            Ok(Opened { engine: engine.clone(), writer, store: Weak::new() })
         }
         #[cfg(test)]
         Disk::Given(engine) => {

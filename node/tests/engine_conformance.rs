@@ -1,13 +1,18 @@
-//! One script, both engines: what the simulator's store promises is what the real one does.
+//! One script, all engines: what the simulator's store promises is what the real one does.
 //!
 //! A simulation proves something about a node only as far as [`MemoryEngine`] behaves like
-//! [`RocksEngine`]. Each test here runs on both. What only the simulated one can do (power cuts)
+//! [`RocksEngine`]. Each test here runs on both, and on the log of segments.
+//! What only the simulated one can do (power cuts)
 //! is in `log_writer_cuts.rs`, what only the real one does (files) beside its code.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 use node::storage::memory::MemoryEngine;
 use node::storage::rocks::{RocksEngine, RocksOptions};
+use node::storage::segments::{Directory, SegmentEngine, SegmentOptions};
 use node::storage::{Durability, Engine, KeyRange, ScanLimit, Space, WriteBatch, keys};
+use node_core::features::FeatureLevel;
 use node_core::ids::GroupId;
 use proptest::prelude::*;
 
@@ -19,6 +24,8 @@ trait World {
 struct Memory(MemoryEngine);
 
 struct Rocks(tempfile::TempDir);
+
+struct Segments(tempfile::TempDir);
 
 impl World for Memory {
     fn open(&self) -> Box<dyn Engine> {
@@ -33,7 +40,19 @@ impl World for Rocks {
     }
 }
 
-fn on_both(script: impl Fn(&dyn World)) {
+impl World for Segments {
+    fn open(&self) -> Box<dyn Engine> {
+        let rows = RocksEngine::open(self.0.path(), RocksOptions::default()).expect("opens");
+        let files = Arc::new(Directory::of_store(self.0.path()));
+        let options = SegmentOptions { placed_bytes_min: 1, ..SegmentOptions::new(7) };
+        let engine = SegmentEngine::open(Arc::new(rows), files, options).expect("opens");
+        engine.reach_level(FeatureLevel::SEGMENTS).expect("the disk is sound");
+        Box::new(engine)
+    }
+}
+
+fn on_each(script: impl Fn(&dyn World)) {
+    script(&Segments(tempfile::tempdir().expect("a temporary directory")));
     script(&Memory(MemoryEngine::new()));
     script(&Rocks(tempfile::tempdir().expect("a temporary directory")));
 }
@@ -74,7 +93,7 @@ fn fill_three_logs(engine: &dyn Engine) {
 
 #[test]
 fn a_value_is_read_as_it_was_last_written() {
-    on_both(|world| {
+    on_each(|world| {
         let engine = world.open();
         let key = value("key");
         assert_eq!(engine.get(Space::State, &key), Ok(None));
@@ -92,7 +111,7 @@ fn a_value_is_read_as_it_was_last_written() {
 
 #[test]
 fn small_and_large_values_come_back_whole() {
-    on_both(|world| {
+    on_each(|world| {
         let engine = world.open();
         let sizes = [0, 1, 511, 512, 513, 100_000, 5_000_000];
         write(&*engine, Durability::Synced, |batch| {
@@ -112,7 +131,7 @@ fn small_and_large_values_come_back_whole() {
 
 #[test]
 fn a_scan_is_ascending_and_half_open() {
-    on_both(|world| {
+    on_each(|world| {
         let engine = world.open();
         fill_three_logs(&*engine);
         let part = keys::log_entries(GROUP, 3, 6);
@@ -127,7 +146,7 @@ fn a_scan_is_ascending_and_half_open() {
 
 #[test]
 fn a_scan_stops_at_its_limits_but_not_before_the_first_pair() {
-    on_both(|world| {
+    on_each(|world| {
         let engine = world.open();
         fill_three_logs(&*engine);
         let log = keys::log(GROUP);
@@ -142,7 +161,7 @@ fn a_scan_stops_at_its_limits_but_not_before_the_first_pair() {
 
 #[test]
 fn no_read_and_no_deletion_crosses_into_another_group() {
-    on_both(|world| {
+    on_each(|world| {
         let engine = world.open();
         fill_three_logs(&*engine);
         let all: Vec<u64> = (1..=9).collect();
@@ -163,7 +182,7 @@ fn no_read_and_no_deletion_crosses_into_another_group() {
 
 #[test]
 fn the_greatest_key_of_a_range_is_found() {
-    on_both(|world| {
+    on_each(|world| {
         let engine = world.open();
         fill_three_logs(&*engine);
         let last = |range: &KeyRange| {
@@ -183,7 +202,7 @@ fn the_greatest_key_of_a_range_is_found() {
 
 #[test]
 fn changes_of_one_batch_take_effect_in_order() {
-    on_both(|world| {
+    on_each(|world| {
         let engine = world.open();
         write(&*engine, Durability::Synced, |batch| {
             batch.put(Space::State, value("a"), value("deleted"));
@@ -201,7 +220,7 @@ fn changes_of_one_batch_take_effect_in_order() {
 
 #[test]
 fn truncating_and_writing_the_same_indexes_again_leaves_the_new_entries() {
-    on_both(|world| {
+    on_each(|world| {
         let engine = world.open();
         fill_three_logs(&*engine);
         write(&*engine, Durability::Synced, |batch| {
@@ -219,7 +238,7 @@ fn truncating_and_writing_the_same_indexes_again_leaves_the_new_entries() {
 
 #[test]
 fn what_was_written_is_there_after_reopening_synced_or_not() {
-    on_both(|world| {
+    on_each(|world| {
         let engine = world.open();
         fill_three_logs(&*engine);
         write(&*engine, Durability::Buffered, |batch| {
@@ -237,7 +256,7 @@ fn what_was_written_is_there_after_reopening_synced_or_not() {
 
 #[test]
 fn a_process_that_ends_loses_nothing_that_was_written() {
-    on_both(|world| {
+    on_each(|world| {
         let engine = world.open();
         write(&*engine, Durability::Buffered, |batch| {
             batch.put(Space::State, keys::vote(GROUP), value("never synced"));
@@ -250,7 +269,7 @@ fn a_process_that_ends_loses_nothing_that_was_written() {
 
 #[test]
 fn an_empty_batch_changes_nothing_and_succeeds() {
-    on_both(|world| {
+    on_each(|world| {
         let engine = world.open();
         for durability in [Durability::Buffered, Durability::Synced] {
             assert_eq!(engine.write(WriteBatch::new(), durability), Ok(()));
@@ -261,7 +280,7 @@ fn an_empty_batch_changes_nothing_and_succeeds() {
 
 #[test]
 fn a_store_says_what_it_uses() {
-    on_both(|world| {
+    on_each(|world| {
         let engine = world.open();
         let before = engine.bytes_used().expect("known");
         write(&*engine, Durability::Synced, |batch| {

@@ -10,12 +10,14 @@
 //!
 //! `controls` are disks that break the rules; the same checks must find each of them out, or they
 //! prove nothing. `rocks` does the same on RocksDB, at fewer points, and cuts its log at bytes.
+//! `segments` does it on the log of segments, whose disk loses single sectors.
 //!
 //! - `story`: the log that leaders wrote; `workload`: what a replica is asked; `check`: what must
 //!   be true.
 
 mod check;
 mod rocks;
+mod segments;
 mod story;
 mod workload;
 
@@ -74,6 +76,10 @@ pub struct Report {
     pub writes_lost: u64,
     /// Cuts after which the store refused to open, as it must.
     pub refused: u64,
+    /// Files of segments that were used again, in runs without a cut.
+    pub files_reused: u64,
+    /// Entries that were copied to another segment, likewise.
+    pub entries_moved: u64,
     /// Processes killed on RocksDB, each opened again.
     pub rocks_kills: u64,
     /// Cuts of RocksDB's log at a byte, each opened again.
@@ -105,6 +111,8 @@ impl fmt::Display for Report {
         }
         writeln!(f, "un-synced writes lost: {}", self.writes_lost)?;
         writeln!(f, "stores that refused to open, as they must: {}", self.refused)?;
+        let (reused, moved) = (self.files_reused, self.entries_moved);
+        writeln!(f, "segments: {reused} files used again, {moved} entries moved")?;
         let (kills, cuts) = (self.rocks_kills, self.rocks_log_cuts);
         writeln!(f, "RocksDB: {kills} kills, {cuts} cuts of its log at a byte")?;
         for (control, found) in &self.controls {
@@ -133,6 +141,7 @@ pub fn run(args: &Args) -> std::io::Result<Report> {
         let workload = Workload::draw(seed, args.operations);
         report.operations += workload.operations();
         cut_everywhere(&workload, seed, &mut report);
+        segments::cut_everywhere(&workload, seed, &mut report);
         if args.rocks_cuts > 0 {
             rocks::cut(&workload, seed, args.rocks_cuts, &mut report)?;
         }
@@ -202,9 +211,12 @@ impl Workload {
 
     /// Runs all replicas on a simulated disk as far as it lets them.
     fn run_on(&self, disk: &MemoryEngine) -> Vec<Vec<Fact>> {
+        self.run_on_store(Arc::new(disk.clone()))
+    }
+
+    fn run_on_store(&self, engine: Arc<dyn Engine>) -> Vec<Vec<Fact>> {
         let journals = self.journals();
         on_one_thread(async {
-            let engine: Arc<dyn Engine> = Arc::new(disk.clone());
             let writer = LogWriter::on_task(engine.clone(), SyncDelay::fixed(Duration::ZERO));
             self.run(engine, writer, &journals, &Arc::default()).await;
         });
@@ -372,6 +384,7 @@ mod tests {
         assert!(report.is_clean(), "{report}");
         assert!(report.cuts.contains_key(OLDER_END_LOST), "{report}");
         assert!(report.steps > 50 && report.writes_lost > 20 && report.refused > 0, "{report}");
+        assert!(report.files_reused > 0 && report.entries_moved > 0, "{report}");
         assert!(report.rocks_kills > 1 && report.rocks_log_cuts > 1, "{report}");
     }
 

@@ -6,7 +6,8 @@
 //! code is not. A build of the old release can be named instead.
 //!
 //! With `--kill` a node is killed at every step (`kills`), and the command is given again until it
-//! is through: nothing may be lost by it, though appends may have to wait.
+//! is through: nothing may be lost by it, though appends may have to wait. All nodes are killed
+//! at once while their stores change to segments.
 
 mod kills;
 
@@ -18,6 +19,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use clap::Args;
+use node_core::features::SUPPORTED;
 use quipu_client::{Client, ClientConfig, NewTopic};
 
 use crate::live::NODES;
@@ -44,10 +46,13 @@ pub(super) struct Upgrade {
     /// Records per second
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
-    /// Bytes of a record's value
-    #[arg(long, default_value_t = 100)]
+    /// Bytes of a record's value; entries below 512 bytes stay in RocksDB
+    #[arg(long, default_value_t = 500)]
     value_bytes: usize,
-    /// A quipud of the old release; default: the new one, acting as 0.1
+    /// The old release
+    #[arg(long, default_value = "0.1")]
+    release: String,
+    /// A quipud of the old release; default: the new one, acting as it
     #[arg(long, value_name = "FILE")]
     from: Option<PathBuf>,
     /// Seconds for which each exchanged node is watched
@@ -79,7 +84,7 @@ impl Upgrade {
         let new = stage.quipud().canonicalize().context("the node's binary")?;
         let old = match &self.from {
             Some(old) => old.clone(),
-            None => acting_as(&new, "0.1", stage.dir())?,
+            None => acting_as(&new, &self.release, stage.dir())?,
         };
         let operator = Operator::start(stage, &old).await?;
         let addresses = operator.addresses().await?;
@@ -152,12 +157,16 @@ impl Upgrade {
             self.order(operator, &[&run[..], &["--count", "1"]].concat()).await?;
         }
         tokio::time::sleep(AROUND).await;
-        if operator.quipu(&["upgrade", "finalize", "--level", "2"]).await.is_ok() {
+        let newest = SUPPORTED.max.to_string();
+        if operator.quipu(&["upgrade", "finalize", "--level", &newest]).await.is_ok() {
             misses.push("a level was finalized that an old node does not speak".to_owned());
         }
         self.order(operator, &["upgrade", "rollback", "--soak", &soak]).await?;
         self.order(operator, &run).await?;
         operator.quipu(&["cluster", "features"]).await?;
+        if self.kill {
+            kills::all_while_finalizing(operator).await?;
+        }
         self.order(operator, &["upgrade", "finalize"]).await?;
         if operator.quipu(&["upgrade", "rollback", "--soak", "0", "--patience", "1"]).await.is_ok()
         {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use node::probe::{self, LiveReplica};
 use node::storage::memory::{Damage, Effects, FaultKind};
-use node::storage::{Engine, Space, keys};
+use node::storage::{Engine, keys};
 use node_core::ids::GroupId;
 use serde::{Deserialize, Serialize};
 
@@ -114,10 +114,7 @@ impl Kind for DamagedEntries {
             return Struck::Skipped("it holds nothing that may be damaged");
         }
         scene.world.kill(label);
-        let hosts = scene.world.nodes().iter();
-        let disk =
-            hosts.filter(|host| host.label() == label).map(|host| host.disk().clone()).next();
-        let disk = disk.expect("the target was found among the nodes");
+        let disk = scene.world.host(label).store().clone();
         let mut rng = fastrand::Rng::with_seed(self.choice);
         rng.shuffle(&mut targets);
         let mut harmed = Vec::new();
@@ -125,19 +122,15 @@ impl Kind for DamagedEntries {
             let key = keys::log_entry(place.0, place.1);
             let other = targets.iter().rev().find(|it| *it != place);
             let done = match (self.harm, other) {
-                (HarmPlan::FlipBit(bit), _) => {
-                    disk.damage(Space::Log, &key, Damage::FlipBit { bit })
-                }
-                (HarmPlan::Truncate(len), _) => {
-                    disk.damage(Space::Log, &key, Damage::Truncate { len })
-                }
+                (HarmPlan::FlipBit(bit), _) => disk.damage(&key, Damage::FlipBit { bit }),
+                (HarmPlan::Truncate(len), _) => disk.damage(&key, Damage::Truncate { len }),
                 (HarmPlan::Misdirect, Some(other)) if !harmed.contains(&other) => {
                     harmed.push(other);
                     atlas.harm(label, *other);
-                    disk.misdirect(Space::Log, &keys::log_entry(other.0, other.1), &key)
+                    disk.misdirect(&keys::log_entry(other.0, other.1), &key)
                 }
                 (HarmPlan::Unreadable | HarmPlan::Misdirect, _) => {
-                    disk.damage(Space::Log, &key, Damage::Unreadable)
+                    disk.damage(&key, Damage::Unreadable)
                 }
             };
             if done {

@@ -8,12 +8,12 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use node::Node;
 use node::config::{NodeConfig, TableLogs};
-use node::env::{Disk, Env};
+use node::env::Env;
 use node::http::Readiness;
 use node::metrics::Metrics;
 use node::probe::LiveReplica;
 use node::storage::Space;
-use node::storage::memory::{LogEnds, MemoryEngine};
+use node::storage::memory::MemoryEngine;
 use node::version::Release;
 use node_core::metadata::MetadataState;
 use tokio::sync::{Notify, watch};
@@ -21,6 +21,7 @@ use turmoil::Sim;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::clock::SimulatedClock;
+use super::disk::HostDisk;
 use super::links::BarrierId;
 use super::net::SimulatedNetwork;
 use crate::checkers::levels_are_kept::is_refusal;
@@ -38,7 +39,7 @@ const KAFKA_PORT: u16 = 9092;
 pub struct NodeHost {
     label: u64,
     name: String,
-    disk: MemoryEngine,
+    disk: HostDisk,
     /// With which its node starts the next time.
     config: Rc<RefCell<NodeConfig>>,
     clock: SimulatedClock,
@@ -69,21 +70,17 @@ impl NodeHost {
     /// Adds a host to the simulation; its node starts with the next step.
     pub(super) fn start(
         sim: &mut Sim<'static>,
-        plan: &NodePlan,
+        (plan, disk): (&NodePlan, HostDisk),
         (release, table_logs): (Release, TableLogs),
         trace: &Trace,
         recorder: &Recorder,
     ) -> Self {
         let name = format!("node-{}", plan.label);
-        let disk = MemoryEngine::new();
         let clock = SimulatedClock::new(plan.clock_offset_ms, plan.clock_drift_ppm);
         let env = Env {
             network: Arc::new(SimulatedNetwork::new(trace.clone())),
             clock: Arc::new(clock.clone()),
-            disk: Disk::Simulated {
-                engine: Arc::new(disk.clone()),
-                sync: Duration::from_millis(plan.sync_ms),
-            },
+            disk: disk.for_node(Duration::from_millis(plan.sync_ms)),
         };
         let config = NodeConfig { release, table_logs, ..config(plan.label, &name) };
         let config = Rc::new(RefCell::new(config));
@@ -232,8 +229,13 @@ impl NodeHost {
         self.goings
     }
 
-    /// Its disk.
+    /// What its disk must hold, and where faults are ordered.
     pub fn disk(&self) -> &MemoryEngine {
+        self.disk.model()
+    }
+
+    /// Its disk with the store on it.
+    pub(crate) fn store(&self) -> &HostDisk {
         &self.disk
     }
 
@@ -261,7 +263,7 @@ impl NodeHost {
     /// What consensus looks like on it at this moment.
     pub(super) fn look(&self) -> NodeLook<'_> {
         let live = self.live();
-        NodeLook { node: self.label, run: self.run(), live, disk: &self.disk }
+        NodeLook { node: self.label, run: self.run(), live, disk: self.disk() }
     }
 
     /// Entries that its node has proposed and that are not committed yet.
@@ -279,15 +281,7 @@ impl NodeHost {
     /// writes are gone.
     pub(super) fn cut_power(&mut self, sim: &mut Sim<'static>, cut: Cut) -> usize {
         self.stop(sim);
-        let pending = self.disk.pending_in_logs();
-        let percent = usize::from(cut.keep_percent);
-        let older = (pending.older + pending.newer) * percent / 100;
-        // The newer log may keep something though the older one lost its end.
-        let newer = match older.checked_sub(pending.older) {
-            Some(newer) => newer,
-            None => (pending.newer * percent).div_ceil(100),
-        };
-        self.disk.cut_logs(LogEnds { older, newer })
+        self.disk.cut_power(cut.keep_percent)
     }
 
     /// Stops the node without a word. What it wrote is in the page cache.
@@ -362,7 +356,7 @@ impl NodeHost {
     /// A hash of all keys and values on its disk.
     pub fn disk_hash(&self) -> u128 {
         let mut hash = Xxh3::new();
-        self.disk.for_each_row(|space, key, value| {
+        self.disk().for_each_row(|space, key, value| {
             hash.update(&[u8::from(space == Space::Log)]);
             hash.update(key);
             hash.update(value);

@@ -8,6 +8,7 @@
 //! and crates below us (the `select!` of futures-util) keep such state too.
 
 mod clock;
+mod disk;
 mod hosts;
 mod links;
 mod net;
@@ -119,13 +120,26 @@ impl World {
             Some(mixed) => (mixed.next(label), mixed.table_logs()),
             None => (Release::default(), TableLogs::default()),
         };
+        let new_disk = || disk::HostDisk::new(plan.without_segments);
         for node in &plan.nodes {
-            let host = NodeHost::start(&mut sim, node, identity(node.label), &trace, recorder);
+            let host = NodeHost::start(
+                &mut sim,
+                (node, new_disk()),
+                identity(node.label),
+                &trace,
+                recorder,
+            );
             links.add(host.name());
             nodes.push(host);
         }
         for node in &plan.spares {
-            let mut host = NodeHost::start(&mut sim, node, identity(node.label), &trace, recorder);
+            let mut host = NodeHost::start(
+                &mut sim,
+                (node, new_disk()),
+                identity(node.label),
+                &trace,
+                recorder,
+            );
             links.add(host.name());
             host.stay_away(&mut sim);
             nodes.push(host);

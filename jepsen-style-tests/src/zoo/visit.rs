@@ -155,6 +155,7 @@ impl Visit {
             faults: faults.clone(),
             workload,
             mixed_versions: false,
+            without_segments: false,
         };
         let seeds = self.seed..self.seed.saturating_add(self.runs);
         Ok(Sweep {

@@ -31,7 +31,8 @@ pub const LEVELS: &[LevelNotes] = &[
         level: FeatureLevel(3),
         release: "0.3",
         adds: "Kafka clients and their groups, records compressed by gzip or snappy, more \
-               partitions for a topic, deleting a partition's first records",
+               partitions for a topic, deleting a partition's first records, entries that are \
+               written to disk once",
     },
 ];
 
@@ -74,6 +75,9 @@ impl FeatureLevel {
 
     /// Topics get more partitions, and partitions are trimmed.
     pub const TOPICS_GROW: FeatureLevel = FeatureLevel(3);
+
+    /// A node keeps new entries in segment files, not in RocksDB.
+    pub const SEGMENTS: FeatureLevel = FeatureLevel(3);
 
     /// Appends two bytes.
     pub fn write(self, writer: &mut Writer) {

@@ -120,6 +120,12 @@ bugs! {
         "a new leader says where an epoch ends before it has applied what that epoch committed";
     GenerationForgotten: "generation-forgotten",
         "the generations of a classic group begin anew when its last member has left";
+    FrameOfEarlierLife: "frame-of-earlier-life",
+        "a start replays frames that a segment's file has from its earlier life";
+    LivingSegmentReused: "living-segment-reused",
+        "a deletion counts the entries beside it as dead, so a segment is reused while they live";
+    PlacesBeforeValues: "places-before-values",
+        "the places of entries become rows, and may be flushed, before the entries are synced";
 }
 
 /// Whether this process has the bug.

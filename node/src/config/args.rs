@@ -1,6 +1,7 @@
 //! The command line of `quipud`, made from the table of settings.
 
 use std::ffi::OsString;
+use std::path::PathBuf;
 
 use clap::{Arg, ArgAction, Command, value_parser};
 
@@ -21,6 +22,8 @@ pub(super) struct Typed {
     pub(super) print_config: bool,
     /// `--print-versions`.
     pub(super) print_versions: bool,
+    /// `--print-segment`.
+    pub(super) print_segment: Option<PathBuf>,
     /// `--generate`.
     pub(super) generate: Option<Document>,
 }
@@ -60,6 +63,13 @@ pub fn command() -> Command {
                 .help("Print the version and its feature levels as JSON, then exit"),
         )
         .arg(
+            Arg::new("print-segment")
+                .long("print-segment")
+                .value_name("FILE")
+                .value_parser(value_parser!(PathBuf))
+                .help("Print and check a segment file, then exit; with 1 if it is damaged"),
+        )
+        .arg(
             Arg::new("generate")
                 .long("generate")
                 .value_name("DOCUMENT")
@@ -85,6 +95,7 @@ pub(super) fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Typ
         config: matches.remove_one("config"),
         print_config: matches.get_flag("print-config"),
         print_versions: matches.get_flag("print-versions"),
+        print_segment: matches.remove_one("print-segment"),
         generate: matches.remove_one("generate"),
     })
 }

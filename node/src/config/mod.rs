@@ -23,7 +23,7 @@ mod written;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 pub use address::{Address, NotAnAddress};
 pub use args::command;
@@ -46,6 +46,8 @@ pub struct Loaded {
     pub print_config: bool,
     /// `--print-versions`: show what this build is instead of running; nothing else was read.
     pub print_versions: bool,
+    /// `--print-segment`: print and check this file instead of running; nothing else was read.
+    pub print_segment: Option<PathBuf>,
     /// `--generate`: print this instead of running; nothing else was read.
     pub generate: Option<Document>,
     origins: BTreeMap<&'static str, Origin>,
@@ -61,10 +63,11 @@ pub fn load(
         config: NodeConfig::default(),
         print_config: typed.print_config,
         print_versions: typed.print_versions,
+        print_segment: typed.print_segment,
         generate: typed.generate,
         origins: BTreeMap::new(),
     };
-    if typed.print_versions || typed.generate.is_some() {
+    if typed.print_versions || typed.generate.is_some() || loaded.print_segment.is_some() {
         return Ok(loaded);
     }
     let environment = written::from_environment(environment)?;

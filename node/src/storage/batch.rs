@@ -90,7 +90,7 @@ impl WriteBatch {
         self.writes.is_empty()
     }
 
-    fn push(&mut self, write: Write) {
+    pub(super) fn push(&mut self, write: Write) {
         self.bytes += CHANGE_BYTES
             + match &write {
                 Write::Put { key, value, .. } => key.len() + value.len(),

@@ -1,6 +1,6 @@
 //! What a store answers when it can't do its work, in words that don't name the store behind it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// Why a storage call failed. Cheap to clone: one failed sync answers many waiting writes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -60,3 +60,14 @@ pub(super) const ADVICE_VALUE: &str = "it will be fetched again from another rep
 /// votes and entries that this node acknowledged, and others count on them.
 pub(super) const ADVICE_STORE: &str = "count this disk as lost: move its directory away, start \
      with an empty one, and let the node catch up from the others as a new replica";
+
+/// What the system said about a file.
+pub(super) fn io_error(doing: &str, path: &Path, error: &std::io::Error) -> StorageError {
+    let what = format!("{doing} {}: {error}", path.display());
+    match error.kind() {
+        std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => {
+            StorageError::Full { what }
+        }
+        _ => StorageError::Io { what },
+    }
+}

@@ -113,6 +113,8 @@ impl NodeIdentity {
             let (finalized, spoken) = (identity.level, expected.levels);
             return Err(IdentityError::LevelNotSpoken { finalized, spoken });
         }
+        // The node may have ended in the middle of `raise_level`.
+        engine.reach_level(identity.level)?;
         match (identity.cluster, expected.cluster) {
             (Some(found), Some(expected)) if found != expected => {
                 Err(IdentityError::OtherCluster { found, expected })
@@ -149,6 +151,8 @@ impl NodeIdentity {
         }
         let identity = Self { level, ..self };
         identity.keep(engine)?;
+        // AFTER the identity, which keeps older builds away from what they would misread.
+        engine.reach_level(level)?;
         Ok(identity)
     }
 

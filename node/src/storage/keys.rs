@@ -25,6 +25,10 @@ const GROUP_BYTES: usize = 4;
 const NUMBER_BYTES: usize = 8;
 const HASH_BYTES: usize = 16;
 
+/// With this kind begin the rows that the log of segments keeps for itself. Nothing above the
+/// engine reads them, and `segments/rows.rs` has the rest of their keys.
+pub const SEGMENT_ROWS: u8 = 130;
+
 /// What a key of [`Space::State`] leads to. The numbers are stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]

@@ -126,7 +126,7 @@ impl LogWriter {
 
     /// Starts the writer of a simulated node as a task of the current tokio runtime.
     ///
-    /// Each group is written `Buffered`, then the delay passes, then it is synced: a power cut
+    /// Each group is staged, then the delay passes, then it is synced: a power cut
     /// that comes before the sync loses it, as far as the engine's cut says so.
     pub fn on_task(engine: Arc<dyn Engine>, delay: SyncDelay) -> Self {
         let shared = Shared::new();
@@ -427,7 +427,7 @@ async fn write(
         (false, _) => checked_write(engine, batch, Durability::Buffered)?,
         (true, None) => checked_write(engine, batch, Durability::Synced)?,
         (true, Some(SyncDelay(draw))) => {
-            checked_write(engine, batch, Durability::Buffered)?;
+            checked(|| engine.stage(batch))?;
             match draw() {
                 Duration::ZERO => tokio::task::yield_now().await,
                 delay => tokio::time::sleep(delay).await,
@@ -438,14 +438,18 @@ async fn write(
     Ok(())
 }
 
-/// A panic of the engine becomes an error, so that it stops the process in the ordinary way
-/// instead of killing the thread that everybody waits for.
 fn checked_write(
     engine: &dyn Engine,
     batch: WriteBatch,
     durability: Durability,
 ) -> Result<(), StorageError> {
-    catch_unwind(AssertUnwindSafe(|| engine.write(batch, durability))).unwrap_or_else(|_| {
+    checked(|| engine.write(batch, durability))
+}
+
+/// A panic of the engine becomes an error, so that it stops the process in the ordinary way
+/// instead of killing the thread that everybody waits for.
+fn checked(write: impl FnOnce() -> Result<(), StorageError>) -> Result<(), StorageError> {
+    catch_unwind(AssertUnwindSafe(write)).unwrap_or_else(|_| {
         Err(StorageError::Io { what: "the engine panicked during a write, a bug".to_owned() })
     })
 }

@@ -1,9 +1,10 @@
 //! The node's disk: one ordered store for all groups, and one writer in front of it.
 //!
-//! Everything the node must remember goes through [`Engine`], a small object-safe trait with two
-//! implementations that pass the same tests: [`rocks::RocksEngine`] in production and
-//! [`memory::MemoryEngine`] in simulations, which loses what was not synced when its power is cut,
-//! and lies, fails and forgets as disks do.
+//! Everything the node must remember goes through [`Engine`], a small object-safe trait whose
+//! implementations pass the same tests. A node has a [`segments::SegmentEngine`], with
+//! [`rocks::RocksEngine`] for its [`Rows`]. Simulations have [`memory::MemoryEngine`] in RocksDB's
+//! place, which loses what was not synced when its power is cut, and lies, fails and forgets as
+//! disks do.
 //!
 //! Writes of consensus (votes, entries, truncations) go through [`log_writer::LogWriter`] only:
 //! it keeps the order of all groups in one queue and pays one fsync for many of them.
@@ -26,12 +27,14 @@ pub mod memory;
 pub mod rocks;
 pub mod row;
 pub mod sealed;
+pub mod segments;
 mod writer_stats;
 
 pub use batch::{Write, WriteBatch};
 use bytes::Bytes;
 pub use error::StorageError;
 pub use keys::KeyRange;
+use node_core::features::FeatureLevel;
 pub use writer_stats::{LogWriterStats, SYNC_LATENCY_BUCKETS};
 
 /// A part of the store with its own files and its own tuning. One write may touch both.
@@ -108,9 +111,30 @@ pub trait Engine: Send + Sync {
     /// it is unknown which of the un-synced writes a restart will find: the caller must stop.
     fn write(&self, batch: WriteBatch, durability: Durability) -> Result<(), StorageError>;
 
+    /// The first half of a `Synced` write, for a simulation that lets time pass before the second.
+    /// `batch` need not be visible until the next write.
+    fn stage(&self, batch: WriteBatch) -> Result<(), StorageError> {
+        self.write(batch, Durability::Buffered)
+    }
+
+    /// No build below `level` will open this store again, so it may use that level's formats.
+    fn reach_level(&self, _level: FeatureLevel) -> Result<(), StorageError> {
+        Ok(())
+    }
+
     /// Bytes this store occupies on its disk, deleted ones included until they are given back.
     fn bytes_used(&self) -> Result<u64, StorageError>;
 
     /// Bytes the disk has left for this store; `None` where nothing limits it.
     fn space_left(&self) -> Result<Option<u64>, StorageError>;
+}
+
+/// A sorted store that can do without a write-ahead log, because another log has its writes.
+pub trait Rows: Engine {
+    /// From now on any end of the process may lose the writes since the last flush. What is left is
+    /// a first part of all writes, in both spaces. No later write may be `Synced`.
+    fn give_up_log(&self);
+
+    /// Puts all earlier writes on stable storage. Other writes go on meanwhile.
+    fn flush(&self) -> Result<(), StorageError>;
 }

@@ -76,6 +76,9 @@ pub(super) struct SeedArgs {
     /// Nodes of two releases in every seed; else a quarter of the seeds has them
     #[arg(long)]
     pub(super) mixed_versions: bool,
+    /// Stores keep RocksDB's write-ahead log, as they do until feature level 3 is finalized.
+    #[arg(long)]
+    pub(super) without_segments: bool,
     /// Runs at a time; by default one for each processor
     #[arg(long)]
     pub(super) jobs: Option<NonZeroUsize>,
@@ -199,6 +202,7 @@ impl SeedArgs {
             faults: faults.clone(),
             workload: self.workload,
             mixed_versions: self.mixed_versions,
+            without_segments: self.without_segments,
         };
         Ok(Sweep {
             plans: (self.seed..=self.last_seed()?).map(|seed| Plan::draw(&wishes(seed))).collect(),
@@ -217,8 +221,11 @@ impl SeedArgs {
         let faults = named.map(|faults| format!(" --faults {faults}")).unwrap_or_default();
         let workload = self.workload.argument();
         let versions = if self.mixed_versions { " --mixed-versions" } else { "" };
+        let store = if self.without_segments { " --without-segments" } else { "" };
         let until = &self.until;
-        format!("cargo sim run --seed {seed} --until {until}{nodes}{faults}{workload}{versions}")
+        format!(
+            "cargo sim run --seed {seed} --until {until}{nodes}{faults}{workload}{versions}{store}"
+        )
     }
 }
 

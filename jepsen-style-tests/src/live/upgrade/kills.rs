@@ -36,6 +36,26 @@ pub(super) async fn through(operator: &Operator<'_>, arguments: &[&str]) -> anyh
     ordered.and(killed)
 }
 
+/// Finalizes the new level, and kills all nodes as soon as one has begun to change its store. What
+/// a power cut takes beyond that, `quipu-sim cuts` takes at every step of the change.
+pub(super) async fn all_while_finalizing(operator: &Operator<'_>) -> anyhow::Result<()> {
+    let has_begun = |node| operator.dir.join(format!("node-{node}/data/segments")).exists();
+    let killing = async {
+        let deadline = Instant::now() + DONE_WITHIN;
+        while !(1..=NODES).any(has_begun) {
+            if Instant::now() >= deadline {
+                bail!("no node has begun its segments");
+            }
+            sleep(Duration::from_millis(1)).await;
+        }
+        let kill = async |node: u64| operator.quipu(&["cluster", "kill", &node.to_string()]).await;
+        futures::future::try_join_all((1..=NODES).map(kill)).await?;
+        raise(operator, 1).await
+    };
+    let (ordered, killed) = tokio::join!(order(operator, &["upgrade", "finalize"]), killing);
+    killed.and(ordered)
+}
+
 async fn order(operator: &Operator<'_>, arguments: &[&str]) -> anyhow::Result<()> {
     let deadline = Instant::now() + DONE_WITHIN;
     loop {

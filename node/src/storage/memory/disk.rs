@@ -274,6 +274,15 @@ impl Disk {
         }
     }
 
+    /// See [`super::MemoryEngine::settle`].
+    pub(super) fn settle(&mut self, count: usize) {
+        for batch in self.pending.take().iter().take(count) {
+            self.make_durable(batch);
+        }
+        self.visible = self.durable.clone();
+        self.wal_broken = false;
+    }
+
     /// Puts another image in the place of all that is here.
     pub(super) fn replace(&mut self, image: Image, kind: FaultKind) {
         self.ledger.of(kind).injected += 1;

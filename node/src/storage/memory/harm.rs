@@ -162,7 +162,7 @@ impl Damage {
     }
 
     /// What becomes of `value`.
-    pub(super) fn of(&self, value: &Bytes) -> Bytes {
+    pub(in crate::storage) fn of(&self, value: &Bytes) -> Bytes {
         match self {
             Self::FlipBit { bit } => {
                 let mut value = value.to_vec();
@@ -189,7 +189,7 @@ pub(super) fn is_detectable(space: Space, key: &Bytes, value: &Bytes) -> bool {
 }
 
 impl MemoryFault {
-    pub(super) fn during(self, operation: &str) -> StorageError {
+    pub(in crate::storage) fn during(self, operation: &str) -> StorageError {
         let what = format!("{operation} failed because a simulation said so");
         match self {
             Self::Io => StorageError::Io { what },

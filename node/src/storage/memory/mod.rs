@@ -33,7 +33,9 @@ pub use self::durable::DurableView;
 pub use self::harm::{Damage, Effects, FaultKind, MemoryFault};
 use self::image::Image;
 pub use self::unsynced::LogEnds;
-use super::{Durability, Engine, KeyRange, KeyValue, ScanLimit, Space, StorageError, WriteBatch};
+use super::{
+    Durability, Engine, KeyRange, KeyValue, Rows, ScanLimit, Space, StorageError, WriteBatch,
+};
 
 /// What was done so far; never reset, not even by a power cut.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -115,6 +117,12 @@ impl MemoryEngine {
     /// records into sorted files and syncs these). After a failed sync the pages are gone instead.
     pub fn restart_process(&self) {
         self.disk().restart_process();
+    }
+
+    /// The oldest `count` un-synced writes are durable and the others gone, also after a failed
+    /// sync: for a simulation in which another store decides that, and this one is its model.
+    pub fn settle(&self, count: usize) {
+        self.disk().settle(count);
     }
 
     /// Batches that a power cut may lose.
@@ -338,5 +346,14 @@ impl Engine for MemoryEngine {
         disk.check_opens()?;
         let used = disk.visible.bytes();
         Ok(disk.plan.capacity_bytes.map(|capacity| capacity.saturating_sub(used)))
+    }
+}
+
+impl Rows for MemoryEngine {
+    /// Its un-synced writes are lost in the same way with and without one.
+    fn give_up_log(&self) {}
+
+    fn flush(&self) -> Result<(), StorageError> {
+        self.write(WriteBatch::new(), Durability::Synced)
     }
 }

@@ -1,7 +1,9 @@
-//! The store of a real node: one RocksDB with two column families.
+//! The rows of a real node: one RocksDB with two column families.
 //!
-//! Entries of 512 bytes and more are kept in blob files, so that compaction moves only their
-//! keys. A store that doesn't open cleanly is not repaired: the disk counts as lost and the node
+//! Until the store has segments, RocksDB has all of it and a write-ahead log of its own, and keeps
+//! entries of 512 bytes and more in blob files, so that compaction moves only their keys.
+//!
+//! A store that doesn't open cleanly is not repaired: the disk counts as lost and the node
 //! comes back as a new replica. Settings are in `options`, giving back the space of deleted ranges
 //! in `reclaim` and `garbage`, that of spent write-ahead logs in `spent`, the meaning of errors in
 //! `failure`, what the files of a directory say in `files`, what may be missing at the end of the
@@ -21,11 +23,13 @@ mod wal;
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use bytes::Bytes;
-use rocksdb::{ColumnFamily, DB, DBRawIterator, ReadOptions, WriteOptions};
+use rocksdb::{
+    ColumnFamily, DB, DBRawIterator, FlushOptions, ReadOptions, WaitForCompactOptions, WriteOptions,
+};
 
 use self::failure::{Operation, translate};
 use self::files::StoreFiles;
@@ -35,13 +39,16 @@ pub use self::reclaim::Reclaimed;
 use self::reclaim::Reclaimer;
 use self::spent::SpentLogs;
 use self::torn::{LogEnd, SyncedNote};
-use super::error::ADVICE_STORE;
+use super::error::{ADVICE_STORE, io_error};
 use super::{
-    Durability, Engine, KeyRange, KeyValue, ScanLimit, Space, StorageError, Write, WriteBatch,
+    Durability, Engine, KeyRange, KeyValue, Rows, ScanLimit, Space, StorageError, Write, WriteBatch,
 };
 
 /// A file that is there for a moment while a store is opened.
 const DIRECT_IO_PROBE: &str = "direct-io-probe";
+
+/// How long the jobs of RocksDB are waited for: ten seconds.
+const JOBS_WAIT_MICROS_MAX: u64 = 10_000_000;
 
 /// An open store. Dropping it closes it and stops its threads; nothing is lost by that.
 pub struct RocksEngine {
@@ -61,6 +68,8 @@ struct Store {
     synced: Mutex<SyncedNote>,
     /// See [`RocksEngine::keep_free`].
     free_bytes_wanted: AtomicU64,
+    /// Until [`Rows::give_up_log`].
+    has_log: AtomicBool,
 }
 
 impl RocksEngine {
@@ -92,6 +101,7 @@ impl RocksEngine {
             path: path.to_owned(),
             synced: Mutex::new(synced),
             free_bytes_wanted: AtomicU64::new(0),
+            has_log: AtomicBool::new(true),
         });
         let reclaimer = Reclaimer::start(Arc::clone(&store), options.reclaim)?;
         let spent = SpentLogs::start(store.clone())?;
@@ -144,6 +154,12 @@ impl RocksEngine {
     /// whatever it costs. Without this call it never costs more than it frees.
     pub fn keep_free(&self, bytes: u64) {
         self.store.free_bytes_wanted.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Until the flushes that RocksDB has begun by itself are done.
+    #[cfg(test)]
+    pub(super) fn wait_for_jobs(&self) {
+        self.store.wait_for_jobs();
     }
 
     /// Gives back the space of all ranges deleted so far, at once instead of in the background.
@@ -208,12 +224,15 @@ impl Engine for RocksEngine {
 
     fn write(&self, batch: WriteBatch, durability: Durability) -> Result<(), StorageError> {
         let synced = durability == Durability::Synced;
+        let has_log = self.store.has_log.load(Ordering::SeqCst);
+        assert!(has_log || !synced, "rows without a log can't be synced, only flushed");
         let note = self.store.synced.lock().unwrap_or_else(PoisonError::into_inner);
         let written = if batch.is_empty() {
             if synced { self.store.db.flush_wal(true) } else { Ok(()) }
         } else {
             let mut options = WriteOptions::default();
             options.set_sync(synced);
+            options.disable_wal(!has_log);
             self.store.db.write_opt(self.store.to_rocksdb(&batch), &options)
         };
         written.map_err(|error| self.store.failed(Operation::Write, &error))?;
@@ -252,7 +271,32 @@ impl Engine for RocksEngine {
     }
 }
 
+impl Rows for RocksEngine {
+    fn give_up_log(&self) {
+        self.store.has_log.store(false, Ordering::SeqCst);
+    }
+
+    fn flush(&self) -> Result<(), StorageError> {
+        self.store.flush()
+    }
+}
+
 impl Store {
+    /// Writes out both memtables as one. Invariant: none is ever flushed alone, which RocksDB would
+    /// do if asked: without a log, a crash would then leave half of each write.
+    fn flush(&self) -> Result<(), StorageError> {
+        let families = [Space::State, Space::Log].map(|space| self.family(space));
+        let flushed = self.db.flush_cfs_opt(&families, &FlushOptions::default());
+        flushed.map_err(|error| self.failed(Operation::Write, &error))
+    }
+
+    fn wait_for_jobs(&self) {
+        let mut options = WaitForCompactOptions::default();
+        options.set_timeout(JOBS_WAIT_MICROS_MAX);
+        // On a busy node there always is a next job: no need to wait for the last one.
+        let _ = self.db.wait_for_compact(&options);
+    }
+
     fn family(&self, space: Space) -> &ColumnFamily {
         self.db.cf_handle(space.column_family()).expect("open creates both column families")
     }
@@ -327,14 +371,4 @@ fn supports_direct_io(path: &Path) -> bool {
     // Left behind it would harm nothing.
     let _ = fs::remove_file(&probe);
     opened.is_ok()
-}
-
-fn io_error(doing: &str, path: &Path, error: &std::io::Error) -> StorageError {
-    let what = format!("{doing} {}: {error}", path.display());
-    match error.kind() {
-        std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => {
-            StorageError::Full { what }
-        }
-        _ => StorageError::Io { what },
-    }
 }

@@ -151,6 +151,8 @@ impl RocksOptions {
         // Moved aside instead of deleted: their space is given back in `spent`.
         options.set_wal_ttl_seconds(ARCHIVED_S_MAX);
 
+        // Without a log nothing else keeps the two column families in step.
+        options.set_atomic_flush(true);
         options.set_db_write_buffer_size(self.memtables_bytes);
         options.set_max_open_files(OPEN_FILES_MAX);
         options.set_max_background_jobs(4);

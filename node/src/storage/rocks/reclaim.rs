@@ -29,9 +29,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
-use rocksdb::{
-    BottommostLevelCompaction, CompactOptions, Range, ReadOptions, WaitForCompactOptions,
-};
+use rocksdb::{BottommostLevelCompaction, CompactOptions, Range, ReadOptions};
 
 use super::failure::Operation;
 use super::garbage::{self, BlobFile, Plan, Terms};
@@ -60,9 +58,6 @@ const PAUSE_MIN: u32 = 5;
 /// On a disk that is nearly full, write-ahead logs are given up where they hold so much more than
 /// the memtables that need them (16 MiB).
 const SPARE_LOG_BYTES: u64 = 16 << 20;
-
-/// How long a round waits for the other jobs of RocksDB: ten seconds.
-const JOBS_WAIT_MICROS_MAX: u64 = 10_000_000;
 
 const BLOB_FILES: &str = "rocksdb.num-blob-files";
 const LIVE_BLOB_BYTES: &str = "rocksdb.live-blob-file-size";
@@ -309,10 +304,7 @@ impl Shared {
             std::mem::take(&mut state.deleted)
         };
         // The write-ahead logs hold the entries too, until both memtables are on disk.
-        for space in [Space::State, Space::Log] {
-            let flushed = self.store.db.flush_cf(self.store.family(space));
-            flushed.map_err(|error| self.store.failed(Operation::Write, &error))?;
-        }
+        self.store.flush()?;
         let mut done = Reclaimed::default();
         for (space, start, end) in self.spans(&ranges) {
             if self.state().stop {
@@ -338,10 +330,7 @@ impl Shared {
     /// but a file that another job still looked at then is left to the next job, which on a quiet
     /// node doesn't come.
     fn delete_files(&self) -> Result<(), StorageError> {
-        let mut options = WaitForCompactOptions::default();
-        options.set_timeout(JOBS_WAIT_MICROS_MAX);
-        // On a busy node there always is a next job: no need to wait for the last one.
-        let _ = self.store.db.wait_for_compact(&options);
+        self.store.wait_for_jobs();
         let swept = self
             .store
             .db

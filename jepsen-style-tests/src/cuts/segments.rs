@@ -1,0 +1,84 @@
+//! The same on the log of segments: the power goes before each creation, write, sync and deletion
+//! of a file, and before each write and flush of the rows.
+//!
+//! The disk keeps its un-synced sectors in each of six ways, and the rows had flushed none, some or
+//! all of their writes. Every such disk must open. In a third of the cuts the power goes again
+//! while the store is opened.
+
+use std::sync::Arc;
+
+use node::storage::Engine as _;
+use node::storage::segments::simulated::{Kept, SegmentDisk};
+use node::storage::segments::{SegmentOptions, Tended};
+use node_core::features::FeatureLevel;
+
+use super::workload::Fact;
+use super::{Report, Workload, on_one_thread};
+
+const OPTIONS: SegmentOptions = SegmentOptions::simulated(4 << 10);
+
+/// The second cut comes within so many steps of the start.
+const START_STEPS: u64 = 4;
+
+pub(super) fn cut_everywhere(workload: &Workload, seed: u64, report: &mut Report) {
+    let whole = SegmentDisk::default();
+    report.entries_moved += run(workload, &whole).1.moved;
+    report.files_reused += whole.files.reused();
+    let file_steps = whole.files.steps();
+    let mut rng = fastrand::Rng::with_seed(seed);
+    for step in 0..=file_steps + whole.rows.counts().steps {
+        if !report.violations.is_empty() {
+            return;
+        }
+        report.steps += 1;
+        let disk = SegmentDisk::default();
+        match step.checked_sub(file_steps) {
+            None => disk.files.die_at_step(step),
+            Some(step) => disk.rows.die_at_step(step),
+        }
+        let (facts, _) = run(workload, &disk);
+        for kept in Kept::ALL {
+            let mode = name(kept);
+            *report.cuts.entry(mode).or_default() += 1;
+            if let Err(what) = cut_and_check(workload, (disk.duplicate(), &facts), kept, &mut rng) {
+                report.violated(format!("seed {seed}, cut at step {step}, {mode}: {what}"));
+            }
+        }
+    }
+}
+
+/// Begins the segments and runs the workload, as far as the disk lets it.
+fn run(workload: &Workload, disk: &SegmentDisk) -> (Vec<Vec<Fact>>, Tended) {
+    let engine = Arc::new(disk.open(OPTIONS).expect("an empty disk is opened without a write"));
+    if engine.reach_level(FeatureLevel::SEGMENTS).is_err() {
+        return (workload.replicas.iter().map(|_| Vec::new()).collect(), Tended::default());
+    }
+    (workload.run_on_store(engine.clone()), engine.tended())
+}
+
+fn cut_and_check(
+    workload: &Workload,
+    (disk, facts): (SegmentDisk, &[Vec<Fact>]),
+    kept: Kept,
+    rng: &mut fastrand::Rng,
+) -> Result<(), String> {
+    disk.cut(kept, rng);
+    if rng.u8(..3) == 0 {
+        disk.die_within(START_STEPS, rng);
+        drop(disk.open(OPTIONS));
+        disk.cut(kept, rng);
+    }
+    let engine = disk.open(OPTIONS).map_err(|error| error.to_string())?;
+    on_one_thread(workload.check(Arc::new(engine), facts, u64::MAX))
+}
+
+fn name(kept: Kept) -> &'static str {
+    match kept {
+        Kept::Nothing => "segments, no un-synced sector kept",
+        Kept::All => "segments, all sectors kept",
+        Kept::FirstPart => "segments, the first sectors kept",
+        Kept::LastPart => "segments, the last sectors kept",
+        Kept::AllButOne => "segments, all sectors kept but one",
+        Kept::Some(_) => "segments, any sectors kept",
+    }
+}

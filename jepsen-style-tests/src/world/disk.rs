@@ -1,0 +1,269 @@
+//! The disk of a host: the node's real log of segments on simulated files, and a model beside it.
+//!
+//! The model is a plain [`MemoryEngine`] that gets the same writes. Faults are ordered there and
+//! handed on, and checkers look there. The node reads from the real store only. After each crash
+//! the real store decides which un-synced writes are left, and must then equal the model.
+//!
+//! Until the feature level of segments is finalized, the model alone is the store: it stands for
+//! RocksDB with two files of its write-ahead log.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use node::env::Disk;
+use node::storage::memory::{Damage, LogEnds, MemoryEngine, MemoryFault};
+use node::storage::segments::simulated::{Kept, SegmentDisk};
+use node::storage::segments::{SegmentEngine, SegmentOptions, Tending};
+use node::storage::{
+    Durability, Engine, KeyRange, KeyValue, ScanLimit, Space, StorageError, WriteBatch, keys,
+};
+use node_core::features::FeatureLevel;
+
+const OPTIONS: SegmentOptions =
+    SegmentOptions { tending: Tending::EveryWrites(61), ..SegmentOptions::simulated(64 << 10) };
+
+/// Clones share it.
+#[derive(Clone)]
+pub(crate) struct HostDisk {
+    model: MemoryEngine,
+    without_segments: bool,
+    real: Arc<Mutex<Option<Real>>>,
+}
+
+struct Real {
+    disk: SegmentDisk,
+    store: SegmentEngine,
+    /// The frame of each write that the model has not synced.
+    unsynced: Vec<Option<u64>>,
+    /// Until the node ends.
+    failure: Option<StorageError>,
+    was_damaged: bool,
+    /// Entries, by the stores before this one.
+    moved: u64,
+    recoveries: u64,
+}
+
+impl HostDisk {
+    pub(super) fn new(without_segments: bool) -> Self {
+        Self { model: MemoryEngine::new(), without_segments, real: Arc::default() }
+    }
+
+    pub(super) fn model(&self) -> &MemoryEngine {
+        &self.model
+    }
+
+    pub(super) fn for_node(&self, sync: Duration) -> Disk {
+        let model = self.model.clone();
+        let sync = Arc::new(move || sync + model.sync_delay());
+        Disk::SimulatedStore { engine: Arc::new(self.clone()), sync }
+    }
+
+    /// Keeps about so much of what was not synced. Returns how many writes are gone.
+    pub(super) fn cut_power(&self, keep_percent: u8) -> usize {
+        let torn = self.real().as_mut().map_or(0, |real| {
+            real.disk.cut(Kept::Some(keep_percent), &mut real.rng());
+            real.recover(&self.model)
+        });
+        let pending = self.model.pending_in_logs();
+        let percent = usize::from(keep_percent);
+        let older = (pending.older + pending.newer) * percent / 100;
+        // The newer log may keep something though the older one lost its end.
+        let newer = match older.checked_sub(pending.older) {
+            Some(newer) => newer,
+            None => (pending.newer * percent).div_ceil(100),
+        };
+        torn + self.model.cut_logs(LogEnds { older, newer })
+    }
+
+    /// The process ends, and the page cache stays.
+    pub(super) fn restart_process(&self) {
+        if let Some(real) = &mut *self.real() {
+            let has_failed = real.failure.is_some();
+            real.disk.end_process(&mut real.rng());
+            let lost = real.recover(&self.model);
+            assert!(has_failed || lost == 0, "the end of a process lost {lost} writes");
+        }
+        self.model.restart_process();
+    }
+
+    pub(super) fn wipe(&self) {
+        *self.real() = None;
+        self.model.wipe();
+    }
+
+    /// Damages an entry of a node that is down; `false` if there is none.
+    pub(crate) fn damage(&self, key: &[u8], damage: Damage) -> bool {
+        if let Some(real) = &mut *self.real() {
+            real.was_damaged |= real.disk.damage(key, damage.clone());
+        }
+        self.model.damage(Space::Log, key, damage)
+    }
+
+    /// The entry `from` landed where `onto` stands, and its own place can't be read.
+    pub(crate) fn misdirect(&self, from: &[u8], onto: &[u8]) -> bool {
+        let value = self.model.durable().get(Space::Log, from).ok().flatten();
+        value.is_some_and(|value| {
+            self.damage(onto, Damage::Replace(value)) && self.damage(from, Damage::Unreadable)
+        })
+    }
+
+    /// What its segments went through.
+    pub(crate) fn effects(&self) -> [(&'static str, u64); 3] {
+        let count = |of: fn(&Real) -> u64| self.real().as_ref().map_or(0, of);
+        [
+            ("segments: files used again", count(|it| it.disk.files.reused())),
+            ("segments: entries moved", count(|it| it.moved + it.store.tended().moved)),
+            ("segments: recoveries equal to the model", count(|it| it.recoveries)),
+        ]
+    }
+
+    fn real(&self) -> MutexGuard<'_, Option<Real>> {
+        self.real.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn read<T>(&self, read: impl Fn(&dyn Engine) -> T) -> T {
+        let Some(real) = &*self.real() else { return read(&self.model) };
+        if real.was_damaged {
+            // It counts which damage was met.
+            read(&self.model);
+        }
+        read(&real.store)
+    }
+}
+
+impl Real {
+    /// The same for the same run, and no other generator notices that it was drawn from.
+    fn rng(&self) -> fastrand::Rng {
+        fastrand::Rng::with_seed(self.disk.files.steps())
+    }
+
+    /// Opens the store again. Returns how many writes are gone.
+    fn recover(&mut self, model: &MemoryEngine) -> usize {
+        self.moved += self.store.tended().moved;
+        self.disk.files.fail_next_write(None);
+        self.disk.files.fail_next_sync(None);
+        self.store = self.disk.open(OPTIONS).expect("no crash keeps a store from opening");
+        let unsynced = std::mem::take(&mut self.unsynced);
+        let kept = unsynced.iter().filter(|frame| **frame <= self.store.last_frame()).count();
+        model.settle(kept);
+        self.assert_equals(model);
+        (self.failure, self.recoveries) = (None, self.recoveries + 1);
+        unsynced.len() - kept
+    }
+
+    fn assert_equals(&self, model: &MemoryEngine) {
+        let harmed = model.harmed_keys();
+        let (mut expected, mut found) = (0, 0);
+        model.for_each_row(|space, key, value| {
+            expected += 1;
+            if !harmed.contains(&(space, key.clone())) {
+                let stored = self.store.get(space, key);
+                assert_eq!(stored, Ok(Some(value.clone())), "{space:?} {key:02x?} after a crash");
+            }
+        });
+        self.disk.rows.for_each_row(|space, key, _| {
+            found += u64::from(space == Space::Log || key[0] != keys::SEGMENT_ROWS);
+        });
+        assert_eq!(found, expected, "rows after a crash");
+    }
+
+    fn stage(&mut self, model: &MemoryEngine, batch: WriteBatch) -> Result<(), StorageError> {
+        self.failure.clone().map_or(Ok(()), Err)?;
+        if batch.is_empty() {
+            return Ok(());
+        }
+        self.failure = model.stage(batch.clone()).err();
+        self.disk.files.fail_next_write(self.failure.as_ref().map(fault_of));
+        self.store.stage(batch)?;
+        self.unsynced.push(self.store.last_frame());
+        Ok(())
+    }
+
+    fn finish(&mut self, model: &MemoryEngine, durability: Durability) -> Result<(), StorageError> {
+        self.failure = model.write(WriteBatch::new(), durability).err();
+        self.disk.files.fail_next_sync(self.failure.as_ref().map(fault_of));
+        self.store.write(WriteBatch::new(), durability)?;
+        // The store may have had nothing left to sync.
+        self.failure.clone().map_or(Ok(()), Err)?;
+        if durability == Durability::Synced {
+            self.unsynced.clear();
+        }
+        Ok(())
+    }
+}
+
+fn fault_of(error: &StorageError) -> MemoryFault {
+    match error {
+        StorageError::Full { .. } => MemoryFault::Full,
+        _ => MemoryFault::Io,
+    }
+}
+
+impl Engine for HostDisk {
+    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        self.read(|engine| engine.get(space, key))
+    }
+
+    fn scan(
+        &self,
+        space: Space,
+        range: &KeyRange,
+        limit: ScanLimit,
+    ) -> Result<Vec<KeyValue>, StorageError> {
+        self.read(|engine| engine.scan(space, range, limit))
+    }
+
+    fn last_before(
+        &self,
+        space: Space,
+        range: &KeyRange,
+    ) -> Result<Option<KeyValue>, StorageError> {
+        self.read(|engine| engine.last_before(space, range))
+    }
+
+    fn write(&self, batch: WriteBatch, durability: Durability) -> Result<(), StorageError> {
+        let Some(real) = &mut *self.real() else { return self.model.write(batch, durability) };
+        real.stage(&self.model, batch)?;
+        real.finish(&self.model, durability)
+    }
+
+    fn stage(&self, batch: WriteBatch) -> Result<(), StorageError> {
+        match &mut *self.real() {
+            Some(real) => real.stage(&self.model, batch),
+            None => self.model.stage(batch),
+        }
+    }
+
+    fn reach_level(&self, level: FeatureLevel) -> Result<(), StorageError> {
+        let mut real = self.real();
+        // A sync has just been answered, so writes are pending only on a disk that has failed.
+        let stays = self.without_segments || self.model.pending_batches() > 0;
+        if level < FeatureLevel::SEGMENTS || real.is_some() || stays {
+            return Ok(());
+        }
+        let disk = SegmentDisk { rows: self.model.duplicate(), ..SegmentDisk::default() };
+        disk.rows.forget_faults();
+        disk.rows.set_capacity(None);
+        let store = disk.open(OPTIONS)?;
+        store.reach_level(level)?;
+        *real = Some(Real {
+            disk,
+            store,
+            unsynced: Vec::new(),
+            failure: None,
+            was_damaged: !self.model.harmed_keys().is_empty(),
+            moved: 0,
+            recoveries: 0,
+        });
+        Ok(())
+    }
+
+    fn bytes_used(&self) -> Result<u64, StorageError> {
+        self.model.bytes_used()
+    }
+
+    fn space_left(&self) -> Result<Option<u64>, StorageError> {
+        self.model.space_left()
+    }
+}
