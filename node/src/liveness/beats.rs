@@ -162,6 +162,14 @@ impl Liveness {
         }
     }
 
+    /// How long it takes until the next node counts as dead, if none is heard.
+    pub(super) fn until_silence_is_death(&self) -> Duration {
+        let (now, watched) = (self.now_ms(), lock(&self.watched));
+        let opinions = watched.values().map(|peer| peer.opinion);
+        let left = opinions.filter_map(|it| it.dead_after_ms().checked_sub(it.silent_ms(now)));
+        left.min().map_or(Duration::MAX, |ms| Duration::from_millis(ms + 1))
+    }
+
     /// Acts when a node is found dead, or alive again. Answers whether it was.
     fn note_change(&self, node: NodeUuid) -> bool {
         let now = self.now_ms();

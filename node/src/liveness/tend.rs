@@ -35,7 +35,8 @@ impl Liveness {
     pub(crate) async fn tend(self: Arc<Self>) {
         let mut looked = Instant::now();
         loop {
-            drop(tokio::time::timeout(limits::TEND_INTERVAL, self.look_now.notified()).await);
+            let pause = limits::TEND_INTERVAL.min(self.until_silence_is_death());
+            drop(tokio::time::timeout(pause, self.look_now.notified()).await);
             // After a pause of this very node everybody else seems silent: listen first.
             if looked.elapsed() < limits::TEND_INTERVAL * 4 {
                 self.note_silence();
@@ -163,7 +164,8 @@ impl Liveness {
             (Some(term), true) => {
                 let called = leaderless.took_over_from == Some(term)
                     && leaderless.again_at.is_some_and(|again| now < again);
-                if now >= since + spread && !called {
+                let is_next = rank == 1 && pulse.raft().outranks_a_successor_of(term);
+                if (now >= since + spread || is_next) && !called {
                     leaderless.took_over_from = Some(term);
                     leaderless.called(now);
                     pulse.set_timers(true);

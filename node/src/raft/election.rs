@@ -1,5 +1,7 @@
 //! Calling elections: for want of a leader, or over one that is dead.
 
+use std::sync::atomic::Ordering;
+
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::{TransferLeaderError, TransferLeaderRequest};
@@ -11,6 +13,12 @@ impl RaftGroup {
     /// Calls an election, unless others would see no reason for one (pre-vote).
     pub(crate) async fn elect(&self) {
         drop(self.raft().trigger().elect(true).await);
+    }
+
+    /// Whether a replica with a shorter log has stood to follow the leader of `term`. This one then
+    /// has no reason to wait for its turn.
+    pub(crate) fn outranks_a_successor_of(&self, term: u64) -> bool {
+        self.outranked.load(Ordering::Relaxed) > term
     }
 
     /// Calls an election over a leader that is known to be dead, although its lease may not have

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -133,6 +134,8 @@ pub(crate) struct RaftGroup {
     rounds: ReadRounds,
     confirmer: Confirmer,
     pub(super) notices: Notices,
+    /// The newest term in which it refused a candidate whose log was shorter.
+    pub(super) outranked: AtomicU64,
 }
 
 /// A proposal on its way.
@@ -196,6 +199,7 @@ impl RaftGroup {
             rounds,
             confirmer,
             notices,
+            outranked: AtomicU64::new(0),
         })
     }
 

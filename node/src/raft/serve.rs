@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::{Stream, StreamExt};
@@ -113,7 +114,7 @@ impl RaftGroup {
     ) -> Result<pb::VoteResponse, ServeFailure> {
         let pre_vote = request.pre_vote;
         let request = wire::vote_request_from_pb(request)?;
-        let theirs = request.last_log_id;
+        let (theirs, term) = (request.last_log_id, request.vote.leader_id.term);
         let response = if pre_vote {
             self.raft().pre_vote(request).await
         } else {
@@ -123,6 +124,7 @@ impl RaftGroup {
         if !response.vote_granted && theirs < response.last_log_id {
             let group = self.group();
             tracing::debug!(%group, "a vote is refused: the candidate's log is shorter");
+            self.outranked.fetch_max(term, Ordering::Relaxed);
         }
         Ok(wire::vote_response_to_pb(&response))
     }
