@@ -59,7 +59,8 @@ pub(super) async fn message(
     let mut message = BytesMut::with_capacity(size.min(limits::KAFKA_REQUEST_ROOM_BYTES));
     while message.len() < size {
         if message.len() == message.capacity() {
-            message.reserve(message.len().min(size - message.len()));
+            // In large steps, since each copies what is there.
+            message.reserve((message.len() * 7).min(size - message.len()));
         }
         let left = u64::try_from(size - message.len()).unwrap_or(u64::MAX);
         if (&mut *reader).take(left).read_buf(&mut message).await? == 0 {
