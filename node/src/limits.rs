@@ -36,7 +36,7 @@ pub const CONFIG_FILE_BYTES_MAX: u64 = 1 << 20;
 
 // The process.
 
-/// Open files that the process asks for: 400 of RocksDB, and connections of clients and nodes.
+/// Open files that the process asks for: 400 of RocksDB, 64 segments, and connections.
 pub const OPEN_FILES_MAX: u64 = 65_536;
 
 /// Freed memory stays with the process for so long: a group commit is written in less, and needs
@@ -283,6 +283,8 @@ pub const PROPOSAL_MAX: Duration = Duration::from_secs(5);
 
 /// Questions to one node, of all groups, that wait to be sent; more are not asked.
 pub const CONFIRMATIONS_QUEUED_MAX: usize = 1_024;
+/// Questions in one message.
+pub const CONFIRMATIONS_AT_ONCE: usize = 64;
 /// A leader that has no majority's confirmation by then sends heartbeats.
 pub const CONFIRMATION_MAX: Duration = Duration::from_millis(500);
 /// It asks more replicas than it needs once the others have kept it waiting for this long: ten

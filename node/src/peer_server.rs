@@ -210,9 +210,12 @@ impl pb::raft_server::Raft for RaftServer {
         let requests = request.into_inner().take_until(self.stop.clone().cancelled_owned());
         let answers = requests.map(move |request| {
             let request = request?;
-            let replica = server.replica(request.target.as_ref());
-            let confirmed = replica.is_ok_and(|replica| replica.raft().stands_by(&request));
-            Ok(pb::ConfirmLeaderResponse { confirmed })
+            let stands_by = |asked: &pb::ConfirmLeaderRequest| {
+                let replica = server.replica(asked.target.as_ref());
+                replica.is_ok_and(|replica| replica.raft().stands_by(asked))
+            };
+            let more = request.more.iter().map(stands_by).collect();
+            Ok(pb::ConfirmLeaderResponse { confirmed: stands_by(&request), more, takes_more: true })
         });
         Ok(Response::new(Box::pin(answers)))
     }

@@ -10,7 +10,7 @@ use crate::limits;
 fn stands_by(node: &Running, leading: &Running, term: u64) -> bool {
     let replica = |node| partition_of(node, "t", 0).expect("hosted here");
     let leader = replica(leading).raft().replica().0;
-    let request = ConfirmLeaderRequest { target: None, term, leader };
+    let request = ConfirmLeaderRequest { target: None, term, leader, more: Vec::new() };
     replica(node).raft().stands_by(&request)
 }
 

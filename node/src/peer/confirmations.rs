@@ -1,6 +1,6 @@
 //! Asks the other node's replicas whether they still stand by a leader. Each linearizable read
 //! waits for that, and a call for each question costs both sides several times as much as one
-//! stream for all.
+//! stream for all. Questions that wait together go in one message, whichever groups they are of.
 //!
 //! No answer is no confirmation: whoever asked has another way to find out.
 
@@ -28,8 +28,14 @@ struct Question {
     answer: oneshot::Sender<bool>,
 }
 
-/// Those who wait for an answer, in the order in which they asked.
-type Unanswered = Arc<Mutex<VecDeque<oneshot::Sender<bool>>>>;
+/// The questions of one stream that are on their way.
+#[derive(Default)]
+struct Unanswered {
+    /// By message, those who wait for its answer.
+    askers: VecDeque<Vec<oneshot::Sender<bool>>>,
+    /// The other node has said that it takes several questions in one message.
+    takes_more: bool,
+}
 
 impl Confirmations {
     /// Whether the replica says within `deadline` that it still stands by the leader. `client`
@@ -76,22 +82,76 @@ async fn pass_answers(
     mut client: RaftClient<Channel>,
     questions: mpsc::Receiver<Question>,
 ) -> Result<(), Status> {
-    let unanswered = Unanswered::default();
+    let unanswered = Arc::new(Mutex::new(Unanswered::default()));
     let asked = unanswered.clone();
-    let requests = ReceiverStream::new(questions).map(move |question| {
-        locked(&asked).push_back(question.answer);
-        question.request
-    });
+    let waiting = ReceiverStream::new(questions).ready_chunks(limits::CONFIRMATIONS_AT_ONCE);
+    let requests = waiting.flat_map(move |all| futures::stream::iter(locked(&asked).ask(all)));
     let mut answers = client.confirm_leader(requests).await?.into_inner();
     while let Some(answer) = answers.message().await? {
-        if let Some(asker) = locked(&unanswered).pop_front() {
-            // Whoever asked may have given up.
-            let _ = asker.send(answer.confirmed);
-        }
+        locked(&unanswered).answer(answer);
     }
     Ok(())
 }
 
+impl Unanswered {
+    fn ask(&mut self, questions: Vec<Question>) -> Vec<pb::ConfirmLeaderRequest> {
+        let mut messages: Vec<pb::ConfirmLeaderRequest> = Vec::new();
+        for Question { request, answer } in questions {
+            match messages.last_mut().zip(self.askers.back_mut()).filter(|_| self.takes_more) {
+                Some((message, askers)) => {
+                    message.more.push(request);
+                    askers.push(answer);
+                }
+                None => {
+                    messages.push(request);
+                    self.askers.push_back(vec![answer]);
+                }
+            }
+        }
+        messages
+    }
+
+    fn answer(&mut self, answer: pb::ConfirmLeaderResponse) {
+        self.takes_more = answer.takes_more;
+        let answers = std::iter::once(answer.confirmed).chain(answer.more);
+        for (asker, confirmed) in self.askers.pop_front().into_iter().flatten().zip(answers) {
+            // Whoever asked may have given up.
+            let _ = asker.send(confirmed);
+        }
+    }
+}
+
 fn locked<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn three_questions() -> (Vec<Question>, Vec<oneshot::Receiver<bool>>) {
+        let question = |term| {
+            let (answer, answered) = oneshot::channel();
+            let request = pb::ConfirmLeaderRequest { term, ..Default::default() };
+            (Question { request, answer }, answered)
+        };
+        (1..=3).map(question).unzip()
+    }
+
+    #[test]
+    fn questions_share_a_message_once_the_other_node_takes_that_and_each_gets_its_own_answer() {
+        let answer =
+            |confirmed, more| pb::ConfirmLeaderResponse { confirmed, more, takes_more: true };
+        let mut unanswered = Unanswered::default();
+        let ((first, single), (second, shared)) = (three_questions(), three_questions());
+        assert_eq!(unanswered.ask(first).len(), 3);
+        unanswered.answer(answer(true, Vec::new()));
+        let [message] = &unanswered.ask(second)[..] else { panic!("more than one message") };
+        assert_eq!([message.term, message.more[0].term, message.more[1].term], [1, 2, 3]);
+        unanswered.answer(answer(false, Vec::new()));
+        unanswered.answer(answer(true, Vec::new()));
+        unanswered.answer(answer(false, vec![false, true]));
+        let heard = single.into_iter().chain(shared).map(|mut it| it.try_recv().unwrap());
+        assert_eq!(heard.collect::<Vec<_>>(), [true, false, true, false, false, true]);
+    }
 }

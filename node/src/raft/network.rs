@@ -88,6 +88,7 @@ impl Network {
             target: Some(wire::target(self.cluster_id, self.group, ReplicaId(replica))),
             term: vote.leader_id.term,
             leader: vote.leader_id.voted_for,
+            more: Vec::new(),
         };
         let link = self.peers.link(NodeUuid(node.uuid), &node.address);
         link.confirm_leader(request).await
