@@ -133,6 +133,8 @@ def measure(systems: list, arguments: argparse.Namespace) -> tuple[report.Result
             if not chosen(workload.name, arguments.workload):
                 continue
             for system in systems[first:] + systems[:first]:
+                if workload.kind in getattr(system, "leaves_out", ()):
+                    continue
                 tell(f"round {turn + 1} of {arguments.repeat}: {workload.name}: {system.name}")
                 try:
                     figures = measure_one(system, workload, times.of(workload), arguments.below)

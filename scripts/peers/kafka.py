@@ -25,10 +25,6 @@ TOPIC = "peers"
 # Any cluster has one; this one is never met by another.
 CLUSTER_ID = "cXVpcHUtYmVuY2gtcGVlcg"
 
-# Without a bound of their own the producers fill the JVM's memory with hundreds of thousands of
-# single records that wait, and it does nothing but clean up.
-SINGLE = ["batch.size=0", "linger.ms=0", "buffer.memory=1048576"]
-
 # Different values that the producers choose from.
 VALUES = 1_000
 
@@ -64,6 +60,9 @@ group.initial.rebalance.delay.ms=0
 class Brokers:
     """Three servers that Kafka's own tools put load on."""
 
+    # Its producer has five requests in flight, so without batches it measures only their latency.
+    leaves_out = ("single",)
+
     def __init__(self):
         java = need("java")
         if "jdk.compiler@" not in run([java, "--list-modules"]):
@@ -84,10 +83,10 @@ class Brokers:
             if workload.kind == "paced":
                 return tools.latencies("paced", times, PACE)
             if workload.kind == "read":
-                tools.produce(times.records, single=False)
+                tools.produce(times.records)
                 tools.wait_for(times.records)
                 return measure_reads(servers, lambda: tools.read(times.records), times)
-            tools.produce(times.records_max(), workload.kind == "single")
+            tools.produce(times.records_max())
             return measure_appends(servers, tools.count, workload, times)
 
     def start(self, servers: Servers, ports: list[int], tools: Tools) -> None:
@@ -108,8 +107,8 @@ class Kafka(Brokers):
             f"version {VERSION}, combined brokers and controllers (KRaft), one partition with "
             f"{REPLICAS} replicas, `min.insync.replicas=2`, `acks=all`, "
             "`log.flush.interval.messages=1`. Load by its own `ProducerPerformance` and "
-            "`ConsumerPerformance` (Java), all producers in one JVM, `batch.size` 256 KiB, or 0 if "
-            f"unbatched; {VALUES} random values of 64 different characters. "
+            "`ConsumerPerformance` (Java), all producers in one JVM, `batch.size` 256 KiB; "
+            f"{VALUES} random values of 64 different characters. "
             "Latencies by a loop around its producer, because its tools count whole milliseconds."
             if synced
             else "the same, with Kafka's default of no sync before the acknowledgement."
@@ -159,14 +158,13 @@ class Tools:
         self._process.kill()
         self._process.wait()
 
-    def produce(self, records: int, single: bool) -> None:
+    def produce(self, records: int) -> None:
         """Begins with it."""
         each = -(-records // PRODUCERS)
         load = ["--topic", TOPIC, "--num-records", each, "--throughput", -1]
         # Nobody reads what they say meanwhile.
         load += ["--payload-file", self._values, "--reporting-interval", 86_400_000]
-        settings = SINGLE if single else ["batch.size=262144"]
-        settings = ["--command-property", "acks=all", *settings]
+        settings = ["--command-property", "acks=all", "batch.size=262144"]
         self.ask("produce", PRODUCERS, *self._server, *load, *settings)
 
     def count(self) -> int:

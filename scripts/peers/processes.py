@@ -5,7 +5,9 @@ Whatever is started here is ended here, by its process id, also after an error o
 
 from __future__ import annotations
 
+import itertools
 import os
+import random
 import socket
 import subprocess
 from contextlib import contextmanager
@@ -14,6 +16,9 @@ from pathlib import Path
 from typing import Iterator
 
 SERVERS = 3
+
+# Below those of outgoing connections, one of which could take the port of a server that is down.
+PORTS = range(10_000, 15_000)
 
 # What does not end by itself within this time is killed. `quipu bench` ends its nodes meanwhile.
 END_SECONDS = 15
@@ -161,11 +166,16 @@ def last_lines(log: str) -> str:
 
 def free_ports(count: int) -> list[int]:
     """Ports of 127.0.0.1 that nobody listens on, all different."""
-    sockets = [socket.socket() for _ in range(count)]
-    try:
-        for one in sockets:
-            one.bind(("127.0.0.1", 0))
-        return [one.getsockname()[1] for one in sockets]
-    finally:
-        for one in sockets:
-            one.close()
+    ports = list(itertools.islice(filter(is_free, random.sample(PORTS, len(PORTS))), count))
+    if len(ports) < count:
+        raise Failed(f"this machine has no {count} free ports")
+    return ports
+
+
+def is_free(port: int) -> bool:
+    with socket.socket() as one:
+        try:
+            one.bind(("127.0.0.1", port))
+        except OSError:
+            return False
+    return True

@@ -32,7 +32,8 @@ LABELS = {
 UNFAIR = [
     "NATS has no batches: in the first two workloads it appends single records, and the others "
     "append hundreds at once. Its `fast` and `atomic` modes were no faster in trials.",
-    "Unbatched, a producer has up to 500 records in flight with NATS, 32 with Quipu, 5 with Kafka.",
+    "Unbatched, a producer has up to 500 records in flight with NATS, 32 with Quipu. Kafka's has "
+    "only 5, and is left out.",
     "Kafka's documentation advises against syncing each append. Without it, Kafka can "
     "lose acknowledged records when all servers lose power.",
     "Kafka's servers have a heap of 1 GB, the default of its start script.",
