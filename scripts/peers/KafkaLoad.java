@@ -51,7 +51,6 @@ public final class KafkaLoad {
                     case "create" -> create(admin, topic);
                     case "produce" -> produce(Integer.parseInt(words[1]), rest);
                     case "end" -> end(admin, topic);
-                    case "latency" -> latency(servers, topic, Path.of(words[1]), words);
                     case "paced" -> paced(servers, topic, Path.of(words[1]), words);
                     case "consume" -> ConsumerPerformance.main(rest);
                     default -> throw new IllegalArgumentException(line);
@@ -104,29 +103,6 @@ public final class KafkaLoad {
         long end = admin.listOffsets(Map.of(partition, OffsetSpec.latest()))
             .partitionResult(partition).get().offset();
         System.out.println("end " + end);
-    }
-
-    /** Sends the next record when the one before it is acknowledged, and measures after a while. */
-    private static void latency(String servers, String topic, Path file, String[] words)
-            throws Exception {
-        long warm = System.nanoTime() + Long.parseLong(words[2]) * 1_000_000_000L;
-        long end = warm + Long.parseLong(words[3]) * 1_000_000_000L;
-        List<byte[]> values = values(file);
-        List<Long> nanos = new ArrayList<>();
-        try (KafkaProducer<byte[], byte[]> producer = producer(servers)) {
-            for (int number = 0; ; number++) {
-                byte[] value = values.get(number % values.size());
-                long started = System.nanoTime();
-                if (started >= end) {
-                    break;
-                }
-                producer.send(new ProducerRecord<>(topic, value)).get();
-                if (started >= warm) {
-                    nanos.add(System.nanoTime() - started);
-                }
-            }
-        }
-        tell(nanos);
     }
 
     /** Sends so many records a second, and measures from when each was due. */

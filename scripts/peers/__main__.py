@@ -87,8 +87,7 @@ def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="bench-peers", description=__doc__.split("\n")[0])
     add = parser.add_argument
     add("--repeat", type=bounded(1, 100), default=3, help="rounds; medians are told [%(default)s]")
-    # Less is unfair to servers that are compiled while they run.
-    add("--warmup", type=bounded(1, 600), default=10, help="seconds before each [%(default)s]")
+    add("--warmup", type=bounded(1, 600), default=3, help="seconds before each [%(default)s]")
     add("--seconds", type=bounded(1, 3600), default=10, help="seconds of each [%(default)s]")
     add(
         "--records",

@@ -8,6 +8,7 @@ import string
 import subprocess
 import threading
 import time
+from dataclasses import replace
 from pathlib import Path
 
 from processes import RUN_SECONDS_MAX, SERVERS, Failed, Servers
@@ -24,6 +25,9 @@ TOPIC = "peers"
 
 # Any cluster has one; this one is never met by another.
 CLUSTER_ID = "cXVpcHUtYmVuY2gtcGVlcg"
+
+# Less is unfair to programs that are compiled while they run.
+WARMUP_SECONDS_MIN = 10
 
 # Different values that the producers choose from.
 VALUES = 1_000
@@ -61,7 +65,8 @@ class Brokers:
     """Three servers that Kafka's own tools put load on."""
 
     # Its producer has five requests in flight, so without batches it measures only their latency.
-    leaves_out = ("single",)
+    # The fixed rate shows that, and each workload costs the start of four JVMs.
+    leaves_out = ("single", "latency")
 
     def __init__(self):
         java = need("java")
@@ -71,6 +76,7 @@ class Brokers:
         self._java = [java, "-cp", jars / "*"]
 
     def run(self, workload: Workload, times: Times, folder: Path) -> Figures:
+        times = replace(times, warmup=max(times.warmup, WARMUP_SECONDS_MIN))
         values = folder / "values"
         values.write_text("\n".join(random_values(workload.record_bytes)))
         ports = free_ports(3 * SERVERS)
@@ -78,8 +84,6 @@ class Brokers:
         with Servers(folder) as servers, Tools(self._java, addresses, values) as tools:
             self.start(servers, ports, tools)
             tools.ask("create")
-            if workload.kind == "latency":
-                return tools.latencies("latency", times)
             if workload.kind == "paced":
                 return tools.latencies("paced", times, PACE)
             if workload.kind == "read":
@@ -109,6 +113,7 @@ class Kafka(Brokers):
             "`log.flush.interval.messages=1`. Load by its own `ProducerPerformance` and "
             "`ConsumerPerformance` (Java), all producers in one JVM, `batch.size` 256 KiB; "
             f"{VALUES} random values of 64 different characters. "
+            f"The warm-up takes at least {WARMUP_SECONDS_MIN} s. "
             "Latencies by a loop around its producer, because its tools count whole milliseconds."
             if synced
             else "the same, with Kafka's default of no sync before the acknowledgement."
