@@ -42,18 +42,30 @@ async function consume(client, topic, groupId, groupProtocol) {
     stream?.close()
   })
   while (!stopping) {
-    const start = { mode: 'committed', fallbackMode: 'earliest', autocommit: true }
+    const start = { mode: 'committed', fallbackMode: 'earliest', autocommit: false }
     stream = await consumer.consume({ topics: [topic], ...start })
     try {
-      for await (const { partition, offset, key, value, headers } of stream) {
-        print(partition, offset, key, value, [...headers])
-      }
+      await printAndCommit(consumer, stream)
     } catch (error) {
       // A stream ends with the node that it reads from, and the next one goes on.
       console.error(error)
     }
   }
   await consumer.close()
+}
+
+// Its autocommit commits a fetch when it arrives, so a member that is killed would skip the rest.
+async function printAndCommit(consumer, stream) {
+  const printed = new Map()
+  for await (const message of stream) {
+    const { partition, offset, key, value, headers } = message
+    print(partition, offset, key, value, [...headers])
+    printed.set(partition, message)
+    if (stream.readableLength > 0) continue
+    const owned = consumer.assignments?.flatMap(({ partitions }) => partitions) ?? []
+    await Promise.all(owned.map(partition => printed.get(partition)?.commit()))
+    printed.clear()
+  }
 }
 
 const [verb, addresses, ...words] = process.argv.slice(2)
