@@ -6,6 +6,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files = [
         "quipu/v1/errors.proto",
         "quipu/v1/log.proto",
+        "quipu/v1/events.proto",
         "quipu/v1/groups.proto",
         "quipu/v1/admin.proto",
         "quipu/peer/v1/peer.proto",

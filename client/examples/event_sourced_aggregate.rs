@@ -1,11 +1,8 @@
 //! An event-sourced aggregate: load it by its key, decide, append if nobody was quicker.
 //!
-//! Each aggregate is a key of a topic that indexes its keys, so its events are found without those
-//! of others, and have a version. A command loads what is new, checks its rule against the state
-//! that the events add up to, and appends what follows from it on the condition that the version is
-//! still that of the state. Whoever loses the race loads what is new and decides again, so no
-//! update is lost and no rule is broken; what others do to other aggregates disturbs nobody. Needs
-//! a cluster; its addresses are the arguments, or 127.0.0.1:9400.
+//! A `Repository` does all three. A writer that loses the race loads what is new and decides again,
+//! so no update is lost and no rule is broken. Needs a cluster; its addresses are the arguments, or
+//! 127.0.0.1:9400.
 //!
 //! ```text
 //! cargo run -p quipu-client --example event_sourced_aggregate -- 127.0.0.1:9400
@@ -14,34 +11,63 @@
 #![allow(clippy::print_stdout, reason = "an example shows what it does")]
 #![allow(unreachable_pub, missing_docs, reason = "a test of the repository runs it, too")]
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Result, ensure};
+use bytes::Bytes;
 use quipu_client::{
-    AdminError, AppendError, AppendOptions, AppendRecord, Client, ClientConfig, KeyVersion,
-    NewTopic, ReadKeyOptions,
+    AdminError, Aggregate, Client, ClientConfig, ConsumedRecord, Moment, NewEvent, NewTopic,
+    Repository, RepositoryError, Snapshots,
 };
 
 const TOPIC: &str = "stock";
+const SNAPSHOTS: &str = "stock-snapshots";
 const KEY: &str = "warehouse-1/apples";
 const WRITERS: u64 = 16;
 const ORDERS_EACH: u64 = 5;
 const APPLES: i64 = 60;
 
-/// What is in stock, by its events up to a version. A real program would keep such a state now and
-/// then, and load only what came after it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Stock {
-    apples: i64,
-    /// Events of this aggregate.
-    version: u64,
-    /// Where all of them are.
-    partition: u32,
+pub struct Stock {
+    pub apples: i64,
 }
 
-/// What became of an order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Decision {
-    Taken,
+#[derive(Debug, thiserror::Error)]
+pub enum StockError {
+    #[error("the apples are sold out")]
     SoldOut,
+    #[error("its data is no number")]
+    Unreadable,
+}
+
+impl Aggregate for Stock {
+    type Error = StockError;
+
+    fn apply(&mut self, event: &ConsumedRecord) -> Result<(), StockError> {
+        self.apples += event.value.as_deref().and_then(number).ok_or(StockError::Unreadable)?;
+        Ok(())
+    }
+
+    fn snapshot(&self) -> Option<Bytes> {
+        Some(self.apples.to_string().into())
+    }
+
+    fn restored(&self, snapshot: &[u8]) -> Option<Stock> {
+        Some(Stock { apples: number(snapshot)? })
+    }
+}
+
+/// Its commands: each checks a rule, and says what follows.
+impl Stock {
+    fn fill_up(&self) -> Result<Vec<NewEvent>, StockError> {
+        let missing = APPLES - self.apples;
+        Ok(vec![NewEvent::new("/warehouse", "apples.delivered").json(missing.to_string())])
+    }
+
+    fn take_one(&self) -> Result<Vec<NewEvent>, StockError> {
+        if self.apples < 1 {
+            return Err(StockError::SoldOut);
+        }
+        Ok(vec![NewEvent::new("/shop", "apples.taken").json("-1")])
+    }
 }
 
 #[tokio::main]
@@ -56,81 +82,43 @@ async fn main() -> Result<()> {
 /// Sixteen writers at one aggregate.
 pub async fn run(nodes: Vec<String>) -> Result<()> {
     let client = Client::connect(ClientConfig::new(nodes)).await?;
-    let mut topic = NewTopic::new(TOPIC, 3);
-    topic.configs.insert("keys".to_owned(), "indexed".to_owned());
-    match client.admin().create_topic(topic).await {
-        Ok(_) | Err(AdminError::TopicExists { .. }) => {}
-        Err(error) => return Err(error.into()),
+    for name in [TOPIC, SNAPSHOTS] {
+        let mut topic = NewTopic::new(name, 3);
+        topic.configs.insert("keys".to_owned(), "indexed".to_owned());
+        match client.admin().create_topic(topic).await {
+            Ok(_) | Err(AdminError::TopicExists { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
     }
-    let before = load(&client, Stock::default()).await?;
-    let delivery = vec![event(APPLES - before.apples)];
-    client.append(TOPIC, before.partition, delivery, AppendOptions::default()).await?;
-    let delivered = load(&client, before).await?;
+    let snapshots = Snapshots { topic: SNAPSHOTS.into(), name: "stock-1".into(), every: 20 };
+    let stocks = Repository::new(&client, TOPIC, Stock::default()).with_snapshots(snapshots);
+    let delivered = stocks.execute(KEY, Stock::fill_up).await? + 1;
 
-    let writers = (0..WRITERS).map(|_| tokio::spawn(writer(client.clone())));
+    let writers = (0..WRITERS).map(|_| tokio::spawn(writer(stocks.clone())));
     let mut taken = 0;
     for writer in writers.collect::<Vec<_>>() {
         taken += writer.await??;
     }
-    let left = load(&client, Stock::default()).await?;
-    let events = left.version - delivered.version;
-    println!("{WRITERS} writers: {taken} apples taken, {events} events, {} left", left.apples);
+    let stock = stocks.load(KEY, Moment::Now).await?;
+    let (events, left) = (stock.version - delivered, stock.state.apples);
+    println!("{WRITERS} writers: {taken} apples taken, {events} events, {left} left");
     // A lost update would be an apple that two were given, or an event that is not there.
-    if events != taken || left.apples != APPLES - i64::try_from(taken)? || left.apples != 0 {
-        bail!("an update was lost");
-    }
+    ensure!(events == taken && i64::try_from(taken)? == APPLES && left == 0, "an update was lost");
     Ok(())
 }
 
 /// Orders one apple after the other. Answers how many it got.
-async fn writer(client: Client) -> Result<u64> {
-    let mut stock = Stock::default();
-    let mut taken = 0;
-    for _ in 0..ORDERS_EACH {
-        match take_one(&client, &mut stock).await? {
-            Decision::Taken => taken += 1,
-            Decision::SoldOut => break,
-        }
-    }
-    Ok(taken)
-}
-
-/// The command: load, decide, append on the condition that nothing came between.
-async fn take_one(client: &Client, stock: &mut Stock) -> Result<Decision> {
-    loop {
-        *stock = load(client, *stock).await?;
-        if stock.apples < 1 {
-            return Ok(Decision::SoldOut);
-        }
-        let condition = AppendOptions {
-            expect_versions: vec![KeyVersion::new(KEY, stock.version)],
-            ..AppendOptions::default()
-        };
-        match client.append(TOPIC, stock.partition, vec![event(-1)], condition).await {
-            Ok(_) => return Ok(Decision::Taken),
-            // Somebody was quicker with this aggregate.
-            Err(AppendError::VersionConflict { .. }) => {}
-            // `error.outcome()` tells whether it may have happened all the same; a real program
-            // would give each event an id and look for it before trying again.
+async fn writer(stocks: Repository<Stock>) -> Result<u64> {
+    for taken in 0..ORDERS_EACH {
+        match stocks.execute(KEY, Stock::take_one).await {
+            Ok(_) => {}
+            Err(RepositoryError::Refused(StockError::SoldOut)) => return Ok(taken),
             Err(error) => return Err(error.into()),
         }
     }
+    Ok(ORDERS_EACH)
 }
 
-/// The aggregate with all events that were acknowledged before this call, from where it was known.
-async fn load(client: &Client, known: Stock) -> Result<Stock> {
-    let new = ReadKeyOptions { after_version: known.version, ..ReadKeyOptions::default() };
-    let events = client.read_whole_key(TOPIC, KEY, new).await?;
-    let mut stock = Stock { partition: events.partition, ..known };
-    for event in events.records {
-        let value = event.record.value.context("an event without a value")?;
-        stock.apples += std::str::from_utf8(&value)?.parse::<i64>()?;
-        stock.version = event.version;
-    }
-    Ok(stock)
-}
-
-/// So many apples more, or fewer.
-fn event(apples: i64) -> AppendRecord {
-    AppendRecord { key: Some(KEY.into()), ..AppendRecord::new(apples.to_string()) }
+fn number(text: &[u8]) -> Option<i64> {
+    str::from_utf8(text).ok()?.parse().ok()
 }

@@ -41,7 +41,8 @@ pub struct Appended {
     /// Where it was appended.
     pub partition: u32,
     /// Offset of the first record. `None` for a repetition so old that its place is forgotten: it
-    /// was appended, once.
+    /// was appended, once. `None` too where a topic with `ids=unique` had taken some of the
+    /// records before, at other offsets; a [`Producer`](crate::Producer) tells that of each.
     pub base_offset: Option<u64>,
     /// Records appended, at offsets one after the other.
     pub record_count: u32,

@@ -104,7 +104,7 @@ impl Client {
     /// # Errors
     /// [`ConnectError::InvalidConfig`].
     pub fn group_consumer(&self, config: GroupConfig) -> Result<GroupConsumer, ConnectError> {
-        GroupConsumer::start(self.clone(), config)
+        GroupConsumer::start(self.clone(), config, None)
     }
 
     /// Group offsets.

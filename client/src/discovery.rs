@@ -142,6 +142,9 @@ impl Shared {
             .collect();
         let mut routing = self.routing();
         routing.learn_topic(&topic.topic, &topic.topic_id, &news, Instant::now());
+        if topic.configs.get("ids").is_some_and(|ids| ids == "unique") {
+            routing.learn_unique_ids(&topic.topic);
+        }
         let limit = topic.configs.get("max.batch.bytes").and_then(|bytes| bytes.parse().ok());
         if let Some(limit) = limit {
             routing.limit_batches(&topic.topic, limit);

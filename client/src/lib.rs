@@ -47,6 +47,11 @@
 //! leaving out or repeating a record; [`Groups`] remember how far an application has come. A
 //! [`GroupConsumer`] shares topics with the other members of a group.
 //!
+//! # Events
+//!
+//! [`Client::consumer_where`] has the nodes filter. A [`NewEvent`] has an id and knows its cause,
+//! [`Events`] finds and traces them, and a [`Repository`] loads and changes an [`Aggregate`].
+//!
 //! # Errors
 //!
 //! Each error says what happened ([`Code`]), whether it may have happened all the same
@@ -70,6 +75,7 @@
 //! a simulation can replay it.
 
 mod admin;
+mod aggregate;
 mod append;
 mod calls;
 mod client;
@@ -80,6 +86,7 @@ mod consumer;
 mod contacts;
 mod discovery;
 mod error;
+mod events;
 mod group;
 mod group_description;
 mod groups;
@@ -99,6 +106,7 @@ pub use admin::{
     NodeReport, NodeStatus, Partition, PlannedChange, RebalancePlan, Removal, Replica, ReplicaMove,
     ReplicaRole, Severity, Standing, Topic, TopicSummary, VoterLag,
 };
+pub use aggregate::{Aggregate, Loaded, Moment, Repository, RepositoryError, Snapshots};
 pub use append::{AppendOptions, Appended};
 pub use client::Client;
 pub use compression::Compression;
@@ -108,6 +116,7 @@ pub use error::{
     AdminError, AppendError, CallError, Code, ConnectError, ConsumeError, ErrorCode, GroupError,
     Outcome, ProduceError, ReadError,
 };
+pub use events::{Cause, Events, FindOptions, Found, NewEvent, Sought, Trace};
 pub use group::{
     CommitMode, GroupConfig, GroupConsumeError, GroupConsumer, Listener, PartitionEvent,
     ProcessError, ResetPolicy,
@@ -116,6 +125,6 @@ pub use group_description::{GroupDescription, GroupMember, PartitionLag};
 pub use groups::{GroupOffset, Groups, GroupsPage};
 pub use key::{KeyPage, KeyVersion, ReadKeyOptions, VersionedRecord};
 pub use producer::{Delivery, Producer, ProducerConfig, RecordMetadata};
-pub use quipu_batch::{Header, ProducerIdentity};
+pub use quipu_batch::{Envelope, Header, ProducerIdentity};
 pub use read::{FetchOptions, Fetched, Offsets, Position, ReadLevel};
 pub use record::{AppendRecord, ConsumedRecord, ProduceRecord, TopicPartition};

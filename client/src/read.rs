@@ -105,6 +105,8 @@ pub(crate) struct Place<'a> {
     /// Tells the topic from others that had or will have its name; empty: any.
     pub(crate) topic_id: &'a str,
     pub(crate) partition: u32,
+    /// Only the records that this wants.
+    pub(crate) filter: Option<&'a str>,
 }
 
 impl Client {
@@ -120,15 +122,24 @@ impl Client {
         offset: u64,
         options: FetchOptions,
     ) -> Result<Fetched, ReadError> {
+        self.fetch_at(Place { topic, topic_id: "", partition, filter: None }, offset, &options)
+            .await
+    }
+
+    pub(crate) async fn fetch_at(
+        &self,
+        place: Place<'_>,
+        offset: u64,
+        options: &FetchOptions,
+    ) -> Result<Fetched, ReadError> {
         let patience = self.shared.patience(true);
         let patience = Patience { deadline: patience.deadline + options.max_wait, ..patience };
-        let place = Place { topic, topic_id: "", partition };
-        self.fetch_patiently(place, offset, &options, patience).await
+        self.fetch_patiently(place, offset, options, patience).await
     }
 
     pub(crate) async fn fetch_patiently(
         &self,
-        Place { topic, topic_id, partition }: Place<'_>,
+        Place { topic, topic_id, partition, filter }: Place<'_>,
         offset: u64,
         options: &FetchOptions,
         patience: Patience,
@@ -150,6 +161,9 @@ impl Client {
             None => Target::Leader(topic.to_owned(), partition),
         };
         let patience = Patience { may_wait: options.max_wait, ..patience };
+        if let Some(filter) = filter {
+            return Box::pin(self.select(&target, patience, request, filter)).await;
+        }
         let answer = self
             .shared
             .call(&target, patience, |connection| connection.read(Read::Fetch(request.clone())))
@@ -218,7 +232,7 @@ pub(crate) fn log_client(channel: Channel) -> LogClient<Channel> {
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-fn out_of_range_or(error: CallError, offset: u64) -> ReadError {
+pub(crate) fn out_of_range_or(error: CallError, offset: u64) -> ReadError {
     let bounds = error
         .detail
         .as_ref()

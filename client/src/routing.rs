@@ -65,6 +65,7 @@ struct TopicRoute {
     leaders: Vec<Leader>,
     /// Greatest batch that it takes, as far as that is known.
     batch_bytes_max: Option<usize>,
+    ids_unique: bool,
     learned_at: Instant,
 }
 
@@ -74,6 +75,8 @@ pub(crate) struct Shape {
     pub(crate) partition_count: u32,
     /// `None`: not known.
     pub(crate) batch_bytes_max: Option<usize>,
+    /// An event without a key goes to the partition of its id.
+    pub(crate) ids_unique: bool,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -185,12 +188,19 @@ impl Routing {
             id: id.to_owned(),
             leaders: Vec::new(),
             batch_bytes_max: None,
+            ids_unique: false,
             learned_at: now,
         });
         if known.id != id {
             // Deleted and created again: nothing known of the old one holds.
             let id = id.to_owned();
-            *known = TopicRoute { id, leaders: Vec::new(), batch_bytes_max: None, learned_at: now };
+            *known = TopicRoute {
+                id,
+                leaders: Vec::new(),
+                batch_bytes_max: None,
+                ids_unique: false,
+                learned_at: now,
+            };
         }
         known.learned_at = now;
         let count = partitions.iter().filter_map(|news| index_of(news.partition)).max();
@@ -210,6 +220,13 @@ impl Routing {
     pub(crate) fn limit_batches(&mut self, topic: &str, bytes_max: usize) {
         if let Some(route) = self.topics.get_mut(topic) {
             route.batch_bytes_max = Some(bytes_max);
+        }
+    }
+
+    /// The topic takes each event id once, as a node says.
+    pub(crate) fn learn_unique_ids(&mut self, topic: &str) {
+        if let Some(route) = self.topics.get_mut(topic) {
+            route.ids_unique = true;
         }
     }
 
@@ -236,7 +253,11 @@ impl Routing {
     pub(crate) fn shape(&self, topic: &str) -> Option<Shape> {
         let route = self.topics.get(topic)?;
         let partition_count = u32::try_from(route.leaders.len()).unwrap_or(u32::MAX);
-        Some(Shape { partition_count, batch_bytes_max: route.batch_bytes_max })
+        Some(Shape {
+            partition_count,
+            batch_bytes_max: route.batch_bytes_max,
+            ids_unique: route.ids_unique,
+        })
     }
 
     /// Tells the topic from an earlier or a later one of its name. `None`: the topic is not known.

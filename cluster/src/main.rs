@@ -14,6 +14,7 @@ mod deliveries;
 mod demo;
 mod failure;
 mod first_steps;
+mod folded;
 mod input;
 mod interrupts;
 mod json_fault;

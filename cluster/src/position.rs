@@ -100,7 +100,7 @@ fn parse_number(text: &str) -> Result<u64, PositionError> {
 }
 
 /// Times without a zone are UTC, so that a script means the same on every machine.
-fn parse_time(text: &str, now: Timestamp) -> Result<Timestamp, PositionError> {
+pub(crate) fn parse_time(text: &str, now: Timestamp) -> Result<Timestamp, PositionError> {
     let refused = |why: String| PositionError(format!("`{text}` is not a time: {why}"));
     if is_number(text) {
         let ms: i64 = text.parse().map_err(|_| refused("too large".to_owned()))?;

@@ -8,6 +8,7 @@
 //! placement says who holds what.
 
 mod demands;
+mod events;
 mod settling;
 
 use std::cell::RefCell;
@@ -26,6 +27,7 @@ use crate::history::{Answer, Call};
 use crate::nemesis::LeaderBoard;
 use crate::plan::Plan;
 use crate::violation::Violation;
+use crate::workload::events::Stories;
 use crate::workload::{Attendance, Phase, TOPIC, Worker};
 use crate::world::Census;
 
@@ -59,6 +61,8 @@ pub struct Operator {
     pub others: Attendance,
     /// Those that consume what is left, when all nodes are back.
     pub last_members: Attendance,
+    /// What the clients of events share, if there are such.
+    pub stories: Option<Stories>,
     /// Where it complains.
     pub complaints: Complaints,
 }
@@ -92,6 +96,9 @@ impl Operator {
             let nodes = self.leaders.replicas(partition);
             let surveys = nodes.into_iter().map(|node| self.survey(&client, node, partition));
             join_all(surveys).await.into_iter().collect::<Result<Vec<()>, _>>()?;
+        }
+        if let Some(stories) = &self.stories {
+            Box::pin(events::demand_all(&client, stories)).await?;
         }
         self.look_at_groups(&client, plan.topic.partitions).await
     }

@@ -16,6 +16,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::nemesis::{Fault, FaultPlan, upgrade_story};
+use crate::workload::events::EventsPlan;
 pub use draw::Draw;
 pub use schedule::{FaultChoice, UnknownFault};
 pub use versions::{Pair, Side, Versions};
@@ -63,6 +64,9 @@ pub struct Plan {
     /// Clients that change aggregates, each event on the condition of its key's version.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub aggregates: u32,
+    /// Clients that append, search and filter events.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub events: Option<EventsPlan>,
     /// Somebody creates and deletes topics, and appends to them.
     pub churns_topics: bool,
     /// By time.
@@ -174,6 +178,8 @@ pub enum Workload {
     Aggregates,
     /// Most of them speak Kafka's protocol.
     Kafka,
+    /// Above all, they append, search and filter events.
+    Events,
 }
 
 impl Workload {
@@ -184,6 +190,7 @@ impl Workload {
             Workload::Groups => " --workload groups",
             Workload::Aggregates => " --workload aggregates",
             Workload::Kafka => " --workload kafka",
+            Workload::Events => " --workload events",
         }
     }
 }
@@ -236,6 +243,7 @@ impl Plan {
             groups: Vec::new(),
             kafka: KafkaPlan::default(),
             aggregates: 0,
+            events: None,
             churns_topics,
             faults,
             stay_dead,
@@ -245,6 +253,7 @@ impl Plan {
             Workload::Groups => plan.with_groups(&mut rng),
             Workload::Aggregates => Self { aggregates: rng.u32(3..=6), ..plan },
             Workload::Kafka => plan.with_kafka(&mut rng),
+            Workload::Events => plan.with_events(&mut rng),
         };
         plan.with_versions(wishes)
     }
@@ -292,6 +301,15 @@ impl Plan {
         self.churns_topics = false;
         self.faults.retain(|it| it.fault.name() != "retention");
         self
+    }
+
+    /// The same cluster and faults, with few other clients beside those of events.
+    fn with_events(mut self, rng: &mut fastrand::Rng) -> Self {
+        self.producers.truncate(1);
+        (self.readers, self.consumers, self.committers) = (1, 0, 1);
+        let checkpoint_bytes = draw::log_uniform(rng, 500, 30_000);
+        let retention_bytes = rng.bool().then(|| draw::log_uniform(rng, 2_000, 200_000));
+        Self { events: Some(EventsPlan { checkpoint_bytes, retention_bytes }), ..self }
     }
 
     /// The same cluster and faults, with Kafka clients beside a few of our own. They consume in

@@ -13,7 +13,7 @@ use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 use tokio::sync::watch;
 
-use crate::checkers::{check_all, serves_after_healing};
+use crate::checkers::{check_all, events_are_found, serves_after_healing};
 use crate::effects;
 use crate::history::Recorder;
 use crate::log_lines::{LineNotes, LogLines};
@@ -24,6 +24,7 @@ use crate::plan::{KafkaPlan, Plan};
 use crate::report::{self, Finding, Report};
 use crate::trace::Trace;
 use crate::violation::{LevelViolation, Violation};
+use crate::workload::events::Stories;
 use crate::workload::{
     Attendance, Phase, Worker, aggregates, consume, groups, kafka, members, orders, produce, read,
     storm, topics,
@@ -69,6 +70,11 @@ pub fn run(options: &RunOptions) -> io::Result<Report> {
     let history = stage.recorder.history();
     let mut violations = stage.complaints.take();
     violations.extend(check_all(&Observations::of(&history)));
+    if let Some(Stories { ledger, .. }) = &stage.stories {
+        let ledger = ledger.borrow();
+        faults.count("answers of indexes and filters", ledger.claims.len() as u64);
+        violations.extend(events_are_found::check(&ledger));
+    }
     if let Some(healed) = stage.healed {
         for healing in operator::healings(plan, &stage.reach.leaders, healed) {
             violations.extend(serves_after_healing::check(&history, &healing));
@@ -109,6 +115,7 @@ struct Stage {
     reach: Reach,
     recorder: Recorder,
     complaints: Complaints,
+    stories: Option<Stories>,
     /// When the faults were over.
     healed: Option<Duration>,
 }
@@ -122,6 +129,7 @@ impl Stage {
             reach: Reach::default(),
             recorder,
             complaints: Complaints::default(),
+            stories: plan.events.map(Stories::new),
             healed: None,
         };
         stage.with_clients(plan)
@@ -151,6 +159,7 @@ impl Stage {
             running: self.world.census(),
             others: attendance,
             last_members,
+            stories: self.stories.clone(),
             complaints: self.complaints.clone(),
         };
         self.world.add_client("operator", operator.run(plan.clone()));
@@ -192,6 +201,7 @@ impl Stage {
             all.push(self.reach.clients.live(&name, lives).boxed_local());
         }
         all.extend(self.kafka_tasks(plan, workers));
+        all.extend(self.event_tasks(plan, workers));
         for (number, group) in (1..).zip(groups) {
             let worker = workers.hire(self, plan, &format!("committer-{number}"));
             all.push(groups::commit(worker, group.clone()).boxed_local());
@@ -247,6 +257,23 @@ impl Stage {
             let worker = workers.hire(self, plan, "kafka-fetcher");
             let groups = kafka_groups(plan).map(|(group, _)| group).collect();
             all.push(kafka::members::look(worker, groups).boxed_local());
+        }
+        all
+    }
+
+    /// Two clients of each kind that works with events.
+    fn event_tasks(&self, plan: &Plan, workers: &mut Workers) -> Vec<LocalBoxFuture<'static, ()>> {
+        let mut all: Vec<LocalBoxFuture<'static, ()>> = Vec::new();
+        for (number, stories) in (1..=2).zip(self.stories.iter().cycle().cloned()) {
+            let mut hire = |kind| workers.hire(self, plan, &format!("event-{kind}-{number}"));
+            all.push(stories.clone().append(hire("producer")).boxed_local());
+            all.push(stories.clone().ask(hire("reader")).boxed_local());
+            if stories.plan.retention_bytes.is_none() {
+                let worker = hire("member");
+                let name = worker.process.clone();
+                let lives = move |life| stories.clone().consume(worker.reborn(life));
+                all.push(self.reach.clients.live(&name, lives).boxed_local());
+            }
         }
         all
     }

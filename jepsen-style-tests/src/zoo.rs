@@ -35,6 +35,8 @@ pub enum Habitat {
     Groups(&'static str),
     /// The same, with clients that speak Kafka's protocol.
     Kafka(&'static str),
+    /// The same, with clients that append, search and filter events.
+    Events(&'static str),
     /// Power cuts at every write and sync of one node (`quipu-sim cuts`).
     Cuts,
 }
@@ -63,6 +65,7 @@ pub const CHECKS: &[(&str, &[&str])] = &[
     ("group_offsets_are_a_register", &["commit-misjudged", "group-offset-disorder"]),
     ("group_partitions_have_one_owner", &["two-owners"]),
     ("groups_deliver_everything", &["never-delivered"]),
+    ("events_are_found", &["id-twice", "event-invented", "event-left-out"]),
     ("replicas_agree", &["replicas-differ", "batches-differ"]),
     ("metadata_agrees", &["metadata-differ"]),
     ("levels_are_kept", &["finalized-too-early", "refused-wrongly", "used-too-early"]),
@@ -107,7 +110,7 @@ macro_rules! specimens {
     };
 }
 
-use Habitat::{Cuts, Groups, Kafka, Seeds};
+use Habitat::{Cuts, Events, Groups, Kafka, Seeds};
 
 specimens! {
     AckBeforeSync: "durable", ["acked_appends_survive", "raft_safety"],
@@ -169,6 +172,8 @@ specimens! {
     FrameOfEarlierLife: "durable", [CUTS], Cuts, true;
     LivingSegmentReused: "durable", [CUTS], Cuts, true;
     PlacesBeforeValues: "durable", [CUTS], Cuts, true;
+    MergeKeepsPlaces: "found", ["events_are_found"], Events("none"), true;
+    IdsNotStored: "once", ["events_are_found"], Events("power-cut-all"), true;
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! The example of an event-sourced aggregate, run against a real node: of sixteen writers at one
-//! aggregate none overwrites another. It checks that itself, and fails where an update was lost.
+//! The client library's aggregates and events against a real node. The two examples check
+//! themselves, and fail where an update was lost or counted twice.
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
 
@@ -7,13 +7,115 @@
 #[expect(dead_code, reason = "its main is not called")]
 mod event_sourced_aggregate;
 
+#[path = "../../client/examples/read_model.rs"]
+#[expect(dead_code, reason = "its main is not called")]
+mod read_model;
+
 mod one_node;
 
+use std::time::Duration;
+
+use event_sourced_aggregate::Stock;
 use one_node::OneNode;
+use quipu_client::{
+    AppendOptions, AppendRecord, Client, ClientConfig, CommitMode, FetchOptions, GroupConfig,
+    Header, Moment, NewEvent, NewTopic, Repository, Snapshots,
+};
+use tokio::time::{sleep, timeout};
+
+const SOON: Duration = Duration::from_secs(30);
+
+async fn with_topics(names: &[&str]) -> (OneNode, Client) {
+    let node = OneNode::start().await;
+    let client = Client::connect(ClientConfig::new([node.address.clone()])).await.unwrap();
+    for name in names {
+        create(&client, name).await;
+    }
+    (node, client)
+}
+
+async fn create(client: &Client, name: &str) {
+    let configs = ["keys", "events"].map(|it| (it.to_owned(), "indexed".to_owned())).into();
+    client.admin().create_topic(NewTopic { configs, ..NewTopic::new(name, 1) }).await.unwrap();
+}
+
+async fn append(client: &Client, topic: &str, record: impl Into<AppendRecord>, count: usize) {
+    client.append(topic, 0, vec![record.into(); count], AppendOptions::default()).await.unwrap();
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sixteen_writers_at_one_aggregate_lose_no_update() {
     let node = OneNode::start().await;
     event_sourced_aggregate::run(vec![node.address.clone()]).await.unwrap();
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_read_model_counts_each_event_once_through_a_restart_and_a_rebuild() {
+    let node = OneNode::start().await;
+    read_model::run(vec![node.address.clone()]).await.unwrap();
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_is_used_only_for_its_own_topic_and_up_to_its_version() {
+    let (node, client) = with_topics(&["stock", "kept"]).await;
+    let snapshots = Snapshots { topic: "kept".into(), name: "1".into(), every: 5 };
+    let stocks = Repository::new(&client, "stock", Stock::default()).with_snapshots(snapshots);
+    let load = async |at| {
+        let loaded = stocks.load("k", at).await.unwrap();
+        (loaded.state.apples, loaded.snapshot_version)
+    };
+    let apples = |count: &'static str| NewEvent::new("/", "apples").subject("k").json(count);
+    append(&client, "stock", apples("1"), 8).await;
+    assert_eq!(load(Moment::Version(6)).await, (6, 6));
+    assert_eq!(load(Moment::Now).await, (8, 6));
+    assert_eq!([load(Moment::Version(5)).await, load(Moment::Time(0)).await], [(5, 0), (0, 0)]);
+
+    let kept = client.fetch("kept", 0, 0, FetchOptions::default()).await.unwrap().records.remove(0);
+    let headers = [kept.headers, vec![Header::new("snapshot-version", "9")]].concat();
+    let ahead = AppendRecord { key: kept.key, headers, ..AppendRecord::new("99") };
+    append(&client, "kept", ahead, 1).await;
+    assert_eq!(load(Moment::Now).await, (8, 8));
+
+    client.admin().delete_topic("stock").await.unwrap();
+    create(&client, "stock").await;
+    append(&client, "stock", apples("2"), 9).await;
+    assert_eq!(load(Moment::Now).await, (18, 9));
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_group_commits_what_its_filter_skips_and_a_handler_links_what_it_appends() {
+    let (node, client) = with_topics(&["orders", "bills"]).await;
+    let trace = "4bf92f3577b34da6a3ce929d0e0e4736";
+    let placed = NewEvent::new("/shop", "placed").id("o-1");
+    append(&client, "orders", placed.header("traceparent", format!("00-{trace}-1-01")), 1).await;
+    let commit = CommitMode::AfterProcessing(Duration::from_millis(20));
+    let config = GroupConfig { commit, ..GroupConfig::new("billing", ["orders"]) };
+    let mut member = client.group_consumer_where("type == 'placed'", config).unwrap();
+    let skipped = async {
+        for end in [101, 201] {
+            append(&client, "orders", NewEvent::new("/shop", "looked"), 100).await;
+            let offsets = async || client.groups().fetch("billing", &[]).await;
+            while !offsets().await.iter().flatten().any(|it| it.offset == end) {
+                sleep(Duration::from_millis(20)).await;
+            }
+        }
+    };
+    let bill = async |_| {
+        append(&client, "bills", NewEvent::new("/billing", "billed"), 1).await;
+        anyhow::Ok(())
+    };
+    timeout(SOON, Box::pin(member.process(1, skipped, bill))).await.unwrap().unwrap();
+    for id in ["o-1", trace] {
+        let story = client.events().await.unwrap().trace(id, 10).await.unwrap();
+        let [bill, _] = story.records() else { panic!("{story:?}") };
+        let links = bill.envelope();
+        assert_eq!([links.cause, links.correlation], [Some(&b"o-1"[..]); 2]);
+        assert_eq!(links.trace(), Some(trace.as_bytes()));
+    }
+    let wrong = client.fetch_where(("orders", 0), 0, "1 + typ", FetchOptions::default()).await;
+    assert!(wrong.unwrap_err().to_string().contains("filter: line 1, column 5"));
     node.stop().await;
 }

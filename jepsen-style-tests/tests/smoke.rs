@@ -38,6 +38,12 @@ fn kafka_clients_lose_nothing_either() {
     clean_sweep(&["--seed", "41", "--runs", "2", "--workload", "kafka"]);
 }
 
+#[test]
+fn indexes_and_filters_leave_nothing_out() {
+    let text = clean_sweep(&["--seed", "51", "--runs", "2", "--workload", "events"]);
+    assert!(count_of(&text, "answers of indexes and filters") > 0, "{text}");
+}
+
 /// A missing fsync shows only where these happen, and they are rare unless asked for.
 #[test]
 fn nothing_is_lost_when_most_nodes_lose_what_they_had_not_synced() {

@@ -249,15 +249,23 @@ pub(crate) enum DiskReader {
     Consensus,
     /// Whoever reads records.
     Client,
+    /// The filters of clients, which take a processor instead of the disk.
+    Filter,
+    /// Event indexes, which are made in the background.
+    Index,
 }
 
 impl DiskReader {
     fn places(self) -> &'static Semaphore {
         static CONSENSUS: Semaphore = Semaphore::const_new(limits::DISK_READS_MAX);
         static CLIENT: Semaphore = Semaphore::const_new(limits::DISK_READS_MAX);
+        static FILTER: Semaphore = Semaphore::const_new(limits::FILTERS_AT_WORK_MAX);
+        static INDEX: Semaphore = Semaphore::const_new(limits::INDEXERS_AT_WORK_MAX);
         match self {
             Self::Consensus => &CONSENSUS,
             Self::Client => &CLIENT,
+            Self::Filter => &FILTER,
+            Self::Index => &INDEX,
         }
     }
 }

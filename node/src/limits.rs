@@ -6,7 +6,11 @@
 //! [`crate::config::NodeConfig`], and here is only how far it may be moved.
 
 use std::ops::RangeInclusive;
+mod events;
+
 use std::time::Duration;
+
+pub use self::events::*;
 
 use quipu_batch::BATCH_BYTES_MAX;
 use quipu_proto::MESSAGE_BYTES_MAX;
@@ -224,6 +228,12 @@ pub const KAFKA_ROOM_LOOK: Duration = Duration::from_millis(20);
 pub const KAFKA_AHEAD_BYTES_MAX: usize = 4 << 20;
 /// How long a client that looks for its group's coordinator waits for an election.
 pub const KAFKA_COORDINATOR_WITHIN: Duration = Duration::from_secs(3);
+
+/// How long an answer to Metadata waits for elections that are under way.
+pub const KAFKA_LEADERS_WITHIN: Duration = Duration::from_secs(2);
+
+/// Between two looks at them.
+pub const KAFKA_LEADERS_LOOK: Duration = Duration::from_millis(20);
 /// Least time for an append: by less, clients only mean that they don't wait.
 pub const KAFKA_APPEND_WITHIN_MIN: Duration = Duration::from_secs(1);
 

@@ -54,6 +54,9 @@ pub fn last_words(words: &str) {
 /// Makes every panic of this process, in whatever task or thread, log itself and abort.
 pub fn abort_on_panic() {
     panic::set_hook(Box::new(|panic| {
+        if quipu_cel::catches_panics() {
+            return tracing::debug!(%panic, "a filter has failed");
+        }
         log_panic(panic);
         process::abort();
     }));

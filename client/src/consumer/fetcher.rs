@@ -45,6 +45,7 @@ pub(crate) struct Fetcher {
     pub(crate) is_of_group: bool,
     /// Since when the topic is not there, or since it was last reported.
     pub(crate) gone: Option<Gone>,
+    pub(crate) filter: Option<Arc<str>>,
 }
 
 #[derive(Clone, Copy)]
@@ -85,6 +86,7 @@ impl Fetcher {
             topic: &self.topic,
             topic_id: self.topic_id.as_deref().unwrap_or_default(),
             partition: self.partition,
+            filter: self.filter.as_deref(),
         };
         let patience = self.patience();
         let fetched = self.client.fetch_patiently(place, wanted.offset, &options, patience).await;
@@ -93,7 +95,7 @@ impl Fetcher {
             Ok(_) if self.is_another_topic() => self.begin_anew(wanted).await,
             Ok(fetched) => {
                 self.gone = None;
-                let is_empty = fetched.records.is_empty();
+                let is_empty = fetched.next_offset == wanted.offset;
                 self.slot.put(wanted, fetched);
                 if is_empty && begun_at.elapsed() < max_wait / 2 {
                     // A node that does not wait would be asked without end.

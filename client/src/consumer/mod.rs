@@ -72,6 +72,8 @@ pub struct Consumer {
     is_of_group: bool,
     /// Topics of which new partitions are read, too.
     whole: Vec<WholeTopic>,
+    /// Only the records that this wants are read.
+    filter: Option<Arc<str>>,
 }
 
 /// Where to begin in a partition.
@@ -97,12 +99,18 @@ impl Consumer {
             teller: Teller::nobody(),
             is_of_group: false,
             whole: Vec::new(),
+            filter: None,
         })
     }
 
     /// As a member of a group has it.
     pub(crate) fn of_group(self) -> Consumer {
         Consumer { is_of_group: true, ..self }
+    }
+
+    /// BEFORE any partition is assigned.
+    pub(crate) fn with_filter(self, filter: Option<&str>) -> Consumer {
+        Consumer { filter: filter.map(Arc::from), ..self }
     }
 
     /// Calls `tell` where a partition does not hold the next offset and reading goes on elsewhere:
@@ -193,6 +201,7 @@ impl Consumer {
 
     fn begin(&self, Found { place, offset, topic_id }: Found) -> Assigned {
         let slot = Slot::new(offset, Arc::clone(&self.news), Arc::clone(&self.share));
+        slot.place().set_filtered(self.filter.is_some());
         let slot = Arc::new(slot);
         let fetcher = Fetcher {
             client: self.client.clone(),
@@ -204,6 +213,7 @@ impl Consumer {
             topic_id,
             is_of_group: self.is_of_group,
             gone: None,
+            filter: self.filter.clone(),
         };
         let fetcher = tokio::spawn(fetcher.run()).abort_handle();
         Assigned { place, slot, fetcher }

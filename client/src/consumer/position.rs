@@ -26,6 +26,8 @@ pub(crate) struct Place {
     jumps: u64,
     high_watermark: Option<u64>,
     paused: bool,
+    /// Answers lack the records that a filter does not want.
+    filtered: bool,
     state: State,
 }
 
@@ -91,6 +93,7 @@ impl Place {
             jumps: 0,
             high_watermark: None,
             paused: false,
+            filtered: false,
             state: State::Reading,
         }
     }
@@ -102,6 +105,10 @@ impl Place {
         self.fetch_next = offset;
         self.jumps += 1;
         self.state = State::Reading;
+    }
+
+    pub(crate) fn set_filtered(&mut self, filtered: bool) {
+        self.filtered = filtered;
     }
 
     pub(crate) fn set_paused(&mut self, paused: bool) {
@@ -130,6 +137,7 @@ impl Place {
         }
         let expected = self.fetch_next;
         let found = fetched.records.first().map_or(fetched.next_offset, |first| first.offset);
+        let found = if self.filtered { wanted.offset } else { found };
         if found != expected {
             return Err(ReadError::Gap { expected, found });
         }

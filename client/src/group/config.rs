@@ -150,3 +150,11 @@ impl GroupConfig {
         }
     }
 }
+
+/// Manual commits are never due.
+pub(super) fn commit_interval(mode: CommitMode) -> Duration {
+    match mode {
+        CommitMode::AfterProcessing(interval) | CommitMode::Auto(interval) => interval,
+        CommitMode::Manual => Duration::from_secs(365 * 24 * 60 * 60),
+    }
+}

@@ -27,6 +27,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 use self::commits::Commits;
+use self::config::commit_interval;
 use self::errands::{Beginning, Done, Errands};
 use self::heart::Heart;
 use self::membership::{Assigned, Membership};
@@ -87,9 +88,10 @@ impl GroupConsumer {
     pub(crate) fn start(
         client: Client,
         config: GroupConfig,
+        filter: Option<&str>,
     ) -> Result<GroupConsumer, ConnectError> {
         config.validate()?;
-        let consumer = client.consumer(config.consumer.clone())?.of_group();
+        let consumer = client.consumer(config.consumer.clone())?.of_group().with_filter(filter);
         let said = v1::GroupHeartbeatRequest {
             group: config.group.clone(),
             member_id: format!("{:032x}", client.shared.fork_rng().u128(..)),
@@ -487,12 +489,4 @@ fn is_lost(error: &CallError) -> bool {
         ErrorCode::PartitionNotOwned,
     ];
     codes.map(Code::Server).contains(&error.code())
-}
-
-/// Manual commits are never due.
-fn commit_interval(mode: CommitMode) -> Duration {
-    match mode {
-        CommitMode::AfterProcessing(interval) | CommitMode::Auto(interval) => interval,
-        CommitMode::Manual => Duration::from_secs(365 * 24 * 60 * 60),
-    }
 }

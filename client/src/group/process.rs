@@ -42,6 +42,8 @@ pub enum ProcessError<E> {
 pub(super) struct Work {
     /// The next record to handle.
     done: AtomicU64,
+    /// The offset after the last one.
+    end: u64,
     /// End after the record at work.
     halted: AtomicBool,
 }
@@ -177,7 +179,8 @@ impl GroupConsumer {
         let place = TopicPartition { topic: first.topic.clone(), partition: first.partition };
         // It is assigned, or it would not have been given.
         self.consumer.pause(&place.topic, place.partition).ok()?;
-        let work = Work { done: AtomicU64::new(first.offset), halted: AtomicBool::new(false) };
+        let end = records.last()?.offset + 1;
+        let work = Work { done: AtomicU64::new(first.offset), end, halted: AtomicBool::new(false) };
         let work = Arc::new(work);
         self.at_work.insert(place.clone(), Arc::clone(&work));
         Some((place, work))
@@ -188,7 +191,7 @@ impl GroupConsumer {
         let work = self.at_work.remove(&place)?;
         self.commits.done(&place, work.done());
         let TopicPartition { topic, partition } = place;
-        if self.consumer.position(&topic, partition).is_some_and(|at| at != work.done()) {
+        if work.done() < work.end {
             // The rest is given again, to this member or to the next owner. An offset needs no
             // look-up, so this can't fail.
             let again = StartAt::Offset(work.done());
@@ -221,7 +224,7 @@ where
             break;
         }
         let offset = record.offset;
-        if let Err(error) = handle(record).await {
+        if let Err(error) = record.as_cause().during(async { handle(record).await }).await {
             return Ended { place, failed: Some((offset, error)) };
         }
         work.done.store(offset + 1, Ordering::Release);

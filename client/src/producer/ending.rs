@@ -117,11 +117,12 @@ impl Listener {
             Told::Split(_) => unreachable!("followed above, and told once"),
         };
         let answer = &appended.answer;
+        let own = usize::try_from(self.index).ok().and_then(|index| answer.offsets.get(index));
         Some(Ok(RecordMetadata {
             topic: appended.topic.to_string(),
             partition: appended.partition,
-            offset: answer.base_offset.map(|base| base + u64::from(self.index)),
-            duplicate: answer.duplicate,
+            offset: own.copied().or(answer.base_offset.map(|base| base + u64::from(self.index))),
+            duplicate: answer.duplicate || answer.repeats.binary_search(&self.index).is_ok(),
             timestamp_ms: self.timestamp_ms,
             leader_epoch: answer.leader_epoch,
         }))

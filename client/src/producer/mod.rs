@@ -81,7 +81,7 @@ pub struct RecordMetadata {
     /// Its place. `None` for a repetition so old that its place is forgotten: it was appended,
     /// once.
     pub offset: Option<u64>,
-    /// An earlier attempt had been appended already.
+    /// An earlier attempt had been appended already, or an event with its id.
     pub duplicate: bool,
     /// The timestamp it was sent with, milliseconds since 1970.
     pub timestamp_ms: i64,
@@ -154,7 +154,7 @@ impl Producer {
             asked.await?;
             shape = self.client.shared.shape(&record.topic, *deadline).await?;
         }
-        let Shape { partition_count, batch_bytes_max } = shape;
+        let Shape { partition_count, batch_bytes_max, .. } = shape;
         if let Some(partition) = record.partition.filter(|wanted| *wanted >= partition_count) {
             return Err(ProduceError::UnknownPartition {
                 topic: record.topic,
@@ -168,7 +168,7 @@ impl Producer {
         let entering = Entering {
             topic: &record.topic,
             partition_count,
-            partition: record.partition,
+            partition: record.partition.or_else(|| partition_of_id(&record, shape)),
             batch_bytes_max,
             record: Record {
                 timestamp_ms,
@@ -263,4 +263,13 @@ impl Drop for Handle {
         self.intake.batcher().flush();
         self.intake.wake.notify_one();
     }
+}
+
+/// Where an event without a key goes if its topic takes each id once.
+fn partition_of_id(record: &ProduceRecord, shape: Shape) -> Option<u32> {
+    if !shape.ids_unique || record.key.is_some() {
+        return None;
+    }
+    let id = quipu_batch::Envelope::of(record.headers[..].into()).id?;
+    Some(quipu_batch::partition_of_key(id, shape.partition_count))
 }

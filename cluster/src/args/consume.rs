@@ -21,6 +21,9 @@ pub(crate) struct ConsumeArgs {
     /// Name of the group
     #[arg(short, long, value_name = "G")]
     pub(crate) group: String,
+    #[arg(short = 'w', long = "where", value_name = "FILTER", value_parser = super::events::filter,
+        help = super::events::FILTER_HELP)]
+    pub(crate) filter: Option<String>,
     /// Leave after N records
     #[arg(short = 'n', long, value_name = "N")]
     pub(crate) count: Option<u64>,

@@ -13,6 +13,9 @@ pub(crate) struct DemoArgs {
     /// CloudEvents to append, one per line [default: 12,134 built-in flight events]
     #[arg(long, value_name = "FILE")]
     pub(crate) data: Option<PathBuf>,
+    /// Only print the built-in events, to try other commands with them
+    #[arg(long, conflicts_with = "data")]
+    pub(crate) print_events: bool,
     /// How long to append, in seconds
     #[arg(long, value_name = "S", default_value_t = 12,
         value_parser = clap::value_parser!(u64).range(3..=3_600))]

@@ -6,6 +6,7 @@ mod bench;
 mod cluster;
 mod consume;
 mod demo;
+mod events;
 mod group;
 mod node;
 mod partition;
@@ -21,13 +22,14 @@ use clap::{Parser, Subcommand, ValueEnum};
 
 pub(crate) use append::{AppendArgs, CompressionArg, InputArg};
 pub(crate) use bench::{
-    AppendBenchArgs, BatchArgs, BenchCommand, DiskBenchArgs, FailoverBenchArgs, FaultArg,
-    GroupsBenchArgs, IdleBenchArgs, LatencyBenchArgs, OperateBenchArgs, PayloadArg, ReadBenchArgs,
-    ReadMode, StageArgs, TimeArgs, TopicArgs, ValueArgs,
+    AppendBenchArgs, BatchArgs, BenchCommand, DiskBenchArgs, EventsBenchArgs, FailoverBenchArgs,
+    FaultArg, GroupsBenchArgs, IdleBenchArgs, LatencyBenchArgs, OperateBenchArgs, PayloadArg,
+    ReadBenchArgs, ReadMode, StageArgs, TimeArgs, TopicArgs, ValueArgs,
 };
 pub(crate) use cluster::{ClusterCommand, DownArgs, UpArgs};
 pub(crate) use consume::ConsumeArgs;
 pub(crate) use demo::DemoArgs;
+pub(crate) use events::{FoldArgs, GetArgs, SearchArgs, SpanArgs, StateArgs, TraceArgs};
 pub(crate) use group::{CommitArgs, GroupCommand, LagArgs, SeekArgs};
 pub(crate) use node::{NodeCommand, WaitArgs};
 pub(crate) use partition::{Before, PartitionCommand};
@@ -99,7 +101,7 @@ pub(crate) enum OutputForm {
     Table,
     /// One JSON object per line, with stable keys
     Json,
-    /// For `read` and `consume`: each record as the CloudEvent that was appended
+    /// For `read`, `consume` and `get`: each record as the CloudEvent that was appended
     Cloudevents,
 }
 
@@ -117,6 +119,13 @@ pub(crate) enum Command {
     Append(AppendArgs),
     Read(ReadArgs),
     Consume(ConsumeArgs),
+    Get(GetArgs),
+    Trace(TraceArgs),
+    State(StateArgs),
+    /// List the versions of a key, and what each event changed
+    History(SpanArgs),
+    /// Show what changed in a key's state between two moments, and by which event
+    Diff(SpanArgs),
     /// Show and change consumer groups
     #[command(subcommand)]
     Group(GroupCommand),

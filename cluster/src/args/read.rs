@@ -22,6 +22,9 @@ pub(crate) struct ReadArgs {
     /// With --key: read only records after this version
     #[arg(long, value_name = "VERSION", requires = "key", default_value_t = 0)]
     pub(crate) after_version: u64,
+    #[arg(short = 'w', long = "where", value_name = "FILTER", value_parser = super::events::filter,
+        help = super::events::FILTER_HELP)]
+    pub(crate) filter: Option<String>,
     /// Where to start
     #[arg(long, value_name = "POSITION", default_value = "earliest", allow_hyphen_values = true,
         value_parser = position::parse_now, long_help = format!(

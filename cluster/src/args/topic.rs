@@ -26,8 +26,8 @@ pub(crate) enum TopicCommand {
     /// Add partitions to a topic
     ///
     /// You can't remove them later. New records of a key may go to another partition than its older
-    /// ones, so that a reader may get them in another order. Topics with keys=indexed keep their
-    /// partitions.
+    /// ones, so that a reader may get them in another order. Topics with keys=indexed or
+    /// ids=unique keep their partitions.
     Partitions {
         /// Name of the topic
         topic: String,

@@ -4,12 +4,13 @@
 //! - `stage`: the cluster that is measured, by default one that lives as long as the run;
 //! - `load`, `steady`, `pace`, `chunk`, `payload`: producers, when they send, and what;
 //! - `meter`: what is counted; `sample`: what it costs;
-//! - `append`, `read`, `failover`, `groups`, `operate`, `idle`, `disk`: what each bench does;
+//! - `append`, `read`, `failover`, `groups`, `operate`, `idle`, `disk`, `events`: the benches;
 //! - `figure`, `report`, `plot`: what is told.
 
 mod append;
 mod chunk;
 mod disk;
+mod events;
 mod failover;
 pub(crate) mod figure;
 mod groups;
@@ -51,6 +52,7 @@ async fn run_one(global: &GlobalArgs, command: BenchCommand) -> anyhow::Result<(
         BenchCommand::Latency(args) => append::run_latency(global, &args).await,
         BenchCommand::Read(args) => read::run(global, &args).await,
         BenchCommand::Failover(args) => failover::run(global, &args).await,
+        BenchCommand::Events(args) => events::run(global, &args).await,
         BenchCommand::Idle(args) => idle::run(global, &args).await,
         BenchCommand::Disk(args) => disk::run(global, &args).await,
         BenchCommand::Groups(args) => groups::run(global, &args).await,

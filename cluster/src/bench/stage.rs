@@ -110,6 +110,18 @@ impl Stage {
         }
     }
 
+    /// Bytes of RocksDB's sorted files on the node that has most. Entries are not among them.
+    pub(super) fn table_bytes(&self) -> anyhow::Result<u64> {
+        let Some(folder) = &self.folder else { return Ok(0) };
+        let mut most = 0;
+        for node in self.nodes() {
+            let files = std::fs::read_dir(ClusterDir::new(folder.path()).data_dir(node.node_id))?;
+            let tables = files.flatten().filter(|it| it.path().extension() == Some("sst".as_ref()));
+            most = most.max(tables.filter_map(|it| Some(it.metadata().ok()?.len())).sum());
+        }
+        Ok(most)
+    }
+
     /// A client with connections of its own.
     pub(super) async fn client(&self) -> anyhow::Result<Client> {
         let addresses = match &self.cluster {

@@ -195,6 +195,9 @@ async fn append_all(
     let tally = if is_settled { deliveries.finish().await } else { deliveries.cut().await };
     bar.finish_and_clear();
     report(global, &tally.summary(started.elapsed()))?;
+    if tally.repeated > 0 {
+        note(&format!("in the log already, and not appended again: {}", grouped(tally.repeated)));
+    }
     match end {
         End::Interrupted => {
             if records.given > 0 {

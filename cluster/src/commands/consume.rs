@@ -36,7 +36,10 @@ pub(super) async fn run(global: &GlobalArgs, args: ConsumeArgs) -> anyhow::Resul
         consumer: ConsumerConfig { out_of_range: args.on_gap.into(), ..Default::default() },
         ..GroupConfig::new(&args.group, &args.topics)
     };
-    let mut consumer = client.group_consumer(config)?;
+    let mut consumer = match &args.filter {
+        Some(filter) => client.group_consumer_where(filter, config)?,
+        None => client.group_consumer(config)?,
+    };
     consumer.on_missed(|missed| note(&missed.to_string()));
     let reader = PipeReader::of_stdout();
     let ended = tokio::select! {

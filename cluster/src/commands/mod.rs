@@ -14,7 +14,9 @@ mod partition;
 mod printer;
 mod read;
 mod rebalance;
+mod state;
 mod topic;
+mod trace;
 mod upgrade;
 
 use anyhow::Context as _;
@@ -31,24 +33,22 @@ use crate::output::reader::PipeReader;
 /// Does what the command line says.
 pub(crate) async fn run(cli: Cli) -> anyhow::Result<()> {
     let Cli { global, command } = cli;
-    let prints_records = matches!(command, Command::Read(_) | Command::Consume(_));
+    let prints_records =
+        matches!(command, Command::Read(_) | Command::Consume(_) | Command::Get(_));
     if global.output == OutputForm::Cloudevents && !prints_records {
-        return usage("-o cloudevents is only for `quipu read` and `quipu consume`");
+        return usage("-o cloudevents is only for `quipu read`, `consume` and `get`");
     }
     match command {
         Command::Cluster(command) => Box::pin(cluster::run(&global, command)).await,
         Command::Upgrade(command) => Box::pin(upgrade::run(&global, command)).await,
         Command::Topic(command) => Box::pin(topic::run(&global, command)).await,
         Command::Append(args) => Box::pin(append::run(&global, args)).await,
-        Command::Read(args) => {
-            let reader = PipeReader::of_stdout();
-            tokio::select! {
-                biased;
-                ended = Box::pin(read::run(&global, args)) => ended,
-                // Also while no record comes, as with --follow.
-                () = reader.gone() => Err(PipeClosed.into()),
-            }
-        }
+        Command::Read(args) => while_read(Box::pin(read::run(&global, args))).await,
+        Command::Get(args) => Box::pin(trace::get(&global, args)).await,
+        Command::Trace(args) => while_read(Box::pin(trace::trace(&global, args))).await,
+        Command::State(args) => Box::pin(state::state(&global, args)).await,
+        Command::History(args) => Box::pin(state::history(&global, args)).await,
+        Command::Diff(args) => Box::pin(state::diff(&global, args)).await,
         Command::Consume(args) => Box::pin(consume::run(&global, args)).await,
         Command::Group(command) => Box::pin(group::run(&global, command)).await,
         Command::Partition(command) => Box::pin(partition::run(&global, command)).await,
@@ -58,6 +58,16 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Demo(args) => Box::pin(demo::run(&global, args)).await,
         Command::Completions { shell } => completions::run(shell),
         Command::Man { folder } => man::run(&folder),
+    }
+}
+
+/// Runs a command until nobody reads what it prints, also while it prints nothing.
+async fn while_read(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+    let reader = PipeReader::of_stdout();
+    tokio::select! {
+        biased;
+        ended = command => ended,
+        () = reader.gone() => Err(PipeClosed.into()),
     }
 }
 

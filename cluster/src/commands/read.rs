@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use futures::{StreamExt as _, TryStreamExt as _};
+use quipu_cel::{Event, Filter};
 use quipu_client::{
     Client, ConsumedRecord, Consumer, ConsumerConfig, FetchOptions, ReadError, ReadKeyOptions,
     ReadLevel, StartAt,
@@ -82,6 +83,7 @@ async fn read_key(
         partition,
         node: args.node,
     };
+    let filter = args.filter.as_deref().map(Filter::new).transpose()?;
     while !printer.is_done() {
         let read = client.read_key(&args.topic, key.to_owned(), options.clone()).await;
         let page = read.map_err(|error| match error {
@@ -90,7 +92,13 @@ async fn read_key(
             )),
             other => other.into(),
         })?;
-        printer.print_versioned(&page.records)?;
+        for versioned in &page.records {
+            let event = Event { partition: page.partition, record: versioned.record.view() };
+            let verdict = filter.as_ref().map(|filter| filter.judge(&event)).transpose()?;
+            if verdict.is_none_or(|verdict| verdict.is_wanted) {
+                printer.print_versioned(std::slice::from_ref(versioned))?;
+            }
+        }
         printer.flush()?;
         let Some(after_version) = page.next_after() else { break };
         options.after_version = after_version;
@@ -130,6 +138,7 @@ async fn read_to_end(
                 max_wait: FETCH_WAIT,
                 node: args.node,
             },
+            filter: args.filter.clone(),
             on_gap: args.on_gap,
             queue: queue.clone(),
         };
@@ -213,6 +222,7 @@ struct Reader {
     partition: u32,
     range: Range<u64>,
     options: FetchOptions,
+    filter: Option<String>,
     on_gap: OnGap,
     queue: mpsc::Sender<Vec<ConsumedRecord>>,
 }
@@ -223,7 +233,14 @@ impl Reader {
         let mut progress_at = Instant::now();
         while next < self.range.end {
             let options = self.options.clone();
-            let fetched = self.client.fetch(&self.topic, self.partition, next, options).await;
+            let fetched = match &self.filter {
+                Some(filter) => {
+                    self.client
+                        .fetch_where((&self.topic, self.partition), next, filter, options)
+                        .await
+                }
+                None => self.client.fetch(&self.topic, self.partition, next, options).await,
+            };
             let fetched = match fetched {
                 Err(ReadError::OffsetOutOfRange { log_start_offset, .. })
                     if self.on_gap == OnGap::Start && log_start_offset > next =>
@@ -239,7 +256,7 @@ impl Reader {
                 }
                 fetched => fetched?,
             };
-            if fetched.records.is_empty() {
+            if fetched.next_offset == next {
                 if progress_at.elapsed() > PROGRESS_TIMEOUT {
                     bail!(
                         "node {} has been at offset {next} of {}/{} for {} s; the end is {}",
@@ -271,12 +288,16 @@ async fn follow(
     partitions: &[u32],
     mut printer: Printer,
 ) -> anyhow::Result<()> {
-    let mut consumer: Consumer = client.consumer(ConsumerConfig {
+    let config = ConsumerConfig {
         level: level(args.level.unwrap_or(LevelArg::Committed)),
         node: args.node,
         out_of_range: args.on_gap.into(),
         ..Default::default()
-    })?;
+    };
+    let mut consumer: Consumer = match &args.filter {
+        Some(filter) => client.consumer_where(filter, config)?,
+        None => client.consumer(config)?,
+    };
     consumer.on_missed(|missed| note(&missed.to_string()));
     let mut assignment = Vec::with_capacity(partitions.len());
     for partition in partitions {

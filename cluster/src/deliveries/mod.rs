@@ -64,6 +64,8 @@ impl Future for Sent {
 pub(crate) struct Tally {
     pub(crate) records: u64,
     pub(crate) acked: u64,
+    /// Those of them that were in the log already.
+    pub(crate) repeated: u64,
     /// By partition: smallest and largest offset acknowledged.
     pub(crate) partitions: BTreeMap<u32, OffsetSpan>,
     pub(crate) latencies: Latencies,
@@ -231,6 +233,7 @@ impl Tally {
         Tally {
             records: 0,
             acked: 0,
+            repeated: 0,
             partitions: BTreeMap::new(),
             latencies: Latencies::new(),
             any_unknown: false,
@@ -242,6 +245,7 @@ impl Tally {
         match result {
             Ok(metadata) => {
                 self.acked += 1;
+                self.repeated += u64::from(metadata.duplicate);
                 self.latencies.record(latency);
                 if let Some(offset) = metadata.offset {
                     let span = self

@@ -33,10 +33,15 @@ pub(crate) struct Event {
     pub(crate) record: EventRecord,
 }
 
+/// The built-in events, one a line.
+pub(super) fn flights() -> anyhow::Result<Vec<u8>> {
+    zstd::decode_all(FLIGHTS).context("the flights that are built in are damaged")
+}
+
 /// Reads the events of `file`, or the flights.
 pub(crate) fn load(file: Option<&Path>) -> anyhow::Result<Vec<Event>> {
     let text = match file {
-        None => zstd::decode_all(FLIGHTS).context("the flights that are built in are damaged")?,
+        None => flights()?,
         Some(file) => {
             std::fs::read(file).with_context(|| format!("can't read {}", file.display()))?
         }

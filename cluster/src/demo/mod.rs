@@ -47,6 +47,9 @@ const VIOLATIONS_SHOWN: usize = 20;
 
 /// Runs the demo. Whatever happens, its nodes are stopped and their data deleted.
 pub(crate) async fn run(global: &GlobalArgs, args: DemoArgs) -> anyhow::Result<()> {
+    if args.print_events {
+        return crate::output::print(&events::flights()?);
+    }
     let mut interrupts = Interrupts::listen()?;
     tokio::select! {
         ended = Box::pin(run_to_verdict(global, args)) => ended,

@@ -11,6 +11,7 @@ mod lines;
 mod printed;
 mod recipe;
 mod source;
+pub(crate) mod text_file;
 
 use std::fmt;
 

@@ -3,9 +3,11 @@
 //! All of stdout goes through here, so that a reader who closes the pipe (`quipu read t | head`)
 //! ends the command quietly instead of with an error.
 
+pub(crate) mod event;
 pub(crate) mod live;
 pub(crate) mod reader;
 pub(crate) mod record;
+pub(crate) mod story;
 pub(crate) mod table;
 pub(crate) mod template;
 

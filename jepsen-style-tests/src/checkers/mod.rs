@@ -45,6 +45,7 @@ pub mod conditions_hold;
 pub mod consumers_leave_nothing_out;
 pub mod differential;
 pub mod ends_are_not_from_the_future;
+pub mod events_are_found;
 pub mod exhaustive;
 pub mod generated;
 pub mod group_offsets_are_a_register;

@@ -205,6 +205,7 @@ impl Violation {
                 "metadata differ: nodes {a} and {b} have applied the log up to index {index} and \
                  made different metadata of it"
             ),
+            Self::Told { what, .. } => f.write_str(what),
             Self::Level(violation) => fmt::Display::fmt(violation, f),
             Self::Raft(violation) => fmt::Display::fmt(violation, f),
             Self::NotServing { what } => {

@@ -6,6 +6,7 @@
 pub mod aggregates;
 pub mod consume;
 mod controls;
+pub mod events;
 pub mod groups;
 pub mod kafka;
 pub mod members;

@@ -102,6 +102,7 @@ impl Visit {
             Habitat::Seeds(faults) => self.run_seeds(faults, Workload::Mixed, &mut verdict)?,
             Habitat::Groups(faults) => self.run_seeds(faults, Workload::Groups, &mut verdict)?,
             Habitat::Kafka(faults) => self.run_seeds(faults, Workload::Kafka, &mut verdict)?,
+            Habitat::Events(faults) => self.run_seeds(faults, Workload::Events, &mut verdict)?,
             Habitat::Cuts => cut(&mut verdict)?,
         }
         verdict.took = started.elapsed();
@@ -217,6 +218,7 @@ fn table(verdicts: &[Verdict]) -> String {
             Habitat::Seeds(faults) => faults.to_owned(),
             Habitat::Groups(faults) => format!("{faults}; groups"),
             Habitat::Kafka(faults) => format!("{faults}; Kafka clients"),
+            Habitat::Events(faults) => format!("{faults}; events"),
             Habitat::Cuts => "every write and sync of one node".to_owned(),
         };
         table.add_row([

@@ -16,7 +16,7 @@ use crate::codec::{DecodeError, Reader, Writer};
 use crate::ids::{InvalidName, NodeVersion};
 
 /// What this build reads and writes.
-pub const SUPPORTED: FeatureRange = FeatureRange { min: FeatureLevel(1), max: FeatureLevel(3) };
+pub const SUPPORTED: FeatureRange = FeatureRange { min: FeatureLevel(1), max: FeatureLevel(4) };
 
 /// Every level this build knows, from the first.
 pub const LEVELS: &[LevelNotes] = &[
@@ -33,6 +33,11 @@ pub const LEVELS: &[LevelNotes] = &[
         adds: "Kafka clients and their groups, records compressed by gzip or snappy, more \
                partitions for a topic, deleting a partition's first records, entries that are \
                written to disk once",
+    },
+    LevelNotes {
+        level: FeatureLevel(4),
+        release: "0.3",
+        adds: "indexes of events, unique event ids",
     },
 ];
 
@@ -78,6 +83,9 @@ impl FeatureLevel {
 
     /// A node keeps new entries in segment files, not in RocksDB.
     pub const SEGMENTS: FeatureLevel = FeatureLevel(3);
+
+    /// Topics may index their events, and take each event id once.
+    pub const EVENTS: FeatureLevel = FeatureLevel(4);
 
     /// Appends two bytes.
     pub fn write(self, writer: &mut Writer) {

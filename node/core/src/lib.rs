@@ -19,6 +19,7 @@
 //! - [`zoo`]: bugs on purpose, in builds of their own.
 
 pub mod codec;
+pub mod event_index;
 pub mod features;
 pub mod groups;
 pub mod ids;

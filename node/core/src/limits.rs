@@ -32,6 +32,10 @@ pub const BATCH_RECORDS_MAX: u32 = 1_000_000;
 /// forgotten. Chosen: 35 MB of memory on each replica, and a checkpoint of 20 MB, which still
 /// travels in one message.
 pub const KEYS_MAX: usize = 500_000;
+/// Event ids that one partition remembers where each is taken once; beyond them the oldest batch is
+/// forgotten before its time. Chosen as [`KEYS_MAX`] is: 30 to 60 MB of memory on each replica.
+pub const IDS_MAX: usize = 500_000;
+
 /// Versions that one append may expect.
 pub const EXPECTED_VERSIONS_MAX: usize = 1_000;
 /// Records of one batch whose keys can stand beside it; all that a batch may have.

@@ -4,17 +4,19 @@
 //! full set of values, so that a change of a default never changes an existing topic.
 
 mod cleanup;
+mod events;
+mod stored;
 
 use std::fmt;
 
 pub use self::cleanup::CleanupPolicy;
+pub use self::events::EventSettings;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::features::FeatureLevel;
 use crate::partition::LadderLimits;
 use crate::partition::retention::Retention;
 
 const NO_LIMIT: i64 = -1;
-const KEYS_WORDS: [&str; 2] = ["none", "indexed"];
 const DAY_MS: i64 = 24 * 60 * 60 * 1_000;
 const MIB: i64 = 1024 * 1024;
 
@@ -35,6 +37,8 @@ pub struct TopicConfig {
     pub keys_indexed: bool,
     /// `cleanup.policy`: whether retention deletes records at all. Default: yes.
     pub cleanup: CleanupPolicy,
+    /// `events`, `ids`, `ids.window.ms`.
+    pub events: EventSettings,
 }
 
 impl Default for TopicConfig {
@@ -45,6 +49,7 @@ impl Default for TopicConfig {
             ladder: LadderLimits::default(),
             keys_indexed: false,
             cleanup: CleanupPolicy::default(),
+            events: EventSettings::default(),
         }
     }
 }
@@ -66,6 +71,12 @@ pub enum Setting {
     Keys,
     /// `cleanup.policy`: the number of a [`CleanupPolicy`].
     CleanupPolicy,
+    /// `events`: none (0) or indexed (1).
+    Events,
+    /// `ids`: any (0) or unique (1).
+    Ids,
+    /// `ids.window.ms`.
+    IdsWindowMs,
 }
 
 /// A new value for one setting; made by [`parse_changes`], which checks the bounds.
@@ -102,7 +113,7 @@ pub enum ConfigError {
 
 impl Setting {
     /// All of them, in the order they are shown.
-    pub const ALL: [Setting; 7] = [
+    pub const ALL: [Setting; 10] = [
         Setting::RetentionMs,
         Setting::RetentionBytes,
         Setting::MaxBatchBytes,
@@ -110,6 +121,9 @@ impl Setting {
         Setting::CheckpointMs,
         Setting::Keys,
         Setting::CleanupPolicy,
+        Setting::Events,
+        Setting::Ids,
+        Setting::IdsWindowMs,
     ];
 
     /// Those that the first feature level has.
@@ -132,6 +146,9 @@ impl Setting {
             Setting::CheckpointMs => "checkpoint.ms",
             Setting::Keys => "keys",
             Setting::CleanupPolicy => "cleanup.policy",
+            Setting::Events => "events",
+            Setting::Ids => "ids",
+            Setting::IdsWindowMs => "ids.window.ms",
         }
     }
 
@@ -145,6 +162,7 @@ impl Setting {
     #[must_use]
     pub fn is_fixed(self) -> bool {
         matches!(self, Setting::CheckpointBytes | Setting::CheckpointMs | Setting::Keys)
+            || matches!(self, Setting::Ids | Setting::IdsWindowMs)
     }
 
     /// Its number in stored commands.
@@ -157,6 +175,9 @@ impl Setting {
             Setting::CheckpointMs => 5,
             Setting::Keys => 6,
             Setting::CleanupPolicy => 7,
+            Setting::Events => 8,
+            Setting::Ids => 9,
+            Setting::IdsWindowMs => 10,
         }
     }
 
@@ -166,8 +187,8 @@ impl Setting {
             Setting::RetentionMs | Setting::RetentionBytes => (NO_LIMIT, i64::MAX),
             Setting::MaxBatchBytes => (128, BATCH_BYTES_MAX),
             Setting::CheckpointBytes => (1, 1024 * 1024 * MIB),
-            Setting::CheckpointMs => (1, 365 * DAY_MS),
-            Setting::Keys => (0, 1),
+            Setting::CheckpointMs | Setting::IdsWindowMs => (1, 365 * DAY_MS),
+            Setting::Keys | Setting::Events | Setting::Ids => (0, 1),
             Setting::CleanupPolicy => (0, 3),
         }
     }
@@ -175,7 +196,8 @@ impl Setting {
     /// The values of a setting that has words for them, in the order of their numbers.
     fn words(self) -> &'static [&'static str] {
         match self {
-            Setting::Keys => &KEYS_WORDS,
+            Setting::Keys | Setting::Events => &["none", "indexed"],
+            Setting::Ids => &["any", "unique"],
             Setting::CleanupPolicy => &CleanupPolicy::WORDS,
             _ => &[],
         }
@@ -195,7 +217,7 @@ impl Setting {
     }
 
     fn is_time(self) -> bool {
-        matches!(self, Setting::RetentionMs | Setting::CheckpointMs)
+        matches!(self, Setting::RetentionMs | Setting::CheckpointMs | Setting::IdsWindowMs)
     }
 
     fn parse(self, text: &str) -> Option<i64> {
@@ -312,58 +334,11 @@ impl TopicConfig {
     #[must_use]
     pub fn known_since(&self) -> FeatureLevel {
         match (self.cleanup, self.keys_indexed) {
+            _ if self.events != EventSettings::default() => FeatureLevel::EVENTS,
             (CleanupPolicy::Delete, false) => FeatureLevel::FIRST,
             (CleanupPolicy::Delete, true) => FeatureLevel::KEY_INDEX,
             _ => FeatureLevel::KAFKA,
         }
-    }
-
-    /// Appends the settings that came with [`FeatureLevel::KAFKA`]: one byte.
-    pub fn write_cleanup(&self, writer: &mut Writer) {
-        writer.u8(self.cleanup.number());
-    }
-
-    /// Reads what [`TopicConfig::write_cleanup`] wrote.
-    pub fn read_cleanup(&mut self, reader: &mut Reader) -> Result<(), DecodeError> {
-        let policy = CleanupPolicy::from_number(reader.u8()?);
-        self.cleanup = policy.ok_or_else(|| reader.invalid("there is no such cleanup policy"))?;
-        Ok(())
-    }
-
-    /// Appends the settings that came with [`FeatureLevel::KEY_INDEX`]: one byte.
-    pub fn write_keys(&self, writer: &mut Writer) {
-        writer.bool(self.keys_indexed);
-    }
-
-    /// Reads what [`TopicConfig::write_keys`] wrote.
-    pub fn read_keys(&mut self, reader: &mut Reader) -> Result<(), DecodeError> {
-        self.keys_indexed = reader.bool()?;
-        Ok(())
-    }
-
-    /// Appends the values of all settings that the first feature level has.
-    ///
-    /// # Panics
-    /// If a value is out of its bounds: no replica could read it again.
-    pub fn write(&self, writer: &mut Writer) {
-        for setting in Setting::FIRST {
-            let value = self.value(setting);
-            assert!(setting.allows(value), "{setting} = {value}");
-            writer.i64(value);
-        }
-    }
-
-    /// Reads what [`TopicConfig::write`] wrote.
-    pub fn read(reader: &mut Reader) -> Result<TopicConfig, DecodeError> {
-        let mut config = TopicConfig::default();
-        for setting in Setting::FIRST {
-            let value = reader.i64()?;
-            if !setting.allows(value) {
-                return Err(reader.invalid("a setting is out of its bounds"));
-            }
-            config.set(ConfigChange { setting, value });
-        }
-        Ok(config)
     }
 
     fn value(&self, setting: Setting) -> i64 {
@@ -376,6 +351,9 @@ impl TopicConfig {
             Setting::CheckpointMs => signed(self.ladder.ms),
             Setting::Keys => i64::from(self.keys_indexed),
             Setting::CleanupPolicy => i64::from(self.cleanup.number()),
+            Setting::Events => i64::from(self.events.indexed),
+            Setting::Ids => i64::from(self.events.ids_unique),
+            Setting::IdsWindowMs => signed(self.events.ids_window_ms),
         }
     }
 
@@ -394,6 +372,9 @@ impl TopicConfig {
             Setting::CheckpointBytes => self.ladder.bytes = value.expect(in_bounds),
             Setting::CheckpointMs => self.ladder.ms = value.expect(in_bounds),
             Setting::Keys => self.keys_indexed = value == Some(1),
+            Setting::Events => self.events.indexed = value == Some(1),
+            Setting::Ids => self.events.ids_unique = value == Some(1),
+            Setting::IdsWindowMs => self.events.ids_window_ms = value.expect(in_bounds),
             Setting::CleanupPolicy => {
                 let number = value.and_then(|number| u8::try_from(number).ok());
                 self.cleanup = number.and_then(CleanupPolicy::from_number).expect(in_bounds);
@@ -407,6 +388,7 @@ impl ConfigChange {
     #[must_use]
     pub fn known_since(self) -> FeatureLevel {
         match self.setting {
+            _ if self.is_about_events() => FeatureLevel::EVENTS,
             Setting::CleanupPolicy => FeatureLevel::KAFKA,
             Setting::Keys => FeatureLevel::KEY_INDEX,
             _ => FeatureLevel::FIRST,
@@ -493,7 +475,7 @@ mod tests {
         let error = parse("retention.hours", "1").expect_err("no such setting").to_string();
         let text = "unknown setting \"retention.hours\"; known are retention.ms, \
                     retention.bytes, max.batch.bytes, checkpoint.bytes, checkpoint.ms, keys, \
-                    cleanup.policy";
+                    cleanup.policy, events, ids, ids.window.ms";
         assert_eq!(error, text);
     }
 
@@ -570,6 +552,7 @@ mod tests {
                 ladder: LadderLimits { bytes: ladder.0, ms: ladder.1 },
                 keys_indexed,
                 cleanup,
+                events: EventSettings::default(),
             };
             let mut writer = Writer::default();
             config.write(&mut writer);

@@ -126,6 +126,10 @@ bugs! {
         "a deletion counts the entries beside it as dead, so a segment is reused while they live";
     PlacesBeforeValues: "places-before-values",
         "the places of entries become rows, and may be flushed, before the entries are synced";
+    MergeKeepsPlaces: "merge-keeps-places",
+        "a merge of an event index keeps the places that events had in their own runs";
+    IdsNotStored: "ids-not-stored",
+        "a replica that starts again, or from a checkpoint, knows no event id from before";
 }
 
 /// Whether this process has the bug.

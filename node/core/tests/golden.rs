@@ -12,19 +12,23 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use node_core::codec::DecodeError;
+use node_core::event_index::{Catalog, Page};
 use node_core::groups::{GroupCommand, GroupTable};
 use node_core::metadata::{MetadataCommand, MetadataOutcome, MetadataState};
-use node_core::partition::{IndexRecord, KeyTable, LogCommand, PartitionState};
+use node_core::partition::{IdRow, IndexRecord, KeyTable, LogCommand, PartitionState};
 
 /// Reads bytes and writes them again.
 type Again = fn(Bytes) -> Result<Bytes, DecodeError>;
 
-const AGAIN: [(&str, Again); 8] = [
+const AGAIN: [(&str, Again); 11] = [
     ("log-command", |bytes| LogCommand::decode(bytes).map(|it| it.encode())),
     ("group-command", |bytes| GroupCommand::decode(bytes).map(|it| it.encode())),
     ("metadata-command", |bytes| MetadataCommand::decode(bytes).map(|it| it.encode())),
     ("metadata-outcome", |bytes| MetadataOutcome::decode(bytes).map(|it| it.encode())),
     ("index-record", |bytes| IndexRecord::decode(bytes).map(|it| it.encode())),
+    ("id-row", |bytes| IdRow::decode(bytes).map(|it| it.encode())),
+    ("event-page", |bytes| Page::decode(bytes).map(|it| it.encode())),
+    ("event-catalog", |bytes| Catalog::decode(bytes).map(|it| it.encode())),
     ("key-table", |bytes| KeyTable::decode(bytes).map(|it| it.encode())),
     ("group-snapshot", |bytes| GroupTable::decode_snapshot(bytes).map(|it| it.encode_snapshot())),
     ("metadata-snapshot", |bytes| {

@@ -7,7 +7,7 @@
 //! - `admission`: room for calls, taken before they are read; `serving`: the health service;
 //! - `log`: appending and reading; `append_stream`, `read_stream`, `follow`: many of them on one
 //!   stream;
-//! - `groups`: consumer groups;
+//! - `events`: filters and searches; `groups`: consumer groups;
 //! - `admin`: topics, cluster, replicas;
 //! - `convert`: generated types to ours and back; `status`: refusals to public errors.
 //!
@@ -18,6 +18,7 @@ mod admin;
 mod admission;
 mod append_stream;
 mod convert;
+mod events;
 mod follow;
 mod groups;
 mod log;
@@ -31,6 +32,7 @@ use std::sync::Arc;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _};
 use quipu_proto::v1::admin_server::AdminServer;
+use quipu_proto::v1::events_server::EventsServer;
 use quipu_proto::v1::groups_server::GroupsServer;
 use quipu_proto::v1::log_server::LogServer;
 use quipu_proto::{DESCRIPTORS, MESSAGE_BYTES_MAX};
@@ -40,6 +42,7 @@ use tonic_health::pb::health_server::HealthServer;
 
 use self::admin::AdminService;
 use self::admission::Admission;
+use self::events::EventsService;
 use self::groups::GroupsService;
 use self::log::LogService;
 pub(crate) use self::serve::serve;
@@ -64,11 +67,15 @@ pub(super) fn services(door: Arc<Door>) -> Routes {
     let log = LogServer::new(LogService(door.clone()))
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    let events = EventsServer::new(EventsService(door.clone()))
+        .max_decoding_message_size(limits::EVENTS_REQUEST_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let groups = GroupsServer::new(GroupsService(door.clone()))
         .max_decoding_message_size(limits::GROUPS_REQUEST_BYTES_MAX);
     let admin = AdminServer::new(AdminService(door.clone()))
         .max_decoding_message_size(limits::ADMIN_REQUEST_BYTES_MAX);
     let routes = Routes::new(admission.over(log))
+        .add_service(admission.over(events))
         .add_service(admission.over(groups))
         .add_service(admission.over(admin))
         .add_service(HealthServer::new(Serving(door)));
@@ -85,6 +92,7 @@ fn with_reflection(routes: Routes) -> Routes {
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
             // What nodes call of each other is nobody else's business.
             .with_service_name(LogServer::<LogService>::NAME)
+            .with_service_name(EventsServer::<EventsService>::NAME)
             .with_service_name(GroupsServer::<GroupsService>::NAME)
             .with_service_name(AdminServer::<AdminService>::NAME)
             .with_service_name(HealthServer::<Serving>::NAME)

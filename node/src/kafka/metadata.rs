@@ -39,20 +39,39 @@ pub(super) async fn answer(
         Some(topics) if may_create => with_new(door, &member, metadata, topics).await,
         _ => metadata,
     };
-    let topics = match wanted {
+    let look = || match &wanted {
         None => metadata.topics().iter().map(|it| found(&member, &metadata, it)).collect(),
         Some(topics) => {
-            let topics = topics.into_iter();
-            topics.map(|it| describe(&member, &metadata, it.name, it.topic_id)).collect()
+            let topics = topics.iter();
+            topics.map(|it| describe(&member, &metadata, it.name.clone(), it.topic_id)).collect()
         }
     };
-    let nodes = metadata.members().filter_map(|(uuid, node)| broker(&member, uuid, node));
+    // Some producers fail a record for good if they are told that its partition has no leader, or
+    // one that is not among the brokers.
+    let deadline = Instant::now() + limits::KAFKA_LEADERS_WITHIN;
+    let (brokers, topics) = loop {
+        // BEFORE the leaders, of which one may be found dead meanwhile.
+        let brokers = metadata.members().filter_map(|(uuid, node)| broker(&member, uuid, node));
+        let (brokers, topics): (Vec<_>, Vec<_>) = (brokers.collect(), look());
+        if !topics.iter().any(is_electing) || Instant::now() >= deadline {
+            break (brokers, topics);
+        }
+        tokio::time::sleep(limits::KAFKA_LEADERS_LOOK).await;
+    };
     response
-        .with_brokers(nodes.collect())
+        .with_brokers(brokers)
         .with_cluster_id(Some(StrBytes::from_string(member.cluster_id().to_string())))
         // Whichever node is asked has what it can't do itself done by another.
         .with_controller_id(broker_id(member.label().0))
         .with_topics(without_ids(topics, version))
+}
+
+/// Whether a partition has no leader, but enough live replicas to elect one.
+fn is_electing(topic: &MetadataResponseTopic) -> bool {
+    topic.partitions.iter().any(|partition| {
+        partition.error_code == ResponseError::LeaderNotAvailable.code()
+            && 2 * partition.isr_nodes.len() > partition.replica_nodes.len()
+    })
 }
 
 /// The node's number among brokers. Who serves Kafka clients has one that fits.

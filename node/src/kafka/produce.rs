@@ -15,7 +15,7 @@ use node_core::zoo::{self, Bug};
 use super::api::{Answering, NotARequest, Request};
 use super::errors;
 use crate::limits;
-use crate::service::append::{self, Append, Appending};
+use crate::service::append::{self, Append, Appended, Appending};
 use crate::service::names::{self, PartitionName};
 use crate::service::refusal::Refusal;
 use crate::service::{Asked, Door};
@@ -117,13 +117,15 @@ async fn answer(door: &Door, sent: Sent) -> PartitionProduceResponse {
         },
         Err(failure) => Err(failure),
     };
-    let failure = match appended.map(|appended| appended.base_offset) {
-        Ok(Some(base_offset)) => {
+    let failure = match appended {
+        Ok(Appended { base_offset: Some(base_offset), .. }) => {
             return response.with_base_offset(i64::try_from(base_offset).unwrap_or(i64::MAX));
         }
+        // Some event ids were taken before, and Kafka has no way to tell scattered offsets.
+        Ok(appended) if !appended.repeats.places.is_empty() => return response,
         // A retry whose first copy is so old that its offset is forgotten: producers take this
         // as done.
-        Ok(None) => Failure { error: ResponseError::DuplicateSequenceNumber, refusal: None },
+        Ok(_) => Failure { error: ResponseError::DuplicateSequenceNumber, refusal: None },
         Err(failure) => failure,
     };
     let text = failure.refusal.as_ref().map(errors::text);

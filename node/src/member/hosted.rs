@@ -10,10 +10,9 @@ use crate::raft::ReplicaNode;
 use crate::storage::manifest::HostedReplica;
 
 const VERSION: u8 = 1;
-/// With the later settings of its topic; written where they are set.
-const VERSION_KEYED: u8 = 2;
-/// With those that came with Kafka clients; likewise.
-const VERSION_CLEANED: u8 = 3;
+/// A record has the settings of its topic up to the feature level of the same number, and the least
+/// version that can hold them.
+const VERSION_MAX: u8 = 4;
 const FOUNDERS_MAX: usize = 64;
 const ADDRESS_BYTES_MAX: usize = 1_024;
 
@@ -54,14 +53,8 @@ impl Hosted {
                 topic_id.write(&mut writer);
                 writer.u32(*number);
                 config.write(&mut writer);
-                if config.known_since() >= FeatureLevel::KEY_INDEX {
-                    config.write_keys(&mut writer);
-                    version = VERSION_KEYED;
-                }
-                if config.known_since() >= FeatureLevel::KAFKA {
-                    config.write_cleanup(&mut writer);
-                    version = VERSION_CLEANED;
-                }
+                config.write_up_to(config.known_since(), &mut writer);
+                version = u8::try_from(config.known_since().0).expect("levels are few");
             }
         }
         writer.list(&self.founders, FOUNDERS_MAX, |writer, (replica, node)| {
@@ -74,7 +67,7 @@ impl Hosted {
 
     pub(crate) fn of_manifest(record: &HostedReplica) -> Result<Self, DecodeError> {
         let mut reader = Reader::new("hosted replica", record.body.clone());
-        if !(VERSION..=VERSION_CLEANED).contains(&record.version) {
+        if !(VERSION..=VERSION_MAX).contains(&record.version) {
             return Err(reader.invalid("its version is not known"));
         }
         let replica = ReplicaId::read(&mut reader)?;
@@ -88,12 +81,7 @@ impl Hosted {
                 number: reader.u32()?,
                 config: {
                     let mut config = TopicConfig::read(&mut reader)?;
-                    if record.version >= VERSION_KEYED {
-                        config.read_keys(&mut reader)?;
-                    }
-                    if record.version >= VERSION_CLEANED {
-                        config.read_cleanup(&mut reader)?;
-                    }
+                    config.read_up_to(FeatureLevel(record.version.into()), &mut reader)?;
                     config
                 },
             },
@@ -141,12 +129,12 @@ mod tests {
         if let HostedKind::Partition { config, .. } = &mut hosted.kind {
             config.keys_indexed = true;
         }
-        assert_eq!(hosted.to_manifest().version, VERSION_KEYED);
+        assert_eq!(hosted.to_manifest().version, 2);
         assert_eq!(Hosted::of_manifest(&hosted.to_manifest()).as_ref(), Ok(&hosted));
         if let HostedKind::Partition { config, .. } = &mut hosted.kind {
             config.cleanup = CleanupPolicy::Compact;
         }
-        assert_eq!(hosted.to_manifest().version, VERSION_CLEANED);
+        assert_eq!(hosted.to_manifest().version, 3);
         assert_eq!(Hosted::of_manifest(&hosted.to_manifest()), Ok(hosted));
     }
 }

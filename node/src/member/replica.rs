@@ -192,6 +192,8 @@ impl Opener {
         let closed = CancellationToken::new();
         let following = partition.clone();
         spawn_until(&closed, async move { following.follow_log_start().await });
+        let indexing = partition.clone();
+        spawn_until(&closed, async move { indexing.index_events().await });
         Ok(Replica {
             hosted,
             raft,

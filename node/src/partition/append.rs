@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesOrdered;
-use node_core::partition::{Append, AppendBatch, BatchKeys, BatchOutcome};
+use node_core::partition::{Append, AppendBatch, BatchIds, BatchKeys, BatchOutcome, Repeats};
 use node_core::time::{EntryTime, HybridClock};
 use node_core::zoo::{self, Bug};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
@@ -36,17 +36,21 @@ pub(crate) struct NewAppend {
     pub(crate) expect_end_offset: Option<u64>,
     /// Its keys and the versions expected of them, where the topic indexes its keys.
     pub(crate) keys: Option<BatchKeys>,
+    /// Its event ids, where the topic takes each once.
+    pub(crate) ids: Option<BatchIds>,
     pub(crate) deadline: Instant,
 }
 
 /// Where a batch stands.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Appended {
-    /// `None` for a retry so old that its place is forgotten.
+    /// `None` for a retry so old that its place is forgotten, and where its records stand apart.
     pub(crate) base_offset: Option<u64>,
     pub(crate) duplicate: bool,
     pub(crate) leader_epoch: u64,
     pub(crate) entry_time_ms: u64,
+    /// Empty unless some of its event ids were taken before.
+    pub(crate) repeats: Repeats,
 }
 
 /// Why a batch was not appended, or why nobody knows.
@@ -135,8 +139,8 @@ impl Ticket {
 impl Partition {
     /// Takes a place in line. Appends of one caller keep the order in which this returned.
     pub(crate) async fn enqueue(&self, append: NewAppend) -> Result<Ticket, AppendFailure> {
-        let NewAppend { batch, expect_end_offset, keys, deadline } = append;
-        let append = AppendBatch { expect_end_offset, bytes: batch, keys };
+        let NewAppend { batch, expect_end_offset, keys, ids, deadline } = append;
+        let append = AppendBatch { expect_end_offset, bytes: batch, keys, ids };
         if self.raft.brief().role != Role::Leader {
             return Err(AppendFailure::NotLeader { leader: self.raft.status().leader });
         }
@@ -350,12 +354,17 @@ fn time_in(index: &OffsetIndex, outcomes: &[BatchOutcome]) -> Option<EntryTime> 
 }
 
 fn answer_of(outcome: BatchOutcome, leader_epoch: u64, entry_time_ms: u64) -> Answer {
-    let appended = |base_offset, duplicate| {
-        Ok(Appended { base_offset, duplicate, leader_epoch, entry_time_ms })
+    let appended = |base_offset, duplicate, repeats| {
+        Ok(Appended { base_offset, duplicate, leader_epoch, entry_time_ms, repeats })
     };
     match outcome {
-        BatchOutcome::Appended { base_offset } => appended(Some(base_offset), false),
-        BatchOutcome::Duplicate { base_offset } => appended(base_offset, true),
+        BatchOutcome::Appended { base_offset } => {
+            appended(Some(base_offset), false, Repeats::default())
+        }
+        BatchOutcome::Repeated(repeats) => {
+            appended(repeats.base_offset(), repeats.are_all(), repeats)
+        }
+        BatchOutcome::Duplicate { base_offset } => appended(base_offset, true, Repeats::default()),
         BatchOutcome::Conflict { end_offset } => Err(AppendFailure::Conflict { end_offset }),
         BatchOutcome::VersionConflict { place, version } => {
             Err(AppendFailure::VersionConflict { place, version })
@@ -392,8 +401,12 @@ mod tests {
         let mut told = Vec::new();
         // The second leader's clock is behind.
         for (at, ms) in [(0, 9_000), (1, 5_000), (2, 9_500)] {
-            let batches =
-                vec![AppendBatch { expect_end_offset: None, bytes: bytes.clone(), keys: None }];
+            let batches = vec![AppendBatch {
+                expect_end_offset: None,
+                bytes: bytes.clone(),
+                keys: None,
+                ids: None,
+            }];
             let append = Append { time: EntryTime::from_ms(ms), batches };
             let applied = state.apply_append(RaftPosition { term: at + 1, index: at }, &append);
             index.push(applied.index.expect("accepted"));

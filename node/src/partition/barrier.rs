@@ -34,8 +34,10 @@ pub(crate) enum ReadFailure {
     Fault(#[from] ReadFault),
     #[error("the records of the key up to version {version} are gone")]
     KeyGone { version: u64 },
-    #[error("the record at offset {offset} can't be given by key: {reason}")]
+    #[error("the record at offset {offset} can't be taken out of its batch: {reason}")]
     NotCopied { offset: u64, reason: String },
+    #[error(transparent)]
+    TooCostly(#[from] quipu_cel::TooCostly),
     #[error("this replica has stopped: {0}")]
     Stopped(String),
 }

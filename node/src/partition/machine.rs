@@ -13,13 +13,15 @@ use node_core::ids::{GroupId, ProducerId};
 use node_core::partition::retention::RungClock;
 use node_core::partition::{
     Applied as Effects, ChainHash, KeyHash, KeyTable, LadderLimits, LogCommand, LogStartMoved,
-    Membership, PartitionState, RungSummary, checkpoint_with_keys, checkpoint_without_keys,
+    Membership, PartitionState, RungSummary, checkpoint_with_ids, checkpoint_with_keys,
+    checkpoint_without_keys,
 };
 use node_core::position::RaftPosition;
 use node_core::time::EntryTime;
 use node_core::zoo::{self, Bug};
 use tokio::sync::{Notify, watch};
 
+use super::events::EventIndex;
 use super::index::OffsetIndex;
 use super::key_heads::KeyHeads;
 use crate::limits;
@@ -50,6 +52,8 @@ pub(crate) struct PartitionShared {
     pub(crate) index: Arc<OffsetIndex>,
     /// Empty where the topic does not index its keys.
     pub(crate) keys: Arc<KeyHeads>,
+    /// Empty where the topic does not index its events.
+    pub(crate) events: EventIndex,
     pub(crate) view: watch::Sender<PartitionView>,
     /// The log start moved: openraft shall take the rung there as its snapshot.
     pub(crate) start_moved: Notify,
@@ -107,12 +111,14 @@ impl PartitionMachine {
                 let record_keys =
                     row::list(&*engine, &keys::record_keys(group)).map_err(io::Error::other)?;
                 state.restore_keys(record_keys).map_err(bad)?;
+                restore_ids(&mut state, group, &*engine)?;
                 state
             }
         };
         let shared = Arc::new(PartitionShared {
             index: Arc::new(OffsetIndex::new(group, engine.clone())),
             keys: Arc::new(KeyHeads::new(group, engine.clone())),
+            events: EventIndex::new(group, engine.clone()),
             view: watch::Sender::new(view_of(&state)),
             start_moved: Notify::new(),
         });
@@ -143,6 +149,9 @@ impl PartitionMachine {
         for key in &applied.keys_changed {
             let head = self.state.keys().get(*key).expect("it has just changed");
             self.shared.keys.push(*key, head);
+        }
+        for ids in applied.id_rows {
+            row::put(&mut changed.batch, keys::event_ids(group, ids.base_offset), &ids.encode());
         }
         changed.keys.extend(applied.keys_changed);
         changed.producers.extend(applied.producers_changed);
@@ -289,8 +298,11 @@ impl StateMachine for PartitionMachine {
         let missing = || bad(format!("checkpoint {} of {} is missing", rung.position, self.group));
         let checkpoint =
             row::get(&*self.engine, &key).map_err(io::Error::other)?.ok_or_else(missing)?;
-        let state = PartitionState::from_checkpoint(checkpoint.clone()).map_err(bad)?;
+        let mut state = PartitionState::from_checkpoint(checkpoint.clone()).map_err(bad)?;
         let mut rows = WriteBatch::new();
+        let forgotten = keys::event_ids_within(self.group, 0..state.ids_missing().start);
+        rows.delete_range(Space::State, forgotten);
+        let ids = restore_ids(&mut state, self.group, &*self.engine)?;
         let record_keys = match self.state.keys().is_empty() {
             true => KeyTable::default(),
             false => self.start_keys(rung, &mut rows)?,
@@ -298,7 +310,7 @@ impl StateMachine for PartitionMachine {
         let snapshot = StateSnapshot {
             at: Some(rung.position),
             membership: state.membership().cloned(),
-            data: checkpoint_with_keys(checkpoint, &record_keys),
+            data: checkpoint_with_ids(checkpoint_with_keys(checkpoint, &record_keys), &ids),
         };
         Ok(Some((snapshot, rows)))
     }
@@ -311,6 +323,9 @@ impl StateMachine for PartitionMachine {
     fn install(&mut self, checkpoint: Bytes) -> io::Result<WriteBatch> {
         let state = PartitionState::from_checkpoint(checkpoint.clone()).map_err(bad)?;
         let rung = state.start_rung().ok_or_else(|| bad("a checkpoint without its rung"))?;
+        if !state.ids_missing().is_empty() {
+            return Err(bad("a checkpoint without its event ids"));
+        }
         let group = self.group;
         let mut batch = WriteBatch::new();
         batch.delete_range(Space::State, keys::indexes(group));
@@ -330,6 +345,10 @@ impl StateMachine for PartitionMachine {
                 row::put(&mut batch, keys::record_key(group, key), &head);
             }
         }
+        batch.delete_range(Space::State, keys::event_ids_within(group, 0..state.ids_missing().end));
+        for ids in state.id_rows() {
+            row::put(&mut batch, keys::event_ids(group, ids.base_offset), &ids.encode());
+        }
         for id in state.producer_ids() {
             if let Some(producer) = state.encode_producer(id) {
                 row::put(&mut batch, keys::producer(group, id), &producer);
@@ -344,6 +363,21 @@ impl StateMachine for PartitionMachine {
         self.shared.keys.clear();
         Ok(batch)
     }
+}
+
+/// Gives `state` the event ids that it remembers, and answers their rows.
+fn restore_ids(
+    state: &mut PartitionState,
+    group: GroupId,
+    engine: &dyn Engine,
+) -> io::Result<Vec<Bytes>> {
+    let missing = keys::event_ids_within(group, state.ids_missing());
+    if missing.is_empty() {
+        return Ok(Vec::new());
+    }
+    let rows = row::list(engine, &missing).map_err(io::Error::other)?;
+    state.restore_ids(&rows).map_err(bad)?;
+    Ok(rows)
 }
 
 fn view_of(state: &PartitionState) -> PartitionView {

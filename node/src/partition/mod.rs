@@ -4,11 +4,13 @@
 //! - `fetch`: reading at a level, and waiting for more.
 //! - `read`, `index`: offset → entry → batches.
 //! - `read_key`, `key_heads`: the records of one key, where the topic indexes its keys.
+//! - `select`: the records that a filter wants; `events`: the index of event ids and links.
 //! - `machine`: what applying an entry changes, in memory and in the store.
 //! - `retention`: the leader's proposals to let old records go; `trim`: deleting the first ones.
 
 mod append;
 mod barrier;
+mod events;
 mod fetch;
 mod gathered;
 mod index;
@@ -17,6 +19,7 @@ mod machine;
 mod read;
 mod read_key;
 mod retention;
+mod select;
 mod trim;
 
 use std::sync::Arc;
@@ -28,10 +31,12 @@ use tokio::sync::{Semaphore, watch};
 
 pub(crate) use append::{AppendFailure, Appended, Appender, NewAppend, Ticket};
 pub(crate) use barrier::{Level, ReadFailure};
+pub(crate) use events::{FindQuery, Found};
 pub(crate) use fetch::{FetchQuery, Fetched, OffsetPosition, OffsetsFound};
 pub(crate) use machine::{PartitionMachine, PartitionShared, PartitionView};
 pub(crate) use read::BatchReader;
 pub(crate) use read_key::{KeyQuery, KeyRead};
+pub(crate) use select::{Picked, Selected};
 pub(crate) use trim::TrimFailure;
 
 use crate::env::Clock;

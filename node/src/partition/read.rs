@@ -23,8 +23,8 @@ pub(crate) enum ReadFault {
     /// The entry is gone (retention, a moment ago) or damaged beyond repair.
     #[error("entry {index} can't be read: {reason}")]
     Entry { index: u64, reason: String },
-    /// What the key index says of a record is not so.
-    #[error("the record at offset {offset} can't be found by its key: {reason}")]
+    /// What an index says of a record is not so.
+    #[error("the record at offset {offset} can't be found: {reason}")]
     Record { offset: u64, reason: &'static str },
 }
 
@@ -34,6 +34,14 @@ pub(crate) struct BatchRun {
     pub(crate) bytes: Bytes,
     /// Offset after the last record; the one asked for where nothing was read.
     pub(crate) next_offset: u64,
+}
+
+/// The batches from the one that holds `offset`, below `end`, until they have `bytes_max` bytes.
+#[derive(Debug, Clone, Copy)]
+struct Wanted {
+    offset: u64,
+    end: u64,
+    bytes_max: usize,
 }
 
 /// What reading needs of a replica.
@@ -66,7 +74,7 @@ impl BatchReader {
             let bytes: usize = entries.iter().map(|entry| entry.bytes.len()).sum();
             let most = entries.first().map_or(0, |entry| entry.bytes.len()).max(bytes_max);
             out.reserve(bytes.min(most));
-            let taken = append_all(&mut out, rest, &entries, offset, end)?;
+            let taken = append_all(&mut out, rest, &entries, Wanted { offset, end, bytes_max })?;
             rest = rest.get(taken..).unwrap_or_default();
             if out.len() >= bytes_max || taken == 0 {
                 break;
@@ -173,15 +181,14 @@ fn append_all(
     out: &mut BytesMut,
     records: &[Arc<IndexRecord>],
     entries: &[LogCommandBytes],
-    offset: u64,
-    end: u64,
+    wanted: Wanted,
 ) -> Result<usize, ReadFault> {
     let mut taken = 0;
     let mut entries = entries.iter();
     for record in records {
         let Some(entry) = entries.find(|entry| entry.index == record.position.index) else { break };
         taken += 1;
-        append_record(out, record, entry, offset, end)?;
+        append_record(out, record, entry, wanted)?;
     }
     Ok(taken)
 }
@@ -190,8 +197,7 @@ fn append_record(
     out: &mut BytesMut,
     record: &IndexRecord,
     entry: &LogCommandBytes,
-    offset: u64,
-    end: u64,
+    Wanted { offset, end, bytes_max }: Wanted,
 ) -> Result<(), ReadFault> {
     let fault = |reason: &str| ReadFault::Entry { index: entry.index, reason: reason.to_owned() };
     if entry.term != record.position.term {
@@ -202,9 +208,18 @@ fn append_record(
         if base_offset + u64::from(batch.records) <= offset || base_offset >= end {
             continue;
         }
+        if out.len() >= bytes_max.max(1) {
+            break;
+        }
         let bytes = entry.bytes.get(batch.range()).ok_or_else(|| fault("it is cut short"))?;
         let at = out.len();
-        out.extend_from_slice(bytes);
+        match record.left_out_of(batch) {
+            None => out.extend_from_slice(bytes),
+            Some(places) => {
+                let thinned = quipu_batch::without(entry.bytes.slice_ref(bytes), places);
+                out.extend_from_slice(&thinned.map_err(|error| fault(&error.to_string()))?);
+            }
+        }
         let copy = out.get_mut(at..).ok_or_else(|| fault("it is cut short"))?;
         quipu_batch::BatchHeader::parse(copy).map_err(|error| fault(&error.to_string()))?;
         let within = zoo::is(Bug::OffsetsWithinEntry);

@@ -306,6 +306,14 @@ impl GroupLog {
         written(self.queue(batch)).await
     }
 
+    /// Writes rows that can be made again, and waits until they can be read.
+    pub(crate) async fn write_unsynced(&self, batch: WriteBatch) -> io::Result<()> {
+        let (sender, receiver) = oneshot::channel();
+        let done = Box::new(move |result| drop(sender.send(result)));
+        self.submit(WriteRequest { batch, sync: false, done });
+        written(receiver).await
+    }
+
     /// Queues a synced write. The receiver hears of it.
     fn queue(&self, batch: WriteBatch) -> Queued {
         let (sender, receiver) = oneshot::channel();

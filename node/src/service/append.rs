@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::names::PartitionName;
 use super::refusal::Refusal;
-use super::{Asked, Door, KeyVersion, deadline, keys, route};
+use super::{Asked, Door, KeyVersion, deadline, ids, keys, route};
 use crate::limits;
 use crate::member::Member;
 use crate::metrics::{InFlight, Metrics};
@@ -89,8 +89,9 @@ async fn take_in(
     check_codec(&member, header.compression)?;
     let size = Size { records: header.record_count, bytes: batch.len() };
     let keys = keys::of_batch(&partition, &batch, &expect_versions)?;
+    let ids = ids::of_batch(&member, &partition, &name, &batch)?;
     let place = Place { member, partition, name, expect_versions };
-    let append = NewAppend { batch, expect_end_offset, keys, deadline };
+    let append = NewAppend { batch, expect_end_offset, keys, ids, deadline };
     let ticket = place.partition.enqueue(append).await;
     let ticket = ticket.map_err(|failure| place.refused(failure))?;
     Ok(Appending { ticket, place, size, arrived, _in_flight: in_flight })
@@ -155,9 +156,10 @@ fn count(metrics: &Metrics, answer: &Result<Appended, Refusal>, size: Size, arri
             metrics.duplicates.inc();
             metrics.duration.observe(arrived.elapsed());
         }
-        Ok(_) => {
+        Ok(appended) => {
+            let repeats = u32::try_from(appended.repeats.places.len()).unwrap_or(u32::MAX);
             metrics.batches.inc();
-            metrics.records.inc_by(size.records.into());
+            metrics.records.inc_by(size.records.saturating_sub(repeats).into());
             metrics.bytes.inc_by(u64::try_from(size.bytes).unwrap_or(u64::MAX));
             metrics.duration.observe(arrived.elapsed());
         }

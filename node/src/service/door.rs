@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use super::filters::Filters;
 use super::refusal::Refusal;
 use super::room::Rooms;
 use crate::env::Clock;
@@ -19,6 +20,7 @@ pub(crate) struct Door {
     pub(crate) calls: Rooms,
     /// For open streams. One counts as a call until it has begun.
     pub(crate) streams: Rooms,
+    pub(super) filters: Filters,
 }
 
 impl Door {
@@ -30,6 +32,7 @@ impl Door {
             formation,
             calls: Rooms::new(limits::CALLS_AT_ONCE_MAX, calls),
             streams: Rooms::new(limits::STREAMS_OPEN_MAX, streams),
+            filters: Filters::default(),
         }
     }
 

@@ -8,9 +8,10 @@
 //! - `append`: `take` puts a batch in its partition's line, and `answer` waits for what became of
 //!   it. Take one batch after the other, and wait for their answers all at once: appends keep the
 //!   order in which they were taken, and an idempotent producer relies on it. Bytes that wait are
-//!   bounded for the whole node there. `new_producer` gives out producer ids; `keys` are what an
-//!   append says of its records' keys.
+//!   bounded for the whole node there. `new_producer` gives out producer ids; `keys` and `ids`
+//!   are what an append says of its records.
 //! - `read`: `fetch`, `find_offset`, `read_key`; `Source` is for who reads one partition for long.
+//!   `read::events` has `select`, with its `filters`, and `find`.
 //! - `topics`: making, listing, describing, changing, deleting them; `trim`: deleting the first
 //!   records of a partition; `cluster`: the nodes.
 //! - `groups`: `hear` and `leave` are their members' words; `commit`, `fetch_offsets`, `describe`,
@@ -32,6 +33,8 @@ pub(crate) mod topics;
 pub(crate) mod trim;
 
 mod door;
+mod filters;
+mod ids;
 mod keys;
 mod room;
 

@@ -1,5 +1,7 @@
 //! Reading a partition on this node's replica, leader or not: once, by key, and finding offsets.
 
+pub(crate) mod events;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,14 +59,7 @@ pub(crate) struct ReadKey {
 /// Reads once.
 pub(crate) async fn fetch(door: &Door, asked: Asked<Fetch>) -> Result<Fetched, Refusal> {
     let fetched = async {
-        let member = door.member()?;
-        let fetch = asked?;
-        let now = Instant::now();
-        let query = fetch.query(now);
-        let source = Source::open(member, fetch.partition, query.deadline).await?;
-        if let Some(topic) = fetch.topic_id {
-            source.belongs_to(topic, fetch.offset)?;
-        }
+        let (source, query) = Source::of_fetch(door, asked).await?;
         source.read(query).await
     };
     counted(door, door.unless_stopped(fetched).await)
@@ -118,7 +113,7 @@ pub(crate) async fn read_key(door: &Door, asked: Asked<ReadKey>) -> Result<KeyRe
         }
         let found = source.partition.read_key(query).boxed().await;
         let found = found.map_err(|failure| source.refused(&failure))?;
-        source.count(level, &found.record_set);
+        source.count(level, found.record_set.len());
         Ok(found)
     };
     counted(door, door.unless_stopped(found).await)
@@ -141,6 +136,18 @@ impl Source {
         Ok(Self { member, partition, name })
     }
 
+    async fn of_fetch(door: &Door, asked: Asked<Fetch>) -> Result<(Self, FetchQuery), Refusal> {
+        let member = door.member()?;
+        let fetch = asked?;
+        let now = Instant::now();
+        let query = fetch.query(now);
+        let source = Source::open(member, fetch.partition, query.deadline).await?;
+        if let Some(topic) = fetch.topic_id {
+            source.belongs_to(topic, fetch.offset)?;
+        }
+        Ok((source, query))
+    }
+
     /// An offset that was learned of an earlier topic of this name says nothing about this one.
     fn belongs_to(&self, topic_id: TopicId, offset: u64) -> Result<(), Refusal> {
         let metadata = self.member.metadata();
@@ -157,11 +164,11 @@ impl Source {
     pub(crate) async fn read(&self, query: FetchQuery) -> Result<Fetched, Refusal> {
         let fetched = self.partition.fetch(query).boxed().await;
         let fetched = fetched.map_err(|failure| self.refused(&failure))?;
-        self.count(query.level, &fetched.record_set);
+        self.count(query.level, fetched.record_set.len());
         Ok(fetched)
     }
 
-    fn count(&self, level: Level, record_set: &Bytes) {
+    fn count(&self, level: Level, bytes: usize) {
         let level = match level {
             Level::Linearizable => metrics::Level::Linearizable,
             Level::Committed => metrics::Level::Committed,
@@ -169,7 +176,7 @@ impl Source {
         };
         let metrics = &self.member.metrics().fetch;
         metrics.requests.at(level).inc();
-        metrics.bytes.at(level).inc_by(u64::try_from(record_set.len()).unwrap_or(u64::MAX));
+        metrics.bytes.at(level).inc_by(u64::try_from(bytes).unwrap_or(u64::MAX));
     }
 
     fn refused(&self, failure: &ReadFailure) -> Refusal {

@@ -14,6 +14,8 @@
 //! Keys are stored: numbers of kinds are never changed and never used again.
 //! `docs/formats/storage-keys.md` says the same for readers outside this code.
 
+use std::ops::Range;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use node_core::ids::{GroupId, ProducerId};
 use node_core::partition::KeyHash;
@@ -61,6 +63,12 @@ pub enum KeyKind {
     StartKeys = 13,
     /// Per group: of which term its newest entries are, and the vote at that time.
     NewestTerm = 14,
+    /// Per log group and base offset: the event ids of one batch, where each is taken once.
+    EventIds = 15,
+    /// Per log group: which runs its event index has.
+    EventCatalog = 16,
+    /// Per log group, run and greatest posting, which stand in the place of a hash: a page.
+    EventPage = 17,
     /// Once per node: its uuid, its label, its cluster.
     NodeIdentity = 128,
     /// Once per node: the format of this store.
@@ -78,7 +86,7 @@ enum Shape {
 
 impl KeyKind {
     /// All kinds, in the order of their keys.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 19] = [
         Self::Vote,
         Self::LastPurged,
         Self::Head,
@@ -93,6 +101,9 @@ impl KeyKind {
         Self::RungKeys,
         Self::StartKeys,
         Self::NewestTerm,
+        Self::EventIds,
+        Self::EventCatalog,
+        Self::EventPage,
         Self::NodeIdentity,
         Self::StoreFormat,
     ];
@@ -113,6 +124,9 @@ impl KeyKind {
             Self::RungKeys => 12,
             Self::StartKeys => 13,
             Self::NewestTerm => 14,
+            Self::EventIds => 15,
+            Self::EventCatalog => 16,
+            Self::EventPage => 17,
             Self::NodeIdentity => 128,
             Self::StoreFormat => 129,
         }
@@ -132,9 +146,12 @@ impl KeyKind {
             | Self::Replica
             | Self::Ladder
             | Self::StartKeys
-            | Self::NewestTerm => Shape::Group,
-            Self::Producer | Self::Rung | Self::Index | Self::RungKeys => Shape::GroupAndNumber,
-            Self::RecordKey => Shape::GroupAndHash,
+            | Self::NewestTerm
+            | Self::EventCatalog => Shape::Group,
+            Self::Producer | Self::Rung | Self::Index | Self::RungKeys | Self::EventIds => {
+                Shape::GroupAndNumber
+            }
+            Self::RecordKey | Self::EventPage => Shape::GroupAndHash,
             Self::NodeIdentity | Self::StoreFormat => Shape::Node,
         }
     }
@@ -303,6 +320,41 @@ pub fn start_keys(group: GroupId) -> Bytes {
 /// Key of [`KeyKind::NewestTerm`].
 pub fn newest_term(group: GroupId) -> Bytes {
     of_group(KeyKind::NewestTerm, group)
+}
+
+/// Key of [`KeyKind::EventIds`].
+pub fn event_ids(group: GroupId, base_offset: u64) -> Bytes {
+    of_number(KeyKind::EventIds, group, base_offset)
+}
+
+/// The rows of event ids that begin at these offsets.
+pub fn event_ids_within(group: GroupId, offsets: Range<u64>) -> KeyRange {
+    KeyRange { start: event_ids(group, offsets.start), end: event_ids(group, offsets.end) }
+}
+
+/// Key of [`KeyKind::EventCatalog`].
+pub fn event_catalog(group: GroupId) -> Bytes {
+    of_group(KeyKind::EventCatalog, group)
+}
+
+/// Key of [`KeyKind::EventPage`].
+pub fn event_page(group: GroupId, run: u64, bound: u64) -> Bytes {
+    of_hash(KeyKind::EventPage, group, (u128::from(run) << 64 | u128::from(bound)).to_be_bytes())
+}
+
+/// The bound in a key of [`KeyKind::EventPage`].
+pub fn bound_of_event_page(key: &[u8]) -> Option<u64> {
+    key.last_chunk().copied().map(u64::from_be_bytes)
+}
+
+/// The pages of a run with this bound or a greater one.
+pub fn event_pages_from(group: GroupId, run: u64, bound: u64) -> KeyRange {
+    KeyRange::of_keys(event_page(group, run, bound), &event_page(group, run, u64::MAX))
+}
+
+/// All pages of these runs.
+pub fn event_runs(group: GroupId, runs: Range<u64>) -> KeyRange {
+    KeyRange { start: event_page(group, runs.start, 0), end: event_page(group, runs.end, 0) }
 }
 
 /// Key of [`KeyKind::Snapshot`].

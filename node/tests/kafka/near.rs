@@ -125,3 +125,35 @@ async fn the_leader_names_the_replica_in_the_readers_rack_and_that_one_serves() 
         node.stop().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn metadata_names_a_leader_among_its_brokers_even_during_an_election() {
+    let like = |node_id| Running::boot(NodeConfig { node_id, ..NodeConfig::default() });
+    let mut nodes = join_all((1..=3).map(like)).await;
+    let addresses: Vec<String> = nodes.iter().map(|node| node.listen.clone()).collect();
+    nodes[0].admin().init_cluster(v1::InitClusterRequest { addresses }).await.unwrap();
+    let mut clients = join_all(nodes.iter().map(Running::client)).await;
+    let topic = CreatableTopic::default().with_name(topic_name()).with_num_partitions(6);
+    let request =
+        CreateTopicsRequest::default().with_topics(vec![topic.with_replication_factor(3)]);
+    assert_eq!(clients[0].call(7, &request).await.topics[0].error_code, 0);
+    let mut doomed = nodes.pop();
+    let deadline = Instant::now() + Duration::from_secs(30);
+    loop {
+        let asked = Instant::now();
+        let told = metadata(&mut clients[0]).await;
+        let is_broker = |id| told.brokers.iter().any(|broker| broker.node_id == id);
+        let is_led = told.topics[0].partitions.iter().all(|it| is_broker(it.leader_id));
+        if doomed.is_none() {
+            assert!(is_led || asked.elapsed() >= node::limits::KAFKA_LEADERS_WITHIN, "{told:?}");
+            if is_led && told.brokers.len() == 2 {
+                break;
+            }
+        }
+        if let Some(node) = doomed.take_if(|_| is_led && told.brokers.len() == 3) {
+            node.crash().await;
+        }
+        assert!(Instant::now() < deadline, "{told:?}");
+    }
+    join_all(nodes.into_iter().map(Running::stop)).await;
+}

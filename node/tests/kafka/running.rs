@@ -144,6 +144,11 @@ impl Running {
         timeout(SOON, served).await.expect("Kafka clients are served")
     }
 
+    /// Ends the node without handing over what it leads.
+    pub(crate) async fn crash(self) {
+        assert!(self.node.close().await);
+    }
+
     /// Ends the node before the test ends: RocksDB must not be in use when the process exits.
     pub(crate) async fn stop(self) {
         self.node.stop().await;

@@ -7,6 +7,8 @@
 //! - `header`: what a node reads of a batch; `stored`: check, place and split without opening;
 //! - `record`, `varint`: one record and its bytes; `codec`: compression within limits;
 //! - `builder`: records to a batch; `records`: a batch to records;
+//! - `view`: records read in place; `thinned`: a batch without some of its records;
+//! - `envelope`: the headers that make a record an event;
 //! - `partitioner`: which partition a key belongs to;
 //! - `limits`: every bound; `error`: every refusal.
 //!
@@ -15,6 +17,7 @@
 
 mod builder;
 mod codec;
+mod envelope;
 mod error;
 mod header;
 mod limits;
@@ -22,9 +25,12 @@ mod partitioner;
 mod record;
 mod records;
 mod stored;
+mod thinned;
 mod varint;
+mod view;
 
 pub use builder::{BatchBuilder, BuildError, PushError};
+pub use envelope::{Envelope, names};
 pub use error::{BatchError, RecordFault};
 pub use header::{
     BatchHeader, CHECKSUM_START, Compression, HEADER_BYTES, LENGTH_PREFIX_BYTES, ProducerIdentity,
@@ -37,3 +43,5 @@ pub use partitioner::partition_of_key;
 pub use record::{Header, OffsetRecord, Record};
 pub use records::{Records, decode, records};
 pub use stored::{Batches, content, patch, split, verify};
+pub use thinned::without;
+pub use view::{Headers, RecordView, Views};

@@ -10,6 +10,7 @@ use crate::error::BatchError;
 use crate::header::{BatchHeader, HEADER_BYTES};
 use crate::record::{self, OffsetRecord, Place};
 use crate::stored::verify;
+use crate::view::Views;
 
 /// Checks `batch` as [`verify`] does and begins to read its records.
 ///
@@ -50,6 +51,18 @@ impl Records {
     #[must_use]
     pub fn header(&self) -> &BatchHeader {
         &self.header
+    }
+
+    /// All records of the batch, read in place: several times as fast where most are passed over.
+    #[must_use]
+    pub fn views(&self) -> Views<'_> {
+        Views::new(&self.header, &self.body)
+    }
+
+    /// The size that the batch would have without compression.
+    #[must_use]
+    pub fn plain_bytes(&self) -> usize {
+        HEADER_BYTES + self.body.len()
     }
 }
 

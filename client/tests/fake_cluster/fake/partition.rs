@@ -116,6 +116,8 @@ impl FakePartition {
 
     fn answer(&self, base: u64, duplicate: bool) -> v1::AppendResponse {
         v1::AppendResponse {
+            offsets: Vec::new(),
+            repeats: Vec::new(),
             base_offset: Some(base),
             duplicate,
             leader_epoch: self.epoch,

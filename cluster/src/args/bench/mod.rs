@@ -31,6 +31,18 @@ pub(crate) enum BenchCommand {
     Groups(GroupsBenchArgs),
     /// Restart, add and remove nodes under load: how long producers wait
     Operate(OperateBenchArgs),
+    /// Filter, get and trace events, load states; percentiles are of `get`
+    Events(EventsBenchArgs),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct EventsBenchArgs {
+    /// Events that are searched, each 1 kB of disk; a fifth is filtered, a hundredth has one key
+    #[arg(long, value_name = "N", default_value_t = 1_000_000,
+        value_parser = clap::value_parser!(u64).range(1_000..=1_000_000_000))]
+    pub(crate) events: u64,
+    #[command(flatten)]
+    pub(crate) stage: StageArgs,
 }
 
 /// Which cluster is measured, how often, and what is drawn.

@@ -34,6 +34,8 @@ const KIND_CREATE_TOPIC_KEYED: u8 = 24;
 /// A topic with settings that came with Kafka clients.
 const KIND_CREATE_TOPIC_CLEANED: u8 = 26;
 const KIND_ADD_PARTITIONS: u8 = 28;
+/// A topic with settings for events.
+const KIND_CREATE_TOPIC_EVENTS: u8 = 29;
 
 /// A command of the metadata group. Each may be proposed again after an unknown outcome: the
 /// second time changes nothing (but another block of producer ids is given out).
@@ -302,24 +304,10 @@ impl MetadataCommand {
                 node: NodeSpec::read(reader)?,
                 replaces_dead: reader.bool()?,
             }),
-            KIND_CREATE_TOPIC => MetadataCommand::CreateTopic(CreateTopic::read(reader)?),
-            KIND_CREATE_TOPIC_KEYED => {
-                let mut create = CreateTopic::read(reader)?;
-                create.config.read_keys(reader)?;
-                if create.config.known_since() == FeatureLevel::FIRST {
-                    return Err(reader.invalid("its settings are those of the first level"));
-                }
-                MetadataCommand::CreateTopic(create)
-            }
-            KIND_CREATE_TOPIC_CLEANED => {
-                let mut create = CreateTopic::read(reader)?;
-                create.config.read_keys(reader)?;
-                create.config.read_cleanup(reader)?;
-                if create.config.known_since() < FeatureLevel::KAFKA {
-                    return Err(reader.invalid("its settings are those of an earlier level"));
-                }
-                MetadataCommand::CreateTopic(create)
-            }
+            KIND_CREATE_TOPIC => read_creation(FeatureLevel::FIRST, reader)?,
+            KIND_CREATE_TOPIC_KEYED => read_creation(FeatureLevel::KEY_INDEX, reader)?,
+            KIND_CREATE_TOPIC_CLEANED => read_creation(FeatureLevel::KAFKA, reader)?,
+            KIND_CREATE_TOPIC_EVENTS => read_creation(FeatureLevel::EVENTS, reader)?,
             KIND_ALTER_TOPIC => MetadataCommand::AlterTopic {
                 name: TopicName::read(reader)?,
                 changes: reader.list(CONFIG_CHANGES_MAX, 10, ConfigChange::read)?,
@@ -369,15 +357,20 @@ fn write_creation(create: &CreateTopic, writer: &mut Writer) {
     writer.u8(match known_since {
         FeatureLevel::FIRST => KIND_CREATE_TOPIC,
         FeatureLevel::KEY_INDEX => KIND_CREATE_TOPIC_KEYED,
-        _ => KIND_CREATE_TOPIC_CLEANED,
+        FeatureLevel::KAFKA => KIND_CREATE_TOPIC_CLEANED,
+        _ => KIND_CREATE_TOPIC_EVENTS,
     });
     create.write(writer);
-    if known_since >= FeatureLevel::KEY_INDEX {
-        create.config.write_keys(writer);
+    create.config.write_up_to(known_since, writer);
+}
+
+fn read_creation(level: FeatureLevel, reader: &mut Reader) -> Result<MetadataCommand, DecodeError> {
+    let mut create = CreateTopic::read(reader)?;
+    create.config.read_up_to(level, reader)?;
+    if create.config.known_since() < level {
+        return Err(reader.invalid("its settings are those of an earlier level"));
     }
-    if known_since >= FeatureLevel::KAFKA {
-        create.config.write_cleanup(writer);
-    }
+    Ok(MetadataCommand::CreateTopic(create))
 }
 
 impl PlaceGroup {

@@ -27,6 +27,8 @@ const VERSION_FIRST: u8 = 1;
 const VERSION_LEVELS: u8 = 2;
 /// With the addresses for Kafka clients, and the topics' settings that came with them.
 const VERSION_KAFKA: u8 = 3;
+/// With the topics' settings for events.
+const VERSION_EVENTS: u8 = 4;
 
 const KIND_METADATA: u8 = 1;
 const KIND_COORDINATOR: u8 = 2;
@@ -42,7 +44,8 @@ impl MetadataState {
         let version = match self.level {
             FeatureLevel::FIRST => VERSION_FIRST,
             level if level < FeatureLevel::KAFKA => VERSION_LEVELS,
-            _ => VERSION_KAFKA,
+            FeatureLevel::KAFKA => VERSION_KAFKA,
+            _ => VERSION_EVENTS,
         };
         writer.u8(version);
         if version >= VERSION_LEVELS {
@@ -82,14 +85,17 @@ impl MetadataState {
                 topic.config.write_cleanup(&mut writer);
             }
         }
+        if version >= VERSION_EVENTS {
+            self.topics.values().for_each(|topic| topic.config.write_events(&mut writer));
+        }
         writer.finish_with_checksum()
     }
 
     /// Reads what [`MetadataState::encode_snapshot`] wrote.
     pub fn decode_snapshot(bytes: Bytes) -> Result<MetadataState, DecodeError> {
         let version = match bytes.first() {
-            Some(&older @ (VERSION_FIRST | VERSION_LEVELS)) => older,
-            _ => VERSION_KAFKA,
+            Some(&older @ (VERSION_FIRST | VERSION_LEVELS | VERSION_KAFKA)) => older,
+            _ => VERSION_EVENTS,
         };
         let mut reader = Reader::with_checksum("metadata snapshot", version, bytes)?;
         let level = match version {
@@ -120,6 +126,12 @@ impl MetadataState {
             for topic in state.topics.values_mut() {
                 topic.config.read_cleanup(&mut reader)?;
             }
+        }
+        if version >= VERSION_EVENTS {
+            state
+                .topics
+                .values_mut()
+                .try_for_each(|topic| topic.config.read_events(&mut reader))?;
         }
         state.check(&reader)?;
         reader.finish()?;

@@ -63,7 +63,9 @@ impl MetadataState {
             Some(0) => Ok(()),
             Some(_) if wanted > limit => Err(MetadataOutcome::InvalidPartitions { wanted, limit }),
             // A key's versions are counted where its records are.
-            Some(_) if topic.config.keys_indexed => Err(MetadataOutcome::KeysStay),
+            Some(_) if topic.config.keys_indexed || topic.config.events.ids_unique => {
+                Err(MetadataOutcome::KeysStay)
+            }
             Some(more) => {
                 // Also where a new topic could not have as many: two, once there are more nodes.
                 let (wanted, nodes) = (topic.replication_factor, self.nodes_for_new());

@@ -11,6 +11,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::ids::BatchIds;
 use super::keys::{BatchKeys, ExpectedVersion, KeyHash};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::limits::{ENTRY_BATCHES_MAX, ENTRY_BYTES_MAX, EXPECTED_VERSIONS_MAX, KEYED_RECORDS_MAX};
@@ -22,6 +23,9 @@ const KIND_ADVANCE_START: u8 = 2;
 /// An append to a topic that indexes its keys.
 const KIND_APPEND_KEYED: u8 = 3;
 const KIND_TRIM: u8 = 4;
+/// An append to a topic that takes each event id once, without keys and with them.
+const KIND_APPEND_UNIQUE: u8 = 5;
+const KIND_APPEND_UNIQUE_KEYED: u8 = 6;
 
 /// Version, kind, time and count of batches.
 const APPEND_HEADER_BYTES: usize = 1 + 1 + 8 + 4;
@@ -59,6 +63,8 @@ pub struct AppendBatch {
     /// Its keys, where the topic indexes them; all batches of an append have them, or none. Such
     /// a topic is made only at a level whose builds know the command that this makes.
     pub keys: Option<BatchKeys>,
+    /// Its event ids, where the topic takes each once; likewise.
+    pub ids: Option<BatchIds>,
 }
 
 /// Moves the log start to a rung.
@@ -107,6 +113,16 @@ impl LogCommand {
                 append.read_keys(&mut reader)?;
                 LogCommand::Append(append)
             }
+            kind @ (KIND_APPEND_UNIQUE | KIND_APPEND_UNIQUE_KEYED) => {
+                let mut append = Append::read(&mut reader)?;
+                if kind == KIND_APPEND_UNIQUE_KEYED {
+                    append.read_keys(&mut reader)?;
+                }
+                for batch in &mut append.batches {
+                    batch.ids = Some(BatchIds::read(&mut reader)?);
+                }
+                LogCommand::Append(append)
+            }
             KIND_ADVANCE_START => LogCommand::AdvanceStart(AdvanceStart::read(&mut reader)?),
             KIND_TRIM => LogCommand::Trim(Trim::read(&mut reader)?),
             kind => return Err(reader.unknown_kind(kind)),
@@ -142,7 +158,13 @@ impl Append {
         let mut writer = Writer::with_capacity(length);
         writer.u8(VERSION);
         let keyed = self.is_keyed();
-        writer.u8(if keyed { KIND_APPEND_KEYED } else { KIND_APPEND });
+        let unique = self.batches[0].ids.is_some();
+        writer.u8(match (keyed, unique) {
+            (false, false) => KIND_APPEND,
+            (true, false) => KIND_APPEND_KEYED,
+            (false, true) => KIND_APPEND_UNIQUE,
+            (true, true) => KIND_APPEND_UNIQUE_KEYED,
+        });
         writer.u64(self.time.0);
         writer.count(self.batches.len());
         for batch in &self.batches {
@@ -156,6 +178,9 @@ impl Append {
         if keyed {
             self.write_keys(&mut writer);
         }
+        for batch in self.batches.iter().filter(|_| unique) {
+            batch.ids.as_ref().expect("the setting is fixed").write(&mut writer);
+        }
         assert_eq!(writer.len(), length);
         writer.finish()
     }
@@ -164,8 +189,8 @@ impl Append {
     #[must_use]
     pub fn encoded_bytes(&self) -> usize {
         let batch_bytes: usize = self.batches.iter().map(|batch| batch.bytes.len()).sum();
-        let key_bytes: usize = self.batches.iter().map(AppendBatch::key_bytes).sum();
-        Append::batches_end(self.batches.len(), batch_bytes) + key_bytes
+        let hash_bytes: usize = self.batches.iter().map(AppendBatch::hash_bytes).sum();
+        Append::batches_end(self.batches.len(), batch_bytes) + hash_bytes
     }
 
     /// Where `batch_count` batches of `batch_bytes` bytes together end in the payload.
@@ -206,7 +231,7 @@ impl Append {
         let mut batches = Vec::with_capacity(count);
         for (expect_end_offset, length) in rows {
             let bytes = reader.raw(length)?;
-            batches.push(AppendBatch { expect_end_offset, bytes, keys: None });
+            batches.push(AppendBatch { expect_end_offset, bytes, keys: None, ids: None });
         }
         Ok(Append { time, batches })
     }
@@ -241,11 +266,12 @@ impl AppendBatch {
     /// Bytes that it takes in an entry, beside what every batch takes.
     #[must_use]
     pub fn entry_bytes(&self) -> usize {
-        self.bytes.len() + self.key_bytes()
+        self.bytes.len() + self.hash_bytes()
     }
 
-    fn key_bytes(&self) -> usize {
+    fn hash_bytes(&self) -> usize {
         self.keys.as_ref().map_or(0, BatchKeys::encoded_bytes)
+            + self.ids.as_ref().map_or(0, BatchIds::encoded_bytes)
     }
 }
 
@@ -295,7 +321,7 @@ mod tests {
             bytes in proptest::collection::vec(any::<u8>(), 0..80),
             keys in any_keys(),
         ) -> AppendBatch {
-            AppendBatch { expect_end_offset, bytes: bytes.into(), keys: Some(keys) }
+            AppendBatch { expect_end_offset, bytes: bytes.into(), keys: Some(keys), ids: None }
         }
     }
 

@@ -13,13 +13,17 @@ use bytes::Bytes;
 use super::chain_hash::ChainHash;
 use super::way_back::WayBack;
 use crate::codec::{DecodeError, Reader, Writer};
-use crate::limits::{BATCH_RECORDS_MAX, ENTRY_BATCHES_MAX, ENTRY_BYTES_MAX, OFFSET_MAX};
+use crate::limits::{
+    BATCH_RECORDS_MAX, ENTRY_BATCHES_MAX, ENTRY_BYTES_MAX, KEYED_RECORDS_MAX, OFFSET_MAX,
+};
 use crate::position::RaftPosition;
 use crate::time::EntryTime;
 
 const VERSION: u8 = 1;
 /// With the way back from each record to the one before it of the same key.
 const VERSION_KEYED: u8 = 2;
+/// With records that are left out, and with or without the way back.
+const VERSION_THINNED: u8 = 3;
 const ROW_BYTES: usize = 2 + 4 + 4 + 4;
 
 /// The accepted batches of one entry.
@@ -43,6 +47,9 @@ pub struct IndexRecord {
     pub batches: Vec<IndexedBatch>,
     /// From each of their records to those of its key before it.
     pub way_back: WayBack,
+    /// By a batch's place in the entry: the places of its records whose event ids were taken
+    /// before. They have no offsets, and are not counted in `records`.
+    pub left_out: Vec<(u32, Vec<u32>)>,
 }
 
 /// One accepted batch.
@@ -92,12 +99,23 @@ impl IndexRecord {
         })
     }
 
+    /// The places of the records that readers don't get of a batch. `None`: they get all.
+    #[must_use]
+    pub fn left_out_of(&self, batch: IndexedBatch) -> Option<&[u32]> {
+        let found = self.left_out.binary_search_by_key(&batch.position_in_entry, |(of, _)| *of);
+        Some(&self.left_out[found.ok()?].1)
+    }
+
     /// The bytes to keep.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let bytes = 67 + self.batches.len() * ROW_BYTES + self.way_back.encoded_bytes();
         let mut writer = Writer::with_capacity(bytes);
-        writer.u8(if self.way_back.is_empty() { VERSION } else { VERSION_KEYED });
+        writer.u8(match (self.left_out.is_empty(), self.way_back.is_empty()) {
+            (true, true) => VERSION,
+            (true, false) => VERSION_KEYED,
+            (false, _) => VERSION_THINNED,
+        });
         writer.u64(self.base_offset);
         self.position.write(&mut writer);
         writer.u64(self.time.0);
@@ -112,6 +130,13 @@ impl IndexRecord {
             writer.u32(batch.start);
             writer.u32(batch.bytes);
         }
+        if !self.left_out.is_empty() {
+            writer.list(&self.left_out, ENTRY_BATCHES_MAX, |writer, (batch, places)| {
+                writer.u32(*batch);
+                writer.list(places, KEYED_RECORDS_MAX, |writer, place| writer.u32(*place));
+            });
+            writer.bool(!self.way_back.is_empty());
+        }
         if !self.way_back.is_empty() {
             self.way_back.write(&mut writer);
         }
@@ -120,9 +145,12 @@ impl IndexRecord {
 
     /// Reads what [`IndexRecord::encode`] wrote.
     pub fn decode(bytes: Bytes) -> Result<IndexRecord, DecodeError> {
-        let keyed = bytes.first() == Some(&VERSION_KEYED);
+        let version = match bytes.first() {
+            Some(&later @ (VERSION_KEYED | VERSION_THINNED)) => later,
+            _ => VERSION,
+        };
         let mut reader = Reader::new("index record", bytes);
-        reader.version(if keyed { VERSION_KEYED } else { VERSION })?;
+        reader.version(version)?;
         let base_offset = reader.u64()?;
         let mut record = IndexRecord {
             base_offset,
@@ -133,6 +161,7 @@ impl IndexRecord {
             payload_bytes: reader.u32()?,
             batches: Vec::new(),
             way_back: WayBack::default(),
+            left_out: Vec::new(),
         };
         let count = reader.count(ENTRY_BATCHES_MAX, ROW_BYTES)?;
         record.batches.reserve_exact(count);
@@ -145,7 +174,12 @@ impl IndexRecord {
             });
         }
         record.check(&reader)?;
-        if keyed {
+        if version == VERSION_THINNED {
+            record.left_out = reader.list(ENTRY_BATCHES_MAX, 8, |reader| {
+                Ok((reader.u32()?, reader.list(KEYED_RECORDS_MAX, 4, Reader::u32)?))
+            })?;
+        }
+        if version == VERSION_KEYED || version == VERSION_THINNED && reader.bool()? {
             let count = record.next_offset() - record.base_offset;
             let count = usize::try_from(count).unwrap_or(usize::MAX);
             record.way_back = WayBack::read(&mut reader, record.base_offset, count)?;
@@ -238,6 +272,7 @@ mod tests {
                 payload_bytes: end + rest,
                 batches,
                 way_back,
+                left_out: Vec::new(),
             }
         }
     }
@@ -300,6 +335,7 @@ mod tests {
             payload_bytes: 20,
             batches: vec![batch(0, 3), batch(2, 5)],
             way_back,
+            left_out: Vec::new(),
         };
         let offsets: Vec<u64> = record.batches_with_offsets().map(|(offset, _)| offset).collect();
         assert_eq!(offsets, [100, 103]);

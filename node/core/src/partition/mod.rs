@@ -9,14 +9,17 @@
 //! several entries together.
 //!
 //! - `command`: what is replicated; `outcome`: what applying it did;
-//! - `batch_facts`, `producers`, `chain_hash`, `index_record`: the parts of an append;
+//! - `batch`, `batch_facts`, `producers`, `chain_hash`, `index_record`: the parts of an append;
 //! - `keys`, `way_back`: the same of keys, where the topic indexes them;
+//! - `ids`: the same of event ids, where it takes each once;
 //! - `ladder`, `retention`: checkpoints, and which prefix may go;
 //! - `persist`: the state's own bytes.
 
+mod batch;
 mod batch_facts;
 mod chain_hash;
 mod command;
+mod ids;
 mod index_record;
 mod keys;
 mod ladder;
@@ -26,27 +29,29 @@ mod producers;
 pub mod retention;
 mod way_back;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use self::batch_facts::{BatchFacts, batch_facts};
+use self::batch::Trail;
 pub use self::chain_hash::ChainHash;
 pub use self::command::{AdvanceStart, Append, AppendBatch, LogCommand, Trim};
+use self::ids::IdWindow;
+pub use self::ids::{BatchIds, IdRow, Repeats};
 pub use self::index_record::{IndexRecord, IndexedBatch};
 pub use self::keys::{BatchKeys, ExpectedVersion, KeyHash, KeyHead, KeyTable, MILESTONE_VERSIONS};
 pub use self::ladder::LadderLimits;
 use self::ladder::{Ladder, LogEnd};
 pub use self::outcome::{Applied, BatchOutcome, LogStartMoved, Rung, RungSummary};
-pub use self::persist::{CHECKPOINT_BYTES_MAX, checkpoint_with_keys, checkpoint_without_keys};
-use self::producers::{Producers, Verdict};
+pub use self::persist::{
+    CHECKPOINT_BYTES_MAX, checkpoint_with_ids, checkpoint_with_keys, checkpoint_without_keys,
+};
+use self::producers::Producers;
 pub use self::way_back::WayBack;
 use crate::ids::ProducerId;
 use crate::limits::{MEMBERSHIP_BYTES_MAX, OFFSET_MAX};
 use crate::position::RaftPosition;
 use crate::time::EntryTime;
-use crate::zoo::{self, Bug};
 
 /// The replicated state of one partition after its applied entries.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,15 +74,9 @@ pub struct PartitionState {
     producers: Producers,
     /// Empty where the topic does not index its keys.
     keys: KeyTable,
+    /// `None` where the topic takes any event id, and before its first batch.
+    ids: Option<IdWindow>,
     ladder: Ladder,
-}
-
-/// What the accepted batches of one entry changed.
-#[derive(Default)]
-struct Trail {
-    producers: BTreeSet<ProducerId>,
-    keys: BTreeSet<KeyHash>,
-    way_back: WayBack,
 }
 
 /// The members of the Raft group, as last applied. What the bytes mean is the Raft layer's.
@@ -106,6 +105,7 @@ impl PartitionState {
             timestamp_max: i64::MIN,
             producers: Producers::default(),
             keys: KeyTable::default(),
+            ids: None,
             ladder: Ladder::new(limits),
         }
     }
@@ -120,17 +120,18 @@ impl PartitionState {
         let time = self.advance_time(append.time);
         let base_offset = self.next_offset;
         let mut outcomes = Vec::with_capacity(append.batches.len());
-        let mut indexed = Vec::new();
+        let (mut indexed, mut left_out) = (Vec::new(), Vec::new());
         let mut trail = Trail::default();
         for (batch, range) in append.batches.iter().zip(append.ranges()) {
             let offset = self.next_offset;
-            let (outcome, accepted) = self.apply_batch(batch, time);
-            if let Some(facts) = accepted {
-                trail.producers.extend(facts.identity.map(|identity| identity.producer));
-                self.count_keys(batch, offset, &mut trail);
+            let outcome = self.apply_batch(batch, time, &mut trail);
+            if self.next_offset > offset {
+                if let BatchOutcome::Repeated(repeats) = &outcome {
+                    left_out.push((small(outcomes.len()), repeats.places.clone()));
+                }
                 indexed.push(IndexedBatch {
                     position_in_entry: small(outcomes.len()),
-                    records: facts.record_count,
+                    records: u32::try_from(self.next_offset - offset).expect("those of one batch"),
                     start: small(range.start),
                     bytes: small(range.len()),
                 });
@@ -153,6 +154,7 @@ impl PartitionState {
             payload_bytes,
             batches: indexed,
             way_back: trail.way_back,
+            left_out,
         });
         let (rung, rungs_removed) = self.make_rung_if_due(at);
         Applied {
@@ -161,6 +163,7 @@ impl PartitionState {
             index,
             producers_changed: trail.producers.into_iter().collect(),
             producers_removed,
+            id_rows: trail.id_rows,
             keys_changed: trail.keys.into_iter().collect(),
             rung,
             rungs_removed,
@@ -328,48 +331,6 @@ impl PartitionState {
         &self.keys
     }
 
-    fn apply_batch(
-        &mut self,
-        batch: &AppendBatch,
-        time: EntryTime,
-    ) -> (BatchOutcome, Option<BatchFacts>) {
-        let Some(facts) = batch_facts(&batch.bytes) else {
-            return (BatchOutcome::Malformed, None);
-        };
-        #[cfg(quipu_zoo)]
-        let facts = self.overlooking_recent_retries(facts);
-        // BEFORE the condition: the retry of a conditional append that succeeded is a success.
-        if let Some(identity) = facts.identity
-            && let Some(outcome) = refusal(self.producers.check(identity))
-        {
-            return (outcome, None);
-        }
-        let base_offset = self.next_offset;
-        if batch.expect_end_offset.is_some_and(|expected| !is_met(expected, base_offset)) {
-            return (BatchOutcome::Conflict { end_offset: base_offset }, None);
-        }
-        let keys = batch.keys.as_ref();
-        if let Some(outcome) = keys.and_then(|keys| self.keys.refusal(keys, facts.record_count)) {
-            return (outcome, None);
-        }
-        if let Some(identity) = facts.identity {
-            self.producers.record(identity, base_offset, time);
-        }
-        self.next_offset += u64::from(facts.record_count);
-        self.chain_hash = self.chain_hash.after(base_offset, &batch.bytes);
-        self.timestamp_max = self.timestamp_max.max(facts.timestamp_max);
-        (BatchOutcome::Appended { base_offset }, Some(facts))
-    }
-
-    /// Counts the records of an accepted batch, the first of them at `offset`.
-    fn count_keys(&mut self, batch: &AppendBatch, offset: u64, trail: &mut Trail) {
-        let Some(keys) = &batch.keys else { return };
-        for (offset, key) in (offset..).zip(&keys.records) {
-            trail.keys.extend(*key);
-            trail.way_back.push(key.map(|key| self.keys.count(key, offset)));
-        }
-    }
-
     fn advance_to(&mut self, at: RaftPosition) {
         if let Some(applied) = self.applied {
             assert!(at.follows(applied), "entry {at} applied after {applied}");
@@ -399,41 +360,6 @@ impl PartitionState {
         let keys_changed = self.keys.changed_since(changed_since);
         let removed = self.ladder.push(summary, self.log_start);
         (Some(Rung { summary, checkpoint, keys_changed }), removed)
-    }
-}
-
-#[cfg(quipu_zoo)]
-impl PartitionState {
-    /// [`Bug::RetryCheckedEarly`]: what was appended within the last fifty records
-    /// was not yet applied when its retry was looked for.
-    fn overlooking_recent_retries(&self, facts: BatchFacts) -> BatchFacts {
-        let verdict = facts.identity.map(|identity| self.producers.check(identity));
-        match verdict {
-            Some(Verdict::Duplicate { base_offset: Some(base_offset) })
-                if zoo::is(Bug::RetryCheckedEarly) && self.next_offset - base_offset < 50 =>
-            {
-                BatchFacts { identity: None, ..facts }
-            }
-            _ => facts,
-        }
-    }
-}
-
-/// Whether a condition holds where the log ends.
-fn is_met(expected: u64, end_offset: u64) -> bool {
-    expected == end_offset || zoo::is(Bug::ConditionAtLeast) && expected < end_offset
-}
-
-/// What a batch that is not new is answered.
-fn refusal(verdict: Verdict) -> Option<BatchOutcome> {
-    match verdict {
-        Verdict::New => None,
-        Verdict::Duplicate { base_offset } => Some(BatchOutcome::Duplicate { base_offset }),
-        Verdict::Fenced { epoch_current } => Some(BatchOutcome::Fenced { epoch_current }),
-        Verdict::OutOfOrder { sequence_expected } => {
-            Some(BatchOutcome::OutOfOrder { sequence_expected })
-        }
-        Verdict::UnknownProducer => Some(BatchOutcome::UnknownProducer),
     }
 }
 

@@ -1,19 +1,22 @@
 //! What applying one entry did: the answers for its sender, and what the caller has to store.
 
+use super::ids::{IdRow, Repeats};
 use super::index_record::IndexRecord;
 use super::keys::{KeyHash, KeyTable};
 use crate::ids::{ProducerEpoch, ProducerId};
 use crate::position::RaftPosition;
 use crate::time::EntryTime;
 
-/// What became of one batch. Only `Appended` changed the log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// What became of one batch. Only `Appended` and `Repeated` can have changed the log.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BatchOutcome {
     /// Its records are in the log now.
     Appended {
         /// Offset of the first.
         base_offset: u64,
     },
+    /// Some or all of its event ids were taken before. The other records are in the log now.
+    Repeated(Repeats),
     /// A retry of a batch that was appended before. Answered as the first copy was.
     Duplicate {
         /// Where the first copy starts; `None`: so long ago that the place is forgotten.
@@ -63,6 +66,8 @@ pub struct Applied {
     pub producers_changed: Vec<ProducerId>,
     /// Producers whose rows are to be deleted; none of them is in `producers_changed`.
     pub producers_removed: Vec<ProducerId>,
+    /// Rows of event ids to be written.
+    pub id_rows: Vec<IdRow>,
     /// Keys whose rows are to be written.
     pub keys_changed: Vec<KeyHash>,
     /// A rung made at this entry: its checkpoint is to be kept, and the ladder row written.

@@ -7,22 +7,26 @@
 //!
 //! The layouts are in `docs/formats/checkpoints.md`.
 
-use std::collections::VecDeque;
+mod ids;
+mod producer;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quipu_batch::{SEQUENCE_MAX, sequence_add};
 
+pub use self::ids::checkpoint_with_ids;
+use self::producer::{decode_producer, encode_producer};
 use super::chain_hash::ChainHash;
+use super::ids::{ID_ROWS_BYTES_MAX, IdRow, IdWindow};
 use super::keys::{KEY_ROW_BYTES, KeyHash, KeyTable};
 use super::ladder::{Ladder, LadderLimits};
-use super::producers::{AcceptedBatch, Producer, Producers};
+use super::producers::{AcceptedBatch, Producers};
 use super::{Membership, PartitionState, RungSummary};
 use crate::codec::{DecodeError, Reader, Writer};
-use crate::ids::{ProducerEpoch, ProducerId};
+use crate::ids::ProducerId;
 use crate::limits::{
-    BATCH_RECORDS_MAX, KEYS_MAX, MEMBERSHIP_BYTES_MAX, OFFSET_MAX, PRODUCER_BATCHES_REMEMBERED,
-    PRODUCERS_MAX, RUNGS_MAX,
+    KEYS_MAX, MEMBERSHIP_BYTES_MAX, OFFSET_MAX, PRODUCER_BATCHES_REMEMBERED, PRODUCERS_MAX,
+    RUNGS_MAX,
 };
 use crate::position::RaftPosition;
 use crate::time::EntryTime;
@@ -31,8 +35,9 @@ use crate::zoo::{self, Bug};
 const HEAD_VERSION: u8 = 1;
 /// With the records that are deleted and stored; of a partition that has such.
 const HEAD_TRIMMED_VERSION: u8 = 2;
+/// With those, and the first offset whose event id is remembered.
+const HEAD_UNIQUE_VERSION: u8 = 3;
 const LADDER_VERSION: u8 = 1;
-const PRODUCER_VERSION: u8 = 1;
 const CHECKPOINT_VERSION: u8 = 1;
 /// A checkpoint of the first version, and the keys beside it.
 const CHECKPOINT_KEYED_VERSION: u8 = 2;
@@ -48,6 +53,7 @@ pub const CHECKPOINT_BYTES_MAX: usize = HEAD_BYTES_MAX
     + LADDER_BYTES_MAX
     + PRODUCERS_MAX * (4 + PRODUCER_BYTES_MAX)
     + KEYS_BYTES_MAX
+    + ID_ROWS_BYTES_MAX
     + 64;
 
 impl PartitionState {
@@ -112,15 +118,20 @@ impl PartitionState {
     #[must_use]
     pub fn checkpoint(&self) -> Bytes {
         let bytes = encode_checkpoint(&self.encode_head(), &self.encode_ladder(), &self.producers);
-        checkpoint_with_keys(bytes, &self.keys)
+        let ids = Vec::from_iter(self.id_rows().map(IdRow::encode));
+        checkpoint_with_ids(checkpoint_with_keys(bytes, &self.keys), &ids)
     }
 
     /// The state from what [`checkpoint`](Self::checkpoint) gave, or from a
     /// [rung's](super::Rung) checkpoint.
     pub fn from_checkpoint(bytes: Bytes) -> Result<PartitionState, DecodeError> {
+        let (bytes, ids) = ids::split(bytes)?;
         let (checkpoint, keys) = split_checkpoint(bytes)?;
         let mut state = PartitionState::from_first_version(checkpoint)?;
         state.restore_keys(keys)?;
+        if let Some(rows) = ids {
+            state.restore_ids(&rows)?;
+        }
         Ok(state)
     }
 
@@ -153,7 +164,11 @@ impl PartitionState {
         let mut writer = Writer::with_capacity(128 + membership_bytes);
         // A rung lies behind all that was deleted before it was made.
         let is_trimmed = self.trimmed > log_start;
-        writer.u8(if is_trimmed { HEAD_TRIMMED_VERSION } else { HEAD_VERSION });
+        writer.u8(match self.ids {
+            Some(_) => HEAD_UNIQUE_VERSION,
+            None if is_trimmed => HEAD_TRIMMED_VERSION,
+            None => HEAD_VERSION,
+        });
         writer.u64(self.ladder.limits.bytes);
         writer.u64(self.ladder.limits.ms);
         writer.u64(self.next_offset);
@@ -165,6 +180,10 @@ impl PartitionState {
         writer.option(self.time_first, |writer, time| writer.u64(time.0));
         writer.u64(self.time_last.0);
         writer.i64(self.timestamp_max);
+        if let Some(ids) = &self.ids {
+            writer.u64(if zoo::is(Bug::IdsNotStored) { self.next_offset } else { ids.start });
+            writer.bool(is_trimmed);
+        }
         if is_trimmed {
             writer.u64(self.trimmed);
         }
@@ -177,7 +196,7 @@ impl PartitionState {
         if self.next_offset > OFFSET_MAX || self.bytes_total > OFFSET_MAX {
             return Err(invalid("an offset or total is out of range"));
         }
-        if self.log_start() > self.next_offset {
+        if self.log_start().max(self.ids_missing().start) > self.next_offset {
             return Err(invalid("the log starts after its end"));
         }
         let end = RungSummary {
@@ -206,7 +225,8 @@ impl PartitionState {
             return Err(invalid("a rung lies before the log start"));
         }
         let in_log = |batch: &AcceptedBatch| {
-            batch.base_offset + u64::from(batch.record_count) <= self.next_offset
+            self.ids.is_some()
+                || batch.base_offset + u64::from(batch.record_count) <= self.next_offset
         };
         if !self.producers.iter().all(|(_, producer)| producer.batches.iter().all(in_log)) {
             return Err(invalid("a producer's batch lies after the log's end"));
@@ -250,9 +270,9 @@ pub fn checkpoint_with_keys(checkpoint: Bytes, keys: &KeyTable) -> Bytes {
     writer.finish_with_checksum()
 }
 
-/// The rung's own part of what [`checkpoint_with_keys`] made.
+/// The rung's own part of what [`checkpoint_with_keys`] and [`checkpoint_with_ids`] made.
 pub fn checkpoint_without_keys(bytes: Bytes) -> Result<Bytes, DecodeError> {
-    split_checkpoint(bytes).map(|(checkpoint, _)| checkpoint)
+    split_checkpoint(ids::split(bytes)?.0).map(|(checkpoint, _)| checkpoint)
 }
 
 fn split_checkpoint(bytes: Bytes) -> Result<(Bytes, Option<Bytes>), DecodeError> {
@@ -267,9 +287,12 @@ fn split_checkpoint(bytes: Bytes) -> Result<(Bytes, Option<Bytes>), DecodeError>
 }
 
 fn decode_head(head: Bytes) -> Result<PartitionState, DecodeError> {
-    let is_trimmed = head.first() == Some(&HEAD_TRIMMED_VERSION);
+    let version = match head.first() {
+        Some(&later @ (HEAD_TRIMMED_VERSION | HEAD_UNIQUE_VERSION)) => later,
+        _ => HEAD_VERSION,
+    };
     let mut reader = Reader::new("partition head", head);
-    reader.version(if is_trimmed { HEAD_TRIMMED_VERSION } else { HEAD_VERSION })?;
+    reader.version(version)?;
     let limits = LadderLimits { bytes: reader.u64()?, ms: reader.u64()? };
     let mut state = PartitionState {
         next_offset: reader.u64()?,
@@ -284,9 +307,13 @@ fn decode_head(head: Bytes) -> Result<PartitionState, DecodeError> {
         timestamp_max: reader.i64()?,
         producers: Producers::default(),
         keys: KeyTable::default(),
+        ids: None,
         ladder: Ladder::new(limits),
     };
-    if is_trimmed {
+    if version == HEAD_UNIQUE_VERSION {
+        state.ids = Some(IdWindow::starting_at(reader.u64()?));
+    }
+    if version == HEAD_TRIMMED_VERSION || version == HEAD_UNIQUE_VERSION && reader.bool()? {
         state.trimmed = reader.u64()?;
         if state.trimmed <= state.log_start {
             return Err(reader.invalid("records are deleted that are not stored"));
@@ -340,156 +367,23 @@ fn encode_checkpoint(head: &[u8], ladder: &[u8], producers: &Producers) -> Bytes
     writer.finish_with_checksum()
 }
 
-/// A row is written with every append of its producer, so it is kept small: sequences follow
-/// from the first, and counts and gaps take as many bytes as the largest of them needs.
-fn encode_producer(id: ProducerId, producer: &Producer) -> Bytes {
-    let oldest = producer.batches.front().expect("a producer is made with its first batch");
-    let steps = steps_of(&producer.batches);
-    let largest = steps.iter().map(|step| step.gap.max(u64::from(step.records))).max();
-    let width = Width::of(largest.unwrap_or(0));
-
-    let mut writer = Writer::with_capacity(42 + steps.len() * 16);
-    writer.u8(PRODUCER_VERSION);
-    id.write(&mut writer);
-    producer.epoch.write(&mut writer);
-    writer.u64(producer.last_use.0);
-    writer.u64(producer.epoch_records);
-    writer.u32(oldest.sequence_first);
-    writer.u64(oldest.base_offset);
-    writer.u8(width.number());
-    writer.count(steps.len());
-    for step in steps {
-        width.write(u64::from(step.records), &mut writer);
-        width.write(step.gap, &mut writer);
-    }
-    writer.finish()
-}
-
-fn decode_producer(row: Bytes) -> Result<(ProducerId, Producer), DecodeError> {
-    let mut reader = Reader::new("producer row", row);
-    reader.version(PRODUCER_VERSION)?;
-    let id = ProducerId::read(&mut reader)?;
-    let epoch = ProducerEpoch::read(&mut reader)?;
-    let last_use = EntryTime(reader.u64()?);
-    let epoch_records = reader.u64()?;
-    let mut sequence = reader.u32()?;
-    let mut offset = reader.u64()?;
-    let width = Width::read(&mut reader)?;
-    let count = reader.count(PRODUCER_BATCHES_REMEMBERED, 4)?;
-    let mut batches = VecDeque::with_capacity(count);
-    let mut records_remembered = 0;
-    if count == 0 || sequence > SEQUENCE_MAX {
-        return Err(reader.invalid("no batch, or a sequence over 2^31-1"));
-    }
-    for _ in 0..count {
-        let record_count = u32::try_from(width.read_value(&mut reader)?).unwrap_or(u32::MAX);
-        if !(1..=BATCH_RECORDS_MAX).contains(&record_count) {
-            return Err(reader.invalid("a batch has no record, or too many"));
-        }
-        let gap = width.read_value(&mut reader)?;
-        offset = match offset.checked_add(gap) {
-            Some(offset) if offset <= OFFSET_MAX => offset,
-            _ => return Err(reader.invalid("an offset is out of range")),
-        };
-        batches.push_back(AcceptedBatch {
-            sequence_first: sequence,
-            record_count,
-            base_offset: offset,
-        });
-        sequence = sequence_add(sequence, record_count);
-        offset += u64::from(record_count);
-        records_remembered += u64::from(record_count);
-    }
-    if !(records_remembered..=OFFSET_MAX).contains(&epoch_records) {
-        return Err(reader.invalid("its count of records can't be right"));
-    }
-    reader.finish()?;
-    Ok((id, Producer { epoch, last_use, epoch_records, batches }))
-}
-
-/// One remembered batch, seen from the one before.
-struct Step {
-    records: u32,
-    /// Offsets between the end of the batch before and this one; 0 for the first.
-    gap: u64,
-}
-
-fn steps_of(batches: &VecDeque<AcceptedBatch>) -> Vec<Step> {
-    let mut end = batches.front().map_or(0, |oldest| oldest.base_offset);
-    let step = |batch: &AcceptedBatch| {
-        let gap = batch.base_offset - end;
-        end = batch.base_offset + u64::from(batch.record_count);
-        Step { records: batch.record_count, gap }
-    };
-    batches.iter().map(step).collect()
-}
-
-/// How many bytes each count and gap of a producer row takes.
-#[derive(Debug, Clone, Copy)]
-enum Width {
-    Two,
-    Four,
-    Eight,
-}
-
-impl Width {
-    fn of(largest: u64) -> Width {
-        if u16::try_from(largest).is_ok() {
-            Width::Two
-        } else if u32::try_from(largest).is_ok() {
-            Width::Four
-        } else {
-            Width::Eight
-        }
-    }
-
-    fn number(self) -> u8 {
-        match self {
-            Width::Two => 2,
-            Width::Four => 4,
-            Width::Eight => 8,
-        }
-    }
-
-    fn read(reader: &mut Reader) -> Result<Width, DecodeError> {
-        match reader.u8()? {
-            2 => Ok(Width::Two),
-            4 => Ok(Width::Four),
-            8 => Ok(Width::Eight),
-            _ => Err(reader.invalid("a width is not 2, 4 or 8")),
-        }
-    }
-
-    fn write(self, value: u64, writer: &mut Writer) {
-        let fits = "the width was chosen for the largest value";
-        match self {
-            Width::Two => writer.u16(u16::try_from(value).expect(fits)),
-            Width::Four => writer.u32(u32::try_from(value).expect(fits)),
-            Width::Eight => writer.u64(value),
-        }
-    }
-
-    fn read_value(self, reader: &mut Reader) -> Result<u64, DecodeError> {
-        match self {
-            Width::Two => reader.u16().map(u64::from),
-            Width::Four => reader.u32().map(u64::from),
-            Width::Eight => reader.u64(),
-        }
-    }
-}
-
 fn invalid(reason: &'static str) -> DecodeError {
     DecodeError::Invalid { what: "partition state", reason }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::VecDeque;
+
     use proptest::prelude::*;
     use proptest::sample::Index;
+    use quipu_batch::{SEQUENCE_MAX, sequence_add};
 
     use super::super::{Append, AppendBatch};
     use super::*;
+    use crate::ids::ProducerEpoch;
     use crate::limits::PRODUCERS_MAX;
+    use crate::partition::producers::Producer;
 
     /// A batch of one producer; only its header counts here.
     fn batch(id: u64, sequence: u32, records: u32) -> AppendBatch {
@@ -499,7 +393,7 @@ mod tests {
         bytes[43..51].copy_from_slice(&id.to_be_bytes());
         bytes[53..57].copy_from_slice(&sequence.to_be_bytes());
         bytes[57..61].copy_from_slice(&records.to_be_bytes());
-        AppendBatch { expect_end_offset: None, bytes: bytes.into(), keys: None }
+        AppendBatch { expect_end_offset: None, bytes: bytes.into(), keys: None, ids: None }
     }
 
     fn append(state: &mut PartitionState, batches: Vec<AppendBatch>) -> super::super::Applied {

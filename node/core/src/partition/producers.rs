@@ -159,6 +159,12 @@ impl Producers {
         self.by_id.insert(id, producer).is_none()
     }
 
+    /// The offset after the producer's last batch; 0 where it is not remembered.
+    pub(super) fn end_of(&self, id: ProducerId) -> u64 {
+        let last = self.get(id).and_then(|producer| producer.batches.back());
+        last.map_or(0, |last| last.base_offset + u64::from(last.record_count))
+    }
+
     pub(super) fn get(&self, id: ProducerId) -> Option<&Producer> {
         self.by_id.get(&id)
     }

@@ -7,6 +7,7 @@
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
 mod model;
+mod unique_ids;
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -345,7 +346,7 @@ impl World {
             outcomes.push(self.model.apply_batch(&wanted));
             let expect_end_offset = wanted.expect_end_offset;
             let keys = self.model.keyed.then(|| wanted.batch_keys());
-            batches.push(AppendBatch { expect_end_offset, bytes: wanted.bytes(), keys });
+            batches.push(AppendBatch { expect_end_offset, bytes: wanted.bytes(), keys, ids: None });
         }
         self.model.end_entry();
         (Entry::Command(Append { time, batches }.encode()), outcomes)

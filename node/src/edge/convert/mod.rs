@@ -93,7 +93,7 @@ pub(super) fn list_offsets(request: &v1::ListOffsetsRequest) -> Asked<FindOffset
 }
 
 /// The level of a read; without a word it is linearizable.
-fn level(number: i32, max_lag_ms: Option<u32>) -> Result<Level, Refusal> {
+pub(super) fn level(number: i32, max_lag_ms: Option<u32>) -> Result<Level, Refusal> {
     match (v1::ReadLevel::try_from(number), max_lag_ms) {
         (Ok(v1::ReadLevel::Unspecified | v1::ReadLevel::Linearizable), _) => {
             Ok(Level::Linearizable)
@@ -147,6 +147,8 @@ pub(super) fn appended(appended: Appended) -> v1::AppendResponse {
         duplicate: appended.duplicate,
         leader_epoch: appended.leader_epoch,
         entry_time_ms: appended.entry_time_ms,
+        offsets: appended.repeats.offsets,
+        repeats: appended.repeats.places,
     }
 }
 

@@ -108,6 +108,7 @@ impl Refusal {
             ReadFailure::NotCopied { .. } => {
                 Self::new(ErrorCode::NotSupported, format!("{what}: {failure}; fetch it there"))
             }
+            ReadFailure::TooCostly(_) => Self::invalid(format!("{what}: {failure}; simplify it")),
             ReadFailure::Fault(fault) => {
                 tracing::warn!(what, %fault, "a stored entry is not served");
                 let message = format!(
@@ -152,9 +153,9 @@ impl Refusal {
                  the records into a new topic to have fewer"
             )),
             MetadataOutcome::KeysStay => Self::invalid(format!(
-                "partitions: topic {topic} has keys=indexed; with more partitions, keys would go \
-                 to others, and their versions begin at 0 again; copy the records into a new topic \
-                 with more partitions"
+                "partitions: topic {topic} has keys=indexed or ids=unique; with more partitions, \
+                 keys would go to others, which know neither their versions nor their ids; copy \
+                 the records into a new topic with more partitions"
             )),
             MetadataOutcome::TooManyGroups { limit } => Self::invalid(format!(
                 "partitions: the cluster can't have more than {limit} Raft groups; delete topics \

@@ -1,0 +1,107 @@
+//! Snapshots of aggregates, as records of a topic of their own (docs/formats/event-index.md).
+//!
+//! One is used only if it is of this very topic, not of an earlier one with its name, and of a
+//! version that the key has reached.
+
+use std::str::FromStr;
+
+use bytes::Bytes;
+use quipu_batch::Header;
+
+use super::{Aggregate, Done, Loaded, Repository, Snapshots};
+use crate::append::AppendOptions;
+use crate::client::Client;
+use crate::error::{AppendError, ReadError};
+use crate::key::ReadKeyOptions;
+use crate::record::{AppendRecord, ConsumedRecord};
+
+const TOPIC_ID: &str = "snapshot-topic-id";
+const VERSION: &str = "snapshot-version";
+const TIME: &str = "snapshot-time-ms";
+
+/// Where the snapshots of one aggregate are.
+pub(super) struct Shelf<'a> {
+    client: &'a Client,
+    topic: &'a str,
+    key: Bytes,
+    last: Option<ConsumedRecord>,
+    /// Of the aggregate's own topic and key.
+    topic_id: String,
+    version: u64,
+}
+
+impl<A: Aggregate> Repository<A> {
+    pub(super) async fn shelf<'a>(
+        &'a self,
+        snapshots: &'a Snapshots,
+        of: &Bytes,
+    ) -> Done<Shelf<'a>, A> {
+        let (client, Snapshots { topic, name, .. }) = (&self.client, snapshots);
+        let key = Bytes::from([self.topic.as_bytes(), name.as_bytes(), of].join(&0));
+        let admin = client.admin();
+        let (described, last) =
+            tokio::join!(admin.describe_topic(&self.topic), last_of(client, topic, &key));
+        let (topic_id, last) = (described?.topic_id, last?);
+        // AFTER the snapshot is read, which may have been stored a moment ago.
+        let version = version_of(client, &self.topic, of).await?;
+        Ok(Shelf { client, topic, key, last, topic_id, version })
+    }
+}
+
+impl Shelf<'_> {
+    /// `None`: there is none that can be trusted.
+    pub(super) fn newest<A: Aggregate>(&self, empty: &Loaded<A>) -> Option<Loaded<A>> {
+        let last = self.last.as_ref()?;
+        let (version, time_ms) = (number(last, VERSION)?, number(last, TIME)?);
+        if last.header(TOPIC_ID)? != self.topic_id.as_bytes() || version > self.version {
+            return None;
+        }
+        let state = empty.state.restored(last.value.as_ref()?)?;
+        Some(Loaded { state, version, snapshot_version: version, key: empty.key.clone(), time_ms })
+    }
+
+    /// A snapshot that can't be stored only costs the next load time.
+    pub(super) async fn store<A: Aggregate>(&self, loaded: &mut Loaded<A>) {
+        let Some(value) = loaded.state.snapshot() else { return };
+        let headers = vec![
+            Header::new(TOPIC_ID, self.topic_id.clone()),
+            Header::new(VERSION, loaded.version.to_string()),
+            Header::new(TIME, loaded.time_ms.to_string()),
+        ];
+        let record =
+            AppendRecord { key: Some(self.key.clone()), headers, ..AppendRecord::new(value) };
+        match Box::pin(self.append(record)).await {
+            Ok(()) => loaded.snapshot_version = loaded.version,
+            Err(error) => tracing::warn!(topic = self.topic, %error, "a snapshot was not stored"),
+        }
+    }
+
+    async fn append(&self, record: AppendRecord) -> Result<(), AppendError> {
+        let partition = self.client.partition_of_key(self.topic, &self.key).await?;
+        self.client.append(self.topic, partition, vec![record], AppendOptions::default()).await?;
+        Ok(())
+    }
+}
+
+async fn version_of(client: &Client, topic: &str, key: &Bytes) -> Result<u64, ReadError> {
+    let none = ReadKeyOptions { after_version: u64::MAX, ..ReadKeyOptions::default() };
+    Ok(client.read_key(topic, key.clone(), none).await?.version)
+}
+
+async fn last_of(
+    client: &Client,
+    topic: &str,
+    key: &Bytes,
+) -> Result<Option<ConsumedRecord>, ReadError> {
+    let after_version = version_of(client, topic, key).await?.saturating_sub(1);
+    let last = ReadKeyOptions { after_version, ..ReadKeyOptions::default() };
+    match client.read_key(topic, key.clone(), last).await {
+        Ok(mut page) => Ok(page.records.pop().map(|it| it.record)),
+        Err(ReadError::KeyGone { .. }) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+fn number<N: FromStr>(record: &ConsumedRecord, header: &str) -> Option<N> {
+    str::from_utf8(record.header(header)?).ok()?.parse().ok()
+}

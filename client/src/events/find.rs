@@ -1,0 +1,200 @@
+//! Searching the event indexes: of one partition page by page, or of whole topics at once.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use quipu_proto::v1;
+use tokio::time::Instant;
+
+use super::{events_client, records_of};
+use crate::calls::{Patience, Target};
+use crate::client::{Client, millis_u32};
+use crate::error::{AdminError, CallError, ErrorCode, ReadError};
+use crate::read::ReadLevel;
+use crate::record::{ConsumedRecord, TopicPartition};
+
+/// Partitions that are asked at once.
+pub(super) const ASKED_AT_ONCE: usize = 32;
+
+/// Copies of one id that [`Events::get`] looks for in a partition.
+const COPIES_MAX: usize = 1_000;
+
+/// Something that events have.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Sought {
+    /// Their id.
+    Id(Bytes),
+    /// The id of the event that led to them.
+    Cause(Bytes),
+    /// Their correlation id, or the 32 digits of their W3C trace.
+    Story(Bytes),
+}
+
+/// How to search one partition.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct FindOptions {
+    /// Only events from here on. Default: all.
+    pub offset: u64,
+    /// Not the events at these offsets, which the caller has already. Default: none.
+    pub except: Vec<u64>,
+    /// Longest wait for an index that is behind its log. Default: 0.
+    pub max_wait: Duration,
+    /// Default: linearizable.
+    pub level: ReadLevel,
+    /// Search the replica of the node with this label. Default: the leader.
+    pub node: Option<u64>,
+}
+
+/// What a search of one partition brought.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Found {
+    /// All that were sought and are still kept, up to `next_offset`, in order.
+    pub records: Vec<ConsumedRecord>,
+    /// How far the search got. Below `high_watermark`, the index is behind or the page is full.
+    pub next_offset: u64,
+    /// First offset kept.
+    pub log_start_offset: u64,
+    /// The end of the log when the search began.
+    pub high_watermark: u64,
+}
+
+/// The events of topics with `events=indexed`, in the partitions that these had when it was made.
+///
+/// A search sees every event that was acknowledged before it began, or fails and says why.
+#[derive(Debug, Clone)]
+pub struct Events {
+    pub(super) client: Client,
+    pub(super) partitions: Vec<TopicPartition>,
+}
+
+impl Client {
+    /// The events of all topics with `events=indexed`.
+    ///
+    /// # Errors
+    /// What prevents asking.
+    pub async fn events(&self) -> Result<Events, AdminError> {
+        let admin = &self.admin();
+        let indexed = stream::iter(admin.list_topics().await?).map(|topic| async move {
+            match admin.describe_topic(&topic.name).await {
+                Ok(it) if it.configs.get("events").is_some_and(|it| it == "indexed") => {
+                    Ok(Some(it.name))
+                }
+                Ok(_) | Err(AdminError::UnknownTopic { .. }) => Ok(None),
+                Err(error) => Err(error),
+            }
+        });
+        let names: Vec<Option<String>> = indexed.buffered(ASKED_AT_ONCE).try_collect().await?;
+        Ok(self.events_in(&Vec::from_iter(names.into_iter().flatten())).await?)
+    }
+
+    /// The events of these topics.
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC`, or what prevents asking.
+    pub async fn events_in(&self, topics: &[impl AsRef<str>]) -> Result<Events, CallError> {
+        let mut partitions = BTreeSet::new();
+        for topic in topics {
+            let count = self.partition_count(topic.as_ref()).await?;
+            partitions.extend((0..count).map(|it| TopicPartition::new(topic.as_ref(), it)));
+        }
+        Ok(Events { client: self.clone(), partitions: partitions.into_iter().collect() })
+    }
+
+    /// One page of the events of a partition that have any of `sought`, at most 1,000 values.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` where the topic does not index its events.
+    pub async fn find(
+        &self,
+        place: &TopicPartition,
+        sought: &[Sought],
+        options: &FindOptions,
+    ) -> Result<Found, ReadError> {
+        let (level, max_lag_ms) = options.level.to_wire();
+        let mut request = v1::FindRequest {
+            topic: place.topic.clone(),
+            partition: place.partition,
+            offset: options.offset,
+            except_offsets: options.except.clone(),
+            max_wait_ms: millis_u32(options.max_wait),
+            level: level.into(),
+            max_lag_ms,
+            ..Default::default()
+        };
+        for sought in sought.iter().cloned() {
+            match sought {
+                Sought::Id(id) => request.ids.push(id),
+                Sought::Cause(id) => request.causes.push(id),
+                Sought::Story(id) => request.stories.push(id),
+            }
+        }
+        let leader = || Target::Leader(place.topic.clone(), place.partition);
+        let target = options.node.map_or_else(leader, Target::Node);
+        let (usual, may_wait) = (self.shared.patience(true), options.max_wait);
+        let patience = Patience { deadline: usual.deadline + may_wait, may_wait, ..usual };
+        let answer = self.shared.call(&target, patience, |connection| {
+            let request = request.clone();
+            async move { events_client(connection).find(request).await }
+        });
+        let v1::FindResponse { events, next_offset, log_start_offset, high_watermark, .. } =
+            answer.await?;
+        let records =
+            records_of(&place.topic, place.partition, options.offset..next_offset, events)?;
+        Ok(Found { records, next_offset, log_start_offset, high_watermark })
+    }
+
+    /// Page after page up to the present end of the log, or until more than `count_max` are found.
+    pub(super) async fn find_all(
+        &self,
+        place: &TopicPartition,
+        sought: &[Sought],
+        options: FindOptions,
+        count_max: usize,
+    ) -> Result<Found, ReadError> {
+        let mut options = FindOptions { max_wait: Duration::from_millis(500), ..options };
+        let mut deadline = self.shared.deadline();
+        let mut all = self.find(place, sought, &options).await?;
+        while all.next_offset < all.high_watermark && all.records.len() <= count_max {
+            if Instant::now() >= deadline {
+                let message = format!(
+                    "the event index of {}/{} has reached offset {} of {}; try again later",
+                    place.topic, place.partition, all.next_offset, all.high_watermark
+                );
+                let error = CallError::refused_here(ErrorCode::StaleReplica, message);
+                return Err(CallError { retriable: true, ..error }.into());
+            }
+            options.offset = all.next_offset;
+            let page = self.find(place, sought, &options).await?;
+            if !page.records.is_empty() {
+                deadline = self.shared.deadline();
+            }
+            all.records.extend(page.records);
+            all.next_offset = page.next_offset;
+        }
+        Ok(all)
+    }
+}
+
+impl Events {
+    /// What is searched, in order.
+    #[must_use]
+    pub fn partitions(&self) -> &[TopicPartition] {
+        &self.partitions
+    }
+
+    /// The event with this id: none, one, or more where it was appended more than once.
+    ///
+    /// # Errors
+    /// A partition can't be searched, or `STALE_REPLICA`: its index is still far behind.
+    pub async fn get(&self, id: impl Into<Bytes>) -> Result<Vec<ConsumedRecord>, ReadError> {
+        let sought = &[Sought::Id(id.into())];
+        let found = stream::iter(0..self.partitions.len()).map(|number| async move {
+            let (place, options) = (&self.partitions[number], FindOptions::default());
+            Ok(self.client.find_all(place, sought, options, COPIES_MAX).await?.records)
+        });
+        found.buffered(ASKED_AT_ONCE).try_concat().await
+    }
+}

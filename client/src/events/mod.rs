@@ -1,0 +1,54 @@
+//! Records as events (docs/events.md).
+//!
+//! - `new`: making an event, linked to the one that caused it;
+//! - `select`: reading through a filter;
+//! - `find`: searching the indexes of partitions; `trace`: following links from one event.
+
+mod find;
+mod new;
+mod select;
+mod trace;
+
+use std::ops::Range;
+
+use quipu_batch::Header;
+use quipu_proto::v1::events_client::EventsClient;
+use quipu_proto::{MESSAGE_BYTES_MAX, v1};
+
+use crate::connections::Connection;
+use crate::error::ReadError;
+use crate::record::ConsumedRecord;
+
+pub use find::{Events, FindOptions, Found, Sought};
+pub use new::{Cause, NewEvent};
+pub use trace::Trace;
+
+fn events_client(connection: Connection) -> EventsClient<tonic::transport::Channel> {
+    EventsClient::new(connection.channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+/// The events of an answer, which must be in order and within `offsets`.
+fn records_of(
+    topic: &str,
+    partition: u32,
+    offsets: Range<u64>,
+    events: Vec<v1::Event>,
+) -> Result<Vec<ConsumedRecord>, ReadError> {
+    let bounds = events.iter().flat_map(|event| [event.offset, event.offset.saturating_add(1)]);
+    if ![offsets.start].into_iter().chain(bounds).chain([offsets.end]).is_sorted() {
+        let reason = "its events are not in order".to_owned();
+        return Err(ReadError::Corrupt { offset: offsets.start, reason });
+    }
+    let header = |v1::EventHeader { name, value }| Header { name, value };
+    let records = events.into_iter().map(|event| ConsumedRecord {
+        topic: topic.to_owned(),
+        partition,
+        offset: event.offset,
+        timestamp_ms: event.timestamp_ms,
+        key: event.key,
+        value: event.value,
+        headers: event.headers.into_iter().map(header).collect(),
+        leader_epoch: event.leader_epoch,
+    });
+    Ok(records.collect())
+}

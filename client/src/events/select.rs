@@ -1,0 +1,82 @@
+//! Reading through a filter, which the node applies.
+
+use std::time::Duration;
+
+use quipu_proto::v1;
+
+use super::{events_client, records_of};
+use crate::calls::{Patience, Target};
+use crate::client::Client;
+use crate::consumer::{Consumer, ConsumerConfig};
+use crate::error::{ConnectError, ReadError};
+use crate::group::{GroupConfig, GroupConsumer};
+use crate::read::{FetchOptions, Fetched, Place, out_of_range_or};
+
+impl Client {
+    /// As [`Client::fetch`], with only the records for which `filter` is true. It is a CEL
+    /// expression, such as `type == "order.paid" && data.amount > 100`.
+    ///
+    /// The next offset moves past all others, so an answer without records is not the end.
+    ///
+    /// # Errors
+    /// As [`Client::fetch`], and `INVALID_ARGUMENT` with the place of a fault in the filter.
+    pub async fn fetch_where(
+        &self,
+        (topic, partition): (&str, u32),
+        offset: u64,
+        filter: &str,
+        options: FetchOptions,
+    ) -> Result<Fetched, ReadError> {
+        let place = Place { topic, topic_id: "", partition, filter: Some(filter) };
+        self.fetch_at(place, offset, &options).await
+    }
+
+    /// As [`Client::consumer`], through a [filter](Client::fetch_where). Its position moves past
+    /// the records that it does not get.
+    ///
+    /// # Errors
+    /// [`ConnectError::InvalidConfig`]. The first read tells of a fault in the filter.
+    pub fn consumer_where(
+        &self,
+        filter: &str,
+        config: ConsumerConfig,
+    ) -> Result<Consumer, ConnectError> {
+        Ok(self.consumer(config)?.with_filter(Some(filter)))
+    }
+
+    /// As [`Client::group_consumer`], through a [filter](Client::fetch_where). The group's offsets
+    /// move past the records that it does not get, so all members need the same filter.
+    ///
+    /// # Errors
+    /// As [`Client::consumer_where`].
+    pub fn group_consumer_where(
+        &self,
+        filter: &str,
+        config: GroupConfig,
+    ) -> Result<GroupConsumer, ConnectError> {
+        GroupConsumer::start(self.clone(), config, Some(filter))
+    }
+
+    pub(crate) async fn select(
+        &self,
+        target: &Target,
+        patience: Patience,
+        fetch: v1::FetchRequest,
+        filter: &str,
+    ) -> Result<Fetched, ReadError> {
+        let answer = self.shared.call(target, patience, |connection| {
+            let request = v1::SelectRequest { fetch: Some(fetch.clone()), filter: filter.into() };
+            async move { events_client(connection).select(request).await }
+        });
+        let answer = answer.await.map_err(|error| out_of_range_or(error, fetch.offset))?;
+        let offsets = fetch.offset..answer.next_offset;
+        Ok(Fetched {
+            records: records_of(&fetch.topic, fetch.partition, offsets, answer.events)?,
+            next_offset: answer.next_offset,
+            log_start_offset: answer.log_start_offset,
+            high_watermark: answer.high_watermark,
+            staleness: answer.staleness_ms.map(|ms| Duration::from_millis(ms.into())),
+            served_by: answer.served_by,
+        })
+    }
+}

@@ -1,0 +1,144 @@
+//! The story of one event: the events with its correlation id or trace, all that these led to, and
+//! the causes of all those. What else a cause led to is another story.
+//!
+//! Each round asks all partitions about the links that the round before has found.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+
+use super::find::{ASKED_AT_ONCE, Events, FindOptions, Sought};
+use crate::error::ReadError;
+use crate::record::ConsumedRecord;
+
+/// Values of one search, as nodes allow, and as many known offsets.
+const SOUGHT_AT_ONCE: usize = 1_000;
+
+/// A story as far as it was read.
+#[derive(Debug, Clone)]
+pub struct Trace {
+    events: Events,
+    story: Story,
+    /// By partition: all that was asked has been searched for up to here.
+    searched: Vec<u64>,
+}
+
+/// What is known of a story, and what to ask next.
+#[derive(Debug, Clone, Default)]
+struct Story {
+    id: Bytes,
+    count_max: usize,
+    is_cut: bool,
+    /// In the order in which they were found.
+    records: Vec<ConsumedRecord>,
+    /// By the partition's number in the search, and offset: whether its effects belong here too.
+    known: BTreeMap<(usize, u64), bool>,
+    sought: BTreeSet<Sought>,
+    /// Those of them that were not yet searched for from the start.
+    new: Vec<Sought>,
+}
+
+impl Events {
+    /// The story of the event with this id, or the story with this correlation id or W3C trace id,
+    /// up to `count_max` events.
+    ///
+    /// # Errors
+    /// As [`Events::get`].
+    pub async fn trace(&self, id: impl Into<Bytes>, count_max: usize) -> Result<Trace, ReadError> {
+        let id = id.into();
+        let sought = [Sought::Id, Sought::Cause, Sought::Story].map(|kind| kind(id.clone())).into();
+        let story = Story { id, count_max, sought, ..Story::default() };
+        let searched = vec![0; self.partitions.len()];
+        let mut trace = Trace { events: self.clone(), story, searched };
+        trace.read_on().await?;
+        Ok(trace)
+    }
+}
+
+impl Trace {
+    /// Its events, in the order in which they were found.
+    #[must_use]
+    pub fn records(&self) -> &[ConsumedRecord] {
+        &self.story.records
+    }
+
+    /// It has more events than were allowed.
+    #[must_use]
+    pub fn is_cut(&self) -> bool {
+        self.story.is_cut
+    }
+
+    /// Adds what has happened since to the end of [`Trace::records`].
+    ///
+    /// # Errors
+    /// As [`Events::get`]. The next call leaves nothing out.
+    pub async fn read_on(&mut self) -> Result<(), ReadError> {
+        let all = Vec::from_iter(self.story.sought.iter().cloned());
+        self.searched = self.round(&all, &self.searched.clone()).await?;
+        while !self.story.new.is_empty() {
+            let new = self.story.new.clone();
+            self.round(&new, &vec![0; self.searched.len()]).await?;
+            self.story.new.drain(..new.len());
+        }
+        Ok(())
+    }
+
+    /// Searches each partition from an offset on, and answers up to where.
+    async fn round(&mut self, sought: &[Sought], from: &[u64]) -> Result<Vec<u64>, ReadError> {
+        let Trace { events, story, .. } = self;
+        let (events, mut reached) = (&*events, vec![u64::MAX; from.len()]);
+        for sought in sought.chunks(SOUGHT_AT_ONCE) {
+            let options = from.iter().enumerate().map(|(number, offset)| FindOptions {
+                offset: *offset,
+                except: story.settled_in(number),
+                ..FindOptions::default()
+            });
+            let (options, count_max) = (Vec::from_iter(options), story.count_max);
+            let searches = stream::iter(options).enumerate().map(|(number, options)| async move {
+                let found =
+                    events.client.find_all(&events.partitions[number], sought, options, count_max);
+                found.await.map(|found| (number, found))
+            });
+            let mut searches = searches.buffered(ASKED_AT_ONCE);
+            while !story.is_cut
+                && let Some((number, found)) = searches.try_next().await?
+            {
+                reached[number] = reached[number].min(found.next_offset);
+                found.records.into_iter().for_each(|record| story.take(number, record));
+            }
+        }
+        Ok(reached)
+    }
+}
+
+impl Story {
+    /// Some offsets of a partition from which nothing more can be learned.
+    fn settled_in(&self, partition: usize) -> Vec<u64> {
+        let known = self.known.range((partition, 0)..=(partition, u64::MAX)).rev();
+        known.take(SOUGHT_AT_ONCE).filter_map(|((_, offset), it)| it.then_some(*offset)).collect()
+    }
+
+    fn take(&mut self, partition: usize, record: ConsumedRecord) {
+        let is_new = !self.known.contains_key(&(partition, record.offset));
+        if is_new && self.records.len() >= self.count_max {
+            self.is_cut = true;
+            return;
+        }
+        let (envelope, copy) = (record.envelope(), Bytes::copy_from_slice);
+        let stories = || envelope.stories().map(copy).map(Sought::Story);
+        let is_first = envelope.id == Some(&self.id);
+        let mut links = stories().chain(envelope.cause.map(copy).map(Sought::Cause));
+        let leads_on = is_first || links.any(|link| self.sought.contains(&link));
+        let cause = envelope.cause.map(copy).map(Sought::Id);
+        let effects = envelope.id.filter(|_| leads_on).map(copy).map(Sought::Cause);
+        for sought in stories().filter(|_| is_first).chain(cause).chain(effects) {
+            if self.sought.insert(sought.clone()) {
+                self.new.push(sought);
+            }
+        }
+        drop(links);
+        self.known.insert((partition, record.offset), leads_on);
+        self.records.extend(is_new.then_some(record));
+    }
+}

@@ -1,0 +1,159 @@
+//! `bench events`: filters beside plain reads, searches, states, and what the index costs.
+//!
+//! `orders` makes the events; `scans` reads them; here is the rest.
+
+mod orders;
+mod scans;
+
+use std::time::Duration;
+
+use anyhow::ensure;
+use quipu_cel::Fold;
+use quipu_client::{Client, Events, Moment, NewTopic};
+use serde_json::json;
+use tokio::time::Instant;
+
+use self::orders::{Orders, STORY_EVENTS};
+use super::figure;
+use super::report::{Report, Run};
+use super::stage::Stage;
+use crate::args::{EventsBenchArgs, GlobalArgs};
+use crate::failure::usage;
+use crate::folded::Folded;
+use crate::latency::Latencies;
+
+const PARTITIONS: u32 = 6;
+const INDEXED: (&str, &str) = ("events", "indexed");
+const KEYED: (&str, &str) = ("keys", "indexed");
+
+/// Pairs of turns in which appends with and without an index are compared.
+const TURNS: usize = 5;
+
+/// Searches that may each give up on an index that is still behind.
+const WAITS_MAX: u32 = 100;
+
+pub(super) async fn run(global: &GlobalArgs, args: &EventsBenchArgs) -> anyhow::Result<()> {
+    let mut runs = Vec::new();
+    for _ in 0..args.stage.repeat {
+        let (stage, mut run) = (Stage::open(global, &args.stage).await?, Run::default());
+        if !stage.is_own() {
+            return usage("`bench events` starts nodes of its own; leave out --nodes and --dir");
+        }
+        let client = stage.client().await?;
+        Box::pin(states(&client, args.events / 100, &mut run)).await?;
+        Box::pin(scans::measure(&client, args.events / 5, &mut run)).await?;
+        Box::pin(appends(&client, args.events / 40, &mut run)).await?;
+        Box::pin(searches(&stage, args.events, &mut run)).await?;
+        runs.push(run);
+    }
+    let settings = json!({ "events": args.events, "partitions": PARTITIONS });
+    Report { bench: "events", settings, runs }.finish(global, args.stage.svg.as_deref())
+}
+
+/// Loads a key with many events, of which the last ten are after its snapshot.
+async fn states(client: &Client, count: u64, run: &mut Run) -> anyhow::Result<()> {
+    create(client, "account", 1, &[KEYED]).await?;
+    create(client, "snapshots", 1, &[KEYED]).await?;
+    Orders { keys: 1, ..Orders::new(count) }.append(client, "account").await?;
+    let states = Folded::repository(client, "account", Fold::default(), Some("snapshots".into()));
+    states.load("0", Moment::Version(count - 10)).await?;
+    let took = timed(100, async || Ok(states.load("0", Moment::Now).await?.version == count));
+    run.set(figure::STATE_P50_MS, took.await?.percentile_ms(0.5));
+    Ok(())
+}
+
+/// Appends events of 1 KiB as fast as possible, without an index and with one in turns.
+async fn appends(client: &Client, count: u64, run: &mut Run) -> anyhow::Result<()> {
+    let (mut shares, mut behind) = (Vec::new(), Duration::ZERO);
+    let orders = Orders { data_bytes: 1_024, ..Orders::new(count) };
+    for turn in 0..TURNS {
+        let mut seconds = [0.0; 2];
+        for with in [turn % 2, 1 - turn % 2] {
+            let topic = format!("appends-{turn}-{with}");
+            create(client, &topic, 1, &[INDEXED][..with]).await?;
+            seconds[with] = orders.append(client, &topic).await?.as_secs_f64();
+            if with == 1 {
+                let begun = Instant::now();
+                indexed(client, &topic).await?;
+                behind = behind.max(begun.elapsed());
+            }
+            client.admin().delete_topic(&topic).await?;
+        }
+        shares.push(seconds[0] / seconds[1]);
+    }
+    shares.sort_by(f64::total_cmp);
+    run.set(figure::INDEXED_APPEND_SHARE, shares[TURNS / 2]);
+    run.set(figure::INDEX_BEHIND_S, behind.as_secs_f64());
+    Ok(())
+}
+
+/// Indexes a topic that is there already, and searches it.
+async fn searches(stage: &Stage, count: u64, run: &mut Run) -> anyhow::Result<()> {
+    let client = stage.client().await?;
+    create(&client, "orders", PARTITIONS, &[]).await?;
+    Orders::new(count).append(&client, "orders").await?;
+    let (before, begun) = (stage.table_bytes()?, Instant::now());
+    client.admin().alter_topic("orders", [(INDEXED.0.into(), INDEXED.1.into())]).await?;
+    let events = indexed(&client, "orders").await?;
+    run.set(figure::INDEXED_PER_S, count as f64 / begun.elapsed().as_secs_f64());
+    let mut rng = fastrand::Rng::with_seed(1);
+    let mut any = || orders::id(rng.u64(..count - count % STORY_EVENTS));
+    let trace =
+        async || Ok(events.trace(any(), 1_000).await?.records().len() as u64 == STORY_EVENTS);
+    run.set(
+        figure::TRACE_P50_MS,
+        timed(count.min(100_000) / 1_000, trace).await?.percentile_ms(0.5),
+    );
+    let get = async || Ok(events.get(any()).await?.len() == 1);
+    run.set_latencies(&timed(count.min(200_000) / 100, get).await?);
+    let bytes = stage.table_bytes()?.saturating_sub(before);
+    run.set(figure::INDEX_BYTES_PER_EVENT, bytes as f64 / count as f64);
+    Ok(())
+}
+
+async fn create(
+    client: &Client,
+    name: &str,
+    partitions: u32,
+    settings: &[(&str, &str)],
+) -> anyhow::Result<()> {
+    let configs = settings.iter().map(|it| (it.0.to_owned(), it.1.to_owned())).collect();
+    client.admin().create_topic(NewTopic { configs, ..NewTopic::new(name, partitions) }).await?;
+    // The first read waits for a leader, which no figure shall count.
+    client.list_offsets(name, 0, quipu_client::Position::Latest).await?;
+    Ok(())
+}
+
+/// Waits until the indexes of all replicas have reached the ends of their logs.
+async fn indexed(client: &Client, topic: &str) -> anyhow::Result<Events> {
+    let events = client.events_in(&[topic]).await?;
+    let nodes = client.admin().describe_cluster().await?.nodes;
+    let replicas = events.partitions().iter().flat_map(|it| nodes.iter().map(move |at| (it, at)));
+    let waits = replicas.map(async |(place, node)| {
+        let (node, max_wait) = (Some(node.node_id), Duration::from_secs(10));
+        let options = quipu_client::FindOptions { node, max_wait, ..Default::default() };
+        for _ in 0..WAITS_MAX {
+            let found = client.find(place, &[], &options).await?;
+            if found.next_offset >= found.high_watermark {
+                return Ok(());
+            }
+        }
+        anyhow::bail!("the index of {topic} does not reach the end")
+    });
+    futures::future::try_join_all(waits).await?;
+    Ok(events)
+}
+
+/// How long each of some calls takes. A call answers whether its result is right.
+async fn timed(
+    count: u64,
+    mut call: impl AsyncFnMut() -> anyhow::Result<bool>,
+) -> anyhow::Result<Latencies> {
+    let mut latencies = Latencies::new();
+    for _ in 0..count {
+        let begun = Instant::now();
+        ensure!(call().await?, "a result is wrong");
+        latencies.record(begun.elapsed());
+    }
+    Ok(latencies)
+}

@@ -1,0 +1,83 @@
+//! The events of `bench events`: stories in which each event is caused by the one before it.
+//!
+//! One in a hundred is of the type `order.paid`, and one in a hundred has an amount over 98.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quipu_batch::names;
+use quipu_client::{Client, Header, ProduceRecord, ProducerConfig};
+use tokio::time::Instant;
+
+pub(super) const STORY_EVENTS: u64 = 100;
+
+/// Records that may be unanswered; the producer's buffer is the lower limit.
+const UNANSWERED_MAX: usize = 100_000;
+
+/// What is appended.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Orders {
+    pub(super) count: u64,
+    pub(super) keys: u64,
+    pub(super) data_bytes: usize,
+}
+
+impl Orders {
+    pub(super) fn new(count: u64) -> Orders {
+        Orders { count, keys: 10_007, data_bytes: 100 }
+    }
+
+    /// Answers how long it took until all were acknowledged.
+    pub(super) async fn append(self, client: &Client, topic: &str) -> anyhow::Result<Duration> {
+        let values = Vec::from_iter((0..100).map(|amount| self.data(amount)));
+        let (producer, begun) = (client.producer(ProducerConfig::default())?, Instant::now());
+        let mut unanswered = VecDeque::new();
+        for (number, value) in (0..self.count).zip(values.iter().cycle()) {
+            let key = (number % self.keys).to_string();
+            let record = ProduceRecord::keyed(topic, key, value.clone());
+            let record = ProduceRecord { headers: self.headers(number), ..record };
+            unanswered.push_back(producer.send(record).await);
+            if unanswered.len() > UNANSWERED_MAX
+                && let Some(delivery) = unanswered.pop_front()
+            {
+                delivery.await?;
+            }
+        }
+        for delivery in unanswered {
+            delivery.await?;
+        }
+        Ok(begun.elapsed())
+    }
+
+    /// The events of one story are spread over the whole log, each in another batch.
+    fn headers(self, number: u64) -> Vec<Header> {
+        let stories = (self.count / STORY_EVENTS).max(1);
+        let mut headers = Vec::with_capacity(7);
+        headers.extend([
+            Header::new("ce_specversion", "1.0"),
+            Header::new(names::ID, id(number)),
+            Header::new(names::SOURCE, "/shop"),
+            Header::new(
+                names::TYPE,
+                if number % 100 == 99 { "order.paid" } else { "order.changed" },
+            ),
+            Header::new("content-type", "application/json"),
+        ]);
+        if number < stories * STORY_EVENTS {
+            headers.push(Header::new(names::CORRELATION, id(!(number % stories))));
+            headers.extend(number.checked_sub(stories).map(|it| Header::new(names::CAUSE, id(it))));
+        }
+        headers
+    }
+
+    fn data(self, amount: u8) -> Bytes {
+        let start = format!(r#"{{"customer":"ann","currency":"EUR","amount":{amount},"note":""#);
+        format!("{start:.<width$}\"}}", width = self.data_bytes - 2).into()
+    }
+}
+
+/// As long as a UUID.
+pub(super) fn id(number: u64) -> String {
+    format!("00000000-0000-4000-8{:016x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15))
+}

@@ -1,0 +1,65 @@
+//! One reader goes through one partition: without a filter, with one on the node, and with the same
+//! one in the client.
+
+use anyhow::ensure;
+use quipu_cel::{Event, Filter};
+use quipu_client::{Client, ConsumedRecord, FetchOptions};
+use tokio::time::Instant;
+
+use super::orders::Orders;
+use crate::bench::figure;
+use crate::bench::report::Run;
+
+const TOPIC: &str = "scanned";
+const ROUNDS: usize = 3;
+
+/// Who filters.
+#[derive(Clone, Copy)]
+enum By<'a> {
+    Nobody,
+    Node(&'a Filter),
+    Client(&'a Filter),
+}
+
+pub(super) async fn measure(client: &Client, count: u64, run: &mut Run) -> anyhow::Result<()> {
+    super::create(client, TOPIC, 1, &[]).await?;
+    Orders::new(count).append(client, TOPIC).await?;
+    let (header, data) = (Filter::new("type == 'order.paid'")?, Filter::new("data.amount > 98")?);
+    for (figure, by, wanted) in [
+        (figure::RECORDS_PER_S, By::Nobody, count),
+        (figure::HEADER_FILTER_PER_S, By::Node(&header), count / 100),
+        (figure::HEADER_FILTER_CLIENT_PER_S, By::Client(&header), count / 100),
+        (figure::DATA_FILTER_PER_S, By::Node(&data), count / 100),
+        (figure::DATA_FILTER_CLIENT_PER_S, By::Client(&data), count / 100),
+    ] {
+        let mut took = Vec::new();
+        for _ in 0..ROUNDS {
+            let begun = Instant::now();
+            ensure!(scan(client, count, by).await? == wanted, "a filter's result is wrong");
+            took.push(begun.elapsed());
+        }
+        took.sort();
+        run.set(figure, count as f64 / took[ROUNDS / 2].as_secs_f64());
+    }
+    Ok(client.admin().delete_topic(TOPIC).await?)
+}
+
+/// Answers how many events were wanted.
+async fn scan(client: &Client, end: u64, by: By<'_>) -> anyhow::Result<u64> {
+    let is_wanted = |record: &&ConsumedRecord| {
+        let By::Client(filter) = by else { return true };
+        filter.judge(&Event { partition: 0, record: record.view() }).is_ok_and(|it| it.is_wanted)
+    };
+    let (mut offset, mut wanted) = (0, 0);
+    while offset < end {
+        let options =
+            FetchOptions { level: quipu_client::ReadLevel::Committed, ..Default::default() };
+        let fetched = match by {
+            By::Node(it) => client.fetch_where((TOPIC, 0), offset, it.text(), options).await?,
+            By::Nobody | By::Client(_) => client.fetch(TOPIC, 0, offset, options).await?,
+        };
+        wanted += fetched.records.iter().filter(is_wanted).count() as u64;
+        offset = fetched.next_offset;
+    }
+    Ok(wanted)
+}

@@ -1,0 +1,27 @@
+//! A small file that a person wrote, in whatever encoding and with whatever line ends.
+
+use std::path::Path;
+
+use anyhow::{Context as _, ensure};
+
+use super::source::{Reading, Source};
+
+const BYTES_MAX: usize = 1 << 20;
+
+/// Its text, with `\n` between lines.
+pub(crate) async fn read(path: &Path) -> anyhow::Result<String> {
+    let read = async {
+        let file = tokio::io::BufReader::new(tokio::fs::File::open(path).await?);
+        let (mut source, mut bytes) = (Source::new(file, Reading::Text), Vec::new());
+        while let more @ [_, ..] = source.available().await.map_err(anyhow::Error::msg)? {
+            let count = more.len();
+            bytes.extend_from_slice(more);
+            ensure!(bytes.len() <= BYTES_MAX, "it is larger than 1 MiB");
+            source.consume(count);
+        }
+        let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
+        let text = text.context("it is neither UTF-8, nor UTF-16 with a byte-order mark")?;
+        Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
+    };
+    read.await.with_context(|| format!("can't read {}", path.display()))
+}

@@ -1,0 +1,170 @@
+//! The commands for events on the flights, against what this file computes from their JSON alone.
+
+#![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
+
+mod local;
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use local::Local;
+use serde_json::{Value, json};
+
+const AIRCRAFT: &str = "N730MQ";
+const MOMENT: &str = "2013-01-04T00:00:00Z";
+
+fn values(lines: &str) -> Vec<Value> {
+    lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+}
+
+fn ids<'a>(events: impl IntoIterator<Item = &'a Value>) -> Vec<&'a str> {
+    events.into_iter().map(|event| event["id"].as_str().unwrap()).collect()
+}
+
+/// Runs a command whose arguments have no blanks, and reads its lines of JSON.
+fn ask(local: &Local, command: &str) -> Vec<Value> {
+    values(&local.succeed(&words(command), ""))
+}
+
+fn words(command: &str) -> Vec<&str> {
+    command.split(' ').collect()
+}
+
+#[test]
+fn the_flights_are_filtered_found_traced_and_folded_as_their_file_says() {
+    let folder = tempfile::tempdir().unwrap();
+    let local = Local::start(folder.path());
+    let file = local.succeed(&["demo", "--print-events"], "");
+    ask(&local, "topic create flights -p 6 --set keys=indexed --set ids=unique -o json");
+    let append = words("append flights --cloudevents --key-path .subject");
+    // A job that is started again.
+    local.succeed(&append, Vec::from_iter(file.lines().take(5_000)).join("\n"));
+    local.succeed(&append, &file);
+    assert!(local.fail(&["get", "x"], "").contains("no topic indexes its events"));
+    local.succeed(&words("topic set flights events=indexed"), "");
+
+    let flights = values(&file);
+    assert_eq!(ask(&local, "read flights -o cloudevents").len(), flights.len());
+    filters(&local, &flights);
+    for event in flights.iter().step_by(1_500) {
+        let id = event["id"].as_str().unwrap();
+        assert_eq!(
+            &ask(&local, &format!("get {id} -o cloudevents"))[..],
+            std::slice::from_ref(event)
+        );
+        // Each event of an aircraft is caused by the one before it.
+        let story = flights.iter().filter(|it| it["subject"] == event["subject"]);
+        assert_eq!(ids(&ask(&local, &format!("trace {id} -o json"))), ids(story));
+    }
+    assert!(local.fail(&["get", "x"], "").contains("there is no event \"x\" in flights"));
+    let aircraft = Vec::from_iter(flights.iter().filter(|it| it["subject"] == AIRCRAFT));
+    states(&local, &aircraft);
+    folds(&local, &aircraft, &folder.path().join("rules"));
+    assert!(local.fail(&["append", "flights"], "no id").contains("needs an event id"));
+    let elsewhere = local.fail(&words("append flights --cloudevents -p 0"), &file[..]);
+    assert!(elsewhere.contains("goes to the partition of its key"), "{elsewhere}");
+}
+
+fn filters(local: &Local, flights: &[Value]) {
+    let is_late = |it: &&Value| {
+        it["type"] == "flight.departed" && it["data"]["dep_delay_min"].as_i64() > Some(120)
+    };
+    let late = BTreeSet::from_iter(ids(flights.iter().filter(is_late)));
+    assert!(late.len() > 50);
+    let filter = "--where type=='flight.departed'&&data.dep_delay_min>120 -o cloudevents";
+    let all = format!("-n {}", late.len());
+    for command in ["read", &format!("read --follow {all}"), &format!("consume -g late {all}")] {
+        let found = ask(local, &format!("{command} flights {filter}"));
+        assert_eq!((found.len(), &BTreeSet::from_iter(ids(&found))), (late.len(), &late));
+    }
+    let wrong = local.run(&words("read flights --where typ==1"), "");
+    assert_eq!(wrong.status.code(), Some(2));
+    assert!(String::from_utf8_lossy(&wrong.stderr).contains("\n  typ==1\n  ^"));
+}
+
+fn states(local: &Local, events: &[&Value]) {
+    let merged = |count| -> Value {
+        let fields = events[..count].iter().flat_map(|it| it["data"].as_object().unwrap().clone());
+        Value::Object(fields.collect())
+    };
+    let version = events.partition_point(|it| it["time"].as_str() <= Some(MOMENT));
+    let (then, now) = (merged(version), merged(events.len()));
+    let of = format!("flights --key {AIRCRAFT} -o json");
+    for at in [format!("--at {MOMENT}"), format!("--at-version {version}")] {
+        let expected = json!({ "key": AIRCRAFT, "version": version, "state": then });
+        assert_eq!(ask(local, &format!("state {of} {at}")), [expected]);
+    }
+    assert_eq!(ask(local, &format!("state {of}"))[0]["state"], now);
+    let history = ask(local, &format!("history {of}"));
+    assert_eq!(ids(history.iter().map(|it| &it["event"])), ids(events.iter().copied()));
+
+    let diff = ask(local, &format!("diff {of} --from {MOMENT}"));
+    let changed = now.as_object().unwrap().keys().filter(|name| then[name] != now[name]);
+    assert!(diff.len() > 2 && diff.len() == changed.count());
+    for change in diff {
+        let name = change["path"][0].as_str().unwrap();
+        let last = (0..events.len()).rfind(|count| merged(*count)[name] != now[name]).unwrap();
+        let expected = [&then[name], &now[name], &events[last]["id"]];
+        assert_eq!([&change["from"], &change["to"], &change["event"]["id"]], expected);
+    }
+    let backwards = local.fail(&words(&format!("diff {of} --from 5 --to 2")), "");
+    assert!(backwards.contains("--from is later than --to"));
+}
+
+/// As editors save a file.
+fn folds(local: &Local, events: &[&Value], file: &Path) {
+    let rules = "# Köln\nevents += 1\n\ndelay += data.dep_delay_min\n";
+    let delay: i64 = events.iter().filter_map(|it| it["data"]["dep_delay_min"].as_i64()).sum();
+    let marked = format!("\u{feff}{}", rules.replace('\n', "\r\n"));
+    let wide = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let state = format!("state flights -k {AIRCRAFT} -o json --fold {}", file.display());
+    for bytes in [wide, marked.into_bytes(), rules.replace('\n', "\r").into_bytes()] {
+        std::fs::write(file, bytes).unwrap();
+        assert_eq!(
+            ask(local, &state)[0]["state"],
+            json!({ "events": events.len(), "delay": delay })
+        );
+    }
+}
+
+#[test]
+fn a_story_over_two_topics_is_drawn_and_followed() {
+    let folder = tempfile::tempdir().unwrap();
+    let local = Local::start(folder.path());
+    for topic in ["a", "b"] {
+        local.succeed(&["topic", "create", topic, "-p", "2", "--set", "events=indexed"], "");
+    }
+    let append = |topic, id: &str, cause: &str| {
+        let event = json!({
+            "specversion": "1.0", "id": id, "source": "\"]\u{1b}", "type": id, "causationid": cause
+        });
+        local.succeed(&["append", topic, "--cloudevents"], event.to_string());
+    };
+    for (topic, id, cause) in [
+        ("a", "cart", "gone"),
+        ("b", "advert", "cart"),
+        ("a", "placed", "cart"),
+        ("b", "billed", "placed"),
+        ("a", "packed", "placed"),
+        ("a", "paid", "billed"),
+        ("a", "hen", "egg"),
+        ("b", "egg", "hen"),
+    ] {
+        append(topic, id, cause);
+    }
+    let tree = local.succeed(&["trace", "placed"], "");
+    let drawn = Vec::from_iter(tree.lines().skip(1).map(|it| it.split("  ").next().unwrap()));
+    assert_eq!(drawn, ["○ cart", "● placed", "├─● billed", "│ ● paid", "└─● packed"]);
+    let diagram = local.succeed(&["trace", "placed", "--mermaid"], "");
+    assert!(diagram.contains("e1 --> e4[\"packed<br>#34;#93;") && !tree.contains('\u{1b}'));
+    assert_eq!(ids(&ask(&local, "trace egg -o json")), ["hen", "egg"]);
+
+    let mut following = local.spawn(&words("trace packed --follow -n 5 -o json"));
+    let lines = std::io::BufRead::lines(std::io::BufReader::new(following.stdout.take().unwrap()));
+    let mut lines = lines.flat_map(|line| values(&line.unwrap()));
+    assert_eq!(lines.by_ref().take(3).count(), 3);
+    append("a", "delivered", "sent");
+    append("b", "sent", "packed");
+    assert_eq!(ids(&Vec::from_iter(lines)), ["sent", "delivered"]);
+    assert!(following.wait().unwrap().success());
+}

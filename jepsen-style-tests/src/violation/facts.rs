@@ -1,0 +1,113 @@
+//! The short name of each violation, and the operations that show it.
+
+use super::Violation;
+
+impl Violation {
+    /// A short name.
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Self::Lost { .. } => "lost",
+            Self::TwoValuesAtOffset { .. } => "inconsistent",
+            Self::ValueAtTwoOffsets { .. } => "duplicated",
+            Self::SeenThenGone { .. } => "unread",
+            Self::OffsetMissing { .. } => "hole",
+            Self::BatchesOverlap { .. } => "overlap",
+            Self::ConditionIgnored { .. } => "condition-ignored",
+            Self::ConditionHeld { .. } => "condition-held",
+            Self::RetryMoved { .. } => "retry-moved",
+            Self::SequencesReordered { .. } => "sequences-reordered",
+            Self::ZombieAccepted { .. } => "zombie-accepted",
+            Self::EndFromFuture { .. } => "future-end",
+            Self::AppliedFell { .. } => "applied-fell",
+            Self::TooStale { .. } => "too-stale",
+            Self::PollJumped { .. } => "poll-jumped",
+            Self::CommitMisjudged { .. } => "commit-misjudged",
+            Self::GroupOffsetDisorder { .. } => "group-offset-disorder",
+            Self::TwoOwners { .. } => "two-owners",
+            Self::NeverDelivered { .. } => "never-delivered",
+            Self::BatchesDiffer { .. } => "batches-differ",
+            Self::MetadataDiffer { .. } => "metadata-differ",
+            Self::Told { kind, .. } => kind,
+            Self::Level(violation) => violation.kind(),
+            Self::Raft(violation) => violation.kind(),
+            Self::AppendsReordered { .. } => "reordered",
+            Self::TornBatch { .. } => "torn-batch",
+            Self::StaleRead { .. } => "stale-read",
+            Self::PhantomRead { .. } => "phantom",
+            Self::DamagedRead { .. } => "damaged-read",
+            Self::ProducerRefused { .. } => "producer-refused",
+            Self::GroupOffsetFell { .. } => "group-offset-fell",
+            Self::GroupOffsetFromNowhere { .. } => "group-offset-from-nowhere",
+            Self::ReplicasDiffer { .. } => "replicas-differ",
+            Self::NotServing { .. } => "not-serving",
+            Self::NodeStopped { .. } => "node-stopped",
+            Self::ErrorLogged { .. } => "error-logged",
+            Self::Panicked { .. } => "panicked",
+        }
+    }
+
+    /// The operations of the history that show it: these alone break the promise.
+    pub fn operations(&self) -> Vec<u64> {
+        match self {
+            Self::Lost { append, survey, .. } => vec![*append, *survey],
+            Self::ProducerRefused { append, .. } | Self::ConditionHeld { append, .. } => {
+                vec![*append]
+            }
+            Self::SeenThenGone { read, survey, .. } => vec![*read, *survey],
+            Self::TwoValuesAtOffset { seen, .. } => distinct(seen.map(|seen| seen.operation)),
+            Self::ValueAtTwoOffsets { seen, .. } | Self::RetryMoved { told: seen, .. } => {
+                distinct(seen.map(|seen| seen.operation))
+            }
+            Self::OffsetMissing { shown_by, .. } => vec![*shown_by],
+            Self::BatchesOverlap { appends: [a, b], shown_by: [c, d], .. } => {
+                distinct([*a, *b, *c, *d])
+            }
+            Self::ConditionIgnored { append, shown_by, .. } => distinct([*append, *shown_by]),
+            Self::AppendsReordered { first, second, shown_by, .. } => {
+                distinct([*first, *second, shown_by[0], shown_by[1]])
+            }
+            Self::SequencesReordered { first, second, .. } => vec![*first, *second],
+            Self::ZombieAccepted { newer, zombie, .. } => vec![*newer, *zombie],
+            Self::TornBatch { append, operation, shown_by, .. } => {
+                distinct([*append, *operation, *shown_by])
+            }
+            Self::EndFromFuture { read, append, shown_by, .. } => {
+                distinct([*read, *append, *shown_by])
+            }
+            Self::StaleRead { read, shown_by, .. } | Self::AppliedFell { read, shown_by, .. } => {
+                vec![*shown_by, *read]
+            }
+            Self::TooStale { read, append, .. } => vec![*append, *read],
+            Self::PollJumped { before, poll, .. } => vec![*before, *poll],
+            Self::PhantomRead { read, append, .. } => {
+                append.iter().copied().chain([*read]).collect()
+            }
+            Self::DamagedRead { read, .. } => vec![*read],
+            Self::GroupOffsetFell { fetch, shown_by, .. } => vec![*shown_by, *fetch],
+            Self::GroupOffsetFromNowhere { fetch, .. } => vec![*fetch],
+            Self::CommitMisjudged { commit, shown_by, .. } => distinct([*shown_by, *commit]),
+            Self::GroupOffsetDisorder { operations, .. } => operations.clone(),
+            Self::TwoOwners { commits, .. } => distinct(*commits),
+            Self::NeverDelivered { append, .. } => vec![*append],
+            Self::ReplicasDiffer { surveys, .. } | Self::BatchesDiffer { surveys, .. } => {
+                surveys.to_vec()
+            }
+            Self::MetadataDiffer { .. }
+            | Self::Level(_)
+            | Self::Told { .. }
+            | Self::Raft(_)
+            | Self::NotServing { .. }
+            | Self::NodeStopped { .. }
+            | Self::ErrorLogged { .. }
+            | Self::Panicked { .. } => Vec::new(),
+        }
+    }
+}
+
+/// In order of time, each once.
+fn distinct<const COUNT: usize>(mut operations: [u64; COUNT]) -> Vec<u64> {
+    operations.sort_unstable();
+    let mut operations = operations.to_vec();
+    operations.dedup();
+    operations
+}

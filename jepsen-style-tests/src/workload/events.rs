@@ -1,0 +1,222 @@
+//! Clients that append events, many of them again, and search and filter them on every replica.
+//!
+//! An event follows from its number. What the clients learn goes into the ledger of
+//! `checkers/events_are_found.rs`.
+
+use std::cell::{Cell, RefCell};
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+use quipu_batch::names;
+use quipu_client::{
+    AdminError, Client, CommitMode, ConsumedRecord, FetchOptions, FindOptions, Found, GroupConfig,
+    GroupConsumer, NewEvent, NewTopic, ProduceRecord, ProducerConfig, ReadError, ReadLevel, Sought,
+    TopicPartition,
+};
+use serde::{Deserialize, Serialize};
+use tokio::time::{sleep, timeout};
+
+use super::Worker;
+use crate::checkers::events_are_found::{Claim, FILTER, Ledger, Question, STORY_EVENTS};
+
+/// Their topic.
+pub const TOPIC: &str = "stories";
+/// Its partitions.
+pub const PARTITIONS: u32 = 2;
+/// The group that filters.
+pub const GROUP: &str = "filtering";
+
+/// Pause before something that failed is tried again.
+const AGAIN_AFTER: Duration = Duration::from_millis(200);
+
+/// What a seed decides about the topic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EventsPlan {
+    /// Small, so that indexes have many runs.
+    pub checkpoint_bytes: u64,
+    /// With retention there is no group, which could not be given what is gone.
+    pub retention_bytes: Option<u64>,
+}
+
+/// What all these clients share.
+#[derive(Clone)]
+pub struct Stories {
+    /// As drawn.
+    pub plan: EventsPlan,
+    /// What they have learned.
+    pub ledger: Rc<RefCell<Ledger>>,
+    /// The number of the next new event.
+    pub next: Rc<Cell<u64>>,
+}
+
+impl Stories {
+    /// Before any event.
+    pub fn new(plan: EventsPlan) -> Self {
+        Self { plan, ledger: Rc::default(), next: Rc::default() }
+    }
+
+    /// Appends until the faults are over. A quarter are events that somebody has sent before.
+    pub async fn append(self, mut worker: Worker) {
+        let Some(client) = self.client(&mut worker).await else { return };
+        let config =
+            ProducerConfig { delivery_timeout: Duration::from_secs(5), ..Default::default() };
+        let producer = client.producer(config).expect("the settings are valid");
+        while worker.is_working() {
+            worker.pause(60).await;
+            let mut deliveries = Vec::new();
+            for _ in 0..worker.rng.u8(1..=8) {
+                let next = self.next.get();
+                let number = match worker.rng.u8(0..8) {
+                    0 => worker.rng.u64(..=next),
+                    1 => worker.rng.u64(next.saturating_sub(9)..=next),
+                    _ => next,
+                };
+                self.next.set(next.max(number + 1));
+                deliveries.push((number, producer.send(event(number)).await));
+            }
+            for (number, delivery) in deliveries {
+                let place = delivery.await.ok().and_then(|it| Some((it.partition, it.offset?)));
+                self.ledger.borrow_mut().sightings.extend(place.map(|it| (it.0, it.1, number)));
+            }
+        }
+    }
+
+    /// Searches and filters at any replica until the faults are over.
+    pub async fn ask(self, mut worker: Worker) {
+        let Some(client) = self.client(&mut worker).await else { return };
+        while worker.is_working() {
+            worker.pause(100).await;
+            let Ok(topic) = client.admin().describe_topic(TOPIC).await else { continue };
+            let Some(of) = worker.rng.choice(topic.partitions) else { continue };
+            let (node, next) = (worker.rng.choice(of.replicas), self.next.get());
+            let level = [ReadLevel::Linearizable, ReadLevel::Committed][worker.rng.usize(..2)];
+            let (offset, max_wait) = (worker.rng.u64(..=next / 2), AGAIN_AFTER);
+            let question = Question::Around(worker.rng.u64(..=next));
+            let options = match worker.rng.bool() {
+                true => FindOptions { node, level, offset, ..FindOptions::default() },
+                false => FindOptions { node, level, max_wait, ..FindOptions::default() },
+            };
+            let max_bytes = worker.rng.u32(1..2_000);
+            let asked = async {
+                self.find(&client, of.partition, question, &options).await?;
+                let options = FetchOptions { node, level, max_bytes, ..FetchOptions::default() };
+                client.fetch_where((TOPIC, of.partition), offset, FILTER, options).await
+            };
+            if let Ok(Ok(fetched)) = timeout(Duration::from_secs(1), asked).await {
+                let covered = (of.partition, offset..fetched.next_offset);
+                self.claim(node, covered, Question::Filter, &fetched.records);
+            }
+        }
+    }
+
+    /// Is a member of the group until the faults are over.
+    pub async fn consume(self, mut worker: Worker) {
+        let Some(client) = self.client(&mut worker).await else { return };
+        let mut member = member(&client);
+        while worker.is_working() {
+            self.take_some(&mut member).await;
+        }
+    }
+
+    /// Takes what the member is given within a moment.
+    pub async fn take_some(&self, member: &mut GroupConsumer) {
+        let handle = async |record: ConsumedRecord| {
+            // A member that is killed here has not handled it.
+            sleep(Duration::from_millis(1)).await;
+            let delivered = &mut self.ledger.borrow_mut().delivered;
+            delivered
+                .entry(record.partition)
+                .or_default()
+                .insert(record.offset, number_of(&record));
+            Ok::<(), ()>(())
+        };
+        if member.process(2, sleep(Duration::from_secs(1)), handle).await.is_err() {
+            sleep(AGAIN_AFTER).await;
+        }
+    }
+
+    /// One page of a search.
+    pub async fn find(
+        &self,
+        client: &Client,
+        partition: u32,
+        question: Question,
+        options: &FindOptions,
+    ) -> Result<Found, ReadError> {
+        let id = |number: u64| number.to_string().into();
+        let sought = match question {
+            Question::Around(it) => {
+                vec![Sought::Cause(id(it)), Sought::Story(id(it / STORY_EVENTS))]
+            }
+            Question::Ids(ref all) => all.clone().map(id).map(Sought::Id).collect(),
+            Question::Filter => unreachable!("an index does not filter"),
+        };
+        let found = client.find(&TopicPartition::new(TOPIC, partition), &sought, options).await?;
+        let offsets = options.offset.max(found.log_start_offset)..found.next_offset;
+        self.claim(options.node, (partition, offsets), question, &found.records);
+        Ok(found)
+    }
+
+    fn claim(
+        &self,
+        node: Option<u64>,
+        (partition, offsets): (u32, Range<u64>),
+        question: Question,
+        records: &[ConsumedRecord],
+    ) {
+        let by = format!("node {}", node.unwrap_or(0));
+        let events = records.iter().map(|record| (record.offset, number_of(record))).collect();
+        self.ledger.borrow_mut().claims.push(Claim { by, partition, offsets, question, events });
+    }
+
+    /// A client, as soon as the topic is there. With older nodes that is after the upgrade.
+    async fn client(&self, worker: &mut Worker) -> Option<Client> {
+        let client = worker.client().await?;
+        let mut topic = NewTopic::new(TOPIC, PARTITIONS);
+        let fixed = [("events", "indexed"), ("ids", "unique"), ("keys", "indexed")];
+        topic.configs.extend(fixed.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        topic.configs.insert("checkpoint.bytes".into(), self.plan.checkpoint_bytes.to_string());
+        let retention = self.plan.retention_bytes.map(|bytes| bytes.to_string());
+        topic.configs.extend(retention.map(|bytes| ("retention.bytes".to_owned(), bytes)));
+        while worker.is_working() {
+            match client.admin().create_topic(topic.clone()).await {
+                Ok(_) | Err(AdminError::TopicExists { .. }) => return Some(client),
+                Err(_) => sleep(AGAIN_AFTER).await,
+            }
+        }
+        None
+    }
+}
+
+/// A new member of the group.
+pub fn member(client: &Client) -> GroupConsumer {
+    let config = GroupConfig {
+        session_timeout: Duration::from_secs(2),
+        commit: CommitMode::AfterProcessing(Duration::from_millis(100)),
+        ..GroupConfig::new(GROUP, [TOPIC])
+    };
+    client.group_consumer_where(FILTER, config).expect("the settings are valid")
+}
+
+/// The number of an event; `u64::MAX` for what is not as it was sent.
+pub fn number_of(record: &ConsumedRecord) -> u64 {
+    let number = record.envelope().id.and_then(|id| str::from_utf8(id).ok()?.parse().ok());
+    let is_it = |number: &u64| {
+        let ProduceRecord { key, value, headers, .. } = event(*number);
+        (&key, &value, &headers) == (&record.key, &record.value, &record.headers)
+    };
+    number.filter(is_it).unwrap_or(u64::MAX)
+}
+
+fn event(number: u64) -> ProduceRecord {
+    let event = NewEvent::new("/sim", &format!("t{}", number % 3))
+        .id(number.to_string())
+        .header(names::CAUSE, (number / 2).to_string())
+        .header(names::CORRELATION, (number / STORY_EVENTS).to_string())
+        .json(format!(r#"{{"n":{number}}}"#));
+    match number % 7 {
+        0 => event.to(TOPIC),
+        key => event.subject(key.to_string()).to(TOPIC),
+    }
+}

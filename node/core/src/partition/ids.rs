@@ -1,0 +1,193 @@
+//! The event ids that a partition has taken lately, where its topic takes each only once.
+//!
+//! As with keys, the leader puts a hash of each record's id beside the batch, so apply opens no
+//! batch. A record whose id is known gets no offset. It stays in its entry, the index record names
+//! it, and readers get the batch without it.
+//!
+//! Invariant: every record has an id, so the rows follow each other without a gap up to the end of
+//! the log. The first remembered offset thus says which rows a state or a checkpoint consists of.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+
+use super::keys::KeyHash;
+use crate::codec::{DecodeError, Reader, Writer};
+use crate::limits::{IDS_MAX, KEYED_RECORDS_MAX};
+use crate::time::EntryTime;
+
+const ROW_VERSION: u8 = 1;
+const ROW_HEADER_BYTES: usize = 1 + 8 + 8 + 4;
+
+/// Bytes of all rows of one partition, each with its length.
+pub(super) const ID_ROWS_BYTES_MAX: usize =
+    IDS_MAX * (4 + ROW_HEADER_BYTES) + (IDS_MAX + KEYED_RECORDS_MAX) * KeyHash::BYTES;
+
+/// What is said of a batch's event ids, beside the batch.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct BatchIds {
+    /// The topic's `ids.window.ms`.
+    pub window_ms: u64,
+    /// The hash of each record's id, in order.
+    pub records: Vec<KeyHash>,
+}
+
+/// Where the records of a batch stand, of which some were taken before.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Repeats {
+    /// For each record its offset, or that of the first one with its id.
+    pub offsets: Vec<u64>,
+    /// The places in the batch of those that were taken before, ascending from 0.
+    pub places: Vec<u32>,
+}
+
+/// The new ids of one batch. They are stored and forgotten together.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct IdRow {
+    /// Offset of the first.
+    pub base_offset: u64,
+    time: EntryTime,
+    ids: Vec<KeyHash>,
+}
+
+/// What one partition remembers.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct IdWindow {
+    /// The first offset whose id is remembered.
+    pub(super) start: u64,
+    rows: VecDeque<IdRow>,
+    /// Follows from `rows`.
+    offsets: BTreeMap<KeyHash, u64>,
+}
+
+impl BatchIds {
+    pub(super) fn encoded_bytes(&self) -> usize {
+        8 + 4 + self.records.len() * KeyHash::BYTES
+    }
+
+    pub(super) fn write(&self, writer: &mut Writer) {
+        writer.u64(self.window_ms);
+        write_ids(&self.records, writer);
+    }
+
+    pub(super) fn read(reader: &mut Reader) -> Result<BatchIds, DecodeError> {
+        Ok(BatchIds { window_ms: reader.u64()?, records: read_ids(reader)? })
+    }
+}
+
+impl Repeats {
+    /// No record of the batch is new.
+    #[must_use]
+    pub fn are_all(&self) -> bool {
+        !self.places.is_empty() && self.places.len() == self.offsets.len()
+    }
+
+    /// The first record's offset, if the others follow it one by one.
+    #[must_use]
+    pub fn base_offset(&self) -> Option<u64> {
+        let is_dense = self.offsets.is_sorted_by(|one, next| one + 1 == *next);
+        self.offsets.first().copied().filter(|_| is_dense)
+    }
+
+    /// Of one item for each record of the batch, those of the new records.
+    pub(super) fn new_of<'a, T>(&'a self, items: &'a [T]) -> impl Iterator<Item = &'a T> {
+        let is_new = |(place, _): &(u32, _)| self.places.binary_search(place).is_err();
+        (0..).zip(items).filter(is_new).map(|(_, item)| item)
+    }
+}
+
+impl IdRow {
+    /// The bytes to keep.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        let mut writer = Writer::with_capacity(ROW_HEADER_BYTES + self.ids.len() * KeyHash::BYTES);
+        writer.u8(ROW_VERSION);
+        writer.u64(self.base_offset);
+        writer.u64(self.time.0);
+        write_ids(&self.ids, &mut writer);
+        writer.finish()
+    }
+
+    /// Reads what [`IdRow::encode`] wrote.
+    pub fn decode(bytes: Bytes) -> Result<IdRow, DecodeError> {
+        let mut reader = Reader::new("row of event ids", bytes);
+        reader.version(ROW_VERSION)?;
+        let (base_offset, time) = (reader.u64()?, EntryTime(reader.u64()?));
+        let row = IdRow { base_offset, time, ids: read_ids(&mut reader)? };
+        reader.finish().map(|()| row)
+    }
+
+    fn end(&self) -> u64 {
+        self.base_offset + u64::try_from(self.ids.len()).expect("a usize fits 64 bits")
+    }
+}
+
+impl IdWindow {
+    pub(super) fn starting_at(start: u64) -> IdWindow {
+        IdWindow { start, ..IdWindow::default() }
+    }
+
+    /// The offset after the last remembered one.
+    pub(super) fn end(&self) -> u64 {
+        self.rows.back().map_or(self.start, IdRow::end)
+    }
+
+    pub(super) fn rows(&self) -> impl Iterator<Item = &IdRow> {
+        self.rows.iter()
+    }
+
+    /// Forgets the rows that are older than the window, and those that are too many.
+    pub(super) fn forget(&mut self, now: EntryTime, window_ms: u64) {
+        while let Some(row) = self.rows.front()
+            && (now.ms().saturating_sub(row.time.ms()) > window_ms
+                || self.offsets.len().saturating_sub(row.ids.len()) >= IDS_MAX)
+        {
+            self.start = row.end();
+            for id in &row.ids {
+                self.offsets.remove(id);
+            }
+            self.rows.pop_front();
+        }
+    }
+
+    /// Where the records of a batch would stand. Changes nothing.
+    pub(super) fn look_up(&self, ids: &BatchIds) -> Repeats {
+        let (mut repeats, mut own, mut next) = (Repeats::default(), BTreeMap::new(), self.end());
+        for (place, id) in (0..).zip(&ids.records) {
+            let offset = *self.offsets.get(id).unwrap_or_else(|| own.entry(id).or_insert(next));
+            repeats.offsets.push(offset);
+            match offset == next {
+                true => next += 1,
+                false => repeats.places.push(place),
+            }
+        }
+        repeats
+    }
+
+    /// Remembers the new ids of a batch, which has some.
+    pub(super) fn record(&mut self, ids: &BatchIds, repeats: &Repeats, time: EntryTime) -> IdRow {
+        let new = repeats.new_of(&ids.records).copied().collect();
+        let row = IdRow { base_offset: self.end(), time, ids: new };
+        assert!(self.restore(row.clone()), "a row of new ids follows the last");
+        self.forget(time, ids.window_ms);
+        row
+    }
+
+    /// Puts back a stored row. Answers false where it is not the next.
+    pub(super) fn restore(&mut self, row: IdRow) -> bool {
+        let is_next = row.base_offset == self.end() && !row.ids.is_empty();
+        if is_next {
+            self.offsets.extend(row.ids.iter().copied().zip(row.base_offset..));
+            self.rows.push_back(row);
+        }
+        is_next
+    }
+}
+
+fn write_ids(ids: &[KeyHash], writer: &mut Writer) {
+    writer.list(ids, KEYED_RECORDS_MAX, |writer, id| writer.raw(&id.to_bytes()));
+}
+
+fn read_ids(reader: &mut Reader) -> Result<Vec<KeyHash>, DecodeError> {
+    reader.list(KEYED_RECORDS_MAX, KeyHash::BYTES, KeyHash::read)
+}

@@ -1,0 +1,75 @@
+//! An input compared with a constant, as most filters are. It is decided here for one event
+//! without the interpreter's allocations, and for a whole batch by its header.
+
+use std::cmp::Ordering::{self, Equal, Greater, Less};
+
+use cel::Value;
+use cel::common::ast::operators;
+use quipu_batch::BatchHeader;
+
+use crate::input::{Found, Input};
+
+/// `input OPERATOR constant`.
+pub(crate) struct Comparison {
+    pub(crate) input: Input,
+    /// It holds if the input is ordered so against the constant.
+    holds_if: &'static [Ordering],
+    constant: Value,
+}
+
+impl Comparison {
+    /// `None`: the operator does not compare.
+    pub(crate) fn new(input: Input, operator: &str, constant: Value) -> Option<Self> {
+        let holds_if: &[Ordering] = match operator {
+            operators::EQUALS => &[Equal],
+            operators::NOT_EQUALS => &[Less, Greater],
+            operators::LESS => &[Less],
+            operators::LESS_EQUALS => &[Less, Equal],
+            operators::GREATER => &[Greater],
+            operators::GREATER_EQUALS => &[Equal, Greater],
+            _ => return None,
+        };
+        Some(Self { input, holds_if, constant })
+    }
+
+    /// `None`: the types differ, and the interpreter knows what follows from that.
+    #[inline]
+    pub(crate) fn of_found(&self, found: &Found<'_>) -> Option<bool> {
+        use Value::{Float, Int, String, Timestamp};
+        let order = match (found, &self.constant) {
+            (Found::Bytes(bytes), String(text)) if bytes.is_ascii() => {
+                (*bytes).cmp(text.as_bytes())
+            }
+            (Found::Value(value @ (Int(_) | Float(_))), Int(_) | Float(_))
+            | (Found::Value(value @ String(_)), String(_))
+            | (Found::Value(value @ Timestamp(_)), Timestamp(_)) => {
+                value.partial_cmp(&self.constant)?
+            }
+            _ => return None,
+        };
+        Some(self.holds_if.contains(&order))
+    }
+
+    /// What it is for all records of a batch. `None`: the header does not tell.
+    pub(crate) fn of_batch(&self, partition: u32, batch: &BatchHeader) -> Option<bool> {
+        let (least, most) = match (&self.input, &self.constant) {
+            (Input::Partition, Value::Int(number)) => {
+                let order = i64::from(partition).cmp(number);
+                (order, order)
+            }
+            (Input::Offset, Value::Int(offset)) => {
+                let offset = u64::try_from(*offset).ok()?;
+                (batch.base_offset.cmp(&offset), batch.last_offset().cmp(&offset))
+            }
+            // Some producers leave the greatest timestamp at -1. A header has no least one.
+            (Input::Time, Value::Timestamp(time))
+                if (batch.base_timestamp_ms..time.timestamp_millis())
+                    .contains(&batch.max_timestamp_ms) =>
+            {
+                (Less, Less)
+            }
+            _ => return None,
+        };
+        (least == most).then(|| self.holds_if.contains(&least))
+    }
+}

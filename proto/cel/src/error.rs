@@ -1,0 +1,50 @@
+//! What is wrong with an expression, and where.
+
+/// An expression that is refused before it has seen an event.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("line {line}, column {column}: {reason}")]
+pub struct InvalidExpression {
+    /// From 1.
+    pub line: usize,
+    /// In characters, from 1.
+    pub column: usize,
+    /// For people.
+    pub reason: String,
+}
+
+impl InvalidExpression {
+    /// A fault at byte `at` of `text`.
+    pub(crate) fn at(text: &str, at: usize, reason: impl Into<String>) -> Self {
+        let before = &text[..text.floor_char_boundary(at)];
+        let column = before.chars().rev().take_while(|it| *it != '\n').count() + 1;
+        Self { line: before.matches('\n').count() + 1, column, reason: reason.into() }
+    }
+
+    /// The parser's first complaint, without its list of all tokens that it would have taken.
+    pub(crate) fn of_parser(errors: &cel::ParseErrors) -> Self {
+        let first = errors.errors.iter().min_by_key(|error| (error.pos.0 < 1, error.pos));
+        let Some(first) = first else { return Self::at("", 0, "it is not CEL") };
+        let said = first.msg.trim_start_matches("Syntax error: ");
+        let quoted = said.split(" expecting ").next().and_then(|it| it.split_once('\''));
+        let reason = match quoted.map(|(_, token)| token.strip_suffix('\'').unwrap_or(token)) {
+            _ if said.len() == first.msg.len() || said.starts_with("missing") => {
+                said.replace("'<EOF>'", "the end")
+            }
+            Some("<EOF>") => "it ends too early".to_owned(),
+            Some(token) if token.starts_with('=') => "compare with ==, not with =".to_owned(),
+            Some(token) if token.eq_ignore_ascii_case("and") => format!("write && for {token}"),
+            Some(token) if token.eq_ignore_ascii_case("or") => format!("write || for {token}"),
+            Some(token) => format!("`{token}` is not expected here"),
+            None => said.to_owned(),
+        };
+        let place = |number: isize| usize::try_from(number).unwrap_or(1).max(1);
+        Self { line: place(first.pos.0), column: place(first.pos.1), reason }
+    }
+
+    /// The message, the faulty line of `text`, and a mark below the place.
+    #[must_use]
+    pub fn shown_in(&self, text: &str) -> String {
+        let line = text.lines().nth(self.line - 1).unwrap_or_default();
+        format!("{self}\n  {line}\n  {}^", " ".repeat(self.column - 1))
+    }
+}

@@ -1,0 +1,158 @@
+//! A fold: how the events of one key add up to its state, which is JSON.
+//!
+//! The default merges each event's data into the state (RFC 7396). Any other is a list of rules,
+//! one a line: `NAME = EXPRESSION` sets a field, and `NAME += EXPRESSION` adds to a number, a text
+//! or a list. A rule does nothing for an event that lacks what it names.
+
+use serde_json::{Map, Value as Json};
+
+use crate::error::InvalidExpression;
+use crate::functions::{add, mixed};
+use crate::guard::within;
+use crate::input::Event;
+use crate::json;
+use crate::program::{Program, is_missing};
+
+/// Steps of one rule for one event. A fold runs in the program of its author, so it may do much.
+const STEPS_MAX: usize = 50_000_000;
+
+/// Levels of a state. A rule such as `all = [state]` adds some with each event.
+const DEPTH_MAX: usize = 100;
+
+/// A checked fold. The default one merges.
+#[derive(Default)]
+pub struct Fold {
+    rules: Vec<Rule>,
+}
+
+/// A rule can't be applied to an event.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("the rule for `{field}` fails: {reason}")]
+pub struct FoldError {
+    /// What the rule sets.
+    pub field: String,
+    /// For people.
+    pub reason: String,
+}
+
+struct Rule {
+    field: String,
+    adds: bool,
+    program: Program,
+}
+
+impl Fold {
+    /// Reads rules. Blank lines are left out, and those that begin with `#` or `//`.
+    ///
+    /// # Errors
+    /// The first line that is no rule, or that there is none.
+    pub fn new(text: &str) -> Result<Fold, InvalidExpression> {
+        let mut rules = Vec::new();
+        for (line, text) in (1..).zip(text.lines()) {
+            let start = text.trim_start();
+            if !start.is_empty() && !start.starts_with('#') && !start.starts_with("//") {
+                rules.push(Rule::new(text).map_err(|error| InvalidExpression { line, ..error })?);
+            }
+        }
+        match rules.is_empty() {
+            true => Err(InvalidExpression::at(text, 0, "there is no rule, such as `count += 1`")),
+            false => Ok(Fold { rules }),
+        }
+    }
+
+    /// Its rules without comments and blanks around them: the same for folds that do the same.
+    #[must_use]
+    pub fn text(&self) -> String {
+        let line = |Rule { field, adds, program }: &Rule| {
+            format!("{field}{}={}\n", if *adds { "+" } else { "" }, program.text().trim())
+        };
+        self.rules.iter().map(line).collect()
+    }
+
+    /// Takes one more event into `state`, which is `null` before the first. Answers whether the
+    /// event could be used: a merge can't use a value that is no JSON.
+    ///
+    /// # Errors
+    /// The first rule that fails. Those before it have changed the state.
+    pub fn apply(&self, state: &mut Json, event: &Event<'_>) -> Result<bool, FoldError> {
+        if self.rules.is_empty() {
+            // Without a value, a plain record deletes its key, but an event only has no data.
+            let is_event = event.record.headers.get(quipu_batch::names::TYPE).is_some();
+            let patch = match event.record.value {
+                None if is_event => return Ok(true),
+                None => Some(Json::Null),
+                Some(value) => json::text_of(value).and_then(|it| serde_json::from_str(it).ok()),
+            };
+            return Ok(patch.map(|patch| merge(state, patch)).is_some());
+        }
+        for rule in &self.rules {
+            let failed = |reason| FoldError { field: rule.field.clone(), reason };
+            rule.apply(state, event).map_err(failed)?;
+        }
+        Ok(true)
+    }
+}
+
+impl Rule {
+    fn new(line: &str) -> Result<Rule, InvalidExpression> {
+        let (left, expression) = line.split_once('=').unwrap_or_default();
+        let field = left.strip_suffix('+').unwrap_or(left).trim();
+        if field.is_empty() || field.contains(|it: char| !it.is_alphanumeric() && it != '_') {
+            let reason = "a rule is NAME = EXPRESSION or NAME += EXPRESSION";
+            return Err(InvalidExpression::at(line, 0, reason));
+        }
+        let program = Program::new(expression, true).map_err(|error| InvalidExpression {
+            column: error.column + left.chars().count() + 1,
+            ..error
+        })?;
+        Ok(Rule { field: field.to_owned(), adds: left.ends_with('+'), program })
+    }
+
+    fn apply(&self, state: &mut Json, event: &Event<'_>) -> Result<(), String> {
+        let run = || self.program.run(&self.program.root, event, state);
+        let value = match within(STEPS_MAX, run).ok_or("it takes too long")?.0 {
+            Ok(value) => value,
+            Err(error) if is_missing(&error) => return Ok(()),
+            Err(error) => return Err(error.to_string()),
+        };
+        let to_json = |value| json::of_value(&value).ok_or_else(|| format!("{value:?} is no JSON"));
+        let field = fields_of(state).entry(&self.field).or_insert(Json::Null);
+        match (field, to_json(value)?) {
+            (_, new) if depth(&new) > DEPTH_MAX => return Err("it is nested too deep".to_owned()),
+            (field, new) if !self.adds || field.is_null() => *field = new,
+            (_, Json::Null) => {}
+            (Json::Array(items), Json::Array(more)) => items.extend(more),
+            (Json::String(text), Json::String(more)) => text.push_str(&more),
+            (field, more) => {
+                let sum = mixed(add, json::to_value(field), json::to_value(&more));
+                *field = to_json(sum.map_err(|_| format!("{more} can't be added to {field}"))?)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// RFC 7396.
+fn merge(target: &mut Json, patch: Json) {
+    let Json::Object(patch) = patch else { return *target = patch };
+    let fields = fields_of(target);
+    for (name, value) in patch {
+        match value {
+            Json::Null => drop(fields.swap_remove(&name)),
+            value => merge(fields.entry(name).or_insert(Json::Null), value),
+        }
+    }
+}
+
+/// Makes it an object if it is none.
+fn fields_of(value: &mut Json) -> &mut Map<String, Json> {
+    if !value.is_object() {
+        *value = Map::new().into();
+    }
+    value.as_object_mut().expect("it was made one")
+}
+
+fn depth(value: &Json) -> usize {
+    let fields = value.as_object().into_iter().flat_map(Map::values);
+    1 + value.as_array().into_iter().flatten().chain(fields).map(depth).max().unwrap_or(0)
+}

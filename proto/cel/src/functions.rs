@@ -1,0 +1,92 @@
+//! The functions that a prepared expression calls beside those of the interpreter.
+//!
+//! Their names begin with `@`, which no expression can spell.
+
+use std::sync::{Arc, LazyLock};
+
+use cel::common::ast::operators;
+use cel::{Context, Env, ExecutionError, FunctionContext, ResolveResult, Value};
+use regex::Regex;
+
+use crate::guard::{spend, steps_for, weight};
+
+/// Pays for a value, and as many steps more for each of its items, and passes it on.
+pub(crate) const PAID: &str = "@paid";
+
+/// Matches text against the pattern with this number.
+pub(crate) const MATCHES: &str = "@matches";
+
+type Operation = fn(Value, Value) -> ResolveResult;
+
+/// Arithmetic that mixes integers and doubles. CEL's own refuses that, but JSON has one kind of
+/// number: an amount is 10 in one event and 9.5 in the next.
+pub(crate) const ARITHMETIC: [(&str, &str, Operation); 4] = [
+    (operators::ADD, "@add", add),
+    (operators::SUBSTRACT, "@subtract", |left, right| left - right),
+    (operators::MULTIPLY, "@multiply", |left, right| left * right),
+    (operators::DIVIDE, "@divide", |left, right| left / right),
+];
+
+/// The interpreter's functions. It does not tell which it has.
+pub(crate) const STANDARD: &str = "size contains startsWith endsWith matches bool bytes double \
+    duration dyn int string timestamp type uint getDate getDayOfMonth getDayOfWeek getDayOfYear \
+    getFullYear getHours getMilliseconds getMinutes getMonth getSeconds";
+
+/// Names that stand for types, as in `type(data.id) == string`.
+pub(crate) const TYPES: &str = "bool bytes double int list map null_type string uint";
+
+/// What an expression with these patterns runs in.
+pub(crate) fn context(patterns: Vec<Regex>) -> Context<'static, 'static> {
+    const UNIQUE: &str = "no standard function begins with @";
+    static LIBRARY: LazyLock<Arc<Env>> = LazyLock::new(|| Arc::new(Env::stdlib()));
+    let mut context = Context::with_env(LIBRARY.clone());
+    context.add_function(PAID, paid).expect(UNIQUE);
+    let matches = move |text: Arc<String>, number: u64| -> ResolveResult {
+        let pattern = &patterns[usize::try_from(number).expect("it was a usize")];
+        pay(steps_for(text.len()) * (1 + pattern.as_str().len() / 8))?;
+        Ok(pattern.is_match(&text).into())
+    };
+    context.add_function(MATCHES, matches).expect(UNIQUE);
+    for (_, name, operation) in ARITHMETIC {
+        let function = move |left: Value, right: Value| -> ResolveResult {
+            pay(weight(&left) + weight(&right))?;
+            mixed(operation, left, right)
+        };
+        context.add_function(name, function).expect(UNIQUE);
+    }
+    context
+}
+
+/// Applies `operation`, to two doubles where one of the numbers is a double.
+pub(crate) fn mixed(operation: Operation, left: Value, right: Value) -> ResolveResult {
+    match (left, right) {
+        (Value::Int(left), right @ Value::Float(_)) => operation((left as f64).into(), right),
+        (left @ Value::Float(_), Value::Int(right)) => operation(left, (right as f64).into()),
+        (left, right) => operation(left, right),
+    }
+}
+
+pub(crate) fn add(left: Value, right: Value) -> ResolveResult {
+    match (left, right) {
+        (Value::Bytes(left), Value::Bytes(right)) => Ok([&left[..], &right].concat().into()),
+        (left, right) => left + right,
+    }
+}
+
+fn paid(call: &FunctionContext<'_, '_>) -> ResolveResult {
+    // BEFORE the value is copied: `all` and `exists` go on after an error.
+    pay(1)?;
+    let argument = |place: usize| Value::try_from(call.args[place].as_ref());
+    let value = argument(0)?;
+    let steps_of_items = match (&value, argument(1)?) {
+        (Value::List(items), Value::UInt(each)) => items.len() as u64 * each,
+        (Value::Map(map), Value::UInt(each)) => map.map.len() as u64 * each,
+        _ => 0,
+    };
+    pay(steps_of_items.try_into().unwrap_or(usize::MAX))?;
+    pay(weight(&value)).map(|()| value)
+}
+
+fn pay(steps: usize) -> Result<(), ExecutionError> {
+    spend(steps).ok_or_else(|| ExecutionError::function_error(PAID, "no steps are left"))
+}

@@ -1,0 +1,66 @@
+//! Keeps an expression from harming the process that runs it.
+//!
+//! The interpreter has no limit on its work, so everything that it is given to read is paid for in
+//! steps. The count is kept by the thread, because the interpreter's functions can borrow nothing.
+
+use std::cell::Cell;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use cel::Value;
+use cel::objects::Key;
+
+/// Bytes of text that count as one step, which takes some tens of nanoseconds.
+const STEP_BYTES: usize = 16;
+
+thread_local! {
+    static STEPS_LEFT: Cell<Option<usize>> = const { Cell::new(None) };
+    static CATCHES: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Does `work`, and answers how many steps it took. `None`: more than `steps_max`.
+#[inline]
+pub(crate) fn within<T>(steps_max: usize, work: impl FnOnce() -> T) -> Option<(T, usize)> {
+    STEPS_LEFT.set(Some(steps_max));
+    let result = work();
+    STEPS_LEFT.take().map(|left| (result, steps_max - left))
+}
+
+/// `None`: there are not as many left, and from now on none.
+#[inline]
+pub(crate) fn spend(steps: usize) -> Option<()> {
+    let left = STEPS_LEFT.get()?.checked_sub(steps);
+    STEPS_LEFT.set(left);
+    left.map(drop)
+}
+
+/// The steps for reading so many bytes.
+#[inline]
+pub(crate) fn steps_for(bytes: usize) -> usize {
+    1 + bytes / STEP_BYTES
+}
+
+/// The steps for copying a value.
+pub(crate) fn weight(value: &Value) -> usize {
+    let of_entry = |(key, value): (&Key, &Value)| weight(&key.into()) + weight(value);
+    match value {
+        Value::String(text) => steps_for(text.len()),
+        Value::Bytes(bytes) => steps_for(bytes.len()),
+        Value::List(items) => 1 + items.iter().map(weight).sum::<usize>(),
+        Value::Map(map) => 1 + map.map.iter().map(of_entry).sum::<usize>(),
+        _ => 1,
+    }
+}
+
+/// Calls the parser or the interpreter. `None`: it panicked, which fails only this expression.
+pub(crate) fn contained<T>(work: impl FnOnce() -> T) -> Option<T> {
+    CATCHES.set(true);
+    let result = catch_unwind(AssertUnwindSafe(work));
+    CATCHES.set(false);
+    result.ok()
+}
+
+/// Whether a panic of this thread would be caught now. A panic hook must not end the process then.
+#[must_use]
+pub fn catches_panics() -> bool {
+    CATCHES.get()
+}

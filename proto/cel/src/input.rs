@@ -1,0 +1,145 @@
+//! What an expression reads of an event. Nothing is read before the expression gets to it.
+
+use std::collections::HashMap;
+
+use cel::Value;
+use chrono::DateTime;
+use quipu_batch::{RecordView, names};
+use serde_json::Value as Json;
+
+use crate::guard::{spend, steps_for};
+use crate::json;
+
+/// The names that a filter may use.
+pub(crate) const NAMES: &str =
+    "id, source, type, subject, time, key, headers, data, partition, offset";
+
+/// A record at its place.
+#[derive(Debug, Clone, Default)]
+pub struct Event<'a> {
+    /// Where it is.
+    pub partition: u32,
+    /// The record.
+    pub record: RecordView<'a>,
+}
+
+/// A name with the fields that follow it, such as `data.order.total`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Input {
+    /// A header of CloudEvents, which is `null` where it is missing.
+    Attribute(&'static str),
+    Header(String),
+    Headers,
+    Key,
+    Time,
+    Partition,
+    Offset,
+    Data(Vec<String>),
+    /// Of a fold: the state so far.
+    State(Vec<String>),
+    /// `has(…)`: whether the other one is there.
+    Has(Box<Input>),
+}
+
+/// What was read.
+pub(crate) enum Found<'a> {
+    /// Not copied yet. It is a string if it is UTF-8.
+    Bytes(&'a [u8]),
+    Value(Value),
+}
+
+impl Input {
+    pub(crate) fn named(name: &str) -> Option<Input> {
+        Some(match name {
+            "id" => Input::Attribute(names::ID),
+            "source" => Input::Attribute(names::SOURCE),
+            "type" => Input::Attribute(names::TYPE),
+            "subject" => Input::Attribute(names::SUBJECT),
+            "time" => Input::Time,
+            "key" => Input::Key,
+            "headers" => Input::Headers,
+            "data" => Input::Data(Vec::new()),
+            "partition" => Input::Partition,
+            "offset" => Input::Offset,
+            "state" => Input::State(Vec::new()),
+            _ => return None,
+        })
+    }
+
+    /// One of its fields. `None`: it has none.
+    pub(crate) fn field(self, name: &str) -> Option<Input> {
+        let longer = |path: Vec<String>| [path, vec![name.to_owned()]].concat();
+        match self {
+            Input::Headers => Some(Input::Header(name.to_owned())),
+            Input::Data(path) => Some(Input::Data(longer(path))),
+            Input::State(path) => Some(Input::State(longer(path))),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn reads_data(&self) -> bool {
+        match self {
+            Input::Has(input) => input.reads_data(),
+            other => matches!(other, Input::Data(_)),
+        }
+    }
+
+    /// `None`: the event does not have it, or no steps are left.
+    #[inline]
+    pub(crate) fn read<'a>(&self, event: &Event<'a>, state: &Json) -> Option<Found<'a>> {
+        let record = &event.record;
+        let headers = || spend(steps_for(record.headers.size_bytes())).map(|()| &record.headers);
+        let value = match self {
+            Input::Attribute(name) => return Some(headers()?.get(name).into()),
+            Input::Header(name) => return headers()?.get(name).map(Found::Bytes),
+            Input::Key => return Some(record.key.into()),
+            Input::Headers => all_headers(record)?,
+            Input::Time => {
+                Value::Timestamp(DateTime::from_timestamp_millis(record.timestamp_ms)?.into())
+            }
+            Input::Partition => Value::Int(event.partition.into()),
+            Input::Offset => Value::Int(record.offset.try_into().ok()?),
+            Input::Data(path) => data(record.value?, path)?,
+            Input::State(path) => {
+                json::to_value(path.iter().try_fold(state, |state, name| state.get(name))?)
+            }
+            Input::Has(input) => Value::Bool(input.read(event, state).is_some()),
+        };
+        Some(Found::Value(value))
+    }
+}
+
+impl<'a> From<Option<&'a [u8]>> for Found<'a> {
+    fn from(bytes: Option<&'a [u8]>) -> Self {
+        bytes.map_or_else(|| Found::Value(Value::Null), Found::Bytes)
+    }
+}
+
+impl Found<'_> {
+    pub(crate) fn into_value(self) -> Value {
+        match self {
+            Found::Bytes(bytes) => {
+                str::from_utf8(bytes).map_or_else(|_| bytes.to_vec().into(), Value::from)
+            }
+            Found::Value(value) => value,
+        }
+    }
+}
+
+fn all_headers(record: &RecordView<'_>) -> Option<Value> {
+    spend(record.headers.size_bytes())?;
+    let named = record.headers.clone().map(|(name, value)| {
+        (String::from_utf8_lossy(name).into_owned(), Found::from(value).into_value())
+    });
+    let mut headers: HashMap<_, _> = named.collect();
+    headers.retain(|_, value| *value != Value::Null);
+    Some(headers.into())
+}
+
+fn data(value: &[u8], path: &[String]) -> Option<Value> {
+    spend(steps_for(value.len()) * path.len().max(1))?;
+    let text = path.iter().try_fold(json::text_of(value)?, |text, name| json::field(text, name))?;
+    // Lists and objects take many times their text in memory, so they are paid for first.
+    spend(if text.starts_with('"') { 0 } else { text.len() })?;
+    Some(json::to_value(&serde_json::from_str(text).ok()?))
+}

@@ -1,0 +1,132 @@
+//! One expression, parsed and checked, and running it or a part of it on an event.
+
+use std::sync::OnceLock;
+
+use cel::common::ast::{EntryExpr, Expr, SourceInfo};
+use cel::common::value::{CowVal, Val};
+use cel::context::VariableResolver;
+use cel::parser::Parser;
+use cel::{Context, ExecutionError, IdedExpr, ResolveResult};
+use serde_json::Value as Json;
+
+use crate::error::InvalidExpression;
+use crate::functions;
+use crate::guard::{contained, spend, weight};
+use crate::input::{Event, Input};
+use crate::prepare::{Preparation, input_number};
+
+/// Bytes of an expression: enough for a list of two hundred UUIDs.
+const TEXT_BYTES_MAX: usize = 8 << 10;
+
+/// Brackets within brackets. The parser takes many frames of the stack for each.
+const NESTING_MAX: u16 = 24;
+
+/// The stack that the parser may need, in a build without optimisation too.
+const STACK_BYTES: usize = 16 << 20;
+
+/// An expression that is ready to run.
+pub(crate) struct Program {
+    pub(crate) root: IdedExpr,
+    pub(crate) inputs: Vec<Input>,
+    /// For running each of its parts once.
+    pub(crate) steps: usize,
+    places: SourceInfo,
+    context: Context<'static, 'static>,
+}
+
+/// The inputs of one run, each read at most once.
+struct Scope<'a> {
+    inputs: &'a [Input],
+    read: Vec<OnceLock<Option<Read>>>,
+    event: &'a Event<'a>,
+    state: &'a Json,
+}
+
+struct Read {
+    value: Box<dyn Val>,
+    /// What each use costs.
+    steps: usize,
+}
+
+impl Program {
+    pub(crate) fn new(text: &str, knows_state: bool) -> Result<Self, InvalidExpression> {
+        let (mut root, places) = parse(text)?;
+        let Preparation { inputs, patterns, steps, .. } =
+            Preparation::of(&mut root, knows_state)
+                .map_err(|(id, reason)| fault_at(&places, id, reason))?;
+        Ok(Self { root, inputs, steps, places, context: functions::context(patterns) })
+    }
+
+    pub(crate) fn text(&self) -> &str {
+        &self.places.source
+    }
+
+    pub(crate) fn refusal(&self, part: &IdedExpr, reason: String) -> InvalidExpression {
+        fault_at(&self.places, part.id, reason)
+    }
+
+    /// Whether a part reads such an input.
+    pub(crate) fn reads(&self, part: &IdedExpr, is_such: fn(&Input) -> bool) -> bool {
+        let reads = |part| self.reads(part, is_such);
+        match &part.expr {
+            Expr::Ident(name) => input_number(name).is_some_and(|it| is_such(&self.inputs[it])),
+            Expr::Call(call) => call.target.as_deref().into_iter().chain(&call.args).any(reads),
+            Expr::Comprehension(each) => reads(&each.iter_range) || reads(&each.loop_step),
+            Expr::List(list) => list.elements.iter().any(reads),
+            Expr::Map(map) => map.entries.iter().any(|entry| {
+                matches!(&entry.expr, EntryExpr::MapEntry(it) if reads(&it.key) || reads(&it.value))
+            }),
+            Expr::Select(select) => reads(&select.operand),
+            Expr::Literal(_) | Expr::Struct(_) | Expr::Unspecified => false,
+        }
+    }
+
+    /// Runs a part, [`within`](crate::guard::within) some number of steps.
+    pub(crate) fn run(&self, part: &IdedExpr, event: &Event<'_>, state: &Json) -> ResolveResult {
+        let read = self.inputs.iter().map(|_| OnceLock::new()).collect();
+        let scope = Scope { inputs: &self.inputs, read, event, state };
+        let root: &Context<'_, '_> = &self.context;
+        let mut context = root.new_inner_scope();
+        context.set_variable_resolver(&scope);
+        let failed = || Err(ExecutionError::InternalError("it can't be computed".to_owned()));
+        contained(|| context.resolve(part)).unwrap_or_else(failed)
+    }
+}
+
+impl VariableResolver for Scope<'_> {
+    fn resolve<'b>(&'b self, name: &str) -> Option<CowVal<'b, 'b>> {
+        let number = input_number(name)?;
+        let read = self.read[number].get_or_init(|| {
+            let value = self.inputs[number].read(self.event, self.state)?.into_value();
+            Some(Read { steps: weight(&value), value: value.try_into().ok()? })
+        });
+        let Read { value, steps } = read.as_ref()?;
+        spend(*steps)?;
+        Some(CowVal::Borrowed(&**value))
+    }
+}
+
+/// Whether a run failed because it named something that the event does not have.
+pub(crate) fn is_missing(error: &ExecutionError) -> bool {
+    matches!(error, ExecutionError::UndeclaredReference(_) | ExecutionError::NoSuchKey(_))
+}
+
+/// Parses on a thread of its own, which is waited for, only to have a larger stack.
+fn parse(text: &str) -> Result<(IdedExpr, SourceInfo), InvalidExpression> {
+    let refused = |reason| InvalidExpression::at(text, 0, reason);
+    if text.len() > TEXT_BYTES_MAX {
+        return Err(refused(format!("it is longer than {TEXT_BYTES_MAX} bytes")));
+    }
+    let parse = || Parser::new().max_recursion_depth(NESTING_MAX).parse_with_source_info(text);
+    let parsed = std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
+        thread.spawn_scoped(scope, || contained(parse)).ok()?.join().ok()?
+    });
+    let parsed = parsed.ok_or_else(|| refused("it could not be parsed".to_owned()))?;
+    parsed.map_err(|errors| InvalidExpression::of_parser(&errors))
+}
+
+fn fault_at(places: &SourceInfo, id: u64, reason: String) -> InvalidExpression {
+    let at = places.offset_for(id).and_then(|(start, _)| start.try_into().ok());
+    InvalidExpression::at(&places.source, at.unwrap_or(0), reason)
+}

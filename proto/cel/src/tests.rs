@@ -1,0 +1,178 @@
+//! Filters and folds as their users write them, and made-up ones against the plain interpreter.
+
+use quipu_batch::{BatchBuilder, Compression, Header, Record, RecordView};
+use serde_json::{Value as Json, json};
+
+use crate::{Event, Filter, Fold};
+
+const DATA: &str = r#"{"amount":120,"rate":0.5,"to":{"city":"Köln"},"items":[1,2,3],"no":null}"#;
+
+fn with_event<T>(data: &str, look: impl FnOnce(&Event<'_>) -> T) -> T {
+    let headers = [Header::new("ce_type", "order.paid"), Header::new("x-region", "eu")];
+    let record = RecordView {
+        offset: 7,
+        timestamp_ms: 1_357_035_420_000,
+        key: Some(b"ann"),
+        value: Some(data.as_bytes()),
+        headers: headers[..].into(),
+    };
+    look(&Event { partition: 2, record })
+}
+
+fn wants(text: &str, data: &str) -> bool {
+    let filter = Filter::new(text).unwrap_or_else(|error| panic!("{}", error.shown_in(text)));
+    with_event(data, |event| filter.judge(event).unwrap().is_wanted)
+}
+
+#[test]
+fn a_filter_sees_every_part_of_an_event() {
+    for text in [
+        r#"type == "order.paid" && data.amount > 100"#,
+        r#"key in ["ann", "bob"] && partition == 2 && offset >= 7 && subject == null"#,
+        r#"headers["x-region"] == "eu" && "x-region" in headers && size(headers) == 2"#,
+        r#"time == timestamp("2013-01-01T10:17:00Z") && time.getHours("Europe/Berlin") == 11"#,
+        r#"time + duration("1h") > timestamp("2013-01-01T11:00:00Z")"#,
+        r#"data.to.city == "Köln" && data["to"].city.matches("(?i)^k\\w+$")"#,
+        "data.amount * data.rate == 60 && data.amount % 7 == 1 && data.rate < 1",
+        "data.items.exists(key, key == 3) && data.items.filter(n, n > 1).map(n, n + 1) == [3, 4]",
+        "has(data.no) && !has(data.from.city) && type(data.rate) == double && data.items[0] == 1",
+    ] {
+        assert!(wants(text, DATA), "{text}");
+        assert!(!wants(&format!("!({text})"), DATA), "{text}");
+    }
+}
+
+#[test]
+fn an_event_whose_value_is_no_json_has_no_data() {
+    for value in ["", "paid", r#"{"amount":120"#, r#"{"amount":120} x"#, &"[".repeat(100_000)] {
+        for text in ["data.amount > 1", "!(data.amount > 1)", "has(data.amount)", "data != 1"] {
+            assert!(!wants(text, value), "{text}");
+        }
+        assert!(wants("data.amount > 1 || key == 'ann'", value));
+    }
+    assert!(wants("data.a == 2", "\u{feff} {\"a\":1,\"\\u0061\":2}\r\n"));
+}
+
+#[test]
+fn a_wrong_filter_is_refused_with_its_place() {
+    let wrong = [
+        ("type = 'a'", "column 6: compare with =="),
+        ("type == 'a' and true", "column 13: write && for and"),
+        ("type ==", "column 8: it ends too early"),
+        ("key == 'ä' &&\n typ == 'a'", "line 2, column 2: `typ` is not known"),
+        ("key == 'ää' && state.a", "column 16: `state` is not known"),
+        ("key.startswith('a')", "no function `startswith`"),
+        ("true && offset", "column 9: a condition is needed, not int"),
+        ("time > '2013'", "column 6: `>` does not take timestamp and string"),
+        ("time > timestamp('noon')", "column 17"),
+        ("key.matches('(')", "the pattern is refused: unclosed group"),
+        ("key.matches(type)", "a pattern stands in quotes"),
+    ];
+    let said = wrong.map(|(text, expected)| (Filter::new(text).unwrap_err().to_string(), expected));
+    assert!(said.iter().all(|(said, expected)| said.contains(expected)), "{said:#?}");
+}
+
+#[test]
+fn no_depth_of_an_expression_exhausts_the_stack() {
+    let forms = "(|) [|] size(|) {1:|} |+1 |.a |[0] true?1:| |.map(x,[[[x]]]) [1].all(x,|)";
+    for (before, after) in forms.split(' ').filter_map(|form| form.split_once('|')) {
+        for depth in [7, 11, 22, 90, 8_000 / (before.len() + after.len())] {
+            let text = format!("{}data{} == 1", before.repeat(depth), after.repeat(depth));
+            if let Ok(filter) = Filter::new(&text) {
+                assert!(depth < 100, "{before}{after}");
+                with_event("[1]", |event| filter.judge(event).unwrap());
+            }
+        }
+    }
+}
+
+#[test]
+fn the_work_for_an_event_is_bounded() {
+    let long = json!({ "items": Vec::from_iter(0..5_000) }).to_string();
+    assert!(wants("data.items.map(n, n * 2).exists(n, n == 9998)", &long));
+    let doubled = format!("size([key]{}) > 0", ".map(x, [x, x, x, x, x, x, x, x])".repeat(9));
+    for text in ["data.items.all(a, data.items.all(b, a + b >= 0))", &doubled] {
+        let filter = Filter::new(text).unwrap();
+        assert_eq!(with_event(&long, |event| filter.judge(event)).unwrap_err().offset, 7);
+    }
+    let by_header = Filter::new("data.items[0] == 0 && type == 'other'").unwrap();
+    assert!(with_event(&long, |event| by_header.judge(event)).unwrap().steps < 20);
+}
+
+#[test]
+fn the_header_of_a_batch_rules_it_out_only_if_no_record_can_match() {
+    let mut batch = BatchBuilder::new(Compression::None, 1_000);
+    for timestamp_ms in [5_000, 1_000, 9_000] {
+        batch.push(&Record { timestamp_ms, ..Record::default() }).unwrap();
+    }
+    let header = quipu_batch::verify(&batch.build(None).unwrap()).unwrap();
+    let rules_out = |text| Filter::new(text).unwrap().rules_out(1, &header);
+    let decided = ["offset > 3", "partition != 1 && data.a", "time > timestamp(10)"];
+    assert_eq!(decided.map(rules_out), [true; 3]);
+    let open =
+        ["offset == 1", "offset > 3 || data.a", "time >= timestamp(9)", "time < timestamp(2)"];
+    assert_eq!(open.map(rules_out), [false; 4]);
+}
+
+#[test]
+fn made_up_filters_decide_as_the_plain_interpreter_does() {
+    fn made_up(rng: &mut fastrand::Rng, depth: u8) -> String {
+        let mut any = |words: &'static str| rng.choice(Vec::from_iter(words.split(' '))).unwrap();
+        let left =
+            any("key offset data.amount data.rate data.to.city data.no data.gone data.items");
+        let (operator, right) = (any("== != < <= > >="), any("7 120 120.0 0.5 'ann' 'L' null 7u"));
+        match rng.u8(0..=depth) {
+            0 => format!("{left} {operator} {right}"),
+            1 => format!("({} && {})", made_up(rng, depth - 1), made_up(rng, depth - 1)),
+            _ => format!("!({} || {})", made_up(rng, depth - 1), made_up(rng, depth - 1)),
+        }
+    }
+    let mut plain = cel::Context::default();
+    plain.add_variable_from_value("key", "ann");
+    plain.add_variable_from_value("offset", 7);
+    plain.add_variable("data", serde_json::from_str::<Json>(DATA).unwrap()).unwrap();
+    let mut wanted = 0;
+    for seed in 0..500 {
+        let text = made_up(&mut fastrand::Rng::with_seed(seed), 3);
+        if Filter::new(&text).is_ok() {
+            let expected = cel::Program::compile(&text).unwrap().execute(&plain) == Ok(true.into());
+            assert_eq!(wants(&text, DATA), expected, "{text}; repeat: cargo test -p quipu-cel");
+            wanted += u32::from(expected);
+        }
+    }
+    assert!(wanted > 25, "{wanted}");
+}
+
+#[test]
+fn a_panic_of_the_interpreter_is_caught() {
+    assert_eq!(crate::guard::contained(|| assert!(!crate::catches_panics())), None);
+    assert!(!crate::catches_panics());
+}
+
+fn folded(fold: &Fold, values: &[&str]) -> Json {
+    let mut state = Json::Null;
+    for value in values {
+        with_event(value, |event| fold.apply(&mut state, event).unwrap());
+    }
+    state
+}
+
+#[test]
+fn the_default_fold_merges_and_null_removes() {
+    let values = [r#"{"a":{"b":1,"c":2},"d":[1]}"#, "text", r#"{"a":{"b":null},"d":{"e":null}}"#];
+    assert_eq!(folded(&Fold::default(), &values), json!({"a": {"c": 2}, "d": {}}));
+}
+
+#[test]
+fn rules_count_sum_and_list() {
+    let rules =
+        "# one\nn += 1\n\nsum += data.a\nall += [data.a]\nmean = state.sum / state.n\nat=time";
+    let fold = Fold::new(rules).unwrap();
+    let mut state = folded(&fold, &[r#"{"a":1}"#, "{}", r#"{"a":0.5}"#]);
+    let at = "2013-01-01T10:17:00Z";
+    assert_eq!(state, json!({"n": 3, "sum": 1.5, "all": [1, 0.5], "mean": 0.5, "at": at}));
+    let failed = with_event(r#"{"a":"x"}"#, |event| fold.apply(&mut state, event)).unwrap_err();
+    assert_eq!(failed.to_string(), r#"the rule for `sum` fails: "x" can't be added to 1.5"#);
+    let wrong = Fold::new("n += 1\nsum += amount").err().unwrap();
+    assert_eq!((wrong.line, wrong.column), (2, 8));
+}
