@@ -1,5 +1,6 @@
 //! The client: what all its parts share, and the doors to them.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use crate::error::{CallError, ConnectError};
 use crate::group::{GroupConfig, GroupConsumer};
 use crate::groups::Groups;
 use crate::lookout::look_out;
+use crate::options::ConnectOptions;
 use crate::producer::{Producer, ProducerConfig};
 use crate::routing::Routing;
 
@@ -43,6 +45,8 @@ pub(crate) struct Shared {
     pub(crate) config: ClientConfig,
     pub(crate) clock: Clock,
     pub(crate) connections: Connections,
+    /// Bytes that a producer may hold under its quota, as a node said last; 0: it has none.
+    window_bytes: AtomicU64,
     routing: Mutex<Routing>,
     rng: Mutex<fastrand::Rng>,
     /// Held while a node is asked about topics, so that a thousand calls that lost one leader ask
@@ -61,12 +65,24 @@ impl Client {
     /// [`ConnectError::Unreachable`] if none answers, [`ConnectError::InvalidConfig`] before
     /// anything is opened.
     pub async fn connect(config: ClientConfig) -> Result<Client, ConnectError> {
+        Client::connect_with(config, ConnectOptions::default()).await
+    }
+
+    /// As [`Client::connect`], with TLS and a login.
+    ///
+    /// # Errors
+    /// The same. A login that is refused is `UNAUTHENTICATED` in the reasons of `Unreachable`.
+    pub async fn connect_with(
+        config: ClientConfig,
+        options: ConnectOptions,
+    ) -> Result<Client, ConnectError> {
         config.validate()?;
         let mut rng = config.seed.map_or_else(fastrand::Rng::new, fastrand::Rng::with_seed);
         let turn = rng.usize(..config.nodes.len());
         let shared = Shared {
             clock: config.clock.clone().unwrap_or_else(Clock::system),
-            connections: Connections::new(&config),
+            connections: Connections::new(&config, &options)?,
+            window_bytes: AtomicU64::new(0),
             routing: Mutex::new(Routing::new(config.nodes.clone(), turn)),
             rng: Mutex::new(rng),
             refreshing: tokio::sync::Mutex::new(()),
@@ -141,6 +157,18 @@ impl Client {
 }
 
 impl Shared {
+    pub(crate) fn learn_window(&self, bytes: Option<u64>) {
+        self.window_bytes.store(bytes.unwrap_or(0), Ordering::Relaxed);
+    }
+
+    /// How much of a producer's buffer a record takes. Under a quota it takes more than its size,
+    /// so that `send` waits, and no record expires in a full buffer.
+    pub(crate) fn room_for(&self, bytes: usize, buffer_bytes: usize) -> usize {
+        let window = usize::try_from(self.window_bytes.load(Ordering::Relaxed)).unwrap_or(0);
+        let times = buffer_bytes.checked_div(window).unwrap_or(1);
+        bytes.saturating_mul(times).min(buffer_bytes).max(bytes)
+    }
+
     pub(crate) fn routing(&self) -> std::sync::MutexGuard<'_, Routing> {
         self.routing.lock().expect("no panic while the lock is held")
     }

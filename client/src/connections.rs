@@ -6,18 +6,25 @@
 //! (`Shared::connection`): its address may have gone to another one.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use tokio::sync::{Notify, OnceCell};
-use tonic::transport::{Channel, Endpoint};
+use tokio::time::Instant;
+use tonic::service::interceptor::InterceptedService;
+use tonic::transport::Endpoint;
 
+use crate::breaker::{CircuitBreaker, Circuits};
 use crate::config::{ClientConfig, Connector, uri_of};
-use crate::error::CallError;
+use crate::error::{CallError, ConnectError};
+use crate::options::{Badge, ConnectOptions};
 use crate::read_stream::ReadStream;
 use crate::socket::{Ended, Once};
+
+/// Puts the login into each call.
+pub(crate) type Channel = InterceptedService<tonic::transport::Channel, Badge>;
 
 /// The connections of one client.
 #[derive(Debug)]
@@ -25,6 +32,11 @@ pub(crate) struct Connections {
     connect_timeout: Duration,
     keep_alive: Duration,
     connector: Connector,
+    /// Nothing is encrypted.
+    pub(crate) is_plain: bool,
+    badge: Badge,
+    breaker: CircuitBreaker,
+    circuits: Mutex<Circuits>,
     open: Mutex<Open>,
     /// Told when a connection has ended.
     pub(crate) trouble: Arc<Notify>,
@@ -39,6 +51,7 @@ struct Open {
 
 #[derive(Debug, Clone)]
 struct Slot {
+    begun_at: Instant,
     number: u64,
     /// Shared: many calls wait for one connection, and for one refusal.
     connecting: Shared<BoxFuture<'static, Result<Channel, CallError>>>,
@@ -58,14 +71,25 @@ pub(crate) struct Connection {
 }
 
 impl Connections {
-    pub(crate) fn new(config: &ClientConfig) -> Connections {
-        Connections {
+    pub(crate) fn new(
+        config: &ClientConfig,
+        options: &ConnectOptions,
+    ) -> Result<Connections, ConnectError> {
+        Ok(Connections {
             connect_timeout: config.connect_timeout,
             keep_alive: config.keep_alive,
-            connector: config.connector.clone().unwrap_or_else(Connector::tcp),
+            connector: options.connector(config)?,
+            is_plain: options.is_plain(config),
+            badge: options.badge()?,
+            breaker: options.breaker,
+            circuits: Mutex::default(),
             open: Mutex::default(),
             trouble: Arc::default(),
-        }
+        })
+    }
+
+    pub(crate) fn circuits(&self) -> MutexGuard<'_, Circuits> {
+        self.circuits.lock().expect("no panic while the lock is held")
     }
 
     /// The connection to `address`, opened if there is none.
@@ -73,6 +97,10 @@ impl Connections {
     /// # Errors
     /// Always definite: nothing has been sent.
     pub(crate) async fn get(&self, address: &str) -> Result<Connection, CallError> {
+        if self.circuits().is_open(self.breaker, address) {
+            let why = "it has not answered several times, so the circuit breaker is open";
+            return Err(CallError::unreachable(address, why));
+        }
         let slot = self.slot(address);
         match slot.connecting.await {
             Ok(channel) => {
@@ -80,7 +108,10 @@ impl Connections {
                 Ok(Connection { channel, reads, node, number })
             }
             Err(error) => {
-                self.discard_slot(address, slot.number);
+                let is_late = slot.begun_at.elapsed() >= self.connect_timeout;
+                if self.discard_slot(address, slot.number) && is_late {
+                    self.circuits().timed_out(address);
+                }
                 Err(error)
             }
         }
@@ -98,9 +129,16 @@ impl Connections {
         }
         let ended = Arc::new(Ended::new(Arc::clone(&self.trouble)));
         let once = Once::new(self.connector.clone(), Arc::clone(&ended));
-        let connecting = connect(address.to_owned(), once, self.connect_timeout, self.keep_alive);
+        let connecting = connect(
+            address.to_owned(),
+            once,
+            self.badge.clone(),
+            self.connect_timeout,
+            self.keep_alive,
+        );
         open.slots += 1;
         let slot = Slot {
+            begun_at: Instant::now(),
             number: open.slots,
             connecting: connecting.boxed().shared(),
             ended,
@@ -111,17 +149,18 @@ impl Connections {
         slot
     }
 
-    fn discard_slot(&self, address: &str, number: u64) {
+    /// Answers whether it was still there.
+    fn discard_slot(&self, address: &str, number: u64) -> bool {
         let mut open = self.open.lock().expect("no panic while the lock is held");
-        if open.by_address.get(address).is_some_and(|slot| slot.number == number) {
-            open.by_address.remove(address);
-        }
+        open.by_address.get(address).is_some_and(|slot| slot.number == number)
+            && open.by_address.remove(address).is_some()
     }
 }
 
 async fn connect(
     address: String,
     mut once: Once,
+    badge: Badge,
     connect_timeout: Duration,
     keep_alive: Duration,
 ) -> Result<Channel, CallError> {
@@ -136,7 +175,7 @@ async fn connect(
     let connecting = endpoint.connect_with_connector(open);
     // The endpoint's own limit does not cover the handshake after the socket is open.
     match tokio::time::timeout(connect_timeout, connecting).await {
-        Ok(Ok(channel)) => Ok(channel),
+        Ok(Ok(channel)) => Ok(InterceptedService::new(channel, badge)),
         Ok(Err(error)) => Err(CallError::unreachable(&address, &innermost(&error))),
         Err(_) => {
             let reason = format!("no connection within {connect_timeout:?}");

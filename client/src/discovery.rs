@@ -238,7 +238,15 @@ impl Shared {
                     .describe_cluster(v1::DescribeClusterRequest {})
                     .await
             })
-            .await?;
+            .await;
+        match &answer {
+            Err(error) if error.code == crate::Code::DeadlinePassed => {
+                self.connections.circuits().timed_out(address)
+            }
+            _ => self.connections.circuits().answered(address),
+        }
+        let answer = answer?;
+        self.learn_window(answer.window_bytes);
         let belongs = self.learn_nodes(&answer);
         belongs.map_err(|ours| {
             self.on_broken(address, connection);

@@ -68,7 +68,7 @@ pub enum ConnectError {
     #[error("invalid configuration: {0}")]
     InvalidConfig(String),
     /// None of the nodes answered in time. The last reason is told for each.
-    #[error("no node answered: {}", join_tried(.tried))]
+    #[error("no node {}: {}", what_none_did(.tried), join_tried(.tried))]
     Unreachable {
         /// Address and reason.
         tried: Vec<(String, CallError)>,
@@ -440,6 +440,11 @@ impl fmt::Display for CallError {
 impl std::error::Error for CallError {}
 
 /// Why each node could not be asked; most reasons begin with its address.
+fn what_none_did(tried: &[(String, CallError)]) -> &'static str {
+    let is_refused = tried.iter().any(|(_, error)| error.is(ErrorCode::Unauthenticated));
+    if is_refused { "let this client in" } else { "answered" }
+}
+
 fn join_tried(tried: &[(String, CallError)]) -> String {
     let told = |(address, error): &(String, CallError)| match error.message.starts_with(address) {
         true => error.to_string(),

@@ -6,11 +6,11 @@
 use quipu_proto::MESSAGE_BYTES_MAX;
 use quipu_proto::v1;
 use quipu_proto::v1::groups_client::GroupsClient;
-use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 use crate::calls::Target;
 use crate::client::Client;
+use crate::connections::Channel;
 use crate::error::{CallError, ErrorCode, GroupError, Outcome};
 use crate::group_description::{GroupDescription, PartitionLag};
 use crate::record::TopicPartition;

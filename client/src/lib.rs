@@ -74,9 +74,12 @@
 //! `producer/sender`, `consumer/fetcher`, `group/heart`) only sequences, on tokio's clock, so that
 //! a simulation can replay it.
 
+pub mod access;
+
 mod admin;
 mod aggregate;
 mod append;
+mod breaker;
 mod calls;
 mod client;
 mod compression;
@@ -92,6 +95,7 @@ mod group_description;
 mod groups;
 mod key;
 mod lookout;
+mod options;
 mod producer;
 mod read;
 mod read_stream;
@@ -108,6 +112,7 @@ pub use admin::{
 };
 pub use aggregate::{Aggregate, Loaded, Moment, Repository, RepositoryError, Snapshots};
 pub use append::{AppendOptions, Appended};
+pub use breaker::CircuitBreaker;
 pub use client::Client;
 pub use compression::Compression;
 pub use config::{Backoff, ClientConfig, Clock, Connector, Socket};
@@ -124,7 +129,9 @@ pub use group::{
 pub use group_description::{GroupDescription, GroupMember, PartitionLag};
 pub use groups::{GroupOffset, Groups, GroupsPage};
 pub use key::{KeyPage, KeyVersion, ReadKeyOptions, VersionedRecord};
+pub use options::ConnectOptions;
 pub use producer::{Delivery, Producer, ProducerConfig, RecordMetadata};
 pub use quipu_batch::{Envelope, Header, ProducerIdentity};
+pub use quipu_secure::Secret;
 pub use read::{FetchOptions, Fetched, Offsets, Position, ReadLevel};
 pub use record::{AppendRecord, ConsumedRecord, ProduceRecord, TopicPartition};

@@ -11,10 +11,10 @@ use quipu_proto::v1;
 use quipu_proto::v1::log_client::LogClient;
 use quipu_proto::v1::read_stream_request::Read;
 use quipu_proto::v1::read_stream_response::Result as Answered;
-use tonic::transport::Channel;
 
 use crate::calls::{Patience, Target};
 use crate::client::{Client, millis_u32};
+use crate::connections::Channel;
 use crate::error::{CallError, ErrorCode, ReadError};
 use crate::record::ConsumedRecord;
 

@@ -13,9 +13,9 @@ use quipu_proto::v1::{ReadStreamRequest, ReadStreamResponse};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
+use crate::connections::Channel;
 use crate::connections::Connection;
 use crate::read::log_client;
 

@@ -76,6 +76,8 @@ mod tests {
     #[test]
     fn the_commands_are_taken_as_they_are_shown() {
         let global = GlobalArgs {
+            context: None,
+            login: Default::default(),
             nodes: Vec::new(),
             dir: Some("elsewhere".into()),
             output: OutputForm::Table,

@@ -21,6 +21,7 @@ mod json_fault;
 mod key_path;
 mod latency;
 mod local;
+mod login;
 mod output;
 mod position;
 mod rfc3339;

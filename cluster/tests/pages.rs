@@ -32,6 +32,9 @@ const NEEDS: [&str; 3] = ["build", "hosts", "containers"];
 /// The second word of blocks that need a cluster of this release.
 const OLD: &str = "0.1";
 
+/// Marks blocks that need a cluster with TLS, and so a folder of their own.
+const SECURE: &str = "secure";
+
 /// Commands of blocks that don't run, and that are not ours to check.
 const OTHERS: [&str; 5] = ["apt-get", "export", "podman", "kubectl", "bash"];
 
@@ -68,9 +71,17 @@ fn the_commands_on_pages_work_and_print_what_is_shown() {
 
 #[test]
 fn an_upgrade_from_the_release_before_is_as_its_page_shows_it() {
-    let mut room = Room::new(Some(OLD));
+    run_marked(Room::new(Some(OLD)), OLD);
+}
+
+#[test]
+fn a_secure_cluster_is_as_its_page_shows_it() {
+    run_marked(Room::new(None), SECURE);
+}
+
+fn run_marked(mut room: Room, mark: &str) {
     let blocks = all_blocks();
-    let run: Vec<&Block> = blocks.iter().filter(|block| block.needs == OLD).collect();
+    let run: Vec<&Block> = blocks.iter().filter(|block| block.needs == mark).collect();
     assert!(!run.is_empty());
     let wrong: Vec<String> = run.iter().filter_map(|block| room.try_block(block).err()).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
@@ -79,7 +90,7 @@ fn an_upgrade_from_the_release_before_is_as_its_page_shows_it() {
 #[test]
 fn commands_that_need_more_than_this_machine_are_taken_by_our_programs() {
     let blocks = all_blocks();
-    let runs = |block: &Block| block.needs.is_empty() || block.needs == OLD;
+    let runs = |block: &Block| ["", OLD, SECURE].contains(&block.needs.as_str());
     let marked = blocks.iter().filter(|block| block.is_shell() && !runs(block));
     let mut refused = Vec::new();
     for block in marked {

@@ -40,6 +40,8 @@ const HOMES: [Home; 4] = [
         paths: &[
             "node/src/kafka/",
             "node/tests/kafka/",
+            "node/fuzz/",
+            "cluster/tests/security/",
             "node/kafka-caller/",
             "jepsen-style-tests/src/kafka/",
         ],
@@ -253,6 +255,7 @@ fn is_left_out(name: &str) -> bool {
     name == ".git"
         || name == ".quipu"
         || name == ".cargo/rocksdb.toml"
+        || ["target", "corpus", "artifacts"].iter().any(|it| name == format!("node/fuzz/{it}"))
         || name == "target"
         || name.starts_with("target-")
         || name.ends_with(".profraw")

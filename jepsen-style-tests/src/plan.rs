@@ -67,6 +67,9 @@ pub struct Plan {
     /// Clients that append, search and filter events.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub events: Option<EventsPlan>,
+    /// Clients that let users in and revoke them. With any, the nodes offer logins.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub guests: u32,
     /// Somebody creates and deletes topics, and appends to them.
     pub churns_topics: bool,
     /// By time.
@@ -180,6 +183,8 @@ pub enum Workload {
     Kafka,
     /// Above all, they append, search and filter events.
     Events,
+    /// Users log in, and are revoked.
+    Access,
 }
 
 impl Workload {
@@ -191,6 +196,7 @@ impl Workload {
             Workload::Aggregates => " --workload aggregates",
             Workload::Kafka => " --workload kafka",
             Workload::Events => " --workload events",
+            Workload::Access => " --workload access",
         }
     }
 }
@@ -244,6 +250,7 @@ impl Plan {
             kafka: KafkaPlan::default(),
             aggregates: 0,
             events: None,
+            guests: 0,
             churns_topics,
             faults,
             stay_dead,
@@ -254,6 +261,7 @@ impl Plan {
             Workload::Aggregates => Self { aggregates: rng.u32(3..=6), ..plan },
             Workload::Kafka => plan.with_kafka(&mut rng),
             Workload::Events => plan.with_events(&mut rng),
+            Workload::Access => Self { guests: 3, readers: 1, consumers: 0, ..plan },
         };
         plan.with_versions(wishes)
     }

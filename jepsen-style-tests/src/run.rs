@@ -24,6 +24,7 @@ use crate::plan::{KafkaPlan, Plan};
 use crate::report::{self, Finding, Report};
 use crate::trace::Trace;
 use crate::violation::{LevelViolation, Violation};
+use crate::workload::access::Guests;
 use crate::workload::events::Stories;
 use crate::workload::{
     Attendance, Phase, Worker, aggregates, consume, groups, kafka, members, orders, produce, read,
@@ -75,6 +76,10 @@ pub fn run(options: &RunOptions) -> io::Result<Report> {
         faults.count("answers of indexes and filters", ledger.claims.len() as u64);
         violations.extend(events_are_found::check(&ledger));
     }
+    if plan.guests > 0 {
+        faults.count("calls of users", stage.guests.served.get());
+        faults.count("calls of revoked users", stage.guests.kept_out.get());
+    }
     if let Some(healed) = stage.healed {
         for healing in operator::healings(plan, &stage.reach.leaders, healed) {
             violations.extend(serves_after_healing::check(&history, &healing));
@@ -116,6 +121,7 @@ struct Stage {
     recorder: Recorder,
     complaints: Complaints,
     stories: Option<Stories>,
+    guests: Guests,
     /// When the faults were over.
     healed: Option<Duration>,
 }
@@ -123,12 +129,14 @@ struct Stage {
 impl Stage {
     fn set(plan: &Plan, trace: Trace, notes: LineNotes) -> Self {
         let recorder = Recorder::with_notes(trace.clone(), notes);
+        let complaints = Complaints::default();
         let stage = Self {
             world: World::new(plan, trace, &recorder),
             phase: watch::Sender::new(Phase::Forming),
             reach: Reach::default(),
             recorder,
-            complaints: Complaints::default(),
+            guests: Guests { complaints: complaints.clone(), ..Guests::default() },
+            complaints,
             stories: plan.events.map(Stories::new),
             healed: None,
         };
@@ -202,6 +210,8 @@ impl Stage {
         }
         all.extend(self.kafka_tasks(plan, workers));
         all.extend(self.event_tasks(plan, workers));
+        let hosts = (1..=plan.guests).map(|it| workers.hire(self, plan, &format!("host-{it}")));
+        all.extend(hosts.map(|worker| self.guests.clone().come_and_go(worker).boxed_local()));
         for (number, group) in (1..).zip(groups) {
             let worker = workers.hire(self, plan, &format!("committer-{number}"));
             all.push(groups::commit(worker, group.clone()).boxed_local());

@@ -37,6 +37,8 @@ pub enum Habitat {
     Kafka(&'static str),
     /// The same, with clients that append, search and filter events.
     Events(&'static str),
+    /// The same, with users that are revoked.
+    Access(&'static str),
     /// Power cuts at every write and sync of one node (`quipu-sim cuts`).
     Cuts,
 }
@@ -66,6 +68,7 @@ pub const CHECKS: &[(&str, &[&str])] = &[
     ("group_partitions_have_one_owner", &["two-owners"]),
     ("groups_deliver_everything", &["never-delivered"]),
     ("events_are_found", &["id-twice", "event-invented", "event-left-out"]),
+    ("revoked_are_out", &["revoked-served"]),
     ("replicas_agree", &["replicas-differ", "batches-differ"]),
     ("metadata_agrees", &["metadata-differ"]),
     ("levels_are_kept", &["finalized-too-early", "refused-wrongly", "used-too-early"]),
@@ -110,7 +113,7 @@ macro_rules! specimens {
     };
 }
 
-use Habitat::{Cuts, Events, Groups, Kafka, Seeds};
+use Habitat::{Access, Cuts, Events, Groups, Kafka, Seeds};
 
 specimens! {
     AckBeforeSync: "durable", ["acked_appends_survive", "raft_safety"],
@@ -174,6 +177,7 @@ specimens! {
     PlacesBeforeValues: "durable", [CUTS], Cuts, true;
     MergeKeepsPlaces: "found", ["events_are_found"], Events("none"), true;
     IdsNotStored: "once", ["events_are_found"], Events("power-cut-all"), true;
+    AccessUnconfirmed: "revoked", ["revoked_are_out"], Access("isolate-leader,partition"), false;
 }
 
 #[cfg(test)]
@@ -195,7 +199,9 @@ mod tests {
     #[test]
     fn the_faults_that_a_bug_needs_exist() {
         for it in SPECIMENS {
-            if let Seeds(faults) | Groups(faults) | Kafka(faults) = it.habitat {
+            if let Seeds(faults) | Groups(faults) | Kafka(faults) | Events(faults)
+            | Access(faults) = it.habitat
+            {
                 assert!(FaultChoice::parse(faults).is_ok(), "{:?}: {faults}", it.bug);
             }
         }

@@ -114,8 +114,8 @@ impl Network for Tcp {
             let incoming = futures::stream::unfold(listener, |listener| async move {
                 let accepted = listener.accept().await.and_then(|(stream, peer)| {
                     stream.set_nodelay(true)?;
-                    let peer = Some(peer.ip().to_canonical());
-                    Ok(Socket { peer, ..Socket::new(stream) })
+                    let address = Some(peer.ip().to_canonical());
+                    Ok(Socket::new(stream).on(Line { address, ..Line::default() }))
                 });
                 if accepted.is_err() {
                     // Out of file descriptors: accepting at once again would only burn a core.
@@ -142,16 +142,47 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 /// A connection, real or simulated.
 pub struct Socket {
     stream: Box<dyn ByteStream>,
-    /// Where an accepted connection comes from, for people.
-    pub(crate) peer: Option<IpAddr>,
+    pub(crate) line: Line,
     /// The peer seems to have hung up when this resolves.
     ended: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
+}
+
+/// What is known of a connection that was accepted.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Line {
+    /// Where it comes from.
+    pub(crate) address: Option<IpAddr>,
+    pub(crate) is_encrypted: bool,
+    pub(crate) certified: Option<Certified>,
+    /// Cancelled by its first login, which lifts the limits of a stranger.
+    pub(crate) logged_in: CancellationToken,
+}
+
+/// Whose trusted certificate a connection has.
+#[derive(Debug, Clone)]
+pub(crate) enum Certified {
+    /// With its subject.
+    Node(String),
+    User {
+        name: String,
+        ends_ms: u64,
+    },
+}
+
+impl Line {
+    pub(crate) fn is_of_node(&self) -> bool {
+        matches!(self.certified, Some(Certified::Node(_)))
+    }
 }
 
 impl Socket {
     /// Wraps a stream of bytes.
     pub fn new(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> Self {
-        Self { stream: Box::new(stream), peer: None, ended: None }
+        Self { stream: Box::new(stream), line: Line::default(), ended: None }
+    }
+
+    pub(crate) fn on(self, line: Line) -> Self {
+        Self { line, ..self }
     }
 
     /// Ends the connection when `stop` is cancelled. A stopped server's open streams would else
@@ -202,11 +233,6 @@ impl AsyncWrite for Socket {
     }
 }
 
-impl tonic::transport::server::Connected for Socket {
-    type ConnectInfo = ();
-    fn connect_info(&self) -> Self::ConnectInfo {}
-}
-
 thread_local! {
     static SIMULATION_SEED: Cell<Option<u64>> = const { Cell::new(None) };
 }
@@ -253,6 +279,8 @@ pub(crate) enum DiskReader {
     Filter,
     /// Event indexes, which are made in the background.
     Index,
+    /// Hashes of passwords, which take a processor too.
+    Password,
 }
 
 impl DiskReader {
@@ -261,11 +289,13 @@ impl DiskReader {
         static CLIENT: Semaphore = Semaphore::const_new(limits::DISK_READS_MAX);
         static FILTER: Semaphore = Semaphore::const_new(limits::FILTERS_AT_WORK_MAX);
         static INDEX: Semaphore = Semaphore::const_new(limits::INDEXERS_AT_WORK_MAX);
+        static PASSWORD: Semaphore = Semaphore::const_new(limits::PASSWORDS_AT_WORK_MAX);
         match self {
             Self::Consensus => &CONSENSUS,
             Self::Client => &CLIENT,
             Self::Filter => &FILTER,
             Self::Index => &INDEX,
+            Self::Password => &PASSWORD,
         }
     }
 }

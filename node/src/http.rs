@@ -19,10 +19,12 @@ use axum::routing::get;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use quipu_secure::{Keyring, Protocol, Stream, TlsError};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use crate::config::{Security, SecurityConfig};
 use crate::limits;
 use crate::metrics::Exposition;
 
@@ -44,6 +46,21 @@ pub struct Sources {
     pub readiness: watch::Receiver<Readiness>,
 }
 
+/// The node's certificates, for this port.
+#[derive(Debug)]
+pub struct Tls {
+    keyring: Keyring,
+    is_required: bool,
+}
+
+impl Tls {
+    /// `None`: the node has no TLS.
+    pub fn of(security: &SecurityConfig) -> Result<Option<Tls>, TlsError> {
+        let keyring = security.files().map(Keyring::open).transpose()?;
+        Ok(keyring.map(|keyring| Tls { keyring, is_required: security.step == Security::Closed }))
+    }
+}
+
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// After a failed accept: usually all file descriptors are in use, and at once they still are.
@@ -51,7 +68,17 @@ const ACCEPT_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// Serves until `stop` completes. Requests under way are then cut off.
 pub async fn serve(listener: TcpListener, sources: Sources, stop: impl Future<Output = ()>) {
-    let routes = routes(sources);
+    serve_with(listener, sources, None, stop).await;
+}
+
+/// The same, with TLS where that is given.
+pub async fn serve_with(
+    listener: TcpListener,
+    sources: Sources,
+    tls: Option<Tls>,
+    stop: impl Future<Output = ()>,
+) {
+    let (routes, tls) = (routes(sources), tls.map(Arc::new));
     let mut connections = JoinSet::new();
     tokio::pin!(stop);
     loop {
@@ -62,7 +89,7 @@ pub async fn serve(listener: TcpListener, sources: Sources, stop: impl Future<Ou
                 // Closed at once: a scraper that opens connections without end gets no more.
                 Ok(_) if connections.len() >= limits::HTTP_CONNECTIONS_MAX => {}
                 Ok((stream, _)) => {
-                    connections.spawn(serve_connection(stream, routes.clone()));
+                    connections.spawn(serve_connection(stream, routes.clone(), tls.clone()));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept an HTTP connection");
@@ -82,7 +109,19 @@ fn routes(sources: Sources) -> Router {
         .with_state(sources)
 }
 
-async fn serve_connection(stream: TcpStream, routes: Router) {
+async fn serve_connection(stream: TcpStream, mut routes: Router, tls: Option<Arc<Tls>>) {
+    let mut stream: Box<dyn Stream> = Box::new(stream);
+    if let Some(tls) = tls {
+        let accepted = tls.keyring.accept(stream, Protocol::Other);
+        let Ok(Ok(accepted)) = tokio::time::timeout(limits::HTTP_HEAD_WITHIN, accepted).await
+        else {
+            return;
+        };
+        if tls.is_required && !accepted.is_encrypted {
+            routes = Router::new().fallback(async || (StatusCode::BAD_REQUEST, "use https\n"));
+        }
+        stream = accepted.stream;
+    }
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(limits::HTTP_HEAD_WITHIN)

@@ -20,6 +20,7 @@ pub mod version;
 mod date_header;
 mod edge;
 mod formation;
+mod gate;
 mod kafka;
 mod levels;
 mod linearize;

@@ -5,11 +5,13 @@
 //! must share in `node_core::limits`; a bound that a user may set is in
 //! [`crate::config::NodeConfig`], and here is only how far it may be moved.
 
-use std::ops::RangeInclusive;
+mod access;
 mod events;
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
+pub use self::access::*;
 pub use self::events::*;
 
 use quipu_batch::BATCH_BYTES_MAX;

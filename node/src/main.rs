@@ -239,6 +239,7 @@ async fn serve_http(
     config: &NodeConfig,
     sources: Sources,
 ) -> anyhow::Result<impl Future<Output = Infallible> + use<>> {
+    let tls = http::Tls::of(&config.security).context("can't use TLS")?;
     let listener = match config.http_listen {
         Some(address) => {
             let listener = TcpListener::bind(address)
@@ -251,7 +252,7 @@ async fn serve_http(
     };
     Ok(async {
         if let Some(listener) = listener {
-            http::serve(listener, sources, std::future::pending()).await;
+            http::serve_with(listener, sources, tls, std::future::pending()).await;
         }
         std::future::pending().await
     })

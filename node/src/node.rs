@@ -14,6 +14,7 @@ use crate::config::NodeConfig;
 use crate::edge;
 use crate::env::{Disk, Env, Listener};
 use crate::formation::Formation;
+use crate::gate::{Gate, Protocol, Refused};
 use crate::http::Readiness;
 use crate::kafka;
 use crate::limits;
@@ -21,6 +22,7 @@ use crate::member::Ground;
 use crate::metrics::Metrics;
 use crate::peer::Peers;
 use crate::service::Door;
+use crate::service::access::upkeep;
 use crate::storage::identity::{ExpectedIdentity, IdentityError, NodeIdentity};
 use crate::storage::log_writer::{LogWriter, SyncDelay};
 use crate::storage::rocks::{RocksEngine, RocksOptions};
@@ -47,10 +49,14 @@ pub enum StartError {
     /// The groups on this disk could not be taken up again.
     #[error("can't take up the cluster's work: {0}")]
     Resume(String),
+    /// Its certificates can't be used.
+    #[error("can't use TLS: {0}")]
+    Tls(String),
 }
 
 /// A running node.
 pub struct Node {
+    door: Arc<Door>,
     formation: Arc<Formation>,
     writer: LogWriter,
     /// Gone when the last task of the node is.
@@ -73,6 +79,7 @@ impl Node {
         metrics: Metrics,
         readiness: watch::Sender<Readiness>,
     ) -> Result<Self, StartError> {
+        let gate = Gate::open(&config, env.network.clone()).map_err(StartError::Tls)?;
         let Opened { engine, writer, store } = open_disk(&config, &env)?;
         let identity = NodeIdentity::open(
             &*engine,
@@ -95,20 +102,18 @@ impl Node {
             clock: env.clock.clone(),
             engine,
             writer: writer.clone(),
-            peers: Arc::new(Peers::new(env.network.clone())),
+            peers: Arc::new(Peers::new(Arc::new(gate.clone()))),
             metrics: Arc::new(metrics),
             stop: stop.clone(),
             config: Arc::new(config),
         };
         tracing::info!(node = %ground.me, label = %ground.label, "the store is open");
         let formation = Formation::new(ground.clone(), identity, readiness.clone());
-        let door = Arc::new(Door::new(ground, formation.clone()));
-        if let Some(listener) = kafka {
-            kafka::serve(listener, door.clone());
-        }
-        edge::serve(listener, door, &formation, stop.clone());
+        let door = Arc::new(Door::new(ground, formation.clone(), gate));
+        serve(&door, listener, kafka);
         let fatal = watch::Sender::new(None);
         let node = Self {
+            door,
             formation: formation.clone(),
             writer,
             store,
@@ -193,6 +198,7 @@ impl Node {
     pub async fn stop(&self) {
         self.readiness.send_replace(Readiness::NotReady("it is stopping".into()));
         if let Some(member) = self.formation.member() {
+            upkeep::finish(&self.door).await;
             member.hand_over(Instant::now() + limits::STOP_WITHIN / 2).await;
         }
         self.end().await;
@@ -224,6 +230,17 @@ impl Node {
         tracing::debug!("the store is still in use");
         false
     }
+}
+
+fn serve(door: &Arc<Door>, grpc: Listener, kafka: Option<Listener>) {
+    let (stop, recorder) = (door.ground.stop.clone(), door.clone());
+    let refused: Refused = Arc::new(move |line, why| recorder.turned_away(line, why));
+    if let Some(listener) = kafka {
+        kafka::serve(door.gate.guard(listener, Protocol::Other, refused.clone()), door.clone());
+    }
+    let grpc = door.gate.guard(grpc, Protocol::Grpc, refused);
+    edge::serve(grpc, door.clone(), &door.formation, stop.clone());
+    spawn_until(stop, Box::pin(upkeep::run(door.clone())));
 }
 
 async fn listen(env: &Env, address: SocketAddr) -> Result<Listener, StartError> {

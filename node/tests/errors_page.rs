@@ -86,6 +86,8 @@ fn grpc_name(code: Code) -> &'static str {
         Code::DeadlineExceeded => "DEADLINE_EXCEEDED",
         Code::DataLoss => "DATA_LOSS",
         Code::Internal => "INTERNAL",
+        Code::Unauthenticated => "UNAUTHENTICATED",
+        Code::PermissionDenied => "PERMISSION_DENIED",
         other => panic!("no error of ours is sent as {other:?}"),
     }
 }

@@ -35,6 +35,18 @@ const ELSEWHERE: [&str; 5] = [
     "kafka-advertise",
 ];
 
+/// cluster/tests/security looks at these.
+const OF_SECURITY: [&str; 8] = [
+    "security",
+    "tls-authority",
+    "tls-certificate",
+    "tls-key",
+    "tls-node-subject",
+    "tls-user-subject",
+    "max-connections-per-address",
+    "audit-retention-days",
+];
+
 struct Process(Child);
 
 impl Drop for Process {
@@ -108,7 +120,7 @@ async fn no_setting_is_without_effect() {
         ("storage-cache-bytes", mib(3)),
         ("storage-write-buffer-bytes", mib(5)),
     ];
-    let here = settings.iter().map(|(key, _)| *key).chain(ELSEWHERE);
+    let here = settings.iter().map(|(key, _)| *key).chain(ELSEWHERE).chain(OF_SECURITY);
     let all: BTreeSet<&str> = SETTINGS.iter().map(|setting| setting.key).collect();
     assert_eq!(here.collect::<BTreeSet<_>>(), all, "each setting is looked at");
     for (key, value) in &settings {

@@ -41,3 +41,18 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 
 /// Bytes of the largest gRPC message that either side takes: the largest batch and room around it.
 pub const MESSAGE_BYTES_MAX: usize = 24 << 20;
+
+/// The name under which a call's metadata have what the client calls itself.
+pub const CLIENT_ID: &str = "quipu-client-id";
+
+impl std::fmt::Debug for v1::NewUser {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("NewUser").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+impl std::fmt::Debug for v1::CreateTokenResponse {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("CreateTokenResponse").field("token", &self.token).finish_non_exhaustive()
+    }
+}

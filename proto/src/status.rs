@@ -70,6 +70,8 @@ fn grpc_code(code: ErrorCode) -> Code {
         | ErrorCode::StaleReplica
         | ErrorCode::LeadershipLost
         | ErrorCode::Stopping => Code::Unavailable,
+        ErrorCode::Unauthenticated => Code::Unauthenticated,
+        ErrorCode::PermissionDenied => Code::PermissionDenied,
         ErrorCode::Overloaded
         | ErrorCode::DiskFull
         | ErrorCode::GroupFull

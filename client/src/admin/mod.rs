@@ -11,11 +11,11 @@ mod rebalance;
 use quipu_proto::MESSAGE_BYTES_MAX;
 use quipu_proto::v1;
 use quipu_proto::v1::admin_client::AdminClient;
-use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 use crate::calls::{Patience, Target};
 use crate::client::Client;
+use crate::connections::Channel;
 use crate::error::{AdminError, CallError, Code, ErrorCode, Outcome};
 
 pub use description::{

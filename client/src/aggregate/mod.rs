@@ -153,7 +153,16 @@ impl<A: Aggregate> Repository<A> {
         let Some(snapshots) = &self.snapshots else {
             return self.advance(&mut loaded, at, |_, _| {}).await.map(|()| loaded);
         };
-        let shelf = Box::pin(self.shelf(snapshots, &loaded.key)).await?;
+        let shelf = match Box::pin(self.shelf(snapshots, &loaded.key)).await {
+            Err(RepositoryError::Read(error)) if error.retriable() => {
+                tracing::warn!(%error, "an aggregate is loaded without its snapshot");
+                None
+            }
+            shelf => Some(shelf?),
+        };
+        let Some(shelf) = shelf else {
+            return self.advance(&mut loaded, at, |_, _| {}).await.map(|()| loaded);
+        };
         let newest = shelf.newest(&loaded);
         let newest_version = newest.as_ref().map_or(0, |it| it.version);
         let mut loaded = newest.filter(|it| !it.is_after(at)).unwrap_or(loaded);
@@ -197,6 +206,9 @@ impl<A: Aggregate> Repository<A> {
     /// Runs a command: loads the aggregate, asks `decide` which events follow, and appends them
     /// under its key if it has not changed meanwhile. Else `decide` is asked again with the new
     /// state, until the client's `retry_timeout` is over. Answers the version that `decide` saw.
+    ///
+    /// With `ids=unique`, events whose ids are all known count as appended. So make an id from
+    /// the command, never from the version.
     ///
     /// # Errors
     /// See [`RepositoryError`].

@@ -59,6 +59,8 @@ pub struct Found {
     pub log_start_offset: u64,
     /// The end of the log when the search began.
     pub high_watermark: u64,
+    /// Differs for a later topic of the same name.
+    pub(super) raft_group: u32,
 }
 
 /// The events of topics with `events=indexed`, in the partitions that these had when it was made.
@@ -139,11 +141,17 @@ impl Client {
             let request = request.clone();
             async move { events_client(connection).find(request).await }
         });
-        let v1::FindResponse { events, next_offset, log_start_offset, high_watermark, .. } =
-            answer.await?;
+        let v1::FindResponse {
+            events,
+            next_offset,
+            log_start_offset,
+            high_watermark,
+            raft_group,
+            ..
+        } = answer.await?;
         let records =
             records_of(&place.topic, place.partition, options.offset..next_offset, events)?;
-        Ok(Found { records, next_offset, log_start_offset, high_watermark })
+        Ok(Found { records, next_offset, log_start_offset, high_watermark, raft_group })
     }
 
     /// Page after page up to the present end of the log, or until more than `count_max` are found.

@@ -23,7 +23,7 @@ pub use find::{Events, FindOptions, Found, Sought};
 pub use new::{Cause, NewEvent};
 pub use trace::Trace;
 
-fn events_client(connection: Connection) -> EventsClient<tonic::transport::Channel> {
+fn events_client(connection: Connection) -> EventsClient<crate::connections::Channel> {
     EventsClient::new(connection.channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::find::{ASKED_AT_ONCE, Events, FindOptions, Sought};
-use crate::error::ReadError;
+use crate::error::{CallError, ErrorCode, ReadError};
 use crate::record::ConsumedRecord;
 
 /// Values of one search, as nodes allow, and as many known offsets.
@@ -34,6 +34,8 @@ struct Story {
     records: Vec<ConsumedRecord>,
     /// By the partition's number in the search, and offset: whether its effects belong here too.
     known: BTreeMap<(usize, u64), bool>,
+    /// By the partition's number in the search.
+    raft_groups: BTreeMap<usize, u32>,
     sought: BTreeSet<Sought>,
     /// Those of them that were not yet searched for from the start.
     new: Vec<Sought>,
@@ -104,6 +106,12 @@ impl Trace {
             while !story.is_cut
                 && let Some((number, found)) = searches.try_next().await?
             {
+                if *story.raft_groups.entry(number).or_insert(found.raft_group) != found.raft_group
+                {
+                    let topic = &events.partitions[number].topic;
+                    let message = format!("topic {topic} was made again; begin a new trace");
+                    return Err(CallError::refused_here(ErrorCode::UnknownTopic, message).into());
+                }
                 reached[number] = reached[number].min(found.next_offset);
                 found.records.into_iter().for_each(|record| story.take(number, record));
             }

@@ -212,6 +212,7 @@ impl Producer {
             .map(|Header { name, value }| name.len() + value.as_ref().map_or(0, bytes::Bytes::len));
         let bytes = [&record.key, &record.value].into_iter().flatten().map(bytes::Bytes::len);
         let held_bytes = RECORD_OVERHEAD_BYTES + bytes.chain(headers).sum::<usize>();
+        let held_bytes = self.client.shared.room_for(held_bytes, self.config.buffer_bytes);
         let Some(permits) =
             u32::try_from(held_bytes).ok().filter(|_| held_bytes <= self.config.buffer_bytes)
         else {

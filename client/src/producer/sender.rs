@@ -383,6 +383,7 @@ impl Sender {
         let queue = &mut self.partitions[lane].queue;
         let error = match answer.result {
             Some(append_stream_response::Result::Appended(appended)) => {
+                self.client.shared.learn_window(appended.window_bytes);
                 let settled = queue.on_appended(batch, appended);
                 self.settle(lane, settled);
                 return;

@@ -7,9 +7,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use quipu_secure::{Keyring, Stream, TlsFiles};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+
+use crate::authority::Authority;
 
 const WITHIN: Duration = Duration::from_secs(5);
 const ANSWER_BYTES_MAX: u64 = 4 << 20;
@@ -43,7 +46,15 @@ impl Metrics {
 /// # Errors
 /// If it doesn't answer with them.
 pub async fn metrics(address: &str) -> anyhow::Result<Metrics> {
-    match get(address, "/metrics").await? {
+    metrics_with(address, None).await
+}
+
+/// The same, over TLS where the node has a certificate of `authority`.
+///
+/// # Errors
+/// The same.
+pub async fn metrics_with(address: &str, authority: Option<&Authority>) -> anyhow::Result<Metrics> {
+    match get_with(address, "/metrics", authority).await? {
         (200, body) => Ok(Metrics::parse(&body)),
         (status, body) => bail!("{address}/metrics answers {status}: {body}"),
     }
@@ -54,8 +65,20 @@ pub async fn metrics(address: &str) -> anyhow::Result<Metrics> {
 /// # Errors
 /// If there is no answer in time, or it is no HTTP.
 pub async fn get(address: &str, path: &str) -> anyhow::Result<(u16, String)> {
+    get_with(address, path, None).await
+}
+
+async fn get_with(
+    address: &str,
+    path: &str,
+    authority: Option<&Authority>,
+) -> anyhow::Result<(u16, String)> {
     let answer = timeout(WITHIN, async {
-        let mut stream = TcpStream::connect(address).await?;
+        let mut stream: Box<dyn Stream> = Box::new(TcpStream::connect(address).await?);
+        if let Some((authority, (host, _))) = authority.zip(address.rsplit_once(':')) {
+            let keyring = Keyring::open(TlsFiles { authority: authority.file(), own: None })?;
+            stream = keyring.connect(stream, host).await?.0;
+        }
         let request = format!("GET {path} HTTP/1.1\r\nhost: quipu\r\nconnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;
         let mut answer = String::new();

@@ -61,6 +61,9 @@ pub(crate) struct UpArgs {
     #[arg(long, value_name = "PORT",
         value_parser = clap::value_parser!(u16).range(1024..=65_000))]
     pub(crate) base_port: Option<u16>,
+    /// A new cluster needs TLS and logins; its certificates are made in DIR/tls
+    #[arg(long)]
+    pub(crate) secure: bool,
     /// Path of the program quipud [default: beside quipu, else $QUIPUD, else on the path]
     #[arg(long, value_name = "FILE")]
     pub(crate) quipud: Option<PathBuf>,

@@ -1,6 +1,7 @@
 //! The command line as it is typed. Everything is checked here as far as it can be without a
 //! cluster; what comes out are closed types, no strings to be read again.
 
+mod access;
 mod append;
 mod bench;
 mod cluster;
@@ -20,6 +21,10 @@ use std::path::PathBuf;
 
 use clap::{Parser, Subcommand, ValueEnum};
 
+pub(crate) use access::{
+    AclCommand, CertificateArgs, ContextCommand, LoginArgs, QuotaCommand, RuleArgs, TokenCommand,
+    UserCommand,
+};
 pub(crate) use append::{AppendArgs, CompressionArg, InputArg};
 pub(crate) use bench::{
     AppendBenchArgs, BatchArgs, BenchCommand, DiskBenchArgs, EventsBenchArgs, FailoverBenchArgs,
@@ -92,6 +97,12 @@ pub(crate) struct GlobalArgs {
         help_heading = "Global options"
     )]
     pub(crate) output: OutputForm,
+    /// Use the nodes and the login that `quipu context add` has stored
+    #[arg(long, global = true, env = "QUIPU_CONTEXT", hide_env_values = true)]
+    #[arg(value_name = "NAME", help_heading = "Global options")]
+    pub(crate) context: Option<String>,
+    #[command(flatten)]
+    pub(crate) login: LoginArgs,
 }
 
 /// How answers are printed.
@@ -138,6 +149,22 @@ pub(crate) enum Command {
     /// Spread replicas and leaders evenly over the nodes
     #[command(subcommand)]
     Rebalance(RebalanceCommand),
+    /// Add, list and remove users
+    #[command(subcommand)]
+    User(UserCommand),
+    /// Make, list and revoke tokens for programs
+    #[command(subcommand)]
+    Token(TokenCommand),
+    /// Say who may do what
+    #[command(subcommand)]
+    Acl(AclCommand),
+    /// Limit the bytes and requests of users and programs
+    #[command(subcommand)]
+    Quota(QuotaCommand),
+    /// Keep a cluster's addresses and a login under a name
+    #[command(subcommand)]
+    Context(ContextCommand),
+    Certificate(CertificateArgs),
     /// Measure a cluster or its disk
     #[command(subcommand, after_long_help = crate::bench::figure::list())]
     Bench(BenchCommand),

@@ -65,7 +65,8 @@ impl Sample {
         let mut nodes = Vec::new();
         for node in stage.nodes() {
             let Some(process) = &node.process else { continue };
-            let metrics = http::metrics(&node.http_address()).await;
+            let metrics =
+                http::metrics_with(&node.http_address(), stage.authority().as_ref()).await;
             let syncs = metrics.and_then(|metrics| metrics.get(SYNCS)).ok();
             nodes.push(NodeSample::of(node.node_id, process.pid, syncs)?);
         }

@@ -8,8 +8,9 @@ use std::process::Child;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use local_nodes::authority::Authority;
 use local_nodes::quipud;
-use quipu_client::{Client, ClientConfig};
+use quipu_client::{Client, ClientConfig, ConnectOptions};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
@@ -33,6 +34,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub(super) struct Stage {
     cluster: Cluster,
+    login: ConnectOptions,
     /// Nodes that the bench has paused.
     paused: Vec<u64>,
     /// Processes that the bench has started; waited for, so that none stays as a zombie.
@@ -56,26 +58,34 @@ impl Stage {
             if args.below.is_some() || args.quipud.is_some() {
                 return usage("--below and --quipud make sense only where the bench starts nodes");
             }
-            return Ok(Stage::of(Cluster::Elsewhere(global.nodes.clone()), None));
+            return Ok(Stage::of(
+                Cluster::Elsewhere(global.nodes.clone()),
+                crate::login::options(global).await?,
+                None,
+            ));
         }
         let quipud = quipud::find(args.quipud.as_deref(), &[])?;
         if let Some(dir) = &global.dir {
             let dir = ClusterDir::new(dir.clone());
             let layout = dir.load_existing()?;
-            return Ok(Stage::of(Cluster::Local(LocalCluster::new(dir, layout, quipud)), None));
+            return Ok(Stage::of(
+                Cluster::Local(LocalCluster::new(dir, layout, quipud)),
+                crate::login::options(global).await?,
+                None,
+            ));
         }
         let below = args.below.clone().unwrap_or_else(std::env::temp_dir);
         let folder = temporary_folder(&below)?;
         let dir = ClusterDir::new(folder.path());
         let layout = Layout::new(&ports::free(NODES)?);
         let cluster = LocalCluster::new(dir, layout, quipud);
-        let mut stage = Stage::of(Cluster::Local(cluster), Some(folder));
+        let mut stage = Stage::of(Cluster::Local(cluster), ConnectOptions::default(), Some(folder));
         stage.start_all().await?;
         Ok(stage)
     }
 
-    fn of(cluster: Cluster, folder: Option<TempDir>) -> Stage {
-        Stage { cluster, paused: Vec::new(), children: Vec::new(), folder }
+    fn of(cluster: Cluster, login: ConnectOptions, folder: Option<TempDir>) -> Stage {
+        Stage { cluster, login, paused: Vec::new(), children: Vec::new(), folder }
     }
 
     async fn start_all(&mut self) -> anyhow::Result<()> {
@@ -128,7 +138,9 @@ impl Stage {
             Cluster::Local(cluster) => cluster.layout.addresses(),
             Cluster::Elsewhere(addresses) => addresses.clone(),
         };
-        Client::connect(ClientConfig::new(addresses)).await.context("can't reach the cluster")
+        Client::connect_with(ClientConfig::new(addresses), self.login.clone())
+            .await
+            .context("can't reach the cluster")
     }
 
     /// Refuses a cluster whose nodes can't be stopped from here, as `bench` does.
@@ -207,6 +219,11 @@ impl Stage {
         }
     }
 
+    /// Of a local cluster with TLS.
+    pub(super) fn authority(&self) -> Option<Authority> {
+        if let Cluster::Local(cluster) = &self.cluster { cluster.dir.authority() } else { None }
+    }
+
     fn local_mut(&mut self) -> anyhow::Result<&mut LocalCluster> {
         match &mut self.cluster {
             Cluster::Local(cluster) => Ok(cluster),
@@ -258,7 +275,13 @@ mod tests {
 
     fn global(nodes: &[&str], dir: Option<PathBuf>) -> GlobalArgs {
         let nodes = nodes.iter().map(|node| (*node).to_owned()).collect();
-        GlobalArgs { nodes, dir, output: OutputForm::Table }
+        GlobalArgs {
+            context: None,
+            login: Default::default(),
+            nodes,
+            dir,
+            output: OutputForm::Table,
+        }
     }
 
     fn args(below: Option<PathBuf>, quipud: Option<PathBuf>) -> StageArgs {

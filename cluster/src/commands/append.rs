@@ -196,7 +196,7 @@ async fn append_all(
     bar.finish_and_clear();
     report(global, &tally.summary(started.elapsed()))?;
     if tally.repeated > 0 {
-        note(&format!("in the log already, and not appended again: {}", grouped(tally.repeated)));
+        note(&format!("sent more than once, and stored once: {}", grouped(tally.repeated)));
     }
     match end {
         End::Interrupted => {
@@ -286,6 +286,9 @@ async fn append_if(
     let started = Instant::now();
     let appended = client.append(&args.topic, partition, records, condition).await?;
     let elapsed = started.elapsed();
+    if appended.duplicate {
+        note("sent more than once, and stored once: all of them");
+    }
     let count = u64::from(appended.record_count);
     let mut latencies = Latencies::new();
     latencies.record(elapsed);

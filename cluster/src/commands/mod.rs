@@ -1,11 +1,13 @@
 //! What each command does. `run` chooses; the rest is one file a command.
 
+mod access;
 mod append;
 mod bench;
 mod cluster;
 mod completions;
 mod confirm;
 mod consume;
+mod context;
 mod group;
 mod man;
 mod node;
@@ -20,7 +22,7 @@ mod trace;
 mod upgrade;
 
 use anyhow::Context as _;
-use quipu_client::{Client, ClientConfig};
+use quipu_client::{Client, ClientConfig, ConnectError, ErrorCode};
 
 use crate::args::{Cli, Command, GlobalArgs, OutputForm};
 use crate::demo;
@@ -32,7 +34,10 @@ use crate::output::reader::PipeReader;
 
 /// Does what the command line says.
 pub(crate) async fn run(cli: Cli) -> anyhow::Result<()> {
-    let Cli { global, command } = cli;
+    let Cli { mut global, command } = cli;
+    if !matches!(command, Command::Context(_)) {
+        context::apply(&mut global).await?;
+    }
     let prints_records =
         matches!(command, Command::Read(_) | Command::Consume(_) | Command::Get(_));
     if global.output == OutputForm::Cloudevents && !prints_records {
@@ -54,6 +59,12 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Partition(command) => Box::pin(partition::run(&global, command)).await,
         Command::Node(command) => Box::pin(node::run(&global, command)).await,
         Command::Rebalance(command) => Box::pin(rebalance::run(&global, command)).await,
+        Command::User(command) => Box::pin(access::user(&global, command)).await,
+        Command::Token(command) => Box::pin(access::token(&global, command)).await,
+        Command::Acl(command) => Box::pin(access::acl(&global, command)).await,
+        Command::Quota(command) => Box::pin(access::quota(&global, command)).await,
+        Command::Context(command) => Box::pin(context::run(&global, command)).await,
+        Command::Certificate(args) => access::certificate(&global, args),
         Command::Bench(command) => Box::pin(bench::run(&global, command)).await,
         Command::Demo(args) => Box::pin(demo::run(&global, args)).await,
         Command::Completions { shell } => completions::run(shell),
@@ -79,7 +90,22 @@ fn cluster_dir(global: &GlobalArgs) -> ClusterDir {
 /// Connects to the cluster that the command line means.
 async fn connect(global: &GlobalArgs) -> anyhow::Result<Client> {
     let nodes = nodes(global)?;
-    Client::connect(ClientConfig::new(nodes)).await.context(
+    let connected =
+        Client::connect_with(ClientConfig::new(nodes), crate::login::options(global).await?).await;
+    if let Err(ConnectError::Unreachable { tried }) = &connected {
+        if let Some((_, error)) = tried.iter().find(|(_, it)| it.is(ErrorCode::Unauthenticated)) {
+            return Err(error.clone().into());
+        }
+        let hung_up = |it: &quipu_client::CallError| {
+            it.code == quipu_client::Code::ConnectionLost || it.message.ends_with("has ended")
+        };
+        if tried.iter().all(|(_, it)| hung_up(it)) {
+            return connected.context(
+                "can't reach the cluster; does it need TLS and a login? See `quipu --help`",
+            );
+        }
+    }
+    connected.context(
         "can't reach the cluster; name its nodes with --nodes or QUIPU_NODES, or start a local one \
          with `quipu cluster up`",
     )
@@ -112,6 +138,8 @@ mod tests {
 
     fn global(nodes: &[&str], dir: Option<&std::path::Path>) -> GlobalArgs {
         GlobalArgs {
+            context: None,
+            login: Default::default(),
             nodes: nodes.iter().map(|node| (*node).to_owned()).collect(),
             dir: dir.map(Into::into),
             output: OutputForm::Table,

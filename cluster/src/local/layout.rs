@@ -12,6 +12,8 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
+use local_nodes::authority::Authority;
+use quipu_client::ConnectOptions;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +24,11 @@ use crate::local::processes::ProcessId;
 pub(crate) const DIR_DEFAULT: &str = ".quipu";
 
 const FILE_NAME: &str = "cluster.json";
+/// Tells the cluster's own folder of certificates from any other of that name.
+const SECURE_NAME: &str = "tls/of-local-cluster";
+const TLS_NAME: &str = "tls";
+/// The certificate that all nodes of a secure cluster have.
+pub(crate) const NODE_CERTIFICATE: &str = "node";
 const LOCK_NAME: &str = "lock";
 const VERSION: u32 = 1;
 
@@ -140,6 +147,25 @@ impl ClusterDir {
         self.node_dir(node_id).join("log")
     }
 
+    /// Makes the certificates by which the cluster is a secure one.
+    pub(crate) fn secure(&self) -> anyhow::Result<()> {
+        let folder = self.0.join(TLS_NAME);
+        anyhow::ensure!(!folder.exists(), "{} is there already", folder.display());
+        let hosts = ["127.0.0.1", "localhost"].map(String::from);
+        Authority(folder).issue(NODE_CERTIFICATE, &hosts, 3_650)?;
+        fs::write(self.0.join(SECURE_NAME), "").context("can't mark the cluster as secure")
+    }
+
+    /// `None`: the cluster has no TLS.
+    pub(crate) fn authority(&self) -> Option<Authority> {
+        self.0.join(SECURE_NAME).exists().then(|| Authority(self.0.join(TLS_NAME)))
+    }
+
+    /// That of its owner, who may do everything.
+    pub(crate) fn login(&self) -> ConnectOptions {
+        self.authority().map(|it| it.login_of(NODE_CERTIFICATE)).unwrap_or_default()
+    }
+
     fn node_dir(&self, node_id: u64) -> PathBuf {
         self.0.join(format!("node-{node_id}"))
     }
@@ -198,6 +224,9 @@ impl ClusterDir {
     pub(crate) fn delete(&self, layout: &Layout) -> anyhow::Result<()> {
         for node in &layout.nodes {
             remove(&self.node_dir(node.node_id), |path| fs::remove_dir_all(path))?;
+        }
+        if let Some(Authority(folder)) = self.authority() {
+            remove(&folder, |path| fs::remove_dir_all(path))?;
         }
         for name in [FILE_NAME, LOCK_NAME] {
             remove(&self.0.join(name), |path| fs::remove_file(path))?;

@@ -53,6 +53,8 @@ pub(crate) struct NodeCommand {
     pub(crate) log_file: PathBuf,
     /// Addresses of the cluster's nodes.
     pub(crate) join: Vec<String>,
+    /// Of a secure cluster.
+    pub(crate) authority: Option<local_nodes::authority::Authority>,
 }
 
 impl NodeCommand {
@@ -67,7 +69,13 @@ impl NodeCommand {
             .open(&self.log_file)
             .with_context(|| format!("can't write {}", self.log_file.display()))?;
         let kafka = self.kafka_listen.iter();
-        let child = Command::new(&self.quipud)
+        let mut command = Command::new(&self.quipud);
+        if let Some(authority) = &self.authority {
+            let (certificate, key) = authority.files_of(super::layout::NODE_CERTIFICATE);
+            command.args(["--security", "closed", "--tls-authority"]).arg(authority.file());
+            command.arg("--tls-certificate").arg(certificate).arg("--tls-key").arg(key);
+        }
+        let child = command
             .args(["--node-id", &self.node_id.to_string()])
             .args(["--listen", &self.listen])
             // Said, so that a variable meant for another node doesn't say it.

@@ -7,7 +7,7 @@ use std::process::Child;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use local_nodes::health::{admin_at, problems_at};
+use local_nodes::health::{admin_with, problems_with};
 use quipu_client::Admin;
 use tokio::time::Instant;
 
@@ -57,6 +57,7 @@ impl LocalCluster {
             data_dir: self.dir.data_dir(node_id),
             log_file: self.dir.log_file(node_id),
             join,
+            authority: self.dir.authority(),
         };
         let (process, child) = command.spawn()?;
         node.process = Some(process);
@@ -104,7 +105,7 @@ impl LocalCluster {
         let process = node.process.as_ref().context("the node was not started")?;
         let deadline = Instant::now() + REACHABLE_TIMEOUT;
         loop {
-            let error = match admin_at(&node.address()).await {
+            let error = match admin_with(&node.address(), self.dir.login()).await {
                 Ok(admin) => return Ok(admin),
                 Err(error) => error,
             };
@@ -133,7 +134,7 @@ impl LocalCluster {
         }
         let addresses = self.layout.addresses();
         let first = addresses.first().context("a cluster has at least one node")?;
-        let admin = admin_at(first).await?;
+        let admin = admin_with(first, self.dir.login()).await?;
         let deadline = Instant::now() + HEALTHY_TIMEOUT;
         loop {
             match admin.init_cluster(&addresses).await {
@@ -153,7 +154,7 @@ impl LocalCluster {
         let deadline = Instant::now() + HEALTHY_TIMEOUT;
         for node in &self.layout.nodes {
             loop {
-                let problems = match problems_at(&node.address()).await {
+                let problems = match problems_with(&node.address(), self.dir.login()).await {
                     Ok(problems) if problems.is_empty() => break,
                     Ok(problems) => problems,
                     Err(error) => vec![failure::text(&error)],

@@ -38,6 +38,7 @@ pub(crate) enum Means {
 pub(crate) struct Driver {
     /// Addresses to ask.
     pub(crate) nodes: Vec<String>,
+    pub(crate) login: quipu_client::ConnectOptions,
     /// Where the progress is kept.
     pub(crate) folder: PathBuf,
     pub(crate) means: Means,
@@ -162,7 +163,7 @@ impl Driver {
     ) -> anyhow::Result<T> {
         let deadline = Instant::now() + self.patience;
         loop {
-            let reasons = match Look::at(&self.nodes).await {
+            let reasons = match Look::at(&self.nodes, &self.login).await {
                 Ok(look) => match judge(&look) {
                     Ok(answer) => return Ok(answer),
                     Err(reasons) => reasons,

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use local_nodes::health::admin_at;
+use local_nodes::health::admin_with;
 use quipu_client::{
-    Admin, Client, ClientConfig, Code, ErrorCode, Features, LedGroup, NodeReport, VoterLag,
+    Admin, Client, ClientConfig, Code, ConnectOptions, ErrorCode, Features, LedGroup, NodeReport,
+    VoterLag,
 };
 
 use super::gate::Facts;
@@ -27,19 +28,23 @@ pub(crate) struct Look {
 
 impl Look {
     /// Asks through the nodes at these addresses, then each node itself.
-    pub(crate) async fn at(nodes: &[String]) -> anyhow::Result<Look> {
+    pub(crate) async fn at(nodes: &[String], login: &ConnectOptions) -> anyhow::Result<Look> {
         let config = ClientConfig {
             connect_timeout: CONNECT_WITHIN,
             request_timeout: CONNECT_WITHIN,
             retry_timeout: CONNECT_WITHIN,
             ..ClientConfig::new(nodes)
         };
-        let admin = Client::connect(config).await.context("can't reach the cluster")?.admin();
+        let admin = Client::connect_with(config, login.clone())
+            .await
+            .context("can't reach the cluster")?
+            .admin();
         let cluster = admin.describe_cluster().await?;
         let health = admin.health().await?;
         let addresses: BTreeMap<u64, String> =
             cluster.nodes.iter().map(|node| (node.node_id, node.address.clone())).collect();
-        let asked = addresses.iter().map(|(label, address)| async { (*label, ask(address).await) });
+        let asked =
+            addresses.iter().map(|(label, address)| async { (*label, ask(address, login).await) });
         let answers = futures::future::join_all(asked).await;
         let (mut nodes, mut blind) = (BTreeMap::new(), Vec::new());
         for (label, answer) in answers {
@@ -65,7 +70,7 @@ impl Look {
             }
         };
         let told = told.into_iter().map(|node| (node.node_id, node)).collect();
-        let features = features(&cluster.nodes).await?;
+        let features = features(&cluster.nodes, login).await?;
         let facts = Facts { nodes, groups, told };
         Ok(Look { facts, features, addresses, metadata_leader: cluster.metadata_leader })
     }
@@ -73,10 +78,13 @@ impl Look {
 
 /// A node of quipu 0.1 knows nothing of levels, and where one runs the level is 1. It is assumed
 /// nowhere else: a finalized level must never be overlooked.
-async fn features(nodes: &[quipu_client::Node]) -> anyhow::Result<Features> {
+async fn features(
+    nodes: &[quipu_client::Node],
+    login: &ConnectOptions,
+) -> anyhow::Result<Features> {
     let mut is_first = false;
     for node in nodes {
-        let Ok(admin) = admin_at(&node.address).await else { continue };
+        let Ok(admin) = admin_with(&node.address, login.clone()).await else { continue };
         match admin.describe_features().await {
             Ok(features) => return Ok(features),
             Err(error) => is_first |= error.code() == Code::Server(ErrorCode::NotSupported),
@@ -96,8 +104,8 @@ enum Answer {
     Silence,
 }
 
-async fn ask(address: &str) -> Answer {
-    let Ok(admin) = admin_at(address).await else { return Answer::Silence };
+async fn ask(address: &str, login: &ConnectOptions) -> Answer {
+    let Ok(admin) = admin_with(address, login.clone()).await else { return Answer::Silence };
     match admin.inspect().await {
         Ok(report) => Answer::Report(report),
         Err(error) if error.code() == Code::Server(ErrorCode::NotSupported) => {

@@ -16,8 +16,8 @@ const FLOORS: [&[&str]; 17] = [
     &["http", "storage", "telemetry"],
     // Time, randomness, sockets and disk: what a simulation replaces.
     &["env"],
-    // The links to other nodes, and the date in answers.
-    &["peer", "date_header"],
+    // The links to other nodes, TLS, and the date in answers.
+    &["peer", "gate", "date_header"],
     // Consensus, whatever its entries mean.
     &["raft"],
     // What they mean to the metadata and to consumer groups; which groups need a new leader.

@@ -3,6 +3,7 @@
 //! Each is a task with its own client of the library, on a host of its own, and takes down every
 //! operation. It works until the faults are over, then ends what it has begun.
 
+pub mod access;
 pub mod aggregates;
 pub mod consume;
 mod controls;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use node::Node;
-use node::config::{NodeConfig, TableLogs};
+use node::config::{NodeConfig, Security, SecurityConfig, TableLogs};
 use node::env::Env;
 use node::http::Readiness;
 use node::metrics::Metrics;
@@ -71,7 +71,7 @@ impl NodeHost {
     pub(super) fn start(
         sim: &mut Sim<'static>,
         (plan, disk): (&NodePlan, HostDisk),
-        (release, table_logs): (Release, TableLogs),
+        (release, table_logs, step): (Release, TableLogs, Security),
         trace: &Trace,
         recorder: &Recorder,
     ) -> Self {
@@ -82,7 +82,8 @@ impl NodeHost {
             clock: Arc::new(clock.clone()),
             disk: disk.for_node(Duration::from_millis(plan.sync_ms)),
         };
-        let config = NodeConfig { release, table_logs, ..config(plan.label, &name) };
+        let security = SecurityConfig { step, is_simulated: true, ..SecurityConfig::default() };
+        let config = NodeConfig { release, table_logs, security, ..config(plan.label, &name) };
         let config = Rc::new(RefCell::new(config));
         let starts_with = config.clone();
         let metrics: Rc<RefCell<Vec<Metrics>>> = Rc::default();

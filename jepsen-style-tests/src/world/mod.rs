@@ -24,7 +24,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use node::config::TableLogs;
+use node::config::{Security, TableLogs};
 use node::env::Clock as _;
 use node::version::Release;
 use quipu_client::{ClientConfig, Clock};
@@ -116,9 +116,10 @@ impl World {
         let mut links = Links::default();
         let mut nodes = Vec::new();
         let mut mixed = plan.versions.as_ref().map(versions::Mixed::new);
+        let step = if plan.guests > 0 { Security::Offer } else { Security::Off };
         let mut identity = |label| match &mut mixed {
-            Some(mixed) => (mixed.next(label), mixed.table_logs()),
-            None => (Release::default(), TableLogs::default()),
+            Some(mixed) => (mixed.next(label), mixed.table_logs(), step),
+            None => (Release::default(), TableLogs::default(), step),
         };
         let new_disk = || disk::HostDisk::new(plan.without_segments);
         for node in &plan.nodes {

@@ -103,6 +103,7 @@ impl Visit {
             Habitat::Groups(faults) => self.run_seeds(faults, Workload::Groups, &mut verdict)?,
             Habitat::Kafka(faults) => self.run_seeds(faults, Workload::Kafka, &mut verdict)?,
             Habitat::Events(faults) => self.run_seeds(faults, Workload::Events, &mut verdict)?,
+            Habitat::Access(faults) => self.run_seeds(faults, Workload::Access, &mut verdict)?,
             Habitat::Cuts => cut(&mut verdict)?,
         }
         verdict.took = started.elapsed();
@@ -219,6 +220,7 @@ fn table(verdicts: &[Verdict]) -> String {
             Habitat::Groups(faults) => format!("{faults}; groups"),
             Habitat::Kafka(faults) => format!("{faults}; Kafka clients"),
             Habitat::Events(faults) => format!("{faults}; events"),
+            Habitat::Access(faults) => format!("{faults}; users"),
             Habitat::Cuts => "every write and sync of one node".to_owned(),
         };
         table.add_row([

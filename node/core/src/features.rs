@@ -87,6 +87,9 @@ impl FeatureLevel {
     /// Topics may index their events, and take each event id once.
     pub const EVENTS: FeatureLevel = FeatureLevel(4);
 
+    /// The metadata have users, tokens, permissions and quotas.
+    pub const ACCESS: FeatureLevel = FeatureLevel(4);
+
     /// Appends two bytes.
     pub fn write(self, writer: &mut Writer) {
         writer.u16(self.0);

@@ -13,11 +13,13 @@
 //! - [`partition`]: one partition's log: offsets, idempotence, conditions, index, checkpoints.
 //! - [`groups`]: what consumer groups have consumed.
 //! - [`metadata`]: nodes, topics and which node holds which replica.
+//! - [`access`]: users, tokens, permissions and quotas, which are part of the metadata.
 //! - [`topic_config`]: the settings of a topic.
 //! - [`survey`]: what all nodes say at one moment, and what follows from it.
 //! - [`liveness`]: is a peer alive, from what was heard of it.
 //! - [`zoo`]: bugs on purpose, in builds of their own.
 
+pub mod access;
 pub mod codec;
 pub mod event_index;
 pub mod features;

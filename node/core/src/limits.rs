@@ -145,3 +145,15 @@ const _: () =
 const _: () = assert!(BATCH_RECORDS_MAX >= quipu_batch::RECORDS_MAX);
 // A window must stay far below half the sequence space, or old and new could not be told apart.
 const _: () = assert!(PRODUCER_BATCHES_REMEMBERED as u64 * (BATCH_RECORDS_MAX as u64) < 1 << 30);
+
+/// Users, tokens, rules and quotas together. Each change copies them.
+pub const ACCESS_ROWS_MAX: usize = 50_000;
+
+/// Changes of them in one command.
+pub const ACCESS_CHANGES_MAX: usize = 500;
+
+/// Bytes of a user's name, a client id, or a name in a rule.
+pub const ACCESS_NAME_BYTES_MAX: usize = 256;
+
+/// Bytes of a password's salt; Kafka's tools send about 26.
+pub const SALT_BYTES_MAX: usize = 128;

@@ -449,6 +449,9 @@ mod tests {
             "checkpoint.ms=600000",
             "keys=none",
             "cleanup.policy=delete",
+            "events=none",
+            "ids=any",
+            "ids.window.ms=86400000",
         ];
         assert_eq!(pairs, expected);
     }

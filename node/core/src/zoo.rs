@@ -130,6 +130,8 @@ bugs! {
         "a merge of an event index keeps the places that events had in their own runs";
     IdsNotStored: "ids-not-stored",
         "a replica that starts again, or from a checkpoint, knows no event id from before";
+    AccessUnconfirmed: "access-unconfirmed",
+        "a node that is cut off goes on serving the users that it knows";
 }
 
 /// Whether this process has the bug.

@@ -1,7 +1,7 @@
 //! Reads what `quipud` is told: command line, environment and file become one [`NodeConfig`].
 //!
 //! - `node_config`: the result, its defaults and its rules; `address`: "host:port"; `log_filter`:
-//!   the levels of the log;
+//!   the levels of the log; `security`: TLS and logins;
 //! - `settings`: the table from which all the rest is made;
 //! - `args`, `written`, `file`: the three sources; `error`: every refusal;
 //! - `documents`: what a package has beside the program.
@@ -17,6 +17,7 @@ mod error;
 mod file;
 mod log_filter;
 mod node_config;
+mod security;
 mod settings;
 mod written;
 
@@ -31,6 +32,7 @@ pub use documents::Document;
 pub use error::{ConfigError, Origin};
 pub use log_filter::{LogFilterError, log_filter};
 pub use node_config::{InvalidConfig, LogConfig, LogFormat, NodeConfig, StorageConfig, TableLogs};
+pub use security::{Security, SecurityConfig};
 pub use settings::{ENVIRONMENT_PREFIX, SETTINGS, Setting};
 
 use crate::version;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use node_core::ids::RackName;
 
 use crate::config::address::Address;
+use crate::config::security::SecurityConfig;
 use crate::limits;
 use crate::version::Release;
 
@@ -35,6 +36,8 @@ pub struct NodeConfig {
     pub kafka_listen: Option<SocketAddr>,
     /// What Kafka clients are told to connect to; `None`: `kafka_listen`.
     pub kafka_advertise: Option<Address>,
+    /// TLS and logins.
+    pub security: SecurityConfig,
     /// What is logged, and how.
     pub log: LogConfig,
     /// Bytes of batches that may be between their arrival and their answer, over all connections.
@@ -120,6 +123,7 @@ impl Default for NodeConfig {
             http_listen: None,
             kafka_listen: None,
             kafka_advertise: None,
+            security: SecurityConfig::default(),
             log: LogConfig { format: LogFormat::Text, level: "info".to_owned() },
             append_in_flight_bytes_max: 64 << 20,
             disk_reserve_bytes: 512 << 20,
@@ -137,6 +141,7 @@ impl NodeConfig {
     pub fn check(&self) -> Result<(), InvalidConfig> {
         self.check_addresses()?;
         self.check_kafka()?;
+        self.security.check()?;
         if self.node_id == 0 {
             return invalid("node-id", "must be 1 or more");
         }

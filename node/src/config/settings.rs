@@ -113,6 +113,72 @@ pub const SETTINGS: &[Setting] = &[
         show: |config| config.kafka_advertise.as_ref().map_or_else(|| string("none"), string),
     },
     Setting {
+        key: "security",
+        placeholder: "STEP",
+        help: "`off`; `offer` TLS and logins; `require` logins; `closed` to all without TLS",
+        required: false,
+        set: |config, text| parsed(text).map(|it| config.security.step = it),
+        show: |config| string(config.security.step),
+    },
+    Setting {
+        key: "tls-authority",
+        placeholder: "FILE",
+        help: "PEM file with the authorities that sign the certificates of nodes and users",
+        required: false,
+        set: |config, text| optional_file(text).map(|it| config.security.authority = it),
+        show: |config| file(config.security.authority.as_deref()),
+    },
+    Setting {
+        key: "tls-certificate",
+        placeholder: "FILE",
+        help: "PEM file with this node's certificate and its chain; read again when it changes",
+        required: false,
+        set: |config, text| optional_file(text).map(|it| config.security.certificate = it),
+        show: |config| file(config.security.certificate.as_deref()),
+    },
+    Setting {
+        key: "tls-key",
+        placeholder: "FILE",
+        help: "PEM file with the key of that certificate",
+        required: false,
+        set: |config, text| optional_file(text).map(|it| config.security.key = it),
+        show: |config| file(config.security.key.as_deref()),
+    },
+    Setting {
+        key: "tls-node-subject",
+        placeholder: "PART",
+        help: "A certificate whose subject has this part is a node's, and may do everything",
+        required: false,
+        set: |config, text| parsed(text).map(|it| config.security.node_subject = it),
+        show: |config| string(&config.security.node_subject),
+    },
+    Setting {
+        key: "tls-user-subject",
+        placeholder: "PATTERN",
+        help: "Matches a part of a client certificate's subject; its group is the user's name",
+        required: false,
+        set: |config, text| parsed(text).map(|it| config.security.user_subject = it),
+        show: |config| string(&config.security.user_subject),
+    },
+    Setting {
+        key: "max-connections-per-address",
+        placeholder: "N",
+        help: "Connections that one IP address may have open",
+        required: false,
+        set: |config, text| {
+            number(text, 16..=1 << 20).map(|it| config.security.connections_per_address_max = it)
+        },
+        show: |config| integer(config.security.connections_per_address_max),
+    },
+    Setting {
+        key: "audit-retention-days",
+        placeholder: "DAYS",
+        help: "How long the topic _audit keeps its events",
+        required: false,
+        set: |config, text| number(text, 1..=36_500).map(|it| config.security.audit_days = it),
+        show: |config| integer(config.security.audit_days),
+    },
+    Setting {
         key: "log-format",
         placeholder: "FORMAT",
         help: "Format of the log, which goes to standard error: `text` or `json`",
@@ -278,6 +344,18 @@ fn optional_socket(text: &str) -> Result<Option<SocketAddr>, String> {
 
 fn optional_address(text: &str) -> Result<Option<Address>, String> {
     if text == "none" { Ok(None) } else { parsed(text).map(Some) }
+}
+
+fn optional_file(text: &str) -> Result<Option<PathBuf>, String> {
+    match text {
+        "" => Err("write the path of a file, or `none`".to_owned()),
+        "none" => Ok(None),
+        path => Ok(Some(path.into())),
+    }
+}
+
+fn file(path: Option<&Path>) -> Value {
+    path.map_or_else(|| string("none"), |path| string(path.display()))
 }
 
 fn rack(text: &str) -> Result<Option<RackName>, String> {

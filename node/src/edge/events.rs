@@ -1,6 +1,5 @@
 //! The service of events: reading through a filter, and searching the index.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::BoxStream;
@@ -10,6 +9,7 @@ use quipu_proto::v1;
 use quipu_proto::v1::events_server::Events;
 use tonic::{Request, Response, Status};
 
+use super::login::door_of;
 use super::status::answer;
 use super::{convert, kept_with};
 use crate::service::read::events::{self, Find, Picked, Selected};
@@ -17,7 +17,7 @@ use crate::service::refusal::Refusal;
 use crate::service::{Asked, Door, names};
 
 /// quipu.v1.Events.
-pub(super) struct EventsService(pub(super) Arc<Door>);
+pub(super) struct EventsService;
 
 #[tonic::async_trait]
 impl Events for EventsService {
@@ -27,16 +27,18 @@ impl Events for EventsService {
         &self,
         request: Request<v1::SelectRequest>,
     ) -> Result<Response<v1::SelectResponse>, Status> {
-        answer(select(&self.0, request.get_ref()).await)
+        answer(select(&door_of(&request), request.get_ref()).await)
     }
 
     async fn follow_selected(
         &self,
         request: Request<v1::SelectRequest>,
     ) -> Result<Response<Self::FollowSelectedStream>, Status> {
-        let room = self.0.streams.take().map_err(Refusal::into_status)?;
-        let first = (self.0.clone(), request.into_inner());
+        let door = door_of(&request);
+        let room = door.streams.take().map_err(Refusal::into_status)?;
+        let first = (door, request.into_inner());
         let messages = futures::stream::try_unfold(first, |(door, mut request)| async move {
+            door.pace_stream().await;
             let message = select(&door, &request).await.map_err(Refusal::into_status)?;
             let next = request.fetch.get_or_insert_default();
             (next.offset, next.min_bytes, next.max_wait_ms) = (message.next_offset, 1, u32::MAX);
@@ -49,13 +51,15 @@ impl Events for EventsService {
         &self,
         request: Request<v1::FindRequest>,
     ) -> Result<Response<v1::FindResponse>, Status> {
-        let found = events::find(&self.0, search(request.into_inner())).await;
+        let door = door_of(&request);
+        let found = events::find(&door, search(request.into_inner())).await;
         answer(found.map(|found| v1::FindResponse {
             events: found.picking.records.into_iter().map(event).collect(),
             next_offset: found.next_offset,
+            raft_group: found.group.0,
             log_start_offset: found.log_start,
             high_watermark: found.high_watermark,
-            served_by: self.0.ground.label.0,
+            served_by: door.ground.label.0,
         }))
     }
 }

@@ -24,11 +24,11 @@ pub(super) async fn follow(
     request: &v1::FollowRequest,
 ) -> Result<Following, Refusal> {
     let begun = async {
-        let member = door.member()?;
+        door.member()?;
         let FollowWish { partition, offset, bytes_max, level } = convert::follow(request)?;
         let room = door.streams.take()?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
-        let source = Source::open(member, partition, deadline).await?;
+        let source = Source::open(door, partition, deadline).await?;
         let door = door.clone();
         let follower = Follower { door, source, bytes_max, level, offset, told: None };
         Ok((follower, room))
@@ -68,6 +68,7 @@ impl Follower {
 
     async fn read(&mut self) -> Result<v1::FetchResponse, Refusal> {
         loop {
+            self.door.pace_stream().await;
             let now = Instant::now();
             let (level, wait) = match self.told {
                 None => (self.level, Duration::ZERO),
@@ -75,13 +76,13 @@ impl Follower {
             };
             let query = FetchQuery {
                 offset: self.offset,
-                bytes_max: self.bytes_max,
+                bytes_max: self.door.portion(self.bytes_max),
                 bytes_min: 1,
                 wait_until: now + wait,
                 level,
                 deadline: now + limits::CALL_WITHIN,
             };
-            let fetched = self.source.read(query).await?;
+            let fetched = self.source.read(&self.door, query).await?;
             let is_due = self.told.is_none_or(|at| at.elapsed() >= limits::FETCH_WAIT_MAX);
             if is_due || !fetched.record_set.is_empty() {
                 self.offset = fetched.next_offset;

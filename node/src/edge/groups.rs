@@ -1,19 +1,18 @@
 //! The service of consumer groups: gRPC's messages to the types of `service::groups`, and back.
 
-use std::sync::Arc;
-
 use quipu_proto::v1::groups_server::Groups;
 use quipu_proto::{MESSAGE_BYTES_MAX, v1, v1::ErrorCode};
 use tonic::{Request, Response, Status};
 
 use super::convert::groups::{self as convert, Heartbeat};
+use super::login::door_of;
 use super::status::answer;
 use crate::service::groups;
 use crate::service::refusal::Refusal;
 use crate::service::{Door, names};
 
 /// quipu.v1.Groups.
-pub(super) struct GroupsService(pub(super) Arc<Door>);
+pub(super) struct GroupsService;
 
 #[tonic::async_trait]
 impl Groups for GroupsService {
@@ -21,14 +20,15 @@ impl Groups for GroupsService {
         &self,
         request: Request<v1::GroupHeartbeatRequest>,
     ) -> Result<Response<v1::GroupHeartbeatResponse>, Status> {
-        answer(heartbeat(&self.0, request.into_inner()).await)
+        answer(heartbeat(&door_of(&request), request.into_inner()).await)
     }
 
     async fn commit_offsets(
         &self,
         request: Request<v1::CommitOffsetsRequest>,
     ) -> Result<Response<v1::CommitOffsetsResponse>, Status> {
-        let committed = groups::commit(&self.0, convert::commit(request.into_inner())).await;
+        let committed =
+            groups::commit(&door_of(&request), convert::commit(request.into_inner())).await;
         answer(committed.map(|()| v1::CommitOffsetsResponse {}))
     }
 
@@ -37,7 +37,7 @@ impl Groups for GroupsService {
         request: Request<v1::FetchOffsetsRequest>,
     ) -> Result<Response<v1::FetchOffsetsResponse>, Status> {
         let asked = convert::fetch_offsets(request.get_ref());
-        let offsets = groups::fetch_offsets(&self.0, asked).await.map(convert::offsets);
+        let offsets = groups::fetch_offsets(&door_of(&request), asked).await.map(convert::offsets);
         answer(offsets.and_then(|offsets| fitting(v1::FetchOffsetsResponse { offsets })))
     }
 
@@ -45,7 +45,8 @@ impl Groups for GroupsService {
         &self,
         request: Request<v1::ListGroupsRequest>,
     ) -> Result<Response<v1::ListGroupsResponse>, Status> {
-        let listed = groups::list(&self.0, convert::groups_page(request.get_ref())).await;
+        let listed =
+            groups::list(&door_of(&request), convert::groups_page(request.get_ref())).await;
         answer(listed.map(convert::listed).and_then(fitting))
     }
 
@@ -53,7 +54,8 @@ impl Groups for GroupsService {
         &self,
         request: Request<v1::DescribeGroupRequest>,
     ) -> Result<Response<v1::DescribeGroupResponse>, Status> {
-        let described = groups::describe(&self.0, convert::describe(request.get_ref())).await;
+        let described =
+            groups::describe(&door_of(&request), convert::describe(request.get_ref())).await;
         answer(described.map(convert::described).and_then(fitting))
     }
 
@@ -61,7 +63,8 @@ impl Groups for GroupsService {
         &self,
         request: Request<v1::DeleteGroupRequest>,
     ) -> Result<Response<v1::DeleteGroupResponse>, Status> {
-        let deleted = groups::delete(&self.0, names::group(&request.get_ref().group)).await;
+        let deleted =
+            groups::delete(&door_of(&request), names::group(&request.get_ref().group)).await;
         answer(deleted.map(|()| v1::DeleteGroupResponse {}))
     }
 }

@@ -9,13 +9,15 @@ use quipu_proto::v1::log_server::Log;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::append_stream::{self, Taker, Taking};
+use super::login::door_of;
 use super::status::answer;
 use super::{convert, follow, kept_with, read_stream};
+use crate::service::access::Meter;
 use crate::service::refusal::Refusal;
 use crate::service::{Door, Room, append, read};
 
 /// quipu.v1.Log.
-pub(super) struct LogService(pub(super) Arc<Door>);
+pub(super) struct LogService;
 
 /// Appends of one stream.
 struct Appends(Arc<Door>);
@@ -30,9 +32,10 @@ impl Log for LogService {
         &self,
         request: Request<v1::AppendRequest>,
     ) -> Result<Response<v1::AppendResponse>, Status> {
+        let door = door_of(&request);
         let appended = async {
-            let appending = append::take(&self.0, convert::append(request.into_inner())).await?;
-            appending.answer().await.map(convert::appended)
+            let appending = append::take(&door, convert::append(request.into_inner())).await?;
+            appending.answer().await.map(|it| convert::appended(it, door.window(Meter::BytesIn)))
         };
         answer(appended.await)
     }
@@ -41,8 +44,8 @@ impl Log for LogService {
         &self,
         request: Request<Streaming<v1::AppendStreamRequest>>,
     ) -> Result<Response<Self::AppendStreamStream>, Status> {
-        let room = self.begin_stream()?;
-        let (appends, stop) = (Appends(self.0.clone()), self.0.ground.stop.clone());
+        let (door, room) = begin_stream(&request)?;
+        let (stop, appends) = (door.ground.stop.clone(), Appends(door));
         let answers = append_stream::answers(request.into_inner(), appends, stop);
         Ok(Response::new(kept_with(room, answers)))
     }
@@ -51,8 +54,8 @@ impl Log for LogService {
         &self,
         request: Request<Streaming<v1::ReadStreamRequest>>,
     ) -> Result<Response<Self::ReadStreamStream>, Status> {
-        let room = self.begin_stream()?;
-        let answers = read_stream::answers(request.into_inner(), self.0.clone());
+        let (door, room) = begin_stream(&request)?;
+        let answers = read_stream::answers(request.into_inner(), door);
         Ok(Response::new(kept_with(room, answers)))
     }
 
@@ -60,36 +63,36 @@ impl Log for LogService {
         &self,
         request: Request<v1::FetchRequest>,
     ) -> Result<Response<v1::FetchResponse>, Status> {
-        answer(fetch(&self.0, request.get_ref()).await)
+        answer(fetch(&door_of(&request), request.get_ref()).await)
     }
 
     async fn follow(
         &self,
         request: Request<v1::FollowRequest>,
     ) -> Result<Response<Self::FollowStream>, Status> {
-        answer(follow::follow(&self.0, request.get_ref()).await)
+        answer(follow::follow(&door_of(&request), request.get_ref()).await)
     }
 
     async fn read_key(
         &self,
         request: Request<v1::ReadKeyRequest>,
     ) -> Result<Response<v1::ReadKeyResponse>, Status> {
-        answer(read_key(&self.0, request.into_inner()).await)
+        answer(read_key(&door_of(&request), request.into_inner()).await)
     }
 
     async fn list_offsets(
         &self,
         request: Request<v1::ListOffsetsRequest>,
     ) -> Result<Response<v1::ListOffsetsResponse>, Status> {
-        answer(list_offsets(&self.0, request.get_ref()).await)
+        answer(list_offsets(&door_of(&request), request.get_ref()).await)
     }
 
     async fn new_producer(
         &self,
-        _: Request<v1::NewProducerRequest>,
+        request: Request<v1::NewProducerRequest>,
     ) -> Result<Response<v1::NewProducerResponse>, Status> {
         let response = |producer_id| v1::NewProducerResponse { producer_id, producer_epoch: 0 };
-        answer(append::new_producer(&self.0).await.map(response))
+        answer(append::new_producer(&door_of(&request)).await.map(response))
     }
 }
 
@@ -117,19 +120,25 @@ pub(super) async fn list_offsets(
     Ok(convert::offsets_found(found))
 }
 
-impl LogService {
-    fn begin_stream(&self) -> Result<Room, Status> {
-        let begun = self.0.member().and_then(|_| self.0.streams.take());
-        begun.map_err(Refusal::into_status)
-    }
+fn begin_stream<T>(request: &Request<T>) -> Result<(Arc<Door>, Room), Status> {
+    let door = door_of(request);
+    let room = door.member().and_then(|_| door.streams.take()).map_err(Refusal::into_status)?;
+    Ok((door, room))
 }
 
 impl Taker for Appends {
     fn take(&mut self, request: v1::AppendRequest) -> Taking {
         let door = self.0.clone();
         async move {
+            door.pace(Meter::Requests, 1).await?;
             let appending = append::take(&door, convert::append(request)).await?;
-            Ok(async { appending.answer().await.map(convert::appended) }.boxed())
+            Ok(async move {
+                appending
+                    .answer()
+                    .await
+                    .map(|it| convert::appended(it, door.window(Meter::BytesIn)))
+            }
+            .boxed())
         }
         .boxed()
     }

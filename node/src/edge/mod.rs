@@ -9,11 +9,13 @@
 //!   stream;
 //! - `events`: filters and searches; `groups`: consumer groups;
 //! - `admin`: topics, cluster, replicas;
+//! - `login`: who calls; `access`: users, rules and quotas; `warden`: what nodes ask of those;
 //! - `convert`: generated types to ours and back; `status`: refusals to public errors.
 //!
 //! Every call ends by a deadline: its own, or [`limits::CALL_WITHIN`]. Streams end when the client
 //! goes or the node stops.
 
+mod access;
 mod admin;
 mod admission;
 mod append_stream;
@@ -22,15 +24,18 @@ mod events;
 mod follow;
 mod groups;
 mod log;
+mod login;
 mod read_stream;
 mod serve;
 mod serving;
 mod status;
+mod warden;
 
 use std::sync::Arc;
 
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _};
+use quipu_proto::v1::access_server::AccessServer;
 use quipu_proto::v1::admin_server::AdminServer;
 use quipu_proto::v1::events_server::EventsServer;
 use quipu_proto::v1::groups_server::GroupsServer;
@@ -40,11 +45,13 @@ use tonic::server::NamedService;
 use tonic::service::Routes;
 use tonic_health::pb::health_server::HealthServer;
 
+use self::access::AccessService;
 use self::admin::AdminService;
 use self::admission::Admission;
 use self::events::EventsService;
 use self::groups::GroupsService;
 use self::log::LogService;
+use self::login::for_clients;
 pub(crate) use self::serve::serve;
 use self::serving::Serving;
 use crate::limits;
@@ -64,20 +71,23 @@ fn kept_with<T>(
 /// Everything that clients may call.
 pub(super) fn services(door: Arc<Door>) -> Routes {
     let admission = Admission(door.calls.clone());
-    let log = LogServer::new(LogService(door.clone()))
+    let log = LogServer::new(LogService)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let events = EventsServer::new(EventsService(door.clone()))
+    let events = EventsServer::new(EventsService)
         .max_decoding_message_size(limits::EVENTS_REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let groups = GroupsServer::new(GroupsService(door.clone()))
+    let groups = GroupsServer::new(GroupsService)
         .max_decoding_message_size(limits::GROUPS_REQUEST_BYTES_MAX);
-    let admin = AdminServer::new(AdminService(door.clone()))
-        .max_decoding_message_size(limits::ADMIN_REQUEST_BYTES_MAX);
-    let routes = Routes::new(admission.over(log))
-        .add_service(admission.over(events))
-        .add_service(admission.over(groups))
-        .add_service(admission.over(admin))
+    let admin =
+        AdminServer::new(AdminService).max_decoding_message_size(limits::ADMIN_REQUEST_BYTES_MAX);
+    let access = AccessServer::new(AccessService)
+        .max_decoding_message_size(limits::GROUPS_REQUEST_BYTES_MAX);
+    let routes = Routes::new(for_clients(&door, admission.over(log)))
+        .add_service(for_clients(&door, admission.over(events)))
+        .add_service(for_clients(&door, admission.over(groups)))
+        .add_service(for_clients(&door, admission.over(admin)))
+        .add_service(for_clients(&door, admission.over(access)))
         .add_service(HealthServer::new(Serving(door)));
     with_reflection(routes)
 }
@@ -95,6 +105,7 @@ fn with_reflection(routes: Routes) -> Routes {
             .with_service_name(EventsServer::<EventsService>::NAME)
             .with_service_name(GroupsServer::<GroupsService>::NAME)
             .with_service_name(AdminServer::<AdminService>::NAME)
+            .with_service_name(AccessServer::<AccessService>::NAME)
             .with_service_name(HealthServer::<Serving>::NAME)
     };
     routes

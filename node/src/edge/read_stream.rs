@@ -14,6 +14,7 @@ use tonic::Status;
 use super::log::{fetch, list_offsets, read_key};
 use crate::limits;
 use crate::service::Door;
+use crate::service::access::Meter;
 use crate::service::refusal::Refusal;
 
 /// The answers to `requests`. What can't be read as a request ends the stream, and so does the
@@ -36,12 +37,17 @@ pub(super) fn answers(
 }
 
 async fn answer(door: &Door, request: v1::ReadStreamRequest) -> v1::ReadStreamResponse {
-    let read = match request.read {
-        Some(Read::Fetch(read)) => fetch(door, &read).await.map(Answered::Fetched),
-        Some(Read::ListOffsets(read)) => list_offsets(door, &read).await.map(Answered::Offsets),
-        Some(Read::ReadKey(read)) => read_key(door, read).await.map(Answered::Key),
-        None => Err(Refusal::invalid("read: is missing, or of a kind that this node can't read")),
+    let read = async {
+        door.pace(Meter::Requests, 1).await?;
+        match request.read {
+            Some(Read::Fetch(read)) => fetch(door, &read).await.map(Answered::Fetched),
+            Some(Read::ListOffsets(read)) => list_offsets(door, &read).await.map(Answered::Offsets),
+            Some(Read::ReadKey(read)) => read_key(door, read).await.map(Answered::Key),
+            None => {
+                Err(Refusal::invalid("read: is missing, or of a kind that this node can't read"))
+            }
+        }
     };
-    let result = read.unwrap_or_else(|refusal| Answered::Error(refusal.into_error()));
+    let result = read.await.unwrap_or_else(|refusal| Answered::Error(refusal.into_error()));
     v1::ReadStreamResponse { request_id: request.request_id, result: Some(result) }
 }

@@ -4,9 +4,12 @@ use std::io;
 use std::sync::Arc;
 
 use futures::StreamExt;
+use quipu_proto::peer::v1::warden_server::WardenServer;
 use tokio_util::sync::CancellationToken;
 
+use super::login::for_nodes;
 use super::services;
+use super::warden::WardenService;
 use crate::env::Listener;
 use crate::formation::Formation;
 use crate::limits;
@@ -23,7 +26,11 @@ pub(crate) fn serve(
 ) {
     let (peer, raft) = PeerServer::services(formation, &stop);
     let clock = door.clock();
-    let routes = services(door).add_service(peer).add_service(raft);
+    let warden = WardenServer::new(WardenService(door.clone()));
+    let routes = services(door.clone())
+        .add_service(for_nodes(&door, peer))
+        .add_service(for_nodes(&door, raft))
+        .add_service(for_nodes(&door, warden));
     let server = tonic::transport::Server::builder()
         .initial_stream_window_size(limits::PEER_STREAM_WINDOW_BYTES)
         .initial_connection_window_size(limits::PEER_CONNECTION_WINDOW_BYTES)

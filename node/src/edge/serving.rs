@@ -67,7 +67,7 @@ impl Health for Serving {
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         known(request.get_ref())?;
-        let room = self.0.streams.take().map_err(Refusal::into_status)?;
+        let room = self.0.watches.take().map_err(Refusal::into_status)?;
         let serving = Self(self.0.clone());
         let member = self.0.formation.watch();
         let told: Option<ServingStatus> = None;

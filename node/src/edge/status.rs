@@ -26,7 +26,7 @@ impl Refusal {
             ..v1::Error::default()
         };
         match self.detail {
-            Detail::None => {}
+            Detail::None | Detail::Denied(_) => {}
             Detail::Leader { address } => error.leader_address = address,
             Detail::Range { log_start, high_watermark } => {
                 error.log_start_offset = Some(log_start);

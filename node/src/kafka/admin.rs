@@ -6,7 +6,7 @@ use futures::FutureExt as _;
 use kafka_protocol::messages::ApiKey;
 
 use super::api::{Answering, NotARequest, Request};
-use super::{configs, log_dirs, nodes};
+use super::{acls, configs, log_dirs, nodes, users};
 use crate::service::Door;
 
 /// Takes a request in.
@@ -31,6 +31,26 @@ pub(super) fn take(door: Arc<Door>, request: Request) -> Result<Answering, NotAR
         ApiKey::DescribeCluster => {
             let describe = request.decode()?;
             async move { request.answer(&nodes::describe(&door, &describe)) }.boxed()
+        }
+        ApiKey::DescribeAcls => {
+            let asked = request.decode()?;
+            async move { request.answer(&acls::describe(&door, asked).await) }.boxed()
+        }
+        ApiKey::CreateAcls => {
+            let asked = request.decode()?;
+            async move { request.answer(&acls::create(&door, asked).await) }.boxed()
+        }
+        ApiKey::DeleteAcls => {
+            let asked = request.decode()?;
+            async move { request.answer(&acls::delete(&door, asked).await) }.boxed()
+        }
+        ApiKey::DescribeUserScramCredentials => {
+            let asked = request.decode()?;
+            async move { request.answer(&users::describe(&door, asked).await) }.boxed()
+        }
+        ApiKey::AlterUserScramCredentials => {
+            let asked = request.decode()?;
+            async move { request.answer(&users::alter(&door, asked).await) }.boxed()
         }
         key => return Err(NotARequest::Unsupported { key: key as i16, version: request.version }),
     })

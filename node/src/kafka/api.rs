@@ -14,6 +14,7 @@ use super::connection::Peer;
 use super::lengths::{self, CLIENT_START, Malformed};
 use super::{admin, fetch, groups, metadata, offsets, partitions, produce, producers, topics};
 use crate::service::Door;
+use crate::service::refusal::Refusal;
 
 /// A whole frame; `None` where the client wants no answer.
 pub(super) type Answering = BoxFuture<'static, Option<BytesMut>>;
@@ -63,6 +64,13 @@ pub(super) const APIS: &[Api] = &[
     api(ApiKey::DescribeCluster, 0, 1),
     api(ApiKey::ConsumerGroupHeartbeat, 0, 1),
     api(ApiKey::ConsumerGroupDescribe, 0, 1),
+    api(ApiKey::SaslHandshake, 0, 1),
+    api(ApiKey::SaslAuthenticate, 0, 2),
+    api(ApiKey::DescribeAcls, 1, 3),
+    api(ApiKey::CreateAcls, 1, 3),
+    api(ApiKey::DeleteAcls, 1, 3),
+    api(ApiKey::DescribeUserScramCredentials, 0, 0),
+    api(ApiKey::AlterUserScramCredentials, 0, 0),
 ];
 
 impl Api {
@@ -84,6 +92,21 @@ pub(super) enum NotARequest {
     Unheard { error: ResponseError },
     #[error("a request that is not supported: key {key}, version {version}; see docs/kafka.md")]
     Unsupported { key: i16, version: i16 },
+    #[error("{0}")]
+    Refused(String),
+}
+
+impl From<Refusal> for NotARequest {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal.message)
+    }
+}
+
+/// What a message is.
+pub(super) enum Read {
+    /// The question for versions, which anybody may ask.
+    Answered(Option<BytesMut>),
+    Request(Request),
 }
 
 /// A request whose header is read.
@@ -104,13 +127,8 @@ pub(super) fn waits_for_members(message: &[u8]) -> bool {
     [ApiKey::JoinGroup, ApiKey::SyncGroup].iter().any(|api| key == Some(*api as i16))
 }
 
-/// Takes a request in. What it waits for then is the answer; appends have their place in line when
-/// this returns.
-pub(super) async fn take(
-    door: &Arc<Door>,
-    peer: &Arc<Peer>,
-    message: Bytes,
-) -> Result<Answering, NotARequest> {
+/// Reads the header of a message from `host`, and checks its lengths.
+pub(super) fn read(host: Arc<str>, message: Bytes) -> Result<Read, NotARequest> {
     let header = lengths::header(&message)?;
     let (key, version) = (header.key, header.version);
     let found = APIS.iter().find(|api| api.key as i16 == key);
@@ -119,7 +137,7 @@ pub(super) async fn take(
         // Clients begin with the newest they know, and go on with what they are told.
         Some(Api { key: ApiKey::ApiVersions, .. }) => {
             let answer = api_versions(ResponseError::UnsupportedVersion.code());
-            return Ok(ready(encode(header.correlation_id, 0, &answer)));
+            return Ok(Read::Answered(encode(header.correlation_id, 0, &answer)));
         }
         _ => return Err(NotARequest::Unsupported { key, version }),
     };
@@ -128,11 +146,21 @@ pub(super) async fn take(
     body.advance(header.bytes);
     lengths::check(what.key, version, &body)?;
     let correlation_id = header.correlation_id;
-    let host = peer.host.clone();
     let request = Request { version, correlation_id, what, client, host, body };
-    let door = door.clone();
     Ok(match what.key {
-        ApiKey::ApiVersions => ready(request.answer(&api_versions(0))),
+        ApiKey::ApiVersions => Read::Answered(request.answer(&api_versions(0))),
+        _ => Read::Request(request),
+    })
+}
+
+/// Takes a request in. What it waits for then is the answer; appends have their place in line when
+/// this returns.
+pub(super) async fn take(
+    door: Arc<Door>,
+    peer: &Arc<Peer>,
+    request: Request,
+) -> Result<Answering, NotARequest> {
+    Ok(match request.what.key {
         ApiKey::Produce => produce::take(door, request).await?,
         ApiKey::Fetch => fetch::take(door, peer.clone(), request)?,
         ApiKey::ListOffsets => {
@@ -173,6 +201,11 @@ pub(super) async fn take(
         | ApiKey::IncrementalAlterConfigs
         | ApiKey::AlterConfigs
         | ApiKey::DescribeLogDirs
+        | ApiKey::DescribeAcls
+        | ApiKey::CreateAcls
+        | ApiKey::DeleteAcls
+        | ApiKey::DescribeUserScramCredentials
+        | ApiKey::AlterUserScramCredentials
         | ApiKey::DescribeCluster => return admin::take(door, request),
         _ => return groups::take(door, request),
     })
@@ -191,7 +224,7 @@ impl Request {
     }
 }
 
-fn ready(answer: Option<BytesMut>) -> Answering {
+pub(super) fn ready(answer: Option<BytesMut>) -> Answering {
     futures::future::ready(answer).boxed()
 }
 

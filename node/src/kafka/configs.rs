@@ -20,6 +20,7 @@ use quipu_proto::v1::ErrorCode;
 use super::settings::{self, Given, KNOWN, Kind, Known};
 use super::topics::error;
 use super::{broker_settings, errors};
+use crate::service::access::{Operation, Resource};
 use crate::service::refusal::Refusal;
 use crate::service::topics::{self, NewSettings, Topic};
 use crate::service::{Asked, Door, names};
@@ -107,7 +108,7 @@ async fn topics_of(
     if asked.is_empty() {
         return found;
     }
-    match topics::describe(door, Ok(names)).await {
+    match topics::describe(door, Operation::DescribeConfigs, Ok(names)).await {
         Ok(topics) => found.extend(asked.into_iter().zip(topics)),
         Err(refusal) => found.extend(asked.into_iter().map(|name| (name, Err(refusal.clone())))),
     }
@@ -134,6 +135,7 @@ fn of_topic(known: Known, topic: &Topic) -> Entry {
 
 /// Those of this node. No name stands for what was changed for all nodes while they run: nothing.
 fn of_broker(door: &Door, name: &str) -> Asked<Vec<Entry>> {
+    door.allow(Operation::DescribeConfigs, Resource::CLUSTER)?;
     if name.is_empty() {
         return Ok(Vec::new());
     }
@@ -264,7 +266,12 @@ async fn change(
     }
     let changes = settings::translate(Given::ToExisting, changes.into_iter())?;
     if validate_only || changes.is_empty() {
-        let described = topics::describe(door, names::topic(name).map(|name| vec![name])).await?;
+        let described = topics::describe(
+            door,
+            Operation::AlterConfigs,
+            names::topic(name).map(|name| vec![name]),
+        )
+        .await?;
         return described.into_iter().try_for_each(|topic| topic.map(drop));
     }
     topics::alter(door, NewSettings::new(name, changes)).await.map(drop)

@@ -10,6 +10,7 @@ use tokio::time::{sleep, timeout};
 use super::ahead::Ahead;
 use super::api::{self, Answering, NotARequest};
 use super::frame::{self, FrameError};
+use super::session::Session;
 use crate::env::Socket;
 use crate::limits;
 use crate::service::{Door, Room};
@@ -41,8 +42,9 @@ struct UnderWay {
 }
 
 pub(super) async fn serve(socket: Socket, door: Arc<Door>) {
-    let host = socket.peer.map(|peer| format!("/{peer}")).unwrap_or_default().into();
+    let host = socket.line.address.map(|peer| format!("/{peer}")).unwrap_or_default().into();
     let peer = Arc::new(Peer { host, ahead: Ahead::default() });
+    let session = Session::new(door.clone(), socket.line.clone());
     let (reader, writer) = tokio::io::split(socket);
     let (sender, answers) = mpsc::channel(limits::KAFKA_REQUESTS_UNDER_WAY_MAX);
     let stop = door.ground.stop.clone();
@@ -50,7 +52,7 @@ pub(super) async fn serve(socket: Socket, door: Arc<Door>) {
         let ended = tokio::select! {
             biased;
             () = stop.cancelled() => Ok(()),
-            ended = read(reader, (&door, &peer), sender) => ended,
+            ended = read(reader, (&door, &peer), session, sender) => ended,
         };
         match ended {
             // Those who hang up in the middle are not worth a line.
@@ -77,14 +79,22 @@ pub(super) async fn serve(socket: Socket, door: Arc<Door>) {
 async fn read(
     mut reader: impl AsyncRead + Unpin,
     (door, peer): (&Arc<Door>, &Arc<Peer>),
+    mut session: Session,
     answers: mpsc::Sender<UnderWay>,
 ) -> Result<(), Ending> {
     while let Some(size) = next(&mut reader).await? {
-        let room = room(door, size).await;
+        session.await_turn().await;
+        let room = match session.is_stranger() {
+            true if size > limits::BYTES_BEFORE_LOGIN_MAX => {
+                return Err(NotARequest::Refused("a large request before a login".into()).into());
+            }
+            true => Vec::new(),
+            false => room(door, size).await,
+        };
         let message = timeout(limits::KAFKA_TRANSFER_MAX, frame::message(&mut reader, size));
         let message = message.await.map_err(|_| FrameError::CutShort)??;
         let is_idle = size <= limits::KAFKA_REQUEST_ROOM_BYTES && api::waits_for_members(&message);
-        let answering = api::take(door, peer, message).await?;
+        let answering = session.take(peer, message).await?;
         if answers.send(UnderWay { answering, room, is_idle }).await.is_err() {
             return Ok(());
         }
@@ -116,7 +126,12 @@ async fn write(mut writer: impl AsyncWrite + Unpin, mut answers: mpsc::Receiver<
             room.clear();
         }
         if let Some(answer) = answering.await {
-            let written = timeout(limits::KAFKA_TRANSFER_MAX, writer.write_all(&answer)).await;
+            // TLS keeps what the socket does not take at once.
+            let written = async {
+                writer.write_all(&answer).await?;
+                writer.flush().await
+            };
+            let written = timeout(limits::KAFKA_TRANSFER_MAX, written).await;
             if !matches!(written, Ok(Ok(()))) {
                 return;
             }

@@ -24,6 +24,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{errors, members, metadata, sharers};
 use crate::limits;
+use crate::service::access::{self, Operation};
 use crate::service::groups::{self, ClassicCommit, ClassicRefusal, Committed, FetchOffsets};
 use crate::service::refusal::Refusal;
 use crate::service::{Asked, Door, names, route};
@@ -93,6 +94,8 @@ async fn offset_of(
         false => unknown,
     })?;
     let member = door.member().map_err(|_| ResponseError::NotCoordinator)?;
+    door.allow(Operation::Read, access::topic(&commit.topic))
+        .map_err(|it| errors::of_group(&it.into()))?;
     let partition = [(&commit.topic, commit.partition)];
     let found = route::partitions_exist(&member, partition.into_iter(), deadline).await;
     found.map_err(|refusal| errors::of_group(&ClassicRefusal::Call(refusal)))?;
@@ -269,6 +272,7 @@ fn coordinator(door: &Door, group: &StrBytes) -> Found {
         (error, refusal.message)
     };
     let group = names::group(group).map_err(refused)?;
+    door.allow(Operation::Describe, access::group(&group)).map_err(refused)?;
     let member = door.member().map_err(refused)?;
     let later = || (ResponseError::CoordinatorNotAvailable, "no node leads it now".to_owned());
     let coordinator = member.coordinator_of(&group).ok_or_else(later)?;

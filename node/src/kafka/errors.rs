@@ -3,11 +3,12 @@
 
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::protocol::StrBytes;
+use node_core::access::ResourceKind;
 use node_core::groups::classic::meetings::MeetingError;
 use quipu_proto::v1::ErrorCode;
 
 use crate::service::groups::ClassicRefusal;
-use crate::service::refusal::Refusal;
+use crate::service::refusal::{Detail, Refusal};
 
 /// The number for an append that was refused.
 pub(super) fn of_append(refusal: &Refusal) -> ResponseError {
@@ -25,6 +26,7 @@ pub(super) fn of_read(refusal: &Refusal) -> ResponseError {
         ErrorCode::OffsetOutOfRange
         | ErrorCode::UnknownTopic
         | ErrorCode::UnknownPartition
+        | ErrorCode::PermissionDenied
         | ErrorCode::InvalidArgument => of(refusal),
         ErrorCode::CorruptEntry => ResponseError::KafkaStorageError,
         ErrorCode::Internal | ErrorCode::Unspecified => ResponseError::UnknownServerError,
@@ -55,6 +57,11 @@ pub(super) fn of(refusal: &Refusal) -> ResponseError {
         ErrorCode::TopicExists => ResponseError::TopicAlreadyExists,
         ErrorCode::InvalidConfig => ResponseError::InvalidConfig,
         ErrorCode::InvalidReplication => ResponseError::InvalidReplicationFactor,
+        ErrorCode::PermissionDenied | ErrorCode::Unauthenticated => match refusal.detail {
+            Detail::Denied(ResourceKind::Topic) => ResponseError::TopicAuthorizationFailed,
+            Detail::Denied(ResourceKind::Group) => ResponseError::GroupAuthorizationFailed,
+            _ => ResponseError::ClusterAuthorizationFailed,
+        },
         ErrorCode::TooManyKeys => ResponseError::PolicyViolation,
         ErrorCode::NotSupported | ErrorCode::BatchUnsupported => ResponseError::UnsupportedVersion,
         ErrorCode::InvalidArgument => ResponseError::InvalidRequest,
@@ -106,4 +113,9 @@ fn of_meeting(error: &MeetingError) -> ResponseError {
 /// The text that goes with a number, where a version has room for it.
 pub(super) fn text(refusal: &Refusal) -> StrBytes {
     StrBytes::from_string(refusal.message.clone())
+}
+
+/// The code and the message that an answer has for a result.
+pub(super) fn told<T>(result: &Result<T, Refusal>) -> (i16, Option<StrBytes>) {
+    result.as_ref().err().map_or((0, None), |refusal| (of(refusal).code(), Some(text(refusal))))
 }

@@ -28,6 +28,7 @@ use super::near::Reader;
 use super::{errors, led, metadata, near};
 use crate::limits;
 use crate::partition::Partition;
+use crate::service::access::{self, Meter, Operation};
 use crate::service::names::{self, PartitionName};
 use crate::service::read::{self, Fetch, Fetched, Level};
 use crate::service::refusal::Refusal;
@@ -107,7 +108,7 @@ async fn answer(
     let until = Instant::now() + wait.min(limits::FETCH_WAIT_MAX);
     let bytes_min = usize::try_from(request.min_bytes).unwrap_or(0);
     let bytes_max = usize::try_from(request.max_bytes).unwrap_or(0);
-    let bytes_max = bytes_max.clamp(1, limits::FETCH_BYTES_MAX);
+    let bytes_max = door.portion(bytes_max).clamp(1, limits::FETCH_BYTES_MAX);
     let wanted = wanted(door, request, version).await;
     let is_alone = wanted.iter().map(|topic| topic.partitions.len()).sum::<usize>() == 1;
     loop {
@@ -116,7 +117,11 @@ async fn answer(
         let look = look(&reading, &wanted, bytes_max, patience).await;
         let enough = look.is_due || look.bytes >= bytes_min || is_alone;
         if enough || Instant::now() >= until {
-            return FetchResponse::default().with_responses(look.topics);
+            door.charge(Meter::BytesOut, look.bytes);
+            let throttle_ms = super::session::throttle_ms(door, Meter::BytesOut);
+            return FetchResponse::default()
+                .with_throttle_time_ms(throttle_ms)
+                .with_responses(look.topics);
         }
         changed(&reading, &wanted, &look, until).await;
     }
@@ -223,6 +228,7 @@ async fn read(
     patience: Patience,
 ) -> Result<Read, ResponseError> {
     let door = reading.door;
+    door.allow(Operation::Read, access::topic(&name.topic)).map_err(|it| errors::of_read(&it))?;
     let member = door.member().map_err(|refusal| errors::of_read(&refusal))?;
     let deadline = Instant::now() + limits::CALL_WITHIN;
     let epoch = asked.current_leader_epoch;

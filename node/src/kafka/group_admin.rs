@@ -23,6 +23,7 @@ use super::errors;
 use super::members::text;
 use crate::limits;
 use crate::member::LedGroup;
+use crate::service::access::{self, Operation};
 use crate::service::groups::{self, ClassicRefusal, Forget};
 use crate::service::names::PartitionName;
 use crate::service::{Door, names, route};
@@ -181,6 +182,8 @@ async fn partition_of(
     let name = names::partition(topic, u32::try_from(number).map_err(unknown)?);
     let name = name.map_err(|_| ResponseError::UnknownTopicOrPartition)?;
     let member = door.member().map_err(|_| ResponseError::NotCoordinator)?;
+    door.allow(Operation::Read, access::topic(&name.topic))
+        .map_err(|it| errors::of_group(&it.into()))?;
     let partition = [(&name.topic, name.number)];
     let found = route::partitions_exist(&member, partition.into_iter(), deadline).await;
     found.map_err(|refusal| errors::of_group(&ClassicRefusal::Call(refusal)))?;

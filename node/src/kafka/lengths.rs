@@ -4,6 +4,7 @@
 //! Each request is described field by field, as on Kafka's page of the protocol. A test holds the
 //! descriptions against what the crate encodes.
 
+mod access;
 mod admin;
 
 use kafka_protocol::messages::ApiKey;

@@ -12,11 +12,13 @@ use node_core::metadata::TopicRecord;
 use super::errors;
 use crate::member::Member;
 use crate::service::Door;
+use crate::service::access::{self, Operation, Resource};
 
 pub(super) fn describe(door: &Door, request: &DescribeLogDirsRequest) -> DescribeLogDirsResponse {
     let response = DescribeLogDirsResponse::default();
-    let member = match door.member() {
-        Ok(member) => member,
+    let allowed = door.allow(Operation::Describe, Resource::CLUSTER);
+    let (member, sees) = match allowed.and_then(|()| Ok((door.member()?, door.sight()?))) {
+        Ok(both) => both,
         Err(refusal) => return response.with_error_code(errors::of(&refusal).code()),
     };
     let metadata = member.metadata();
@@ -31,7 +33,7 @@ pub(super) fn describe(door: &Door, request: &DescribeLogDirsRequest) -> Describ
                 here(&member, topic, |number| numbers.contains(&number))
             }
         };
-        if !partitions.is_empty() {
+        if !partitions.is_empty() && sees(access::topic(name)) {
             let name = TopicName(StrBytes::from_string(name.to_string()));
             let topic = DescribeLogDirsTopic::default().with_name(name);
             topics.push(topic.with_partitions(partitions));

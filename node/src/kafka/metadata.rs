@@ -9,6 +9,7 @@ use kafka_protocol::messages::metadata_response::{
 };
 use kafka_protocol::messages::{BrokerId, MetadataRequest, MetadataResponse, TopicName};
 use kafka_protocol::protocol::StrBytes;
+use node_core::access::AUDIT_ID;
 use node_core::ids::{GroupId, NodeUuid, TopicId};
 use node_core::metadata::{MetadataState, NodeRecord, TopicRecord};
 use tokio::time::Instant;
@@ -18,6 +19,8 @@ use super::epochs::Epochs;
 use super::topics;
 use crate::limits;
 use crate::member::Member;
+use crate::service::access::{self, Operation};
+use crate::service::refusal::Refusal;
 use crate::service::{Door, names, route};
 
 /// The nodes, and the topics that were asked for.
@@ -39,11 +42,15 @@ pub(super) async fn answer(
         Some(topics) if may_create => with_new(door, &member, metadata, topics).await,
         _ => metadata,
     };
+    let Ok(sees) = door.sight() else { return response };
+    let all = || metadata.topics().iter().filter(|(name, _)| sees(access::topic(name)));
     let look = || match &wanted {
-        None => metadata.topics().iter().map(|it| found(&member, &metadata, it)).collect(),
+        None => all().map(|it| found(&member, &metadata, it)).collect(),
         Some(topics) => {
             let topics = topics.iter();
-            topics.map(|it| describe(&member, &metadata, it.name.clone(), it.topic_id)).collect()
+            topics
+                .map(|it| describe(door, &member, &metadata, it.name.clone(), it.topic_id))
+                .collect()
         }
     };
     // Some producers fail a record for good if they are told that its partition has no leader, or
@@ -161,12 +168,21 @@ pub(super) fn by_id(
 }
 
 fn describe(
+    door: &Door,
     member: &Member,
     metadata: &MetadataState,
     name: Option<TopicName>,
     id: Uuid,
 ) -> MetadataResponseTopic {
-    match topic(metadata, name.as_ref(), id) {
+    let known = topic(metadata, name.as_ref(), id);
+    // The answer is the same whether a hidden topic exists or not.
+    let named = known.ok().map(|it| it.0.clone()).or_else(|| names::topic(name.as_ref()?).ok());
+    let allowed = named.map_or(Ok(()), |it| door.allow(Operation::Describe, access::topic(&it)));
+    let refused = |it: Refusal| match it.retriable() {
+        true => ResponseError::LeaderNotAvailable,
+        false => ResponseError::TopicAuthorizationFailed,
+    };
+    match allowed.map_err(refused).and(known) {
         Ok(topic) => found(member, metadata, topic),
         Err(error) => MetadataResponseTopic::default()
             .with_error_code(error.code())
@@ -186,6 +202,7 @@ fn found(
         partitions.map(|(index, group)| partition(member, metadata, epochs, *group, index));
     MetadataResponseTopic::default()
         .with_name(Some(TopicName(StrBytes::from_string(name.to_string()))))
+        .with_is_internal(topic.id == AUDIT_ID)
         .with_topic_id(topic.id.0)
         .with_partitions(partitions.collect())
 }

@@ -16,10 +16,12 @@
 //!   `epochs`: leader epochs that never fall for a topic's name.
 //!
 //! Messages are decoded by the crate `kafka-protocol`; record batches are handed on as they are.
+//! - `session`: logins and quotas; `acls`, `users`: their administration.
 //!
 //! To add a request: a line in `api::APIS` and one in `api::take`, its fields in `lengths`, and a
 //! place in docs/kafka.md. Tests name each of these that is missing.
 
+mod acls;
 mod admin;
 mod ahead;
 mod api;
@@ -45,8 +47,10 @@ mod offsets;
 mod partitions;
 mod produce;
 mod producers;
+mod session;
 mod settings;
 mod sharers;
 mod topics;
+mod users;
 
 pub(crate) use self::listener::serve;

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use super::{errors, led};
 use crate::limits;
+use crate::service::access::{self, Operation};
 use crate::service::names::{self, PartitionName};
 use crate::service::read::{self, Fetch, FindOffset, Level, OffsetPosition};
 use crate::service::{Asked, Door, route};
@@ -76,6 +77,7 @@ async fn find(
     let refused = |refusal| errors::of_read(&refusal);
     let member = door.member().map_err(refused)?;
     let partition = partition(topic, asked.partition_index).map_err(refused)?;
+    door.allow(Operation::Describe, access::topic(&partition.topic)).map_err(refused)?;
     let deadline = Instant::now() + limits::CALL_WITHIN;
     // Any replica can tell, as it asks the leader first. aiokafka needs that: it asks the one that
     // led before until its metadata is five minutes old.
@@ -152,6 +154,7 @@ async fn end_of_epoch(
     let refused = |refusal| errors::of_read(&refusal);
     let member = door.member().map_err(refused)?;
     let partition = partition(topic, asked.partition).map_err(refused)?;
+    door.allow(Operation::Describe, access::topic(&partition.topic)).map_err(refused)?;
     let deadline = Instant::now() + limits::CALL_WITHIN;
     let led = led::find(&member, &partition, asked.current_leader_epoch, deadline).await?;
     if asked.leader_epoch > led.epoch {

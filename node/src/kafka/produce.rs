@@ -15,6 +15,7 @@ use node_core::zoo::{self, Bug};
 use super::api::{Answering, NotARequest, Request};
 use super::errors;
 use crate::limits;
+use crate::service::access::{self, Meter};
 use crate::service::append::{self, Append, Appended, Appending};
 use crate::service::names::{self, PartitionName};
 use crate::service::refusal::Refusal;
@@ -65,7 +66,12 @@ pub(super) async fn take(door: Arc<Door>, request: Request) -> Result<Answering,
     }
     Ok(async move {
         let responses = join_all(topics.into_iter().map(|topic| answer_topic(&door, topic))).await;
-        request.answer(&ProduceResponse::default().with_responses(responses))
+        let throttle_ms = super::session::throttle_ms(&door, Meter::BytesIn);
+        request.answer(
+            &ProduceResponse::default()
+                .with_throttle_time_ms(throttle_ms)
+                .with_responses(responses),
+        )
     }
     .boxed())
 }
@@ -138,7 +144,8 @@ fn log_start(door: &Door, partition: &PartitionName) -> i64 {
         let partition = member.partition(&partition.topic, partition.number).ok()?;
         i64::try_from(partition.view().log_start).ok()
     });
-    found.unwrap_or(-1)
+    let is_seen = door.sight().is_ok_and(|sees| sees(access::topic(&partition.topic)));
+    found.filter(|_| is_seen).unwrap_or(-1)
 }
 
 impl From<Refusal> for Failure {

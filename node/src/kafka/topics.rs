@@ -14,6 +14,7 @@ use uuid::Uuid;
 
 use super::settings::{self, Given};
 use super::{configs, errors, metadata};
+use crate::service::access;
 use crate::service::refusal::Refusal;
 use crate::service::topics::{self, NewTopic, Topic};
 use crate::service::{Asked, Door, names};
@@ -27,7 +28,7 @@ pub(super) async fn create(door: &Door, request: CreateTopicsRequest) -> CreateT
         let result = CreatableTopicResult::default().with_name(topic.name.clone());
         let asked = new_topic(door, &topic);
         let created = match (request.validate_only, asked) {
-            (true, asked) => asked.map(|_| None),
+            (true, asked) => topics::check_creation(door, asked).map(|()| None),
             // It is answered when leaders serve: producers go on at once.
             (false, asked) => topics::create(door, asked).await.map(Some),
         };
@@ -150,6 +151,7 @@ pub(super) async fn delete(door: &Door, request: DeleteTopicsRequest) -> DeleteT
 
 fn name_of(door: &Door, id: Uuid) -> Option<TopicName> {
     let metadata = door.member().ok()?.metadata();
-    let (name, _) = metadata::by_id(&metadata, id)?;
+    let sees = door.sight().ok()?;
+    let (name, _) = metadata::by_id(&metadata, id).filter(|it| sees(access::topic(it.0)))?;
     Some(TopicName(StrBytes::from_string(name.to_string())))
 }

@@ -1,6 +1,8 @@
 //! The connections to one other node. Every call has a deadline, because a hung peer, and a
 //! simulated network that lost a segment, never answer.
 
+mod access;
+
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};

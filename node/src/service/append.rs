@@ -20,6 +20,7 @@ use crate::member::Member;
 use crate::metrics::{InFlight, Metrics};
 pub(crate) use crate::partition::Appended;
 use crate::partition::{AppendFailure, NewAppend, Partition, Ticket};
+use crate::service::access::{self, Meter, Operation};
 
 /// An append whose batch is not looked at yet: its greatest size depends on the topic.
 #[derive(Debug)]
@@ -63,10 +64,16 @@ struct Size {
 /// Checks an append and gives it a place in its partition's line. What it waits for then is the
 /// answer.
 pub(crate) async fn take(door: &Door, asked: Asked<Append>) -> Result<Appending, Refusal> {
-    let arrived = Instant::now();
     let taken = async {
         let member = door.member()?;
-        take_in(member, asked?, arrived).await
+        let append = asked?;
+        door.allow(Operation::Write, access::topic(&append.partition.topic))?;
+        if door.window(Meter::BytesIn).is_some() {
+            door.pace(Meter::BytesIn, append.batch.len()).await?;
+            // It may have been revoked while it waited.
+            door.allow(Operation::Write, access::topic(&append.partition.topic))?;
+        }
+        take_in(member, append, Instant::now()).await
     };
     let taken = taken.await;
     if let Err(refusal) = &taken {
@@ -75,7 +82,7 @@ pub(crate) async fn take(door: &Door, asked: Asked<Append>) -> Result<Appending,
     taken
 }
 
-async fn take_in(
+pub(super) async fn take_in(
     member: Arc<Member>,
     append: Append,
     arrived: Instant,

@@ -3,16 +3,26 @@
 
 use std::sync::Arc;
 
+use super::access::{Caller, Warden};
 use super::filters::Filters;
 use super::refusal::Refusal;
 use super::room::Rooms;
 use crate::env::Clock;
 use crate::formation::Formation;
+use crate::gate::Gate;
 use crate::limits;
 use crate::member::{Ground, Member};
 
-/// One for all listeners of a node.
+/// The node, for one caller. A listener gets a caller's door by a login (`access::login`).
 pub(crate) struct Door {
+    hall: Arc<Hall>,
+    pub(super) caller: Caller,
+}
+
+/// What is behind all doors of a node.
+pub(crate) struct Hall {
+    pub(crate) gate: Arc<Gate>,
+    pub(super) warden: Warden,
     pub(crate) ground: Ground,
     pub(crate) formation: Arc<Formation>,
     /// For calls, taken before their messages are read: each may hold one of many megabytes, so
@@ -20,20 +30,39 @@ pub(crate) struct Door {
     pub(crate) calls: Rooms,
     /// For open streams. One counts as a call until it has begun.
     pub(crate) streams: Rooms,
+    /// For streams that need no login, which must not use up those of users.
+    pub(crate) watches: Rooms,
     pub(super) filters: Filters,
 }
 
+impl std::ops::Deref for Door {
+    type Target = Hall;
+
+    fn deref(&self) -> &Hall {
+        &self.hall
+    }
+}
+
 impl Door {
-    pub(crate) fn new(ground: Ground, formation: Arc<Formation>) -> Self {
+    /// For a caller without a login.
+    pub(crate) fn new(ground: Ground, formation: Arc<Formation>, gate: Arc<Gate>) -> Self {
         let calls = "too many calls wait on this node; try again later or ask another one";
         let streams = "too many streams are open on this node; ask another one";
-        Self {
+        let hall = Hall {
+            gate,
+            warden: Warden::default(),
             ground,
             formation,
             calls: Rooms::new(limits::CALLS_AT_ONCE_MAX, calls),
             streams: Rooms::new(limits::STREAMS_OPEN_MAX, streams),
+            watches: Rooms::new(limits::STREAMS_OPEN_MAX, streams),
             filters: Filters::default(),
-        }
+        };
+        Self { hall: Arc::new(hall), caller: Caller::default() }
+    }
+
+    pub(super) fn for_caller(&self, caller: Caller) -> Arc<Door> {
+        Arc::new(Door { hall: self.hall.clone(), caller })
     }
 
     /// The node's wall clock.

@@ -4,6 +4,7 @@
 //! - `door`: the first thing a listener has. `door.calls.take()` gives room for one call; take it
 //!   BEFORE the message is read into memory. `door.streams.take()` is room for something that stays
 //!   open. Drop what they give when it is over.
+//! - `access`: who calls, and whether it may. Each function here asks `door.allow` first.
 //! - `names`: topics, partitions and groups as clients write them.
 //! - `append`: `take` puts a batch in its partition's line, and `answer` waits for what became of
 //!   it. Take one batch after the other, and wait for their answers all at once: appends keep the
@@ -22,6 +23,7 @@
 //! Calls are counted here, refused ones too. Each takes an [`Asked`], so that what a client got
 //! wrong is told and counted in the same way by all listeners.
 
+pub(crate) mod access;
 pub(crate) mod append;
 pub(crate) mod cluster;
 pub(crate) mod groups;

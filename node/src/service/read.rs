@@ -18,6 +18,7 @@ pub(crate) use crate::partition::{
     FetchQuery, Fetched, KeyRead, Level, OffsetPosition, OffsetsFound,
 };
 use crate::partition::{KeyQuery, Partition, ReadFailure};
+use crate::service::access::{self, Meter, Operation};
 use crate::{limits, metrics};
 
 /// A read from an offset on.
@@ -60,7 +61,7 @@ pub(crate) struct ReadKey {
 pub(crate) async fn fetch(door: &Door, asked: Asked<Fetch>) -> Result<Fetched, Refusal> {
     let fetched = async {
         let (source, query) = Source::of_fetch(door, asked).await?;
-        source.read(query).await
+        source.read(door, query).await
     };
     counted(door, door.unless_stopped(fetched).await)
 }
@@ -89,10 +90,10 @@ pub(crate) async fn find_offset(
     asked: Asked<FindOffset>,
 ) -> Result<OffsetsFound, Refusal> {
     let found = async {
-        let member = door.member()?;
+        door.member()?;
         let FindOffset { partition, position, level } = asked?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
-        let source = Source::open(member, partition, deadline).await?;
+        let source = Source::open_to(door, Operation::Describe, partition, deadline).await?;
         let found = source.partition.find_offset(position, level, deadline).boxed().await;
         found.map_err(|failure| source.refused(&failure))
     };
@@ -102,18 +103,19 @@ pub(crate) async fn find_offset(
 /// Reads the records of one key.
 pub(crate) async fn read_key(door: &Door, asked: Asked<ReadKey>) -> Result<KeyRead, Refusal> {
     let found = async {
-        let member = door.member()?;
+        door.member()?;
         let ReadKey { partition, key, after_version, bytes_max, level } = asked?;
+        door.pace(Meter::BytesOut, 0).await?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
-        let bytes_max = bytes_max.min(limits::FETCH_BYTES_MAX);
+        let bytes_max = door.portion(bytes_max).min(limits::FETCH_BYTES_MAX);
         let query = KeyQuery { key, after_version, bytes_max, level, deadline };
-        let source = Source::open(member, partition, deadline).await?;
+        let source = Source::open(door, partition, deadline).await?;
         if !source.partition.config().keys_indexed {
             return Err(Refusal::keys_not_indexed(source.name.topic.as_str()));
         }
         let found = source.partition.read_key(query).boxed().await;
         let found = found.map_err(|failure| source.refused(&failure))?;
-        source.count(level, found.record_set.len());
+        source.hand_out(door, level, found.record_set.len())?;
         Ok(found)
     };
     counted(door, door.unless_stopped(found).await)
@@ -128,20 +130,33 @@ pub(crate) struct Source {
 
 impl Source {
     pub(crate) async fn open(
-        member: Arc<Member>,
+        door: &Door,
         name: PartitionName,
         deadline: Instant,
     ) -> Result<Self, Refusal> {
+        Self::open_to(door, Operation::Read, name, deadline).await
+    }
+
+    async fn open_to(
+        door: &Door,
+        operation: Operation,
+        name: PartitionName,
+        deadline: Instant,
+    ) -> Result<Self, Refusal> {
+        let member = door.member()?;
+        door.allow(operation, access::topic(&name.topic))?;
         let partition = route::partition(&member, &name, deadline).await?;
         Ok(Self { member, partition, name })
     }
 
     async fn of_fetch(door: &Door, asked: Asked<Fetch>) -> Result<(Self, FetchQuery), Refusal> {
-        let member = door.member()?;
-        let fetch = asked?;
+        door.member()?;
+        let mut fetch = asked?;
+        door.pace(Meter::BytesOut, 0).await?;
+        fetch.bytes_max = door.portion(fetch.bytes_max);
         let now = Instant::now();
         let query = fetch.query(now);
-        let source = Source::open(member, fetch.partition, query.deadline).await?;
+        let source = Source::open(door, fetch.partition, query.deadline).await?;
         if let Some(topic) = fetch.topic_id {
             source.belongs_to(topic, fetch.offset)?;
         }
@@ -161,14 +176,17 @@ impl Source {
     }
 
     /// Reads once. Who refuses it, and nobody else, has it [`counted`].
-    pub(crate) async fn read(&self, query: FetchQuery) -> Result<Fetched, Refusal> {
+    pub(crate) async fn read(&self, door: &Door, query: FetchQuery) -> Result<Fetched, Refusal> {
         let fetched = self.partition.fetch(query).boxed().await;
         let fetched = fetched.map_err(|failure| self.refused(&failure))?;
-        self.count(query.level, fetched.record_set.len());
+        self.hand_out(door, query.level, fetched.record_set.len())?;
         Ok(fetched)
     }
 
-    fn count(&self, level: Level, bytes: usize) {
+    /// Counts what was read, if the caller may still have it: a read may have waited for long.
+    fn hand_out(&self, door: &Door, level: Level, bytes: usize) -> Result<(), Refusal> {
+        door.allow(Operation::Read, access::topic(&self.name.topic))?;
+        door.charge_read(bytes);
         let level = match level {
             Level::Linearizable => metrics::Level::Linearizable,
             Level::Committed => metrics::Level::Committed,
@@ -177,6 +195,7 @@ impl Source {
         let metrics = &self.member.metrics().fetch;
         metrics.requests.at(level).inc();
         metrics.bytes.at(level).inc_by(u64::try_from(bytes).unwrap_or(u64::MAX));
+        Ok(())
     }
 
     fn refused(&self, failure: &ReadFailure) -> Refusal {

@@ -22,6 +22,7 @@ use super::{Asked, Door, names, route};
 use crate::limits;
 use crate::member::Member;
 use crate::raft::RaftFailure;
+use crate::service::access::{self, Operation};
 
 /// A topic to make, that no rule but the cluster's own forbids.
 #[derive(Debug)]
@@ -80,7 +81,7 @@ pub(crate) struct TopicSummary {
 
 /// What may be proposed again after an unknown outcome, because a second time changes nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Repeat {
+pub(super) enum Repeat {
     Harmless,
     Harmful,
 }
@@ -137,8 +138,14 @@ fn invalid_config(error: &ConfigError) -> Refusal {
 
 /// Makes a topic, and waits for the leaders of its partitions as long as there is time.
 pub(crate) async fn create(door: &Door, asked: Asked<NewTopic>) -> Result<Topic, Refusal> {
-    let member = door.member()?;
-    let NewTopic { name, partitions, replication_factor, config } = asked?;
+    let (member, asked) = (door.member()?, asked?);
+    let (name, what) = (asked.name.clone(), format!("create with {} partitions", asked.partitions));
+    door.act((Operation::Create, access::topic(&name)), what, create_in(member, asked).boxed())
+        .await
+}
+
+async fn create_in(member: Arc<Member>, asked: NewTopic) -> Result<Topic, Refusal> {
+    let NewTopic { name, partitions, replication_factor, config } = asked;
     let deadline = Instant::now() + limits::CALL_WITHIN;
     let id = TopicId(crate::env::random_uuid());
     let time = EntryTime::from_ms(member.clock().now_ms());
@@ -152,6 +159,11 @@ pub(crate) async fn create(door: &Door, asked: Asked<NewTopic>) -> Result<Topic,
     }
     let made = Made { id, partitions, what: "the creation of the topic" };
     served(&member, &name, made, deadline).await
+}
+
+/// Whether the caller may make a topic. Changes nothing.
+pub(crate) fn check_creation(door: &Door, asked: Asked<NewTopic>) -> Result<(), Refusal> {
+    door.allow(Operation::Create, access::topic(&asked?.name))
 }
 
 /// Partitions that were made.
@@ -198,7 +210,9 @@ pub(crate) async fn list(door: &Door) -> Result<Vec<TopicSummary>, Refusal> {
         let member = door.member()?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
         let metadata = route::fresh_metadata(&member, deadline).await?;
-        let topics = metadata.topics().iter().map(|(name, topic)| TopicSummary {
+        let sees = door.sight()?;
+        let topics = metadata.topics().iter().filter(|(name, _)| sees(access::topic(name)));
+        let topics = topics.map(|(name, topic)| TopicSummary {
             name: name.clone(),
             partition_count: u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX),
             replication_factor: topic.replication_factor,
@@ -208,16 +222,21 @@ pub(crate) async fn list(door: &Door) -> Result<Vec<TopicSummary>, Refusal> {
     door.unless_stopped(listed).await
 }
 
-/// The topics with these names, in their order. Ask for several at once: it costs no more.
+/// The topics with these names, in their order, where the caller may do `operation` to them. Ask
+/// for several at once: it costs no more.
 pub(crate) async fn describe(
     door: &Door,
+    operation: Operation,
     asked: Asked<Vec<TopicName>>,
 ) -> Result<Vec<Result<Topic, Refusal>>, Refusal> {
     let described = async {
         let member = door.member()?;
         let names = asked?;
         let metadata = metadata_for_clients(&member, &names).await?;
-        let topics = names.iter().map(|name| describe_in(&member, &metadata, name));
+        let topics = names.iter().map(|name| {
+            door.allow(operation, access::topic(name))?;
+            describe_in(&member, &metadata, name)
+        });
         Ok(topics.collect())
     };
     door.unless_stopped(described).await
@@ -255,8 +274,14 @@ fn describe_in(
 
 /// Changes settings, and describes what the topic has then.
 pub(crate) async fn alter(door: &Door, asked: Asked<NewSettings>) -> Result<Topic, Refusal> {
-    let member = door.member()?;
-    let NewSettings { topic: name, changes } = asked?;
+    let (member, asked) = (door.member()?, asked?);
+    let (name, what) = (asked.topic.clone(), format!("alter {:?}", asked.changes));
+    door.act((Operation::AlterConfigs, access::topic(&name)), what, alter_in(member, asked).boxed())
+        .await
+}
+
+async fn alter_in(member: Arc<Member>, asked: NewSettings) -> Result<Topic, Refusal> {
+    let NewSettings { topic: name, changes } = asked;
     let deadline = Instant::now() + limits::CALL_WITHIN;
     let command = MetadataCommand::AlterTopic { name: name.clone(), changes };
     match propose(&member, command, Repeat::Harmful, deadline).await? {
@@ -272,8 +297,13 @@ pub(crate) async fn alter(door: &Door, asked: Asked<NewSettings>) -> Result<Topi
 
 /// Deletes a topic, and waits until it can't acknowledge appends any more.
 pub(crate) async fn delete(door: &Door, asked: Asked<TopicName>) -> Result<(), Refusal> {
-    let member = door.member()?;
-    let name = asked?;
+    let (member, asked) = (door.member()?, asked?);
+    let (name, what) = (asked.clone(), "delete");
+    door.act((Operation::Delete, access::topic(&name)), what, delete_in(member, asked).boxed())
+        .await
+}
+
+async fn delete_in(member: Arc<Member>, name: TopicName) -> Result<(), Refusal> {
     let deadline = Instant::now() + limits::CALL_WITHIN;
     let metadata = route::fresh_metadata(&member, deadline).await?;
     let Some(topic) = metadata.topics().get(&name) else {
@@ -303,7 +333,7 @@ pub(crate) async fn delete(door: &Door, asked: Asked<TopicName>) -> Result<(), R
 /// Has the metadata group apply a command. While the cluster is being formed, while a deleted topic
 /// of the same name is not gone, and after an unknown outcome where that is harmless, it is
 /// proposed again.
-async fn propose(
+pub(super) async fn propose(
     member: &Member,
     command: MetadataCommand,
     repeat: Repeat,

@@ -9,6 +9,7 @@ use super::refusal::Refusal;
 use super::{Asked, Door, route};
 use crate::limits;
 use crate::partition::{ReadFailure, TrimFailure};
+use crate::service::access::{self, Operation};
 
 /// Which records are to be deleted.
 #[derive(Debug)]
@@ -21,9 +22,9 @@ pub(crate) struct Trim {
 /// Deletes records, where this node leads their partition. Answers the first offset that is left.
 /// Harmless if it is done twice.
 pub(crate) async fn trim(door: &Door, asked: Asked<Trim>) -> Result<u64, Refusal> {
+    let member = door.member()?;
+    let Trim { partition: name, before } = asked?;
     let trimmed = async {
-        let member = door.member()?;
-        let Trim { partition: name, before } = asked?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
         let partition = route::led_partition(&member, &name, deadline).await?;
         let needed = FeatureLevel::TOPICS_GROW;
@@ -49,5 +50,12 @@ pub(crate) async fn trim(door: &Door, asked: Asked<Trim>) -> Result<u64, Refusal
             }
         })
     };
-    door.unless_stopped(trimmed).await
+    let end = before.map_or_else(|| "its end".to_owned(), |offset| offset.to_string());
+    let what = format!("trim partition {} before {end}", name.number);
+    door.act(
+        (Operation::Delete, access::topic(&name.topic)),
+        what,
+        door.unless_stopped(trimmed).boxed(),
+    )
+    .await
 }

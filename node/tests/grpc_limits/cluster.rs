@@ -14,8 +14,14 @@ use tonic_reflection::pb::{v1 as reflection, v1alpha as old_reflection};
 use crate::ports::free_port;
 use crate::running::{Running, TOPIC, append, batch, config, eventually, fetch, refused, start};
 
-const SERVICES: [&str; 4] =
-    ["grpc.health.v1.Health", "quipu.v1.Admin", "quipu.v1.Groups", "quipu.v1.Log"];
+const SERVICES: [&str; 6] = [
+    "grpc.health.v1.Health",
+    "quipu.v1.Access",
+    "quipu.v1.Admin",
+    "quipu.v1.Events",
+    "quipu.v1.Groups",
+    "quipu.v1.Log",
+];
 
 fn status(response: &HealthCheckResponse) -> ServingStatus {
     response.status()

@@ -134,6 +134,10 @@ async fn every_request_is_answered_in_every_version_that_clients_are_told() {
         let oldest = if api.api_key == 0 { 3 } else { api.min_version };
         for version in oldest..=api.max_version {
             ask(&mut client, api.api_key, version).await;
+            // A failed login ends its connection.
+            if api.api_key == ApiKey::SaslAuthenticate as i16 {
+                client = node.client().await;
+            }
         }
     }
     node.stop().await;

@@ -138,7 +138,7 @@ pub(crate) async fn ask(client: &mut Client, key: ApiKey, version: i16) {
             let unknown = ResponseError::GroupIdNotFound.code();
             assert_eq!(described.groups[0].error_code, unknown, "it has no members");
         }
-        other => panic!("{other:?} is told and not asked for here"),
+        other => crate::access::ask(client, other, version).await,
     }
 }
 

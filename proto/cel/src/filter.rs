@@ -165,6 +165,11 @@ impl Condition {
             && let Some(constant) = try_out(program, other)
         {
             let constant = constant.map_err(|error| program.refusal(other, error.to_string()))?;
+            if operator.contains(['=', '<', '>'])
+                && let Some(own) = program.inputs[number].misfit(&constant)
+            {
+                return refused(part, format!("this compares {own} with {}", constant.type_of()));
+            }
             comparison = Comparison::new(program.inputs[number].clone(), operator, constant);
         }
         Ok(Condition { part: part.clone(), comparison })

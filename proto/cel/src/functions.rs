@@ -7,6 +7,7 @@ use std::sync::{Arc, LazyLock};
 use cel::common::ast::operators;
 use cel::{Context, Env, ExecutionError, FunctionContext, ResolveResult, Value};
 use regex::Regex;
+use regex_syntax::hir::{Hir, HirKind};
 
 use crate::guard::{spend, steps_for, weight};
 
@@ -41,9 +42,11 @@ pub(crate) fn context(patterns: Vec<Regex>) -> Context<'static, 'static> {
     static LIBRARY: LazyLock<Arc<Env>> = LazyLock::new(|| Arc::new(Env::stdlib()));
     let mut context = Context::with_env(LIBRARY.clone());
     context.add_function(PAID, paid).expect(UNIQUE);
+    let length_of = |it: &Regex| regex_syntax::parse(it.as_str()).map_or(0, |it| unrolled(&it));
+    let patterns = Vec::from_iter(patterns.into_iter().map(|it| (length_of(&it), it)));
     let matches = move |text: Arc<String>, number: u64| -> ResolveResult {
-        let pattern = &patterns[usize::try_from(number).expect("it was a usize")];
-        pay(steps_for(text.len()) * (1 + pattern.as_str().len() / 8))?;
+        let (length, pattern) = &patterns[usize::try_from(number).expect("it was a usize")];
+        pay(steps_for(text.len()).saturating_mul(1 + length / 4))?;
         Ok(pattern.is_match(&text).into())
     };
     context.add_function(MATCHES, matches).expect(UNIQUE);
@@ -55,6 +58,18 @@ pub(crate) fn context(patterns: Vec<Regex>) -> Context<'static, 'static> {
         context.add_function(name, function).expect(UNIQUE);
     }
     context
+}
+
+/// The length of a pattern with its repetitions written out. At worst a search pays that for each
+/// byte.
+fn unrolled(pattern: &Hir) -> usize {
+    match pattern.kind() {
+        HirKind::Literal(literal) => literal.0.len(),
+        HirKind::Repetition(it) => {
+            unrolled(&it.sub).saturating_mul(it.max.unwrap_or(it.min).max(1) as usize)
+        }
+        other => other.subs().iter().map(unrolled).fold(1, usize::saturating_add),
+    }
 }
 
 /// Applies `operation`, to two doubles where one of the numbers is a double.

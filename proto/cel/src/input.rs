@@ -77,6 +77,18 @@ impl Input {
         }
     }
 
+    /// Its type, where no value of that can be compared with `constant`.
+    pub(crate) fn misfit(&self, constant: &Value) -> Option<&'static str> {
+        let is_number = matches!(constant, Value::Int(_) | Value::UInt(_) | Value::Float(_));
+        let is_text = matches!(constant, Value::String(_));
+        match self {
+            Input::Attribute(_) | Input::Header(_) | Input::Key if is_number => Some("text"),
+            Input::Partition | Input::Offset if is_text => Some("a number"),
+            Input::Time if is_number || is_text => Some("a timestamp"),
+            _ => None,
+        }
+    }
+
     pub(crate) fn reads_data(&self) -> bool {
         match self {
             Input::Has(input) => input.reads_data(),
@@ -103,7 +115,12 @@ impl Input {
             Input::State(path) => {
                 json::to_value(path.iter().try_fold(state, |state, name| state.get(name))?)
             }
-            Input::Has(input) => Value::Bool(input.read(event, state).is_some()),
+            Input::Has(input) => Value::Bool(match &**input {
+                Input::Data(path) if !path.is_empty() => {
+                    record.value.and_then(|it| text_at(it, path)).is_some()
+                }
+                other => other.read(event, state).is_some(),
+            }),
         };
         Some(Found::Value(value))
     }
@@ -136,9 +153,13 @@ fn all_headers(record: &RecordView<'_>) -> Option<Value> {
     Some(headers.into())
 }
 
-fn data(value: &[u8], path: &[String]) -> Option<Value> {
+fn text_at<'a>(value: &'a [u8], path: &[String]) -> Option<&'a str> {
     spend(steps_for(value.len()) * path.len().max(1))?;
-    let text = path.iter().try_fold(json::text_of(value)?, |text, name| json::field(text, name))?;
+    path.iter().try_fold(json::text_of(value)?, |text, name| json::field(text, name))
+}
+
+fn data(value: &[u8], path: &[String]) -> Option<Value> {
+    let text = text_at(value, path)?;
     // Lists and objects take many times their text in memory, so they are paid for first.
     spend(if text.starts_with('"') { 0 } else { text.len() })?;
     Some(json::to_value(&serde_json::from_str(text).ok()?))

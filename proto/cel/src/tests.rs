@@ -66,10 +66,21 @@ fn a_wrong_filter_is_refused_with_its_place() {
         ("time > '2013'", "column 6: `>` does not take timestamp and string"),
         ("time > timestamp('noon')", "column 17"),
         ("key.matches('(')", "the pattern is refused: unclosed group"),
+        ("key == 42", "compares text with int"),
+        ("headers['n'] > 5", "compares text with int"),
+        ("partition != '1'", "compares a number with string"),
         ("key.matches(type)", "a pattern stands in quotes"),
     ];
     let said = wrong.map(|(text, expected)| (Filter::new(text).unwrap_err().to_string(), expected));
     assert!(said.iter().all(|(said, expected)| said.contains(expected)), "{said:#?}");
+}
+
+#[test]
+fn a_pattern_pays_for_its_repetitions_and_has_does_not_pay_for_the_value() {
+    let data = format!(r#"{{"a":"{}","b":[{}1]}}"#, "ab".repeat(100_000), "1,".repeat(2_100_000));
+    assert!(wants("has(data.b) && data.a.matches('[ab]{20}')", &data));
+    let filter = Filter::new("data.a.matches('[ab]*a[ab]{2000}c')").unwrap();
+    assert!(with_event(&data, |event| filter.judge(event)).is_err());
 }
 
 #[test]

@@ -116,6 +116,7 @@ impl FakePartition {
 
     fn answer(&self, base: u64, duplicate: bool) -> v1::AppendResponse {
         v1::AppendResponse {
+            window_bytes: None,
             offsets: Vec::new(),
             repeats: Vec::new(),
             base_offset: Some(base),

@@ -1,6 +1,6 @@
 //! `quipu cluster status`: the processes of a local cluster, or the nodes of any cluster.
 
-use local_nodes::health::admin_at;
+use local_nodes::health::admin_with;
 use quipu_client::{Admin, Cluster, Node, NodeStatus};
 use serde_json::json;
 
@@ -22,7 +22,7 @@ pub(super) async fn run(global: &GlobalArgs) -> anyhow::Result<()> {
     let mut known = Vec::new();
     for node in &layout.nodes {
         if state_of(node) == ProcessState::Running
-            && let Ok(admin) = admin_at(&node.address()).await
+            && let Ok(admin) = admin_with(&node.address(), cluster_dir(global).login()).await
         {
             known = known_nodes(&admin).await;
             if !known.is_empty() {
@@ -39,7 +39,8 @@ pub(super) async fn run(global: &GlobalArgs) -> anyhow::Result<()> {
     }
     let rows: Vec<(&LocalNode, ProcessState, Option<&NodeStatus>)> =
         layout.nodes.iter().map(|node| (node, state_of(node), known(node.node_id))).collect();
-    print(local_text(&rows).as_bytes())
+    let scheme = cluster_dir(global).authority().map_or("http", |_| "https");
+    print(local_text(&rows, scheme).as_bytes())
 }
 
 /// What all nodes together know, so that the same is counted as in `quipu node ls`. Empty before
@@ -76,7 +77,7 @@ fn local_json(node: &LocalNode, known: Option<&NodeStatus>) -> serde_json::Value
     })
 }
 
-fn local_text(rows: &[(&LocalNode, ProcessState, Option<&NodeStatus>)]) -> String {
+fn local_text(rows: &[(&LocalNode, ProcessState, Option<&NodeStatus>)], scheme: &str) -> String {
     let columns = [
         Column::Number("node"),
         Column::Text("state"),
@@ -93,7 +94,7 @@ fn local_text(rows: &[(&LocalNode, ProcessState, Option<&NodeStatus>)]) -> Strin
             state_name(*state).to_owned(),
             pid.map_or(NONE.to_owned(), |process| process.pid.to_string()),
             node.address(),
-            format!("http://{}/metrics", node.http_address()),
+            format!("{scheme}://{}/metrics", node.http_address()),
             known.map_or(NONE.to_owned(), |node| node.leaders.to_string()),
             known.map_or(NONE.to_owned(), |node| node.replicas.to_string()),
         ]
@@ -175,6 +176,6 @@ mod tests {
                1  running    -  127.0.0.1:9400  http://127.0.0.1:9500/metrics        4        11
                2  down       -  127.0.0.1:9401  http://127.0.0.1:9501/metrics        -         -
         "#]]
-        .assert_eq(&local_text(&rows));
+        .assert_eq(&local_text(&rows, "http"));
     }
 }

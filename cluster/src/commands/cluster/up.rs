@@ -22,6 +22,12 @@ pub(super) async fn run(global: &GlobalArgs, args: &UpArgs) -> anyhow::Result<()
     let quipud = quipud::find(args.quipud.as_deref(), &[])?;
     let _lock = dir.lock()?;
     let layout = layout_for(dir.load()?, args)?;
+    if args.secure && dir.authority().is_none() {
+        if layout.formed {
+            return usage("the cluster is there without TLS; --secure is for a new one");
+        }
+        dir.secure()?;
+    }
     let mut cluster = LocalCluster::new(dir, layout, quipud);
     if let Some(node) = cluster.nodes_paused().first() {
         bail!("node {node} is paused; run `quipu cluster resume {node}` first");
@@ -51,6 +57,12 @@ pub(super) async fn run(global: &GlobalArgs, args: &UpArgs) -> anyhow::Result<()
     }
     if let Some(servers) = cluster.layout.bootstrap_servers() {
         print_line(&format!("\nKafka clients connect to: bootstrap.servers={servers}"))?;
+    }
+    if let Some(authority) = cluster.dir.authority() {
+        print_line(&format!(
+            "Clients trust {}, and log in; see `quipu user add`.",
+            authority.file().display()
+        ))?;
     }
     print_line(&summary(global, starting.len(), cluster.layout.nodes.len(), is_new))
 }
@@ -97,7 +109,7 @@ mod tests {
 
     #[test]
     fn a_cluster_keeps_its_size_and_its_ports() {
-        let args = |count, base_port| UpArgs { count, base_port, quipud: None };
+        let args = |count, base_port| UpArgs { count, base_port, secure: false, quipud: None };
         assert_eq!(layout_for(None, &args(None, None)).unwrap().nodes.len(), 3);
         assert_eq!(layout_for(Some(layout()), &args(None, None)).unwrap(), layout());
         assert_eq!(layout_for(Some(layout()), &args(Some(2), Some(9400))).unwrap(), layout());

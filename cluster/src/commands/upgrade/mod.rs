@@ -13,6 +13,7 @@ use serde_json::json;
 use crate::args::{GlobalArgs, PaceArgs, RollbackArgs, RunArgs, UpgradeCommand};
 use crate::commands::{cluster_dir, connect, is_json, nodes};
 use crate::failure::{Failure, usage};
+use crate::login;
 use crate::output::{print_json, print_line};
 use crate::upgrade::binary::Binary;
 use crate::upgrade::drive::{Driver, Means};
@@ -32,7 +33,7 @@ pub(super) async fn run(global: &GlobalArgs, command: UpgradeCommand) -> anyhow:
 
 async fn plan(global: &GlobalArgs, to: PathBuf) -> anyhow::Result<()> {
     let to = Binary::ask(&to).await?;
-    let look = Look::at(&nodes(global)?).await?;
+    let look = Look::at(&nodes(global)?, &login::options(global).await?).await?;
     let order = order(&look);
     show::plan(global, &to, &look, &order)?;
     match to.speaks(look.features.level) {
@@ -42,7 +43,7 @@ async fn plan(global: &GlobalArgs, to: PathBuf) -> anyhow::Result<()> {
 }
 
 async fn check(global: &GlobalArgs) -> anyhow::Result<()> {
-    let look = Look::at(&nodes(global)?).await?;
+    let look = Look::at(&nodes(global)?, &login::options(global).await?).await?;
     let order = order(&look);
     match show::check(global, &look, &order)? {
         true => Ok(()),
@@ -67,7 +68,7 @@ async fn forward(global: &GlobalArgs, args: RunArgs) -> anyhow::Result<()> {
             known.nodes.len()
         ),
         (_, Some(to)) => {
-            let look = Look::at(&nodes(global)?).await?;
+            let look = Look::at(&nodes(global)?, &login::options(global).await?).await?;
             let from = old_binary(global, &args).await?;
             Progress::new(from, to, order(&look))
         }
@@ -80,7 +81,7 @@ async fn forward(global: &GlobalArgs, args: RunArgs) -> anyhow::Result<()> {
     }
     progress.turn(Direction::Forward);
     progress.save(&folder)?;
-    let driver = driver(global, &args.pace, args.count)?;
+    let driver = driver(global, &args.pace, args.count).await?;
     driver.run(&mut progress).await?;
     over(global, &progress)
 }
@@ -94,7 +95,7 @@ async fn back(global: &GlobalArgs, args: RollbackArgs) -> anyhow::Result<()> {
     }
     progress.turn(Direction::Back);
     progress.save(&folder)?;
-    let driver = driver(global, &args.pace, usize::MAX)?;
+    let driver = driver(global, &args.pace, usize::MAX).await?;
     driver.run(&mut progress).await?;
     over(global, &progress)
 }
@@ -116,7 +117,7 @@ fn over(global: &GlobalArgs, progress: &Progress) -> anyhow::Result<()> {
     show::progress(global, progress)
 }
 
-fn driver(global: &GlobalArgs, pace: &PaceArgs, nodes_max: usize) -> anyhow::Result<Driver> {
+async fn driver(global: &GlobalArgs, pace: &PaceArgs, nodes_max: usize) -> anyhow::Result<Driver> {
     let dir = cluster_dir(global);
     let means = match &pace.exec {
         Some(command) => Means::Command(command.clone()),
@@ -130,6 +131,7 @@ fn driver(global: &GlobalArgs, pace: &PaceArgs, nodes_max: usize) -> anyhow::Res
     };
     Ok(Driver {
         nodes: nodes(global)?,
+        login: login::options(global).await?,
         folder: dir.path().to_owned(),
         means,
         soak: Duration::from_secs(pace.soak),

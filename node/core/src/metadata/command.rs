@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::{PlaceGroup, Standing};
+use crate::access::AccessChanges;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::features::FeatureLevel;
 use crate::ids::{
@@ -36,6 +37,7 @@ const KIND_CREATE_TOPIC_CLEANED: u8 = 26;
 const KIND_ADD_PARTITIONS: u8 = 28;
 /// A topic with settings for events.
 const KIND_CREATE_TOPIC_EVENTS: u8 = 29;
+const KIND_CHANGE_ACCESS: u8 = 30;
 
 /// A command of the metadata group. Each may be proposed again after an unknown outcome: the
 /// second time changes nothing (but another block of producer ids is given out).
@@ -56,6 +58,8 @@ pub enum MetadataCommand {
     },
     /// Gives a topic more partitions.
     AddPartitions(AddPartitions),
+    /// Changes users, tokens, rules or quotas.
+    ChangeAccess(AccessChanges),
     /// Deletes a topic with all its records.
     DeleteTopic {
         /// Which.
@@ -206,6 +210,7 @@ impl MetadataCommand {
             | MetadataCommand::FinalizeLevel { .. } => FeatureLevel::MEMBERSHIP,
             MetadataCommand::SetKafkaAddress { .. } => FeatureLevel::KAFKA,
             MetadataCommand::AddPartitions(_) => FeatureLevel::TOPICS_GROW,
+            MetadataCommand::ChangeAccess(_) => FeatureLevel::ACCESS,
         }
     }
 
@@ -235,6 +240,7 @@ impl MetadataCommand {
                 writer.list(changes, CONFIG_CHANGES_MAX, |writer, change| change.write(writer));
             }
             MetadataCommand::AddPartitions(add) => add.write(&mut writer),
+            MetadataCommand::ChangeAccess(changes) => write_access(changes, &mut writer),
             MetadataCommand::DeleteTopic { name, id } => {
                 writer.u8(KIND_DELETE_TOPIC);
                 name.write(&mut writer);
@@ -312,6 +318,7 @@ impl MetadataCommand {
                 name: TopicName::read(reader)?,
                 changes: reader.list(CONFIG_CHANGES_MAX, 10, ConfigChange::read)?,
             },
+            KIND_CHANGE_ACCESS => MetadataCommand::ChangeAccess(AccessChanges::read(reader)?),
             KIND_ADD_PARTITIONS => MetadataCommand::AddPartitions(AddPartitions::read(reader)?),
             KIND_DELETE_TOPIC => MetadataCommand::DeleteTopic {
                 name: TopicName::read(reader)?,
@@ -428,6 +435,11 @@ impl CreateTopic {
             time: EntryTime(reader.u64()?),
         })
     }
+}
+
+fn write_access(changes: &AccessChanges, writer: &mut Writer) {
+    writer.u8(KIND_CHANGE_ACCESS);
+    changes.write(writer);
 }
 
 impl AddPartitions {

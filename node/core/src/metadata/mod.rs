@@ -27,6 +27,7 @@ mod snapshot;
 mod topics;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -37,6 +38,7 @@ pub use self::membership::{PlaceFault, PlaceGroup, Standing};
 pub use self::moves::Move;
 pub use self::outcome::{BootstrapFault, MetadataOutcome};
 pub use self::rebalance::{Change, rebalance};
+use crate::access::{Access, AccessChanges};
 use crate::features::FeatureLevel;
 use crate::ids::{
     ClusterId, GroupId, NodeAddress, NodeLabel, NodeUuid, NodeVersion, RackName, ReplicaId,
@@ -59,6 +61,8 @@ pub struct MetadataState {
     /// Nodes that were removed, the latest last; at most
     /// [`REMOVED_NODES_MAX`](crate::limits::REMOVED_NODES_MAX).
     removed: Vec<NodeUuid>,
+    /// Shared, because the state is copied for each command.
+    access: Arc<Access>,
     topics: BTreeMap<TopicName, TopicRecord>,
     groups: BTreeMap<GroupId, GroupRecord>,
     /// The next partition's group.
@@ -157,6 +161,7 @@ impl Default for MetadataState {
             coordinators: 0,
             nodes: BTreeMap::new(),
             removed: Vec::new(),
+            access: Arc::default(),
             topics: BTreeMap::new(),
             groups: BTreeMap::new(),
             group_next: GroupId::PARTITION_FIRST,
@@ -185,6 +190,7 @@ impl MetadataState {
             MetadataCommand::CreateTopic(create) => self.create_topic(create),
             MetadataCommand::AlterTopic { name, changes } => self.alter_topic(name, changes),
             MetadataCommand::AddPartitions(add) => self.add_partitions(add),
+            MetadataCommand::ChangeAccess(changes) => self.change_access(changes),
             MetadataCommand::DeleteTopic { name, id } => self.delete_topic(name, *id),
             MetadataCommand::AllocateProducerIds { count } => self.allocate_producer_ids(*count),
             MetadataCommand::ReplicasSettled { group, gone } => self.settle(*group, gone),
@@ -251,6 +257,17 @@ impl MetadataState {
     #[must_use]
     pub fn coordinator_count(&self) -> u32 {
         self.coordinators
+    }
+
+    /// Users, tokens, rules and quotas.
+    #[must_use]
+    pub fn access(&self) -> &Access {
+        &self.access
+    }
+
+    fn change_access(&mut self, changes: &AccessChanges) -> MetadataOutcome {
+        let changed = self.access.changed(changes).map(|access| self.access = Arc::new(access));
+        changed.err().unwrap_or(MetadataOutcome::AccessChanged)
     }
 
     /// All nodes, those that were replaced or removed and not yet forgotten too.

@@ -90,6 +90,12 @@ pub enum MetadataOutcome {
     },
     /// The topic indexes its keys: with more partitions, keys would go to others and begin anew.
     KeysStay,
+    /// All changes of users, tokens, rules and quotas were made.
+    AccessChanged,
+    /// One of them is about a user that does not exist, so none was made.
+    UnknownUser,
+    /// They would be too many.
+    AccessFull,
     /// One of the settings can be given only when a topic is made.
     SettingFixed,
     /// The topic is deleted; its replicas retire.
@@ -222,6 +228,9 @@ impl MetadataOutcome {
             | MetadataOutcome::NodeWasRemoved
             | MetadataOutcome::TopicNotGone
             | MetadataOutcome::PartitionsAdded
+            | MetadataOutcome::AccessChanged
+            | MetadataOutcome::UnknownUser
+            | MetadataOutcome::AccessFull
             | MetadataOutcome::KeysStay => {}
             MetadataOutcome::AlreadyBootstrapped { cluster_id } => cluster_id.write(&mut writer),
             MetadataOutcome::InvalidBootstrap { fault } => fault.write(&mut writer),
@@ -313,6 +322,9 @@ impl MetadataOutcome {
             MetadataOutcome::PartitionsAdded => 42,
             MetadataOutcome::FewerPartitions { .. } => 43,
             MetadataOutcome::KeysStay => 44,
+            MetadataOutcome::AccessChanged => 45,
+            MetadataOutcome::UnknownUser => 46,
+            MetadataOutcome::AccessFull => 47,
         }
     }
 
@@ -366,6 +378,9 @@ impl MetadataOutcome {
             42 => MetadataOutcome::PartitionsAdded,
             43 => MetadataOutcome::FewerPartitions { has: reader.u32()? },
             44 => MetadataOutcome::KeysStay,
+            45 => MetadataOutcome::AccessChanged,
+            46 => MetadataOutcome::UnknownUser,
+            47 => MetadataOutcome::AccessFull,
             kind => return Err(reader.unknown_kind(kind)),
         })
     }

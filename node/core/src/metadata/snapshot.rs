@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::{GroupKind, GroupRecord, MetadataState, NodeRecord, Replica, Standing, TopicRecord};
+use crate::access::AccessChanges;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::features::FeatureLevel;
 use crate::ids::{
@@ -27,7 +28,7 @@ const VERSION_FIRST: u8 = 1;
 const VERSION_LEVELS: u8 = 2;
 /// With the addresses for Kafka clients, and the topics' settings that came with them.
 const VERSION_KAFKA: u8 = 3;
-/// With the topics' settings for events.
+/// With the topics' settings for events, and the tables of access.
 const VERSION_EVENTS: u8 = 4;
 
 const KIND_METADATA: u8 = 1;
@@ -87,6 +88,7 @@ impl MetadataState {
         }
         if version >= VERSION_EVENTS {
             self.topics.values().for_each(|topic| topic.config.write_events(&mut writer));
+            self.access.as_changes().write(&mut writer);
         }
         writer.finish_with_checksum()
     }
@@ -132,6 +134,9 @@ impl MetadataState {
                 .topics
                 .values_mut()
                 .try_for_each(|topic| topic.config.read_events(&mut reader))?;
+            let access = state.access.changed(&AccessChanges::read(&mut reader)?);
+            state.access =
+                access.map_err(|_| reader.invalid("tables of access that can't be"))?.into();
         }
         state.check(&reader)?;
         reader.finish()?;

@@ -5,7 +5,7 @@ use node_core::partition::BatchIds;
 
 use super::*;
 
-fn is_golden(name: &str, bytes: &Bytes) {
+pub(crate) fn is_golden(name: &str, bytes: &Bytes) {
     assert_eq!(&golden(name), bytes, "{name}");
 }
 
@@ -36,6 +36,16 @@ fn an_event_index_has_its_golden_bytes() {
     is_golden("event-catalog", &Catalog { end: 32, runs }.encode());
 }
 
+pub(crate) fn before_and_at_level_4() -> [MetadataState; 2] {
+    ["0.3.0+levels.1-3", "0.3.0+levels.1-4"].map(|version| {
+        let members = vec![NodeSpec { version: NodeVersion::new(version).unwrap(), ..node() }];
+        let bootstrap = Bootstrap { cluster_id: cluster_id(), members, coordinators: 1 };
+        let mut state = MetadataState::default();
+        state.apply(at(0), &MetadataCommand::Bootstrap(bootstrap));
+        state
+    })
+}
+
 #[test]
 fn settings_for_events_are_stored_only_from_their_level_on() {
     let config = TopicConfig::from_pairs([("events", "indexed"), ("ids", "unique")]).unwrap();
@@ -43,13 +53,7 @@ fn settings_for_events_are_stored_only_from_their_level_on() {
     is_golden("create-topic-events", &create.encode());
     let changes = parse_changes([("events", "indexed")]).unwrap();
     let alter = MetadataCommand::AlterTopic { name: topic(), changes };
-    let [before, mut state] = ["0.3.0+levels.1-3", "0.3.0+levels.1-4"].map(|version| {
-        let members = vec![NodeSpec { version: NodeVersion::new(version).unwrap(), ..node() }];
-        let bootstrap = Bootstrap { cluster_id: cluster_id(), members, coordinators: 1 };
-        let mut state = MetadataState::default();
-        state.apply(at(0), &MetadataCommand::Bootstrap(bootstrap));
-        state
-    });
+    let [before, mut state] = before_and_at_level_4();
     let too_low = Err(MetadataOutcome::LevelTooLow { needed: FeatureLevel::EVENTS });
     assert_eq!([before.admits(&create), before.admits(&alter)], [too_low; 2]);
     assert_eq!(state.apply(at(1), &create), MetadataOutcome::TopicCreated);

@@ -7,11 +7,13 @@ use node_core::features::FeatureLevel;
 use node_core::ids::{GroupId, NodeUuid};
 use node_core::metadata::{GroupKind, MetadataState, NodeRecord, Standing};
 use node_core::survey::{Finding, Severity, Survey, findings, mixed_versions, name_of, not_served};
+use quipu_proto::peer::v1::Concern;
 use quipu_proto::v1;
 
 use super::super::convert;
 use crate::member::Member;
 use crate::raft::Role;
+use crate::service::access::{self, Meter};
 use crate::service::refusal::Refusal;
 use crate::service::{Door, cluster};
 
@@ -65,6 +67,7 @@ pub(super) fn describe(door: &Door) -> Result<v1::DescribeClusterResponse, Refus
         cluster_id: cluster.id.map(|id| id.to_string()).unwrap_or_default(),
         asked_node,
         nodes: nodes.collect(),
+        window_bytes: door.window(Meter::BytesIn),
         metadata_leader: cluster.metadata_leader.map_or(0, |label| label.0),
     })
 }
@@ -123,10 +126,13 @@ pub(super) async fn health(
     };
     let all_answer = metadata.members().all(answers);
     if request.all_nodes && all_answer {
-        let survey = member.survey().boxed().await;
+        let concerns = access::findings::of_all(door, &member).boxed();
+        let (survey, concerns) = futures::join!(member.survey().boxed(), concerns);
         let metadata = member.metadata();
         let found = findings(&metadata, &survey);
-        return Ok(response_of(&metadata, &survey, &found));
+        return Ok(concerns
+            .into_iter()
+            .fold(response_of(&metadata, &survey, &found), with_concern));
     }
     let (mut problems, mut figures) = (Vec::new(), Figures::default());
     look_at_nodes(&member, &metadata, &mut problems, &mut figures);
@@ -151,6 +157,22 @@ pub(super) async fn health(
         findings.extend(mixed_versions(&metadata).as_ref().map(told));
     }
     Ok(v1::HealthResponse { findings, ..response(problems, figures) })
+}
+
+/// Adds what some nodes say of their security. The cluster serves all the same, so it stays
+/// healthy for a rolling restart, which may be the cure.
+fn with_concern(
+    mut health: v1::HealthResponse,
+    (concern, nodes): (Concern, Vec<u64>),
+) -> v1::HealthResponse {
+    let Concern { trouble, is_warning, what, advice } = concern;
+    let severity = if is_warning { v1::Severity::Warning } else { v1::Severity::Advice }.into();
+    let labels = Vec::from_iter(nodes.iter().map(u64::to_string)).join(", ");
+    let (node_id, noun) = if let [node] = nodes[..] { (node, "node") } else { (0, "nodes") };
+    let what = format!("{noun} {labels}: {what}");
+    health.findings.push(v1::Finding { trouble, severity, node_id, what, advice });
+    health.findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
+    health
 }
 
 /// Of a node that knows nothing of the cluster yet: what it waits for.

@@ -17,15 +17,36 @@ mod topics;
 
 use std::sync::Arc;
 
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use quipu_proto::v1;
 use quipu_proto::v1::admin_server::Admin;
 use tonic::{Request, Response, Status};
 
+use super::login::door_of;
 use super::status::answer;
 use crate::service::Door;
+use crate::service::access::{Operation, Resource};
+use crate::service::refusal::Refusal;
 
 /// quipu.v1.Admin.
-pub(super) struct AdminService(pub(super) Arc<Door>);
+pub(super) struct AdminService;
+
+/// The door of a caller that may see how the cluster is.
+fn observer<T>(request: &Request<T>) -> Result<Arc<Door>, Status> {
+    let door = door_of(request);
+    door.allow(Operation::Describe, Resource::CLUSTER).map_err(Refusal::into_status)?;
+    Ok(door)
+}
+
+/// Changes the cluster for a caller that may, and records the request.
+async fn operate<T>(
+    request: &Request<impl std::fmt::Debug>,
+    act: BoxFuture<'_, Result<T, Refusal>>,
+) -> Result<Response<T>, Status> {
+    let what = format!("{:?}", request.get_ref());
+    answer(door_of(request).act((Operation::ClusterAction, Resource::CLUSTER), what, act).await)
+}
 
 #[tonic::async_trait]
 impl Admin for AdminService {
@@ -33,153 +54,170 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::InitClusterRequest>,
     ) -> Result<Response<v1::InitClusterResponse>, Status> {
-        answer(cluster::init(&self.0, request.into_inner()).await)
+        let door = door_of(&request);
+        operate(&request, cluster::init(&door, request.get_ref().clone()).boxed()).await
     }
 
     async fn describe_cluster(
         &self,
-        _: Request<v1::DescribeClusterRequest>,
+        request: Request<v1::DescribeClusterRequest>,
     ) -> Result<Response<v1::DescribeClusterResponse>, Status> {
-        answer(cluster::describe(&self.0))
+        answer(cluster::describe(&door_of(&request)))
     }
 
     async fn health(
         &self,
         request: Request<v1::HealthRequest>,
     ) -> Result<Response<v1::HealthResponse>, Status> {
-        answer(self.0.unless_stopped(cluster::health(&self.0, request.get_ref())).await)
+        let door = observer(&request)?;
+        answer(door.unless_stopped(cluster::health(&door, request.get_ref())).await)
     }
 
     async fn inspect_node(
         &self,
-        _: Request<v1::InspectNodeRequest>,
+        request: Request<v1::InspectNodeRequest>,
     ) -> Result<Response<v1::InspectNodeResponse>, Status> {
-        answer(inspect::inspect(&self.0))
+        answer(inspect::inspect(&*observer(&request)?))
     }
 
     async fn describe_features(
         &self,
-        _: Request<v1::DescribeFeaturesRequest>,
+        request: Request<v1::DescribeFeaturesRequest>,
     ) -> Result<Response<v1::DescribeFeaturesResponse>, Status> {
-        answer(self.0.unless_stopped(features::describe(&self.0)).await)
+        let door = observer(&request)?;
+        answer(door.unless_stopped(features::describe(&door)).await)
     }
 
     async fn finalize_level(
         &self,
         request: Request<v1::FinalizeLevelRequest>,
     ) -> Result<Response<v1::FinalizeLevelResponse>, Status> {
-        answer(features::finalize(&self.0, request.get_ref()).await)
+        let door = door_of(&request);
+        operate(&request, features::finalize(&door, request.get_ref()).boxed()).await
     }
 
     async fn create_topic(
         &self,
         request: Request<v1::CreateTopicRequest>,
     ) -> Result<Response<v1::CreateTopicResponse>, Status> {
-        answer(topics::create(&self.0, request.into_inner()).await)
+        answer(topics::create(&door_of(&request), request.into_inner()).await)
     }
 
     async fn list_topics(
         &self,
-        _: Request<v1::ListTopicsRequest>,
+        request: Request<v1::ListTopicsRequest>,
     ) -> Result<Response<v1::ListTopicsResponse>, Status> {
-        answer(topics::list(&self.0).await)
+        answer(topics::list(&door_of(&request)).await)
     }
 
     async fn describe_topic(
         &self,
         request: Request<v1::DescribeTopicRequest>,
     ) -> Result<Response<v1::DescribeTopicResponse>, Status> {
-        answer(topics::describe(&self.0, request.get_ref()).await)
+        answer(topics::describe(&door_of(&request), request.get_ref()).await)
     }
 
     async fn alter_topic(
         &self,
         request: Request<v1::AlterTopicRequest>,
     ) -> Result<Response<v1::AlterTopicResponse>, Status> {
-        answer(topics::alter(&self.0, request.into_inner()).await)
+        answer(topics::alter(&door_of(&request), request.into_inner()).await)
     }
 
     async fn delete_topic(
         &self,
         request: Request<v1::DeleteTopicRequest>,
     ) -> Result<Response<v1::DeleteTopicResponse>, Status> {
-        answer(topics::delete(&self.0, request.get_ref()).await)
+        answer(topics::delete(&door_of(&request), request.get_ref()).await)
     }
 
     async fn add_partitions(
         &self,
         request: Request<v1::AddPartitionsRequest>,
     ) -> Result<Response<v1::AddPartitionsResponse>, Status> {
-        answer(topics::add_partitions(&self.0, request.get_ref()).await)
+        answer(topics::add_partitions(&door_of(&request), request.get_ref()).await)
     }
 
     async fn trim_partition(
         &self,
         request: Request<v1::TrimPartitionRequest>,
     ) -> Result<Response<v1::TrimPartitionResponse>, Status> {
-        answer(topics::trim(&self.0, request.get_ref()).await)
+        answer(topics::trim(&door_of(&request), request.get_ref()).await)
     }
 
     async fn describe_nodes(
         &self,
         request: Request<v1::DescribeNodesRequest>,
     ) -> Result<Response<v1::DescribeNodesResponse>, Status> {
-        answer(self.0.unless_stopped(nodes::describe(&self.0, request.get_ref())).await)
+        let door = observer(&request)?;
+        answer(door.unless_stopped(nodes::describe(&door, request.get_ref())).await)
     }
 
     async fn drain_node(
         &self,
         request: Request<v1::DrainNodeRequest>,
     ) -> Result<Response<v1::DrainNodeResponse>, Status> {
-        answer(self.0.unless_stopped(nodes::drain(&self.0, request.get_ref())).await)
+        let door = door_of(&request);
+        operate(&request, door.unless_stopped(nodes::drain(&door, request.get_ref())).boxed()).await
     }
 
     async fn resume_node(
         &self,
         request: Request<v1::ResumeNodeRequest>,
     ) -> Result<Response<v1::ResumeNodeResponse>, Status> {
-        answer(self.0.unless_stopped(nodes::resume(&self.0, request.get_ref())).await)
+        let door = door_of(&request);
+        operate(&request, door.unless_stopped(nodes::resume(&door, request.get_ref())).boxed())
+            .await
     }
 
     async fn remove_node(
         &self,
         request: Request<v1::RemoveNodeRequest>,
     ) -> Result<Response<v1::RemoveNodeResponse>, Status> {
-        answer(self.0.unless_stopped(nodes::remove(&self.0, request.get_ref())).await)
+        let door = door_of(&request);
+        operate(&request, door.unless_stopped(nodes::remove(&door, request.get_ref())).boxed())
+            .await
     }
 
     async fn cancel_removal(
         &self,
         request: Request<v1::CancelRemovalRequest>,
     ) -> Result<Response<v1::CancelRemovalResponse>, Status> {
-        answer(self.0.unless_stopped(nodes::cancel(&self.0, request.get_ref())).await)
+        let door = door_of(&request);
+        operate(&request, door.unless_stopped(nodes::cancel(&door, request.get_ref())).boxed())
+            .await
     }
 
     async fn plan_rebalance(
         &self,
         request: Request<v1::PlanRebalanceRequest>,
     ) -> Result<Response<v1::PlanRebalanceResponse>, Status> {
-        answer(self.0.unless_stopped(rebalance::plan(&self.0, request.get_ref())).await)
+        let door = observer(&request)?;
+        answer(door.unless_stopped(rebalance::plan(&door, request.get_ref())).await)
     }
 
     async fn place_replicas(
         &self,
         request: Request<v1::PlaceReplicasRequest>,
     ) -> Result<Response<v1::PlaceReplicasResponse>, Status> {
-        answer(self.0.unless_stopped(rebalance::place(&self.0, request.get_ref())).await)
+        let door = door_of(&request);
+        operate(&request, door.unless_stopped(rebalance::place(&door, request.get_ref())).boxed())
+            .await
     }
 
     async fn describe_replica(
         &self,
         request: Request<v1::DescribeReplicaRequest>,
     ) -> Result<Response<v1::DescribeReplicaResponse>, Status> {
-        answer(self.0.unless_stopped(replica::describe(&self.0, request.get_ref())).await)
+        let door = observer(&request)?;
+        answer(door.unless_stopped(replica::describe(&door, request.get_ref())).await)
     }
 
     async fn move_leader(
         &self,
         request: Request<v1::MoveLeaderRequest>,
     ) -> Result<Response<v1::MoveLeaderResponse>, Status> {
-        answer(replica::move_leader(&self.0, request.get_ref()).await)
+        let door = door_of(&request);
+        operate(&request, replica::move_leader(&door, request.get_ref()).boxed()).await
     }
 }

@@ -2,6 +2,7 @@
 
 use quipu_proto::v1;
 
+use crate::service::access::Operation;
 use crate::service::refusal::Refusal;
 use crate::service::topics::{
     self, Leader, MorePartitions, NewSettings, NewTopic, PartitionInfo, Topic,
@@ -34,7 +35,8 @@ pub(super) async fn describe(
     request: &v1::DescribeTopicRequest,
 ) -> Result<v1::DescribeTopicResponse, Refusal> {
     let name = names::topic(&request.topic);
-    let mut described = topics::describe(door, name.map(|name| vec![name])).await?;
+    let mut described =
+        topics::describe(door, Operation::Describe, name.map(|name| vec![name])).await?;
     let topic = described.pop().expect("one was asked for")?;
     Ok(v1::DescribeTopicResponse { topic: Some(info(topic)) })
 }

@@ -141,7 +141,7 @@ pub(super) fn addresses(addresses: Vec<String>) -> Result<Vec<String>, Refusal> 
     Ok(addresses)
 }
 
-pub(super) fn appended(appended: Appended) -> v1::AppendResponse {
+pub(super) fn appended(appended: Appended, window_bytes: Option<u64>) -> v1::AppendResponse {
     v1::AppendResponse {
         base_offset: appended.base_offset,
         duplicate: appended.duplicate,
@@ -149,6 +149,7 @@ pub(super) fn appended(appended: Appended) -> v1::AppendResponse {
         entry_time_ms: appended.entry_time_ms,
         offsets: appended.repeats.offsets,
         repeats: appended.repeats.places,
+        window_bytes,
     }
 }
 

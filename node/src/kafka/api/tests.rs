@@ -42,6 +42,15 @@ pub(in crate::kafka) fn decode(key: ApiKey, version: i16, body: Bytes) {
         ApiKey::DescribeCluster => one::<DescribeClusterRequest>(version, body),
         ApiKey::ConsumerGroupHeartbeat => one::<ConsumerGroupHeartbeatRequest>(version, body),
         ApiKey::ConsumerGroupDescribe => one::<ConsumerGroupDescribeRequest>(version, body),
+        ApiKey::SaslHandshake => one::<SaslHandshakeRequest>(version, body),
+        ApiKey::SaslAuthenticate => one::<SaslAuthenticateRequest>(version, body),
+        ApiKey::DescribeAcls => one::<DescribeAclsRequest>(version, body),
+        ApiKey::CreateAcls => one::<CreateAclsRequest>(version, body),
+        ApiKey::DeleteAcls => one::<DeleteAclsRequest>(version, body),
+        ApiKey::DescribeUserScramCredentials => {
+            one::<DescribeUserScramCredentialsRequest>(version, body)
+        }
+        ApiKey::AlterUserScramCredentials => one::<AlterUserScramCredentialsRequest>(version, body),
         other => panic!("{other:?} is answered and not decoded here"),
     }
 }

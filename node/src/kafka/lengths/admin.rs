@@ -2,7 +2,7 @@
 
 use kafka_protocol::messages::ApiKey;
 
-use super::{Malformed, Walk, Walked};
+use super::{Walk, Walked};
 
 pub(super) fn check(walk: &mut Walk<'_>, key: ApiKey, version: i16) -> Walked {
     match key {
@@ -36,7 +36,7 @@ pub(super) fn check(walk: &mut Walk<'_>, key: ApiKey, version: i16) -> Walked {
         }),
         // Whether rights are asked for, and those of whom.
         ApiKey::DescribeCluster => walk.fixed(if version >= 1 { 1 + 1 } else { 1 }),
-        _ => Err(Malformed::Length),
+        _ => super::access::check(walk, key),
     }
 }
 

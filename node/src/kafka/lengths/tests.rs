@@ -1,6 +1,7 @@
 //! The descriptions of requests are held against what the crate encodes, in every version that is
 //! answered.
 
+mod access;
 mod admin;
 
 use bytes::{Bytes, BytesMut};

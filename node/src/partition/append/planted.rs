@@ -45,7 +45,13 @@ impl Worker {
         let leader_epoch = self.foretold.0;
         for ((answer, _), base) in answers.into_iter().zip(foreseen) {
             let base_offset = Some(*base);
-            let appended = Appended { base_offset, duplicate: false, leader_epoch, entry_time_ms };
+            let appended = Appended {
+                base_offset,
+                duplicate: false,
+                leader_epoch,
+                entry_time_ms,
+                repeats: Default::default(),
+            };
             drop(answer.send(Ok(appended)));
         }
         Vec::new()

@@ -37,6 +37,7 @@ pub(crate) struct FindQuery {
 /// All wanted events from the offset asked for up to `next_offset`.
 #[derive(Debug, Clone)]
 pub(crate) struct Found {
+    pub(crate) group: node_core::ids::GroupId,
     pub(crate) picking: Picking,
     pub(crate) next_offset: u64,
     pub(crate) log_start: u64,
@@ -76,7 +77,13 @@ impl Partition {
             }
         }
         let next_offset = offsets.first().copied().unwrap_or(range.end).max(start);
-        Ok(Found { picking, next_offset, log_start: self.view().log_start, high_watermark })
+        Ok(Found {
+            group: self.group(),
+            picking,
+            next_offset,
+            log_start: self.view().log_start,
+            high_watermark,
+        })
     }
 
     async fn candidates(&self, query: &FindQuery, range: Range<u64>) -> Candidates {
@@ -110,7 +117,9 @@ impl Partition {
         }
         let records = quipu_batch::records(batch).map_err(malformed_at(offset))?;
         let header = records.header();
-        for view in records.views().flatten().filter(|view| offsets.contains(&view.offset)) {
+        let last = offsets.range(..=header.last_offset()).next_back().copied().unwrap_or(offset);
+        let views = records.views().flatten().take_while(|view| view.offset <= last);
+        for view in views.filter(|view| offsets.contains(&view.offset)) {
             if query.wants(&view) && !picking.take(header, &view, limits::FETCH_BYTES_DEFAULT)? {
                 offsets.retain(|offset| *offset >= view.offset);
                 return Ok(false);

@@ -16,6 +16,7 @@ use super::coordinator::{of_outcome, refused};
 use crate::env::random_uuid;
 use crate::limits;
 use crate::member::LedGroup;
+use crate::service::access::{self, Operation};
 use crate::service::refusal::Refusal;
 use crate::service::{Asked, Door};
 
@@ -95,6 +96,7 @@ async fn ask(door: &Door, asked: Asked<(GroupName, Request)>) -> Result<Reply, C
     let answered = async {
         let member = door.member()?;
         let (group, request) = asked?;
+        door.allow_reading(&group, [])?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
         let reply = member.ask_classic(&group, request, deadline).boxed().await;
         reply.map_err(|failure| refused(&member, &group, failure, deadline))
@@ -117,6 +119,7 @@ pub(crate) async fn hear_classic(
     let heard = async {
         let member = door.member()?;
         let (group, caller) = asked?;
+        door.allow_reading(&group, [])?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
         let heard = member.hear_classic(&group, &caller, deadline).boxed().await;
         heard.map_err(|failure| refused(&member, &group, failure, deadline))
@@ -132,6 +135,7 @@ pub(crate) async fn describe_led(
     let described = async {
         let member = door.member()?;
         let group = asked?;
+        door.allow(Operation::Describe, access::group(&group))?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
         let found = member.led_group(&group, deadline).boxed().await;
         let found = found.map_err(|failure| refused(&member, &group, failure, deadline))?;
@@ -142,7 +146,8 @@ pub(crate) async fn describe_led(
 
 /// The groups whose coordinators this node leads.
 pub(crate) fn list_led(door: &Door) -> Result<Vec<LedGroup>, Refusal> {
-    Ok(door.member()?.led_groups())
+    let (led, sees) = (door.member()?.led_groups(), door.sight()?);
+    Ok(led.into_iter().filter(|it| sees(access::group(&it.name))).collect())
 }
 
 /// Commits all offsets or none.
@@ -152,6 +157,7 @@ pub(crate) async fn commit_classic(
 ) -> Result<(), ClassicRefusal> {
     let member = door.member()?;
     let ClassicCommit { group, offsets, caller } = asked?;
+    door.allow_reading(&group, offsets.iter().map(|it| &it.topic))?;
     let time = EntryTime::from_ms(member.clock().now_ms());
     // It is checked at its largest: with the member that it may get in its group.
     let member_id = caller.as_ref().map(|caller| caller.member.clone());

@@ -1,6 +1,7 @@
 //! Deleting offsets of single partitions of a group.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use futures::FutureExt as _;
 use node_core::groups::{DeleteOffsets, GroupOutcome, GroupTable, MembersSeen};
@@ -10,6 +11,8 @@ use tokio::time::Instant;
 use super::check_count;
 use super::coordinator::{look, of_outcome, refused};
 use crate::limits;
+use crate::member::Member;
+use crate::service::access::{self, Operation};
 use crate::service::names::PartitionName;
 use crate::service::refusal::Refusal;
 use crate::service::{Asked, Door};
@@ -33,8 +36,14 @@ pub(crate) async fn forget(
     door: &Door,
     asked: Asked<Forget>,
 ) -> Result<BTreeSet<TopicName>, Refusal> {
-    let member = door.member()?;
-    let Forget { group, partitions } = asked?;
+    let (member, asked) = (door.member()?, asked?);
+    let (name, what) = (asked.group.clone(), "delete offsets");
+    door.act((Operation::Delete, access::group(&name)), what, forget_in(member, asked).boxed())
+        .await
+}
+
+async fn forget_in(member: Arc<Member>, asked: Forget) -> Result<BTreeSet<TopicName>, Refusal> {
+    let Forget { group, partitions } = asked;
     check_count(partitions.len())?;
     let deadline = Instant::now() + limits::CALL_WITHIN;
     loop {

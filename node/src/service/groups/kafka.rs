@@ -14,6 +14,7 @@ use super::coordinator::{look, of_outcome, refused};
 use crate::limits;
 use crate::member::Assignment;
 pub(crate) use crate::member::{KafkaSays, LedRoster};
+use crate::service::access::{self, Operation};
 use crate::service::refusal::Refusal;
 use crate::service::{Asked, Door};
 
@@ -32,6 +33,7 @@ pub(crate) async fn hear_kafka(door: &Door, asked: Asked<KafkaSays>) -> Result<K
     let heard = async {
         let member = door.member()?;
         let says = asked?;
+        door.allow_reading(&says.group, says.topics.iter().flatten())?;
         says.check().map_err(|error| Refusal::invalid(error.to_string()))?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
         if let Some(pattern) = says.pattern.as_ref().filter(|pattern| !pattern.is_empty()) {
@@ -44,7 +46,11 @@ pub(crate) async fn hear_kafka(door: &Door, asked: Asked<KafkaSays>) -> Result<K
         let GroupOutcome::Heard { .. } = outcome else { return Err(of_outcome(group, &outcome)) };
         let standing = member.standing(group, &says.member);
         let standing = standing.map_err(|failure| refused(&member, group, failure, deadline))?;
-        let standing = standing.ok_or_else(|| of_outcome(group, &GroupOutcome::UnknownMember))?;
+        let mut standing =
+            standing.ok_or_else(|| of_outcome(group, &GroupOutcome::UnknownMember))?;
+        // A pattern may match topics that the caller must not hear of.
+        let sees = door.sight()?;
+        standing.assigned.retain(|topic, _| sees(access::topic(topic)));
         Ok(told(&says, &standing))
     };
     door.unless_stopped(heard).await
@@ -80,6 +86,7 @@ pub(crate) async fn check_member(
     let checked = async {
         let member = door.member()?;
         let (group, id, epoch) = asked?;
+        door.allow(Operation::Describe, access::group(&group))?;
         let outcome = look(&member, &group, |table| {
             let roster = table.roster(&group)?;
             let Some((joined, found)) = roster.member(&id) else {
@@ -106,9 +113,12 @@ pub(crate) async fn describe_roster(
     let described = async {
         let member = door.member()?;
         let group = asked?;
+        door.allow(Operation::Describe, access::group(&group))?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
         let found = member.led_roster(&group, deadline).boxed().await;
-        found.map_err(|failure| refused(&member, &group, failure, deadline))
+        let found = found.map_err(|failure| refused(&member, &group, failure, deadline))?;
+        let sees = door.sight()?;
+        Ok(found.filter(|it| super::topics_of(&it.roster).all(|it| sees(access::topic(it)))))
     };
     door.unless_stopped(described).await
 }

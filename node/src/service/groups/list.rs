@@ -11,6 +11,7 @@ use super::coordinator::refused_by;
 use crate::limits;
 use crate::member::{CoordinatorFailure, Member};
 pub(crate) use crate::peer::{GroupNames, GroupsPage};
+use crate::service::access::{self, Operation};
 use crate::service::refusal::Refusal;
 use crate::service::{Asked, Door, route};
 
@@ -25,12 +26,15 @@ pub(crate) async fn list(door: &Door, asked: Asked<GroupsPage>) -> Result<GroupN
             return Err(Refusal::not_leader("the coordinators", None));
         }
         let page = asked?;
+        if let Some(topic) = &page.topic {
+            door.allow(Operation::Describe, access::topic(topic))?;
+        }
         let limit = limit_of(&page);
         let mut names: BTreeSet<String> = BTreeSet::new();
         let mut more = false;
         let mut of_topic = page.topic.is_some();
         for coordinator in coordinators(&page.coordinators, count) {
-            let found = names_of(door, &member, &page, coordinator, deadline).await?;
+            let found = visible_names(door, &member, &page, coordinator, deadline).await?;
             more |= found.more;
             of_topic &= found.of_topic;
             names.extend(found.names);
@@ -55,6 +59,26 @@ fn coordinators(named: &[GroupId], count: u32) -> impl Iterator<Item = GroupId> 
     let first = GroupId::COORDINATOR_FIRST.0;
     let all = (first..first.saturating_add(count)).map(GroupId);
     all.filter(|id| named.is_empty() || named.contains(id))
+}
+
+/// A whole page of one coordinator's groups, however many are hidden from the caller.
+async fn visible_names(
+    door: &Door,
+    member: &Member,
+    page: &GroupsPage,
+    coordinator: GroupId,
+    deadline: Instant,
+) -> Result<GroupNames, Refusal> {
+    let (mut next, mut names, sees) = (page.clone(), Vec::new(), door.sight()?);
+    loop {
+        let mut found = names_of(door, member, &next, coordinator, deadline).await?;
+        (next.after, next.limit) = (found.names.last().and_then(|it| it.parse().ok()), 0);
+        found.names.retain(|name| name.parse().is_ok_and(|name| sees(access::group(&name))));
+        names.append(&mut found.names);
+        if !found.more || next.after.is_none() || names.len() >= limit_of(page) {
+            return Ok(GroupNames { names, ..found });
+        }
+    }
 }
 
 /// Names of the groups of one coordinator: from this node's replica, else from another node's.

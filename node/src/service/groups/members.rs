@@ -51,7 +51,9 @@ pub(crate) struct Leave {
 
 /// Hears a member.
 pub(crate) async fn hear(door: &Door, asked: Asked<Hear>) -> Result<Heard, Refusal> {
-    door.unless_stopped(async { hear_in(&*door.member()?, asked?).await }).await
+    let (member, hear) = (door.member()?, asked?);
+    door.allow_reading(&hear.group, &hear.profile.topics)?;
+    door.unless_stopped(hear_in(&member, hear)).await
 }
 
 async fn hear_in(member: &Member, hear: Hear) -> Result<Heard, Refusal> {
@@ -122,6 +124,7 @@ pub(crate) async fn leave(door: &Door, asked: Asked<Leave>) -> Result<(), Refusa
         let member = door.member()?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
         let Leave { group, member: id, stays } = asked?;
+        door.allow_reading(&group, [])?;
         let time = EntryTime::from_ms(member.clock().now_ms());
         let leave = LeaveGroup { group: group.clone(), member: id, stays, time };
         let outcome = member.leave_group(leave, deadline).boxed().await;

@@ -16,6 +16,7 @@ mod lag;
 mod list;
 mod members;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
@@ -43,6 +44,8 @@ use super::names::{self, PartitionName};
 use super::refusal::Refusal;
 use super::{Asked, Door, deadline, route};
 use crate::limits;
+use crate::member::Member;
+use crate::service::access::{self, Operation};
 
 /// Offsets that a group commits together.
 #[derive(Debug)]
@@ -128,8 +131,22 @@ pub(crate) fn offset_commit(
 
 /// Commits all offsets or none.
 pub(crate) async fn commit(door: &Door, asked: Asked<Commit>) -> Result<(), Refusal> {
-    let member = door.member()?;
-    let Commit { group, offsets, committer, reset, within } = asked?;
+    let (member, asked) = (door.member()?, asked?);
+    door.allow_reading(&asked.group, asked.offsets.iter().map(|it| &it.topic))?;
+    if !asked.reset || asked.committer.is_some() {
+        return commit_in(member, asked).await;
+    }
+    let name = asked.group.clone();
+    door.act(
+        (Operation::Read, access::group(&name)),
+        "reset offsets",
+        commit_in(member, asked).boxed(),
+    )
+    .await
+}
+
+async fn commit_in(member: Arc<Member>, asked: Commit) -> Result<(), Refusal> {
+    let Commit { group, offsets, committer, reset, within } = asked;
     let time = EntryTime::from_ms(member.clock().now_ms());
     let commit = CommitOffsets { group: group.clone(), offsets, committer, reset, time };
     commit.check().map_err(|error| Refusal::invalid(format!("offsets: {error}")))?;
@@ -156,11 +173,13 @@ pub(crate) async fn fetch_offsets(
     let fetched = async {
         let member = door.member()?;
         let FetchOffsets { group, partitions } = asked?;
+        door.allow(Operation::Describe, access::group(&group))?;
         // BEFORE the offsets are looked at: they may be forgotten a moment later.
         let made_again = member.made_again(coordinator_of(&member, &group)?);
         let offsets = look(&member, &group, |table| offsets_of(table, &group, &partitions)).await?;
         let mut offsets = offsets.unwrap_or_default();
-        offsets.retain(|offset| !made_again.contains(&offset.topic));
+        let sees = door.sight()?;
+        offsets.retain(|it| !made_again.contains(&it.topic) && sees(access::topic(&it.topic)));
         Ok(offsets)
     };
     door.unless_stopped(fetched).await
@@ -171,20 +190,26 @@ pub(crate) async fn describe(door: &Door, asked: Asked<Describe>) -> Result<Desc
     let described = async {
         let member = door.member()?;
         let Describe { group, with_lag } = asked?;
+        door.allow(Operation::Describe, access::group(&group))?;
         let (offsets, roster, classic, shares) = look(&member, &group, |table| {
             let shares = with_lag.then(|| lag::shares(table, &group));
             let classic = table.classic(&group).cloned();
             (offsets_of(table, &group, &[]), table.roster(&group).cloned(), classic, shares)
         })
         .await?;
-        let offsets = offsets.ok_or_else(|| Refusal::unknown_group(group.as_str()))?;
+        let mut offsets = offsets.ok_or_else(|| Refusal::unknown_group(group.as_str()))?;
         let coordinator = coordinator_of(&member, &group)?;
         let leader = member.leader_of(coordinator);
         let leader = leader.and_then(|(place, _)| member.label_of(place.node));
-        let lags = match shares {
+        let mut lags = match shares {
             Some(shares) => lag::lags(&member, shares).boxed().await,
             None => Vec::new(),
         };
+        let sees = door.sight()?;
+        offsets.retain(|it| sees(access::topic(&it.topic)));
+        lags.retain(|it| sees(access::topic(&it.topic)));
+        let roster = roster.filter(|it| topics_of(it).all(|it| sees(access::topic(it))));
+        let classic = classic.filter(|it| it.subscribed().iter().all(|it| sees(access::topic(it))));
         Ok(Description { group, coordinator, leader, offsets, roster, classic, lags })
     };
     door.unless_stopped(described).await
@@ -192,14 +217,24 @@ pub(crate) async fn describe(door: &Door, asked: Asked<Describe>) -> Result<Desc
 
 /// Has a group's coordinator forget it.
 pub(crate) async fn delete(door: &Door, asked: Asked<GroupName>) -> Result<(), Refusal> {
-    let member = door.member()?;
-    let group = asked?;
+    let (member, asked) = (door.member()?, asked?);
+    let (name, what) = (asked.clone(), "delete");
+    door.act((Operation::Delete, access::group(&name)), what, delete_in(member, asked).boxed())
+        .await
+}
+
+async fn delete_in(member: Arc<Member>, group: GroupName) -> Result<(), Refusal> {
     let deadline = Instant::now() + limits::CALL_WITHIN;
     let outcome = member.delete_group(group.clone(), deadline).boxed().await;
     match outcome.map_err(|failure| refused(&member, &group, failure, deadline))? {
         GroupOutcome::Deleted => Ok(()),
         other => Err(of_outcome(&group, &other)),
     }
+}
+
+/// A roster is shown only with all of these: a member's pattern may match hidden topics.
+fn topics_of(roster: &Roster) -> impl Iterator<Item = &TopicName> {
+    roster.members().values().flat_map(|member| &member.profile.topics)
 }
 
 /// The offsets of a group for the partitions wanted, for none of them: for all. `None`: there is

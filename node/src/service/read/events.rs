@@ -11,6 +11,7 @@ use super::{Fetch, Level, Source, counted};
 use crate::limits;
 use crate::partition::FindQuery;
 pub(crate) use crate::partition::{Found, Picked, Selected};
+use crate::service::access::Meter;
 use crate::service::names::PartitionName;
 use crate::service::refusal::Refusal;
 use crate::service::{Asked, Door, route};
@@ -40,7 +41,7 @@ pub(crate) async fn select(
         let filter = door.filters.checked(filter).await?;
         let selected = source.partition.select(query, &filter, source.name.number).boxed().await;
         let selected = selected.map_err(|failure| source.refused(&failure))?;
-        source.count(query.level, selected.picking.bytes);
+        source.hand_out(door, query.level, selected.picking.bytes)?;
         Ok(selected)
     };
     counted(door, door.unless_stopped(selected).await)
@@ -49,7 +50,7 @@ pub(crate) async fn select(
 /// Finds events by their ids and links.
 pub(crate) async fn find(door: &Door, asked: Asked<Find>) -> Result<Found, Refusal> {
     let found = async {
-        let member = door.member()?;
+        door.member()?;
         let Find { partition, mut terms, offset, except, wait, level } = asked?;
         let (count, most) = (terms.len(), limits::FIND_TERMS_MAX);
         if count > most {
@@ -58,14 +59,15 @@ pub(crate) async fn find(door: &Door, asked: Asked<Find>) -> Result<Found, Refus
             )));
         }
         terms.sort_unstable();
+        door.pace(Meter::BytesOut, 0).await?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
-        let source = Source::open(member, partition, deadline).await?;
+        let source = Source::open(door, partition, deadline).await?;
         source.check_indexed(deadline).await?;
         let wait_until = Instant::now() + wait.min(limits::FETCH_WAIT_MAX);
         let query = FindQuery { terms, offset, except, wait_until, level, deadline };
         let found = source.partition.find(&query).boxed().await;
         let found = found.map_err(|failure| source.refused(&failure))?;
-        source.count(level, found.picking.bytes);
+        source.hand_out(door, level, found.picking.bytes)?;
         Ok(found)
     };
     counted(door, door.unless_stopped(found).await)

@@ -165,6 +165,13 @@ impl Refusal {
                 ErrorCode::InvalidConfig,
                 "checkpoint.bytes, checkpoint.ms and keys are fixed when the topic is made",
             ),
+            MetadataOutcome::UnknownUser => {
+                Self::invalid("there is no such user; see `quipu user ls`")
+            }
+            MetadataOutcome::AccessFull => Self::invalid(format!(
+                "a cluster has at most {} users, tokens, rules and quotas",
+                node_core::limits::ACCESS_ROWS_MAX
+            )),
             MetadataOutcome::NotBootstrapped => Self::not_leader("the metadata", None),
             MetadataOutcome::LevelTooLow { needed } => Self::level_too_low(needed),
             other => Self::internal(&format!("the metadata answered {other:?}")),

@@ -68,6 +68,8 @@ pub(crate) enum Detail {
     CommittedOffset(u64),
     /// That of the member that has the id.
     Generation(Generation),
+    /// What the caller has no permission for.
+    Denied(node_core::access::ResourceKind),
 }
 
 /// What a code says beside itself.
@@ -123,6 +125,8 @@ fn rule(code: ErrorCode) -> Rule {
         | ErrorCode::TooManyKeys
         | ErrorCode::NotInitialized
         | ErrorCode::AlreadyInitialized
+        | ErrorCode::Unauthenticated
+        | ErrorCode::PermissionDenied
         | ErrorCode::WrongCluster => rule(Definite, false),
         ErrorCode::NotLeader | ErrorCode::LeaderUnknown | ErrorCode::Stopping => {
             rule(Definite, true)

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 
 use super::{Made, Repeat, Topic, propose, served};
 use crate::limits;
+use crate::service::access::{self, Operation};
 use crate::service::refusal::Refusal;
 use crate::service::{Asked, Door, names, route};
 
@@ -39,6 +40,7 @@ pub(crate) async fn check_growth(
 ) -> Result<Growth, Refusal> {
     let member = door.member()?;
     let MorePartitions { topic: name, partitions } = asked?;
+    door.allow(Operation::Alter, access::topic(&name))?;
     let metadata = route::fresh_metadata(&member, Instant::now() + limits::CALL_WITHIN).await?;
     let topic = metadata.topics().get(&name);
     let topic = topic.ok_or_else(|| Refusal::unknown_topic(name.as_str()))?;
@@ -57,10 +59,14 @@ pub(crate) async fn grow(door: &Door, growth: Growth) -> Result<Topic, Refusal> 
     let deadline = Instant::now() + limits::CALL_WITHIN;
     let AddPartitions { name, id, partitions } = growth.add.clone();
     let command = MetadataCommand::AddPartitions(growth.add);
-    match propose(&member, command, Repeat::Harmless, deadline).await? {
-        MetadataOutcome::PartitionsAdded => {}
-        other => return Err(Refusal::of_outcome(other, name.as_str())),
-    }
+    let grown = async {
+        match propose(&member, command, Repeat::Harmless, deadline).await? {
+            MetadataOutcome::PartitionsAdded => Ok(()),
+            other => Err(Refusal::of_outcome(other, name.as_str())),
+        }
+    };
+    let what = format!("grow to {partitions} partitions");
+    door.act((Operation::Alter, access::topic(&name)), what, Box::pin(grown)).await?;
     let made = Made { id, partitions, what: "the creation of the partitions" };
     served(&member, &name, made, deadline).await
 }

@@ -30,6 +30,7 @@ impl Admin for Node {
             ..v1::NodeInfo::default()
         });
         answer(Ok(v1::DescribeClusterResponse {
+            window_bytes: None,
             cluster_id: if formed { self.cluster.id.to_owned() } else { String::new() },
             asked_node: self.id,
             nodes: nodes.collect(),

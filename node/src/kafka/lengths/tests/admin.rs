@@ -42,6 +42,6 @@ pub(super) fn example(key: ApiKey, version: i16) -> Bytes {
             encoded(&DescribeLogDirsRequest::default().with_topics(topics), version)
         }
         ApiKey::DescribeCluster => encoded(&DescribeClusterRequest::default(), version),
-        other => panic!("{other:?} is answered and has no example"),
+        other => access::example(other, version),
     }
 }

@@ -1,0 +1,107 @@
+//! How a client presents itself: TLS, its login, its name. And what they make of a connection.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use quipu_secure::{Credentials, Keyring, Secret, TlsFiles};
+use tonic::metadata::AsciiMetadataValue;
+use tonic::service::Interceptor;
+use tonic::{Request, Status};
+
+use crate::breaker::CircuitBreaker;
+use crate::config::{ClientConfig, Connector};
+use crate::error::ConnectError;
+
+/// For [`Client::connect_with`](crate::Client::connect_with). The default has no TLS and no login.
+#[derive(Debug, Clone, Default)]
+#[must_use]
+pub struct ConnectOptions {
+    authority: Option<PathBuf>,
+    own: Option<(PathBuf, PathBuf)>,
+    credentials: Option<Credentials>,
+    client_id: Option<String>,
+    pub(crate) breaker: CircuitBreaker,
+}
+
+/// The metadata of each call.
+#[derive(Debug, Clone)]
+pub(crate) struct Badge(Arc<[(&'static str, AsciiMetadataValue)]>);
+
+impl ConnectOptions {
+    /// Speaks TLS, and trusts the authorities in this PEM file. Files are read again when they
+    /// change.
+    pub fn tls(self, authority: impl Into<PathBuf>) -> Self {
+        Self { authority: Some(authority.into()), ..self }
+    }
+
+    /// Logs in by a certificate and its key, both in PEM files.
+    pub fn certificate(self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
+        Self { own: Some((certificate.into(), key.into())), ..self }
+    }
+
+    /// Logs in by a password.
+    pub fn password(self, user: impl Into<String>, password: impl Into<Secret>) -> Self {
+        Self { credentials: Some(Credentials::Password(user.into(), password.into())), ..self }
+    }
+
+    /// Logs in by a token.
+    pub fn token(self, token: impl Into<Secret>) -> Self {
+        Self { credentials: Some(Credentials::Token(token.into())), ..self }
+    }
+
+    /// Names the program, for quotas and the audit.
+    pub fn client_id(self, id: impl Into<String>) -> Self {
+        Self { client_id: Some(id.into()), ..self }
+    }
+
+    /// When to stop waiting for a node that never answers.
+    pub fn circuit_breaker(self, breaker: CircuitBreaker) -> Self {
+        Self { breaker, ..self }
+    }
+
+    /// A program's own connector may encrypt.
+    pub(crate) fn is_plain(&self, config: &ClientConfig) -> bool {
+        self.authority.is_none() && config.connector.is_none()
+    }
+
+    pub(crate) fn connector(&self, config: &ClientConfig) -> Result<Connector, ConnectError> {
+        let plain = config.connector.clone().unwrap_or_else(Connector::tcp);
+        let Some(authority) = self.authority.clone() else {
+            return match self.own.is_some() || self.credentials.is_some() && self.is_plain(config) {
+                true => Err(ConnectError::InvalidConfig("a login needs TLS".to_owned())),
+                false => Ok(plain),
+            };
+        };
+        let keyring = Keyring::open(TlsFiles { authority, own: self.own.clone() });
+        let keyring = Arc::new(keyring.map_err(|it| ConnectError::InvalidConfig(it.to_string()))?);
+        Ok(Connector::new(move |uri| {
+            let (opening, keyring) = (plain.connect(uri.clone()), keyring.clone());
+            async move {
+                let (socket, host) = (opening.await?.into_inner(), uri.host().unwrap_or_default());
+                Ok(keyring.connect(socket, host).await?.0)
+            }
+        }))
+    }
+
+    pub(crate) fn badge(&self) -> Result<Badge, ConnectError> {
+        let login = self.credentials.as_ref().map(Credentials::to_header);
+        let login = login.as_ref().map(|it| ("authorization", it.expose()));
+        let id = self.client_id.as_deref().map(|id| (quipu_proto::CLIENT_ID, id));
+        let pairs = login.into_iter().chain(id).map(|(name, text)| {
+            let wrong = |_| ConnectError::InvalidConfig(format!("{name}: has a control character"));
+            let mut value: AsciiMetadataValue = text.parse().map_err(wrong)?;
+            value.set_sensitive(name != quipu_proto::CLIENT_ID);
+            Ok((name, value))
+        });
+        pairs.collect::<Result<_, _>>().map(Badge)
+    }
+}
+
+impl Interceptor for Badge {
+    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        for (name, value) in &*self.0 {
+            request.metadata_mut().insert(*name, value.clone());
+        }
+        Ok(request)
+    }
+}

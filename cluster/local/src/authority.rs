@@ -1,0 +1,116 @@
+//! A small authority in a folder, for local clusters and for teams without one of their own.
+//!
+//! Each certificate is `NAME.pem`, and its key is `NAME.key`. The authority's name is `authority`.
+
+use std::fs;
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context as _, ensure};
+use quipu_client::ConnectOptions;
+use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose};
+
+const OWN: &str = "authority";
+const OWN_DAYS: u32 = 3_650;
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Its folder.
+#[derive(Debug, Clone)]
+pub struct Authority(pub PathBuf);
+
+impl Authority {
+    /// The file that nodes and clients trust.
+    #[must_use]
+    pub fn file(&self) -> PathBuf {
+        self.files_of(OWN).0
+    }
+
+    /// The files of a certificate and its key.
+    #[must_use]
+    pub fn files_of(&self, name: &str) -> (PathBuf, PathBuf) {
+        (self.0.join(format!("{name}.pem")), self.0.join(format!("{name}.key")))
+    }
+
+    /// For a client that logs in by one of its certificates.
+    pub fn login_of(&self, name: &str) -> ConnectOptions {
+        let (certificate, key) = self.files_of(name);
+        ConnectOptions::default().tls(self.file()).certificate(certificate, key)
+    }
+
+    /// Makes or replaces the certificate of a node at `hosts`, or without any that of a user. Makes
+    /// the authority first if there is none.
+    ///
+    /// # Errors
+    /// If the files can't be written.
+    pub fn issue(&self, name: &str, hosts: &[String], days: u32) -> anyhow::Result<()> {
+        ensure!(
+            !name.is_empty() && name != OWN && !name.contains('/'),
+            "{name:?} can't name a certificate"
+        );
+        let mut params = params(name, hosts, days)?;
+        params.use_authority_key_identifier_extension = true;
+        params.extended_key_usages = vec![ClientAuth];
+        if !hosts.is_empty() {
+            params.distinguished_name.push(DnType::OrganizationalUnitName, "quipu-nodes");
+            params.extended_key_usages.push(ServerAuth);
+        }
+        let key = KeyPair::generate()?;
+        self.keep(name, &params.signed_by(&key, &self.issuer()?)?, &key)
+    }
+
+    fn issuer(&self) -> anyhow::Result<Issuer<'static, KeyPair>> {
+        let mut params = params("Quipu local authority", &[], OWN_DAYS)?;
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+        let (certificate, path) = self.files_of(OWN);
+        if !certificate.exists() && !path.exists() {
+            let key = KeyPair::generate()?;
+            self.keep(OWN, &params.self_signed(&key)?, &key)?;
+        }
+        let key = || anyhow::Ok(KeyPair::from_pem(&fs::read_to_string(&path)?)?);
+        Ok(Issuer::new(params, key().with_context(|| format!("can't read {}", path.display()))?))
+    }
+
+    fn keep(
+        &self,
+        name: &str,
+        certificate: &rcgen::Certificate,
+        key: &KeyPair,
+    ) -> anyhow::Result<()> {
+        let files = self.files_of(name);
+        write_secret(&files.1, &key.serialize_pem())?;
+        write(&files.0, &certificate.pem(), 0o644)
+    }
+}
+
+/// Replaces a file in one step by one that only its owner can read.
+///
+/// # Errors
+/// If it can't be written.
+pub fn write_secret(path: &Path, text: &str) -> anyhow::Result<()> {
+    write(path, text, 0o600)
+}
+
+fn write(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
+    let draft = path.with_added_extension(std::process::id().to_string());
+    let written = || {
+        path.parent().map_or(Ok(()), fs::create_dir_all)?;
+        let mut file = fs::File::options().write(true).create_new(true).mode(mode).open(&draft)?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        fs::rename(&draft, path)
+    };
+    written().with_context(|| format!("can't write {}", path.display()))
+}
+
+fn params(name: &str, hosts: &[String], days: u32) -> anyhow::Result<CertificateParams> {
+    let mut params = CertificateParams::new(hosts)?;
+    params.distinguished_name.push(DnType::CommonName, name);
+    let now = rcgen::date_time_ymd(1970, 1, 1) + SystemTime::UNIX_EPOCH.elapsed()?;
+    // From yesterday, for clocks that are behind.
+    (params.not_before, params.not_after) = (now - DAY, now + DAY * days.min(OWN_DAYS));
+    Ok(params)
+}

@@ -1,0 +1,168 @@
+//! Logins, and the commands about them. No secret is ever an argument: other users can see those.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use serde::{Deserialize, Serialize};
+
+use super::values;
+
+const HEADING: &str = "Login options";
+
+/// How a command logs in. A context stores the same.
+#[derive(Debug, Clone, Default, Args, Serialize, Deserialize)]
+pub(crate) struct LoginArgs {
+    /// Use TLS, and trust the authorities in this PEM file [default: those of the local cluster,
+    /// or for a login those of the system]
+    #[arg(long, global = true, env = "QUIPU_TLS_AUTHORITY", hide_env_values = true)]
+    #[arg(value_name = "FILE", help_heading = HEADING, hide_short_help = true)]
+    pub(crate) tls_authority: Option<PathBuf>,
+    /// Log in by this certificate
+    #[arg(long, global = true, value_name = "FILE", help_heading = HEADING, hide_short_help = true)]
+    pub(crate) tls_certificate: Option<PathBuf>,
+    /// Its key [default: the same path, ending in .key]
+    #[arg(long, global = true, value_name = "FILE", help_heading = HEADING, hide_short_help = true)]
+    pub(crate) tls_key: Option<PathBuf>,
+    /// Log in by this user's password, from --password-file, $QUIPU_PASSWORD or a prompt
+    #[arg(long, global = true, env = "QUIPU_USER", hide_env_values = true)]
+    #[arg(value_name = "NAME", help_heading = HEADING, hide_short_help = true)]
+    pub(crate) user: Option<String>,
+    /// File with that password
+    #[arg(long, global = true, value_name = "FILE", help_heading = HEADING, hide_short_help = true)]
+    pub(crate) password_file: Option<PathBuf>,
+    /// Log in by the token in this file [default: $QUIPU_TOKEN]
+    #[arg(long, global = true, value_name = "FILE", help_heading = HEADING, hide_short_help = true)]
+    pub(crate) token_file: Option<PathBuf>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ContextCommand {
+    /// Store --nodes and the login options under a name, for --context
+    Add {
+        /// Name of the context
+        name: String,
+    },
+    /// List the contexts
+    Ls,
+    /// Delete a context, and the secret that it has stored
+    Rm {
+        /// Name of the context
+        name: String,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum UserCommand {
+    /// Add a user, or give one a new password
+    Add {
+        /// Name of the user
+        name: String,
+        /// File with the password [default: $QUIPU_NEW_PASSWORD, or a prompt]
+        #[arg(long, value_name = "FILE")]
+        new_password_file: Option<PathBuf>,
+        /// The user has only tokens or certificates
+        #[arg(long, conflicts_with = "new_password_file")]
+        no_password: bool,
+    },
+    /// List the users
+    Ls,
+    /// Remove a user with its tokens, rules and quota
+    Rm {
+        /// Name of the user
+        name: String,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum TokenCommand {
+    /// Make a token for a user, and print it this one time
+    Add {
+        /// Name of the user
+        name: String,
+        /// Days until it ends
+        #[arg(long, default_value_t = 90, value_parser = clap::value_parser!(u32).range(1..=3_650))]
+        days: u32,
+    },
+    /// List the tokens
+    Ls,
+    /// Revoke a token
+    Rm {
+        /// As `quipu token ls` shows it
+        id: String,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum AclCommand {
+    /// List the rules
+    Ls {
+        /// Only those for this user
+        name: Option<String>,
+    },
+    /// Add rules
+    Add(RuleArgs),
+    /// Remove rules, written as they were added
+    Rm(RuleArgs),
+    /// Say whether a user may do something, and by which rule; exit with 1 if not
+    Why(RuleArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RuleArgs {
+    /// Name of a user, or * for all
+    #[arg(value_name = "USER")]
+    pub(crate) name: String,
+    /// A role: producer, consumer, operator or admin. Or read, write, create, delete, alter,
+    /// describe, describe-configs, alter-configs, cluster-action or all
+    pub(crate) operation: String,
+    /// topic:NAME, group:NAME or cluster; a name that ends with * is a prefix
+    #[arg(value_name = "RESOURCE")]
+    pub(crate) resources: Vec<String>,
+    /// The rule denies, which wins over all that allow
+    #[arg(long)]
+    pub(crate) deny: bool,
+    /// Only from this IP address
+    #[arg(long, value_name = "ADDRESS")]
+    pub(crate) host: Option<std::net::IpAddr>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum QuotaCommand {
+    /// Set a quota, for all nodes together; what is not named has no limit
+    #[command(group(clap::ArgGroup::new("limit").required(true).multiple(true)))]
+    Set {
+        /// user:NAME, client:ID or default
+        holder: String,
+        /// Appended in a second, such as 10MiB
+        #[arg(long, group = "limit", value_name = "BYTES", value_parser = values::bytes)]
+        bytes_in: Option<u32>,
+        /// Read in a second
+        #[arg(long, group = "limit", value_name = "BYTES", value_parser = values::bytes)]
+        bytes_out: Option<u32>,
+        /// Requests in a second
+        #[arg(long, group = "limit", value_name = "N")]
+        requests: Option<u32>,
+    },
+    /// List the quotas
+    Ls,
+    /// Remove a quota
+    Rm {
+        /// user:NAME, client:ID or default
+        holder: String,
+    },
+}
+
+/// Make a certificate for a node or a user, and an authority if there is none
+#[derive(Debug, Args)]
+pub(crate) struct CertificateArgs {
+    /// Folder of the authority; it gets NAME.pem and NAME.key
+    pub(crate) folder: PathBuf,
+    /// Name of the node or the user
+    pub(crate) name: String,
+    /// It is for a node with these host names or addresses, and may do everything
+    #[arg(long, value_delimiter = ',', value_name = "HOST")]
+    pub(crate) node_at: Vec<String>,
+    /// Days until it ends
+    #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3_650))]
+    pub(crate) days: u32,
+}

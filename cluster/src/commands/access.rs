@@ -1,0 +1,223 @@
+//! `quipu user`, `token`, `acl`, `quota` and `certificate`.
+//!
+//! Removing what is not there is an error: a typing mistake must not look like a revocation.
+
+use std::time::Duration;
+
+use anyhow::ensure;
+use local_nodes::authority::Authority;
+use quipu_client::access::{Changes, NewUser, Quota, Role, Rule, Token, allow};
+use serde_json::{Map, Value, json};
+
+use super::{connect, is_json};
+use crate::args::{
+    AclCommand, CertificateArgs, GlobalArgs, QuotaCommand, RuleArgs, TokenCommand, UserCommand,
+};
+use crate::failure::{Failure, usage};
+use crate::login;
+use crate::output::table::{Column, NONE, table};
+use crate::output::{note, print, print_json, print_line};
+
+pub(super) async fn user(global: &GlobalArgs, command: UserCommand) -> anyhow::Result<()> {
+    let access = connect(global).await?.access();
+    let users = access.tables().await?.users;
+    match command {
+        UserCommand::Ls => list(
+            global,
+            ["user", "passwords"],
+            users.iter().map(|it| [json!(it.name), json!(it.mechanisms)]),
+        ),
+        UserCommand::Add { name, new_password_file, no_password } => {
+            let is_new = users.iter().all(|it| it.name != name);
+            ensure!(is_new || !no_password, "there is a user {name} already");
+            let mut user = NewUser { name: name.clone(), password: String::new() };
+            if !no_password {
+                user.password =
+                    login::new_password(new_password_file.as_deref()).await?.expose().into();
+            }
+            access.change(Changes { set_users: vec![user], ..Changes::default() }).await?;
+            done(
+                global,
+                &format!(
+                    "{} user {name}",
+                    if is_new { "added" } else { "changed the password of" }
+                ),
+            )
+        }
+        UserCommand::Rm { name } => {
+            ensure!(users.iter().any(|it| it.name == name), "there is no user {name}");
+            access
+                .change(Changes { remove_users: vec![name.clone()], ..Changes::default() })
+                .await?;
+            done(global, &format!("removed user {name}"))
+        }
+    }
+}
+
+pub(super) async fn token(global: &GlobalArgs, command: TokenCommand) -> anyhow::Result<()> {
+    let access = connect(global).await?.access();
+    match command {
+        TokenCommand::Ls => {
+            let row = |it: &Token| [json!(it.id), json!(it.user), json!(end_of(it))];
+            list(global, ["id", "user", "ends"], access.tables().await?.tokens.iter().map(row))
+        }
+        TokenCommand::Add { name, days } => {
+            let (token, secret) =
+                access.create_token(&name, Duration::from_hours(24) * days).await?;
+            let (id, ends) = (&token.id, end_of(&token));
+            if is_json(global) {
+                return print_json(
+                    &json!({ "id": id, "user": name, "ends": ends, "token": secret.expose() }),
+                );
+            }
+            note(&format!("token {id} ends at {ends}; it is shown only this once"));
+            print_line(secret.expose())
+        }
+        TokenCommand::Rm { id } => {
+            let is_there = access.tables().await?.tokens.iter().any(|it| it.id == id);
+            ensure!(is_there, "no token has this id; see `quipu token ls`");
+            access
+                .change(Changes { remove_tokens: vec![id.clone()], ..Changes::default() })
+                .await?;
+            done(global, &format!("revoked token {id}"))
+        }
+    }
+}
+
+pub(super) async fn acl(global: &GlobalArgs, command: AclCommand) -> anyhow::Result<()> {
+    let access = connect(global).await?.access();
+    let mut shown;
+    match command {
+        AclCommand::Ls { name } => {
+            shown = access.tables().await?.rules;
+            shown.retain(|it| name.as_ref().is_none_or(|name| [name, "*"].contains(&&*it.user)));
+        }
+        AclCommand::Add(args) => {
+            shown = rules(&args)?;
+            access.change(Changes { add_rules: shown.clone(), ..Changes::default() }).await?;
+        }
+        AclCommand::Rm(args) => {
+            let (there, named) = (access.tables().await?.rules, rules(&args)?);
+            let count = named.iter().filter(|it| there.contains(it)).count();
+            ensure!(count > 0, "there is no such rule; see `quipu acl ls`");
+            let what = format!("removed {count} of {} rules", named.len());
+            access.change(Changes { remove_rules: named, ..Changes::default() }).await?;
+            return done(global, &what);
+        }
+        AclCommand::Why(args) => {
+            let (mut rows, mut all) = (Vec::new(), true);
+            for rule in rules(&args)? {
+                let it = access.explain(rule.clone()).await?;
+                rows.push([
+                    json!(rule.operation),
+                    json!(rule.resource),
+                    json!(it.allowed),
+                    json!(it.reason),
+                ]);
+                all &= it.allowed;
+            }
+            list(global, ["operation", "resource", "allowed", "why"], rows)?;
+            return if all { Ok(()) } else { Err(Failure::Reported.into()) };
+        }
+    }
+    let row = |it: &Rule| {
+        [if it.deny { "deny" } else { "allow" }, &it.user, &it.operation, &it.resource, &it.host]
+            .map(Value::from)
+    };
+    list(global, ["effect", "user", "operation", "resource", "host"], shown.iter().map(row))
+}
+
+pub(super) async fn quota(global: &GlobalArgs, command: QuotaCommand) -> anyhow::Result<()> {
+    let access = connect(global).await?.access();
+    let quotas = access.tables().await?.quotas;
+    let (verb, holder, limits) = match command {
+        QuotaCommand::Ls => {
+            let limit = |it: u64| json!((it > 0).then_some(it));
+            let row = |it: &Quota| {
+                [json!(it.holder), limit(it.bytes_in), limit(it.bytes_out), limit(it.requests)]
+            };
+            return list(
+                global,
+                ["holder", "bytes_in", "bytes_out", "requests"],
+                quotas.iter().map(row),
+            );
+        }
+        QuotaCommand::Set { holder, bytes_in, bytes_out, requests } => {
+            ("set", holder, [bytes_in, bytes_out, requests])
+        }
+        QuotaCommand::Rm { holder } => {
+            ensure!(quotas.iter().any(|it| it.holder == holder), "{holder} has no quota");
+            ("removed", holder, [None; 3])
+        }
+    };
+    if limits.contains(&Some(0)) {
+        return usage("a limit is at least 1; a rule with --deny allows nothing at all");
+    }
+    let [bytes_in, bytes_out, requests] = limits.map(|it| it.map_or(0, u64::from));
+    let set_quotas = vec![Quota { holder: holder.clone(), bytes_in, bytes_out, requests }];
+    access.change(Changes { set_quotas, ..Changes::default() }).await?;
+    done(global, &format!("{verb} the quota of {holder}"))
+}
+
+pub(super) fn certificate(global: &GlobalArgs, args: CertificateArgs) -> anyhow::Result<()> {
+    let authority = Authority(args.folder);
+    authority.issue(&args.name, &args.node_at, args.days)?;
+    let (certificate, key) = authority.files_of(&args.name);
+    list(
+        global,
+        ["authority", "certificate", "key"],
+        [[authority.file(), certificate, key].map(|it| json!(it.to_string_lossy()))],
+    )
+}
+
+fn rules(args: &RuleArgs) -> anyhow::Result<Vec<Rule>> {
+    let (user, on) = (&args.name, Vec::from_iter(args.resources.iter().map(String::as_str)));
+    let rules = match (&*args.operation.to_lowercase(), on.is_empty()) {
+        ("admin", true) => Role::Admin.rules(user, &[]),
+        ("operator", true) => Role::Operator.rules(user, &[]),
+        ("admin" | "operator", _) => {
+            return usage("this role is for the whole cluster; name no resource");
+        }
+        (_, true) => return usage("name a resource, such as topic:orders or group:billing"),
+        ("producer", _) => Role::Producer.rules(user, &on),
+        ("consumer", _) => Role::Consumer.rules(user, &on),
+        (operation, _) => on.iter().map(|resource| allow(user, operation, resource)).collect(),
+    };
+    let host = args.host.map_or_else(|| "*".to_owned(), |it| it.to_canonical().to_string());
+    Ok(rules.into_iter().map(|it| Rule { deny: args.deny, host: host.clone(), ..it }).collect())
+}
+
+fn end_of(token: &Token) -> String {
+    let end = jiff::Timestamp::from_second((token.ends_ms / 1_000).cast_signed());
+    end.unwrap_or(jiff::Timestamp::MAX).to_string()
+}
+
+pub(super) fn done(global: &GlobalArgs, what: &str) -> anyhow::Result<()> {
+    if is_json(global) { print_json(&json!({ "done": what })) } else { print_line(what) }
+}
+
+/// Prints a table, or an object for each row.
+pub(super) fn list<const N: usize>(
+    global: &GlobalArgs,
+    names: [&'static str; N],
+    rows: impl IntoIterator<Item = [Value; N]>,
+) -> anyhow::Result<()> {
+    let mut rows = rows.into_iter();
+    if is_json(global) {
+        return rows.try_for_each(|row| {
+            print_json(&Map::from_iter(names.map(String::from).into_iter().zip(row)))
+        });
+    }
+    print(
+        table(&names.map(Column::Text), rows.map(|row| row.iter().map(cell).collect())).as_bytes(),
+    )
+}
+
+fn cell(value: &Value) -> String {
+    match value {
+        Value::String(text) => text.clone(),
+        Value::Array(all) if !all.is_empty() => Vec::from_iter(all.iter().map(cell)).join(","),
+        Value::Array(_) | Value::Null => NONE.to_owned(),
+        other => other.to_string(),
+    }
+}

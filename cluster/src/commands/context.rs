@@ -1,0 +1,108 @@
+//! `quipu context`: the nodes of a cluster and a login, under a name.
+
+use std::path::{PathBuf, absolute};
+use std::{env, fs};
+
+use anyhow::Context as _;
+use local_nodes::authority::write_secret;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::access::{done, list};
+use crate::args::{ContextCommand, GlobalArgs, LoginArgs};
+use crate::failure::usage;
+use crate::input::text_file;
+use crate::login;
+
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    nodes: Vec<String>,
+    #[serde(flatten)]
+    login: LoginArgs,
+}
+
+pub(super) async fn run(global: &GlobalArgs, command: ContextCommand) -> anyhow::Result<()> {
+    match command {
+        ContextCommand::Add { name } => add(global, &name).await,
+        ContextCommand::Rm { name } => {
+            fs::remove_file(file(&name, "json")?).with_context(|| unknown(&name))?;
+            // Not every context has one.
+            drop(fs::remove_file(file(&name, "secret")?));
+            done(global, &format!("removed context {name}"))
+        }
+        ContextCommand::Ls => {
+            let files = fs::read_dir(folder()?).into_iter().flatten().flatten();
+            let names = files
+                .filter_map(|it| Some(it.file_name().to_str()?.strip_suffix(".json")?.to_owned()));
+            let mut rows = Vec::new();
+            for name in std::collections::BTreeSet::from_iter(names) {
+                let Stored { nodes, login } = load(&name).await?;
+                rows.push([json!(name), json!(nodes), json!(login.user)]);
+            }
+            list(global, ["context", "nodes", "user"], rows)
+        }
+    }
+}
+
+/// Fills in from `--context` what the command line does not say. Its login goes only to its own
+/// nodes.
+pub(super) async fn apply(global: &mut GlobalArgs) -> anyhow::Result<()> {
+    let Some(name) = &global.context else { return Ok(()) };
+    let Stored { nodes, mut login } = load(name).await?;
+    if global.dir.is_some() || !global.nodes.iter().all(|node| nodes.contains(node)) {
+        return usage(format!(
+            "context {name} has its own nodes; leave out --dir, --nodes and QUIPU_NODES"
+        ));
+    }
+    let own = &mut global.login;
+    let tls_authority = own.tls_authority.take().or(login.tls_authority.take());
+    if own.user.is_none() && own.token_file.is_none() && own.tls_certificate.is_none() {
+        *own = login;
+    }
+    (own.tls_authority, global.nodes) = (tls_authority, nodes);
+    Ok(())
+}
+
+async fn add(global: &GlobalArgs, name: &str) -> anyhow::Result<()> {
+    if global.nodes.is_empty() {
+        return usage("a context needs --nodes");
+    }
+    let (mut login, kept) = (global.login.clone(), file(name, "secret")?);
+    let secret = login::secret(&login).await?;
+    let LoginArgs { tls_authority, tls_certificate, tls_key, user, password_file, token_file } =
+        &mut login;
+    let source = if user.is_some() { password_file } else { token_file };
+    if let Some(secret) = secret.filter(|_| !source.as_ref().is_some_and(|it| it.is_file())) {
+        write_secret(source.insert(kept), secret.expose())?;
+    }
+    for path in [tls_authority, tls_certificate, tls_key, source].into_iter().flatten() {
+        *path = absolute(&*path)?;
+    }
+    let stored = Stored { nodes: global.nodes.clone(), login };
+    write_secret(&file(name, "json")?, &serde_json::to_string_pretty(&stored)?)?;
+    done(global, &format!("stored context {name}; use it with --context or QUIPU_CONTEXT"))
+}
+
+async fn load(name: &str) -> anyhow::Result<Stored> {
+    let path = file(name, "json")?;
+    anyhow::ensure!(path.exists(), unknown(name));
+    serde_json::from_str(&text_file::read(&path).await?)
+        .with_context(|| format!("{} is damaged", path.display()))
+}
+
+fn unknown(name: &str) -> String {
+    format!("there is no context {name}; see `quipu context ls`")
+}
+
+fn file(name: &str, ending: &str) -> anyhow::Result<PathBuf> {
+    if name.is_empty() || !name.chars().all(|it| it.is_alphanumeric() || "-_.".contains(it)) {
+        return usage("the name of a context has only letters, digits, -, _ and .");
+    }
+    Ok(folder()?.join(format!("{name}.{ending}")))
+}
+
+fn folder() -> anyhow::Result<PathBuf> {
+    let named = env::var_os("XDG_CONFIG_HOME").filter(|it| !it.is_empty()).map(PathBuf::from);
+    let config = named.or_else(|| Some(env::home_dir()?.join(".config")));
+    Ok(config.context("there is no home folder; set XDG_CONFIG_HOME")?.join("quipu/contexts"))
+}

@@ -1,0 +1,93 @@
+//! How a command logs in: from its options, to those of the client library.
+
+use std::io::IsTerminal as _;
+use std::path::Path;
+
+use anyhow::{Context as _, ensure};
+use quipu_client::{ConnectOptions, Secret};
+use tokio::sync::OnceCell;
+
+use crate::args::{GlobalArgs, LoginArgs};
+use crate::failure::usage;
+use crate::input::text_file;
+use crate::local::layout::{ClusterDir, DIR_DEFAULT};
+
+/// Where Debian, Red Hat and others keep the public authorities.
+const OF_THE_SYSTEM: [&str; 3] =
+    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
+
+/// Without any login, the owner of a local cluster uses its nodes' certificate.
+pub(crate) async fn options(global: &GlobalArgs) -> anyhow::Result<ConnectOptions> {
+    let (login, secret) = (&global.login, secret(&global.login).await?);
+    let dir = ClusterDir::new(global.dir.clone().unwrap_or_else(|| DIR_DEFAULT.into()));
+    let local = dir.authority().filter(|_| global.nodes.is_empty());
+    let has_login = secret.is_some() || login.tls_certificate.is_some();
+    let of_system = OF_THE_SYSTEM.into_iter().find(|it| has_login && Path::new(it).exists());
+    let mut options = match (&login.tls_authority, local, of_system) {
+        (Some(file), ..) => ConnectOptions::default().tls(file),
+        (_, Some(local), _) if has_login => ConnectOptions::default().tls(local.file()),
+        (_, Some(_), _) => dir.login(),
+        (.., Some(file)) => ConnectOptions::default().tls(file),
+        _ if has_login => return usage("a login needs TLS; give --tls-authority"),
+        _ => ConnectOptions::default(),
+    };
+    if let Some(certificate) = &login.tls_certificate {
+        let key = login.tls_key.clone().unwrap_or_else(|| certificate.with_extension("key"));
+        options = options.certificate(certificate, key);
+    }
+    Ok(match (&login.user, secret) {
+        (Some(user), Some(password)) => options.password(user, password),
+        (None, Some(token)) => options.token(token),
+        (_, None) => options,
+    }
+    .client_id("quipu"))
+}
+
+/// The password where there is a user, else the token. It is read once: it may come from a pipe.
+pub(crate) async fn secret(login: &LoginArgs) -> anyhow::Result<Option<Secret>> {
+    static READ: OnceCell<Option<Secret>> = OnceCell::const_new();
+    let read = async || match (&login.user, &login.password_file, &login.token_file) {
+        (Some(_), _, Some(_)) => usage("give --user or --token-file, not both"),
+        (None, Some(_), _) => usage("--password-file needs --user"),
+        (None, _, None) if login.tls_certificate.is_some() => Ok(None),
+        (None, _, file) => given(file.as_deref(), "QUIPU_TOKEN").await,
+        (Some(user), file, _) => match given(file.as_deref(), "QUIPU_PASSWORD").await? {
+            None => prompt(&format!("Password of {user}"), "--password-file or QUIPU_PASSWORD")
+                .map(Some),
+            given => Ok(given),
+        },
+    };
+    READ.get_or_try_init(read).await.cloned()
+}
+
+/// A password for a user that is added.
+pub(crate) async fn new_password(file: Option<&Path>) -> anyhow::Result<Secret> {
+    if let Some(given) = given(file, "QUIPU_NEW_PASSWORD").await? {
+        return Ok(given);
+    }
+    let ask = |what| prompt(what, "--new-password-file, QUIPU_NEW_PASSWORD or --no-password");
+    let password = ask("New password")?;
+    ensure!(password == ask("The same again")?, "the two passwords differ");
+    Ok(password)
+}
+
+async fn given(file: Option<&Path>, variable: &str) -> anyhow::Result<Option<Secret>> {
+    let Some(file) = file else {
+        return Ok(std::env::var(variable).ok().filter(|it| !it.is_empty()).map(Secret::from));
+    };
+    let text = text_file::read(file).await?;
+    match Vec::from_iter(text.split(['\r', '\n']).filter(|line| !line.trim().is_empty()))[..] {
+        [line] => Ok(Some(line.into())),
+        _ => usage(format!("{} must have one line, with the secret", file.display())),
+    }
+}
+
+fn prompt(what: &str, instead: &str) -> anyhow::Result<Secret> {
+    if !std::io::stderr().is_terminal() {
+        return usage(format!("there is no terminal to ask for a password; use {instead}"));
+    }
+    let typed =
+        rpassword::prompt_password(format!("{what}: ")).context("can't read the password")?;
+    ensure!(!typed.is_empty(), "the password is empty");
+    Ok(typed.into())
+}

@@ -1,0 +1,117 @@
+//! What each call by gRPC needs. A new call fails here until it has a row.
+
+use prost::Message as _;
+use quipu_client::NewTopic;
+
+use crate::nodes::{Cluster, add_user, rules};
+use crate::wire::check_needs;
+
+/// Calls; a request that each takes, as [`encoded`] reads it; and what they need.
+const TABLE: &[(&str, &str, &str)] = &[
+    ("DescribeCluster NewProducer ListTopics ListGroups", "", ""),
+    ("Append", "1=t", "write topic:t"),
+    ("AppendStream", "2{ 1=t }", "write topic:t"),
+    ("Fetch Follow Find", "1=t", "read topic:t"),
+    ("ReadKey", "1=t 3=k", "read topic:t"),
+    ("ReadStream", "2{ 1=t }", "read topic:t"),
+    ("Select FollowSelected", "1{ 1=t } 2=true", "read topic:t"),
+    ("ListOffsets", "1=t 3=1", "describe topic:t"),
+    ("DescribeTopic", "1=t", "describe topic:t"),
+    ("CreateTopic", "1=t 2=1", "create topic:t"),
+    ("AlterTopic", "1=t 2{ 1=retention.ms 2=7d }", "alter-configs topic:t"),
+    ("AddPartitions", "1=t 2=2", "alter topic:t"),
+    ("DeleteTopic TrimPartition", "1=t", "delete topic:t"),
+    ("GroupHeartbeat", "1=g 2=m 8=t", "read group:g, read topic:t"),
+    ("CommitOffsets", "1=g 2{ 1=t }", "read group:g, read topic:t"),
+    ("FetchOffsets DescribeGroup", "1=g", "describe group:g"),
+    ("DeleteGroup", "1=g", "delete group:g"),
+    ("Health InspectNode DescribeFeatures DescribeNodes", "", "describe cluster"),
+    ("PlanRebalance DescribeReplica DescribeAccess", "", "describe cluster"),
+    ("Explain", "1{ 1=bob 2=all 3=cluster }", "describe cluster"),
+    ("InitCluster FinalizeLevel PlaceReplicas MoveLeader", "", "cluster-action cluster"),
+    ("DrainNode ResumeNode RemoveNode CancelRemoval", "1=99", "cluster-action cluster"),
+    ("ChangeAccess CreateToken", "", "alter cluster"),
+];
+
+/// Fields by their numbers, each with a small number, a text, or other fields.
+fn encoded(words: &mut std::str::SplitWhitespace<'_>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    while let Some((field, value)) = words.next().and_then(|it| it.split_once(['=', '{'])) {
+        let field = field.parse().unwrap();
+        match value.parse() {
+            Ok(number) => prost::encoding::uint32::encode(field, &number, &mut bytes),
+            _ if value.is_empty() => {
+                prost::encoding::bytes::encode(field, &encoded(words), &mut bytes)
+            }
+            _ => prost::encoding::string::encode(field, &value.to_owned(), &mut bytes),
+        }
+    }
+    bytes
+}
+
+async fn ask(cluster: &Cluster, user: Option<&str>, path: &str, request: &str) -> String {
+    cluster.grpc(user, path, encoded(&mut request.split_whitespace())).await
+}
+
+#[tokio::test]
+async fn every_call_needs_what_was_decided_for_it() {
+    let (cluster, owner) = Cluster::start(1, "closed", &[]).await;
+    owner.admin().create_topic(NewTopic::new("t", 1)).await.unwrap();
+    add_user(&owner, "root", rules("root", "all cluster, all topic:*, all group:*")).await;
+    for file in prost_types::FileDescriptorSet::decode(quipu_proto::DESCRIPTORS).unwrap().file {
+        for (service, call) in file
+            .service
+            .iter()
+            .flat_map(|of| of.method.iter().map(move |it| (of.name(), it.name())))
+        {
+            let path = &format!("/{}.{service}/{call}", file.package());
+            if file.package() != "quipu.v1" {
+                let told = ask(&cluster, Some("root"), path, "").await;
+                assert_eq!(told, "this call needs the certificate of a node", "{path}");
+                continue;
+            }
+            let row = TABLE.iter().find(|row| row.0.split(' ').any(|name| name == call));
+            let (_, request, needs) = row.unwrap_or_else(|| panic!("nobody has decided on {path}"));
+            assert!(ask(&cluster, None, path, request).await.contains("needs a login"), "{path}");
+            let is_denied =
+                async || ask(&cluster, Some("ann"), path, request).await.contains("ann may not");
+            check_needs(&owner, path, needs, is_denied).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn what_a_user_may_not_see_is_listed_by_neither_protocol() {
+    use kafka_protocol::messages as kafka;
+    let (cluster, owner) = Cluster::start(1, "closed", &[]).await;
+    add_user(&owner, "root", rules("root", "all topic:*, all group:*")).await;
+    add_user(&owner, "ann", rules("ann", "describe cluster, read topic:sh*, read group:shown"))
+        .await;
+    for topic in ["hidden", "shown"] {
+        owner.admin().create_topic(NewTopic::new(topic, 1)).await.unwrap();
+    }
+    for group in (0..20).map(|it| format!("hidden-{it}")).chain(["shown".to_owned()]) {
+        let commit = format!("1={group} 2{{ 1=hidden }} 2{{ 1=shown }}");
+        assert_eq!(
+            ask(&cluster, Some("root"), "/quipu.v1.Groups/CommitOffsets", &commit).await,
+            ""
+        );
+    }
+    let mut line = cluster.kafka(Some("ann")).await;
+    let offsets =
+        kafka::OffsetFetchRequest::default().with_group_id(kafka::GroupId("shown".into()));
+    let lists = [
+        ask(&cluster, Some("ann"), "/quipu.v1.Admin/ListTopics", "").await,
+        ask(&cluster, Some("ann"), "/quipu.v1.Groups/ListGroups", "3=1").await,
+        ask(&cluster, Some("ann"), "/quipu.v1.Groups/FetchOffsets", "1=shown").await,
+        ask(&cluster, Some("ann"), "/quipu.v1.Groups/DescribeGroup", "1=shown 2=1").await,
+        format!("{:?}", line.call(4, &kafka::MetadataRequest::default().with_topics(None)).await),
+        format!("{:?}", line.call(4, &kafka::ListGroupsRequest::default()).await),
+        format!(
+            "{:?}",
+            line.call(4, &kafka::DescribeLogDirsRequest::default().with_topics(None)).await
+        ),
+        format!("{:?}", line.call(4, &offsets.with_topics(None)).await),
+    ];
+    assert!(lists.iter().all(|it| it.contains("shown") && !it.contains("hidden")), "{lists:#?}");
+}

@@ -1,0 +1,15 @@
+//! TLS, logins, permissions, quotas and the audit, on real nodes.
+//!
+//! - `nodes`: the cluster of a test; `wire`: single calls, by either protocol;
+//! - `grpc_rules`, `kafka_rules`: what each call needs;
+//! - `logins`: secrets, revocation and the audit; `rolling`: changes under load; `quotas`.
+
+#![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
+
+mod grpc_rules;
+mod kafka_rules;
+mod logins;
+mod nodes;
+mod quotas;
+mod rolling;
+mod wire;

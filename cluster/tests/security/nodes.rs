@@ -1,0 +1,176 @@
+//! Processes of `quipud` with certificates, which end with their test.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::{Child, Command};
+use std::time::Duration;
+
+use local_nodes::authority::Authority;
+use local_nodes::health::{admin_with, problems_with};
+use quipu_client::access::{Changes, NewUser, Rule, allow};
+use quipu_client::{Client, ClientConfig, ConnectOptions, NewTopic};
+use rustix::process::{Pid, Signal, kill_process};
+
+/// Of every user. No output may have its first word.
+pub(crate) const PASSWORD: &str = "MARKED secret";
+
+pub(crate) struct Cluster {
+    pub(crate) nodes: Vec<Node>,
+    pub(crate) authority: Authority,
+    /// Of the nodes that start from now on.
+    pub(crate) variables: Vec<(&'static str, &'static str)>,
+    pub(crate) folder: tempfile::TempDir,
+}
+
+pub(crate) struct Node {
+    pub(crate) grpc: String,
+    pub(crate) kafka: String,
+    pub(crate) http: String,
+    has_tls: bool,
+    process: Option<Child>,
+}
+
+/// Waits for up to a minute.
+pub(crate) async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
+    let found = async {
+        loop {
+            match look().await {
+                Some(found) => return found,
+                None => tokio::time::sleep(Duration::from_millis(100)).await,
+            }
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), Box::pin(found)).await.expect(what)
+}
+
+/// Reads "read topic:a, write topic:b".
+pub(crate) fn rules(user: &str, text: &str) -> Vec<Rule> {
+    text.split(", ").filter_map(|it| it.split_once(' ')).map(|it| allow(user, it.0, it.1)).collect()
+}
+
+pub(crate) async fn add_user(owner: &Client, name: &str, add_rules: Vec<Rule>) {
+    let set_users = vec![NewUser { name: name.into(), password: PASSWORD.into() }];
+    let changes =
+        Changes { remove_users: vec![name.into()], set_users, add_rules, ..Changes::default() };
+    owner.access().change(changes).await.unwrap();
+}
+
+impl Cluster {
+    /// With a topic `orders` of three partitions, and a client that may do everything.
+    pub(crate) async fn start(
+        count: u16,
+        step: &str,
+        variables: &[(&'static str, &'static str)],
+    ) -> (Cluster, Client) {
+        let (folder, ports) =
+            (tempfile::tempdir().unwrap(), local_nodes::ports::free((3 * count).into()).unwrap());
+        let nodes = Vec::from_iter(ports.chunks(3).map(|ports| {
+            let [grpc, kafka, http] = [0, 1, 2].map(|it| format!("127.0.0.1:{}", ports[it]));
+            Node { grpc, kafka, http, has_tls: false, process: None }
+        }));
+        let authority = Authority(folder.path().join("tls"));
+        let mut cluster = Cluster { nodes, authority, variables: variables.into(), folder };
+        cluster.certify("owner", 365);
+        for place in 0..count.into() {
+            cluster.certify(&format!("node-{}", place + 1), 365);
+            cluster.launch(place, step);
+        }
+        for node in &cluster.nodes {
+            until("a start", async || admin_with(&node.grpc, cluster.owner_at(node)).await.ok())
+                .await;
+        }
+        let owner = cluster.client(cluster.owner_at(&cluster.nodes[0])).await;
+        until("a cluster", async || owner.admin().init_cluster(&cluster.addresses()).await.ok())
+            .await;
+        cluster.healthy().await;
+        owner.admin().create_topic(NewTopic::new("orders", 3)).await.unwrap();
+        (cluster, owner)
+    }
+
+    pub(crate) fn certify(&self, name: &str, days: u32) {
+        self.authority.issue(name, &["127.0.0.1".to_owned()], days).unwrap();
+    }
+
+    pub(crate) fn quipud(&self, place: usize, step: &str) -> Command {
+        let (Node { grpc, kafka, http, .. }, id) = (&self.nodes[place], place + 1);
+        let arguments = format!(
+            "--node-id {id} --data-dir data-{id} --listen {grpc} --kafka-listen {kafka} \
+             --http-listen {http} --security {step} --tls-authority tls/authority.pem \
+             --tls-certificate tls/node-{id}.pem --tls-key tls/node-{id}.key"
+        );
+        let mut command =
+            Command::new(Path::new(env!("CARGO_BIN_EXE_quipu")).with_file_name("quipud"));
+        command.args(arguments.split(' ')).envs(self.variables.clone()).current_dir(&self.folder);
+        command
+    }
+
+    fn launch(&mut self, place: usize, step: &str) {
+        let log = File::options().append(true).create(true).open(self.folder.path().join("log"));
+        let process = self.quipud(place, step).stderr(log.unwrap()).spawn().unwrap();
+        let node = &mut self.nodes[place];
+        (node.process, node.has_tls) = (Some(process), step != "off");
+    }
+
+    /// Stops a node in order, starts it again, and waits until all is well.
+    pub(crate) async fn restart(&mut self, place: usize, step: &str) {
+        let process = self.nodes[place].process.as_mut().unwrap();
+        kill_process(Pid::from_child(process), Signal::TERM).unwrap();
+        until("a stop", async || process.try_wait().unwrap()).await;
+        self.launch(place, step);
+        self.healthy().await;
+    }
+
+    async fn healthy(&self) {
+        for node in &self.nodes {
+            let problems = async || problems_with(&node.grpc, self.owner_at(node)).await.ok();
+            until("health", async || problems().await.filter(Vec::is_empty)).await;
+        }
+    }
+
+    fn owner_at(&self, node: &Node) -> ConnectOptions {
+        if node.has_tls { self.authority.login_of("owner") } else { ConnectOptions::default() }
+    }
+
+    pub(crate) fn tls(&self) -> ConnectOptions {
+        ConnectOptions::default().tls(self.authority.file())
+    }
+
+    pub(crate) fn addresses(&self) -> Vec<String> {
+        self.nodes.iter().map(|node| node.grpc.clone()).collect()
+    }
+
+    pub(crate) async fn client(&self, login: ConnectOptions) -> Client {
+        Client::connect_with(ClientConfig::new(self.addresses()), login).await.unwrap()
+    }
+
+    /// Runs `quipu` in the cluster's folder, and answers its exit code and all that it printed.
+    pub(crate) fn quipu(&self, arguments: &str) -> (i32, String) {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_quipu"));
+        command
+            .args(arguments.split(' '))
+            .current_dir(&self.folder)
+            .env("HOME", self.folder.path());
+        command.env("QUIPU_NODES", &self.nodes[0].grpc).env_remove("XDG_CONFIG_HOME");
+        let ran = command.env("QUIPU_PASSWORD", PASSWORD).output().unwrap();
+        (ran.status.code().unwrap(), String::from_utf8([ran.stdout, ran.stderr].concat()).unwrap())
+    }
+
+    /// Of all nodes.
+    pub(crate) fn log(&self) -> String {
+        String::from_utf8_lossy(&fs::read(self.folder.path().join("log")).unwrap()).into()
+    }
+}
+
+impl Node {
+    pub(crate) fn kill(&mut self) {
+        if let Some(mut process) = self.process.take() {
+            drop((process.kill(), process.wait()));
+        }
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}

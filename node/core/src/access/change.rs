@@ -1,0 +1,178 @@
+//! Changes of users, tokens, rules and quotas. Those of one command are made all or not at all.
+
+use std::fmt;
+
+use super::{ANY, Access, Hidden, Holder, Mechanism, Quota, Rule, TokenRecord, Verifier};
+use crate::limits::{ACCESS_CHANGES_MAX, ACCESS_NAME_BYTES_MAX, ACCESS_ROWS_MAX, SALT_BYTES_MAX};
+use crate::metadata::MetadataOutcome;
+
+/// As Kafka allows.
+const ITERATIONS: std::ops::RangeInclusive<u32> = 4_096..=16_384;
+
+/// One command.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AccessChanges {
+    /// Becomes [`Access::pepper`] if there is none yet.
+    pub pepper: Hidden,
+    /// In order.
+    pub changes: Vec<AccessChange>,
+}
+
+/// One change. Made again, it changes nothing.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum AccessChange {
+    /// Makes a user, if there is none of that name.
+    AddUser(String),
+    /// Sets or removes a user's password for one mechanism.
+    SetPassword(String, Mechanism, Option<Verifier>),
+    /// With its tokens, rules and quota, so that a later user of that name inherits nothing.
+    RemoveUser(String),
+    /// Adds a token with an id.
+    AddToken(u64, TokenRecord),
+    /// Revokes a token.
+    RemoveToken(u64),
+    /// Its user need not exist yet.
+    AddRule(Rule),
+    /// Removes exactly this rule.
+    RemoveRule(Rule),
+    /// A quota without any limit is removed.
+    SetQuota(Holder, Quota),
+}
+
+impl Access {
+    /// The tables after a command.
+    pub(crate) fn changed(&self, command: &AccessChanges) -> Result<Access, MetadataOutcome> {
+        let mut next = self.clone();
+        if next.pepper.0.is_empty() {
+            next.pepper = command.pepper.clone();
+        }
+        for change in &command.changes {
+            next.change(change.clone()).ok_or(MetadataOutcome::UnknownUser)?;
+        }
+        next.rules.retain(|_, rules| !rules.is_empty());
+        let rows = next.users.len() + next.tokens.len() + next.rules().count() + next.quotas.len();
+        if rows > ACCESS_ROWS_MAX { Err(MetadataOutcome::AccessFull) } else { Ok(next) }
+    }
+
+    /// The command that makes these tables from empty ones: what a snapshot has of them.
+    pub(crate) fn as_changes(&self) -> AccessChanges {
+        let mut changes = Vec::new();
+        for (user, passwords) in self.users.clone() {
+            changes.push(AccessChange::AddUser(user.clone()));
+            let set =
+                |(mechanism, it)| AccessChange::SetPassword(user.clone(), mechanism, Some(it));
+            changes.extend(passwords.into_iter().map(set));
+        }
+        changes.extend(self.tokens.iter().map(|(id, it)| AccessChange::AddToken(*id, it.clone())));
+        changes.extend(self.rules().cloned().map(AccessChange::AddRule));
+        changes.extend(self.quotas.iter().map(|(of, it)| AccessChange::SetQuota(of.clone(), *it)));
+        AccessChanges { pepper: self.pepper.clone(), changes }
+    }
+
+    /// `None`: it is about a user that does not exist.
+    fn change(&mut self, change: AccessChange) -> Option<()> {
+        match change {
+            AccessChange::AddUser(user) => _ = self.users.entry(user).or_default(),
+            AccessChange::SetPassword(user, mechanism, verifier) => {
+                let passwords = self.users.get_mut(&user)?;
+                passwords.remove(&mechanism);
+                passwords.extend(verifier.map(|verifier| (mechanism, verifier)));
+            }
+            AccessChange::RemoveUser(user) => {
+                self.users.remove(&user);
+                self.rules.remove(&user);
+                self.tokens.retain(|_, token| token.user != user);
+                self.quotas.remove(&Holder::User(user));
+            }
+            AccessChange::AddToken(id, token) => {
+                self.users.get(&token.user)?;
+                self.tokens.insert(id, token);
+            }
+            AccessChange::RemoveToken(id) => _ = self.tokens.remove(&id),
+            AccessChange::AddRule(it) => {
+                _ = self.rules.entry(it.user.clone()).or_default().insert(it)
+            }
+            AccessChange::RemoveRule(it) => {
+                _ = self.rules.get_mut(&it.user).map(|all| all.remove(&it))
+            }
+            AccessChange::SetQuota(holder, [0, 0, 0]) => _ = self.quotas.remove(&holder),
+            AccessChange::SetQuota(holder, quota) => _ = self.quotas.insert(holder, quota),
+        }
+        Some(())
+    }
+}
+
+impl AccessChanges {
+    /// Whether it may be proposed.
+    ///
+    /// # Errors
+    /// What is wrong with it, for people.
+    pub fn check(&self) -> Result<(), String> {
+        if self.changes.len() > ACCESS_CHANGES_MAX {
+            return Err(format!("one request makes at most {ACCESS_CHANGES_MAX} changes"));
+        }
+        self.changes.iter().try_for_each(AccessChange::check)
+    }
+}
+
+impl AccessChange {
+    fn check(&self) -> Result<(), String> {
+        match self {
+            Self::SetPassword(_, _, Some(it)) if !ITERATIONS.contains(&it.iterations) => {
+                Err(format!("a password needs {ITERATIONS:?} iterations"))
+            }
+            Self::SetPassword(_, _, Some(it)) if !(1..=SALT_BYTES_MAX).contains(&it.salt.len()) => {
+                Err(format!("a salt has 1 to {SALT_BYTES_MAX} bytes"))
+            }
+            Self::AddUser(user)
+            | Self::SetPassword(user, ..)
+            | Self::RemoveUser(user)
+            | Self::AddToken(_, TokenRecord { user, .. })
+            | Self::SetQuota(Holder::User(user), _) => check_user(user),
+            Self::AddRule(rule) | Self::RemoveRule(rule) => {
+                let address = rule.host.parse().map(|it: std::net::IpAddr| it.to_canonical());
+                if rule.host != ANY && address.map(|it| it.to_string()).as_ref() != Ok(&rule.host) {
+                    return Err("a host is * or an IP address in its shortest form".to_owned());
+                }
+                let name = &rule.resources.name;
+                if name.strip_suffix(ANY).unwrap_or(name).contains(ANY) {
+                    return Err("* can stand only at the end of a name".to_owned());
+                }
+                check_name(name)?;
+                if rule.user == ANY { Ok(()) } else { check_user(&rule.user) }
+            }
+            Self::SetQuota(Holder::Client(id), _) => check_name(id),
+            Self::RemoveToken(_) | Self::SetQuota(Holder::Default, _) => Ok(()),
+        }
+    }
+}
+
+impl fmt::Display for AccessChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::AddUser(user) => write!(f, "add user {user}"),
+            Self::SetPassword(user, it, Some(_)) => write!(f, "set {} of {user}", it.name()),
+            Self::SetPassword(user, it, None) => write!(f, "remove {} of {user}", it.name()),
+            Self::RemoveUser(user) => write!(f, "remove user {user}"),
+            Self::AddToken(id, token) => write!(f, "add token {id:016x} of {}", token.user),
+            Self::RemoveToken(id) => write!(f, "remove token {id:016x}"),
+            Self::AddRule(rule) => write!(f, "add rule: {rule}"),
+            Self::RemoveRule(rule) => write!(f, "remove rule: {rule}"),
+            Self::SetQuota(holder, quota) => write!(f, "set quota of {holder} to {quota:?}"),
+        }
+    }
+}
+
+fn check_user(name: &str) -> Result<(), String> {
+    match name.is_empty() || name.contains([':', '*']) {
+        true => Err("a user's name is not empty, and has neither : nor *".to_owned()),
+        false => check_name(name),
+    }
+}
+
+fn check_name(name: &str) -> Result<(), String> {
+    match name.len() > ACCESS_NAME_BYTES_MAX || name.contains(char::is_control) {
+        true => Err(format!("a name has at most {ACCESS_NAME_BYTES_MAX} bytes, all printable")),
+        false => Ok(()),
+    }
+}

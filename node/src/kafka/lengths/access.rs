@@ -1,0 +1,44 @@
+//! The lengths of requests about logins, ACLs and users.
+
+use kafka_protocol::messages::ApiKey;
+
+use super::{Malformed, Walk, Walked};
+
+pub(super) fn check(walk: &mut Walk<'_>, key: ApiKey) -> Walked {
+    match key {
+        ApiKey::SaslHandshake => walk.string(),
+        ApiKey::SaslAuthenticate => walk.bytes(),
+        ApiKey::DescribeAcls => acl(walk),
+        ApiKey::CreateAcls | ApiKey::DeleteAcls => {
+            walk.array(|it| acl(it).and_then(|()| it.tags()))
+        }
+        ApiKey::DescribeUserScramCredentials => {
+            walk.array(|it| it.string().and_then(|()| it.tags()))
+        }
+        ApiKey::AlterUserScramCredentials => {
+            walk.array(|deleted| {
+                deleted.string()?;
+                deleted.fixed(1)?;
+                deleted.tags()
+            })?;
+            // Name, mechanism, iterations, salt, salted password.
+            walk.array(|new| {
+                new.string()?;
+                new.fixed(1 + 4)?;
+                new.bytes()?;
+                new.bytes()?;
+                new.tags()
+            })
+        }
+        _ => Err(Malformed::Length),
+    }
+}
+
+/// Kind, name and pattern of a resource; principal and host; operation and permission.
+fn acl(walk: &mut Walk<'_>) -> Walked {
+    walk.fixed(1)?;
+    walk.string()?;
+    walk.fixed(1)?;
+    walk.strings(2)?;
+    walk.fixed(1 + 1)
+}

@@ -1,0 +1,189 @@
+//! Who a Kafka client is: by SASL, which comes before all other requests, or by its certificate.
+//! And when its next request may be read, if it has a quota.
+
+use std::sync::Arc;
+
+use bytes::{BufMut as _, Bytes, BytesMut};
+use futures::FutureExt as _;
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::{
+    ApiKey, SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest,
+    SaslHandshakeResponse,
+};
+use node_core::access::Mechanism;
+use quipu_secure::Credentials;
+use tokio::time::{Instant, sleep};
+
+use super::api::{self, Answering, NotARequest, Read, Request, ready};
+use super::connection::Peer;
+use super::errors;
+use crate::config::Security;
+use crate::env::Line;
+use crate::limits;
+use crate::service::Door;
+use crate::service::access::Meter;
+use crate::service::access::login::Scram;
+use crate::service::refusal::Refusal;
+
+/// One connection's login.
+pub(super) struct Session {
+    door: Arc<Door>,
+    line: Line,
+    state: State,
+    /// After version 0 of the handshake, the messages of SASL come without a request around them.
+    is_bare: bool,
+    /// What its last request used.
+    meter: Meter,
+}
+
+enum State {
+    New,
+    Chosen(Way),
+    Proving(Box<Scram>),
+    In,
+    Failed,
+}
+
+#[derive(Clone, Copy)]
+enum Way {
+    Scram(Mechanism),
+    /// The client sends its secret, which this reads.
+    Secret(fn(&[u8]) -> Option<Credentials>),
+}
+
+impl Session {
+    pub(super) fn new(door: Arc<Door>, line: Line) -> Self {
+        Self { door, line, state: State::New, is_bare: false, meter: Meter::Requests }
+    }
+
+    /// It has to log in first, so its requests are small and take no room of others.
+    pub(super) fn is_stranger(&self) -> bool {
+        self.door.step() >= Security::Require && !self.line.logged_in.is_cancelled()
+    }
+
+    /// Waits as long as its quota says, BEFORE the next request is read.
+    pub(super) async fn await_turn(&mut self) {
+        // The first request of a client with a certificate may be a large one.
+        if matches!(self.state, State::New) && self.line.certified.is_some() {
+            self.line.logged_in.cancel();
+        }
+        if !matches!(self.state, State::In) {
+            return;
+        }
+        let debt = || self.door.debt(self.meter).max(self.door.debt(Meter::Requests));
+        let turn = Instant::now() + debt();
+        // In parts, because the quota may be raised meanwhile.
+        while Instant::now() < turn && !debt().is_zero() {
+            sleep(limits::QUOTA_HOLD_MAX.min(turn - Instant::now())).await;
+        }
+    }
+
+    /// Takes a request in.
+    pub(super) async fn take(
+        &mut self,
+        peer: &Arc<Peer>,
+        message: Bytes,
+    ) -> Result<Answering, NotARequest> {
+        if self.is_bare && !matches!(self.state, State::In) {
+            let answer = self.step(&message).boxed().await?;
+            let mut frame = BytesMut::new();
+            frame.put_u32(u32::try_from(answer.len()).unwrap_or(u32::MAX));
+            frame.put_slice(answer.as_bytes());
+            return Ok(ready(Some(frame)));
+        }
+        let request = match api::read(peer.host.clone(), message)? {
+            Read::Answered(answer) => return Ok(ready(answer)),
+            Read::Request(request) => request,
+        };
+        if matches!(self.state, State::New) {
+            self.door = self.door.for_line(&self.line, &request.client, true);
+        }
+        match (request.what.key, &self.state) {
+            (ApiKey::SaslHandshake, _) => return Ok(ready(self.handshake(&request)?)),
+            (ApiKey::SaslAuthenticate, _) => {
+                return Ok(ready(self.authenticate(&request).boxed().await?));
+            }
+            (_, State::New) => {
+                self.door = self.door.log_in_by_certificate().boxed().await?;
+                self.state = State::In;
+            }
+            (_, State::In) => self.door.check_login()?,
+            _ => return Err(out_of_turn().into()),
+        }
+        let before = self.meter;
+        self.meter = match request.what.key {
+            ApiKey::Produce => Meter::BytesIn,
+            ApiKey::Fetch => Meter::BytesOut,
+            _ => Meter::Requests,
+        };
+        // Else each new connection would have one large request for free.
+        if self.meter != before {
+            self.await_turn().await;
+        }
+        self.door.charge(Meter::Requests, 1);
+        api::take(self.door.clone(), peer, request).await
+    }
+
+    fn handshake(&mut self, request: &Request) -> Result<Option<BytesMut>, NotARequest> {
+        let asked: SaslHandshakeRequest = request.decode()?;
+        let mut ways = Vec::new();
+        if self.door.step() > Security::Off {
+            ways.extend(Mechanism::ALL.map(|it| (it.name(), Way::Scram(it))));
+        }
+        if self.line.is_encrypted {
+            ways.push(("PLAIN", Way::Secret(Credentials::of_plain)));
+            ways.push(("OAUTHBEARER", Way::Secret(Credentials::of_bearer)));
+        }
+        let code = match (&self.state, ways.iter().find(|(name, _)| **name == *asked.mechanism)) {
+            (State::New, Some((_, way))) => {
+                (self.state, self.is_bare) = (State::Chosen(*way), request.version == 0);
+                0
+            }
+            (State::New, None) => ResponseError::UnsupportedSaslMechanism.code(),
+            _ => ResponseError::IllegalSaslState.code(),
+        };
+        let names = ways.into_iter().map(|(name, _)| name.into()).collect();
+        Ok(request
+            .answer(&SaslHandshakeResponse::default().with_error_code(code).with_mechanisms(names)))
+    }
+
+    async fn authenticate(&mut self, request: &Request) -> Result<Option<BytesMut>, NotARequest> {
+        let asked: SaslAuthenticateRequest = request.decode()?;
+        let response = SaslAuthenticateResponse::default().with_error_message(None);
+        Ok(request.answer(&match self.step(&asked.auth_bytes).await {
+            Ok(answer) => response.with_auth_bytes(answer.into()),
+            // Clients give up after any error here, but try again if the connection ends.
+            Err(refusal) if refusal.retriable() => return Err(refusal.into()),
+            Err(refusal) => response
+                .with_error_code(ResponseError::SaslAuthenticationFailed.code())
+                .with_error_message(Some(errors::text(&refusal))),
+        }))
+    }
+
+    /// Answers one message of SASL. After a failure nothing more is served.
+    async fn step(&mut self, message: &[u8]) -> Result<String, Refusal> {
+        let (door, answer) = match std::mem::replace(&mut self.state, State::Failed) {
+            State::Chosen(Way::Secret(read)) => {
+                (self.door.log_in(read(message)).await?, String::new())
+            }
+            State::Chosen(Way::Scram(mechanism)) => {
+                let (scram, challenge) = self.door.begin_scram(mechanism, message)?;
+                self.state = State::Proving(Box::new(scram));
+                return Ok(challenge);
+            }
+            State::Proving(scram) => self.door.finish_scram(*scram, message).await?,
+            State::New | State::In | State::Failed => return Err(out_of_turn()),
+        };
+        (self.door, self.state) = (door, State::In);
+        Ok(answer)
+    }
+}
+
+/// How long a client should wait before its next request, as its answers say it.
+pub(super) fn throttle_ms(door: &Door, meter: Meter) -> i32 {
+    i32::try_from(door.debt(meter).max(door.debt(Meter::Requests)).as_millis()).unwrap_or(i32::MAX)
+}
+
+fn out_of_turn() -> Refusal {
+    Refusal::invalid("a request that does not fit the state of its login")
+}

@@ -1,0 +1,113 @@
+//! Reading and changing users, tokens, rules and quotas.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use node_core::access::{
+    AccessChange, AccessChanges, Hidden, Mechanism, Rule, TokenRecord, Verifier,
+};
+use node_core::metadata::{MetadataCommand, MetadataOutcome, MetadataState};
+use quipu_secure::{Secret, Token};
+use tokio::time::Instant;
+
+use super::login::hash_of;
+use super::{Operation, Resource, findings, random_bytes};
+use crate::env::{DiskReader, beside_tasks, random_u64};
+use crate::limits;
+use crate::service::refusal::Refusal;
+use crate::service::topics::{Repeat, propose};
+use crate::service::{Asked, Door, route};
+
+/// The newest metadata, for a caller that may see the tables in them.
+pub(crate) async fn newest(door: &Door) -> Result<Arc<MetadataState>, Refusal> {
+    door.allow(Operation::Describe, Resource::CLUSTER)?;
+    fresh(door).await
+}
+
+/// Refuses a caller that may not change the tables.
+pub(crate) fn check_admin(door: &Door) -> Result<(), Refusal> {
+    door.allow(Operation::Alter, Resource::CLUSTER)
+}
+
+/// Makes all changes or none. When it answers, they hold on every node that can be reached.
+pub(crate) async fn change(door: &Door, asked: Asked<Vec<AccessChange>>) -> Result<(), Refusal> {
+    let member = door.member()?;
+    check_admin(door)?;
+    let command = AccessChanges { pepper: Hidden(random_bytes().to_vec().into()), changes: asked? };
+    command.check().map_err(Refusal::invalid)?;
+    let what = Vec::from_iter(command.changes.iter().map(ToString::to_string)).join("; ");
+    let changed = async {
+        let (command, now) = (MetadataCommand::ChangeAccess(command), Instant::now());
+        // A late second copy could bring back what somebody else has just revoked.
+        match propose(&member, command, Repeat::Harmful, now + limits::CALL_WITHIN).await? {
+            MetadataOutcome::AccessChanged => drop(findings::of_all(door, &member).await),
+            other => return Err(Refusal::of_outcome(other, "")),
+        }
+        Ok(())
+    };
+    door.act((Operation::Alter, Resource::CLUSTER), what, changed.boxed()).await
+}
+
+/// The changes that give a user a password.
+pub(crate) async fn password(
+    door: &Door,
+    user: &str,
+    password: Secret,
+) -> Asked<[AccessChange; 2]> {
+    door.check_encrypted()?;
+    let (least, most) = limits::PASSWORD_BYTES.into_inner();
+    if !limits::PASSWORD_BYTES.contains(&password.expose().len()) {
+        return Err(Refusal::invalid(format!("a password has {least} to {most} bytes")));
+    }
+    let set = |mechanism| {
+        let (hash, iterations, salt) =
+            (hash_of(mechanism), limits::PASSWORD_ITERATIONS, random_bytes());
+        let keys = Hidden(hash.keys(&hash.salted(&password, &salt, iterations)).into());
+        let verifier = Verifier { salt: salt.to_vec().into(), iterations, keys };
+        AccessChange::SetPassword(user.to_owned(), mechanism, Some(verifier))
+    };
+    Ok(beside_tasks(DiskReader::Password, || Mechanism::ALL.map(set)).await)
+}
+
+/// Makes a token, and answers its id, what is kept of it, and its text. Forgets some that ended.
+pub(crate) async fn create_token(
+    door: &Door,
+    user: String,
+    lifetime: Duration,
+) -> Result<(u64, TokenRecord, Secret), Refusal> {
+    check_admin(door)?;
+    door.check_encrypted()?;
+    if lifetime.is_zero() || lifetime > limits::TOKEN_LIFETIME_MAX {
+        return Err(Refusal::invalid("a token needs a lifetime, of at most ten years"));
+    }
+    let (text, now_ms) = (Token::text(random_u64(), random_bytes()), door.ground.clock.now_ms());
+    let Token { id, hash } = Token::of(&text).expect("it was just made");
+    let ends_ms = now_ms + u64::try_from(lifetime.as_millis()).expect("ten years fit");
+    let record = TokenRecord { user, hash: Hidden(hash.to_vec().into()), ends_ms };
+    let metadata = door.member()?.metadata();
+    let ended = metadata.access().tokens.iter().filter(|(_, token)| token.ends_ms < now_ms);
+    let mut changes = Vec::from_iter(ended.take(10).map(|(id, _)| AccessChange::RemoveToken(*id)));
+    changes.push(AccessChange::AddToken(id, record.clone()));
+    change(door, Ok(changes)).await.map(|()| (id, record, text))
+}
+
+/// Whether what `question` would allow is allowed, and why.
+pub(crate) async fn explain(door: &Door, question: Rule) -> Result<(bool, String), Refusal> {
+    let Rule { user, resources, operation, host, .. } = question;
+    let is_own = door.caller.user() == Some(&user);
+    let metadata = if is_own { fresh(door).await? } else { newest(door).await? };
+    let (access, resource) = (metadata.access(), Resource(resources.kind, &resources.name));
+    Ok(match access.deciding((&user, &host), operation, resource) {
+        _ if !access.users.contains_key(&user) => (false, format!("there is no user {user}")),
+        _ if door.is_sealed(operation, resource) => {
+            (false, "only nodes write the audit".to_owned())
+        }
+        Some(rule) => (rule.allows, rule.to_string()),
+        None => (false, "no rule allows it".to_owned()),
+    })
+}
+
+async fn fresh(door: &Door) -> Result<Arc<MetadataState>, Refusal> {
+    route::fresh_metadata(&*door.member()?, Instant::now() + limits::CALL_WITHIN).await
+}

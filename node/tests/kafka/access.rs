@@ -1,0 +1,63 @@
+//! The requests about logins, ACLs and users, in each version, on a node without security.
+//! cluster/tests/security has them with it.
+
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::*;
+
+use crate::running::Client;
+
+pub(crate) async fn ask(client: &mut Client, key: ApiKey, version: i16) {
+    match key {
+        ApiKey::SaslHandshake => {
+            let told = client.call(version, &SaslHandshakeRequest::default()).await;
+            assert!(told.error_code != 0 && told.mechanisms.is_empty(), "{told:?}");
+        }
+        ApiKey::SaslAuthenticate => {
+            let told = client.call(version, &SaslAuthenticateRequest::default()).await;
+            assert_eq!(told.error_code, ResponseError::SaslAuthenticationFailed.code());
+        }
+        ApiKey::CreateAcls | ApiKey::DescribeAcls | ApiKey::DeleteAcls => {
+            an_acl_comes_and_goes(client, version).await
+        }
+        ApiKey::DescribeUserScramCredentials => {
+            let told = client.call(version, &DescribeUserScramCredentialsRequest::default()).await;
+            assert_eq!((told.error_code, told.results.len()), (0, 0));
+        }
+        ApiKey::AlterUserScramCredentials => {
+            let of_nobody = AlterUserScramCredentialsRequest::default()
+                .with_deletions(vec![Default::default()]);
+            assert_ne!(client.call(version, &of_nobody).await.results[0].error_code, 0);
+        }
+        other => panic!("{other:?} is told and not asked for here"),
+    }
+}
+
+async fn an_acl_comes_and_goes(client: &mut Client, version: i16) {
+    // Allows reading a topic.
+    let acl = create_acls_request::AclCreation::default()
+        .with_resource_type(2)
+        .with_resource_name("t".into())
+        .with_principal("User:ann".into())
+        .with_host("*".into())
+        .with_operation(3)
+        .with_permission_type(3);
+    let created =
+        client.call(version, &CreateAclsRequest::default().with_creations(vec![acl])).await;
+    assert_eq!(created.results[0].error_code, 0, "{created:?}");
+    macro_rules! any {
+        ($filter:ty) => {
+            <$filter>::default()
+                .with_resource_type_filter(1)
+                .with_resource_name_filter(None)
+                .with_principal_filter(None)
+                .with_host_filter(None)
+                .with_operation(1)
+                .with_permission_type(1)
+        };
+    }
+    assert_eq!(client.call(version, &any!(DescribeAclsRequest)).await.resources.len(), 1);
+    let delete = DeleteAclsRequest::default()
+        .with_filters(vec![any!(delete_acls_request::DeleteAclsFilter)]);
+    assert_eq!(client.call(version, &delete).await.filter_results[0].matching_acls.len(), 1);
+    assert_eq!(client.call(version, &any!(DescribeAclsRequest)).await.resources.len(), 0);
+}

@@ -1,0 +1,148 @@
+//! Passwords and tokens as clients send them: in gRPC's metadata, and by SASL.
+
+use std::fmt;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use ring::digest::{SHA256, digest};
+use subtle::ConstantTimeEq as _;
+
+/// So that scanners of source code can find a token.
+const TOKEN_PREFIX: &str = "quipu_";
+
+/// Text that is never printed.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Secret(String);
+
+/// What a client logs in with.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Credentials {
+    /// A user's name and password.
+    Password(String, Secret),
+    /// A token's text.
+    Token(Secret),
+}
+
+/// What is kept of a token. Its secret part is random, so a plain hash protects it.
+#[derive(Clone, Copy)]
+pub struct Token {
+    /// Not secret.
+    pub id: u64,
+    /// SHA-256 of its text.
+    pub hash: [u8; 32],
+}
+
+impl Secret {
+    /// The text itself.
+    #[must_use]
+    pub fn expose(&self) -> &str {
+        &self.0
+    }
+}
+
+impl<T: Into<String>> From<T> for Secret {
+    fn from(text: T) -> Secret {
+        Secret(text.into())
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("(secret)")
+    }
+}
+
+impl Credentials {
+    /// The value of the header `authorization` (RFC 7617, RFC 6750).
+    #[must_use]
+    pub fn to_header(&self) -> Secret {
+        Secret(match self {
+            Self::Password(user, Secret(it)) => {
+                format!("Basic {}", STANDARD.encode(format!("{user}:{it}")))
+            }
+            Self::Token(Secret(token)) => format!("Bearer {token}"),
+        })
+    }
+
+    /// Reads that header.
+    #[must_use]
+    pub fn of_header(value: &[u8]) -> Option<Credentials> {
+        let (scheme, rest) = str::from_utf8(value).ok()?.split_once(' ')?;
+        if scheme.eq_ignore_ascii_case("bearer") {
+            return Some(Self::Token(rest.trim().into()));
+        }
+        let pair = STANDARD.decode(rest.trim()).ok()?;
+        let (user, password) = str::from_utf8(&pair).ok()?.split_once(':')?;
+        scheme.eq_ignore_ascii_case("basic").then(|| Self::Password(user.into(), password.into()))
+    }
+
+    /// Reads SASL PLAIN (RFC 4616). Nobody can act as another user.
+    #[must_use]
+    pub fn of_plain(message: &[u8]) -> Option<Credentials> {
+        let (acts_as, rest) = str::from_utf8(message).ok()?.split_once('\0')?;
+        let (user, password) = rest.split_once('\0')?;
+        ["", user].contains(&acts_as).then(|| Self::Password(user.into(), password.into()))
+    }
+
+    /// Reads SASL OAUTHBEARER (RFC 7628). The token alone says who it is.
+    #[must_use]
+    pub fn of_bearer(message: &[u8]) -> Option<Credentials> {
+        let mut pairs = message.split(|byte| *byte == 1).skip(1);
+        let header = pairs.find_map(|pair| pair.strip_prefix(b"auth="))?;
+        Self::of_header(header).filter(|it| matches!(it, Self::Token(_)))
+    }
+}
+
+impl Token {
+    /// The text of a new token.
+    #[must_use]
+    pub fn text(id: u64, random: [u8; 32]) -> Secret {
+        Secret(format!("{TOKEN_PREFIX}{id:016x}_{}", URL_SAFE_NO_PAD.encode(random)))
+    }
+
+    /// `None`: the text is no token of ours.
+    #[must_use]
+    pub fn of(Secret(text): &Secret) -> Option<Token> {
+        let id = u64::from_str_radix(text.strip_prefix(TOKEN_PREFIX)?.get(..16)?, 16).ok()?;
+        Some(Token { id, hash: digest(&SHA256, text.as_bytes()).as_ref().try_into().ok()? })
+    }
+
+    /// Compares in constant time.
+    #[must_use]
+    pub fn has_hash(&self, hash: &[u8]) -> bool {
+        self.hash[..].ct_eq(hash).into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_password_is_read_as_it_was_sent(user in "[^:\0]{1,9}", password in "MARK.{0,9}") {
+            let sent = Some(Credentials::Password(user.clone(), password.clone().into()));
+            let header = sent.as_ref().unwrap().to_header();
+            prop_assert_eq!(&Credentials::of_header(header.expose().as_bytes()), &sent);
+            let plain =
+                |of: &str| Credentials::of_plain([of, &user, &password].join("\0").as_bytes());
+            prop_assert_eq!([&plain(""), &plain(&user), &plain(":")], [&sent, &sent, &None]);
+            let printed = format!("{sent:?}");
+            prop_assert!(!printed.contains("MARK"));
+        }
+
+        #[test]
+        fn only_a_whole_token_passes(id: u64, random: [u8; 32], cut in 0..66_usize) {
+            let text = Token::text(id, random);
+            let message = format!("n,,\x01host=a\x01auth=Bearer {}\x01\x01", text.expose());
+            let read = Credentials::of_bearer(message.as_bytes());
+            prop_assert_eq!(read, Some(Credentials::Token(text.clone())));
+            let token = Token::of(&text).unwrap();
+            prop_assert_eq!(token.id, id);
+            let part = Token::of(&text.0[..cut].into());
+            prop_assert!(part.is_none_or(|it| !it.has_hash(&token.hash)));
+        }
+    }
+}

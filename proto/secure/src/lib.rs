@@ -1,0 +1,19 @@
+//! TLS and the ways to log in, for nodes and clients alike (docs/operating/security.md).
+//!
+//! - `keyring`: certificates from files, and handshakes with them; `keys`: what the files hold;
+//!   `certificate`: what one says of its owner;
+//! - `credentials`: passwords and tokens as clients send them; `scram`: proving a password without
+//!   sending it.
+//!
+//! All cryptography is the crate `ring`'s. Who may do what is `node_core::access`.
+
+mod certificate;
+mod credentials;
+mod keyring;
+mod keys;
+pub mod scram;
+
+pub use certificate::Certificate;
+pub use credentials::{Credentials, Secret, Token};
+pub use keyring::{Accepted, Keyring, Protocol, Stream};
+pub use keys::{TlsError, TlsFiles};
