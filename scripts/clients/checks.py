@@ -174,15 +174,20 @@ class Checks:
 
     def _leave(self, members: list[Program], group: str) -> None:
         """Members that are asked to end commit what they have consumed."""
+        if not self._client.repeats_last_commit:
+            wait(lambda: not self._lag(group)[0], lambda: members[0].failed("does not commit"))
         for member in members:
             member.process.terminate()
         for member in members:
             member.finish()
-        output = self._cluster.quipu("group", "lag", group, "--output", "json")
-        lags = [json.loads(line) for line in output.splitlines()]
-        lag = sum(one["high_watermark"] - (one["offset"] or 0) for one in lags)
+        lag, output = self._lag(group)
         if lag:
             raise Failed(f"the group's lag is {lag} at the end\n{output}")
+
+    def _lag(self, group: str) -> tuple[int, str]:
+        output = self._cluster.quipu("group", "lag", group, "--output", "json")
+        lags = [json.loads(line) for line in output.splitlines()]
+        return sum(one["high_watermark"] - (one["offset"] or 0) for one in lags), output
 
 
 #: What is in a topic, by partition and offset.

@@ -22,6 +22,8 @@ class Client:
     lacks: frozenset[str] = frozenset()
     #: Whether it writes only once what it repeats.
     is_idempotent: bool = True
+    #: Whether a consumer that ends repeats its last commit where the coordinator has moved.
+    repeats_last_commit: bool = True
     #: Whether it can make a topic.
     makes_topics: bool = True
     #: The ways in which its consumers can share partitions.
@@ -91,6 +93,7 @@ CLIENTS = [
         "segmentio/kafka-go",
         "0.4.51",
         packages.go("segmentio.go", "github.com/segmentio/kafka-go"),
+        repeats_last_commit=False,
         lacks=frozenset([EMPTY]),
         is_idempotent=False,
     ),

@@ -73,6 +73,8 @@ func produce(addresses []string, topic string, codec kafka.Compression) {
 		BatchTimeout: 5 * time.Millisecond,
 		Async:        true,
 		Completion:   func(_ []kafka.Message, err error) { Check(err) },
+		// It looks for leaders only by a timer of up to 6 s, and its 10 attempts take about 7 s.
+		MaxAttempts: 60,
 	}
 	for record := range Arriving() {
 		message := kafka.Message{Key: record.Key, Value: record.Value}
