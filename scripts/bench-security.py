@@ -1,4 +1,4 @@
-"""What TLS and permissions cost, and how well quotas hold. Takes about four minutes.
+"""What TLS and permissions cost, and how well quotas hold. Takes about three minutes.
 
     python3 scripts/bench-security.py target/release [BASE_PORT]
 
@@ -24,9 +24,9 @@ def quipu(folder: str, arguments: str) -> str:
     return subprocess.check_output(command, cwd=folder, text=True, timeout=120)
 
 
-def bench(folder: str, arguments: str, figure: str) -> float:
+def bench(folder: str, arguments: str, figure: str, warmup: int = 1) -> float:
     """Fails if any record fails."""
-    report = json.loads(quipu(folder, f"bench {arguments} --warmup 1 -o json"))
+    report = json.loads(quipu(folder, f"bench {arguments} --warmup {warmup} -o json"))
     return report["figures"][figure]["median"]
 
 
@@ -58,8 +58,9 @@ def shares(folder: str) -> None:
     for _ in range(3):
         alone = bench(folder, modest, "p99_ms")
         with ThreadPoolExecutor() as pool:
-            flooding = pool.submit(bench, folder, flood, "bytes_per_s")
-            ratios.append(bench(folder, modest, "p99_ms") / alone)
+            # Its producers take some seconds to learn how little each may buffer.
+            flooding = pool.submit(bench, folder, flood, "bytes_per_s", 5)
+            ratios.append(bench(folder, modest, "p99_ms", 5) / alone)
             taken.append(flooding.result() / QUOTA)
     show("p99 beside a flood / alone", ratios)
     show("rate of the flood / its quota", taken)

@@ -29,6 +29,9 @@ const POLLS_MAX: u64 = 120;
 /// The group has consumed everything so long after all nodes are back: the longest session and
 /// rebalance time-outs, an election, and reading it all.
 const CONSUMED_WITHIN: Duration = Duration::from_secs(90);
+
+/// After that it may go on while it advances: its small fetches take longer after an overload.
+const READS_ON_WITHIN: Duration = Duration::from_secs(5);
 /// How often the finisher compares what it has with the ends.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// Longest pause between two looks at offsets, in milliseconds.
@@ -299,7 +302,7 @@ pub async fn finish(mut worker: Worker, group: String, complaints: Complaints) {
     let _ = worker.phase.wait_for(|phase| *phase == Phase::Ending).await;
     let name = worker.process.clone();
     let mut seat = Seat::new(&mut worker, &group, name).await;
-    let deadline = Instant::now() + CONSUMED_WITHIN;
+    let (mut deadline, mut furthest) = (Instant::now() + CONSUMED_WITHIN, 0);
     let mut look_at = Instant::now();
     while Instant::now() < deadline {
         if Instant::now() >= look_at {
@@ -309,6 +312,11 @@ pub async fn finish(mut worker: Worker, group: String, complaints: Complaints) {
             }
         }
         seat.step(&worker).await;
+        let reached = (0..worker.partitions).filter_map(|it| seat.consumer.position(wire(it)));
+        let reached: u64 = reached.sum();
+        if reached > furthest {
+            (deadline, furthest) = (deadline.max(Instant::now() + READS_ON_WITHIN), reached);
+        }
     }
     let what = format!(
         "group {group} of Kafka clients had not consumed everything {} s after all nodes were back",
