@@ -49,6 +49,8 @@ test_deb() {
 test_cargo_install() {
   local clone started=$SECONDS
   clone=$(pwd)
+  # Cargo would take our libraries as they were built from an earlier commit.
+  rm -rf "$TARGET_DIR"/cargo-install/debug/.fingerprint/{quipu,node-core,local-nodes,base2}*
   (
     cd "$scratch"
     CARGO_TARGET_DIR=$TARGET_DIR/cargo-install cargo install --locked --debug --force \
