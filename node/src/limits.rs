@@ -49,6 +49,9 @@ pub const OPEN_FILES_MAX: u64 = 65_536;
 /// the same again. Longer saves little and keeps more.
 pub const FREED_MEMORY_KEPT: Duration = Duration::from_millis(300);
 
+/// A thread for disk reads ends after so long without work, and its memory goes with it. Threads
+/// take turns, so with tokio's 10 s one read a second would keep ten of them.
+pub const IDLE_THREAD_KEPT: Duration = Duration::from_millis(1_500);
 /// Time for handing leaderships over and closing the store. What is not done by then is what a
 /// crash would leave, and is recovered the same way. Service managers wait longer (systemd: 90 s,
 /// Kubernetes: 30 s).
@@ -244,7 +247,9 @@ pub const KAFKA_APPEND_WITHIN_MIN: Duration = Duration::from_secs(1);
 /// A leader whose last word from a majority is older than this, or than the least election
 /// time-out, asks again before it takes a write: openraft's lease ends at twice that time-out.
 pub const QUORUM_FRESH_MAX: Duration = Duration::from_millis(1_000);
-/// How often the answer to that is looked for.
+/// Without an answer it asks again after this long.
+pub const QUORUM_ASKED_AGAIN: Duration = Duration::from_millis(10);
+/// How often a node looks whether a leadership has moved.
 pub const QUORUM_POLL: Duration = Duration::from_millis(5);
 
 // Reading partitions.
@@ -387,7 +392,8 @@ pub const COORDINATORS: u32 = 4;
 pub const DRAIN_LOOK: Duration = Duration::from_millis(200);
 /// Groups that a drained node hands over at once. Each stands still for a few milliseconds.
 pub const HAND_OVERS_AT_ONCE: usize = 8;
-/// Proposals of a group are held back for so long at most, for its next leader to catch up.
+/// Proposals of a group are held back for so long at most, for its next leader to catch up, and
+/// as long again for its election.
 pub const HAND_OVER_HOLD: Duration = Duration::from_millis(100);
 /// A handed over group is waited for so long, until this replica knows that it leads no more.
 pub const HAND_OVER_SEEN_MAX: Duration = Duration::from_millis(1_000);

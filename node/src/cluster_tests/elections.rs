@@ -75,3 +75,29 @@ async fn who_waits_for_records_at_a_leader_that_is_deposed_is_answered_to_ask_an
     let fetched = fetched.expect("long before its wait is over").expect("no panic");
     assert!(fetched.expect("an answer").record_set.is_empty());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_append_during_a_hand_over_is_sent_on_only_when_the_next_leader_is_elected() {
+    let root = tempfile::tempdir().expect("a directory");
+    let nodes = three(root.path()).await;
+    create_topic(&nodes[0], "t", 1, TopicConfig::default()).await;
+    append(&nodes, "t", 0, "first").await;
+    let leading = leader(&nodes, "t", 0).await;
+    let other = nodes.iter().find(|node| node.address != leading.address).expect("three");
+    let old = partition_of(leading, "t", 0).expect("hosted");
+    let next = until("the next leader's replica", async || partition_of(other, "t", 0)).await;
+    let term = old.raft().brief().term;
+    let refused = async {
+        let (batch, deadline) = (batch("second"), soon(60));
+        let new = NewAppend { batch, expect_end_offset: None, keys: None, ids: None, deadline };
+        let answer = async { old.enqueue(new).await?.answer().await }.await;
+        (answer, old.raft().status())
+    };
+
+    let handed = old.raft().hand_over(next.replica(), Duration::from_secs(30));
+    let (handed, (answer, status)) = tokio::join!(biased; handed, refused);
+
+    assert_eq!(handed, Ok(()));
+    assert!(status.term > term && status.vote_committed, "{status:?}");
+    assert_eq!(answer, Err(crate::partition::AppendFailure::NotLeader { leader: status.leader }));
+}

@@ -141,7 +141,7 @@ impl Partition {
     pub(crate) async fn enqueue(&self, append: NewAppend) -> Result<Ticket, AppendFailure> {
         let NewAppend { batch, expect_end_offset, keys, ids, deadline } = append;
         let append = AppendBatch { expect_end_offset, bytes: batch, keys, ids };
-        if self.raft.brief().role != Role::Leader {
+        if self.raft.brief().role != Role::Leader && !self.raft.is_handing_over() {
             return Err(AppendFailure::NotLeader { leader: self.raft.status().leader });
         }
         if self.context.linearizer.liveness.any_disk_low()

@@ -296,16 +296,12 @@ impl RaftGroup {
                 return Ok(());
             }
             self.raft.trigger().heartbeat().await.map_err(stopped)?;
-            let mut metrics = self.raft.server_metrics();
-            let wait = limits::QUORUM_POLL.min(deadline.saturating_duration_since(Instant::now()));
-            if wait.is_zero() {
+            let now = Instant::now();
+            if now >= deadline {
                 return Err(RaftFailure::NoQuorum);
             }
-            drop(tokio::time::timeout(wait, metrics.changed()).await);
-            let acked = self.brief().quorum_age;
-            if acked.is_none_or(|age| age >= self.quorum_fresh) {
-                tokio::time::sleep(limits::QUORUM_POLL.min(wait)).await;
-            }
+            let again = deadline.min(now + limits::QUORUM_ASKED_AGAIN);
+            self.until(again, || self.has_fresh_quorum(&self.brief())).await;
         }
     }
 

@@ -11,8 +11,7 @@ use node_core::ids::ReplicaId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::group::{RaftFailure, RaftGroup, Role, stopped};
-use crate::limits;
+use super::group::{GroupStatus, RaftFailure, RaftGroup, Role, stopped};
 
 /// Holds proposals of one group back for a moment.
 pub(super) struct Hold(watch::Sender<Option<Instant>>);
@@ -42,7 +41,8 @@ impl Hold {
 impl RaftGroup {
     /// Hands leadership to the voter `to` as soon as it has everything, which is made sure of by
     /// holding proposals back, at most for `within`. Fails with [`RaftFailure::NoQuorum`] where it
-    /// does not catch up by then; nothing is changed in that case.
+    /// does not catch up by then; nothing is changed in that case. Its election is waited for as
+    /// long again.
     pub(crate) async fn hand_over(
         &self,
         to: ReplicaId,
@@ -50,20 +50,24 @@ impl RaftGroup {
     ) -> Result<(), RaftFailure> {
         let until = Instant::now() + within;
         self.hold.0.send_replace(Some(until));
-        let handed = self.transfer_by(to, until).await;
+        let has_all = |status: GroupStatus| status.role != Role::Leader || !is_behind(&status, to);
+        self.until(until, || has_all(self.status())).await;
+        let handed = self.transfer_leader(to).await;
+        if handed.is_ok() && to != self.replica() {
+            // A client that comes before the next leader is elected is refused, and backs off.
+            let until = Instant::now() + within;
+            self.hold.0.send_replace(Some(until));
+            let is_led = |status: GroupStatus| status.role != Role::Leader && status.vote_committed;
+            self.until(until, || is_led(self.status())).await;
+        }
         self.hold.0.send_replace(None);
         handed
     }
 
-    async fn transfer_by(&self, to: ReplicaId, until: Instant) -> Result<(), RaftFailure> {
-        loop {
-            match self.transfer_leader(to).await {
-                Err(RaftFailure::NoQuorum) if Instant::now() + limits::QUORUM_POLL < until => {
-                    tokio::time::sleep(limits::QUORUM_POLL).await;
-                }
-                ended => return ended,
-            }
-        }
+    /// Whether appends may line up here although this replica may lead no longer. They are told
+    /// the next leader as soon as there is one.
+    pub(crate) fn is_handing_over(&self) -> bool {
+        self.hold.0.borrow().is_some_and(|until| Instant::now() < until)
     }
 
     /// Hands leadership to `to`, which must have everything: openraft stops taking writes at once
@@ -76,10 +80,14 @@ impl RaftGroup {
         if to == self.replica() {
             return Ok(());
         }
-        let behind = status.matched.get(&to).copied().flatten() != status.last_index;
-        if behind || !status.voters.contains(&to) {
+        if is_behind(&status, to) {
             return Err(RaftFailure::NoQuorum);
         }
         self.raft().trigger().transfer_leader(to.0).await.map_err(stopped)
     }
+}
+
+fn is_behind(status: &GroupStatus, voter: ReplicaId) -> bool {
+    status.matched.get(&voter).copied().flatten() != status.last_index
+        || !status.voters.contains(&voter)
 }

@@ -3,10 +3,22 @@
 
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
+use tokio::time::{Instant, timeout_at};
 
 use super::group::RaftGroup;
 
 impl RaftGroup {
+    /// Waits until `holds`, which is asked whenever the core has news, and says whether it does.
+    pub(super) async fn until(&self, deadline: Instant, holds: impl Fn() -> bool) -> bool {
+        let mut news = self.raft().metrics();
+        while !holds() {
+            if !matches!(timeout_at(deadline, news.changed()).await, Ok(Ok(()))) {
+                return false;
+            }
+        }
+        true
+    }
+
     /// Resolves when this replica does not lead, or has ended; [`RaftGroup::brief`] says so, too,
     /// by then.
     pub(crate) async fn deposed(&self) {

@@ -91,7 +91,7 @@ pub(super) async fn take_in(
     let deadline = deadline(arrived, within);
     let in_flight = member.metrics().append.in_flight_bytes.hold(batch.len());
     let routed_by = deadline.min(arrived + limits::CALL_WITHIN);
-    let partition = route::led_partition(&member, &name, routed_by).await?;
+    let partition = route::partition_to_append_to(&member, &name, routed_by).await?;
     let header = check(&batch, partition.config().max_batch_bytes)?;
     check_codec(&member, header.compression)?;
     let size = Size { records: header.record_count, bytes: batch.len() };

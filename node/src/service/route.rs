@@ -48,7 +48,25 @@ pub(crate) async fn led_partition(
     name: &PartitionName,
     deadline: Instant,
 ) -> Result<Arc<Partition>, Refusal> {
+    led(member, name, partition(member, name, deadline).await?)
+}
+
+/// As [`led_partition`], and also while the leadership is handed over: an append then waits in
+/// line until it can be told the next leader.
+pub(super) async fn partition_to_append_to(
+    member: &Member,
+    name: &PartitionName,
+    deadline: Instant,
+) -> Result<Arc<Partition>, Refusal> {
     let partition = partition(member, name, deadline).await?;
+    if partition.raft().is_handing_over() { Ok(partition) } else { led(member, name, partition) }
+}
+
+fn led(
+    member: &Member,
+    name: &PartitionName,
+    partition: Arc<Partition>,
+) -> Result<Arc<Partition>, Refusal> {
     match partition.raft().brief().role {
         // What a stopped replica means the partition itself will say.
         Role::Leader | Role::Stopped => Ok(partition),
