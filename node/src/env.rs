@@ -314,7 +314,29 @@ pub(crate) async fn beside_tasks<T>(reader: DiskReader, work: impl FnOnce() -> T
     tokio::task::block_in_place(work)
 }
 
-/// The same for work of which there never is much at once.
+/// The same on another thread, for work that comes in bursts or for as long as the node runs.
+///
+/// Work in place offers the tasks of its thread to another one, which tokio starts if none is
+/// free, and each thread that runs tasks keeps memory. Opening 1,000 partitions in place left 150
+/// threads and 130 MB behind.
+pub(crate) async fn elsewhere<T: Send + 'static>(
+    reader: DiskReader,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
+    if !has_threads() {
+        return work();
+    }
+    // The work goes on if its caller gives up, so it holds the place.
+    let place = reader.places().acquire().await;
+    match tokio::task::spawn_blocking(move || (work(), place).0).await {
+        Ok(done) => done,
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        // The runtime is ending, and this task with it.
+        Err(_) => std::future::pending().await,
+    }
+}
+
+/// As [`beside_tasks`], for rare work.
 pub(crate) fn in_place<T>(work: impl FnOnce() -> T) -> T {
     if has_threads() { tokio::task::block_in_place(work) } else { work() }
 }

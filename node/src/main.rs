@@ -85,7 +85,8 @@ fn main() -> ExitCode {
 
     raise_open_files();
 
-    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    let runtime = match runtime.enable_all().thread_keep_alive(limits::IDLE_THREAD_KEPT).build() {
         Ok(runtime) => runtime,
         Err(error) => {
             telemetry::last_words(&format!("cannot start the runtime: {error}"));

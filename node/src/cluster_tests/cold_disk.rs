@@ -149,3 +149,22 @@ async fn create_with_one_replica(node: &Running, name: &str) {
     let outcome = node.member().propose(create, soon(10)).await;
     assert_eq!(outcome, Ok(MetadataOutcome::TopicCreated));
 }
+
+/// Each thread that runs tasks keeps memory.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn tasks_stay_on_their_thread_while_partitions_are_opened() {
+    let nodes = [start_on(1, free_port(), Disk::Given(Arc::new(ColdDisk::default())), &[]).await];
+    form(&nodes).await;
+    create_with_one_replica(&nodes[0], "first").await;
+    append(&nodes, "first", 0, "one").await;
+    let mut threads = Vec::new();
+    for number in 0..40 {
+        let name = format!("t{number}");
+        create_with_one_replica(&nodes[0], &name).await;
+        append(&nodes, &name, 0, "one").await;
+        threads.push(tokio::spawn(async { std::thread::current().id() }).await.expect("no panic"));
+    }
+    threads.dedup();
+    // The cluster's first moments have some work in place.
+    assert!(threads.len() <= 3, "{threads:?}");
+}

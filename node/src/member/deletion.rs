@@ -50,9 +50,9 @@ impl Member {
     fn not_wanted(&self, metadata: &MetadataState) -> Vec<(GroupId, Vec<ReplicaId>)> {
         let seen = metadata.applied().map_or(0, |applied| applied.index);
         let mut unwanted = self.left_over(metadata);
-        for hosted in self.registry.all_hosted() {
+        self.registry.each_hosted(|hosted| {
             if hosted.kind == HostedKind::Metadata || hosted.since > seen {
-                continue;
+                return;
             }
             let record = metadata.groups().get(&hosted.group);
             let placed = record.and_then(|record| record.replica(hosted.replica)).is_some();
@@ -61,7 +61,7 @@ impl Member {
                 tracing::info!(group = %hosted.group, "the replica is not wanted here any more");
                 unwanted.push((hosted.group, vec![hosted.replica]));
             }
-        }
+        });
         unwanted
     }
 

@@ -116,7 +116,7 @@ impl Member {
                 if before.attempts >= 2 {
                     opened = None;
                 }
-                match self.replace_if_lost(&hosted, before).await {
+                match Box::pin(self.replace_if_lost(&hosted, before)).await {
                     Replaced::By(new) => {
                         if !self.registry.becomes(&hosted, &new) {
                             return;
@@ -157,7 +157,8 @@ impl Member {
             let hosted = self.registry.prepare(hosted.clone()).await?;
             self.registry.open(hosted, attempt, repairs).await
         };
-        let opened = tokio::time::timeout(limits::OPEN_ATTEMPT_MAX, opening).await;
+        // Boxed: it is large, and a thousand tasks may wait for their turn.
+        let opened = tokio::time::timeout(limits::OPEN_ATTEMPT_MAX, Box::pin(opening)).await;
         let late = |_| Err(std::io::Error::from(std::io::ErrorKind::TimedOut).into());
         opened.unwrap_or_else(late).inspect(|()| {
             let (group, replica) = (hosted.group, hosted.replica);

@@ -80,11 +80,11 @@ impl Member {
     /// Knows every node by its address, and watches it.
     fn learn_nodes(&self, metadata: &MetadataState) {
         let mut known: BTreeMap<NodeUuid, String> = BTreeMap::new();
-        for hosted in self.registry.all_hosted() {
-            for (_, node) in hosted.founders {
-                known.insert(NodeUuid(node.uuid), node.address);
+        self.registry.each_hosted(|hosted| {
+            for (_, node) in &hosted.founders {
+                known.entry(NodeUuid(node.uuid)).or_default().clone_from(&node.address);
             }
-        }
+        });
         for replica in self.registry.all() {
             for node in replica.raft().member_nodes() {
                 known.insert(NodeUuid(node.uuid), node.address);

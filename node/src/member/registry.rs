@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::hosted::Hosted;
 use super::replica::{OpenFailure, Opener, Replica};
-use crate::env::in_place;
+use crate::env::{DiskReader, elsewhere};
 use crate::partition::Partition;
 use crate::raft::{ServeFailure, serve_stored_entry};
 use crate::storage::log_writer::WriteRequest;
@@ -81,12 +81,19 @@ impl Registry {
 
     /// All that this node has, open or closed, in the order of their groups.
     pub(super) fn all_hosted(&self) -> Vec<Hosted> {
+        let mut all = Vec::new();
+        self.each_hosted(|hosted| all.push(hosted.clone()));
+        all
+    }
+
+    /// The same without copies, for what is done every second. `visit` must not use the registry.
+    pub(super) fn each_hosted(&self, visit: impl FnMut(&Hosted)) {
         let replicas = self.lock();
         let open = replicas.open.values().map(|replica| replica.hosted());
         let closed = replicas.closed.values().map(|closed| &closed.hosted);
-        let mut all: Vec<Hosted> = open.chain(closed).cloned().collect();
+        let mut all: Vec<&Hosted> = open.chain(closed).collect();
         all.sort_by_key(|hosted| hosted.group);
-        all
+        all.into_iter().for_each(visit);
     }
 
     /// Why this node's replica of a group does not answer; `None` where it has none, or it is open.
@@ -175,8 +182,18 @@ impl Registry {
     /// empty. One that it knows stays as it is: its vote and its entries count in its group, so
     /// they are never made anew.
     pub(super) async fn prepare(&self, hosted: Hosted) -> Result<Hosted, OpenFailure> {
-        let engine = &*self.opener.groups.engine;
-        let recorded = in_place(|| manifest::get(engine, hosted.group))?;
+        let (engine, group) = (self.opener.groups.engine.clone(), hosted.group);
+        let look = move || {
+            let (recorded, mut batch) = (manifest::get(&*engine, group)?, WriteBatch::new());
+            // What an earlier replica of the group may have left must not be taken for a new one's.
+            match recorded {
+                // The writer may still have some of it in line.
+                Some(_) => keys::delete_group(&mut batch, group),
+                None => leftovers::delete(&*engine, &mut batch, group)?,
+            }
+            Ok::<_, OpenFailure>((recorded, batch))
+        };
+        let (recorded, mut batch) = elsewhere(DiskReader::Consensus, look).await?;
         if let Some(known) = &recorded {
             let known = Hosted::of_manifest(known)
                 .map_err(|error| record(hosted.group, &error.to_string()))?;
@@ -187,13 +204,6 @@ impl Registry {
             if known.replica > hosted.replica {
                 return Err(OpenFailure::NotWanted);
             }
-        }
-        let mut batch = WriteBatch::new();
-        // What an earlier replica of the group may have left must not be taken for this one's.
-        match recorded {
-            // The writer may still have some of it in line.
-            Some(_) => keys::delete_group(&mut batch, hosted.group),
-            None => in_place(|| leftovers::delete(engine, &mut batch, hosted.group))?,
         }
         manifest::put(&mut batch, &hosted.to_manifest());
         self.write(batch).await?;

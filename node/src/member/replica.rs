@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::hosted::{Hosted, HostedKind};
-use crate::env::in_place;
+use crate::env::{DiskReader, elsewhere};
 use crate::liveness::{Liveness, Pulse};
 use crate::partition::{Partition, PartitionContext, PartitionMachine, PartitionParts};
 use crate::raft::{
@@ -176,7 +176,8 @@ impl Opener {
             return Err(OpenFailure::Record { group, reason });
         };
         let engine = self.groups.engine.clone();
-        let (machine, shared) = in_place(|| PartitionMachine::open(group, engine, config.ladder))?;
+        let open = move || PartitionMachine::open(group, engine, config.ladder);
+        let (machine, shared) = elsewhere(DiskReader::Consensus, open).await?;
         let raft =
             open_group(&self.groups, (group, hosted.replica), log, Box::new(machine)).await?;
         let raft = Arc::new(raft);
@@ -217,8 +218,8 @@ impl Opener {
         };
         let (rules, engine) = (self.tables.clone(), self.groups.engine.clone());
         let open =
-            || TableMachine::<GroupTable>::open_by(rules, group, engine, Box::new(published));
-        let (machine, shared) = in_place(open)?;
+            move || TableMachine::<GroupTable>::open_by(rules, group, engine, Box::new(published));
+        let (machine, shared) = elsewhere(DiskReader::Consensus, open).await?;
         let id = (group, hosted.replica);
         let raft = Arc::new(open_group(&self.groups, id, log, Box::new(machine)).await?);
         let closed = snapshots_of(&raft, shared.clone());
@@ -244,9 +245,10 @@ impl Opener {
             publish.send_replace(Arc::new(state.clone()));
         };
         let (rules, engine) = (self.tables.clone(), self.groups.engine.clone());
-        let open =
-            || TableMachine::<MetadataState>::open_by(rules, group, engine, Box::new(published));
-        let (machine, shared) = in_place(open)?;
+        let open = move || {
+            TableMachine::<MetadataState>::open_by(rules, group, engine, Box::new(published))
+        };
+        let (machine, shared) = elsewhere(DiskReader::Consensus, open).await?;
         let id = (group, hosted.replica);
         let raft = Arc::new(open_group(&self.groups, id, log, Box::new(machine)).await?);
         let closed = snapshots_of(&raft, shared);

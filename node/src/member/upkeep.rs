@@ -5,7 +5,7 @@ use std::sync::{Arc, PoisonError};
 use tokio::time::Instant;
 
 use super::Member;
-use crate::env::in_place;
+use crate::env::{DiskReader, elsewhere};
 use crate::limits;
 use crate::raft::probe;
 use crate::storage::LogWriterStats;
@@ -19,7 +19,7 @@ impl Member {
     pub(super) async fn keep_up(self: Arc<Self>) {
         let mut writer = self.ground.writer.stats();
         loop {
-            self.watch_disk();
+            self.watch_disk().await;
             writer = self.count_writes(&writer);
             self.recent_syncs.lock().unwrap_or_else(PoisonError::into_inner).note(writer);
             tokio::time::sleep(limits::UPKEEP_INTERVAL).await;
@@ -65,8 +65,9 @@ impl Member {
     }
 
     /// A disk below its reserve takes no more appends, so that what must be written still can be.
-    fn watch_disk(&self) {
-        match in_place(|| self.ground.engine.space_left()) {
+    async fn watch_disk(&self) {
+        let engine = self.ground.engine.clone();
+        match elsewhere(DiskReader::Consensus, move || engine.space_left()).await {
             Ok(Some(bytes)) => {
                 self.liveness.set_disk_low(bytes < self.disk_reserve_bytes());
             }

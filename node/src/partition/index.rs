@@ -126,7 +126,10 @@ impl OffsetIndex {
                 run.extend(recent);
                 break;
             }
-            let limit = ScanLimit::items(limits::INDEX_RECORDS_SCANNED_MAX);
+            // Twice as many as are needed if the next are as large as those before.
+            let needed = (payload_bytes_max - bytes) / (bytes / run.len()).max(1) + 1;
+            let items = needed.saturating_mul(2).min(limits::INDEX_RECORDS_SCANNED_MAX);
+            let limit = ScanLimit::items(items);
             let range = keys::indexes_from(self.group, next);
             let rows = self.engine.scan(Space::State, &range, limit)?;
             if rows.is_empty() {

@@ -38,7 +38,7 @@ use tokio::sync::oneshot;
 use super::tail::{NewestTerm, Tail, payload_bytes};
 use super::types::{Entry, LogId, Vote, term_of};
 use super::wire;
-use crate::env::{DiskReader, beside_tasks, in_place};
+use crate::env::{DiskReader, beside_tasks, elsewhere, in_place};
 use crate::limits;
 use crate::metrics::Metrics;
 use crate::storage::entry::{self, StoredEntry};
@@ -117,10 +117,10 @@ impl GroupLog {
         let tail = Mutex::default();
         let log = Self { group, engine, writer, repair, keeps_committed, tail, gate, metrics };
         let log = Arc::new(log);
-        let (vote, purged) = in_place(|| log.read_rows())?;
+        let (vote, purged) = log.elsewhere(Self::read_rows).await?;
         #[cfg(quipu_zoo)]
         log.cut_at_first_damage().await?;
-        let last = in_place(|| end::last_index(&*log.engine, group));
+        let last = log.elsewhere(|log| end::last_index(&*log.engine, log.group)).await;
         let last = match last.map_err(io::Error::other)? {
             Some(index) => Some(log.read_one(index).await?.log_id),
             None => purged,
@@ -134,6 +134,11 @@ impl GroupLog {
         tail.flushed_end = last.map_or(0, |last| last.index() + 1);
         drop(tail);
         Ok(log)
+    }
+
+    async fn elsewhere<T: Send + 'static>(self: &Arc<Self>, read: fn(&Self) -> T) -> T {
+        let log = self.clone();
+        elsewhere(DiskReader::Consensus, move || read(&log)).await
     }
 
     /// What is known of the log BEFORE its last entry is read, which may have to be repaired.
@@ -245,8 +250,14 @@ impl GroupLog {
     ) -> io::Result<Vec<Entry>> {
         let range = keys::log_entries(self.group, start, end);
         let limit = ScanLimit::new(limits::SCAN_ENTRIES_MAX, bytes_max.max(1));
-        let scan = || self.engine.scan(Space::Log, &range, limit);
-        let rows = match beside_tasks(reader, scan).await {
+        let engine = self.engine.clone();
+        let scan = move || engine.scan(Space::Log, &range, limit);
+        let scanned = match reader {
+            // All groups read at once for a node that is back.
+            DiskReader::Consensus => elsewhere(reader, scan).await,
+            _ => beside_tasks(reader, scan).await,
+        };
+        let rows = match scanned {
             Ok(rows) => rows,
             // A damaged block: find the entries around it one by one.
             Err(StorageError::Damaged { .. }) => {

@@ -5,7 +5,7 @@
 mod tests;
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
@@ -22,13 +22,14 @@ use super::types::{
     Applied, Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, Types, log_id, term_of,
 };
 use super::wire;
-use crate::env::in_place;
+use crate::env::{DiskReader, elsewhere};
 use crate::limits;
 use crate::storage::WriteBatch;
 
 /// What applies a group's entries.
 pub(crate) struct Machine {
-    state: Box<dyn StateMachine>,
+    /// Shared with the thread that reads a snapshot.
+    state: Arc<Mutex<Box<dyn StateMachine>>>,
     log: Arc<GroupLog>,
     /// Entries below it are applied and can be read.
     applied_end: watch::Sender<u64>,
@@ -71,13 +72,24 @@ impl Machine {
     ) -> (Self, watch::Receiver<u64>) {
         let applied_end = watch::Sender::new(0);
         let receiver = applied_end.subscribe();
-        let machine = Self { state, log, applied_end, installed };
+        let machine = Self { state: Arc::new(Mutex::new(state)), log, applied_end, installed };
         machine.announce_applied();
         (machine, receiver)
     }
 
+    fn state(&self) -> MutexGuard<'_, Box<dyn StateMachine>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Runs what may wait for the disk.
+    async fn read<T: Send + 'static>(&self, read: fn(&mut dyn StateMachine) -> T) -> T {
+        let state = self.state.clone();
+        let read = move || read(&mut **state.lock().unwrap_or_else(PoisonError::into_inner));
+        elsewhere(DiskReader::Consensus, read).await
+    }
+
     fn announce_applied(&self) {
-        let end = self.state.applied().map_or(0, |applied| applied.index + 1);
+        let end = self.state().applied().map_or(0, |applied| applied.index + 1);
         self.log.applied(end);
         self.applied_end.send_replace(end);
     }
@@ -85,11 +97,11 @@ impl Machine {
     fn apply_entry(&mut self, entry: Entry) -> io::Result<Applied> {
         let at = position(&entry.log_id);
         match entry.payload {
-            EntryPayload::Blank => self.state.apply_blank(at),
+            EntryPayload::Blank => self.state().apply_blank(at),
             EntryPayload::Membership(membership) => {
-                self.state.apply_membership(at, wire::membership_to_bytes(&membership));
+                self.state().apply_membership(at, wire::membership_to_bytes(&membership));
             }
-            EntryPayload::Normal(command) => return self.state.apply_command(at, command.0),
+            EntryPayload::Normal(command) => return self.state().apply_command(at, command.0),
         }
         Ok(Applied::Nothing)
     }
@@ -97,10 +109,10 @@ impl Machine {
     /// Queues the rows, lets readers see the effects, then answers the proposers: whoever reads
     /// after its answer finds what it wrote.
     fn finish(&mut self, answers: &mut Answers) {
-        if let Some(AppliedRows { rows, stored }) = self.state.take_rows() {
+        if let Some(AppliedRows { rows, stored }) = self.state().take_rows() {
             self.log.write_later(rows, stored);
         }
-        self.state.publish();
+        self.state().publish();
         self.announce_applied();
         for (responder, applied) in answers.drain(..) {
             responder.send(applied);
@@ -111,7 +123,9 @@ impl Machine {
         // What apply queued un-waited must be in the store, and stay there, before openraft
         // purges the log up to it.
         self.log.write_and_wait(WriteBatch::new()).await?;
-        let Some((snapshot, rows)) = in_place(|| self.state.snapshot())? else { return Ok(None) };
+        let Some((snapshot, rows)) = self.read(|state| state.snapshot()).await? else {
+            return Ok(None);
+        };
         if !rows.is_empty() {
             self.log.write_and_wait(rows).await?;
         }
@@ -136,7 +150,8 @@ impl RaftStateMachine<Types> for Machine {
     type SnapshotBuilder = Built;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
-        Ok((self.state.applied().map(log_id_at), stored_membership(self.state.membership())?))
+        let state = self.state();
+        Ok((state.applied().map(log_id_at), stored_membership(state.membership())?))
     }
 
     async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
@@ -190,8 +205,8 @@ impl RaftStateMachine<Types> for Machine {
         data: Bytes,
     ) -> Result<(), io::Error> {
         let bytes = data.len();
-        let mut batch = self.state.install(data)?;
-        if self.state.applied().map(log_id_at) != meta.last_log_id {
+        let mut batch = self.state().install(data)?;
+        if self.state().applied().map(log_id_at) != meta.last_log_id {
             return Err(bad("a snapshot is not of the position it was sent for"));
         }
         // In one write with what it replaces: never is one found without the other.
@@ -203,16 +218,16 @@ impl RaftStateMachine<Types> for Machine {
             self.log.purge_in(&mut batch, last);
         }
         self.log.write_and_wait(batch).await?;
-        self.state.publish();
+        self.state().publish();
         self.announce_applied();
         (self.installed)(bytes);
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
-        if !self.state.keeps_snapshots() {
+        if !self.state().keeps_snapshots() {
             return self.build().await;
         }
-        in_place(|| self.state.stored_snapshot())?.map(as_snapshot).transpose()
+        self.read(|state| state.stored_snapshot()).await?.map(as_snapshot).transpose()
     }
 }

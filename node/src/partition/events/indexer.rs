@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use super::merge::Merge;
 use super::pages::{Lost, RunWriter};
 use super::{EventIndex, State};
-use crate::env::{DiskReader, beside_tasks};
+use crate::env::{DiskReader, beside_tasks, elsewhere};
 use crate::limits;
 use crate::partition::{Partition, PartitionView};
 use crate::storage::{Space, WriteBatch, keys, row};
@@ -40,7 +40,8 @@ impl Partition {
     /// Runs until the replica closes.
     pub(crate) async fn index_events(&self) {
         let index = &self.shared.events;
-        let stored = beside_tasks(DiskReader::Index, || index.shelf.catalog()).await;
+        let shelf = index.shelf.clone();
+        let stored = elsewhere(DiskReader::Index, move || shelf.catalog()).await;
         if !matches!(stored, Ok(Some(_))) {
             drop(self.config.subscribe().wait_for(|config| config.events.indexed).await);
         }

@@ -9,6 +9,7 @@ use node_core::ids::GroupId;
 use crate::storage::{Engine, ScanLimit, Space, StorageError, WriteBatch, keys, row};
 
 /// Where one replica's index is stored. Its calls may wait for the disk.
+#[derive(Clone)]
 pub(super) struct Shelf {
     pub(super) group: GroupId,
     pub(super) engine: Arc<dyn Engine>,

@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use futures::Stream;
 use node_core::zoo::{self, Bug};
+use openraft::EntryPayload;
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 
 use super::{GroupLog, bad, newest_term};
-use crate::env::in_place;
 use crate::limits;
 use crate::raft::types::{Entry, LogId, Types, Vote};
 use crate::raft::wire;
@@ -119,7 +119,7 @@ impl RaftLogStorage<Types> for LogStore {
         if !self.0.keeps_committed {
             return Ok(None);
         }
-        let bytes = in_place(|| self.0.state(keys::committed(self.0.group)))?;
+        let bytes = self.0.elsewhere(|log| log.state(keys::committed(log.group))).await?;
         let committed = bytes.map(|bytes| wire::log_id_from_bytes(&bytes)).transpose();
         // Written un-synced: it may be newer than what a power cut left of the log.
         let last = self.0.lock().last;
@@ -137,10 +137,14 @@ impl RaftLogStorage<Types> for LogStore {
         {
             let mut tail = self.0.lock();
             let known = tail.newest_term;
-            for entry in entries {
+            for mut entry in entries {
                 let index = entry.log_id.index();
                 let stored = wire::entry_to_stored(&entry);
                 let value = entry::encode(group, index, &stored);
+                // One copy stays, and the buffer that the entry came in can be used again.
+                if let EntryPayload::Normal(command) = &mut entry.payload {
+                    command.0 = value.slice(entry::ENTRY_HEADER_BYTES..);
+                }
                 batch.put(Space::Log, keys::log_entry(group, index), value);
                 flushed_end = index + 1;
                 tail.push(entry);
