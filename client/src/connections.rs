@@ -23,6 +23,10 @@ use crate::options::{Badge, ConnectOptions};
 use crate::read_stream::ReadStream;
 use crate::socket::{Ended, Once};
 
+/// Bytes of an HTTP/2 frame that a node may send. Each frame is a system call on both sides, and
+/// the protocol's default is 16 KiB.
+const FRAME_BYTES_MAX: u32 = 64 << 10;
+
 /// Puts the login into each call.
 pub(crate) type Channel = InterceptedService<tonic::transport::Channel, Badge>;
 
@@ -168,6 +172,7 @@ async fn connect(
         uri_of(&address).map_err(|error| CallError::unreachable(&address, &error.to_string()))?;
     let endpoint = Endpoint::from(uri)
         .connect_timeout(connect_timeout)
+        .max_frame_size(FRAME_BYTES_MAX)
         .http2_keep_alive_interval(keep_alive)
         .keep_alive_timeout(keep_alive)
         .keep_alive_while_idle(false);
