@@ -17,6 +17,7 @@ import re
 import signal
 import sys
 import tempfile
+import time
 from pathlib import Path
 from typing import Callable
 
@@ -33,6 +34,8 @@ from workload import WORKLOADS, Figures, Times, Workload
 
 # Above it something else uses the machine, and the figures say little.
 QUIET_LOAD = 0.5
+# After gigabytes were deleted, a disk may stall all syncs for tenths of a second.
+DISK_REST_SECONDS = 1
 
 # By name; each is made of the path of the program `quipu`.
 PEERS = {
@@ -148,6 +151,7 @@ def measure(systems: list, arguments: argparse.Namespace) -> tuple[report.Result
 def measure_one(system: object, workload: Workload, times: Times, below: Path | None) -> Figures:
     # What the one before has left to be written shall not burden this one.
     os.sync()
+    time.sleep(DISK_REST_SECONDS)
     with tempfile.TemporaryDirectory(prefix="quipu-peers-", dir=below) as folder:
         return system.run(workload, times, Path(folder).resolve())
 
