@@ -4,8 +4,9 @@
 //! 0: stopped as asked. 1: could not start, failed, or was cut off while stopping. 2: the command
 //! line, the environment or the configuration file is wrong. What the node does is in the library.
 
+mod allocator;
+
 use std::convert::Infallible;
-use std::ffi::c_long;
 use std::future::Future;
 use std::io::{self, Write};
 use std::path::Path;
@@ -24,13 +25,6 @@ use node::{Node, limits, signals, telemetry, version};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 
-/// Of RocksDB too: docs/adr/0009-allocator.md.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-/// `mi_option_purge_delay`, which the crate does not name.
-const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
-
 const EXIT_FAILURE: u8 = 1;
 const EXIT_USAGE: u8 = 2;
 
@@ -48,8 +42,7 @@ enum Ending {
 }
 
 fn main() -> ExitCode {
-    use_small_pages();
-    keep_freed_memory();
+    allocator::configure();
     let mut loaded = match config::load(std::env::args_os(), std::env::vars_os()) {
         Ok(loaded) => loaded,
         Err(ConfigError::CommandLine(error)) => {
@@ -86,6 +79,7 @@ fn main() -> ExitCode {
     raise_open_files();
 
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    runtime.on_thread_park(allocator::give_back_if_due);
     let runtime = match runtime.enable_all().thread_keep_alive(limits::IDLE_THREAD_KEPT).build() {
         Ok(runtime) => runtime,
         Err(error) => {
@@ -109,23 +103,6 @@ fn main() -> ExitCode {
 fn exit_at_once(code: u8) -> ! {
     // SAFETY: any thread may call it at any time; standard output and error have no buffer left.
     unsafe { libc::_exit(code.into()) }
-}
-
-/// Has the system back memory with small pages only. Of a huge one it counts all 2 MiB as used,
-/// and a node with many partitions frees most of each: 1,000 idle ones took 1.5 GB and not 0.28.
-fn use_small_pages() {
-    // A system without huge pages needs nothing.
-    let _ = rustix::thread::disable_transparent_huge_pages(true);
-}
-
-/// Has the allocator give freed memory back to the system only after a while. The buffer that is
-/// needed next is as large as the last, and its pages would have to be made anew: a third of all
-/// processor time. The variable `MIMALLOC_PURGE_DELAY` goes before it.
-#[allow(unsafe_code, reason = "the allocator's options have no safe interface")]
-fn keep_freed_memory() {
-    let delay_ms = c_long::try_from(limits::FREED_MEMORY_KEPT.as_millis()).unwrap_or(c_long::MAX);
-    // SAFETY: an option is one atomic number, which any thread may set at any time.
-    unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY, delay_ms) }
 }
 
 /// Takes as many open files as the system lets this process have, up to a bound: RocksDB and the
@@ -286,15 +263,6 @@ mod tests {
     use super::*;
 
     const LONG: Duration = Duration::from_secs(3600);
-
-    /// Other options have other defaults, should a later version count them anew.
-    #[test]
-    #[allow(unsafe_code, reason = "the allocator's options have no safe interface")]
-    fn the_option_that_is_set_is_the_one_with_a_default_of_10_ms() {
-        // SAFETY: an option is one atomic number.
-        let delay_ms = unsafe { libmimalloc_sys::mi_option_get(PURGE_DELAY) };
-        assert_eq!(delay_ms, 10);
-    }
 
     fn received(count: usize) -> (mpsc::Sender<&'static str>, mpsc::Receiver<&'static str>) {
         let (sender, receiver) = mpsc::channel(2);

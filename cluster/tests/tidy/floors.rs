@@ -9,8 +9,10 @@ use std::fs;
 use super::{numbered, repository_files, repository_root};
 
 /// From the ground up. A module may name those on the floors below its own, and no others.
-const FLOORS: [&[&str]; 17] = [
+const FLOORS: [&[&str]; 18] = [
     &["limits", "signals", "version"],
+    // Of the program alone.
+    &["allocator"],
     // What an operator sets, and what one sees.
     &["config", "metrics"],
     &["http", "storage", "telemetry"],

@@ -3,7 +3,7 @@
 //! A request becomes our own types and is handed to `service`; what comes back becomes an answer or
 //! a typed error. What clients may do is decided there, for all protocols.
 //!
-//! - here: what is served with which limits; `serve`: the port;
+//! - here: what is served with which limits; `serve`: the port; `reflection`: its description;
 //! - `admission`: room for calls, taken before they are read; `serving`: the health service;
 //! - `log`: appending and reading; `append_stream`, `read_stream`, `follow`: many of them on one
 //!   stream;
@@ -26,6 +26,7 @@ mod groups;
 mod log;
 mod login;
 mod read_stream;
+mod reflection;
 mod serve;
 mod serving;
 mod status;
@@ -35,13 +36,12 @@ use std::sync::Arc;
 
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _};
+use quipu_proto::MESSAGE_BYTES_MAX;
 use quipu_proto::v1::access_server::AccessServer;
 use quipu_proto::v1::admin_server::AdminServer;
 use quipu_proto::v1::events_server::EventsServer;
 use quipu_proto::v1::groups_server::GroupsServer;
 use quipu_proto::v1::log_server::LogServer;
-use quipu_proto::{DESCRIPTORS, MESSAGE_BYTES_MAX};
-use tonic::server::NamedService;
 use tonic::service::Routes;
 use tonic_health::pb::health_server::HealthServer;
 
@@ -89,26 +89,5 @@ pub(super) fn services(door: Arc<Door>) -> Routes {
         .add_service(for_clients(&door, admission.over(admin)))
         .add_service(for_clients(&door, admission.over(access)))
         .add_service(HealthServer::new(Serving(door)));
-    with_reflection(routes)
-}
-
-/// Adds reflection in both versions of its protocol: grpcurl and others ask for the newer one
-/// first, older tools know only the other.
-fn with_reflection(routes: Routes) -> Routes {
-    const CANNOT_FAIL: &str = "the descriptors are those of this build";
-    let builder = || {
-        tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(DESCRIPTORS)
-            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-            // What nodes call of each other is nobody else's business.
-            .with_service_name(LogServer::<LogService>::NAME)
-            .with_service_name(EventsServer::<EventsService>::NAME)
-            .with_service_name(GroupsServer::<GroupsService>::NAME)
-            .with_service_name(AdminServer::<AdminService>::NAME)
-            .with_service_name(AccessServer::<AccessService>::NAME)
-            .with_service_name(HealthServer::<Serving>::NAME)
-    };
-    routes
-        .add_service(builder().build_v1().expect(CANNOT_FAIL))
-        .add_service(builder().build_v1alpha().expect(CANNOT_FAIL))
+    reflection::add_to(routes)
 }

@@ -1,0 +1,82 @@
+//! The allocator of `quipud`, and when it gives memory back (docs/adr/0009-allocator.md).
+
+#![allow(unsafe_code, reason = "the allocator's options have no safe interface")]
+
+use std::cell::Cell;
+use std::ffi::c_long;
+
+use libmimalloc_sys::{mi_collect, mi_option_set_default, mi_option_t};
+use node::limits::FREED_MEMORY_KEPT;
+use tokio::time::Instant;
+
+/// Of RocksDB too.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+// Options of mimalloc.h that the crate does not name.
+const PURGE_DELAY: mi_option_t = 15;
+const PURGE_EXTEND_DELAY: mi_option_t = 25;
+
+/// Variables such as `MIMALLOC_PURGE_DELAY` go before what is set here.
+pub(crate) fn configure() {
+    // The system counts all 2 MiB of a huge page as used, and a node with many partitions frees
+    // most of each. A system without huge pages needs nothing.
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
+    // The buffer that is needed next is as large as the last. Making its pages anew would take a
+    // third of all processor time.
+    set(PURGE_DELAY, c_long::try_from(FREED_MEMORY_KEPT.as_millis()).unwrap_or(c_long::MAX));
+    // Each freed buffer would add a millisecond, so under load the delay would never end.
+    set(PURGE_EXTEND_DELAY, 0);
+}
+
+fn set(option: mi_option_t, value: c_long) {
+    // SAFETY: an option is one atomic number, which any thread may set at any time.
+    unsafe { mi_option_set_default(option, value) }
+}
+
+/// For a thread that is about to wait. The allocator has no timer, so a node that falls quiet would
+/// keep the memory of its last load.
+pub(crate) fn give_back_if_due() {
+    thread_local!(static DUE: Cell<Instant> = Cell::new(Instant::now()));
+    let now = Instant::now();
+    if now >= DUE.get() {
+        DUE.set(now + 3 * FREED_MEMORY_KEPT);
+        // SAFETY: it frees nothing that is in use, and any thread may call it at any time.
+        unsafe { mi_collect(false) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Their neighbours have other defaults, should a later version count them anew.
+    #[test]
+    fn the_options_that_are_set_have_the_defaults_of_their_documentation() {
+        // SAFETY: an option is one atomic number.
+        let get = |option| unsafe { libmimalloc_sys::mi_option_get(option) };
+        assert_eq!([PURGE_DELAY, PURGE_EXTEND_DELAY].map(get), [10, 1]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    #[allow(clippy::disallowed_methods, reason = "the allocator has a heap for each real thread")]
+    async fn a_thread_that_only_waits_gives_back_the_buffers_that_another_has_freed() {
+        let resident = || {
+            let pages = std::fs::read_to_string("/proc/self/statm").unwrap();
+            pages.split(' ').nth(1).unwrap().parse::<u64>().unwrap()
+        };
+        let buffers = std::hint::black_box(vec![vec![7_u8; 100 << 10]; 2_000]);
+        let loaded = resident();
+        std::thread::spawn(|| drop(buffers)).join().unwrap();
+        for _ in 0..30 {
+            give_back_if_due();
+            if resident() < loaded / 2 {
+                return;
+            }
+            tokio::time::advance(3 * FREED_MEMORY_KEPT).await;
+            // The allocator reads the real clock.
+            std::thread::park_timeout(FREED_MEMORY_KEPT);
+        }
+        panic!("{} of {loaded} pages are kept", resident());
+    }
+}
