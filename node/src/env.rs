@@ -298,6 +298,18 @@ impl DiskReader {
             Self::Password => &PASSWORD,
         }
     }
+
+    /// Reads [beside the tasks](beside_tasks) for a client, and else [`elsewhere`]: all groups read
+    /// at once for a node that is back, and an index reads for as long as it lags.
+    pub(crate) async fn read<T: Send + 'static>(
+        self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        match self {
+            Self::Consensus | Self::Index => elsewhere(self, work).await,
+            Self::Client | Self::Filter | Self::Password => beside_tasks(self, work).await,
+        }
+    }
 }
 
 /// Does work that may wait for the disk while other tasks go on: a cold disk takes milliseconds,

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex};
 
 use super::*;
+use crate::env::DiskReader;
 use crate::partition::OffsetPosition;
 use crate::storage::{Durability, Engine, KeyRange, KeyValue, ScanLimit, WriteBatch};
 
@@ -167,4 +168,14 @@ async fn tasks_stay_on_their_thread_while_partitions_are_opened() {
     threads.dedup();
     // The cluster's first moments have some work in place.
     assert!(threads.len() <= 3, "{threads:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn tasks_stay_on_their_thread_while_an_index_or_raft_reads() {
+    for reader in [DiskReader::Index, DiskReader::Consensus] {
+        let thread = || std::thread::current().id();
+        let task = tokio::spawn(async move { [thread(), reader.read(thread).await, thread()] });
+        let [before, reading, after] = task.await.expect("no panic");
+        assert!(before == after && reading != before, "{reader:?}");
+    }
 }

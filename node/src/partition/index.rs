@@ -2,7 +2,7 @@
 //!
 //! Apply makes the records and queues them for the store un-waited, so the newest are not there yet
 //! when a reader asks. They stay here until the store has them. Whoever runs as a task asks for
-//! what is in memory first, and for the rest [beside the tasks](beside_tasks).
+//! what is in memory first, and for the rest [beside the tasks](DiskReader::read).
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use node_core::ids::GroupId;
 use node_core::partition::IndexRecord;
 
-use crate::env::{DiskReader, beside_tasks};
+use crate::env::DiskReader;
 use crate::limits;
 use crate::storage::{Engine, KeyRange, ScanLimit, Space, StorageError, keys, row};
 
@@ -82,20 +82,24 @@ impl OffsetIndex {
     /// The record that holds `offset`, and those after it, until their payloads have
     /// `payload_bytes_max` bytes. Empty where no record holds it.
     pub(crate) async fn run_from(
-        &self,
+        self: &Arc<Self>,
+        reader: DiskReader,
         offset: u64,
         payload_bytes_max: usize,
     ) -> Result<Vec<Arc<IndexRecord>>, IndexError> {
         if let Some(run) = self.recent_run(offset, payload_bytes_max) {
             return Ok(run);
         }
-        let read = || self.read_run_from(offset, payload_bytes_max);
-        beside_tasks(DiskReader::Client, read).await
+        let index = self.clone();
+        reader.read(move || index.read_run_from(offset, payload_bytes_max)).await
     }
 
     /// The record that holds `offset`.
-    pub(crate) async fn at(&self, offset: u64) -> Result<Option<Arc<IndexRecord>>, IndexError> {
-        Ok(self.run_from(offset, 1).await?.into_iter().next())
+    pub(crate) async fn at(
+        self: &Arc<Self>,
+        offset: u64,
+    ) -> Result<Option<Arc<IndexRecord>>, IndexError> {
+        Ok(self.run_from(DiskReader::Client, offset, 1).await?.into_iter().next())
     }
 
     /// The record that holds `offset`, if it is among those in memory.

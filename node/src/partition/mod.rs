@@ -39,7 +39,7 @@ pub(crate) use read_key::{KeyQuery, KeyRead};
 pub(crate) use select::{Picked, Selected};
 pub(crate) use trim::TrimFailure;
 
-use crate::env::Clock;
+use crate::env::{Clock, DiskReader};
 use crate::linearize::Linearizer;
 use crate::liveness::Pulse;
 use crate::metrics::Metrics;
@@ -80,7 +80,11 @@ pub(crate) struct PartitionParts {
 impl Partition {
     pub(crate) fn new(parts: PartitionParts) -> Self {
         let PartitionParts { topic, config, context, raft, shared, pulse } = parts;
-        let reader = BatchReader { log: raft.log().clone(), index: shared.index.clone() };
+        let reader = BatchReader {
+            log: raft.log().clone(),
+            index: shared.index.clone(),
+            disk: DiskReader::Client,
+        };
         let appender =
             Appender::start(raft.clone(), shared.clone(), context.clone(), pulse.clone());
         let config = watch::Sender::new(config);

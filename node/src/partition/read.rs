@@ -49,6 +49,7 @@ struct Wanted {
 pub(crate) struct BatchReader {
     pub(crate) log: Arc<GroupLog>,
     pub(crate) index: Arc<OffsetIndex>,
+    pub(crate) disk: DiskReader,
 }
 
 impl BatchReader {
@@ -64,7 +65,7 @@ impl BatchReader {
         if offset >= end {
             return Ok(run);
         }
-        let records = self.index.run_from(offset, bytes_max).await?;
+        let records = self.index.run_from(self.disk, offset, bytes_max).await?;
         let mut out = BytesMut::new();
         let mut rest = records.as_slice();
         while let Some(first) = rest.first() {
@@ -92,7 +93,8 @@ impl BatchReader {
     ) -> Result<Vec<LogCommandBytes>, ReadFault> {
         let fault =
             |error: std::io::Error| ReadFault::Entry { index: start, reason: error.to_string() };
-        let entries = self.log.read_commands(start, stop, bytes_max).await.map_err(fault)?;
+        let entries =
+            self.log.read_commands(self.disk, start..stop, bytes_max).await.map_err(fault)?;
         let first = entries.first().map(|entry| entry.index);
         if first == Some(start) {
             Ok(entries)

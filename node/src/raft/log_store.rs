@@ -38,7 +38,7 @@ use tokio::sync::oneshot;
 use super::tail::{NewestTerm, Tail, payload_bytes};
 use super::types::{Entry, LogId, Vote, term_of};
 use super::wire;
-use crate::env::{DiskReader, beside_tasks, elsewhere, in_place};
+use crate::env::{DiskReader, elsewhere, in_place};
 use crate::limits;
 use crate::metrics::Metrics;
 use crate::storage::entry::{self, StoredEntry};
@@ -192,7 +192,13 @@ impl GroupLog {
         }
         let mut next = start;
         let stored_end = end.min(tail_start);
-        while next < stored_end && bytes < bytes_max {
+        // A scan stops short of its limit. One more for the rest would double the waits of a
+        // follower that catches up.
+        let enough = match reader {
+            DiskReader::Consensus => bytes_max.div_ceil(2),
+            _ => bytes_max,
+        };
+        while next < stored_end && bytes < enough {
             let read = self.read_stored(reader, next..stored_end, bytes_max - bytes).await?;
             let Some(last) = read.last() else { break };
             next = last.log_id.index() + 1;
@@ -205,14 +211,14 @@ impl GroupLog {
         Ok(entries)
     }
 
-    /// Reads the commands of `start..end` for a client, as [`read`](Self::read) does.
+    /// Reads the commands of `indexes`, as [`read`](Self::read) does.
     pub(crate) async fn read_commands(
         &self,
-        start: u64,
-        end: u64,
+        reader: DiskReader,
+        indexes: Range<u64>,
         bytes_max: usize,
     ) -> io::Result<Vec<LogCommandBytes>> {
-        let entries = self.read_for(DiskReader::Client, start..end, bytes_max).await?;
+        let entries = self.read_for(reader, indexes, bytes_max).await?;
         let commands = entries.into_iter().map(|entry| LogCommandBytes {
             index: entry.log_id.index(),
             term: term_of(&entry.log_id),
@@ -252,12 +258,7 @@ impl GroupLog {
         let limit = ScanLimit::new(limits::SCAN_ENTRIES_MAX, bytes_max.max(1));
         let engine = self.engine.clone();
         let scan = move || engine.scan(Space::Log, &range, limit);
-        let scanned = match reader {
-            // All groups read at once for a node that is back.
-            DiskReader::Consensus => elsewhere(reader, scan).await,
-            _ => beside_tasks(reader, scan).await,
-        };
-        let rows = match scanned {
+        let rows = match reader.read(scan).await {
             Ok(rows) => rows,
             // A damaged block: find the entries around it one by one.
             Err(StorageError::Damaged { .. }) => {

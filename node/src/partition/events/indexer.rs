@@ -14,8 +14,9 @@ use tokio::time::{sleep, timeout};
 use super::merge::Merge;
 use super::pages::{Lost, RunWriter};
 use super::{EventIndex, State};
-use crate::env::{DiskReader, beside_tasks, elsewhere};
+use crate::env::{DiskReader, elsewhere};
 use crate::limits;
+use crate::partition::read::BatchReader;
 use crate::partition::{Partition, PartitionView};
 use crate::storage::{Space, WriteBatch, keys, row};
 
@@ -129,11 +130,11 @@ impl Indexer<'_> {
         if from >= view.high_watermark {
             return Ok(false);
         }
-        let reader = &self.partition.reader;
+        let reader = BatchReader { disk: DiskReader::Index, ..self.partition.reader.clone() };
         let run = reader.read(from, view.high_watermark, limits::SCANNED_BYTES_AT_ONCE).await;
         let batches = run.unwrap_or_default().bytes;
         let (new, end) =
-            beside_tasks(DiskReader::Index, || postings_of(batches, start, from)).await;
+            elsewhere(DiskReader::Index, move || postings_of(batches, start, from)).await;
         if end == from {
             // Retention has taken the entry, or it is being repaired.
             sleep(limits::EVENT_INDEX_RETRY).await;
@@ -173,9 +174,10 @@ impl Indexer<'_> {
             self.merge = Some(Merge::new(&runs, log_start, self.writer()));
         }
         let Some(mut merge) = self.merge.take() else { return Ok(false) };
-        let mut rows = WriteBatch::new();
-        let step = || merge.step(&self.index.shelf, &mut rows);
-        match beside_tasks(DiskReader::Index, step).await.map_err(Halt::Lost)? {
+        let (shelf, mut rows) = (self.index.shelf.clone(), WriteBatch::new());
+        let step = move || (merge.step(&shelf, &mut rows), merge, rows);
+        let (merged, merge, rows) = elsewhere(DiskReader::Index, step).await;
+        match merged.map_err(Halt::Lost)? {
             None => {
                 self.merge = Some(merge);
                 self.write(rows).await?;

@@ -356,3 +356,13 @@ async fn an_append_never_waits_for_the_disk_because_votes_would_wait_behind_it()
     // Who brings work waits instead.
     assert!(tokio::time::timeout(Duration::from_millis(100), log.room()).await.is_err());
 }
+
+#[tokio::test]
+async fn a_follower_that_lags_is_sent_what_one_scan_finds_and_a_client_all_that_it_asks_for() {
+    let mut stored = entries(&[1; 9]);
+    stored.values_mut().for_each(|entry| entry.payload = vec![7; 3_000].into());
+    let log = open(&disk_with(&stored, &[]), &[]).await.expect("opened");
+    assert_eq!(log.read(0, 9, 10_000).await.expect("read").len(), 3);
+    let for_client = log.read_commands(DiskReader::Client, 0..9, 10_000).await;
+    assert_eq!(for_client.expect("read").len(), 4);
+}
