@@ -9,9 +9,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use node_core::position::RaftPosition;
-
 use openraft::error::RaftError;
 use openraft::raft::ReadPolicy;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::group::{Place, RaftFailure, failure_of, stopped};
 use super::types::{Raft, term_of};
@@ -75,7 +75,10 @@ impl Line {
             let asked = tokio::time::timeout(limits::READ_INDEX_MAX, asked).await;
             asked.unwrap_or(Err(RaftFailure::NoQuorum))
         };
-        round.boxed().shared()
+        // A task of its own: each of its steps would else wake all who wait for its answer.
+        let task = AbortOnDropHandle::new(tokio::spawn(round));
+        // It fails only where the runtime is ending.
+        task.map(|answer| answer.unwrap_or(Err(RaftFailure::NoQuorum))).boxed().shared()
     }
 }
 
@@ -155,6 +158,24 @@ mod tests {
         assert_eq!((second.await.unwrap(), third.await.unwrap()), (2, 2));
         asked.allowed.add_permits(1);
         assert_eq!(asked.read().await, 3, "a round serves nobody who comes after it");
+    }
+
+    #[tokio::test]
+    async fn a_reader_is_woken_by_the_answer_and_by_no_step_before_it() {
+        let rounds = ReadRounds::default();
+        let steps = async {
+            for _ in 0..10 {
+                tokio::task::yield_now().await;
+            }
+            Ok(RaftPosition { term: 1, index: 7 })
+        };
+        let (mut reader, mut polls) = (std::pin::pin!(rounds.join(None, || steps)), 0);
+        let counted = std::future::poll_fn(|context| {
+            polls += 1;
+            reader.as_mut().poll(context)
+        });
+        assert_eq!(counted.await.unwrap().index, 7);
+        assert_eq!(polls, 2);
     }
 
     #[tokio::test]
