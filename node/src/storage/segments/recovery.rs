@@ -48,6 +48,9 @@ pub(super) fn recover(store: &Store) -> Result<Option<Writer>, StorageError> {
     let mut next = mark.segment;
     for segment in segments.iter().copied() {
         if segment == next {
+            if note.is_none_or(|note| note.segment <= segment) {
+                distrust_cache(&*store.files, segment)?;
+            }
             found.extend(frames_behind(&*store.files, mark, segment)?);
             next = segment.next();
         }
@@ -97,15 +100,20 @@ fn make_room(store: &Store, flushed: &[Segment]) -> Result<(), StorageError> {
     Ok(())
 }
 
+/// The page cache may have frames that the disk lacks: those of a process that was killed, which
+/// are synced now, and those of a sync that failed, which no later one writes. Segments before that
+/// of the note have neither, so a start does not wait for the disk to read them.
+fn distrust_cache(files: &dyn Files, segment: Segment) -> Result<(), StorageError> {
+    files.sync(segment)?;
+    files.uncache(segment);
+    Ok(())
+}
+
 fn frames_behind(
     files: &dyn Files,
     mark: Mark,
     segment: Segment,
 ) -> Result<Vec<Found>, StorageError> {
-    // The page cache may have frames that the disk lacks: those of a process that was killed, which
-    // are synced now, and those of a sync that failed, which no later one writes.
-    files.sync(segment)?;
-    files.uncache(segment);
     let start = if segment == mark.segment { mark.position } else { 0 };
     let bytes = read_around_damage(files, segment, start..files.size(segment)?.max(start))?;
     let stretch = Stretch { start, bytes };

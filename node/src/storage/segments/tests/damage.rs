@@ -99,12 +99,25 @@ fn a_store_that_lacks_a_segment_to_replay_or_its_rows_does_not_open() {
 
 #[test]
 fn after_a_failed_sync_nothing_is_written_and_the_page_cache_is_not_believed() {
+    // Each frame of three segments, the first of each among them.
+    for failing in 0..40 {
+        let (disk, engine) = begin(OPTIONS);
+        append(&engine, 1, 0..failing);
+        disk.files.fail_next_sync(Some(MemoryFault::Io));
+        assert!(engine.write(entries(1, failing..failing + 1), Durability::Synced).is_err());
+        assert!(engine.write(WriteBatch::new(), Durability::Synced).is_err());
+        assert_log(&reopen(&disk).unwrap(), 1, 0..failing);
+    }
+}
+
+#[test]
+fn a_start_syncs_only_the_segment_of_the_note() {
     let (disk, engine) = begin(OPTIONS);
-    append(&engine, 1, 0..1);
-    disk.files.fail_next_sync(Some(MemoryFault::Io));
-    assert!(engine.write(entries(1, 1..2), Durability::Synced).is_err());
-    assert!(engine.write(WriteBatch::new(), Durability::Synced).is_err());
-    assert_log(&reopen(&disk).unwrap(), 1, 0..1);
+    append(&engine, 1, 0..40);
+    assert_eq!(disk.files.list().unwrap().len(), 3);
+    let before = disk.files.steps();
+    assert_log(&reopen(&disk).unwrap(), 1, 0..40);
+    assert_eq!(disk.files.steps() - before, 2, "one sync, and the next segment is made");
 }
 
 #[test]
