@@ -40,6 +40,10 @@ inputs kafka 'PRI * HTTP/2.0' '\x16\x03\x01\x02' "$(frame 18 3 '\x00\x05kcat\x02
   "$(frame 17 1 '\x00\x05PLAIN')$(frame 36 1 '\x00\x00\x00\x04\x00a\x00b')" \
   "$(frame 36 2 '\x00\x05\x00a\x00b\x01\x07\x01x')" "$(frame 3 1 '\x00\x00\x00\x01\x00\x01t')" \
   "$(frame 0 9 "\x00$(printf '\\x02\\x00\\x00%.0s' {1..20})")"
+# The frame of docs/formats/segment.md, and its label alone.
+label=$(sed -n 's/^| label.*`\(.*\)` |$/ \1/p' docs/formats/segment.md | tr -d '\n')
+label=${label// /\\x}
+inputs segment "$label$(printf 'knot%.0s' {1..128})$label" "$label"
 inputs certificate
 # Self-signed, for O=shop and CN=ann.
 base64 -d >"$DIR/corpus/certificate/1" <<'END'

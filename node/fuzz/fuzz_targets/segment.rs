@@ -1,0 +1,100 @@
+//! Any bytes as a segment file, and as an entry in one.
+//!
+//! Frames that are found lie one after the other, and no entry hides the frame that it is in.
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|input: &[u8]| {
+    storage::segments::file(input.to_vec());
+    storage::segments::file(with_checksum(input));
+    storage::segments::entry(input);
+});
+
+/// Gives the first label its right checksum, so that mutations reach what lies behind that check.
+fn with_checksum(input: &[u8]) -> Vec<u8> {
+    let mut file = input.to_vec();
+    let Some(changes_bytes) = input.get(44..).and_then(<[u8]>::first_chunk) else { return file };
+    let checked = 52 + u32::from_be_bytes(*changes_bytes) as usize;
+    if let Some(checksum) = file.get_mut(checked..checked + 4) {
+        checksum.copy_from_slice(&crc32c::crc32c(&input[..checked]).to_be_bytes());
+    }
+    file
+}
+
+/// The parser's parent modules need RocksDB, so these take their place.
+#[expect(dead_code, reason = "only frames are parsed")]
+#[path = "../../src/storage"]
+mod storage {
+    mod batch;
+    mod error;
+    mod keys;
+    mod sealed;
+
+    use batch::{Write, WriteBatch};
+    use error::StorageError;
+    use keys::KeyRange;
+
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum Space {
+        Log,
+        State,
+    }
+
+    trait Engine {
+        fn get(&self, space: Space, key: &[u8]) -> Result<Option<bytes::Bytes>, StorageError>;
+    }
+
+    pub(super) mod segments {
+        mod files;
+        mod frame;
+        mod rows;
+
+        use files::Segment;
+        use frame::{Frame, Header, Stretch};
+        use node_core::ids::GroupId;
+
+        use super::{Space, WriteBatch, keys};
+
+        pub(crate) fn file(bytes: Vec<u8>) {
+            let stretch = Stretch { start: 0, bytes: bytes.into() };
+            let mut before = None;
+            for frame in stretch.frames(|_| true) {
+                assert!(before < Some(frame.end().position), "{before:?}, {frame:?}");
+                before = Some(frame.end().position);
+                let is_at = |at| stretch.slice(at, frame.label.len()) == Some(frame.label.clone());
+                assert!(is_at(frame.header.position) || is_at(frame.second_label()), "{frame:?}");
+                for (key, place) in frame.places() {
+                    let value = stretch.value(key, place);
+                    assert!(value.is_none_or(|value| value.len() == usize_of(place.bytes)));
+                }
+            }
+        }
+
+        /// The entry is found although one byte of a label is damaged.
+        pub(crate) fn entry(value: &[u8]) {
+            // Random on a node, and unknown to clients.
+            let store = 0x9e37_79b9_7f4a_7c15;
+            let header = Header { store, segment: Segment(1), position: 0, number: 1, synced: 0 };
+            let mut batch = WriteBatch::new();
+            batch.put(Space::Log, keys::log_entry(GroupId(1), 0), value.to_vec().into());
+            let (frame, values) = Frame::of(header, &batch, 0);
+            let mut damaged = frame.label.to_vec();
+            damaged[value.len() % frame.label.len()] ^= 1;
+            for [first, second] in [[&damaged[..], &frame.label], [&frame.label, &damaged]] {
+                let bytes = [first, &values.concat(), second].concat().into();
+                let stretch = Stretch { start: 0, bytes };
+                let found = stretch.frames(|header| header.store == store);
+                assert_eq!(found, std::slice::from_ref(&frame));
+                let (key, place) = found[0].places().next().expect("it is placed");
+                assert_eq!(stretch.value(key, place).as_deref(), Some(value));
+            }
+        }
+
+        fn u64_of(bytes: usize) -> u64 {
+            bytes as u64
+        }
+
+        fn usize_of(bytes: impl TryInto<usize>) -> usize {
+            bytes.try_into().unwrap_or(usize::MAX)
+        }
+    }
+}
