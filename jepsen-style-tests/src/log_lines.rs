@@ -9,13 +9,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write as _};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use node_core::features::FeatureLevel;
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id, Record};
 use tracing::subscriber::Interest;
 use tracing::{Event, Level, Metadata, Subscriber};
 
-use crate::checkers::levels_are_kept::is_refusal;
+use crate::checkers::levels_are_kept::{is_refusal, meets_finalized};
 use crate::effects::LOGGED;
 use crate::trace::Trace;
 
@@ -40,6 +41,7 @@ struct Notes {
     opened: Vec<u64>,
     /// Hosts whose errors are what is to be expected: their disks fail.
     excused: BTreeSet<String>,
+    finalized: Option<FeatureLevel>,
 }
 
 /// What a node says when it has opened a replica.
@@ -68,6 +70,11 @@ impl LineNotes {
         };
     }
 
+    /// From now on replicas of older nodes may stop at commands up to this level.
+    pub fn set_finalized(&self, level: Option<FeatureLevel>) {
+        self.notes().finalized = level;
+    }
+
     /// Labels of the nodes on which a replica was opened since this was asked last.
     pub fn take_opened(&self) -> Vec<u64> {
         std::mem::take(&mut self.notes().opened)
@@ -81,7 +88,10 @@ impl LineNotes {
         let counts = level == Level::ERROR && !notes.excused.contains(host);
         if counts && notes.errors.len() < Self::COUNT_MAX {
             // A node that is refused ends, and the world judges its end.
-            notes.errors.extend(Some(line()).filter(|line| !is_refusal(line)));
+            let line = line();
+            if !is_refusal(&line) && !meets_finalized(&line, notes.finalized) {
+                notes.errors.push(line);
+            }
         }
         let message = message.trim_start();
         if let Some((counted, _)) = LOGGED.iter().find(|(counted, _)| message == *counted) {

@@ -47,6 +47,14 @@ pub fn is_refusal(text: &str) -> bool {
     REFUSED.iter().any(|said| text.contains(said))
 }
 
+/// Whether a replica says here that it met a command of a level that is `finalized`. A node that is
+/// too old may hear such a command BEFORE its metadata have it refused.
+pub fn meets_finalized(text: &str, finalized: Option<FeatureLevel>) -> bool {
+    let level = text.split_once(BEYOND).and_then(|(_, rest)| rest.split_once(", and this build"));
+    let needed = level.and_then(|(level, _)| level.trim().parse().ok()).map(FeatureLevel);
+    needed.is_some() && needed <= finalized
+}
+
 impl LevelViolation {
     /// The violation that a logged line tells of.
     pub fn of_line(line: &str) -> Option<Self> {
@@ -117,6 +125,11 @@ impl LevelWatch {
         self.finalized.is_none_or(|level| release.levels.contains(level))
     }
 
+    /// The highest level that some node has applied; `None` while there is no cluster.
+    pub fn finalized(&self) -> Option<FeatureLevel> {
+        self.finalized
+    }
+
     /// How often a higher level was finalized.
     pub fn raised(&self) -> u64 {
         self.raised
@@ -172,5 +185,8 @@ mod tests {
         let refused = "the cluster has finalized feature level 2, and 0.1.0 speaks 1: start";
         assert!(is_refusal(refused) && LevelViolation::of_line(refused).is_none());
         assert!(!is_refusal(beyond));
+        let finalized = [None, Some(1), Some(2), Some(3)].map(|level| level.map(FeatureLevel));
+        assert_eq!(finalized.map(|it| meets_finalized(beyond, it)), [false, false, true, true]);
+        assert!(!meets_finalized("a disk has failed", Some(FeatureLevel(3))));
     }
 }

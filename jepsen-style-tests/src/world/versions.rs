@@ -141,6 +141,7 @@ impl World {
     pub(super) fn follow_levels(&mut self) -> Result<(), Violation> {
         if let Some(mixed) = &mut self.mixed {
             mixed.look(&self.nodes)?;
+            self.notes.set_finalized(mixed.levels.finalized());
         }
         for index in 0..self.nodes.len() {
             let Some(reason) = self.nodes[index].take_refusal() else { continue };
