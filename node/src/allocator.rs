@@ -15,7 +15,10 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 // Options of mimalloc.h that the crate does not name.
 const PURGE_DELAY: mi_option_t = 15;
+const ARENA_PURGE_MULT: mi_option_t = 24;
 const PURGE_EXTEND_DELAY: mi_option_t = 25;
+
+const ARENA_PURGE_MULT_DEFAULT: c_long = 10;
 
 /// Variables such as `MIMALLOC_PURGE_DELAY` go before what is set here.
 pub(crate) fn configure() {
@@ -27,6 +30,14 @@ pub(crate) fn configure() {
     set(PURGE_DELAY, c_long::try_from(FREED_MEMORY_KEPT.as_millis()).unwrap_or(c_long::MAX));
     // Each freed buffer would add a millisecond, so under load the delay would never end.
     set(PURGE_EXTEND_DELAY, 0);
+    // A start reads whole segments. mimalloc would reuse those buffers for small objects, and then
+    // never give back the pages that it doesn't need for them.
+    set(ARENA_PURGE_MULT, 0);
+}
+
+/// From now on the largest blocks are kept for a while too.
+pub(crate) fn end_start() {
+    set(ARENA_PURGE_MULT, ARENA_PURGE_MULT_DEFAULT);
 }
 
 fn set(option: mi_option_t, value: c_long) {
@@ -50,21 +61,47 @@ pub(crate) fn give_back_if_due() {
 mod tests {
     use super::*;
 
+    /// In pages.
+    fn resident() -> u64 {
+        let pages = std::fs::read_to_string("/proc/self/statm").unwrap();
+        pages.split(' ').nth(1).unwrap().parse().unwrap()
+    }
+
     /// Their neighbours have other defaults, should a later version count them anew.
     #[test]
     fn the_options_that_are_set_have_the_defaults_of_their_documentation() {
         // SAFETY: an option is one atomic number.
         let get = |option| unsafe { libmimalloc_sys::mi_option_get(option) };
         assert_eq!([PURGE_DELAY, PURGE_EXTEND_DELAY].map(get), [10, 1]);
+        assert_eq!(get(ARENA_PURGE_MULT), ARENA_PURGE_MULT_DEFAULT);
+    }
+
+    #[test]
+    fn the_buffer_of_a_segment_is_given_back_at_once_only_during_the_start() {
+        const ALONE: &str = "ALLOCATOR_TEST_IS_ALONE";
+        // Options hold for the whole process, so this test runs in one of its own.
+        if std::env::var_os(ALONE).is_none() {
+            let mut test = std::process::Command::new(std::env::current_exe().unwrap());
+            let output = test.arg("only_during_the_start").env(ALONE, "1").output().unwrap();
+            let printed = String::from_utf8_lossy(&output.stdout);
+            assert!(printed.contains("ok. 1 passed"), "{printed}");
+            return;
+        }
+        let is_given_back = || {
+            let buffer = std::hint::black_box(vec![7_u8; 64 << 20]);
+            let loaded = resident();
+            drop(buffer);
+            resident() < loaded * 3 / 4
+        };
+        configure();
+        assert!(is_given_back());
+        end_start();
+        assert!(!is_given_back());
     }
 
     #[tokio::test(start_paused = true)]
     #[allow(clippy::disallowed_methods, reason = "the allocator has a heap for each real thread")]
     async fn a_thread_that_only_waits_gives_back_the_buffers_that_another_has_freed() {
-        let resident = || {
-            let pages = std::fs::read_to_string("/proc/self/statm").unwrap();
-            pages.split(' ').nth(1).unwrap().parse::<u64>().unwrap()
-        };
         let buffers = std::hint::black_box(vec![vec![7_u8; 100 << 10]; 2_000]);
         let loaded = resident();
         std::thread::spawn(|| drop(buffers)).join().unwrap();

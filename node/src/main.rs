@@ -199,6 +199,7 @@ async fn run_on(config: NodeConfig, store: &mut Store) -> anyhow::Result<Ending>
                 return Ok(Ending::Stopped);
             }
         };
+        allocator::end_start();
         let ending = supervise(node.failed(), node.stop(), &mut signals, limits::STOP_WITHIN).await;
         let in_order = matches!(ending, Ending::Stopped | Ending::Failed(_));
         if in_order && node.close().await {
