@@ -68,8 +68,14 @@ impl Cluster {
             replication_factor: u32::try_from(count).unwrap(),
             configs: [].into(),
         };
-        eventually("the topic", async || cluster.admin(0).create_topic(request.clone()).await.ok())
-            .await;
+        eventually("the topic", async || {
+            match cluster.admin(0).create_topic(request.clone()).await {
+                Ok(_) => Some(()),
+                // An earlier call may have timed out, and made it all the same.
+                Err(status) => (status.code() == tonic::Code::AlreadyExists).then_some(()),
+            }
+        })
+        .await;
         cluster
     }
 

@@ -99,14 +99,21 @@ impl Running {
             replication_factor: 0,
             configs: configs.collect(),
         };
-        // Just after the formation nobody leads the metadata yet.
+        // Just after the formation nobody leads the metadata yet, and a slow disk outlasts a call.
+        let mut may_exist = false;
         let created = eventually(async || {
-            let created = self.admin().create_topic(request.clone()).await;
-            match created {
-                Ok(created) => Some(created.into_inner().topic.unwrap()),
-                Err(status) if error_of(&status).retriable => None,
-                Err(status) => panic!("{status}"),
+            let error = match self.admin().create_topic(request.clone()).await {
+                Ok(created) => return Some(created.into_inner().topic.unwrap()),
+                Err(status) => error_of(&status),
+            };
+            if may_exist && error.code() == ErrorCode::TopicExists {
+                let request = v1::DescribeTopicRequest { topic: topic.to_owned() };
+                let found = self.admin().describe_topic(request).await.ok()?.into_inner().topic;
+                return found.filter(|it| it.partitions.iter().all(|it| it.leader != 0));
             }
+            assert!(error.retriable, "{error:?}");
+            may_exist |= error.outcome() == Outcome::Unknown;
+            None
         });
         let created = created.await;
         assert_eq!(created.replication_factor, 1);
