@@ -175,19 +175,22 @@ class Checks:
     def _leave(self, members: list[Program], group: str) -> None:
         """Members that are asked to end commit what they have consumed."""
         if not self._client.repeats_last_commit:
-            wait(lambda: not self._lag(group)[0], lambda: members[0].failed("does not commit"))
+            wait(
+                lambda: not self._behind(members, group),
+                lambda: members[0].failed(f"does not commit: {self._behind(members, group)}"),
+            )
         for member in members:
             member.process.terminate()
         for member in members:
             member.finish()
-        lag, output = self._lag(group)
-        if lag:
-            raise Failed(f"the group's lag is {lag} at the end\n{output}")
+        if lags := self._behind(members, group):
+            raise Failed(f"the group lags at the end: {lags}")
 
-    def _lag(self, group: str) -> tuple[int, str]:
+    def _behind(self, members: list[Program], group: str) -> list[dict]:
         output = self._cluster.quipu("group", "lag", group, "--output", "json")
         lags = [json.loads(line) for line in output.splitlines()]
-        return sum(one["high_watermark"] - (one["offset"] or 0) for one in lags), output
+        late = members if self._client.commits_after_rebalance else []
+        return behind(lags, [member.consumed() for member in late])
 
 
 #: What is in a topic, by partition and offset.
@@ -198,6 +201,16 @@ def log_of(members: list[Program]) -> Log:
     """What a group has consumed, once where it was consumed twice."""
     consumed = (one for member in members for one in member.consumed())
     return {(one.partition, one.offset): one.record for one in consumed}
+
+
+def behind(lags: list[dict], late: list[list[lines.Consumed]]) -> list[dict]:
+    """The partitions whose committed offset is not their end. `late` is what each member has
+    consumed that may commit for a partition after it has lost it: where it stopped is right too."""
+    stops = set()
+    for consumed in late:
+        stops.update({one.partition: one.offset + 1 for one in consumed}.items())
+    lagging = (one for one in lags if (one["offset"] or 0) != one["high_watermark"])
+    return [one for one in lagging if (one["partition"], one["offset"]) not in stops]
 
 
 def check_order(log: Log, sent: int) -> None:

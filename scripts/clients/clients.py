@@ -24,6 +24,9 @@ class Client:
     is_idempotent: bool = True
     #: Whether a consumer that ends repeats its last commit where the coordinator has moved.
     repeats_last_commit: bool = True
+    #: Whether a consumer that has lost a partition can still commit the last records it read of
+    #: it. Like Kafka, nodes take that from any member of a classic group's current generation.
+    commits_after_rebalance: bool = False
     #: Whether it can make a topic.
     makes_topics: bool = True
     #: The ways in which its consumers can share partitions.
@@ -94,6 +97,7 @@ CLIENTS = [
         "0.4.51",
         packages.go("segmentio.go", "github.com/segmentio/kafka-go"),
         repeats_last_commit=False,
+        commits_after_rebalance=True,
         lacks=frozenset([EMPTY]),
         is_idempotent=False,
     ),

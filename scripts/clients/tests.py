@@ -5,7 +5,7 @@ import unittest
 
 import lines
 import records
-from checks import check_order
+from checks import behind, check_order
 from cluster import Failed
 from lines import Record
 
@@ -32,6 +32,27 @@ class Order(unittest.TestCase):
     def test_a_record_that_comes_too_late_is_told(self):
         with self.assertRaisesRegex(Failed, "record 1 .* comes after 2"):
             check_order(self.log(0, 2, 1), 3)
+
+
+class Commits(unittest.TestCase):
+    def lags(self, offset: int | None, partition: int = 0) -> list[dict]:
+        return [{"partition": partition, "offset": offset, "high_watermark": 182}]
+
+    def members(self) -> list[list[lines.Consumed]]:
+        """Partition 0 went from the first to the second, and both have read record 75."""
+        parts = [range(76), range(75, 182)]
+        return [[lines.Consumed(0, at, Record(None, None)) for at in part] for part in parts]
+
+    def test_only_the_end_is_right_for_most_clients(self):
+        self.assertEqual(behind(self.lags(182), []), [])
+        self.assertEqual(behind(self.lags(76), []), self.lags(76))
+
+    def test_a_late_commit_of_the_former_owner_passes(self):
+        self.assertEqual(behind(self.lags(76), self.members()), [])
+
+    def test_an_offset_at_which_no_member_stopped_is_told(self):
+        for lags in [*map(self.lags, [None, 75, 77, 181]), self.lags(76, partition=1)]:
+            self.assertEqual(behind(lags, self.members()), lags)
 
 
 if __name__ == "__main__":
