@@ -147,17 +147,15 @@ pub fn run(args: &Args) -> std::io::Result<Report> {
         }
     }
     for control in Control::ALL {
-        let found = (args.seed..args.seed + CONTROL_SEEDS).find_map(|seed| {
-            let workload = Workload::draw(seed, args.operations.min(CONTROL_OPERATIONS));
-            control.find_out(&workload)
-        });
-        report.controls.insert(control.name(), found);
+        report.controls.insert(control.name(), control.search(args));
     }
     Ok(report)
 }
 
-/// Workloads that a control may take to be found out, and their length.
-const CONTROL_SEEDS: u64 = 5;
+/// Workloads that a control may take to be found out, and their length. A hole shows only if what
+/// was kept depends on what was lost, which many workloads never offer. The search ends at the
+/// first find, so a high limit costs time only where the checks are blind.
+const CONTROL_SEEDS: u64 = 200;
 const CONTROL_OPERATIONS: usize = 80;
 
 /// What three replicas are asked.
@@ -355,6 +353,13 @@ impl Control {
         }
     }
 
+    /// The first violation over the workloads from the seed on.
+    fn search(self, args: &Args) -> Option<String> {
+        let operations = args.operations.min(CONTROL_OPERATIONS);
+        let mut seeds = (0..CONTROL_SEEDS).map(|number| args.seed.wrapping_add(number));
+        seeds.find_map(|seed| self.find_out(&Workload::draw(seed, operations)))
+    }
+
     /// The first violation over all cuts.
     fn find_out(self, workload: &Workload) -> Option<String> {
         let whole = MemoryEngine::new();
@@ -386,6 +391,12 @@ mod tests {
         assert!(report.steps > 50 && report.writes_lost > 20 && report.refused > 0, "{report}");
         assert!(report.files_reused > 0 && report.entries_moved > 0, "{report}");
         assert!(report.rocks_kills > 1 && report.rocks_log_cuts > 1, "{report}");
+    }
+
+    #[test]
+    fn a_hole_is_found_out_where_the_first_five_workloads_hide_it() {
+        let args = Args { seed: 3_267_996_155_000, ..Args::default() };
+        assert!(Control::HidesAHole.search(&args).is_some());
     }
 
     #[test]
