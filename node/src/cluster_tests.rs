@@ -121,8 +121,8 @@ async fn start_with(config: NodeConfig, env: Env) -> Result<Running, StartError>
     let address = config.advertise.to_string();
     let metrics = Metrics::new();
     let readiness = watch::Sender::new(Readiness::NotReady("starting".into()));
-    // A node that was stopped in this process lets go of its store when its last task ends. Another
-    // test may have its port for a moment.
+    // A node that was stopped in this process lets go of its store when its last task ends, and of
+    // its port too.
     let node = until("the store and the port", async || {
         match Node::start(config.clone(), env.clone(), metrics.clone(), readiness.clone()).await {
             Err(StartError::Storage(StorageError::InUse { .. })) => None,
@@ -196,6 +196,11 @@ fn partition_of(node: &Running, name: &str, number: u32) -> Option<Arc<Partition
     node.member().partition(&topic(name), number).ok()
 }
 
+/// Waits for the replica. A majority elects and commits, so the last node may open its own later.
+async fn hosted(node: &Running, name: &str, number: u32) -> Arc<Partition> {
+    until("the replica to open", async || partition_of(node, name, number)).await
+}
+
 async fn leader<'a>(nodes: &'a [Running], name: &str, number: u32) -> &'a Running {
     until("a leader", async || {
         nodes.iter().find(|node| {
@@ -228,7 +233,7 @@ async fn read_all_at(
     number: u32,
     from: u64,
 ) -> Vec<String> {
-    let partition = partition_of(node, name, number).expect("hosted here");
+    let partition = hosted(node, name, number).await;
     let mut values = Vec::new();
     let mut offset = from;
     loop {
@@ -346,14 +351,13 @@ async fn a_new_replica_gets_one_checkpoint_and_then_the_log() {
     let value = append(&nodes, "t", 0, "after the restart").await;
     until("the append", async || caught_up(&again, value + 1).then_some(())).await;
     assert_eq!(again.metrics.raft.snapshots_installed.get(), 0);
-    let view = partition_of(&again, "t", 0).expect("hosted").view();
+    let view = hosted(&again, "t", 0).await.view();
     assert!(view.log_start >= start_offset);
     let own = read_all(&again, "t", 0, view.log_start).await;
     nodes.push(again);
     let leading = leader(&nodes, "t", 0).await;
     assert_eq!(own, read_all(leading, "t", 0, view.log_start).await);
-    let hash =
-        async |node: &Running| partition_of(node, "t", 0).expect("hosted").chain_hash_at(200).await;
+    let hash = async |node: &Running| hosted(node, "t", 0).await.chain_hash_at(200).await;
     assert_eq!(hash(leading).await, hash(&nodes[2]).await);
 }
 
@@ -396,7 +400,7 @@ async fn a_group_in_which_nothing_happens_is_parked_and_wakes_for_an_append() {
     let nodes = three(root.path()).await;
     create_topic(&nodes[0], "t", 1, TopicConfig::default()).await;
     append(&nodes, "t", 0, "before").await;
-    let group = partition_of(&nodes[0], "t", 0).expect("hosted").group();
+    let group = hosted(&nodes[0], "t", 0).await.group();
     let parked = |node: &Running| {
         // The third may be late.
         let replica = node.member().registry_ref().replica(group);
@@ -404,14 +408,14 @@ async fn a_group_in_which_nothing_happens_is_parked_and_wakes_for_an_append() {
     };
     until("parking", async || nodes.iter().any(parked).then_some(())).await;
     let leading = leader(&nodes, "t", 0).await;
-    let epoch = partition_of(leading, "t", 0).expect("hosted").raft().brief().term;
+    let epoch = hosted(leading, "t", 0).await.raft().brief().term;
 
     assert_eq!(append(&nodes, "t", 0, "after").await, 1);
 
     assert!(!nodes.iter().any(parked));
     for node in &nodes {
         assert_eq!(read_all(node, "t", 0, 0).await, ["before", "after"]);
-        let term = partition_of(node, "t", 0).expect("hosted").raft().brief().term;
+        let term = hosted(node, "t", 0).await.raft().brief().term;
         assert_eq!(term, epoch, "waking needs no election");
     }
 }
@@ -433,7 +437,7 @@ async fn a_damaged_entry_is_repaired_from_another_replica_before_it_is_read() {
     for value in &expected {
         append(&nodes, "t", 0, value).await;
     }
-    let third = partition_of(&nodes[2], "t", 0).expect("hosted");
+    let third = hosted(&nodes[2], "t", 0).await;
     until("the third node", async || (third.view().high_watermark == 10).then_some(())).await;
     let group = third.group();
     drop(third);

@@ -55,7 +55,7 @@ async fn after_a_clock_that_was_an_hour_ahead_is_set_right_records_still_grow_ol
     let member = nodes[0].member();
     let found = findings(&member.metadata(), &member.survey().await);
     assert!(found.iter().any(|it| it.trouble == Trouble::TimeAhead), "{found:?}");
-    let partition = partition_of(&nodes[0], "t", 0).expect("hosted");
+    let partition = hosted(&nodes[0], "t", 0).await;
     until("both records to go", async || {
         partition.retain().await;
         (partition.view().log_start == end).then_some(())

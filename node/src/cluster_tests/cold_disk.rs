@@ -94,7 +94,7 @@ async fn while_a_cold_disk_is_read_the_group_votes_and_takes_appends() {
     // Nothing of the old records is in memory after a restart.
     let nodes = [start_on(1, port, Disk::Given(disk.clone()), &[]).await];
     append(&nodes, "t", 0, "four").await;
-    let partition = partition_of(&nodes[0], "t", 0).expect("hosted");
+    let partition = hosted(&nodes[0], "t", 0).await;
     disk.set_cold(true);
     let fetch = |offset| {
         let partition = partition.clone();

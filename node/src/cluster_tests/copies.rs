@@ -1,6 +1,7 @@
 //! What docs/operating/copies.md says of copies: a cluster that was stopped can be copied as a
 //! whole, and the copy started on other hosts.
 
+use std::collections::BTreeSet;
 use std::fs;
 
 use super::*;
@@ -49,12 +50,14 @@ async fn a_copy_of_a_stopped_cluster_goes_on_elsewhere_with_all_that_was_acknowl
     }
     assert_eq!(append(&nodes, "t", 0, "after").await, 3);
     for node in &nodes {
-        let known = async || partition_of(node, "t", 0).map(|_| ());
-        until("the replica", known).await;
         assert_eq!(read_all(node, "t", 0, 0).await, [&VALUES[..], &["after"]].concat());
-        let metadata = node.member().metadata();
-        let told = metadata.members().map(|(_, node)| node.address.to_string());
-        assert_eq!(told.collect::<std::collections::BTreeSet<_>>(), addresses.clone().into());
+        // Each node registers its address in its own time.
+        until("all three new addresses", async || {
+            let metadata = node.member().metadata();
+            let told = metadata.members().map(|(_, node)| node.address.to_string());
+            (told.collect::<BTreeSet<_>>() == addresses.clone().into()).then_some(())
+        })
+        .await;
     }
     // It goes on from there, and not back.
     commit(&nodes, &group, 3).await;

@@ -31,7 +31,7 @@ async fn three_with(engines: &[Arc<MemoryEngine>], values: &[&str]) -> (Vec<Runn
         })
         .await;
     }
-    let group = partition_of(&nodes[0], "t", 0).expect("hosted").group();
+    let group = hosted(&nodes[0], "t", 0).await.group();
     (nodes, group)
 }
 
@@ -63,7 +63,7 @@ async fn a_replica_that_cannot_be_trusted_stays_closed_alone_and_is_replaced_wit
     let engines = engines();
     let (mut nodes, group) = three_with(&engines, &["value"]).await;
     let ports: Vec<u16> = nodes.iter().map(port_of).collect();
-    let replica = partition_of(&nodes[2], "t", 0).expect("hosted").replica();
+    let replica = hosted(&nodes[2], "t", 0).await.replica();
     for node in nodes.drain(..) {
         stop(node).await;
     }
@@ -89,7 +89,7 @@ async fn a_replica_that_cannot_be_trusted_stays_closed_alone_and_is_replaced_wit
         nodes.push(start_on(label, ports[place], disk_of(&engines[place]), &[]).await);
     }
     nodes.push(third);
-    let new = until("a new replica", async || partition_of(&nodes[2], "t", 0)).await;
+    let new = hosted(&nodes[2], "t", 0).await;
     assert!(new.replica() > replica);
     append(&nodes, "t", 0, "after").await;
     assert_eq!(read_all(&nodes[2], "t", 0, 0).await, ["value", "after"]);
@@ -117,7 +117,7 @@ async fn damaged_metadata_of_one_node_is_had_again_from_the_others() {
     create_topic(&nodes[0], "u", 1, TopicConfig::default()).await;
     nodes.push(third);
 
-    until("the second topic", async || partition_of(&nodes[2], "u", 0)).await;
+    hosted(&nodes[2], "u", 0).await;
     let replica = nodes[2].member().registry_ref().replica(metadata).expect("it is open");
     let record = nodes[2].member().metadata().groups()[&metadata].clone();
     assert!(record.replica(replica.raft().replica()).is_some());
@@ -158,11 +158,11 @@ async fn damaged_metadata_are_had_again_from_a_node_that_they_do_not_know() {
     until("the snapshot", async || engines[2].get(Space::State, &snapshot).expect("it is read"))
         .await;
     create_topic(&nodes[0], "t", 1, TopicConfig::default()).await;
-    until("the topic", async || partition_of(&nodes[2], "t", 0)).await;
+    hosted(&nodes[2], "t", 0).await;
     let damaged = metadata_of(&nodes[2]).brief().last_index.expect("not empty");
     // The last entry is whole, so that the replica gets as far as its snapshot.
     create_topic(&nodes[0], "u", 1, TopicConfig::default()).await;
-    until("another topic", async || partition_of(&nodes[2], "u", 0)).await;
+    hosted(&nodes[2], "u", 0).await;
     let third = nodes.pop().expect("three nodes");
     let port = port_of(&third);
     stop(third).await;
@@ -213,7 +213,7 @@ async fn no_replica_waits_for_one_that_does_not_open() {
         .await;
     }
     let others: Vec<GroupId> = (0..8)
-        .map(|number| partition_of(&nodes[2], "u", number).expect("hosted").group())
+        .map(|number| partition_of(&nodes[2], "u", number).expect("waited for").group())
         .collect();
     let ports: Vec<u16> = nodes.iter().map(port_of).collect();
     for node in nodes.drain(..) {
@@ -304,7 +304,7 @@ async fn a_deleted_topic_leaves_nothing_of_a_replica_that_did_not_open() {
     let outcome = node.member().propose(create, soon(10)).await;
     assert_eq!(outcome, Ok(MetadataOutcome::TopicCreated));
     append(std::slice::from_ref(&node), "t", 0, "value").await;
-    let group = partition_of(&node, "t", 0).expect("hosted").group();
+    let group = hosted(&node, "t", 0).await.group();
     node.node.stop().await;
     drop(node);
     damage(&engine, Space::State, &keys::head(group));

@@ -34,7 +34,7 @@ async fn the_survivor_with_the_shorter_log_does_not_keep_the_other_one_from_lead
     let appends = (0..PARTITIONS).map(|number| append(&nodes, "t", number, "last"));
     futures::future::join_all(appends).await;
     for number in 0..PARTITIONS {
-        assert_eq!(partition_of(&nodes[1], "t", number).expect("hosted").view().high_watermark, 1);
+        assert_eq!(hosted(&nodes[1], "t", number).await.view().high_watermark, 1);
     }
     lines.send_if_modified(|lines| lines.cut.insert(dead));
 
@@ -55,7 +55,7 @@ async fn who_waits_for_records_at_a_leader_that_is_deposed_is_answered_to_ask_an
     append(&nodes, "t", 0, "first").await;
     let leading = leader(&nodes, "t", 0).await;
     let other = nodes.iter().find(|node| node.address != leading.address).expect("three");
-    let partition = partition_of(leading, "t", 0).expect("hosted here");
+    let partition = hosted(leading, "t", 0).await;
     let group = partition.group();
     let query = FetchQuery {
         offset: 1,
@@ -84,8 +84,8 @@ async fn an_append_during_a_hand_over_is_sent_on_only_when_the_next_leader_is_el
     append(&nodes, "t", 0, "first").await;
     let leading = leader(&nodes, "t", 0).await;
     let other = nodes.iter().find(|node| node.address != leading.address).expect("three");
-    let old = partition_of(leading, "t", 0).expect("hosted");
-    let next = until("the next leader's replica", async || partition_of(other, "t", 0)).await;
+    let old = hosted(leading, "t", 0).await;
+    let next = hosted(other, "t", 0).await;
     let term = old.raft().brief().term;
     let refused = async {
         let (batch, deadline) = (batch("second"), soon(60));

@@ -56,7 +56,7 @@ async fn an_index_is_made_again_when_pages_are_lost_and_shrinks_with_retention()
     let create =
         CreateTopic { name: topic("t"), id, partitions: 1, replication_factor: 1, config, time };
     nodes[0].member().propose(MetadataCommand::CreateTopic(create), soon(10)).await.unwrap();
-    let partition = partition_of(leader(&nodes, "t", 0).await, "t", 0).unwrap();
+    let partition = hosted(leader(&nodes, "t", 0).await, "t", 0).await;
     for first in (0..BATCHES).map(|batch| batch * BATCH_EVENTS) {
         assert_eq!(append_events(&partition, first).await.base_offset, Some(first));
         assert_eq!(offsets_of(&partition, Link::Id, first / 2).await, [first / 2]);

@@ -234,7 +234,7 @@ async fn a_heartbeat_that_waits_is_answered_when_something_changes_and_costs_no_
     let entries = || {
         let replica = |node: &Running| {
             let group = node_core::ids::GroupId(coordinator);
-            node.member().registry_ref().replica(group).expect("hosted").raft().brief().last_index
+            node.member().registry_ref().replica(group)?.raft().brief().last_index
         };
         nodes.iter().filter_map(replica).max()
     };

@@ -56,17 +56,17 @@ async fn new_partitions_have_leaders_at_once_and_a_group_that_was_away_begins_at
     stopped.node.stop().await;
     drop(stopped);
     nodes.push(start(label, port, &root.path().join(label.to_string()), &[]).await);
-    until("its replicas", async || partition_of(&nodes[2], "t", 4)).await;
+    hosted(&nodes[2], "t", 4).await;
     assert_eq!(read_all(&nodes[2], "t", 4, 0).await, ["first"]);
 }
 
 async fn trim(nodes: &[Running], before: u64) -> Result<u64, TrimFailure> {
     let leading = leader(nodes, "t", 0).await;
-    partition_of(leading, "t", 0).expect("hosted").trim(Some(before), soon(10)).await
+    hosted(leading, "t", 0).await.trim(Some(before), soon(10)).await
 }
 
 async fn refuses(node: &Running, offset: u64, log_start: u64) {
-    let partition = partition_of(node, "t", 0).expect("hosted");
+    let partition = hosted(node, "t", 0).await;
     let query = FetchQuery {
         offset,
         bytes_max: 1 << 20,
@@ -107,7 +107,7 @@ async fn deleted_records_are_gone_on_every_replica_and_their_space_with_the_next
     stopped.node.stop().await;
     drop(stopped);
     nodes.push(start(label, port, &root.path().join(label.to_string()), &[]).await);
-    until("its replica", async || partition_of(&nodes[2], "t", 0)).await;
+    hosted(&nodes[2], "t", 0).await;
     refuses(&nodes[2], 6, 7).await;
 
     // No retention is set, so what goes from the disks is only what was deleted.

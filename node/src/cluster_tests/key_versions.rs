@@ -49,7 +49,7 @@ async fn read_key(
     key: &str,
     after_version: u64,
 ) -> Result<(Vec<String>, u64), ReadFailure> {
-    let partition = partition_of(node, "t", 0).expect("hosted here");
+    let partition = hosted(node, "t", 0).await;
     let (mut values, mut after_version) = (Vec::new(), after_version);
     loop {
         let query = KeyQuery {
@@ -164,7 +164,7 @@ async fn a_long_key_is_read_from_any_version_while_it_grows() {
     };
     let outcome = nodes[0].member().propose(MetadataCommand::CreateTopic(create), soon(10)).await;
     assert_eq!(outcome, Ok(MetadataOutcome::TopicCreated));
-    let partition = partition_of(leader(&nodes, "t", 0).await, "t", 0).expect("hosted");
+    let partition = hosted(leader(&nodes, "t", 0).await, "t", 0).await;
 
     let mut tickets = Vec::new();
     for number in 0..3_000 {

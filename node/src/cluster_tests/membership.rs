@@ -82,7 +82,7 @@ async fn check(nodes: &[Running], acked: &[Vec<String>]) {
             let mut read = read.await.into_iter();
             // An append whose outcome was not known is made again, and may be there twice.
             assert!(acked.iter().all(|value| read.any(|it| it == *value)), "t/{number}: lost");
-            let partition = partition_of(node, "t", number).expect("hosted");
+            let partition = hosted(node, "t", number).await;
             let view = partition.view();
             seen.insert((view.high_watermark, view.chain_hash.0));
         }
@@ -173,7 +173,7 @@ async fn a_drained_node_leads_nothing_and_no_append_fails() {
     }
 
     assert_eq!(stand(&nodes[1], me, Standing::Active).await, MetadataOutcome::StandingSet);
-    let group = partition_of(&nodes[1], "t", 0).expect("hosted").group();
+    let group = hosted(&nodes[1], "t", 0).await.group();
     until("the node to lead again", async || {
         let leading = leader(&nodes, "t", 0).await;
         leading.member().move_leader(group, me, soon(5)).await.ok()

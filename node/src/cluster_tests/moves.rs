@@ -29,7 +29,7 @@ async fn the_leader_catches_up_a_node_that_moved() -> bool {
     let label = moved.member().label().0;
     moved.node.stop().await;
     drop(moved);
-    let term = partition_of(leader(&nodes, "t", 0).await, "t", 0).expect("hosted");
+    let term = hosted(leader(&nodes, "t", 0).await, "t", 0).await;
     let term = term.raft().brief().term;
 
     let again = start(label, free_port(), &root.path().join(label.to_string()), &[]).await;
@@ -40,7 +40,7 @@ async fn the_leader_catches_up_a_node_that_moved() -> bool {
         (partition.view().high_watermark == 2).then_some(())
     })
     .await;
-    partition_of(&again, "t", 0).expect("hosted").raft().brief().term == term
+    hosted(&again, "t", 0).await.raft().brief().term == term
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -52,7 +52,7 @@ async fn a_change_of_members_without_a_majority_is_given_up() {
     let leading = leader(&nodes, "t", 0).await.member().me();
     let place = nodes.iter().position(|node| node.member().me() == leading).expect("the leader");
     let leading = nodes.remove(place);
-    let raft = partition_of(&leading, "t", 0).expect("hosted").raft().clone();
+    let raft = hosted(&leading, "t", 0).await.raft().clone();
     tokio::join!(nodes[0].node.stop(), nodes[1].node.stop());
 
     let node = ReplicaNode { uuid: crate::env::random_uuid(), address: leading.address.clone() };

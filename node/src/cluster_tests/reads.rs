@@ -8,10 +8,10 @@ use crate::limits;
 
 /// Whether the replica on `node` stands by the one that led on `leading` in `term`.
 fn stands_by(node: &Running, leading: &Running, term: u64) -> bool {
-    let replica = |node| partition_of(node, "t", 0).expect("hosted here");
-    let leader = replica(leading).raft().replica().0;
+    let replica = |node| partition_of(node, "t", 0);
+    let leader = replica(leading).expect("it has led").raft().replica().0;
     let request = ConfirmLeaderRequest { target: None, term, leader, more: Vec::new() };
-    replica(node).raft().stands_by(&request)
+    replica(node).is_some_and(|replica| replica.raft().stands_by(&request))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -22,17 +22,16 @@ async fn a_majority_stands_by_the_leader_until_it_has_voted_for_the_next() {
     create_topic(&nodes[0], "t", 1, TopicConfig::default()).await;
     append(&nodes, "t", 0, "first").await;
     let old = leader(&nodes, "t", 0).await;
-    let term = partition_of(old, "t", 0).expect("hosted here").raft().brief().term;
+    let term = hosted(old, "t", 0).await.raft().brief().term;
     assert!(nodes.iter().filter(|node| stands_by(node, old, term)).count() >= 2);
     assert!(!stands_by(old, old, term + 1), "of a term that nobody has heard of");
 
     lines.send_if_modified(|lines| lines.cut.insert(old.address.clone()));
     let others: Vec<&Running> = nodes.iter().filter(|node| node.address != old.address).collect();
     until("the next leader", async || {
-        let raft_of = |node: &&Running| partition_of(node, "t", 0).expect("hosted here");
         let leads = |node: &&Running| {
-            let brief = raft_of(node).raft().brief();
-            brief.role == Role::Leader && brief.term > term
+            let brief = partition_of(node, "t", 0).map(|replica| replica.raft().brief());
+            brief.is_some_and(|brief| brief.role == Role::Leader && brief.term > term)
         };
         others.iter().any(leads).then_some(())
     })
@@ -50,7 +49,7 @@ async fn a_follower_that_does_not_answer_keeps_no_read_waiting() {
     create_topic(&nodes[0], "t", 1, TopicConfig::default()).await;
     append(&nodes, "t", 0, "first").await;
     let leading = leader(&nodes, "t", 0).await;
-    let raft = partition_of(leading, "t", 0).expect("hosted here");
+    let raft = hosted(leading, "t", 0).await;
     // One after the other, so that each of them is the one that is asked first.
     for silent in nodes.iter().filter(|node| node.address != leading.address) {
         let line = (leading.address.clone(), silent.address.clone());

@@ -29,7 +29,7 @@ async fn a_group_whose_disk_does_not_keep_up_still_votes_and_beats_and_its_queue
     let value = "x".repeat(1_000_000);
     let mut tickets = Vec::new();
     for number in (0..PARTITIONS).cycle().take(56) {
-        let partition = partition_of(&nodes[0], "t", number).expect("hosted");
+        let partition = hosted(&nodes[0], "t", number).await;
         let (batch, deadline) = (batch(&value), soon(60));
         let new = NewAppend { batch, expect_end_offset: None, keys: None, ids: None, deadline };
         tickets.push(partition.enqueue(new).await.expect("it waits in line"));
@@ -39,7 +39,7 @@ async fn a_group_whose_disk_does_not_keep_up_still_votes_and_beats_and_its_queue
 
     // Had the cores taken the rest, they would all be waiting now, and answer nobody.
     for number in 0..PARTITIONS {
-        let raft = partition_of(&nodes[0], "t", number).expect("hosted").raft().clone();
+        let raft = hosted(&nodes[0], "t", number).await.raft().clone();
         let answer = tokio::time::timeout(Duration::from_secs(10), raft.read_index()).await;
         assert!(answer.is_ok_and(|position| position.is_ok()), "partition {number}");
     }
