@@ -1,35 +1,174 @@
 //! Ports for nodes on this machine.
+//!
+//! A port is chosen before its node listens, and a node may be down for a while. That nothing
+//! listens on a port therefore does not make it free: another program of ours may have chosen it
+//! too. So a program claims a block of ports first, and chooses within it.
 
-use std::collections::BTreeSet;
+use std::collections::VecDeque;
+use std::io;
+use std::net::Ipv4Addr;
+use std::ops::Range;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixListener};
+use std::sync::{Mutex, PoisonError};
 
-use anyhow::bail;
+use anyhow::Context as _;
+use tokio::net::TcpSocket;
 
-/// Ports that are tried for each that is wanted.
-const TRIED_MAX: usize = 100;
+/// `quipu cluster up` serves metrics and health so many ports above gRPC.
+pub const HTTP_PORT_DISTANCE: u16 = 100;
 
-/// Ports that nothing listens on at this moment. They are below the range from which the system
-/// gives ports to outgoing connections: one of those could otherwise take the port of a node that
-/// is down for a moment.
+/// Below the ports that Linux gives to outgoing connections. One of those could take the port of a
+/// node that is down for a moment.
+const PORTS: Range<u16> = 15_000..29_000;
+
+/// Only the lower half of a block is given out. The upper half is for metrics and health.
+const BLOCK_PORTS: u16 = 2 * HTTP_PORT_DISTANCE;
+
+/// A program that starts one cluster after another lets go of its oldest blocks.
+const BLOCKS_KEPT_MAX: usize = 8;
+
+/// Ports that nothing listens on, in a row where that is possible. No program of ours is given them
+/// again until this one has ended, or has asked for some hundred more. The same holds for the port
+/// that is [`HTTP_PORT_DISTANCE`] above each.
 ///
 /// # Errors
 /// If there are not so many.
 pub fn free(count: usize) -> anyhow::Result<Vec<u16>> {
-    let mut ports = BTreeSet::new();
-    for _ in 0..count.saturating_mul(TRIED_MAX) {
-        if ports.len() == count {
-            break;
-        }
-        ports.extend(portpicker::pick_unused_port());
-    }
-    if ports.len() < count {
-        bail!("this machine has no {count} free ports");
-    }
-    Ok(ports.into_iter().collect())
+    static OWN: Mutex<Blocks> = Mutex::new(Blocks::new(PORTS));
+    let ports = OWN.lock().unwrap_or_else(PoisonError::into_inner).take(count);
+    ports.with_context(|| {
+        let (first, last) = (PORTS.start, PORTS.end - 1);
+        format!("this machine has no {count} free ports between {first} and {last}")
+    })
 }
 
-#[test]
-fn free_ports_differ() {
-    let mut ports = free(6).expect("six free ports");
-    ports.dedup();
-    assert_eq!(ports.len(), 6);
+/// Finds out whether a node could listen on this port of the loopback address.
+///
+/// # Errors
+/// The error that the node would get.
+pub fn probe(port: u16) -> io::Result<()> {
+    bound(port).map(drop)
+}
+
+/// The socket does not listen, so it keeps no node from the port (socket(7), `SO_REUSEADDR`).
+fn bound(port: u16) -> io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind((Ipv4Addr::LOCALHOST, port).into())?;
+    Ok(socket)
+}
+
+/// A name that only one holder on this machine can have. It ends with its process at the latest.
+#[derive(Debug)]
+pub struct Claim {
+    _socket: UnixListener,
+}
+
+impl Claim {
+    /// `None` if somebody else has the name.
+    #[must_use]
+    pub fn take(name: &str) -> Option<Claim> {
+        let name = SocketAddr::from_abstract_name(name).ok()?;
+        Some(Claim { _socket: UnixListener::bind_addr(&name).ok()? })
+    }
+}
+
+/// The blocks that one program has claimed.
+struct Blocks {
+    within: Range<u16>,
+    claims: VecDeque<Claim>,
+    /// What is left of the newest block.
+    unused: Range<u16>,
+}
+
+impl Blocks {
+    const fn new(within: Range<u16>) -> Blocks {
+        Blocks { within, claims: VecDeque::new(), unused: 0..0 }
+    }
+
+    /// All from one block, unless they are more than a block has.
+    fn take(&mut self, count: usize) -> Option<Vec<u16>> {
+        if self.unused.len() < count {
+            self.claim_another()?;
+        }
+        let is_free = |port: &u16| probe(*port).and(probe(port + HTTP_PORT_DISTANCE)).is_ok();
+        let mut ports = Vec::new();
+        for _ in 0..BLOCKS_KEPT_MAX {
+            let missing = count - ports.len();
+            ports.extend(self.unused.by_ref().filter(is_free).take(missing));
+            if ports.len() == count {
+                return Some(ports);
+            }
+            self.claim_another()?;
+        }
+        None
+    }
+
+    /// Any block, not the lowest: nodes may outlive the program that chose their ports.
+    fn claim_another(&mut self) -> Option<()> {
+        let mut firsts: Vec<u16> = self.within.clone().step_by(BLOCK_PORTS.into()).collect();
+        fastrand::shuffle(&mut firsts);
+        let claim = |first| Some((first, Claim::take(&format!("quipu-ports-{first}"))?));
+        let (first, claim) = firsts.into_iter().find_map(claim)?;
+        if self.claims.len() == BLOCKS_KEPT_MAX {
+            self.claims.pop_front();
+        }
+        self.claims.push_back(claim);
+        self.unused = first..first + HTTP_PORT_DISTANCE;
+        Some(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::net::TcpListener;
+
+    use super::*;
+
+    /// Blocks above those of `free`. Each test has its own.
+    fn blocks(numbers: Range<u16>) -> Blocks {
+        Blocks::new(PORTS.end + numbers.start * BLOCK_PORTS..PORTS.end + numbers.end * BLOCK_PORTS)
+    }
+
+    #[test]
+    fn two_programs_get_no_port_in_common_before_any_node_listens() {
+        let mut programs = [blocks(0..4), blocks(0..4)];
+        let mut given = BTreeSet::new();
+        for turn in 0..50 {
+            for port in programs[turn % 2].take(6).unwrap() {
+                assert!(given.insert(port), "{port} was given before");
+                assert!(given.insert(port + HTTP_PORT_DISTANCE), "above {port}");
+            }
+        }
+        assert_eq!(given.len(), 600);
+        assert_eq!(blocks(0..4).take(1), None, "all four blocks are claimed");
+    }
+
+    #[test]
+    fn a_port_is_left_out_if_a_stranger_listens_on_it_or_above_it() {
+        let mut own = blocks(4..5);
+        let first = own.take(1).unwrap()[0];
+        let _strangers = [first + 1, first + 2 + HTTP_PORT_DISTANCE]
+            .map(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap());
+        assert_eq!(own.take(2).unwrap(), [first + 3, first + 4]);
+    }
+
+    #[test]
+    fn a_program_that_runs_long_leaves_blocks_for_others() {
+        let mut own = blocks(5..15);
+        for _ in 0..30 {
+            assert_eq!(own.take(60).unwrap().len(), 60);
+        }
+        assert_eq!(blocks(5..15).take(150).unwrap().len(), 150);
+    }
+
+    #[test]
+    fn a_probe_keeps_no_node_from_its_port() {
+        let port = free(1).unwrap()[0];
+        let _probing = bound(port).unwrap();
+        let _node = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
+        assert_eq!(probe(port).unwrap_err().kind(), io::ErrorKind::AddrInUse);
+    }
 }

@@ -1,14 +1,11 @@
 //! Where the nodes of a local cluster serve Kafka clients: node 1 on Kafka's own port, if nothing
 //! else is there, and the others on the next ones.
 
-use std::os::linux::net::SocketAddrExt as _;
-use std::os::unix::net::{SocketAddr, UnixListener};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::Context as _;
-
-use crate::local::ports;
+use local_nodes::ports::{self, Claim};
 
 /// Where Kafka clients look for a broker.
 const KAFKA_PORT: u16 = 9092;
@@ -18,8 +15,7 @@ const KAFKA_PORT: u16 = 9092;
 #[derive(Debug)]
 pub(crate) struct KafkaPort {
     pub(crate) number: u16,
-    /// A name that only one process can have. It ends with the process.
-    _claim: UnixListener,
+    _claim: Claim,
 }
 
 impl KafkaPort {
@@ -37,16 +33,15 @@ impl KafkaPort {
         if let Some(port) = chosen {
             return Ok(port);
         }
-        let free = local_nodes::ports::free(neighbours.len() + 1)?;
+        let free = ports::free(neighbours.len() + 1)?;
         let free = free.into_iter().filter(|port| !neighbours.contains(port));
         free.into_iter().find_map(KafkaPort::claim).context("no port is free for Kafka clients")
     }
 
     /// `None` if another command or program has it.
     fn claim(number: u16) -> Option<KafkaPort> {
-        let name = SocketAddr::from_abstract_name(format!("quipu-kafka-port-{number}")).ok()?;
-        let claim = UnixListener::bind_addr(&name).ok()?;
-        ports::check_free([number]).ok()?;
+        let claim = Claim::take(&format!("quipu-kafka-port-{number}"))?;
+        ports::probe(number).ok()?;
         Some(KafkaPort { number, _claim: claim })
     }
 }
@@ -63,7 +58,7 @@ mod tests {
 
     #[test]
     fn a_port_is_kept_by_its_node_and_given_to_nobody_else() {
-        let before = local_nodes::ports::free(1).unwrap()[0];
+        let before = ports::free(1).unwrap()[0];
         let first = KafkaPort::choose(1, Some(before), &[]).unwrap();
         assert_eq!(first.number, before);
         let other = KafkaPort::choose(1, Some(before), &[]).unwrap();

@@ -1,14 +1,10 @@
 //! Which ports the nodes of a local cluster take, and whether they are free.
 
-use std::net::{Ipv4Addr, SocketAddrV4, TcpListener};
-
 use anyhow::bail;
+use local_nodes::ports::{HTTP_PORT_DISTANCE, probe};
 
 /// Where `cluster up` begins if nothing else is said.
 pub(crate) const BASE_PORT: u16 = 9400;
-
-/// Metrics and health are served so many ports above gRPC.
-const HTTP_PORT_DISTANCE: u16 = 100;
 
 /// Where a free base port is looked for.
 const BASE_PORTS: std::ops::Range<u16> = BASE_PORT..20_000;
@@ -36,7 +32,7 @@ pub(crate) fn counted_from(base_port: u16, count: u16) -> anyhow::Result<Vec<Nod
         .collect()
 }
 
-/// Ports that nothing listens on at this moment.
+/// Ports that nothing listens on, and that no other command is given while this one runs.
 pub(crate) fn free(count: u16) -> anyhow::Result<Vec<NodePorts>> {
     let ports = local_nodes::ports::free(usize::from(count) * 2)?;
     let ports = ports.chunks_exact(2).map(|pair| NodePorts { listen: pair[0], http: pair[1] });
@@ -48,16 +44,14 @@ pub(crate) fn free_base() -> Option<u16> {
     let mut bases = BASE_PORTS.step_by(usize::from(2 * HTTP_PORT_DISTANCE));
     bases.find(|base| {
         let nodes = [0, 1, 2].map(|index| base + index);
-        nodes
-            .iter()
-            .all(|port| listener(*port).is_ok() && listener(port + HTTP_PORT_DISTANCE).is_ok())
+        nodes.iter().all(|port| probe(*port).is_ok() && probe(port + HTTP_PORT_DISTANCE).is_ok())
     })
 }
 
 /// Refuses ports that something listens on, before anything is started.
 pub(crate) fn check_free(ports: impl IntoIterator<Item = u16>) -> anyhow::Result<()> {
     for port in ports {
-        if let Err(error) = listener(port) {
+        if let Err(error) = probe(port) {
             bail!(
                 "port {port} is in use ({error}); no node was started. Stop the program that \
                  listens there, or choose other ports with --base-port"
@@ -65,10 +59,6 @@ pub(crate) fn check_free(ports: impl IntoIterator<Item = u16>) -> anyhow::Result
         }
     }
     Ok(())
-}
-
-fn listener(port: u16) -> std::io::Result<TcpListener> {
-    TcpListener::bind(SocketAddrV4::new(Ipv4Addr::LOCALHOST, port))
 }
 
 #[cfg(test)]
@@ -84,11 +74,10 @@ mod tests {
 
     #[test]
     fn a_busy_port_is_named_before_anything_starts() {
-        let taken = listener(0).unwrap();
+        let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let port = taken.local_addr().unwrap().port();
         let error = check_free([port]).unwrap_err().to_string();
         assert!(error.starts_with(&format!("port {port} is in use")), "{error}");
-        drop(taken);
-        assert!(check_free([port]).is_ok());
+        assert!(check_free(local_nodes::ports::free(1).unwrap()).is_ok());
     }
 }

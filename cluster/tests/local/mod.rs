@@ -12,17 +12,8 @@ pub(crate) struct Local(PathBuf);
 impl Local {
     pub(crate) fn start(folder: &Path) -> Local {
         let local = Local(folder.join("quipu"));
-        let mut errors = String::new();
-        // Somebody else may take a port before the node does.
-        for _ in 0..10 {
-            let port = free_port().to_string();
-            let up = local.run(&["cluster", "up", "-n", "1", "--base-port", &port], "");
-            if up.status.success() {
-                return local;
-            }
-            errors = String::from_utf8_lossy(&up.stderr).into_owned();
-        }
-        panic!("no cluster: {errors}");
+        local.succeed(&["cluster", "up", "-n", "1", "--base-port", &free_port().to_string()], "");
+        local
     }
 
     /// Starts a command whose input, output and errors are pipes.
@@ -54,7 +45,7 @@ impl Local {
     }
 }
 
-/// A port that is nobody's at this moment.
+/// A port that no other test is given.
 pub(crate) fn free_port() -> u16 {
     local_nodes::ports::free(1).unwrap()[0]
 }

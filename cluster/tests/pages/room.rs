@@ -2,7 +2,6 @@
 //! `quipu` and `quipud` of this source.
 
 use std::fs;
-use std::net::TcpListener;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -129,10 +128,8 @@ fn write_program(path: &Path, script: &str) {
 
 /// The first of three free ports in a row, with three more for metrics 100 ports higher.
 fn free_ports() -> u16 {
-    let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
-    let mut bases = (0..1_000).flat_map(|_| local_nodes::ports::free(1).unwrap());
-    let found = bases.find(|base| [0, 1, 2, 100, 101, 102].iter().all(|it| is_free(base + it)));
-    found.expect("some ports are free")
+    let mut triples = (0..100).map(|_| local_nodes::ports::free(3).unwrap());
+    triples.find(|ports| ports[2] == ports[0] + 2).expect("some ports are free")[0]
 }
 
 /// Whether a command printed what a page shows. Figures and ids may differ, `…` stands for

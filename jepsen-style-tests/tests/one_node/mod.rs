@@ -18,7 +18,7 @@ pub(crate) struct OneNode {
 impl OneNode {
     pub(crate) async fn start() -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let address = format!("127.0.0.1:{}", portpicker::pick_unused_port().unwrap());
+        let address = format!("127.0.0.1:{}", local_nodes::ports::free(1).unwrap()[0]);
         let config = NodeConfig {
             listen: address.parse().unwrap(),
             advertise: address.parse().unwrap(),
