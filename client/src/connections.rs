@@ -64,6 +64,16 @@ struct Slot {
     node: Arc<OnceCell<u64>>,
 }
 
+impl Slot {
+    /// An attempt to connect makes progress only while a call waits for it, but its time limit and
+    /// the node's limit for a login run on. If it was left for long, it would fail the next call.
+    fn is_abandoned(&self, connect_timeout: Duration) -> bool {
+        self.connecting.peek().is_none()
+            && self.connecting.strong_count() == Some(1)
+            && self.begun_at.elapsed() > connect_timeout / 2
+    }
+}
+
 /// A connection to a node.
 #[derive(Debug, Clone)]
 pub(crate) struct Connection {
@@ -128,7 +138,10 @@ impl Connections {
 
     fn slot(&self, address: &str) -> Slot {
         let mut open = self.open.lock().expect("no panic while the lock is held");
-        if let Some(slot) = open.by_address.get(address).filter(|slot| !slot.ended.is_ended()) {
+        if let Some(slot) = open.by_address.get(address)
+            && !slot.ended.is_ended()
+            && !slot.is_abandoned(self.connect_timeout)
+        {
             return slot.clone();
         }
         let ended = Arc::new(Ended::new(Arc::clone(&self.trouble)));
@@ -195,4 +208,53 @@ fn innermost(error: &tonic::transport::Error) -> String {
         cause = source;
     }
     cause.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use tokio::time::{sleep, timeout};
+
+    use super::*;
+
+    const ADDRESS: &str = "node:9400";
+
+    /// Connections to a node that never answers, and how many sockets were opened.
+    fn to_a_silent_node() -> (Connections, Arc<AtomicUsize>) {
+        let opened = Arc::new(AtomicUsize::new(0));
+        let count = Arc::clone(&opened);
+        let connector = Connector::new(move |_| {
+            count.fetch_add(1, Ordering::Relaxed);
+            std::future::pending::<std::io::Result<tokio::io::DuplexStream>>()
+        });
+        let connections = Connections::new(&ClientConfig::default(), &ConnectOptions::default());
+        (Connections { connector, ..connections.unwrap() }, opened)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_call_does_not_fail_for_an_attempt_that_was_abandoned_long_ago() {
+        let (connections, opened) = to_a_silent_node();
+        let limit = connections.connect_timeout;
+        assert!(timeout(limit / 10, connections.get(ADDRESS)).await.is_err());
+        sleep(limit * 10).await;
+
+        let begun_at = Instant::now();
+        connections.get(ADDRESS).await.unwrap_err();
+
+        assert_eq!((opened.load(Ordering::Relaxed), begun_at.elapsed()), (2, limit));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn calls_share_an_attempt_that_is_young_or_waited_for() {
+        let (connections, opened) = to_a_silent_node();
+        let limit = connections.connect_timeout;
+        assert!(timeout(limit / 10, connections.get(ADDRESS)).await.is_err());
+        let late = sleep(limit * 8 / 10).then(|()| connections.get(ADDRESS));
+
+        let (first, late) = tokio::join!(connections.get(ADDRESS), late);
+
+        assert!(first.is_err() && late.is_err());
+        assert_eq!(opened.load(Ordering::Relaxed), 1);
+    }
 }
