@@ -98,12 +98,23 @@ impl Atlas {
         is_held && harmed < tolerated && is_left
     }
 
-    /// Whether a node's replica has a harmed copy of which nobody who is left has a whole one.
+    /// Whether a node's replica has a harmed copy that those who are left can't make good. They
+    /// need the entry, and also the replica's last whole one before it: by that one the replica
+    /// tells whether their entry belongs into its log.
     pub fn is_lost(&self, node: u64, group: GroupId) -> bool {
-        let is_left =
-            |(other, copy): (&u64, &Option<u64>)| copy.is_some() && !self.stay_dead.contains(other);
-        let mut of_group = self.copies.range((group, 0)..=(group, u64::MAX));
-        of_group.any(|(_, copies)| copies.get(&node) == Some(&None) && !copies.iter().any(is_left))
+        let is_left = |(other, copy): (&u64, &Option<u64>)| {
+            *other != node && copy.is_some() && !self.stay_dead.contains(other)
+        };
+        let mut can_compare = true;
+        for (_, copies) in self.copies.range((group, 0)..=(group, u64::MAX)) {
+            let others_have_it = copies.iter().any(is_left);
+            match copies.get(&node) {
+                Some(Some(_)) => can_compare = others_have_it,
+                Some(None) if !(others_have_it && can_compare) => return true,
+                Some(None) | None => {}
+            }
+        }
+        false
     }
 
     /// Remembers that a copy was harmed.
@@ -183,6 +194,16 @@ mod tests {
         assert_eq!(lost(&atlas), [false; 3]);
         atlas.count_out(&BTreeSet::from([2]));
         assert_eq!(lost(&atlas), [true, false, false]);
+    }
+
+    #[test]
+    fn a_replica_is_lost_when_the_logs_of_the_others_begin_with_what_it_lacks() {
+        let mut atlas = atlas(3, &[None, Some(2), Some(2)]);
+        atlas.add_copy(1, (GROUP, 3), Some(2));
+        atlas.add_copy(1, (GROUP, 4), Some(2));
+        assert!(atlas.is_lost(1, GROUP));
+        atlas.add_copy(2, (GROUP, 4), Some(2));
+        assert!(!atlas.is_lost(1, GROUP), "one entry in common is enough");
     }
 
     #[test]
