@@ -7,12 +7,13 @@
 //! comes back as a new replica. Settings are in `options`, giving back the space of deleted ranges
 //! in `reclaim` and `garbage`, that of spent write-ahead logs in `spent`, the meaning of errors in
 //! `failure`, what the files of a directory say in `files`, what may be missing at the end of the
-//! write-ahead log in `torn`, and how that is read in `wal`.
+//! write-ahead log in `torn`, how that is read in `wal`, and who may open a store in `lock`.
 
 mod blob_file;
 mod failure;
 mod files;
 mod garbage;
+mod lock;
 mod options;
 mod reclaim;
 mod spent;
@@ -33,6 +34,7 @@ use rocksdb::{
 
 use self::failure::{Operation, translate};
 use self::files::StoreFiles;
+use self::lock::DirectoryLock;
 use self::options::Opening;
 pub use self::options::{ReclaimOptions, RocksOptions};
 pub use self::reclaim::Reclaimed;
@@ -70,6 +72,8 @@ struct Store {
     free_bytes_wanted: AtomicU64,
     /// Until [`Rows::give_up_log`].
     has_log: AtomicBool,
+    /// Invariant: after `db`, so that it is held until the database is closed.
+    _lock: DirectoryLock,
 }
 
 impl RocksEngine {
@@ -78,9 +82,9 @@ impl RocksEngine {
     /// Errors: [`StorageError::InUse`] while another process has it open,
     /// [`StorageError::Damaged`] if it doesn't open cleanly.
     pub fn open(path: &Path, options: RocksOptions) -> Result<Self, StorageError> {
-        let files = files::look(path)?;
         fs::create_dir_all(path).map_err(|error| io_error("creating", path, &error))?;
-        let db = Self::open_database(path, options, files)?;
+        let lock = DirectoryLock::take(path)?;
+        let db = Self::open_database(path, options, files::look(path)?)?;
         let found = db.latest_sequence_number();
         if let Some(synced) = torn::read_note(path).filter(|synced| found < *synced) {
             let path = path.display();
@@ -102,6 +106,7 @@ impl RocksEngine {
             synced: Mutex::new(synced),
             free_bytes_wanted: AtomicU64::new(0),
             has_log: AtomicBool::new(true),
+            _lock: lock,
         });
         let reclaimer = Reclaimer::start(Arc::clone(&store), options.reclaim)?;
         let spent = SpentLogs::start(store.clone())?;

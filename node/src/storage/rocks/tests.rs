@@ -123,6 +123,9 @@ fn a_store_that_is_open_is_not_opened_twice() {
     let directory = directory();
     let first = opened(directory.path());
     let second = open(directory.path()).err();
+    let names = fs::read_dir(directory.path()).expect("readable").flatten();
+    let rolled = names.filter(|file| file.file_name().to_string_lossy().starts_with("LOG.old"));
+    assert_eq!(rolled.count(), 0, "the second attempt has renamed the info log of the first");
     assert_eq!(second, Some(StorageError::InUse { path: directory.path().to_owned() }));
     drop(first);
     opened(directory.path());
