@@ -16,7 +16,7 @@ use crate::codec::{DecodeError, Reader, Writer};
 use crate::ids::{InvalidName, NodeVersion};
 
 /// What this build reads and writes.
-pub const SUPPORTED: FeatureRange = FeatureRange { min: FeatureLevel(1), max: FeatureLevel(4) };
+pub const SUPPORTED: FeatureRange = FeatureRange { min: FeatureLevel(1), max: FeatureLevel(5) };
 
 /// Every level this build knows, from the first.
 pub const LEVELS: &[LevelNotes] = &[
@@ -38,6 +38,12 @@ pub const LEVELS: &[LevelNotes] = &[
         level: FeatureLevel(4),
         release: "0.3",
         adds: "indexes of events, unique event ids",
+    },
+    LevelNotes {
+        level: FeatureLevel(5),
+        release: "0.3",
+        adds: "all of Kafka's topic settings, settings of the cluster, several listeners, leader \
+               epochs and expiry of group offsets, forgotten Kafka producers that go on",
     },
 ];
 
@@ -89,6 +95,18 @@ impl FeatureLevel {
 
     /// The metadata have users, tokens, permissions and quotas.
     pub const ACCESS: FeatureLevel = FeatureLevel(4);
+
+    /// Topics keep all of Kafka's settings and a partitioner, and the cluster has settings.
+    pub const SETTINGS: FeatureLevel = FeatureLevel(5);
+
+    /// Nodes advertise several listeners for each protocol.
+    pub const LISTENERS: FeatureLevel = FeatureLevel(5);
+
+    /// Group offsets have leader epochs, can be negative, and can expire.
+    pub const KAFKA_OFFSETS: FeatureLevel = FeatureLevel(5);
+
+    /// A partition takes any sequence from a Kafka producer that it has forgotten.
+    pub const FORGOTTEN_PRODUCERS: FeatureLevel = FeatureLevel(5);
 
     /// Appends two bytes.
     pub fn write(self, writer: &mut Writer) {
