@@ -10,7 +10,7 @@
 //! - `groups`: requests about consumer groups, answered in `members`, `sharers`, `consumed`
 //!   and `group_admin`;
 //! - `admin`: requests of tools, answered in `configs` (with `broker_settings`), `log_dirs` and
-//!   `nodes`;
+//!   `nodes`; `authorized`: the operations that a caller may do;
 //! - `ahead`: reads what a consumer will ask for next;
 //! - `led`: partitions that this node leads; `near`: replicas in a consumer's rack;
 //!   `epochs`: leader epochs that never fall for a topic's name.
@@ -25,6 +25,7 @@ mod acls;
 mod admin;
 mod ahead;
 mod api;
+mod authorized;
 mod broker_settings;
 mod configs;
 mod connection;

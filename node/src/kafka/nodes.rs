@@ -5,8 +5,9 @@ use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
 use kafka_protocol::protocol::StrBytes;
 
-use super::{errors, metadata};
+use super::{authorized, errors, metadata};
 use crate::service::Door;
+use crate::service::access::Resource;
 
 /// Who is asked for: those who serve clients. Kafka has others, who only keep the metadata.
 const BROKERS: i8 = 1;
@@ -32,7 +33,10 @@ pub(super) fn describe(door: &Door, request: &DescribeClusterRequest) -> Describ
         let described = DescribeClusterBroker::default().with_broker_id(broker.node_id);
         Some(described.with_host(broker.host).with_port(broker.port).with_rack(broker.rack))
     });
+    let is_requested = request.include_cluster_authorized_operations;
+    let operations = authorized::operations(door, is_requested, Resource::CLUSTER);
     DescribeClusterResponse::default()
+        .with_cluster_authorized_operations(operations)
         .with_cluster_id(StrBytes::from_string(member.cluster_id().to_string()))
         .with_controller_id(metadata::broker_id(member.label().0))
         .with_brokers(brokers.collect())

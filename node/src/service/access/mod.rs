@@ -142,7 +142,12 @@ impl Door {
         self.ground.config.security.step
     }
 
-    fn may(&self, operation: Operation, resource: Resource<'_>) -> Result<bool, Refusal> {
+    /// Whether the caller has a permission. Unlike [`Door::allow`], it records nothing.
+    pub(crate) fn may(
+        &self,
+        operation: Operation,
+        resource: Resource<'_>,
+    ) -> Result<bool, Refusal> {
         let by_rules = |it: Arc<MetadataState>| self.caller.may(it.access(), operation, resource);
         Ok(self.tables()?.is_none_or(by_rules) && !self.is_sealed(operation, resource))
     }
