@@ -6,12 +6,14 @@
 //! [`crate::config::NodeConfig`], and here is only how far it may be moved.
 
 mod access;
+mod admin;
 mod events;
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 pub use self::access::*;
+pub use self::admin::*;
 pub use self::events::*;
 
 use quipu_batch::BATCH_BYTES_MAX;
@@ -220,6 +222,8 @@ pub const KAFKA_REQUEST_BYTES_MAX: usize = 100 << 20;
 pub const KAFKA_REQUEST_ROOM_BYTES: usize = 64 << 10;
 /// Topics, partitions and settings in one request, added up.
 pub const KAFKA_REQUEST_ELEMENTS_MAX: usize = 200_000;
+/// The same in a request that writes to partitions. Each of them takes a task of some kilobytes.
+pub const KAFKA_REQUEST_WRITES_MAX: usize = 20_000;
 /// Requests of one connection that are not answered yet. Producers send five at once.
 pub const KAFKA_REQUESTS_UNDER_WAY_MAX: usize = 16;
 /// A connection without a request for so long is closed in order. Java's clients close theirs after

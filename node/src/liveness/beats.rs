@@ -226,7 +226,7 @@ impl Liveness {
         let leads = lock(&self.leads);
         let age = u32::try_from(leads.made.elapsed().as_millis()).unwrap_or(u32::MAX);
         let older = |lead: &pb::GroupLead| {
-            let mut lead = *lead;
+            let mut lead = lead.clone();
             lead.quorum_age_ms = lead.quorum_age_ms.map(|ms| ms.saturating_add(age));
             lead
         };

@@ -147,7 +147,8 @@ mod tests {
     const B: NodeUuid = NodeUuid(uuid::Uuid::from_u128(2));
 
     fn lead(term: u64, commit: u64) -> pb::GroupLead {
-        pb::GroupLead { group: 7, term, replica: term, commit, quorum_age_ms: Some(10) }
+        let (quorum_age_ms, in_sync) = (Some(10), Vec::new());
+        pb::GroupLead { group: 7, term, replica: term, commit, quorum_age_ms, in_sync }
     }
 
     fn active(node: NodeUuid, asked: Instant, active: &[pb::GroupLead]) -> Word<'_> {

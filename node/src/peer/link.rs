@@ -2,6 +2,7 @@
 //! simulated network that lost a segment, never answer.
 
 mod access;
+mod admin;
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -218,6 +218,7 @@ impl RaftGroup {
                 true => age,
                 false => None,
             },
+            in_sync: Vec::new(),
         })
     }
 }

@@ -44,7 +44,8 @@ pub use self::ladder::LadderLimits;
 use self::ladder::{Ladder, LogEnd};
 pub use self::outcome::{Applied, BatchOutcome, LogStartMoved, Rung, RungSummary};
 pub use self::persist::{
-    CHECKPOINT_BYTES_MAX, checkpoint_with_ids, checkpoint_with_keys, checkpoint_without_keys,
+    CHECKPOINT_BYTES_MAX, ProducerSummary, checkpoint_with_ids, checkpoint_with_keys,
+    checkpoint_without_keys,
 };
 use self::producers::Producers;
 pub use self::way_back::WayBack;

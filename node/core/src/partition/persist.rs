@@ -15,6 +15,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub use self::ids::checkpoint_with_ids;
+pub use self::producer::ProducerSummary;
 use self::producer::{decode_producer, encode_producer};
 use super::chain_hash::ChainHash;
 use super::ids::{ID_ROWS_BYTES_MAX, IdRow, IdWindow};

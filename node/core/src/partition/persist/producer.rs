@@ -13,6 +13,32 @@ use crate::time::EntryTime;
 
 const PRODUCER_VERSION: u8 = 1;
 
+/// What tools are shown of a remembered producer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ProducerSummary {
+    /// Its id.
+    pub id: ProducerId,
+    /// Its current epoch.
+    pub epoch: ProducerEpoch,
+    /// The sequence of its last accepted record.
+    pub sequence_last: u32,
+    /// When that record was accepted, by the log's time.
+    pub last_use: EntryTime,
+}
+
+impl ProducerSummary {
+    /// Reads a producer's row.
+    ///
+    /// # Errors
+    /// If the row is malformed.
+    pub fn decode(row: Bytes) -> Result<ProducerSummary, DecodeError> {
+        let (id, producer) = decode_producer(row)?;
+        let sequence_last = producer.sequence_next().wrapping_sub(1) & SEQUENCE_MAX;
+        let Producer { epoch, last_use, .. } = producer;
+        Ok(ProducerSummary { id, epoch, sequence_last, last_use })
+    }
+}
+
 /// A row is written with every append of its producer, so it is kept small: sequences follow
 /// from the first, and counts and gaps take as many bytes as the largest of them needs.
 pub(super) fn encode_producer(id: ProducerId, producer: &Producer) -> Bytes {

@@ -1,0 +1,24 @@
+//! The bounds of answers, of requests by Kafka's tools, and of in-sync replicas.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+/// Bytes of one answer in either protocol (100 MiB), as of the largest request.
+pub const ANSWER_BYTES_MAX: usize = 100 << 20;
+
+/// Partitions in one page of DescribeTopicPartitions, as in Kafka.
+pub const KAFKA_PAGE_PARTITIONS_MAX: usize = 2_000;
+
+/// Producers in one answer to DescribeProducers: those of twenty full partitions.
+pub const KAFKA_PRODUCERS_DESCRIBED_MAX: usize = 200_000;
+
+/// The least and the most time for a request that elects leaders or moves replicas.
+pub const KAFKA_ADMIN_WITHIN: RangeInclusive<Duration> =
+    Duration::from_secs(4)..=Duration::from_secs(120);
+
+/// Partitions of one such request that are changed concurrently.
+pub const KAFKA_ADMIN_PARTITIONS_AT_ONCE: usize = 8;
+
+/// A replica that lacks an entry committed longer ago than this is not in sync. Kafka allows 30 s,
+/// because a change of its in-sync replicas is a write to its metadata.
+pub const IN_SYNC_LAG_MAX: Duration = Duration::from_secs(10);
