@@ -122,6 +122,15 @@ pub const GROUP_REPLICAS_MAX: usize = NODE_RECORDS_MAX;
 pub const GROUP_RETIRING_MAX: usize = GROUP_REPLICAS_MAX / 2;
 /// Settings changed by one command.
 pub const CONFIG_CHANGES_MAX: usize = 100;
+/// Bytes of a setting's name.
+pub const SETTING_NAME_BYTES_MAX: usize = 255;
+/// Bytes of a setting's value, as in Kafka. Only lists of throttled replicas come near it.
+pub const SETTING_VALUE_BYTES_MAX: usize = 32_767;
+/// Stored bytes of the settings that were set on all topics, nodes and groups together. The
+/// snapshot of the metadata has them, and travels in one message.
+pub const SETTINGS_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Nodes and consumer groups that have settings of their own. Each change copies their table.
+pub const SETTINGS_SCOPES_MAX: usize = 10_000;
 /// Producer ids given out at once. A node takes a block and hands them out from memory.
 pub const PRODUCER_IDS_PER_BLOCK_MAX: u32 = 100_000;
 
