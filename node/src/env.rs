@@ -281,6 +281,10 @@ pub(crate) enum DiskReader {
     Index,
     /// Hashes of passwords, which take a processor too.
     Password,
+    /// Decompressing and parsing a batch that stays small.
+    SmallBatch,
+    /// The same for a batch that may expand to the format's limit.
+    LargeBatch,
 }
 
 impl DiskReader {
@@ -290,12 +294,16 @@ impl DiskReader {
         static FILTER: Semaphore = Semaphore::const_new(limits::FILTERS_AT_WORK_MAX);
         static INDEX: Semaphore = Semaphore::const_new(limits::INDEXERS_AT_WORK_MAX);
         static PASSWORD: Semaphore = Semaphore::const_new(limits::PASSWORDS_AT_WORK_MAX);
+        static SMALL_BATCH: Semaphore = Semaphore::const_new(limits::SMALL_BATCHES_AT_WORK_MAX);
+        static LARGE_BATCH: Semaphore = Semaphore::const_new(limits::LARGE_BATCHES_AT_WORK_MAX);
         match self {
             Self::Consensus => &CONSENSUS,
             Self::Client => &CLIENT,
             Self::Filter => &FILTER,
             Self::Index => &INDEX,
             Self::Password => &PASSWORD,
+            Self::SmallBatch => &SMALL_BATCH,
+            Self::LargeBatch => &LARGE_BATCH,
         }
     }
 
@@ -306,7 +314,9 @@ impl DiskReader {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> T {
         match self {
-            Self::Consensus | Self::Index => elsewhere(self, work).await,
+            Self::Consensus | Self::Index | Self::SmallBatch | Self::LargeBatch => {
+                elsewhere(self, work).await
+            }
             Self::Client | Self::Filter | Self::Password => beside_tasks(self, work).await,
         }
     }

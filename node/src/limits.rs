@@ -8,6 +8,7 @@
 mod access;
 mod admin;
 mod events;
+mod records;
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -15,6 +16,7 @@ use std::time::Duration;
 pub use self::access::*;
 pub use self::admin::*;
 pub use self::events::*;
+pub use self::records::*;
 
 use quipu_batch::BATCH_BYTES_MAX;
 use quipu_proto::MESSAGE_BYTES_MAX;

@@ -5,11 +5,13 @@
 //! - `read`, `index`: offset → entry → batches.
 //! - `read_key`, `key_heads`: the records of one key, where the topic indexes its keys.
 //! - `select`: the records that a filter wants; `events`: the index of event ids and links.
+//! - `decode`: the threads that decompress and parse batches.
 //! - `machine`: what applying an entry changes, in memory and in the store.
 //! - `retention`: the leader's proposals to let old records go; `trim`: deleting the first ones.
 
 mod append;
 mod barrier;
+pub(crate) mod decode;
 mod events;
 mod fetch;
 mod gathered;

@@ -1,7 +1,7 @@
 //! Compresses the records of a batch, and decompresses them within a limit.
 //!
 //! What is decompressed was made by a stranger: a few kilobytes may claim to be gigabytes. So the
-//! output grows with what really comes out, and stops at [`DECOMPRESSED_BYTES_MAX`].
+//! output grows with what really comes out, and stops at the caller's limit.
 //!
 //! LZ4 frames have independent blocks of 64 KiB, because Kafka's Java client reads no other kind.
 //! Snappy is read as one block and in the framing of its Java library (`snappy`), as all clients
@@ -19,7 +19,6 @@ use zstd::zstd_safe;
 
 use crate::error::BatchError;
 use crate::header::Compression;
-use crate::limits::DECOMPRESSED_BYTES_MAX;
 
 /// Level 1 is about as fast as LZ4 is with better ratio; producers are not kept waiting for more.
 const ZSTD_LEVEL: i32 = 1;
@@ -49,13 +48,17 @@ pub(crate) fn compress(compression: Compression, records: &[u8]) -> Option<Vec<u
 }
 
 /// The plain records. Without compression they share the memory of `records`.
-pub(crate) fn decompress(compression: Compression, records: Bytes) -> Result<Bytes, BatchError> {
+pub(crate) fn decompress(
+    compression: Compression,
+    records: Bytes,
+    bytes_max: usize,
+) -> Result<Bytes, BatchError> {
     match compression {
         Compression::None => Ok(records),
-        Compression::Gzip => decompress_gzip(&records).map(Bytes::from),
-        Compression::Snappy => snappy::decompress(&records).map(Bytes::from),
-        Compression::Lz4 => decompress_lz4(&records).map(Bytes::from),
-        Compression::Zstd => decompress_zstd(&records).map(Bytes::from),
+        Compression::Gzip => decompress_gzip(&records, bytes_max).map(Bytes::from),
+        Compression::Snappy => snappy::decompress(&records, bytes_max).map(Bytes::from),
+        Compression::Lz4 => decompress_lz4(&records, bytes_max).map(Bytes::from),
+        Compression::Zstd => decompress_zstd(&records, bytes_max).map(Bytes::from),
     }
 }
 
@@ -65,14 +68,14 @@ fn compress_gzip(records: &[u8]) -> Option<Vec<u8>> {
     encoder.finish().ok()
 }
 
-fn decompress_gzip(member: &[u8]) -> Result<Vec<u8>, BatchError> {
+fn decompress_gzip(member: &[u8], bytes_max: usize) -> Result<Vec<u8>, BatchError> {
     let mut decoder = GzDecoder::new(member);
     let mut plain = Vec::new();
     // One byte beyond the limit tells what reaches it from what goes beyond.
-    let mut limited = decoder.by_ref().take(DECOMPRESSED_BYTES_MAX as u64 + 1);
+    let mut limited = decoder.by_ref().take(u64::try_from(bytes_max + 1).unwrap_or(u64::MAX));
     limited.read_to_end(&mut plain).map_err(|error| refused(Compression::Gzip, error))?;
-    if plain.len() > DECOMPRESSED_BYTES_MAX {
-        return Err(too_large());
+    if plain.len() > bytes_max {
+        return Err(too_large(bytes_max));
     }
     if !decoder.into_inner().is_empty() {
         return Err(refused(Compression::Gzip, "bytes follow the member"));
@@ -87,7 +90,7 @@ fn compress_lz4(records: &[u8]) -> Option<Vec<u8>> {
     encoder.finish().ok()
 }
 
-fn decompress_lz4(frame: &[u8]) -> Result<Vec<u8>, BatchError> {
+fn decompress_lz4(frame: &[u8], bytes_max: usize) -> Result<Vec<u8>, BatchError> {
     // The library would also read the old format without a header, and frames to be skipped.
     if !frame.starts_with(&LZ4_MAGIC) {
         return Err(refused(Compression::Lz4, "not an LZ4 frame"));
@@ -99,8 +102,8 @@ fn decompress_lz4(frame: &[u8]) -> Result<Vec<u8>, BatchError> {
         if block.is_empty() {
             break;
         }
-        if block.len() > DECOMPRESSED_BYTES_MAX - plain.len() {
-            return Err(too_large());
+        if block.len() > bytes_max - plain.len() {
+            return Err(too_large(bytes_max));
         }
         plain.extend_from_slice(block);
         let taken = block.len();
@@ -114,13 +117,13 @@ fn decompress_lz4(frame: &[u8]) -> Result<Vec<u8>, BatchError> {
 
 /// Decompresses in one call per attempt: unlike a stream, that needs no window, whose size a
 /// frame may set to gigabytes in six bytes.
-fn decompress_zstd(frame: &[u8]) -> Result<Vec<u8>, BatchError> {
+fn decompress_zstd(frame: &[u8], bytes_max: usize) -> Result<Vec<u8>, BatchError> {
     let claimed = zstd_safe::get_frame_content_size(frame)
         .map_err(|_| refused(Compression::Zstd, "not a Zstandard frame"))?;
     let claimed = match claimed.map(usize::try_from) {
-        None => DECOMPRESSED_BYTES_MAX,
-        Some(Ok(bytes)) if bytes <= DECOMPRESSED_BYTES_MAX => bytes,
-        Some(_) => return Err(too_large()),
+        None => bytes_max,
+        Some(Ok(bytes)) if bytes <= bytes_max => bytes,
+        Some(_) => return Err(too_large(bytes_max)),
     };
     let mut context = zstd_safe::DCtx::try_create()
         .ok_or_else(|| refused(Compression::Zstd, "no memory for its context"))?;
@@ -128,14 +131,14 @@ fn decompress_zstd(frame: &[u8]) -> Result<Vec<u8>, BatchError> {
     loop {
         let mut plain = Vec::with_capacity(room);
         match context.decompress(&mut plain, frame) {
-            Ok(_) if plain.len() > DECOMPRESSED_BYTES_MAX => return Err(too_large()),
+            Ok(_) if plain.len() > bytes_max => return Err(too_large(bytes_max)),
             Ok(_) => return Ok(plain),
             Err(code) if !is_out_of_room(code) => {
                 return Err(refused(Compression::Zstd, zstd_safe::get_error_name(code)));
             }
-            Err(_) if room >= DECOMPRESSED_BYTES_MAX => return Err(too_large()),
+            Err(_) if room >= bytes_max => return Err(too_large(bytes_max)),
             Err(_) => {
-                room = room.saturating_mul(ZSTD_ROOM_GROWTH).clamp(1, DECOMPRESSED_BYTES_MAX);
+                room = room.saturating_mul(ZSTD_ROOM_GROWTH).clamp(1, bytes_max);
             }
         }
     }
@@ -147,8 +150,8 @@ fn is_out_of_room(code: usize) -> bool {
         .wrapping_neg()
 }
 
-fn too_large() -> BatchError {
-    BatchError::DecompressedTooLarge { bytes_max: DECOMPRESSED_BYTES_MAX }
+fn too_large(bytes_max: usize) -> BatchError {
+    BatchError::DecompressedTooLarge { bytes_max }
 }
 
 fn refused(codec: Compression, reason: impl ToString) -> BatchError {
@@ -158,6 +161,19 @@ fn refused(codec: Compression, reason: impl ToString) -> BatchError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::DECOMPRESSED_BYTES_MAX;
+
+    fn decompress_gzip(member: &[u8]) -> Result<Vec<u8>, BatchError> {
+        super::decompress_gzip(member, DECOMPRESSED_BYTES_MAX)
+    }
+
+    fn decompress_lz4(frame: &[u8]) -> Result<Vec<u8>, BatchError> {
+        super::decompress_lz4(frame, DECOMPRESSED_BYTES_MAX)
+    }
+
+    fn decompress_zstd(frame: &[u8]) -> Result<Vec<u8>, BatchError> {
+        super::decompress_zstd(frame, DECOMPRESSED_BYTES_MAX)
+    }
 
     fn lz4(info: FrameInfo, plain: &[u8]) -> Vec<u8> {
         let mut encoder = FrameEncoder::with_frame_info(info, Vec::new());
@@ -226,7 +242,7 @@ mod tests {
         let info = FrameInfo::new().block_size(BlockSize::Max4MB);
         let sized = zstd::bulk::compress(&bomb, ZSTD_LEVEL).unwrap();
         let stream = zstd::stream::encode_all(bomb.as_slice(), ZSTD_LEVEL).unwrap();
-        let refused = Err(too_large());
+        let refused = Err(too_large(DECOMPRESSED_BYTES_MAX));
         assert_eq!(decompress_gzip(&compress_gzip(&bomb).unwrap()), refused);
         assert_eq!(decompress_lz4(&lz4(info, &bomb)), refused);
         assert_eq!(decompress_zstd(&sized), refused);
@@ -240,6 +256,15 @@ mod tests {
         assert_eq!(decompress_zstd(&stream).unwrap().len(), DECOMPRESSED_BYTES_MAX);
         let gzip = compress_gzip(&most).unwrap();
         assert_eq!(decompress_gzip(&gzip).unwrap().len(), DECOMPRESSED_BYTES_MAX);
+    }
+
+    #[test]
+    fn every_codec_stops_at_the_limit_of_its_caller() {
+        for codec in [Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd] {
+            let packed = Bytes::from(compress(codec, &[0; 1_000]).unwrap());
+            assert_eq!(decompress(codec, packed.clone(), 1_000).unwrap().len(), 1_000);
+            assert_eq!(decompress(codec, packed, 999), Err(too_large(999)));
+        }
     }
 
     #[test]

@@ -41,7 +41,7 @@ pub use limits::{
 };
 pub use partitioner::partition_of_key;
 pub use record::{Header, OffsetRecord, Record};
-pub use records::{Records, decode, records};
+pub use records::{Records, decode, records, records_within};
 pub use stored::{Batches, content, patch, split, verify};
 pub use thinned::without;
 pub use view::{Headers, RecordView, Views};

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use crate::codec;
 use crate::error::BatchError;
 use crate::header::{BatchHeader, HEADER_BYTES};
+use crate::limits::DECOMPRESSED_BYTES_MAX;
 use crate::record::{self, OffsetRecord, Place};
 use crate::stored::verify;
 use crate::view::Views;
@@ -19,8 +20,17 @@ use crate::view::Views;
 /// # Errors
 /// The faults of [`verify`], and records that cannot be decompressed.
 pub fn records(batch: Bytes) -> Result<Records, BatchError> {
+    records_within(batch, DECOMPRESSED_BYTES_MAX)
+}
+
+/// As [`records`], but compressed records may expand to `bytes_max` bytes only.
+///
+/// # Errors
+/// As [`records`].
+pub fn records_within(batch: Bytes, bytes_max: usize) -> Result<Records, BatchError> {
     let header = verify(&batch)?;
-    let body = codec::decompress(header.compression, batch.slice(HEADER_BYTES..))?;
+    let bytes_max = bytes_max.min(DECOMPRESSED_BYTES_MAX);
+    let body = codec::decompress(header.compression, batch.slice(HEADER_BYTES..), bytes_max)?;
     Ok(Records { header, body, at: 0, index: 0, header_count: 0, failed: false })
 }
 

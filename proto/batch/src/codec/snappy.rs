@@ -7,7 +7,6 @@
 use super::{refused, too_large};
 use crate::error::BatchError;
 use crate::header::Compression;
-use crate::limits::DECOMPRESSED_BYTES_MAX;
 
 /// First bytes of the framing. Behind them stand its version and the oldest that can read it, four
 /// bytes each, which no reader of the well-known clients relies on: there was only ever one.
@@ -17,10 +16,10 @@ const FRAMING_HEADER_BYTES: usize = 16;
 /// A copy of 64 bytes takes at least 3 bytes: less than 22 for each.
 const EXPANSION_MAX: usize = 22;
 
-pub(super) fn decompress(records: &[u8]) -> Result<Vec<u8>, BatchError> {
+pub(super) fn decompress(records: &[u8], bytes_max: usize) -> Result<Vec<u8>, BatchError> {
     let mut plain = Vec::new();
     if !records.starts_with(&FRAMING_MAGIC) {
-        append_block(records, &mut plain)?;
+        append_block(records, &mut plain, bytes_max)?;
         return Ok(plain);
     }
     let mut rest = records;
@@ -33,17 +32,17 @@ pub(super) fn decompress(records: &[u8]) -> Result<Vec<u8>, BatchError> {
         let (length, behind) = rest.split_first_chunk::<4>().ok_or_else(cut_short)?;
         let length = usize::try_from(u32::from_be_bytes(*length)).unwrap_or(usize::MAX);
         let (block, behind) = behind.split_at_checked(length).ok_or_else(cut_short)?;
-        append_block(block, &mut plain)?;
+        append_block(block, &mut plain, bytes_max)?;
         rest = behind;
     }
     Ok(plain)
 }
 
-fn append_block(block: &[u8], plain: &mut Vec<u8>) -> Result<(), BatchError> {
+fn append_block(block: &[u8], plain: &mut Vec<u8>, bytes_max: usize) -> Result<(), BatchError> {
     let failed = |error: snap::Error| refused(Compression::Snappy, error);
     let claimed = snap::raw::decompress_len(block).map_err(failed)?;
-    if claimed > DECOMPRESSED_BYTES_MAX - plain.len() {
-        return Err(too_large());
+    if claimed > bytes_max - plain.len() {
+        return Err(too_large(bytes_max));
     }
     if claimed > block.len().saturating_mul(EXPANSION_MAX) {
         return Err(refused(Compression::Snappy, "a block claims more bytes than it can hold"));
@@ -64,6 +63,11 @@ fn cut_short() -> BatchError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::DECOMPRESSED_BYTES_MAX;
+
+    fn decompress(records: &[u8]) -> Result<Vec<u8>, BatchError> {
+        super::decompress(records, DECOMPRESSED_BYTES_MAX)
+    }
 
     fn block(plain: &[u8]) -> Vec<u8> {
         snap::raw::Encoder::new().compress_vec(plain).unwrap()
@@ -114,7 +118,7 @@ mod tests {
         assert_eq!(decompress(&most).unwrap().len(), DECOMPRESSED_BYTES_MAX);
         assert_eq!(
             decompress(&framed(&[&quarter, &quarter, &quarter, &quarter, b"a"])),
-            Err(too_large())
+            Err(too_large(DECOMPRESSED_BYTES_MAX))
         );
     }
 }
