@@ -39,7 +39,8 @@ impl Events for EventsService {
         let first = (door, request.into_inner());
         let messages = futures::stream::try_unfold(first, |(door, mut request)| async move {
             door.pace_stream().await;
-            let message = select(&door, &request).await.map_err(Refusal::into_status)?;
+            let message = select(&door, &request).await;
+            let message = message.map_err(|refusal| door.redirect(refusal).into_status())?;
             let next = request.fetch.get_or_insert_default();
             (next.offset, next.min_bytes, next.max_wait_ms) = (message.next_offset, 1, u32::MAX);
             Ok(Some((message, (door, request))))

@@ -40,7 +40,7 @@ pub(super) async fn follow(
         let mut follower = follower?;
         match follower.next().await {
             Ok(message) => Some((Ok(message), Some(follower))),
-            Err(refusal) => Some((Err(refusal.into_status()), None)),
+            Err(refusal) => Some((Err(follower.door.redirect(refusal).into_status()), None)),
         }
     });
     Ok(kept_with(room, messages))

@@ -131,12 +131,11 @@ impl Taker for Appends {
         let door = self.0.clone();
         async move {
             door.pace(Meter::Requests, 1).await?;
-            let appending = append::take(&door, convert::append(request)).await?;
+            let appending = append::take(&door, convert::append(request)).await;
+            let appending = appending.map_err(|refusal| door.redirect(refusal))?;
             Ok(async move {
-                appending
-                    .answer()
-                    .await
-                    .map(|it| convert::appended(it, door.window(Meter::BytesIn)))
+                let appended = appending.answer().await.map_err(|refusal| door.redirect(refusal));
+                appended.map(|it| convert::appended(it, door.window(Meter::BytesIn)))
             }
             .boxed())
         }

@@ -48,6 +48,7 @@ async fn answer(door: &Door, request: v1::ReadStreamRequest) -> v1::ReadStreamRe
             }
         }
     };
-    let result = read.await.unwrap_or_else(|refusal| Answered::Error(refusal.into_error()));
+    let result =
+        read.await.unwrap_or_else(|refusal| Answered::Error(door.redirect(refusal).into_error()));
     v1::ReadStreamResponse { request_id: request.request_id, result: Some(result) }
 }

@@ -279,6 +279,6 @@ fn coordinator(door: &Door, group: &StrBytes) -> Found {
     let (leader, _) = member.live_leader_of(coordinator).ok_or_else(later)?;
     let metadata = member.metadata();
     let node = metadata.nodes().get(&leader.node).ok_or_else(later)?;
-    let broker = metadata::broker(&member, leader.node, node).ok_or_else(later)?;
+    let broker = metadata::broker(&member, leader.node, node, door.listener).ok_or_else(later)?;
     Ok((broker.node_id, broker.host, broker.port))
 }

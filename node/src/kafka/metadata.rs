@@ -21,7 +21,7 @@ use crate::limits;
 use crate::member::Member;
 use crate::service::access::{self, Operation};
 use crate::service::refusal::Refusal;
-use crate::service::{Door, names, route};
+use crate::service::{Door, listeners, names, route};
 
 /// The nodes, and the topics that were asked for.
 pub(super) async fn answer(
@@ -58,7 +58,9 @@ pub(super) async fn answer(
     let deadline = Instant::now() + limits::KAFKA_LEADERS_WITHIN;
     let (brokers, topics) = loop {
         // BEFORE the leaders, of which one may be found dead meanwhile.
-        let brokers = metadata.members().filter_map(|(uuid, node)| broker(&member, uuid, node));
+        let brokers = metadata
+            .members()
+            .filter_map(|(uuid, node)| broker(&member, uuid, node, door.listener));
         let (brokers, topics): (Vec<_>, Vec<_>) = (brokers.collect(), look());
         if !topics.iter().any(is_electing) || Instant::now() >= deadline {
             break (brokers, topics);
@@ -86,13 +88,14 @@ pub(super) fn broker_id(label: u64) -> BrokerId {
     BrokerId(i32::try_from(label).unwrap_or(-1))
 }
 
-/// A live node that serves Kafka clients.
+/// A live node that serves Kafka clients on this listener.
 pub(super) fn broker(
     member: &Member,
     uuid: NodeUuid,
     node: &NodeRecord,
+    listener: usize,
 ) -> Option<MetadataResponseBroker> {
-    let address = node.kafka_address.as_ref()?.to_string();
+    let address = listeners::kafka_address(node, listener)?.to_string();
     if member.liveness().was_found_dead(uuid) {
         return None;
     }

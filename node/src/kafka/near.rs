@@ -68,7 +68,7 @@ async fn nearer(member: &Member, partition: &Partition, reader: Reader<'_>) -> O
     near.into_iter().find_map(|replica| {
         let has = matched.get(&replica.id).copied().flatten()?;
         let node = metadata.nodes().get(&replica.node)?;
-        let broker = metadata::broker(member, replica.node, node)?;
+        let broker = metadata::broker(member, replica.node, node, 0)?;
         (has >= next).then_some(broker.node_id)
     })
 }

@@ -29,7 +29,7 @@ pub(super) fn describe(door: &Door, request: &DescribeClusterRequest) -> Describ
     };
     let metadata = member.metadata();
     let brokers = metadata.members().filter_map(|(uuid, node)| {
-        let broker = metadata::broker(&member, uuid, node)?;
+        let broker = metadata::broker(&member, uuid, node, door.listener)?;
         let described = DescribeClusterBroker::default().with_broker_id(broker.node_id);
         Some(described.with_host(broker.host).with_port(broker.port).with_rack(broker.rack))
     });

@@ -17,6 +17,8 @@ use crate::member::{Ground, Member};
 pub(crate) struct Door {
     hall: Arc<Hall>,
     pub(super) caller: Caller,
+    /// Which of its protocol's listeners the caller connected to, counted from 0.
+    pub(crate) listener: usize,
 }
 
 /// What is behind all doors of a node.
@@ -58,11 +60,11 @@ impl Door {
             watches: Rooms::new(limits::STREAMS_OPEN_MAX, streams),
             filters: Filters::default(),
         };
-        Self { hall: Arc::new(hall), caller: Caller::default() }
+        Self { hall: Arc::new(hall), caller: Caller::default(), listener: 0 }
     }
 
     pub(super) fn for_caller(&self, caller: Caller) -> Arc<Door> {
-        Arc::new(Door { hall: self.hall.clone(), caller })
+        Arc::new(Door { hall: self.hall.clone(), caller, listener: self.listener })
     }
 
     /// The node's wall clock.

@@ -5,6 +5,7 @@
 //!   BEFORE the message is read into memory. `door.streams.take()` is room for something that stays
 //!   open. Drop what they give when it is over.
 //! - `access`: who calls, and whether it may. Each function here asks `door.allow` first.
+//! - `listeners`: the addresses of nodes, as the caller's listener advertises them.
 //! - `names`: topics, partitions and groups as clients write them.
 //! - `append`: `take` puts a batch in its partition's line, and `answer` waits for what became of
 //!   it. Take one batch after the other, and wait for their answers all at once: appends keep the
@@ -27,6 +28,7 @@ pub(crate) mod access;
 pub(crate) mod append;
 pub(crate) mod cluster;
 pub(crate) mod groups;
+pub(crate) mod listeners;
 pub(crate) mod names;
 pub(crate) mod read;
 pub(crate) mod refusal;

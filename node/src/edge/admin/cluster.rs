@@ -53,7 +53,7 @@ pub(super) fn describe(door: &Door) -> Result<v1::DescribeClusterResponse, Refus
         v1::NodeInfo {
             node_id: node.label.0,
             uuid: node.uuid.to_string(),
-            address: node.address,
+            address: door.advertised(node.address),
             alive: node.alive,
             leaders: held.leaders,
             replicas: held.replicas,

@@ -16,7 +16,7 @@ pub(super) async fn create(
 ) -> Result<v1::CreateTopicResponse, Refusal> {
     let v1::CreateTopicRequest { topic, partitions, replication_factor, configs } = request;
     let asked = NewTopic::new(&topic, partitions, replication_factor, configs);
-    let topic = Some(info(topics::create(door, asked).await?));
+    let topic = Some(info(door, topics::create(door, asked).await?));
     Ok(v1::CreateTopicResponse { topic })
 }
 
@@ -38,7 +38,7 @@ pub(super) async fn describe(
     let mut described =
         topics::describe(door, Operation::Describe, name.map(|name| vec![name])).await?;
     let topic = described.pop().expect("one was asked for")?;
-    Ok(v1::DescribeTopicResponse { topic: Some(info(topic)) })
+    Ok(v1::DescribeTopicResponse { topic: Some(info(door, topic)) })
 }
 
 pub(super) async fn alter(
@@ -46,7 +46,7 @@ pub(super) async fn alter(
     request: v1::AlterTopicRequest,
 ) -> Result<v1::AlterTopicResponse, Refusal> {
     let asked = NewSettings::new(&request.topic, request.configs);
-    let topic = Some(info(topics::alter(door, asked).await?));
+    let topic = Some(info(door, topics::alter(door, asked).await?));
     Ok(v1::AlterTopicResponse { topic })
 }
 
@@ -64,7 +64,7 @@ pub(super) async fn add_partitions(
 ) -> Result<v1::AddPartitionsResponse, Refusal> {
     let asked = MorePartitions::new(&request.topic, request.partitions);
     let growth = topics::check_growth(door, asked).await?;
-    let topic = Some(info(topics::grow(door, growth).await?));
+    let topic = Some(info(door, topics::grow(door, growth).await?));
     Ok(v1::AddPartitionsResponse { topic })
 }
 
@@ -79,7 +79,7 @@ pub(super) async fn trim(
     Ok(v1::TrimPartitionResponse { log_start_offset })
 }
 
-fn info(topic: Topic) -> v1::TopicInfo {
+fn info(door: &Door, topic: Topic) -> v1::TopicInfo {
     let configs = topic.config.pairs().into_iter();
     let partitions = (0..).zip(topic.partitions);
     v1::TopicInfo {
@@ -87,18 +87,18 @@ fn info(topic: Topic) -> v1::TopicInfo {
         topic_id: topic.id.to_string(),
         replication_factor: topic.replication_factor,
         configs: configs.map(|(name, value)| (name.to_owned(), value)).collect(),
-        partitions: partitions.map(|(number, it)| partition_info(number, it)).collect(),
+        partitions: partitions.map(|(number, it)| partition_info(door, number, it)).collect(),
     }
 }
 
-fn partition_info(partition: u32, info: PartitionInfo) -> v1::PartitionInfo {
+fn partition_info(door: &Door, partition: u32, info: PartitionInfo) -> v1::PartitionInfo {
     let PartitionInfo { group, leader, replicas } = info;
     let leader = leader.unwrap_or(Leader { node: None, address: None, epoch: 0 });
     v1::PartitionInfo {
         partition,
         group: group.0,
         leader: leader.node.map_or(0, |label| label.0),
-        leader_address: leader.address.unwrap_or_default(),
+        leader_address: leader.address.map(|it| door.advertised(it)).unwrap_or_default(),
         leader_epoch: leader.epoch,
         replicas: replicas.iter().map(|label| label.0).collect(),
     }
