@@ -6,7 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use node_core::ids::{GroupId, NodeUuid};
-use node_core::survey::{LeadSurvey, NodeSurvey, ReplicaProgress, ReplicaSurvey, Survey};
+use node_core::limits::GROUP_TABLE_BYTES_MAX;
+use node_core::survey::{
+    LeadSurvey, NodeSurvey, ReplicaProgress, ReplicaSurvey, Survey, Table, TableUsage,
+};
 use quipu_proto::peer::v1 as pb;
 
 use super::Member;
@@ -53,8 +56,13 @@ impl Member {
             let closed = ReplicaSurvey { replica, runs, bytes, time_ahead_ms, leads: None };
             replicas.insert(hosted.group, closed);
         }
+        let mut tables = Vec::new();
         for replica in self.registry.all() {
-            replicas.insert(replica.hosted().group, look(&replica));
+            let surveyed = look(&replica);
+            if surveyed.leads.is_some() {
+                tables.extend(table_usages(&replica).filter(TableUsage::is_nearly_full));
+            }
+            replicas.insert(replica.hosted().group, surveyed);
         }
         NodeSurvey {
             disk_free_bytes: self.ground.engine.space_left().ok().flatten(),
@@ -63,8 +71,19 @@ impl Member {
             clock_skew_ms: None,
             unreachable: self.liveness.found_dead(),
             replicas,
+            tables,
         }
     }
+}
+
+/// How full the replica's tables with a size limit are.
+fn table_usages(replica: &Replica) -> impl Iterator<Item = TableUsage> {
+    let usage = |table: Table, used: usize, limit: usize| {
+        let [used, limit] = [used, limit].map(|size| u64::try_from(size).unwrap_or(u64::MAX));
+        TableUsage { table, group: replica.hosted().group, used, limit }
+    };
+    let groups = replica.groups().map(|table| table.read().bytes());
+    groups.map(|bytes| usage(Table::Groups, bytes, GROUP_TABLE_BYTES_MAX)).into_iter()
 }
 
 fn look(replica: &Replica) -> ReplicaSurvey {

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use node_core::ids::{GroupId, NodeUuid, ReplicaId};
-use node_core::survey::{LeadSurvey, NodeSurvey, ReplicaProgress, ReplicaSurvey};
+use node_core::survey::{
+    LeadSurvey, NodeSurvey, ReplicaProgress, ReplicaSurvey, Table, TableUsage,
+};
 use quipu_proto::peer::v1 as pb;
 use uuid::Uuid;
 
@@ -24,7 +26,19 @@ pub(crate) fn write(survey: &NodeSurvey) -> pb::SurveyResponse {
         sync_p99_us: survey.sync_p99_us,
         unreachable: survey.unreachable.iter().map(|node| Bytes::from(*node)).collect(),
         replicas: replicas.collect(),
+        tables: survey.tables.iter().map(write_table).collect(),
     }
+}
+
+fn write_table(usage: &TableUsage) -> pb::TableUsage {
+    let TableUsage { table, group, used, limit } = *usage;
+    pb::TableUsage { table: table.name().to_owned(), group: group.0, used, limit }
+}
+
+/// `None` for a kind of table that only newer releases know.
+fn read_table(usage: &pb::TableUsage) -> Option<TableUsage> {
+    let table = Table::from_name(&usage.table)?;
+    Some(TableUsage { table, group: GroupId(usage.group), used: usage.used, limit: usage.limit })
 }
 
 fn write_lead(lead: &LeadSurvey) -> pb::LeadSurvey {
@@ -63,6 +77,7 @@ pub(crate) fn read(answer: pb::SurveyResponse) -> Option<NodeSurvey> {
         clock_skew_ms: None,
         unreachable: unreachable?,
         replicas,
+        tables: answer.tables.iter().filter_map(read_table).collect(),
     })
 }
 
@@ -108,6 +123,7 @@ mod tests {
             clock_skew_ms: None,
             unreachable: [node].into(),
             replicas: [(GroupId(1_000), replica)].into(),
+            tables: vec![TableUsage { table: Table::Groups, group: GroupId(2), used: 8, limit: 9 }],
         };
         assert_eq!(read(write(&survey)), Some(survey));
         let bad = pb::SurveyResponse {

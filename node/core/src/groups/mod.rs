@@ -197,6 +197,12 @@ impl GroupTable {
             || classic.is_some_and(|classic| classic.subscribed().contains(topic))
     }
 
+    /// The table's size by its own account, at most [`GROUP_TABLE_BYTES_MAX`].
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// An eighth of the table is free: there is room for what is good to know and not needed.
     #[must_use]
     pub fn has_room(&self) -> bool {

@@ -4,13 +4,16 @@
 //! other says it better: a dead node's groups are behind because it is dead.
 //!
 //! - here: nodes, disks, clocks, versions;
-//! - `groups`: Raft groups that can't serve, lack a replica, or are led by too few nodes.
+//! - `groups`: Raft groups that can't serve, lack a replica, or are led by too few nodes;
+//! - `tables`: replicated tables that are nearly full.
 
 mod groups;
+mod tables;
 
 use std::collections::BTreeMap;
 
 pub use self::groups::not_served;
+pub use self::tables::{Table, TableUsage};
 use super::Survey;
 use crate::ids::{GroupId, NodeLabel, NodeUuid};
 use crate::metadata::{GroupKind, GroupRecord, MetadataState, Standing};
@@ -70,6 +73,8 @@ pub enum Trouble {
     NotActive,
     /// Some nodes lead most groups, and others hardly any.
     LeadersUneven,
+    /// A replicated table that is full, or will soon be.
+    TableFull,
 }
 
 /// One thing that is wrong, or could be better.
@@ -97,6 +102,7 @@ pub fn findings(metadata: &MetadataState, survey: &Survey) -> Vec<Finding> {
     look.at_groups(&mut found);
     look.at_leaders(&mut found);
     look.at_disks(&mut found);
+    look.at_tables(&mut found);
     look.at_clocks(&mut found);
     found.extend(look.time_ahead());
     found.extend(mixed_versions(metadata));
@@ -126,6 +132,7 @@ impl Trouble {
             Trouble::CutOff => "cut_off",
             Trouble::NotActive => "not_active",
             Trouble::LeadersUneven => "leaders_uneven",
+            Trouble::TableFull => "table_full",
         }
     }
 }
@@ -679,6 +686,22 @@ mod tests {
         assert_eq!(found.len(), 1);
         assert_eq!((found[0].trouble, found[0].severity), (Trouble::TimeAhead, Severity::Warning));
         assert!(found[0].what.contains("3600 s ahead of the clock (t/1)"), "{}", found[0].what);
+    }
+
+    #[test]
+    fn a_table_is_reported_before_it_is_full() {
+        let metadata = cluster(|_| "0.2.0", 3);
+        let mut survey = well(&metadata);
+        let mut at = |used| {
+            let usage = TableUsage { table: Table::Groups, group: GroupId(2), used, limit: 100 };
+            survey.nodes.get_mut(&uuid(1)).expect("it answers").tables = vec![usage];
+            findings(&metadata, &survey).pop().map(|it| (it.severity, it.what))
+        };
+        assert_eq!(at(79), None);
+        let (severity, what) = at(80).expect("a finding");
+        assert_eq!(severity, Severity::Warning);
+        assert!(what.contains("groups is nearly full in coordinator 2 (80 %)"), "{what}");
+        assert_eq!(at(99).expect("a finding").0, Severity::Critical);
     }
 
     #[test]

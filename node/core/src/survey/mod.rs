@@ -13,7 +13,8 @@ mod status;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::health::{
-    Finding, Severity, Trouble, findings, mixed_versions, name_of, not_served, worst,
+    Finding, Severity, Table, TableUsage, Trouble, findings, mixed_versions, name_of, not_served,
+    worst,
 };
 pub use self::status::{NodeStatus, Phase, node_status};
 use crate::ids::{GroupId, NodeUuid, ReplicaId};
@@ -48,6 +49,8 @@ pub struct NodeSurvey {
     pub unreachable: BTreeSet<NodeUuid>,
     /// What it holds.
     pub replicas: BTreeMap<GroupId, ReplicaSurvey>,
+    /// Tables of the groups it leads that are nearly full.
+    pub tables: Vec<TableUsage>,
 }
 
 /// What a node said of one of its replicas.
