@@ -216,7 +216,7 @@ async fn append(nodes: &[Running], name: &str, number: u32, value: &str) -> u64 
         let leading = leader(nodes, name, number).await;
         let partition = partition_of(leading, name, number)?;
         let (batch, deadline) = (batch(value), soon(5));
-        let new = NewAppend { batch, expect_end_offset: None, keys: None, ids: None, deadline };
+        let new = NewAppend::plain(batch, deadline);
         partition.enqueue(new).await.ok()?.answer().await.ok()?.base_offset
     })
     .await

@@ -202,7 +202,7 @@ fn append_of(index: u64, value: &str, producer: Option<ProducerIdentity>) -> Byt
     };
     builder.push(&record).expect("a small record");
     let bytes = builder.build(producer).expect("a batch with a record");
-    let batches = vec![AppendBatch { expect_end_offset: None, bytes, keys: None, ids: None }];
+    let batches = vec![AppendBatch::plain(bytes)];
     LogCommand::Append(Append { time: EntryTime::from_ms(1_000 + index), batches }).encode()
 }
 

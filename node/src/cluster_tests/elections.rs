@@ -89,7 +89,7 @@ async fn an_append_during_a_hand_over_is_sent_on_only_when_the_next_leader_is_el
     let term = old.raft().brief().term;
     let refused = async {
         let (batch, deadline) = (batch("second"), soon(60));
-        let new = NewAppend { batch, expect_end_offset: None, keys: None, ids: None, deadline };
+        let new = NewAppend::plain(batch, deadline);
         let answer = async { old.enqueue(new).await?.answer().await }.await;
         (answer, old.raft().status())
     };

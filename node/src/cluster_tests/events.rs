@@ -20,8 +20,7 @@ async fn append_events(partition: &Partition, first: u64) -> Appended {
         builder.push(&Record { headers, ..Record::default() }).unwrap();
     }
     let batch = builder.build(None).unwrap();
-    let new =
-        NewAppend { batch, expect_end_offset: None, keys: None, ids: None, deadline: soon(9) };
+    let new = NewAppend::plain(batch, soon(9));
     partition.enqueue(new).await.unwrap().answer().await.unwrap()
 }
 

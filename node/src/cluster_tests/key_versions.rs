@@ -25,7 +25,7 @@ fn event(key: &str, version: Option<u64>, value: &str) -> NewAppend {
     let expected = version.map(|version| ExpectedVersion { key: hash, version });
     let keys = BatchKeys { expected: expected.into_iter().collect(), records: vec![Some(hash)] };
     let batch = builder.build(None).expect("a batch");
-    NewAppend { batch, expect_end_offset: None, keys: Some(keys), ids: None, deadline: soon(5) }
+    NewAppend { keys: Some(keys), ..NewAppend::plain(batch, soon(5)) }
 }
 
 /// Appends where the key has the version; else answers the actual one.

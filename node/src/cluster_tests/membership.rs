@@ -52,7 +52,7 @@ async fn append_once(members: &[Arc<Member>], number: u32, value: &str) -> Optio
     let partitions = members.iter().filter_map(|it| it.partition(&topic("t"), number).ok());
     for partition in partitions {
         let (batch, deadline) = (batch(value), soon(5));
-        let new = NewAppend { batch, expect_end_offset: None, keys: None, ids: None, deadline };
+        let new = NewAppend::plain(batch, deadline);
         let Ok(ticket) = partition.enqueue(new).await else { continue };
         if ticket.answer().await.is_ok() {
             return Some(());

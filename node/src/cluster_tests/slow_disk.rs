@@ -31,7 +31,7 @@ async fn a_group_whose_disk_does_not_keep_up_still_votes_and_beats_and_its_queue
     for number in (0..PARTITIONS).cycle().take(56) {
         let partition = hosted(&nodes[0], "t", number).await;
         let (batch, deadline) = (batch(&value), soon(60));
-        let new = NewAppend { batch, expect_end_offset: None, keys: None, ids: None, deadline };
+        let new = NewAppend::plain(batch, deadline);
         tickets.push(partition.enqueue(new).await.expect("it waits in line"));
     }
     let queued = || nodes[0].node.writer_queue_bytes();

@@ -26,7 +26,10 @@ impl Refusal {
             ..v1::Error::default()
         };
         match self.detail {
-            Detail::None | Detail::Denied(_) => {}
+            Detail::None
+            | Detail::Denied(_)
+            | Detail::InvalidRecords(_)
+            | Detail::InvalidTimestamps(_) => {}
             Detail::Leader { address } => error.leader_address = address,
             Detail::Range { log_start, high_watermark } => {
                 error.log_start_offset = Some(log_start);

@@ -13,6 +13,10 @@ use crate::service::refusal::{Detail, Refusal};
 /// The number for an append that was refused.
 pub(super) fn of_append(refusal: &Refusal) -> ResponseError {
     match refusal.code {
+        _ if matches!(refusal.detail, Detail::InvalidRecords(_)) => ResponseError::InvalidRecord,
+        _ if matches!(refusal.detail, Detail::InvalidTimestamps(_)) => {
+            ResponseError::InvalidTimestamp
+        }
         // A codec that is not allowed yet.
         ErrorCode::NotSupported => ResponseError::UnsupportedCompressionType,
         ErrorCode::BatchUnsupported => ResponseError::UnsupportedForMessageFormat,

@@ -39,6 +39,17 @@ pub(crate) struct NewAppend {
     /// Its event ids, where the topic takes each once.
     pub(crate) ids: Option<BatchIds>,
     pub(crate) deadline: Instant,
+    /// If the partition does not know its producer, it may have any sequence.
+    pub(crate) any_sequence: bool,
+}
+
+#[cfg(test)]
+impl NewAppend {
+    /// An append without conditions, keys or ids.
+    pub(crate) fn plain(batch: Bytes, deadline: Instant) -> Self {
+        let (expect_end_offset, keys, ids) = (None, None, None);
+        Self { batch, expect_end_offset, keys, ids, deadline, any_sequence: false }
+    }
 }
 
 /// Where a batch stands.
@@ -139,8 +150,8 @@ impl Ticket {
 impl Partition {
     /// Takes a place in line. Appends of one caller keep the order in which this returned.
     pub(crate) async fn enqueue(&self, append: NewAppend) -> Result<Ticket, AppendFailure> {
-        let NewAppend { batch, expect_end_offset, keys, ids, deadline } = append;
-        let append = AppendBatch { expect_end_offset, bytes: batch, keys, ids };
+        let NewAppend { batch, expect_end_offset, keys, ids, deadline, any_sequence } = append;
+        let append = AppendBatch { expect_end_offset, bytes: batch, keys, ids, any_sequence };
         if self.raft.brief().role != Role::Leader && !self.raft.is_handing_over() {
             return Err(AppendFailure::NotLeader { leader: self.raft.status().leader });
         }
@@ -401,12 +412,7 @@ mod tests {
         let mut told = Vec::new();
         // The second leader's clock is behind.
         for (at, ms) in [(0, 9_000), (1, 5_000), (2, 9_500)] {
-            let batches = vec![AppendBatch {
-                expect_end_offset: None,
-                bytes: bytes.clone(),
-                keys: None,
-                ids: None,
-            }];
+            let batches = vec![AppendBatch::plain(bytes.clone())];
             let append = Append { time: EntryTime::from_ms(ms), batches };
             let applied = state.apply_append(RaftPosition { term: at + 1, index: at }, &append);
             index.push(applied.index.expect("accepted"));

@@ -98,7 +98,7 @@ pub(super) async fn take_in(
     let keys = keys::of_batch(&partition, &batch, &expect_versions)?;
     let ids = ids::of_batch(&member, &partition, &name, &batch)?;
     let place = Place { member, partition, name, expect_versions };
-    let append = NewAppend { batch, expect_end_offset, keys, ids, deadline };
+    let append = NewAppend { batch, expect_end_offset, keys, ids, deadline, any_sequence: false };
     let ticket = place.partition.enqueue(append).await;
     let ticket = ticket.map_err(|failure| place.refused(failure))?;
     Ok(Appending { ticket, place, size, arrived, _in_flight: in_flight })

@@ -26,7 +26,9 @@ impl PartitionState {
         time: EntryTime,
         trail: &mut Trail,
     ) -> BatchOutcome {
-        let Some(facts) = batch_facts(&batch.bytes) else { return BatchOutcome::Malformed };
+        let Some(facts) = batch_facts(&batch.bytes, batch.any_sequence) else {
+            return BatchOutcome::Malformed;
+        };
         #[cfg(quipu_zoo)]
         let facts = self.overlooking_recent_retries(facts);
         let Some(repeats) = self.repeats_of(batch, facts, time) else {

@@ -23,7 +23,7 @@ pub(super) struct BatchFacts {
 
 /// Reads the facts; `None` where the bytes are not one whole batch. The edge checks every batch
 /// before it is proposed, so that is another node's fault, and the batch is not appended.
-pub(super) fn batch_facts(batch: &[u8]) -> Option<BatchFacts> {
+pub(super) fn batch_facts(batch: &[u8], any_sequence: bool) -> Option<BatchFacts> {
     let header = batch.first_chunk::<HEADER_BYTES>()?;
     let length = usize::try_from(u32::from_be_bytes(field(header, 8))).ok()?;
     if length.checked_add(LENGTH_PREFIX_BYTES)? != batch.len() {
@@ -43,6 +43,7 @@ pub(super) fn batch_facts(batch: &[u8]) -> Option<BatchFacts> {
             epoch: ProducerEpoch(u16::try_from(i16::from_be_bytes(field(header, 51))).ok()?),
             sequence_first: sequence(u32::from_be_bytes(field(header, 53)))?,
             record_count,
+            any_sequence,
         }),
     };
     let timestamp_max = i64::from_be_bytes(field(header, 35));
@@ -72,6 +73,10 @@ mod tests {
 
     const _: () = assert!(BATCH_RECORDS_MAX >= RECORDS_MAX);
 
+    fn batch_facts(batch: &[u8]) -> Option<BatchFacts> {
+        super::batch_facts(batch, false)
+    }
+
     fn batch(producer: Option<ProducerIdentity>, records: usize) -> Vec<u8> {
         let mut builder = BatchBuilder::new(Compression::None, BATCH_BYTES_MAX);
         for _ in 0..records {
@@ -89,6 +94,7 @@ mod tests {
             epoch: ProducerEpoch(2),
             sequence_first: 40,
             record_count: 3,
+            any_sequence: false,
         };
         assert_eq!(facts.record_count, 3);
         assert_eq!(facts.identity, Some(identity));

@@ -18,6 +18,8 @@ use crate::limits::{ENTRY_BATCHES_MAX, ENTRY_BYTES_MAX, EXPECTED_VERSIONS_MAX, K
 use crate::time::EntryTime;
 
 const VERSION: u8 = 1;
+/// An append in which a batch has [`FLAG_ANY_SEQUENCE`].
+const VERSION_ANY_SEQUENCE: u8 = 2;
 const KIND_APPEND: u8 = 1;
 const KIND_ADVANCE_START: u8 = 2;
 /// An append to a topic that indexes its keys.
@@ -27,9 +29,12 @@ const KIND_TRIM: u8 = 4;
 const KIND_APPEND_UNIQUE: u8 = 5;
 const KIND_APPEND_UNIQUE_KEYED: u8 = 6;
 
+const FLAG_CONDITIONAL: u8 = 1;
+const FLAG_ANY_SEQUENCE: u8 = 2;
+
 /// Version, kind, time and count of batches.
 const APPEND_HEADER_BYTES: usize = 1 + 1 + 8 + 4;
-/// Flag, expected end offset and length of one batch.
+/// Flags, expected end offset and length of one batch.
 const APPEND_ROW_BYTES: usize = 1 + 8 + 4;
 
 /// A command of a partition's log.
@@ -65,6 +70,9 @@ pub struct AppendBatch {
     pub keys: Option<BatchKeys>,
     /// Its event ids, where the topic takes each once; likewise.
     pub ids: Option<BatchIds>,
+    /// If the partition does not know its producer, the batch may have any sequence. Known since
+    /// [`FORGOTTEN_PRODUCERS`](crate::features::FeatureLevel::FORGOTTEN_PRODUCERS).
+    pub any_sequence: bool,
 }
 
 /// Moves the log start to a rung.
@@ -104,8 +112,12 @@ impl LogCommand {
     /// Reads a payload; batches are slices of it. Where the error
     /// [needs a newer build](DecodeError::needs_newer_build), the replica must stop, not skip.
     pub fn decode(payload: Bytes) -> Result<LogCommand, DecodeError> {
+        let version = match payload.first() {
+            Some(&VERSION_ANY_SEQUENCE) => VERSION_ANY_SEQUENCE,
+            _ => VERSION,
+        };
         let mut reader = Reader::new("log command", payload);
-        reader.version(VERSION)?;
+        reader.version(version)?;
         let command = match reader.u8()? {
             KIND_APPEND => LogCommand::Append(Append::read(&mut reader)?),
             KIND_APPEND_KEYED => {
@@ -127,6 +139,10 @@ impl LogCommand {
             KIND_TRIM => LogCommand::Trim(Trim::read(&mut reader)?),
             kind => return Err(reader.unknown_kind(kind)),
         };
+        let needed = if let LogCommand::Append(it) = &command { it.version() } else { VERSION };
+        if version != needed {
+            return Err(reader.invalid("its version does not match its flags"));
+        }
         reader.finish()?;
         Ok(command)
     }
@@ -156,7 +172,7 @@ impl Append {
         assert!(length <= ENTRY_BYTES_MAX, "an entry of {length} bytes");
 
         let mut writer = Writer::with_capacity(length);
-        writer.u8(VERSION);
+        writer.u8(self.version());
         let keyed = self.is_keyed();
         let unique = self.batches[0].ids.is_some();
         writer.u8(match (keyed, unique) {
@@ -168,7 +184,8 @@ impl Append {
         writer.u64(self.time.0);
         writer.count(self.batches.len());
         for batch in &self.batches {
-            writer.bool(batch.expect_end_offset.is_some());
+            let conditional = batch.expect_end_offset.map_or(0, |_| FLAG_CONDITIONAL);
+            writer.u8(conditional | if batch.any_sequence { FLAG_ANY_SEQUENCE } else { 0 });
             writer.u64(batch.expect_end_offset.unwrap_or(0));
             writer.count(batch.bytes.len());
         }
@@ -198,6 +215,13 @@ impl Append {
         APPEND_HEADER_BYTES + batch_count * APPEND_ROW_BYTES + batch_bytes
     }
 
+    fn version(&self) -> u8 {
+        match self.batches.iter().any(|batch| batch.any_sequence) {
+            true => VERSION_ANY_SEQUENCE,
+            false => VERSION,
+        }
+    }
+
     fn is_keyed(&self) -> bool {
         self.batches.first().is_some_and(|batch| batch.keys.is_some())
     }
@@ -220,18 +244,28 @@ impl Append {
         }
         let mut rows = Vec::with_capacity(count);
         for _ in 0..count {
-            let conditional = reader.bool()?;
+            let flags = reader.u8()?;
+            if flags > FLAG_CONDITIONAL | FLAG_ANY_SEQUENCE {
+                return Err(reader.invalid("a batch has unknown flags"));
+            }
+            let conditional = flags & FLAG_CONDITIONAL != 0;
             let end_offset = reader.u64()?;
             if !conditional && end_offset != 0 {
                 return Err(reader.invalid("an expected end offset without its flag"));
             }
             let length = usize::try_from(reader.u32()?).unwrap_or(usize::MAX);
-            rows.push((conditional.then_some(end_offset), length));
+            rows.push((conditional.then_some(end_offset), flags & FLAG_ANY_SEQUENCE != 0, length));
         }
         let mut batches = Vec::with_capacity(count);
-        for (expect_end_offset, length) in rows {
+        for (expect_end_offset, any_sequence, length) in rows {
             let bytes = reader.raw(length)?;
-            batches.push(AppendBatch { expect_end_offset, bytes, keys: None, ids: None });
+            batches.push(AppendBatch {
+                expect_end_offset,
+                bytes,
+                keys: None,
+                ids: None,
+                any_sequence,
+            });
         }
         Ok(Append { time, batches })
     }
@@ -263,6 +297,12 @@ impl Append {
 }
 
 impl AppendBatch {
+    /// A batch without conditions, keys or ids.
+    #[must_use]
+    pub fn plain(bytes: Bytes) -> AppendBatch {
+        AppendBatch { expect_end_offset: None, bytes, keys: None, ids: None, any_sequence: false }
+    }
+
     /// Bytes that it takes in an entry, beside what every batch takes.
     #[must_use]
     pub fn entry_bytes(&self) -> usize {
@@ -320,8 +360,10 @@ mod tests {
             expect_end_offset in any::<Option<u64>>(),
             bytes in proptest::collection::vec(any::<u8>(), 0..80),
             keys in any_keys(),
+            any_sequence in any::<bool>(),
         ) -> AppendBatch {
-            AppendBatch { expect_end_offset, bytes: bytes.into(), keys: Some(keys), ids: None }
+            let (bytes, keys) = (bytes.into(), Some(keys));
+            AppendBatch { expect_end_offset, bytes, keys, ids: None, any_sequence }
         }
     }
 
@@ -383,7 +425,7 @@ mod tests {
 
     #[test]
     fn a_command_of_a_newer_build_is_told_from_a_damaged_one() {
-        let newer = LogCommand::decode(Bytes::from_static(&[2, 1])).expect_err("version 2");
+        let newer = LogCommand::decode(Bytes::from_static(&[3, 1])).expect_err("version 3");
         assert!(newer.needs_newer_build());
         let kind = LogCommand::decode(Bytes::from_static(&[1, 9])).expect_err("kind 9");
         assert!(kind.needs_newer_build());

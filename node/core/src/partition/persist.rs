@@ -394,7 +394,7 @@ mod tests {
         bytes[43..51].copy_from_slice(&id.to_be_bytes());
         bytes[53..57].copy_from_slice(&sequence.to_be_bytes());
         bytes[57..61].copy_from_slice(&records.to_be_bytes());
-        AppendBatch { expect_end_offset: None, bytes: bytes.into(), keys: None, ids: None }
+        AppendBatch::plain(bytes.into())
     }
 
     fn append(state: &mut PartitionState, batches: Vec<AppendBatch>) -> super::super::Applied {

@@ -31,6 +31,8 @@ pub(super) struct BatchIdentity {
     pub(super) sequence_first: u32,
     /// At least one.
     pub(super) record_count: u32,
+    /// If the producer is not remembered, it may go on at any sequence, as in Kafka.
+    pub(super) any_sequence: bool,
 }
 
 /// The judgement of one batch.
@@ -88,7 +90,7 @@ impl Producers {
         let epoch = known.map(|it| it.epoch).filter(|_| zoo::is(Bug::EpochIgnored));
         let batch = BatchIdentity { epoch: epoch.unwrap_or(batch.epoch), ..batch };
         match known {
-            None if batch.sequence_first == 0 => Verdict::New,
+            None if batch.sequence_first == 0 || batch.any_sequence => Verdict::New,
             None => Verdict::UnknownProducer,
             Some(producer) if batch.epoch < producer.epoch => {
                 Verdict::Fenced { epoch_current: producer.epoch }
@@ -236,6 +238,7 @@ mod tests {
             epoch: ProducerEpoch(epoch),
             sequence_first,
             record_count,
+            any_sequence: false,
         }
     }
 
@@ -307,6 +310,17 @@ mod tests {
         let table = Producers::default();
         assert_eq!(table.check(batch(4, 0, 1)), Verdict::New);
         assert_eq!(table.check(batch(4, 1, 1)), Verdict::UnknownProducer);
+    }
+
+    #[test]
+    fn any_sequence_is_taken_only_from_an_unknown_producer() {
+        let any = |first, count| BatchIdentity { any_sequence: true, ..batch(0, first, count) };
+        let table = table(&[(any(40, 2), 100)]);
+        assert_eq!(table.check(any(40, 2)), Verdict::Duplicate { base_offset: Some(100) });
+        assert_eq!(table.check(any(42, 1)), Verdict::New);
+        let refused = Verdict::OutOfOrder { sequence_expected: 42 };
+        assert_eq!(table.check(any(43, 1)), refused);
+        assert_eq!(table.check(any(38, 2)), refused, "nothing says that it was ever accepted");
     }
 
     #[test]

@@ -15,7 +15,7 @@ fn unique_ids_have_their_golden_bytes() {
     (0..2).for_each(|_| builder.push(&Record::default()).unwrap());
     let ids = Some(BatchIds { window_ms: 1_000, records: vec![KeyHash::of(b"e-1"); 2] });
     let bytes = builder.build(None).unwrap();
-    let twice = AppendBatch { expect_end_offset: None, bytes, keys: None, ids };
+    let twice = AppendBatch { ids, ..AppendBatch::plain(bytes) };
     let mut append = Append { time: TIME, batches: vec![twice] };
     is_golden("append-unique", &append.encode());
     let mut state = PartitionState::new(LadderLimits::default());

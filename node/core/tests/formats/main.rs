@@ -77,7 +77,7 @@ fn batch(sequence_first: u32) -> Bytes {
 }
 
 fn append() -> Append {
-    let batch = AppendBatch { expect_end_offset: Some(0), bytes: batch(0), keys: None, ids: None };
+    let batch = AppendBatch { expect_end_offset: Some(0), ..AppendBatch::plain(batch(0)) };
     Append { time: TIME, batches: vec![batch] }
 }
 
@@ -86,8 +86,17 @@ fn append_keyed() -> Append {
     let key = KeyHash::of(b"apples");
     let expected = vec![ExpectedVersion { key, version: 0 }];
     let keys = Some(BatchKeys { expected, records: vec![Some(key)] });
-    let batch = AppendBatch { expect_end_offset: None, bytes: batch(0), keys, ids: None };
+    let batch = AppendBatch { keys, ..AppendBatch::plain(batch(0)) };
     Append { time: TIME, batches: vec![batch] }
+}
+
+#[test]
+fn an_append_with_any_sequence_has_version_2() {
+    let mut append = append();
+    append.batches[0].any_sequence = true;
+    let bytes = golden("append-any-sequence");
+    assert_eq!(append.encode(), bytes);
+    assert!(LogCommand::decode([&[1], &bytes[1..]].concat().into()).is_err());
 }
 
 fn commit() -> CommitOffsets {

@@ -346,7 +346,8 @@ impl World {
             outcomes.push(self.model.apply_batch(&wanted));
             let expect_end_offset = wanted.expect_end_offset;
             let keys = self.model.keyed.then(|| wanted.batch_keys());
-            batches.push(AppendBatch { expect_end_offset, bytes: wanted.bytes(), keys, ids: None });
+            let plain = AppendBatch::plain(wanted.bytes());
+            batches.push(AppendBatch { expect_end_offset, keys, ..plain });
         }
         self.model.end_entry();
         (Entry::Command(Append { time, batches }.encode()), outcomes)

@@ -26,6 +26,7 @@ fn batch(ids: &[usize], sequence: Option<u32>) -> AppendBatch {
         bytes: builder.build(sequence.map(identity)).unwrap(),
         keys: Some(keys),
         ids: Some(BatchIds { window_ms: WINDOW_MS, records }),
+        any_sequence: false,
     }
 }
 

@@ -68,6 +68,11 @@ pub(crate) enum Detail {
     CommittedOffset(u64),
     /// That of the member that has the id.
     Generation(Generation),
+    /// The batch arrived as it was sent, so sending it again can't help. With the places of the
+    /// records that are at fault, if only some are.
+    InvalidRecords(Vec<u32>),
+    /// The same where the fault is a timestamp.
+    InvalidTimestamps(Vec<u32>),
     /// What the caller has no permission for.
     Denied(node_core::access::ResourceKind),
 }
@@ -158,7 +163,7 @@ impl Refusal {
         Self { outcome: Outcome::Unknown, ..Self::new(code, message) }
     }
 
-    fn with(self, detail: Detail) -> Self {
+    pub(super) fn with(self, detail: Detail) -> Self {
         Self { detail, ..self }
     }
 

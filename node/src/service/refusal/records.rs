@@ -39,7 +39,18 @@ impl Refusal {
             | BatchError::Record { .. }
             | BatchError::BytesAfterRecords { .. } => ErrorCode::BatchCorrupt,
         };
-        Self::new(code, format!("{error}; an append carries exactly one whole record batch"))
+        let detail = match error {
+            BatchError::LogAppendTime => Detail::InvalidTimestamps(Vec::new()),
+            // These can be damage in transit.
+            BatchError::Checksum { .. }
+            | BatchError::Length { .. }
+            | BatchError::UnknownCodec { .. }
+            | BatchError::UnknownAttributes { .. } => Detail::None,
+            _ if code == ErrorCode::BatchTooLarge => Detail::None,
+            _ => Detail::InvalidRecords(Vec::new()),
+        };
+        let message = format!("{error}; an append carries exactly one whole record batch");
+        Self::new(code, message).with(detail)
     }
 
     pub(crate) fn batch_too_large(bytes: usize, bytes_max: u32) -> Self {
