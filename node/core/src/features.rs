@@ -43,7 +43,8 @@ pub const LEVELS: &[LevelNotes] = &[
         level: FeatureLevel(5),
         release: "0.3",
         adds: "all of Kafka's topic settings, settings of the cluster, several listeners, leader \
-               epochs and expiry of group offsets, forgotten Kafka producers that go on",
+               epochs and expiry of group offsets, forgotten Kafka producers that go on, \
+               protection against torn blocks",
     },
 ];
 
@@ -107,6 +108,9 @@ impl FeatureLevel {
 
     /// A partition takes any sequence from a Kafka producer that it has forgotten.
     pub const FORGOTTEN_PRODUCERS: FeatureLevel = FeatureLevel(5);
+
+    /// Each sync of a segment also writes a copy of its last block.
+    pub const DOUBLEWRITE: FeatureLevel = FeatureLevel(5);
 
     /// Appends two bytes.
     pub fn write(self, writer: &mut Writer) {
