@@ -154,6 +154,8 @@ pub(crate) struct Line {
     pub(crate) address: Option<IpAddr>,
     pub(crate) is_encrypted: bool,
     pub(crate) certified: Option<Certified>,
+    /// The subject of its trusted certificate, if that names neither a node nor a user.
+    pub(crate) unnamed: Option<String>,
     /// Cancelled by its first login, which lifts the limits of a stranger.
     pub(crate) logged_in: CancellationToken,
 }
