@@ -36,12 +36,12 @@ LOOK_SECONDS = 0.1
 class Cluster:
     """`binaries` is the folder of quipud and quipu; logs and data go below `folder`."""
 
-    def __init__(self, binaries: Path, folder: Path):
+    def __init__(self, binaries: Path, folder: Path, nodes: int = NODES):
         self.folder = folder
         self._binaries = binaries.resolve()
-        ports = free_ports(2 * NODES)
-        self._nodes = [f"127.0.0.1:{port}" for port in ports[:NODES]]
-        self._kafka = [f"127.0.0.1:{port}" for port in ports[NODES:]]
+        ports = free_ports(2 * nodes)
+        self._nodes = [f"127.0.0.1:{port}" for port in ports[:nodes]]
+        self._kafka = [f"127.0.0.1:{port}" for port in ports[nodes:]]
         self._processes: dict[int, subprocess.Popen] = {}
 
     @property
@@ -51,7 +51,7 @@ class Cluster:
 
     def __enter__(self) -> Cluster:
         try:
-            for number in range(1, NODES + 1):
+            for number in range(1, len(self._nodes) + 1):
                 self.start(number)
             self._form()
         except BaseException:

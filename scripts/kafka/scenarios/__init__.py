@@ -1,0 +1,16 @@
+"""The requests that both brokers get. Each module covers one family of requests."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from session import Session
+
+from . import admin, groups, records, topics
+
+SCENARIOS: list[Callable[[Session], None]] = [
+    *topics.SCENARIOS,
+    *records.SCENARIOS,
+    *groups.SCENARIOS,
+    *admin.SCENARIOS,
+]
