@@ -136,6 +136,7 @@ impl Formation {
             version: self.version(),
             level: level.0.into(),
             members: self.member().map(|member| heard_members(&member)).unwrap_or_default(),
+            checks_replacements: false,
         }
     }
 

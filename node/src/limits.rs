@@ -39,6 +39,8 @@ pub const ELECTION_TIMEOUT_MS: RangeInclusive<u64> = 100..=60_000;
 pub const HEARTBEAT_MS: RangeInclusive<u64> = 10..=10_000;
 /// Heartbeats in one election timeout, at least: two may be late or lost.
 pub const HEARTBEATS_PER_ELECTION_TIMEOUT_MIN: u32 = 3;
+/// `replace-after-ms`: up to a year, which in effect leaves replacements to the operator.
+pub const REPLACE_AFTER_MS: RangeInclusive<u64> = 0..=365 * 86_400_000;
 /// Addresses in `join`. One that answers is enough.
 pub const JOIN_ADDRESSES_MAX: usize = 64;
 /// Bytes of the configuration file (1 MiB). A path to something else is not read to its end.

@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use node_core::ids::RackName;
+use node_core::ids::{NodeUuid, RackName};
 
 use crate::config::address::Address;
 use crate::config::security::SecurityConfig;
@@ -28,6 +28,10 @@ pub struct NodeConfig {
     pub data_dir: PathBuf,
     /// Nodes to ask for the cluster. May name this node too, so that all nodes share one list.
     pub join: Vec<Address>,
+    /// How long the node runs on an empty directory before it replaces a dead node with its id.
+    pub replace_after: Duration,
+    /// The directory that an empty one replaces at once, even if groups need its replicas.
+    pub replaces: Option<NodeUuid>,
     /// What may fail with this node at once: its rack, room or zone.
     pub rack: Option<RackName>,
     /// Where metrics and health are served over HTTP; `None`: nowhere. Port 0: any free port.
@@ -119,6 +123,8 @@ impl Default for NodeConfig {
             advertise: listen.into(),
             data_dir: PathBuf::from("quipu-data"),
             join: Vec::new(),
+            replace_after: Duration::from_secs(20),
+            replaces: None,
             rack: None,
             http_listen: None,
             kafka_listen: None,

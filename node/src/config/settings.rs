@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 
-use node_core::ids::RackName;
+use node_core::ids::{NodeUuid, RackName};
 use toml::Value;
 
 use crate::config::address::Address;
@@ -79,6 +79,24 @@ pub const SETTINGS: &[Setting] = &[
         required: false,
         set: |config, text| addresses(text).map(|join| config.join = join),
         show: |config| Value::Array(config.join.iter().map(string).collect()),
+    },
+    Setting {
+        key: "replace-after-ms",
+        placeholder: "MS",
+        help: "Time on an empty data directory before it replaces the one that had this node id",
+        required: false,
+        set: |config, text| {
+            milliseconds(text, limits::REPLACE_AFTER_MS).map(|time| config.replace_after = time)
+        },
+        show: |config| whole_milliseconds(config.replace_after),
+    },
+    Setting {
+        key: "replaces",
+        placeholder: "UUID",
+        help: "Lost data directory to replace at once, even if groups lose their majority with it",
+        required: false,
+        set: |config, text| optional_uuid(text).map(|uuid| config.replaces = uuid),
+        show: |config| config.replaces.map_or_else(|| string("none"), string),
     },
     Setting {
         key: "rack",
@@ -356,6 +374,14 @@ fn optional_file(text: &str) -> Result<Option<PathBuf>, String> {
 
 fn file(path: Option<&Path>) -> Value {
     path.map_or_else(|| string("none"), |path| string(path.display()))
+}
+
+fn optional_uuid(text: &str) -> Result<Option<NodeUuid>, String> {
+    if text == "none" {
+        return Ok(None);
+    }
+    let wanted = "write the node's UUID as `quipu cluster health` shows it, or `none`";
+    text.parse().map(|uuid| Some(NodeUuid(uuid))).map_err(|_| wanted.to_owned())
 }
 
 fn rack(text: &str) -> Result<Option<RackName>, String> {

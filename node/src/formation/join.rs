@@ -117,7 +117,12 @@ impl Formation {
             label: self.ground.label.0,
             address: self.ground.config.advertise.to_string(),
         };
-        pb::JoinRequest { member: Some(member_of(&me)), cluster_id, version: self.version() }
+        pb::JoinRequest {
+            member: Some(member_of(&me)),
+            cluster_id,
+            version: self.version(),
+            ..Default::default()
+        }
     }
 
     /// Answers `false` where there is no cluster to join (yet).

@@ -81,6 +81,7 @@ impl Liveness {
             clock_ms: self.clock.now_ms(),
             parked_version,
             unreachable: self.unreachable(),
+            metadata_replica: None,
         };
         let answer = link.beat(request, limits::BEAT_ANSWER_MAX).await;
         // Where a node was, another one may be.
@@ -243,6 +244,7 @@ impl Liveness {
             disk_low: self.disk_low.load(Ordering::Relaxed),
             // Whoever has the metadata says so.
             removed: false,
+            replaced: false,
         }
     }
 

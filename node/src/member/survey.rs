@@ -44,7 +44,7 @@ impl Member {
             }
         }
         nodes.insert(self.me(), self.own_survey());
-        Survey { nodes }
+        Survey { nodes, occupants: BTreeMap::new() }
     }
 
     /// What this node has.

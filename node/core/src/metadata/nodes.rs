@@ -91,6 +91,19 @@ impl MetadataState {
         }
     }
 
+    /// Whether another data directory has taken the place of `node`, whose replica of the metadata
+    /// group is `replica`. Metadata that lag behind never answer `true` wrongly.
+    #[must_use]
+    pub fn was_replaced(&self, node: NodeUuid, replica: Option<ReplicaId>) -> bool {
+        match self.nodes.get(&node) {
+            Some(record) => record.replaced_by.is_some(),
+            // Replica ids only grow, so this state has known the node and has dropped its record.
+            None => {
+                replica.is_some_and(|it| it < self.replica_next) && !self.removed.contains(&node)
+            }
+        }
+    }
+
     /// Gives a node a new replica of a group in the place of one that it has lost.
     pub(super) fn replace_replica(
         &mut self,

@@ -3,16 +3,18 @@
 //! Each rule is a function of its own. A finding that follows from another is left out where the
 //! other says it better: a dead node's groups are behind because it is dead.
 //!
-//! - here: nodes, disks, clocks, versions;
+//! - here: disks, clocks, versions;
+//! - `nodes`: nodes that don't answer;
 //! - `groups`: Raft groups that can't serve, lack a replica, or are led by too few nodes;
 //! - `tables`: replicated tables that are nearly full.
 
 mod groups;
+mod nodes;
 mod tables;
 
 use std::collections::BTreeMap;
 
-pub use self::groups::not_served;
+pub use self::groups::{groups_needing, not_served};
 pub use self::tables::{Table, TableUsage};
 use super::Survey;
 use crate::ids::{GroupId, NodeLabel, NodeUuid};
@@ -149,34 +151,6 @@ impl Look<'_> {
 
     fn label(&self, node: NodeUuid) -> NodeLabel {
         self.metadata.nodes().get(&node).map_or(NodeLabel(0), |node| node.label)
-    }
-
-    fn at_nodes(&self, found: &mut Vec<Finding>) {
-        for (uuid, node) in self.metadata.members().filter(|(uuid, _)| !self.answers(*uuid)) {
-            let label = node.label;
-            let held = self.metadata.replicas_on(uuid).count();
-            let advice = match self.is_needed(uuid) {
-                true => {
-                    "start it with the data that it had: what lost its majority needs them, and \
-                         an empty directory would not bring them back"
-                        .to_owned()
-                }
-                false => format!(
-                    "start it, or look at its log and network; if its disk is lost start it with \
-                     an empty one and --join; if it shall not come back `quipu node remove {label}`"
-                ),
-            };
-            found.push(Finding {
-                trouble: Trouble::NodeDown,
-                severity: Severity::Warning,
-                node: Some(label),
-                what: format!(
-                    "node {label} ({}) does not answer: {held} groups have one live replica less",
-                    node.address
-                ),
-                advice,
-            });
-        }
     }
 
     /// Nodes that answer, and can't reach others that do.
@@ -631,6 +605,68 @@ mod tests {
         let lost = found.iter().find(|it| it.trouble == Trouble::MajorityLost).expect("it is told");
         assert!(lost.what.contains("(t/0"), "{}", lost.what);
         assert!(!lost.what.contains("metadata"), "{}", lost.what);
+    }
+
+    #[test]
+    fn a_node_is_needed_where_a_group_has_no_leader_or_no_majority_without_it() {
+        let needing = |factor, change: fn(&mut NodeSurvey)| {
+            let metadata = cluster_of(|_| "0.2.0", factor, 3);
+            let mut survey = well(&metadata);
+            if factor == 3 {
+                led_by(&mut survey, 1);
+            }
+            survey.nodes.remove(&uuid(3));
+            survey.nodes.values_mut().for_each(change);
+            groups_needing(&metadata, &survey, uuid(3))
+        };
+        assert_eq!(needing(3, |_| {}), None);
+        assert!(needing(1, |_| {}).is_some_and(|names| names.starts_with("t/")));
+        let damaged = needing(3, |own| {
+            let replica = own.replicas.get_mut(&GroupId(1_001)).expect("on all nodes");
+            replica.runs = replica.leads.is_some();
+        });
+        assert_eq!(damaged.as_deref(), Some("t/1"));
+    }
+
+    #[test]
+    fn a_node_on_an_empty_directory_is_told_with_advice_that_keeps_its_data() {
+        let metadata = cluster(|_| "0.2.0", 1);
+        let only = metadata.groups()[&GroupId(1_000)].replicas[0].node;
+        let mut survey = well(&metadata);
+        survey.nodes.remove(&only);
+        let mut told = |occupant| {
+            survey.occupants.insert(only, occupant);
+            let mut found = findings(&metadata, &survey).into_iter();
+            found.find(|it| it.trouble == Trouble::NodeDown).expect("it is told")
+        };
+        let empty = told(crate::survey::Occupant::EmptyNode);
+        assert!(empty.what.contains("runs on an empty data directory"), "{empty:?}");
+        assert!(empty.advice.starts_with("mount its volume"), "{empty:?}");
+        assert!(empty.advice.contains(&format!("--replaces {only}")), "{empty:?}");
+        let other = told(crate::survey::Occupant::OtherNode);
+        assert!(other.what.contains("another node answers"), "{other:?}");
+    }
+
+    #[test]
+    fn a_group_whose_only_replica_was_replaced_is_not_said_to_be_electing() {
+        let mut metadata = cluster(|_| "0.2.0", 1);
+        let only = metadata.groups()[&GroupId(1_000)].replicas[0].node;
+        let old = metadata.nodes()[&only].clone();
+        let node = NodeSpec {
+            uuid: uuid(9),
+            label: old.label,
+            address: old.address,
+            version: old.version,
+        };
+        let register = crate::metadata::RegisterNode { node, replaces_dead: true };
+        let at = RaftPosition { term: 1, index: 2 };
+        metadata.apply(at, &MetadataCommand::RegisterNode(register));
+        let mut survey = well(&metadata);
+        let new = survey.nodes.get_mut(&uuid(9)).expect("it answers");
+        new.replicas.get_mut(&GroupId(1_000)).expect("it is there").leads = None;
+        let first = findings(&metadata, &survey).remove(0);
+        assert_eq!(first.trouble, Trouble::MajorityLost);
+        assert!(first.what.contains("were replaced") && first.what.contains("t/0"), "{first:?}");
     }
 
     #[test]

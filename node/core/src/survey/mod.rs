@@ -13,8 +13,8 @@ mod status;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::health::{
-    Finding, Severity, Table, TableUsage, Trouble, findings, mixed_versions, name_of, not_served,
-    worst,
+    Finding, Severity, Table, TableUsage, Trouble, findings, groups_needing, mixed_versions,
+    name_of, not_served, worst,
 };
 pub use self::status::{NodeStatus, Phase, node_status};
 use crate::ids::{GroupId, NodeUuid, ReplicaId};
@@ -32,6 +32,17 @@ pub const CAUGHT_UP_BYTES: u64 = 128 << 20;
 pub struct Survey {
     /// By node; who did not answer is not there.
     pub nodes: BTreeMap<NodeUuid, NodeSurvey>,
+    /// The members at whose address another node answers.
+    pub occupants: BTreeMap<NodeUuid, Occupant>,
+}
+
+/// Who answers at a member's address in its place.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Occupant {
+    /// A node that belongs to no cluster: its data directory is empty.
+    EmptyNode,
+    /// Another node of this cluster, or a node of another one.
+    OtherNode,
 }
 
 /// What one node said of itself.

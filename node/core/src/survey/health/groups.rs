@@ -21,6 +21,26 @@ pub fn not_served(metadata: &MetadataState, survey: &Survey) -> usize {
     groups.filter(|(id, group)| !serves(**id, group)).count()
 }
 
+/// The names of the groups that are not seen to work without `node`; `None` if all do. Replacing
+/// the node's replicas could lose these groups for good.
+#[must_use]
+pub fn groups_needing(metadata: &MetadataState, survey: &Survey, node: NodeUuid) -> Option<String> {
+    let needs = |id: GroupId, group: &GroupRecord| {
+        let Some((_, lead)) = survey.lead(id) else {
+            return group.replicas.iter().chain(&group.retiring).any(|it| it.node == node);
+        };
+        let voters = || lead.members.iter().filter(|(_, member)| member.voter);
+        let running = voters().filter(|(replica, member)| {
+            let own = survey.nodes.get(&member.node).and_then(|it| it.replicas.get(&id));
+            member.node != node && own.is_some_and(|own| own.runs && own.replica == **replica)
+        });
+        voters().any(|(_, member)| member.node == node) && running.count() < lead.majority()
+    };
+    let groups = metadata.groups().iter().filter(|(id, it)| !it.is_deleted() && needs(**id, it));
+    let groups: Vec<GroupId> = groups.map(|(id, _)| *id).collect();
+    (!groups.is_empty()).then(|| Look { metadata, survey }.names(&groups))
+}
+
 /// What is wrong with the replicas of groups that serve.
 #[derive(Default)]
 struct Replicas {
@@ -31,17 +51,22 @@ struct Replicas {
 
 impl Look<'_> {
     pub(super) fn at_groups(&self, found: &mut Vec<Finding>) {
-        let (mut lost, mut leaderless) = (Vec::new(), Vec::new());
+        let (mut given_up, mut lost, mut leaderless) = (Vec::new(), Vec::new(), Vec::new());
         let mut replicas = Replicas::default();
         for (id, group) in self.metadata.groups().iter().filter(|(_, group)| !group.is_deleted()) {
-            if !self.has_majority(*id, group) {
+            let has_majority = self.has_majority(*id, group);
+            let has_leader = self.survey.lead(*id).is_some();
+            if !(has_majority && has_leader) && self.majority_was_replaced(group) {
+                given_up.push(*id);
+            } else if !has_majority {
                 lost.push(*id);
-            } else if self.survey.lead(*id).is_none() {
+            } else if !has_leader {
                 leaderless.push(*id);
             } else {
                 self.look_at_replicas(*id, group, &mut replicas);
             }
         }
+        self.tell_given_up(found, &given_up);
         self.tell_lost(found, &lost);
         self.tell_groups(found, &leaderless, &replicas.lacking);
         self.tell_replicas(found, replicas);
@@ -53,6 +78,15 @@ impl Look<'_> {
         let voters = self.voters(id, group);
         let answering = voters.iter().filter(|node| self.answers(**node)).count();
         answering > voters.len() / 2
+    }
+
+    /// So many of its voters were in replaced data directories that the rest are no majority.
+    fn majority_was_replaced(&self, group: &GroupRecord) -> bool {
+        let retiring = group.retiring.iter().filter(|replica| replica.voter);
+        let nodes = retiring.filter_map(|replica| self.metadata.nodes().get(&replica.node));
+        let replaced: BTreeSet<_> =
+            nodes.filter(|node| node.replaced_by.is_some()).map(|node| node.label).collect();
+        2 * replaced.len() >= group.replicas.iter().filter(|replica| replica.voter).count()
     }
 
     /// A group can't go on without what this node has.
@@ -101,6 +135,26 @@ impl Look<'_> {
         if lacks {
             seen.lacking.push(id);
         }
+    }
+
+    fn tell_given_up(&self, found: &mut Vec<Finding>, groups: &[GroupId]) {
+        if groups.is_empty() {
+            return;
+        }
+        found.push(Finding {
+            trouble: Trouble::MajorityLost,
+            severity: Severity::Critical,
+            node: None,
+            what: format!(
+                "{} groups had their majority in data directories that were replaced, and take no \
+                 appends and no commits ({})",
+                groups.len(),
+                self.names(groups)
+            ),
+            advice: "they do not recover: save what another replica has with `quipu read --level \
+                     committed --node N`, then delete these topics and create them again"
+                .to_owned(),
+        });
     }
 
     fn tell_lost(&self, found: &mut Vec<Finding>, lost: &[GroupId]) {

@@ -1,0 +1,55 @@
+//! Members that don't answer: what is at their address, and what brings them back.
+
+use super::{Finding, Look, Severity, Trouble};
+use crate::ids::{NodeLabel, NodeUuid};
+use crate::survey::Occupant;
+
+impl Look<'_> {
+    pub(super) fn at_nodes(&self, found: &mut Vec<Finding>) {
+        for (uuid, node) in self.metadata.members().filter(|(uuid, _)| !self.answers(*uuid)) {
+            let (label, address) = (node.label, &node.address);
+            let held = self.metadata.replicas_on(uuid).count();
+            let occupant = self.survey.occupants.get(&uuid).copied();
+            let state = match occupant {
+                None => "does not answer",
+                Some(Occupant::EmptyNode) => "runs on an empty data directory",
+                Some(Occupant::OtherNode) => "is not at its address, where another node answers",
+            };
+            found.push(Finding {
+                trouble: Trouble::NodeDown,
+                severity: Severity::Warning,
+                node: Some(label),
+                what: format!(
+                    "node {label} ({address}) {state}: {held} groups have one live replica less"
+                ),
+                advice: advice(uuid, label, occupant, self.is_needed(uuid)),
+            });
+        }
+    }
+}
+
+/// `is_needed`: some group has no majority without the node.
+fn advice(uuid: NodeUuid, label: NodeLabel, occupant: Option<Occupant>, is_needed: bool) -> String {
+    const MOUNT: &str = "mount its volume or correct its --data-dir, and restart it";
+    match (occupant, is_needed) {
+        (Some(Occupant::EmptyNode), true) => format!(
+            "{MOUNT}: the groups without a majority need its data. If the disk is lost for good, \
+             starting it with `--replaces {uuid}` gives those groups up"
+        ),
+        (Some(Occupant::EmptyNode), false) => format!(
+            "{MOUNT}. If its disk is lost, leave it running with --join: it gets new replicas \
+             after `replace-after-ms`"
+        ),
+        (Some(Occupant::OtherNode), _) => "check what the name resolves to, and the node's \
+            `advertise` and --data-dir; if its directory was replaced, start it with the new one \
+            or an empty one"
+            .to_owned(),
+        (None, true) => "start it with the data that it had: what lost its majority needs them, \
+            and an empty directory would not bring them back"
+            .to_owned(),
+        (None, false) => format!(
+            "start it, or look at its log and network; if its disk is lost or was replaced start \
+             it with an empty one and --join; if it shall not come back `quipu node remove {label}`"
+        ),
+    }
+}
