@@ -40,6 +40,8 @@ pub(crate) struct PartitionView {
     pub(crate) chain_hash: ChainHash,
     pub(crate) bytes_kept: u64,
     pub(crate) producers: usize,
+    pub(crate) keys: usize,
+    pub(crate) event_ids: usize,
     pub(crate) time_last: EntryTime,
     /// Rungs, and what retention needs beside them.
     pub(crate) rungs: Arc<Vec<RungSummary>>,
@@ -388,6 +390,8 @@ fn view_of(state: &PartitionState) -> PartitionView {
         chain_hash: state.chain_hash(),
         bytes_kept: state.bytes_kept(),
         producers: state.producer_count(),
+        keys: state.keys().len(),
+        event_ids: state.event_id_count(),
         time_last: state.time_last(),
         rungs: state.rungs_shared(),
         bytes_total: state.bytes_total(),

@@ -50,8 +50,7 @@ impl Access {
             next.change(change.clone()).ok_or(MetadataOutcome::UnknownUser)?;
         }
         next.rules.retain(|_, rules| !rules.is_empty());
-        let rows = next.users.len() + next.tokens.len() + next.rules().count() + next.quotas.len();
-        if rows > ACCESS_ROWS_MAX { Err(MetadataOutcome::AccessFull) } else { Ok(next) }
+        if next.row_count() > ACCESS_ROWS_MAX { Err(MetadataOutcome::AccessFull) } else { Ok(next) }
     }
 
     /// The command that makes these tables from empty ones: what a snapshot has of them.

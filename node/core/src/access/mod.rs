@@ -101,6 +101,12 @@ impl Access {
         self.rules.values().flatten()
     }
 
+    /// Users, tokens, rules and quotas together.
+    #[must_use]
+    pub fn row_count(&self) -> usize {
+        self.users.len() + self.tokens.len() + self.rules().count() + self.quotas.len()
+    }
+
     /// The quota of a caller, and whose use counts towards it. A client chooses its own id, so the
     /// quota of its user comes first.
     #[must_use]

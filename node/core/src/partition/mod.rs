@@ -321,6 +321,13 @@ impl PartitionState {
         self.producers.len()
     }
 
+    /// Remembered event ids.
+    #[must_use]
+    pub fn event_id_count(&self) -> usize {
+        let count = self.ids.as_ref().map_or(0, |ids| ids.end() - ids.start);
+        usize::try_from(count).unwrap_or(usize::MAX)
+    }
+
     /// The remembered producers' ids, ascending.
     pub fn producer_ids(&self) -> impl Iterator<Item = ProducerId> {
         self.producers.iter().map(|(id, _)| id)

@@ -78,6 +78,7 @@ fn a_condition_holds_for_a_repeat_and_not_for_a_new_event_beside_it() {
     assert_eq!(apply(&mut state, 0, &first(&[7])), [0]);
     assert!(apply(&mut state, 0, &first(&[7, 8])).is_empty());
     assert_eq!(apply(&mut state, 0, &batch(&[9, 8], None)), [1, 2]);
+    assert_eq!(state.event_id_count(), 3);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Failures of the node's parts as refusals: each says what it means for who asked.
 
 use node_core::features::FeatureLevel;
+use node_core::limits::{ACCESS_ROWS_MAX, PRODUCERS_MAX};
 use node_core::metadata::MetadataOutcome;
 use quipu_proto::v1::ErrorCode;
 
@@ -72,7 +73,8 @@ impl Refusal {
                 ErrorCode::UnknownProducer,
                 format!(
                     "{what} does not know this producer, and its batch does not begin at sequence \
-                     0; take a new producer id and begin at 0"
+                     0: its table of producers keeps the latest {PRODUCERS_MAX}, and none that \
+                     is idle for 7 days; take a new producer id and begin at 0"
                 ),
             ),
             AppendFailure::Malformed => Self::new(
@@ -158,8 +160,8 @@ impl Refusal {
                  the records into a new topic with more partitions"
             )),
             MetadataOutcome::TooManyGroups { limit } => Self::invalid(format!(
-                "partitions: the cluster can't have more than {limit} Raft groups; delete topics \
-                 that are not used any more"
+                "partitions: the table of topics and partitions is full: a cluster has at most \
+                 {limit} Raft groups; delete topics that are not used any more"
             )),
             MetadataOutcome::SettingFixed => Self::new(
                 ErrorCode::InvalidConfig,
@@ -169,8 +171,8 @@ impl Refusal {
                 Self::invalid("there is no such user; see `quipu user ls`")
             }
             MetadataOutcome::AccessFull => Self::invalid(format!(
-                "a cluster has at most {} users, tokens, rules and quotas",
-                node_core::limits::ACCESS_ROWS_MAX
+                "the table of users, tokens, rules and quotas is full: a cluster has at most \
+                 {ACCESS_ROWS_MAX} together; remove those that are not used any more"
             )),
             MetadataOutcome::NotBootstrapped => Self::not_leader("the metadata", None),
             MetadataOutcome::LevelTooLow { needed } => Self::level_too_low(needed),
