@@ -241,6 +241,8 @@ pub const KAFKA_ROOM_LOOK: Duration = Duration::from_millis(20);
 pub const KAFKA_AHEAD_BYTES_MAX: usize = 4 << 20;
 /// How long a client that looks for its group's coordinator waits for an election.
 pub const KAFKA_COORDINATOR_WITHIN: Duration = Duration::from_secs(3);
+/// Size from which an answer about several groups takes no further group (16 MiB).
+pub const KAFKA_GROUPS_ANSWER_BYTES_MAX: usize = 16 << 20;
 
 /// How long an answer to Metadata waits for elections that are under way.
 pub const KAFKA_LEADERS_WITHIN: Duration = Duration::from_secs(2);
@@ -423,6 +425,10 @@ pub const GROUPS_LOOK: Duration = Duration::from_millis(250);
 /// A majority's word that this node leads a coordinator is asked for again after this long, before
 /// heartbeats are answered from memory.
 pub const GROUPS_LEAD_CONFIRMED: Duration = Duration::from_millis(1_000);
+/// How often a coordinator's leader looks for groups whose offsets expire.
+pub const OFFSETS_EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
+/// Least time between two warnings in the log about a full table of groups.
+pub const TABLE_FULL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// How long the first member of a classic group waits for others, and again after each that came.
 /// Kafka takes 3 s; a second is enough for processes that are started together, and whoever tries a
 /// consumer in a shell does not wonder.
