@@ -6,6 +6,7 @@ use std::hint::black_box;
 
 use bytes::Bytes;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
+use quipu_batch::Compression::{Gzip, Lz4, Snappy, Zstd};
 use quipu_batch::{
     BATCH_BYTES_MAX, BatchBuilder, Compression, Header, Record, decode, patch, verify,
 };
@@ -47,10 +48,18 @@ fn bench(criterion: &mut Criterion) {
             verify(&stored).map(|_| stored)
         });
     });
-    for compression in [Compression::None, Compression::Lz4, Compression::Zstd] {
+    for compression in [Compression::None, Gzip, Snappy, Lz4, Zstd] {
         let batch = build(compression, &records);
         group.bench_function(format!("encode_{compression}"), |bencher| {
             bencher.iter(|| build(compression, black_box(&records)));
+        });
+        // What a leader does with each batch: checksum, decompression, and every field.
+        group.bench_function(format!("validate_{compression}"), |bencher| {
+            bencher.iter(|| {
+                let mut max_ms = i64::MIN;
+                let opened = quipu_batch::records(black_box(&batch).clone())?;
+                opened.validate(|record| max_ms = max_ms.max(record.timestamp_ms)).map(|()| max_ms)
+            });
         });
         group.bench_function(format!("decode_{compression}"), |bencher| {
             bencher.iter(|| decode(black_box(&batch).clone()));

@@ -50,8 +50,8 @@ pub enum BatchError {
     /// A transaction marker; only a Kafka broker writes these.
     #[error("control batches are not accepted")]
     Control,
-    /// Claims that the broker stamped the records; ours leaves the producer's bytes alone.
-    #[error("timestamp type log-append-time is not supported")]
+    /// A producer's batch claims that a node stamped it.
+    #[error("a producer can't set the timestamp type log-append-time")]
     LogAppendTime,
     /// Attribute bits without a meaning in this version.
     #[error("unknown attribute bits {bits:#06x}")]

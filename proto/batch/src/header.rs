@@ -31,10 +31,12 @@ pub(crate) const LENGTH: Range<usize> = 8..12;
 pub(crate) const LEADER_EPOCH: Range<usize> = 12..16;
 pub(crate) const MAGIC: usize = 16;
 pub(crate) const CHECKSUM: Range<usize> = 17..21;
+pub(crate) const ATTRIBUTES: Range<usize> = 21..23;
+pub(crate) const MAX_TIMESTAMP: Range<usize> = 35..43;
 pub(crate) const MAGIC_V2: u8 = 2;
 
 const CODEC_MASK: u16 = 0b111;
-const LOG_APPEND_TIME: u16 = 1 << 3;
+pub(crate) const LOG_APPEND_TIME: u16 = 1 << 3;
 const TRANSACTIONAL: u16 = 1 << 4;
 const CONTROL: u16 = 1 << 5;
 const KNOWN_ATTRIBUTES: u16 = CODEC_MASK | LOG_APPEND_TIME | TRANSACTIONAL | CONTROL;
@@ -56,8 +58,11 @@ pub struct BatchHeader {
     pub last_offset_delta: u32,
     /// Timestamp of the first record, in milliseconds since 1970, by the producer's clock.
     pub base_timestamp_ms: i64,
-    /// Greatest timestamp of the records, as the producer claims.
+    /// Greatest timestamp of the records, as the producer claims. The leader corrects it, but
+    /// batches that earlier releases stored can have a wrong one.
     pub max_timestamp_ms: i64,
+    /// The leader stamped the batch: `max_timestamp_ms` is the timestamp of every record.
+    pub log_append_time: bool,
     /// Records in the batch, at least one.
     pub record_count: u32,
     producer: Option<ProducerIdentity>,
@@ -103,7 +108,8 @@ impl BatchHeader {
                 actual_bytes: bytes.len(),
             });
         };
-        let compression = check_attributes(u16::from_be_bytes(field(header, 21)))?;
+        let attributes = u16::from_be_bytes(field(header, ATTRIBUTES.start));
+        let compression = check_attributes(attributes)?;
         let record_count = check_record_count(
             i32::from_be_bytes(field(header, 57)),
             i32::from_be_bytes(field(header, 23)),
@@ -125,7 +131,8 @@ impl BatchHeader {
             compression,
             last_offset_delta,
             base_timestamp_ms: i64::from_be_bytes(field(header, 27)),
-            max_timestamp_ms: i64::from_be_bytes(field(header, 35)),
+            max_timestamp_ms: i64::from_be_bytes(field(header, MAX_TIMESTAMP.start)),
+            log_append_time: attributes & LOG_APPEND_TIME != 0,
             record_count,
             producer: check_producer(
                 i64::from_be_bytes(field(header, 43)),
@@ -151,6 +158,12 @@ impl BatchHeader {
     #[must_use]
     pub fn producer(&self) -> Option<ProducerIdentity> {
         self.producer
+    }
+
+    /// The timestamp that readers see of a record to which its producer gave `created_ms`.
+    #[inline]
+    pub(crate) fn timestamp_of(&self, created_ms: i64) -> i64 {
+        if self.log_append_time { self.max_timestamp_ms } else { created_ms }
     }
 
     /// Offset of the last record.
@@ -235,9 +248,6 @@ fn check_attributes(attributes: u16) -> Result<Compression, BatchError> {
     }
     if attributes & TRANSACTIONAL != 0 {
         return Err(BatchError::Transactional);
-    }
-    if attributes & LOG_APPEND_TIME != 0 {
-        return Err(BatchError::LogAppendTime);
     }
     match attributes & CODEC_MASK {
         0 => Ok(Compression::None),
@@ -326,7 +336,6 @@ mod tests {
 
     #[test]
     fn attributes_that_ask_for_what_we_do_not_do_are_refused() {
-        assert_eq!(parse_with_attributes(LOG_APPEND_TIME), Err(BatchError::LogAppendTime));
         assert_eq!(parse_with_attributes(TRANSACTIONAL), Err(BatchError::Transactional));
         assert_eq!(parse_with_attributes(CONTROL | TRANSACTIONAL), Err(BatchError::Control));
         let unknown = BatchError::UnknownAttributes { bits: 0x0040 };

@@ -39,9 +39,11 @@ pub use header::{
 pub use limits::{
     BATCH_BYTES_MAX, DECOMPRESSED_BYTES_MAX, HEADERS_MAX, RECORD_BYTES_MIN, RECORDS_MAX,
 };
-pub use partitioner::partition_of_key;
+pub use partitioner::{partition_of_key, partition_of_key_crc32};
 pub use record::{Header, OffsetRecord, Record};
 pub use records::{Records, decode, records, records_within};
-pub use stored::{Batches, content, patch, split, verify};
+pub use stored::{
+    Batches, content, patch, split, verify, with_log_append_time, with_max_timestamp,
+};
 pub use thinned::without;
 pub use view::{Headers, RecordView, Views};

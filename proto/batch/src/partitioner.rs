@@ -1,4 +1,4 @@
-//! The partition of a key, as Kafka's default partitioner chooses it.
+//! The partition of a key, as Kafka's default partitioner chooses it, or librdkafka's.
 //!
 //! All doors and all clients must agree, or the records of one key lose their order. So this is
 //! `org.apache.kafka.common.utils.Utils.murmur2` bit for bit, sign handling included.
@@ -16,6 +16,14 @@ pub fn partition_of_key(key: &[u8], partition_count: u32) -> u32 {
     // Kafka's toPositive drops the sign bit; an absolute value would choose differently.
     let positive = murmur2(key) & 0x7fff_ffff;
     positive.checked_rem(partition_count).unwrap_or(0)
+}
+
+/// As [`partition_of_key`], by the key's CRC-32: librdkafka's partitioner `consistent`.
+#[must_use]
+pub fn partition_of_key_crc32(key: &[u8], partition_count: u32) -> u32 {
+    let mut crc = flate2::Crc::new();
+    crc.update(key);
+    crc.sum().checked_rem(partition_count).unwrap_or(0)
 }
 
 /// The bits of Kafka's murmur2, which calls them a signed number.
@@ -64,6 +72,13 @@ mod tests {
         assert_eq!(partition_of_key(b"21", 1000), 340);
         assert_eq!(partition_of_key(b"21", 1), 0);
         assert_eq!(partition_of_key(b"", 4), partition_of_key(b"", 4));
+    }
+
+    #[test]
+    fn crc32_keeps_its_sign_bit() {
+        // The check value of CRC-32 is 3421780262.
+        assert_eq!(partition_of_key_crc32(b"123456789", 1000), 262);
+        assert_eq!(partition_of_key_crc32(b"123456789", 0), 0);
     }
 
     #[test]

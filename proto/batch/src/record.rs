@@ -8,8 +8,10 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use crate::error::RecordFault;
+use crate::header::BatchHeader;
 use crate::limits::HEADERS_MAX;
 use crate::varint;
+use crate::view::{Headers, RecordView};
 
 /// One event, before it has an offset.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
@@ -132,20 +134,24 @@ fn varint_of(count: usize) -> usize {
 }
 
 /// What the reader of one record must know of the batch around it.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Place {
     /// Where the record begins in the records of the batch.
     pub(crate) start: usize,
     /// Which record of the batch it is.
     pub(crate) index: u32,
-    /// Base timestamp of the batch.
-    pub(crate) base_timestamp_ms: i64,
     /// Headers of the records before it.
-    pub(crate) header_count: u32,
+    header_count: u32,
 }
 
-/// Reads the record at `place`, sharing the memory of `records`; with it, where it ends.
-pub(crate) fn read(records: &Bytes, place: Place) -> Result<(Record, usize), RecordFault> {
+/// Reads and checks the record at `place`, and moves `place` to the next one.
+#[inline]
+pub(crate) fn read<'a>(
+    batch: &BatchHeader,
+    records: &'a [u8],
+    place: &mut Place,
+    on_header: impl FnMut(&'a [u8], Option<&'a [u8]>),
+) -> Result<RecordView<'a>, RecordFault> {
     let mut cursor = Cursor { bytes: records, at: place.start, end: records.len() };
     let length = cursor.varint()?;
     let length = usize::try_from(length)
@@ -153,37 +159,44 @@ pub(crate) fn read(records: &Bytes, place: Place) -> Result<(Record, usize), Rec
     cursor.end = cursor.reach(length)?;
 
     cursor.attributes()?;
-    let delta_ms = cursor.varlong()?;
-    let timestamp_ms = place
-        .base_timestamp_ms
+    let (base_timestamp_ms, delta_ms) = (batch.base_timestamp_ms, cursor.varlong()?);
+    let created_ms = base_timestamp_ms
         .checked_add(delta_ms)
-        .ok_or(RecordFault::Timestamp { base_timestamp_ms: place.base_timestamp_ms, delta_ms })?;
+        .ok_or(RecordFault::Timestamp { base_timestamp_ms, delta_ms })?;
     let offset_delta = cursor.varint()?;
     if u32::try_from(offset_delta) != Ok(place.index) {
         return Err(RecordFault::OffsetDelta { offset_delta, expected: place.index });
     }
     let key = cursor.field("key length")?;
     let value = cursor.field("value length")?;
-    let headers = cursor.headers(place.header_count)?;
+    let header_count = cursor.header_count(place.header_count)?;
+    let headers = Headers::encoded(cursor.rest());
+    cursor.headers(header_count, on_header)?;
     if cursor.at != cursor.end {
         return Err(RecordFault::BytesAfterFields { extra_bytes: cursor.end - cursor.at });
     }
-    Ok((Record { timestamp_ms, key, value, headers }, cursor.end))
+    let offset = batch.base_offset + u64::from(place.index);
+    place.start = cursor.end;
+    place.index += 1;
+    place.header_count += header_count;
+    Ok(RecordView { offset, timestamp_ms: batch.timestamp_of(created_ms), key, value, headers })
 }
 
 /// Invariant: `at <= end <= bytes.len()`.
 struct Cursor<'a> {
-    bytes: &'a Bytes,
+    bytes: &'a [u8],
     at: usize,
     end: usize,
 }
 
-impl Cursor<'_> {
-    fn rest(&self) -> &[u8] {
+impl<'a> Cursor<'a> {
+    #[inline]
+    fn rest(&self) -> &'a [u8] {
         &self.bytes[self.at..self.end]
     }
 
     /// Where `needed_bytes` more bytes end.
+    #[inline]
     fn reach(&self, needed_bytes: usize) -> Result<usize, RecordFault> {
         let actual_bytes = self.end - self.at;
         if needed_bytes > actual_bytes {
@@ -193,17 +206,20 @@ impl Cursor<'_> {
     }
 
     /// Kafka defines no attributes of a record and ignores what stands there.
+    #[inline]
     fn attributes(&mut self) -> Result<(), RecordFault> {
         self.at = self.reach(1)?;
         Ok(())
     }
 
+    #[inline]
     fn varint(&mut self) -> Result<i32, RecordFault> {
         let (value, taken) = varint::read_i32(self.rest())?;
         self.at += taken;
         Ok(value)
     }
 
+    #[inline]
     fn varlong(&mut self) -> Result<i64, RecordFault> {
         let (value, taken) = varint::read_i64(self.rest())?;
         self.at += taken;
@@ -211,7 +227,8 @@ impl Cursor<'_> {
     }
 
     /// A length and that many bytes; -1 stands for none.
-    fn field(&mut self, name: &'static str) -> Result<Option<Bytes>, RecordFault> {
+    #[inline]
+    fn field(&mut self, name: &'static str) -> Result<Option<&'a [u8]>, RecordFault> {
         let length = self.varint()?;
         if length == -1 {
             return Ok(None);
@@ -219,26 +236,34 @@ impl Cursor<'_> {
         let length = usize::try_from(length)
             .map_err(|_| RecordFault::Negative { field: name, value: length })?;
         let end = self.reach(length)?;
-        let field = self.bytes.slice(self.at..end);
+        let field = &self.bytes[self.at..end];
         self.at = end;
         Ok(Some(field))
     }
 
-    fn headers(&mut self, header_count_before: u32) -> Result<Vec<Header>, RecordFault> {
+    #[inline]
+    fn header_count(&mut self, header_count_before: u32) -> Result<u32, RecordFault> {
         let count = self.varint()?;
         let count = u32::try_from(count)
             .map_err(|_| RecordFault::Negative { field: "header count", value: count })?;
         if count > HEADERS_MAX - header_count_before.min(HEADERS_MAX) {
             return Err(RecordFault::TooManyHeaders { header_count_max: HEADERS_MAX });
         }
-        // Grown as headers are found: the count alone has bought no memory.
-        let mut headers = Vec::new();
+        Ok(count)
+    }
+
+    #[inline]
+    fn headers(
+        &mut self,
+        count: u32,
+        mut on_header: impl FnMut(&'a [u8], Option<&'a [u8]>),
+    ) -> Result<(), RecordFault> {
         for _ in 0..count {
             let name = "header name length";
             let found = self.field(name)?;
             let name = found.ok_or(RecordFault::Negative { field: name, value: -1 })?;
-            headers.push(Header { name, value: self.field("header value length")? });
+            on_header(name, self.field("header value length")?);
         }
-        Ok(headers)
+        Ok(())
     }
 }

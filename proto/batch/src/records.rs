@@ -9,9 +9,9 @@ use crate::codec;
 use crate::error::BatchError;
 use crate::header::{BatchHeader, HEADER_BYTES};
 use crate::limits::DECOMPRESSED_BYTES_MAX;
-use crate::record::{self, OffsetRecord, Place};
+use crate::record::{self, Header, OffsetRecord, Place, Record};
 use crate::stored::verify;
-use crate::view::Views;
+use crate::view::{RecordView, Views};
 
 /// Checks `batch` as [`verify`] does and begins to read its records.
 ///
@@ -31,7 +31,7 @@ pub fn records_within(batch: Bytes, bytes_max: usize) -> Result<Records, BatchEr
     let header = verify(&batch)?;
     let bytes_max = bytes_max.min(DECOMPRESSED_BYTES_MAX);
     let body = codec::decompress(header.compression, batch.slice(HEADER_BYTES..), bytes_max)?;
-    Ok(Records { header, body, at: 0, index: 0, header_count: 0, failed: false })
+    Ok(Records { header, body, next: Place::default(), failed: false })
 }
 
 /// All records of `batch`. They are few enough to hold: see the limits.
@@ -47,12 +47,7 @@ pub fn decode(batch: Bytes) -> Result<Vec<OffsetRecord>, BatchError> {
 pub struct Records {
     header: BatchHeader,
     body: Bytes,
-    /// Where the next record begins in `body`.
-    at: usize,
-    /// Which record is next.
-    index: u32,
-    /// Headers of all records so far.
-    header_count: u32,
+    next: Place,
     failed: bool,
 }
 
@@ -69,6 +64,23 @@ impl Records {
         Views::new(&self.header, &self.body)
     }
 
+    /// Checks all records as iterating does, without allocating, and shows each to `visit`.
+    ///
+    /// # Errors
+    /// The first fault that iterating would find.
+    #[inline]
+    pub fn validate(&self, mut visit: impl FnMut(RecordView<'_>)) -> Result<(), BatchError> {
+        let mut place = Place::default();
+        for index in 0..self.header.record_count {
+            let read = record::read(&self.header, &self.body, &mut place, |_, _| {});
+            visit(read.map_err(|fault| BatchError::Record { index, fault })?);
+        }
+        match self.body.len() - place.start {
+            0 => Ok(()),
+            extra_bytes => Err(BatchError::BytesAfterRecords { extra_bytes }),
+        }
+    }
+
     /// The size that the batch would have without compression.
     #[must_use]
     pub fn plain_bytes(&self) -> usize {
@@ -83,30 +95,26 @@ impl Iterator for Records {
         if self.failed {
             return None;
         }
-        if self.index == self.header.record_count {
-            let extra_bytes = self.body.len() - self.at;
+        let index = self.next.index;
+        if index == self.header.record_count {
+            let extra_bytes = self.body.len() - self.next.start;
             self.failed = extra_bytes > 0;
             return self.failed.then_some(Err(BatchError::BytesAfterRecords { extra_bytes }));
         }
-        let place = Place {
-            start: self.at,
-            index: self.index,
-            base_timestamp_ms: self.header.base_timestamp_ms,
-            header_count: self.header_count,
-        };
-        Some(match record::read(&self.body, place) {
-            Ok((record, end)) => {
-                let offset = self.header.base_offset + u64::from(self.index);
-                let headers = u32::try_from(record.headers.len()).unwrap_or(u32::MAX);
-                self.header_count = self.header_count.saturating_add(headers);
-                self.at = end;
-                self.index += 1;
-                Ok(OffsetRecord { offset, record })
+        let body = &self.body;
+        let share = |part: &[u8]| body.slice_ref(part);
+        // Grown as headers are found: a count alone buys no memory.
+        let mut headers = Vec::new();
+        let read = record::read(&self.header, body, &mut self.next, |name, value| {
+            headers.push(Header { name: share(name), value: value.map(share) });
+        });
+        self.failed = read.is_err();
+        Some(match read {
+            Ok(RecordView { offset, timestamp_ms, key, value, .. }) => {
+                let (key, value) = (key.map(share), value.map(share));
+                Ok(OffsetRecord { offset, record: Record { timestamp_ms, key, value, headers } })
             }
-            Err(fault) => {
-                self.failed = true;
-                Err(BatchError::Record { index: self.index, fault })
-            }
+            Err(fault) => Err(BatchError::Record { index, fault }),
         })
     }
 }

@@ -1,17 +1,16 @@
 //! What a node does with a batch that it never opens: check it, find its end, give it its place.
 //!
-//! The bytes stay the producer's. Only base offset and leader epoch are filled in, and they lie
-//! before the part which the checksum covers, so the sum made by the producer still holds when
-//! the consumer looks.
+//! Base offset and leader epoch lie before the part which the checksum covers, so the producer's
+//! checksum still holds when the consumer looks. Only a new greatest timestamp needs a new one.
 //!
-//! Everything here is O(bytes) or better and allocates nothing.
+//! Everything here is O(bytes) or better.
 
 use bytes::Bytes;
 
 use crate::error::BatchError;
 use crate::header::{
-    BASE_OFFSET, BatchHeader, CHECKSUM_START, HEADER_BYTES, LEADER_EPOCH, LENGTH, MAGIC,
-    claimed_size,
+    ATTRIBUTES, BASE_OFFSET, BatchHeader, CHECKSUM, CHECKSUM_START, HEADER_BYTES, LEADER_EPOCH,
+    LENGTH, LOG_APPEND_TIME, MAGIC, MAX_TIMESTAMP, claimed_size,
 };
 
 /// Checks that `batch` is exactly one whole, acceptable and undamaged batch.
@@ -45,6 +44,36 @@ pub fn patch(batch: &mut [u8], base_offset: u64, leader_epoch: u32) {
     let leader_epoch = i32::try_from(leader_epoch).expect("leader epochs stay below 2^31");
     batch[BASE_OFFSET].copy_from_slice(&base_offset.to_be_bytes());
     batch[LEADER_EPOCH].copy_from_slice(&leader_epoch.to_be_bytes());
+}
+
+/// A copy of `batch` with another greatest timestamp in its header.
+///
+/// # Panics
+/// If `batch` is shorter than a header; the caller has verified it.
+#[must_use]
+pub fn with_max_timestamp(batch: &[u8], timestamp_ms: i64) -> Bytes {
+    retimed(batch, timestamp_ms, 0)
+}
+
+/// A copy of `batch` in which every record has `timestamp_ms`, the time of its append.
+///
+/// # Panics
+/// If `batch` is shorter than a header; the caller has verified it.
+#[must_use]
+pub fn with_log_append_time(batch: &[u8], timestamp_ms: i64) -> Bytes {
+    retimed(batch, timestamp_ms, LOG_APPEND_TIME)
+}
+
+fn retimed(batch: &[u8], timestamp_ms: i64, attributes: u16) -> Bytes {
+    assert!(batch.len() >= HEADER_BYTES, "retimed {} bytes, less than a header", batch.len());
+    let mut batch = batch.to_vec();
+    batch[MAX_TIMESTAMP].copy_from_slice(&timestamp_ms.to_be_bytes());
+    for (byte, added) in batch[ATTRIBUTES].iter_mut().zip(attributes.to_be_bytes()) {
+        *byte |= added;
+    }
+    let sum = checksum(&batch);
+    batch[CHECKSUM].copy_from_slice(&sum.to_be_bytes());
+    batch.into()
 }
 
 /// The two stretches of a batch that [`patch`] leaves alone, in order: what a chain hash covers.

@@ -3,13 +3,14 @@
 use bytes::Bytes;
 
 use crate::error::BatchError;
-use crate::header::{CHECKSUM, HEADER_BYTES, LENGTH, LENGTH_PREFIX_BYTES};
+use crate::header::{
+    ATTRIBUTES, BatchHeader, CHECKSUM, HEADER_BYTES, LENGTH, LENGTH_PREFIX_BYTES, LOG_APPEND_TIME,
+};
 use crate::record::{self, Deltas};
 use crate::records::records;
 use crate::stored::checksum;
 
 /// Where these fields begin in a header.
-const ATTRIBUTES: usize = 21;
 const LAST_OFFSET_DELTA: usize = 23;
 const RECORD_COUNT: usize = 57;
 
@@ -22,13 +23,14 @@ const RECORD_COUNT: usize = 57;
 /// The first fault of the batch or of a record.
 pub fn without(batch: Bytes, left_out: &[u32]) -> Result<Vec<u8>, BatchError> {
     let all = records(batch.clone())?;
-    let base_timestamp_ms = all.header().base_timestamp_ms;
+    let BatchHeader { base_timestamp_ms, log_append_time, .. } = *all.header();
     let mut thinned = batch[..HEADER_BYTES].to_vec();
     let mut count = 0;
     for (place, found) in (0..).zip(all) {
         let found = found?.record;
         if left_out.binary_search(&place).is_err() {
-            let timestamp_ms = found.timestamp_ms - base_timestamp_ms;
+            let timestamp_ms =
+                if log_append_time { 0 } else { found.timestamp_ms - base_timestamp_ms };
             let deltas = Deltas { timestamp_ms, offset: count };
             record::write(&found, deltas, record::body_bytes(&found, deltas), &mut thinned);
             count += 1;
@@ -36,7 +38,8 @@ pub fn without(batch: Bytes, left_out: &[u32]) -> Result<Vec<u8>, BatchError> {
     }
     let length = u32::try_from(thinned.len() - LENGTH_PREFIX_BYTES).unwrap_or(u32::MAX);
     thinned[LENGTH].copy_from_slice(&length.to_be_bytes());
-    thinned[ATTRIBUTES..][..2].fill(0);
+    let attributes = if log_append_time { LOG_APPEND_TIME } else { 0 };
+    thinned[ATTRIBUTES].copy_from_slice(&attributes.to_be_bytes());
     thinned[LAST_OFFSET_DELTA..][..4].copy_from_slice(&count.saturating_sub(1).to_be_bytes());
     thinned[RECORD_COUNT..][..4].copy_from_slice(&count.to_be_bytes());
     let sum = checksum(&thinned);
@@ -76,6 +79,17 @@ mod tests {
             let found = decode(thinned.into()).unwrap().into_iter().map(|it| it.record);
             let kept = (0..).zip(all).filter(|(place, _)| place % step > 0).map(|it| it.1);
             prop_assert!(found.eq(kept));
+        }
+
+        #[test]
+        fn every_reader_sees_the_time_of_a_stamped_batch(all in vec(any_record(), 2..9), ms: i64) {
+            let stamped = crate::with_log_append_time(&batch_of(&all), ms);
+            for batch in [without(stamped.clone(), &[0]).unwrap().into(), stamped] {
+                let mut opened = records(batch).unwrap();
+                prop_assert!(opened.header().log_append_time);
+                prop_assert!(opened.views().all(|it| it.unwrap().timestamp_ms == ms));
+                prop_assert!(opened.all(|it| it.unwrap().record.timestamp_ms == ms));
+            }
         }
 
         #[test]

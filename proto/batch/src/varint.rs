@@ -30,7 +30,12 @@ pub(crate) fn size_bytes(value: i64) -> usize {
 }
 
 /// Reads a 32-bit number at the start of `bytes`; with it, how many bytes it took.
+#[inline]
 pub(crate) fn read_i32(bytes: &[u8]) -> Result<(i32, usize), RecordFault> {
+    // Most are lengths from 0 to 63, which take one even byte.
+    if let Some(byte) = bytes.first().filter(|byte| *byte & (MORE | 1) == 0) {
+        return Ok((i32::from(byte >> 1), 1));
+    }
     let (raw, taken) = read_raw(bytes, VARINT_BYTES_MAX, i32::BITS)?;
     let raw = u32::try_from(raw).map_err(|_| RecordFault::Varint { bits: i32::BITS })?;
     Ok(((raw >> 1).cast_signed() ^ -(raw & 1).cast_signed(), taken))

@@ -16,7 +16,7 @@ use crate::varint;
 pub struct RecordView<'a> {
     /// Its offset.
     pub offset: u64,
-    /// Milliseconds since 1970 by the producer's clock.
+    /// Milliseconds since 1970 by the producer's clock, or the leader's if it stamped the batch.
     pub timestamp_ms: i64,
     /// An empty key is a key.
     pub key: Option<&'a [u8]>,
@@ -73,6 +73,10 @@ impl RecordView<'_> {
 }
 
 impl<'a> Headers<'a> {
+    pub(crate) fn encoded(bytes: &'a [u8]) -> Self {
+        Headers { encoded: Rest(bytes), listed: &[] }
+    }
+
     /// The value of the last header called `name`, as [`Record::header`] chooses it.
     #[must_use]
     #[inline]
@@ -118,6 +122,7 @@ impl<'a> Views<'a> {
         let mut record = Rest(self.rest.field()?.unwrap_or_default());
         let _attributes = record.take(1)?;
         let timestamp_ms = self.header.base_timestamp_ms.saturating_add(record.number()?);
+        let timestamp_ms = self.header.timestamp_of(timestamp_ms);
         let _offset_delta = record.number()?;
         let (key, value) = (record.field()?, record.field()?);
         let _header_count = record.number()?;

@@ -162,6 +162,7 @@ proptest! {
         }
         seal(&mut damaged);
         if let Ok(mut found) = records(damaged.into()) {
+            prop_assert_eq!(found.validate(|_| {}).err(), found.clone().find_map(Result::err));
             let record_count = found.header().records();
             let read = found.by_ref().count();
             prop_assert!(read <= usize::try_from(record_count).unwrap() + 1);
