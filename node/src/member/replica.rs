@@ -171,7 +171,7 @@ impl Opener {
         log: Arc<GroupLog>,
     ) -> Result<Replica, OpenFailure> {
         let group = hosted.group;
-        let HostedKind::Partition { topic, config, .. } = hosted.kind.clone() else {
+        let HostedKind::Partition { topic, number, config, .. } = hosted.kind.clone() else {
             let reason = "it is not of a partition".to_owned();
             return Err(OpenFailure::Record { group, reason });
         };
@@ -195,6 +195,8 @@ impl Opener {
         spawn_until(&closed, async move { following.follow_log_start().await });
         let indexing = partition.clone();
         spawn_until(&closed, async move { indexing.index_events().await });
+        let metadata = self.publish_metadata.subscribe();
+        spawn_until(&closed, find_misplaced_keys(partition.clone(), number, metadata));
         Ok(Replica {
             hosted,
             raft,
@@ -282,4 +284,23 @@ fn snapshots_of<T: Send + 'static>(
         }
     });
     closed
+}
+
+/// A topic that indexes its keys never gets more partitions, so their first count holds.
+async fn find_misplaced_keys(
+    partition: Arc<Partition>,
+    number: u32,
+    mut metadata: watch::Receiver<Arc<MetadataState>>,
+) {
+    let count_in = |metadata: &MetadataState| {
+        let groups = &metadata.topics().get(&partition.topic)?.partitions;
+        u32::try_from(groups.len()).ok().filter(|_| groups.contains(&partition.group()))
+    };
+    if !partition.config().keys_indexed {
+        return;
+    }
+    let known = metadata.wait_for(|it| count_in(it).is_some()).await.map(|it| count_in(&it));
+    if let Ok(Some(count)) = known {
+        Box::pin(partition.find_misplaced_keys(number, count)).await;
+    }
 }

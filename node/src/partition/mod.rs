@@ -6,6 +6,7 @@
 //! - `read_key`, `key_heads`: the records of one key, where the topic indexes its keys.
 //! - `select`: the records that a filter wants; `events`: the index of event ids and links.
 //! - `decode`: the threads that decompress and parse batches.
+//! - `misplaced`: keys that belong to another partition.
 //! - `machine`: what applying an entry changes, in memory and in the store.
 //! - `retention`: the leader's proposals to let old records go; `trim`: deleting the first ones.
 
@@ -18,6 +19,7 @@ mod gathered;
 mod index;
 mod key_heads;
 mod machine;
+mod misplaced;
 mod read;
 mod read_key;
 mod retention;
@@ -67,6 +69,7 @@ pub(crate) struct Partition {
     appender: Appender,
     config: watch::Sender<TopicConfig>,
     ages: retention::Ages,
+    misplaced: misplaced::MisplacedKeys,
 }
 
 /// What makes a partition replica.
@@ -91,7 +94,8 @@ impl Partition {
             Appender::start(raft.clone(), shared.clone(), context.clone(), pulse.clone());
         let config = watch::Sender::new(config);
         let ages = retention::Ages::new();
-        Self { topic, context, raft, pulse, shared, reader, appender, config, ages }
+        let misplaced = misplaced::MisplacedKeys::default();
+        Self { topic, context, raft, pulse, shared, reader, appender, config, ages, misplaced }
     }
 
     pub(crate) fn group(&self) -> GroupId {

@@ -7,6 +7,7 @@ use super::access::{Caller, Warden};
 use super::filters::Filters;
 use super::refusal::Refusal;
 use super::room::Rooms;
+use super::unacknowledged::Unacknowledged;
 use crate::env::Clock;
 use crate::formation::Formation;
 use crate::gate::Gate;
@@ -35,6 +36,7 @@ pub(crate) struct Hall {
     /// For streams that need no login, which must not use up those of users.
     pub(crate) watches: Rooms,
     pub(super) filters: Filters,
+    pub(super) unacknowledged: Unacknowledged,
 }
 
 impl std::ops::Deref for Door {
@@ -59,6 +61,7 @@ impl Door {
             streams: Rooms::new(limits::STREAMS_OPEN_MAX, streams),
             watches: Rooms::new(limits::STREAMS_OPEN_MAX, streams),
             filters: Filters::default(),
+            unacknowledged: Unacknowledged::default(),
         };
         Self { hall: Arc::new(hall), caller: Caller::default(), listener: 0 }
     }

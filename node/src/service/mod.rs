@@ -12,6 +12,7 @@
 //!   order in which they were taken, and an idempotent producer relies on it. Bytes that wait are
 //!   bounded for the whole node there. `new_producer` gives out producer ids; `keys` and `ids`
 //!   are what an append says of its records.
+//! - `validate`: the rules for records; `unacknowledged`: the order of a Kafka producer's batches.
 //! - `read`: `fetch`, `find_offset`, `read_key`; `Source` is for who reads one partition for long.
 //!   `read::events` has `select`, with its `filters`, and `find`.
 //! - `topics`: making, listing, describing, changing, deleting them; `trim`: deleting the first
@@ -41,6 +42,7 @@ mod filters;
 mod ids;
 mod keys;
 mod room;
+mod unacknowledged;
 
 use std::time::Duration;
 
