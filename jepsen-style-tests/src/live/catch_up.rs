@@ -170,6 +170,7 @@ impl Scene<'_> {
         self.cluster.wait_healthy().await?;
         self.cluster.kill(&[broken])?;
         self.cluster.node(broken).lose_disk()?;
+        self.cluster.set("replace-after-ms", "0");
         told.push(self.come_back(broken, "lost its disk").await?);
         pump.stop().await?;
 

@@ -93,6 +93,12 @@ impl LiveCluster {
         self.nodes.iter_mut().find(|node| node.id == id).expect("a label of this cluster")
     }
 
+    /// Gives a setting to every node that starts from now on.
+    pub(super) fn set(&mut self, name: &str, value: &str) {
+        self.program.settings.retain(|(known, _)| known != name);
+        self.program.settings.push((name.to_owned(), value.to_owned()));
+    }
+
     /// Starts a node that is down.
     ///
     /// # Errors
