@@ -15,6 +15,7 @@
 //! - [`metadata`]: nodes, topics and which node holds which replica.
 //! - [`access`]: users, tokens, permissions and quotas, which are part of the metadata.
 //! - [`topic_config`]: the settings of a topic.
+//! - [`settings`]: settings under Kafka's names, and those of the cluster.
 //! - [`survey`]: what all nodes say at one moment, and what follows from it.
 //! - [`liveness`]: is a peer alive, from what was heard of it.
 //! - [`zoo`]: bugs on purpose, in builds of their own.
@@ -30,6 +31,7 @@ pub mod liveness;
 pub mod metadata;
 pub mod partition;
 pub mod position;
+pub mod settings;
 pub mod survey;
 pub mod time;
 pub mod topic_config;

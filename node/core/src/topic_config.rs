@@ -2,23 +2,27 @@
 //!
 //! People set them as text by name; everything else uses [`TopicConfig`]. The stored form is the
 //! full set of values, so that a change of a default never changes an existing topic.
+//!
+//! - `setting`: the settings that have an effect; `stored`: their bytes;
+//! - `edits`: what clients ask for, with all of [Kafka's settings](crate::settings).
 
 mod cleanup;
+mod edits;
 mod events;
+mod setting;
 mod stored;
-
-use std::fmt;
 
 pub use self::cleanup::CleanupPolicy;
 pub use self::events::EventSettings;
+pub use self::setting::Setting;
+pub(crate) use self::setting::{MAX_BATCH_BYTES_MAX, TIMESTAMP_TYPES};
+use self::setting::{MAX_BATCH_BYTES_MAX_FIRST, NO_LIMIT};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::features::FeatureLevel;
+use crate::limits::SETTING_VALUE_BYTES_MAX;
 use crate::partition::LadderLimits;
 use crate::partition::retention::Retention;
-
-const NO_LIMIT: i64 = -1;
-const DAY_MS: i64 = 24 * 60 * 60 * 1_000;
-const MIB: i64 = 1024 * 1024;
+use crate::settings::{Definition, Overrides, Scope};
 
 /// The settings of one topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,6 +43,46 @@ pub struct TopicConfig {
     pub cleanup: CleanupPolicy,
     /// `events`, `ids`, `ids.window.ms`.
     pub events: EventSettings,
+    /// `partitioner`: how producers must map keys to partitions. It can be set once. `None`: not
+    /// known, and a key is accepted in any partition.
+    pub partitioner: Option<Partitioner>,
+    /// `message.timestamp.*`.
+    pub timestamps: TimestampSettings,
+    /// Kafka's settings that were set from level [`SETTINGS`](FeatureLevel::SETTINGS) on. Those
+    /// with an effect are in the fields above too. What was set below that level is only there.
+    pub overrides: Overrides,
+}
+
+/// The hash of a key that chooses its partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Partitioner {
+    /// The default of Kafka's Java client, and of ours.
+    Murmur2,
+    /// The default of librdkafka.
+    Crc32,
+}
+
+/// Which timestamps a topic's records get.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TimestampSettings {
+    /// `message.timestamp.type` is `LogAppendTime`: the leader's time replaces the producer's.
+    pub log_append_time: bool,
+    /// `message.timestamp.before.max.ms`: how far a producer's time may lie before the leader's.
+    /// Default: `i64::MAX`, no limit.
+    pub before_max_ms: u64,
+    /// `message.timestamp.after.max.ms`: likewise after it.
+    pub after_max_ms: u64,
+}
+
+impl Default for TimestampSettings {
+    fn default() -> TimestampSettings {
+        let no_limit = i64::MAX.unsigned_abs();
+        TimestampSettings {
+            log_append_time: false,
+            before_max_ms: no_limit,
+            after_max_ms: no_limit,
+        }
+    }
 }
 
 impl Default for TopicConfig {
@@ -50,33 +94,11 @@ impl Default for TopicConfig {
             keys_indexed: false,
             cleanup: CleanupPolicy::default(),
             events: EventSettings::default(),
+            partitioner: None,
+            timestamps: TimestampSettings::default(),
+            overrides: Overrides::default(),
         }
     }
-}
-
-/// A setting, apart from its value.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Setting {
-    /// `retention.ms`: records whose entry is older may go. -1: no limit.
-    RetentionMs,
-    /// `retention.bytes`: the oldest records may go while so much stays. -1: no limit.
-    RetentionBytes,
-    /// `max.batch.bytes`.
-    MaxBatchBytes,
-    /// `checkpoint.bytes`.
-    CheckpointBytes,
-    /// `checkpoint.ms`.
-    CheckpointMs,
-    /// `keys`: none (0) or indexed (1).
-    Keys,
-    /// `cleanup.policy`: the number of a [`CleanupPolicy`].
-    CleanupPolicy,
-    /// `events`: none (0) or indexed (1).
-    Events,
-    /// `ids`: any (0) or unique (1).
-    Ids,
-    /// `ids.window.ms`.
-    IdsWindowMs,
 }
 
 /// A new value for one setting; made by [`parse_changes`], which checks the bounds.
@@ -90,19 +112,52 @@ pub struct ConfigChange {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// No setting has this name.
-    #[error("unknown setting {name:?}; known are {}", known_names())]
+    #[error("unknown setting {name:?}; known are {}, and Kafka's topic settings", known_names())]
     Unknown {
         /// As given.
         name: String,
     },
     /// The text is no value of this setting.
-    #[error("{setting} can't be {value:?}; it is {}", setting.expected())]
+    #[error("{name} can't be {value:?}; it is {expected}")]
     Value {
         /// Which.
-        setting: Setting,
+        name: &'static str,
         /// As given.
         value: String,
+        /// What the setting takes.
+        expected: String,
     },
+    /// The cluster, a node or a group has no setting of this name.
+    #[error("{name} is not a setting of {scope} that can be changed here; these are: {known}")]
+    NotInScope {
+        /// As given.
+        name: String,
+        /// Whose settings were edited.
+        scope: Scope,
+        /// The names of its settings.
+        known: String,
+    },
+    /// The value is longer than can be stored.
+    #[error("{name} can't have more than {} bytes", SETTING_VALUE_BYTES_MAX)]
+    TooLong {
+        /// Which.
+        name: &'static str,
+    },
+    /// Items were appended to or subtracted from a single value.
+    #[error("{name} is not a list; set its whole value")]
+    NotList {
+        /// Which.
+        name: &'static str,
+    },
+    /// Two values, each valid, contradict each other.
+    #[error("{reason}")]
+    Conflict {
+        /// The rule that they break.
+        reason: &'static str,
+    },
+    /// The topic has another partitioner.
+    #[error("partitioner is fixed once it is set: another one would look for keys elsewhere")]
+    PartitionerFixed,
     /// The setting can be given only when the topic is made.
     #[error("{setting} is fixed when the topic is made")]
     Fixed {
@@ -110,159 +165,6 @@ pub enum ConfigError {
         setting: Setting,
     },
 }
-
-impl Setting {
-    /// All of them, in the order they are shown.
-    pub const ALL: [Setting; 10] = [
-        Setting::RetentionMs,
-        Setting::RetentionBytes,
-        Setting::MaxBatchBytes,
-        Setting::CheckpointBytes,
-        Setting::CheckpointMs,
-        Setting::Keys,
-        Setting::CleanupPolicy,
-        Setting::Events,
-        Setting::Ids,
-        Setting::IdsWindowMs,
-    ];
-
-    /// Those that the first feature level has.
-    const FIRST: [Setting; 5] = [
-        Setting::RetentionMs,
-        Setting::RetentionBytes,
-        Setting::MaxBatchBytes,
-        Setting::CheckpointBytes,
-        Setting::CheckpointMs,
-    ];
-
-    /// As people write it.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Setting::RetentionMs => "retention.ms",
-            Setting::RetentionBytes => "retention.bytes",
-            Setting::MaxBatchBytes => "max.batch.bytes",
-            Setting::CheckpointBytes => "checkpoint.bytes",
-            Setting::CheckpointMs => "checkpoint.ms",
-            Setting::Keys => "keys",
-            Setting::CleanupPolicy => "cleanup.policy",
-            Setting::Events => "events",
-            Setting::Ids => "ids",
-            Setting::IdsWindowMs => "ids.window.ms",
-        }
-    }
-
-    /// The setting of this name.
-    pub fn from_name(name: &str) -> Result<Setting, ConfigError> {
-        let found = Setting::ALL.into_iter().find(|setting| setting.name() == name);
-        found.ok_or_else(|| ConfigError::Unknown { name: name.to_owned() })
-    }
-
-    /// Whether only the topic's creation can set it.
-    #[must_use]
-    pub fn is_fixed(self) -> bool {
-        matches!(self, Setting::CheckpointBytes | Setting::CheckpointMs | Setting::Keys)
-            || matches!(self, Setting::Ids | Setting::IdsWindowMs)
-    }
-
-    /// Its number in stored commands.
-    fn number(self) -> u16 {
-        match self {
-            Setting::RetentionMs => 1,
-            Setting::RetentionBytes => 2,
-            Setting::MaxBatchBytes => 3,
-            Setting::CheckpointBytes => 4,
-            Setting::CheckpointMs => 5,
-            Setting::Keys => 6,
-            Setting::CleanupPolicy => 7,
-            Setting::Events => 8,
-            Setting::Ids => 9,
-            Setting::IdsWindowMs => 10,
-        }
-    }
-
-    /// Smallest and greatest value; [`NO_LIMIT`] is the smallest where it is allowed.
-    fn bounds(self) -> (i64, i64) {
-        match self {
-            Setting::RetentionMs | Setting::RetentionBytes => (NO_LIMIT, i64::MAX),
-            Setting::MaxBatchBytes => (128, BATCH_BYTES_MAX),
-            Setting::CheckpointBytes => (1, 1024 * 1024 * MIB),
-            Setting::CheckpointMs | Setting::IdsWindowMs => (1, 365 * DAY_MS),
-            Setting::Keys | Setting::Events | Setting::Ids => (0, 1),
-            Setting::CleanupPolicy => (0, 3),
-        }
-    }
-
-    /// The values of a setting that has words for them, in the order of their numbers.
-    fn words(self) -> &'static [&'static str] {
-        match self {
-            Setting::Keys | Setting::Events => &["none", "indexed"],
-            Setting::Ids => &["any", "unique"],
-            Setting::CleanupPolicy => &CleanupPolicy::WORDS,
-            _ => &[],
-        }
-    }
-
-    fn expected(self) -> String {
-        if let [others @ .., last] = self.words() {
-            return format!("{} or {last}", others.join(", "));
-        }
-        let (least, most) = self.bounds();
-        let units = if self.is_time() { "ms, s, m, h or d" } else { "KiB, MiB or GiB" };
-        let range = match (least, most) {
-            (NO_LIMIT, _) => "a whole number from 0, or -1 for no limit".to_owned(),
-            (least, most) => format!("a whole number from {least} to {most}"),
-        };
-        format!("{range}, with or without a unit ({units})")
-    }
-
-    fn is_time(self) -> bool {
-        matches!(self, Setting::RetentionMs | Setting::CheckpointMs | Setting::IdsWindowMs)
-    }
-
-    fn parse(self, text: &str) -> Option<i64> {
-        let words = self.words();
-        if !words.is_empty() {
-            return words
-                .iter()
-                .zip(0..)
-                .find_map(|(word, value)| (*word == text).then_some(value));
-        }
-        if text == "-1" {
-            return (self.bounds().0 == NO_LIMIT).then_some(NO_LIMIT);
-        }
-        let unit_start = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-        let (digits, unit) = text.split_at(unit_start);
-        let factor = match (unit, self.is_time()) {
-            ("", _) | ("ms", true) => 1,
-            ("s", true) => 1_000,
-            ("m", true) => 60 * 1_000,
-            ("h", true) => 60 * 60 * 1_000,
-            ("d", true) => DAY_MS,
-            ("KiB", false) => 1024,
-            ("MiB", false) => MIB,
-            ("GiB", false) => 1024 * MIB,
-            _ => return None,
-        };
-        let value = digits.parse::<i64>().ok()?.checked_mul(factor)?;
-        self.allows(value).then_some(value)
-    }
-
-    fn allows(self, value: i64) -> bool {
-        let (least, most) = self.bounds();
-        (least..=most).contains(&value)
-    }
-}
-
-impl fmt::Display for Setting {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
-}
-
-/// The largest batch at all, as a setting's value.
-#[expect(clippy::cast_possible_wrap, reason = "8 MiB; try_from is not const")]
-const BATCH_BYTES_MAX: i64 = quipu_batch::BATCH_BYTES_MAX as i64;
 
 /// Reads changes of settings; an empty text sets the default again.
 pub fn parse_changes<'a>(
@@ -273,9 +175,7 @@ pub fn parse_changes<'a>(
         let setting = Setting::from_name(name)?;
         let value = match text {
             "" => TopicConfig::default().value(setting),
-            text => setting
-                .parse(text)
-                .ok_or_else(|| ConfigError::Value { setting, value: text.to_owned() })?,
+            text => setting.read_text(text)?,
         };
         changes.push(ConfigChange { setting, value });
     }
@@ -294,10 +194,15 @@ impl TopicConfig {
         Ok(config)
     }
 
-    /// Every setting with its value, those at their default too.
+    /// Every setting that has an effect, those at their default too; then the others that were set.
     #[must_use]
-    pub fn pairs(&self) -> Vec<(&'static str, String)> {
-        Setting::ALL.into_iter().map(|setting| (setting.name(), self.text(setting))).collect()
+    pub fn pairs(&self) -> Vec<(&str, String)> {
+        let own = Setting::ALL.into_iter().map(|setting| (setting.name(), self.text(setting)));
+        let is_other = |(name, _): &(&str, &str)| Setting::ALL.iter().all(|it| it.name() != *name);
+        let others = self.overrides.iter().filter(is_other);
+        let mut pairs: Vec<(&str, String)> = own.collect();
+        pairs.extend(others.map(|(name, value)| (name, value.to_owned())));
+        pairs
     }
 
     /// The value of one setting, without a unit.
@@ -312,7 +217,7 @@ impl TopicConfig {
     #[must_use]
     pub fn retention_in_force(&self) -> Retention {
         match self.cleanup {
-            CleanupPolicy::Compact => Retention::default(),
+            CleanupPolicy::Compact | CleanupPolicy::Empty => Retention::default(),
             CleanupPolicy::Delete | CleanupPolicy::CompactDelete | CleanupPolicy::DeleteCompact => {
                 self.retention
             }
@@ -324,21 +229,41 @@ impl TopicConfig {
         if let Some(change) = changes.iter().find(|change| change.setting.is_fixed()) {
             return Err(ConfigError::Fixed { setting: change.setting });
         }
+        let mut next = self.clone();
         for change in changes {
-            self.set(*change);
+            next.replace(*change);
         }
+        self.check_change(&next)?;
+        *self = next;
         Ok(())
+    }
+
+    /// Refuses `next` as this topic's settings if it changes one that is fixed.
+    pub fn check_change(&self, next: &TopicConfig) -> Result<(), ConfigError> {
+        if let Some(change) = self.changes_to(next).iter().find(|it| it.setting.is_fixed()) {
+            return Err(ConfigError::Fixed { setting: change.setting });
+        }
+        match self.partitioner.is_none() || self.partitioner == next.partitioner {
+            true => Ok(()),
+            false => Err(ConfigError::PartitionerFixed),
+        }
+    }
+
+    /// The values in which `next` differs, apart from its overrides.
+    #[must_use]
+    pub fn changes_to(&self, next: &TopicConfig) -> Vec<ConfigChange> {
+        let differing = Setting::ALL.into_iter().filter(|it| self.value(*it) != next.value(*it));
+        differing.map(|setting| ConfigChange { setting, value: next.value(setting) }).collect()
     }
 
     /// The first level whose builds know all that is set here.
     #[must_use]
     pub fn known_since(&self) -> FeatureLevel {
-        match (self.cleanup, self.keys_indexed) {
-            _ if self.events != EventSettings::default() => FeatureLevel::EVENTS,
-            (CleanupPolicy::Delete, false) => FeatureLevel::FIRST,
-            (CleanupPolicy::Delete, true) => FeatureLevel::KEY_INDEX,
-            _ => FeatureLevel::KAFKA,
+        if !self.overrides.is_empty() {
+            return FeatureLevel::SETTINGS;
         }
+        let changes = TopicConfig::default().changes_to(self);
+        changes.into_iter().map(ConfigChange::known_since).max().unwrap_or(FeatureLevel::FIRST)
     }
 
     fn value(&self, setting: Setting) -> i64 {
@@ -354,6 +279,22 @@ impl TopicConfig {
             Setting::Events => i64::from(self.events.indexed),
             Setting::Ids => i64::from(self.events.ids_unique),
             Setting::IdsWindowMs => signed(self.events.ids_window_ms),
+            Setting::Partitioner => match self.partitioner {
+                None => 0,
+                Some(Partitioner::Murmur2) => 1,
+                Some(Partitioner::Crc32) => 2,
+            },
+            Setting::TimestampType => i64::from(self.timestamps.log_append_time),
+            Setting::TimestampBeforeMaxMs => signed(self.timestamps.before_max_ms),
+            Setting::TimestampAfterMaxMs => signed(self.timestamps.after_max_ms),
+        }
+    }
+
+    /// Sets a value, and drops the override that would report the old one.
+    fn replace(&mut self, change: ConfigChange) {
+        self.set(change);
+        if let Some(definition) = Definition::of_setting(change.setting) {
+            self.overrides.set(definition.name, None);
         }
     }
 
@@ -375,6 +316,18 @@ impl TopicConfig {
             Setting::Events => self.events.indexed = value == Some(1),
             Setting::Ids => self.events.ids_unique = value == Some(1),
             Setting::IdsWindowMs => self.events.ids_window_ms = value.expect(in_bounds),
+            Setting::Partitioner => {
+                self.partitioner = match value {
+                    Some(1) => Some(Partitioner::Murmur2),
+                    Some(2) => Some(Partitioner::Crc32),
+                    _ => None,
+                };
+            }
+            Setting::TimestampType => self.timestamps.log_append_time = value == Some(1),
+            Setting::TimestampBeforeMaxMs => {
+                self.timestamps.before_max_ms = value.expect(in_bounds)
+            }
+            Setting::TimestampAfterMaxMs => self.timestamps.after_max_ms = value.expect(in_bounds),
             Setting::CleanupPolicy => {
                 let number = value.and_then(|number| u8::try_from(number).ok());
                 self.cleanup = number.and_then(CleanupPolicy::from_number).expect(in_bounds);
@@ -384,10 +337,16 @@ impl TopicConfig {
 }
 
 impl ConfigChange {
-    /// The first level whose builds know the setting.
+    /// The first level whose builds know the setting and its value.
     #[must_use]
     pub fn known_since(self) -> FeatureLevel {
+        let is_empty_policy = self.value == i64::from(CleanupPolicy::Empty.number());
         match self.setting {
+            setting if Setting::FIFTH.contains(&setting) => FeatureLevel::SETTINGS,
+            Setting::MaxBatchBytes if self.value > MAX_BATCH_BYTES_MAX_FIRST => {
+                FeatureLevel::SETTINGS
+            }
+            Setting::CleanupPolicy if is_empty_policy => FeatureLevel::SETTINGS,
             _ if self.is_about_events() => FeatureLevel::EVENTS,
             Setting::CleanupPolicy => FeatureLevel::KAFKA,
             Setting::Keys => FeatureLevel::KEY_INDEX,
@@ -452,6 +411,10 @@ mod tests {
             "events=none",
             "ids=any",
             "ids.window.ms=86400000",
+            "partitioner=none",
+            "message.timestamp.type=CreateTime",
+            "message.timestamp.before.max.ms=9223372036854775807",
+            "message.timestamp.after.max.ms=9223372036854775807",
         ];
         assert_eq!(pairs, expected);
     }
@@ -478,7 +441,9 @@ mod tests {
         let error = parse("retention.hours", "1").expect_err("no such setting").to_string();
         let text = "unknown setting \"retention.hours\"; known are retention.ms, \
                     retention.bytes, max.batch.bytes, checkpoint.bytes, checkpoint.ms, keys, \
-                    cleanup.policy, events, ids, ids.window.ms";
+                    cleanup.policy, events, ids, ids.window.ms, partitioner, \
+                    message.timestamp.type, message.timestamp.before.max.ms, \
+                    message.timestamp.after.max.ms, and Kafka's topic settings";
         assert_eq!(error, text);
     }
 
@@ -486,7 +451,7 @@ mod tests {
     fn a_wrong_value_is_answered_with_what_is_right() {
         let error = parse("max.batch.bytes", "1GiB").expect_err("over the limit").to_string();
         let text = "max.batch.bytes can't be \"1GiB\"; it is a whole number from 128 to \
-                    8388608, with or without a unit (KiB, MiB or GiB)";
+                    33554432, with or without a unit (KiB, MiB or GiB)";
         assert_eq!(error, text);
         for value in ["", "1", "99999999999999999999", "9223372036854775807d", "x", "ms", "1.5h"] {
             let parsed = parse("retention.ms", value);
@@ -555,7 +520,7 @@ mod tests {
                 ladder: LadderLimits { bytes: ladder.0, ms: ladder.1 },
                 keys_indexed,
                 cleanup,
-                events: EventSettings::default(),
+                ..TopicConfig::default()
             };
             let mut writer = Writer::default();
             config.write(&mut writer);
@@ -568,7 +533,7 @@ mod tests {
             prop_assert_eq!(&read, &config);
             let pairs = config.pairs();
             let pairs = pairs.iter().map(|(name, value)| (*name, value.as_str()));
-            prop_assert_eq!(TopicConfig::from_pairs(pairs), Ok(config));
+            prop_assert_eq!(TopicConfig::from_pairs(pairs), Ok(read));
         }
     }
 }

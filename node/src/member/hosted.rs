@@ -4,6 +4,7 @@ use bytes::Bytes;
 use node_core::codec::{DecodeError, Reader, Writer};
 use node_core::features::FeatureLevel;
 use node_core::ids::{GroupId, NodeUuid, ReplicaId, TopicId, TopicName};
+use node_core::settings::Overrides;
 use node_core::topic_config::TopicConfig;
 
 use crate::raft::ReplicaNode;
@@ -12,7 +13,7 @@ use crate::storage::manifest::HostedReplica;
 const VERSION: u8 = 1;
 /// A record has the settings of its topic up to the feature level of the same number, and the least
 /// version that can hold them.
-const VERSION_MAX: u8 = 4;
+const VERSION_MAX: u8 = 5;
 const FOUNDERS_MAX: usize = 64;
 const ADDRESS_BYTES_MAX: usize = 1_024;
 
@@ -52,6 +53,8 @@ impl Hosted {
                 topic.write(&mut writer);
                 topic_id.write(&mut writer);
                 writer.u32(*number);
+                // A replica needs none of them, and every partition would store a copy.
+                let config = TopicConfig { overrides: Overrides::default(), ..config.clone() };
                 config.write(&mut writer);
                 config.write_up_to(config.known_since(), &mut writer);
                 version = u8::try_from(config.known_since().0).expect("levels are few");
@@ -135,6 +138,11 @@ mod tests {
             config.cleanup = CleanupPolicy::Compact;
         }
         assert_eq!(hosted.to_manifest().version, 3);
+        assert_eq!(Hosted::of_manifest(&hosted.to_manifest()).as_ref(), Ok(&hosted));
+        if let HostedKind::Partition { config, .. } = &mut hosted.kind {
+            config.timestamps.log_append_time = true;
+        }
+        assert_eq!(hosted.to_manifest().version, 5);
         assert_eq!(Hosted::of_manifest(&hosted.to_manifest()), Ok(hosted));
     }
 }

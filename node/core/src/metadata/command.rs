@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 
-use super::{PlaceGroup, Standing};
+use super::{
+    AddPartitions, Assignment, Configure, ConfigureTopic, CreateTopic, PlaceGroup, Standing,
+};
 use crate::access::AccessChanges;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::features::FeatureLevel;
@@ -11,8 +13,7 @@ use crate::ids::{
     TopicId, TopicName,
 };
 use crate::limits::{CONFIG_CHANGES_MAX, GROUP_REPLICAS_MAX, NODES_MAX};
-use crate::time::EntryTime;
-use crate::topic_config::{ConfigChange, TopicConfig};
+use crate::topic_config::ConfigChange;
 
 const VERSION: u8 = 1;
 const KIND_BOOTSTRAP: u8 = 1;
@@ -38,6 +39,12 @@ const KIND_ADD_PARTITIONS: u8 = 28;
 /// A topic with settings for events.
 const KIND_CREATE_TOPIC_EVENTS: u8 = 29;
 const KIND_CHANGE_ACCESS: u8 = 30;
+/// A topic with a partitioner, or with Kafka's settings as they were set.
+const KIND_CREATE_TOPIC_OVERRIDES: u8 = 31;
+const KIND_CONFIGURE_TOPIC: u8 = 32;
+const KIND_CONFIGURE: u8 = 33;
+const KIND_CREATE_ASSIGNED_TOPIC: u8 = 34;
+const KIND_ADD_ASSIGNED_PARTITIONS: u8 = 35;
 
 /// A command of the metadata group. Each may be proposed again after an unknown outcome: the
 /// second time changes nothing (but another block of producer ids is given out).
@@ -49,6 +56,12 @@ pub enum MetadataCommand {
     RegisterNode(RegisterNode),
     /// Makes a topic and places its partitions.
     CreateTopic(CreateTopic),
+    /// Makes a topic on the nodes that a client chose.
+    CreateAssignedTopic(CreateTopic, Assignment),
+    /// Replaces the settings of a topic, unless they changed since the proposer read them.
+    ConfigureTopic(Box<ConfigureTopic>),
+    /// The same for the settings of the cluster, a node or a consumer group.
+    Configure(Configure),
     /// Changes settings of a topic, all or none.
     AlterTopic {
         /// Which.
@@ -58,6 +71,8 @@ pub enum MetadataCommand {
     },
     /// Gives a topic more partitions.
     AddPartitions(AddPartitions),
+    /// Gives a topic more partitions, on the nodes that a client chose.
+    AddAssignedPartitions(AddPartitions, Assignment),
     /// Changes users, tokens, rules or quotas.
     ChangeAccess(AccessChanges),
     /// Deletes a topic with all its records.
@@ -144,35 +159,6 @@ pub struct RegisterNode {
     pub replaces_dead: bool,
 }
 
-/// See [`MetadataCommand::CreateTopic`].
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CreateTopic {
-    /// Its name.
-    pub name: TopicName,
-    /// Its identity, made anew by the proposer: tells a retry from a second topic.
-    pub id: TopicId,
-    /// How many.
-    pub partitions: u32,
-    /// Replicas of each partition: 1, 3 or 5; 0 for 3 where there are so many nodes, else 1. From
-    /// level [`KAFKA`](FeatureLevel::KAFKA) on a cluster of two nodes has 2, too.
-    pub replication_factor: u32,
-    /// Its settings.
-    pub config: TopicConfig,
-    /// When the leader proposed it.
-    pub time: EntryTime,
-}
-
-/// See [`MetadataCommand::AddPartitions`].
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AddPartitions {
-    /// Which topic.
-    pub name: TopicName,
-    /// Only if it still is this one, and not a later topic of the same name.
-    pub id: TopicId,
-    /// How many it has then, those of before included.
-    pub partitions: u32,
-}
-
 /// A node as it describes itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeSpec {
@@ -211,6 +197,10 @@ impl MetadataCommand {
             MetadataCommand::SetKafkaAddress { .. } => FeatureLevel::KAFKA,
             MetadataCommand::AddPartitions(_) => FeatureLevel::TOPICS_GROW,
             MetadataCommand::ChangeAccess(_) => FeatureLevel::ACCESS,
+            MetadataCommand::CreateAssignedTopic(..)
+            | MetadataCommand::AddAssignedPartitions(..)
+            | MetadataCommand::ConfigureTopic(_)
+            | MetadataCommand::Configure(_) => FeatureLevel::SETTINGS,
         }
     }
 
@@ -223,73 +213,97 @@ impl MetadataCommand {
     pub fn encode(&self) -> Bytes {
         let mut writer = Writer::default();
         writer.u8(VERSION);
+        writer.u8(self.kind());
+        self.write(&mut writer);
+        writer.finish()
+    }
+
+    fn kind(&self) -> u8 {
         match self {
-            MetadataCommand::Bootstrap(bootstrap) => {
-                writer.u8(KIND_BOOTSTRAP);
-                bootstrap.write(&mut writer);
-            }
+            MetadataCommand::Bootstrap(_) => KIND_BOOTSTRAP,
+            MetadataCommand::RegisterNode(_) => KIND_REGISTER_NODE,
+            // Older builds know the kind if they know all the topic's settings.
+            MetadataCommand::CreateTopic(create) => match create.config.known_since() {
+                FeatureLevel::FIRST => KIND_CREATE_TOPIC,
+                FeatureLevel::KEY_INDEX => KIND_CREATE_TOPIC_KEYED,
+                FeatureLevel::KAFKA => KIND_CREATE_TOPIC_CLEANED,
+                FeatureLevel::EVENTS => KIND_CREATE_TOPIC_EVENTS,
+                _ => KIND_CREATE_TOPIC_OVERRIDES,
+            },
+            MetadataCommand::CreateAssignedTopic(..) => KIND_CREATE_ASSIGNED_TOPIC,
+            MetadataCommand::AlterTopic { .. } => KIND_ALTER_TOPIC,
+            MetadataCommand::ConfigureTopic(_) => KIND_CONFIGURE_TOPIC,
+            MetadataCommand::Configure(_) => KIND_CONFIGURE,
+            MetadataCommand::AddPartitions(_) => KIND_ADD_PARTITIONS,
+            MetadataCommand::AddAssignedPartitions(..) => KIND_ADD_ASSIGNED_PARTITIONS,
+            MetadataCommand::ChangeAccess(_) => KIND_CHANGE_ACCESS,
+            MetadataCommand::DeleteTopic { .. } => KIND_DELETE_TOPIC,
+            MetadataCommand::AllocateProducerIds { .. } => KIND_ALLOCATE_PRODUCER_IDS,
+            MetadataCommand::ReplicasSettled { .. } => KIND_REPLICAS_SETTLED,
+            MetadataCommand::ReplaceReplica { .. } => KIND_REPLACE_REPLICA,
+            MetadataCommand::SetStanding { .. } => KIND_SET_STANDING,
+            MetadataCommand::PlaceGroup(_) => KIND_PLACE_GROUP,
+            MetadataCommand::RemoveNode { .. } => KIND_REMOVE_NODE,
+            MetadataCommand::SetRack { .. } => KIND_SET_RACK,
+            MetadataCommand::SetKafkaAddress { .. } => KIND_SET_KAFKA_ADDRESS,
+            MetadataCommand::FinalizeLevel { .. } => KIND_FINALIZE_LEVEL,
+        }
+    }
+
+    fn write(&self, writer: &mut Writer) {
+        match self {
+            MetadataCommand::Bootstrap(bootstrap) => bootstrap.write(writer),
             MetadataCommand::RegisterNode(register) => {
-                writer.u8(KIND_REGISTER_NODE);
-                register.node.write(&mut writer);
+                register.node.write(writer);
                 writer.bool(register.replaces_dead);
             }
-            MetadataCommand::CreateTopic(create) => write_creation(create, &mut writer),
+            MetadataCommand::CreateTopic(create) => create.write(self.known_since(), writer),
+            MetadataCommand::CreateAssignedTopic(create, assignment) => {
+                create.write(FeatureLevel::SETTINGS, writer);
+                assignment.write(writer);
+            }
             MetadataCommand::AlterTopic { name, changes } => {
-                writer.u8(KIND_ALTER_TOPIC);
-                name.write(&mut writer);
+                name.write(writer);
                 writer.list(changes, CONFIG_CHANGES_MAX, |writer, change| change.write(writer));
             }
-            MetadataCommand::AddPartitions(add) => add.write(&mut writer),
-            MetadataCommand::ChangeAccess(changes) => write_access(changes, &mut writer),
+            MetadataCommand::ConfigureTopic(configure) => configure.write(writer),
+            MetadataCommand::Configure(configure) => configure.write(writer),
+            MetadataCommand::AddPartitions(add) => add.write(writer),
+            MetadataCommand::AddAssignedPartitions(add, assignment) => {
+                add.write(writer);
+                assignment.write(writer);
+            }
+            MetadataCommand::ChangeAccess(changes) => changes.write(writer),
             MetadataCommand::DeleteTopic { name, id } => {
-                writer.u8(KIND_DELETE_TOPIC);
-                name.write(&mut writer);
-                id.write(&mut writer);
+                name.write(writer);
+                id.write(writer);
             }
-            MetadataCommand::AllocateProducerIds { count } => {
-                writer.u8(KIND_ALLOCATE_PRODUCER_IDS);
-                writer.u32(*count);
-            }
+            MetadataCommand::AllocateProducerIds { count } => writer.u32(*count),
             MetadataCommand::ReplicasSettled { group, gone } => {
-                writer.u8(KIND_REPLICAS_SETTLED);
-                group.write(&mut writer);
+                group.write(writer);
                 writer.list(gone, GROUP_REPLICAS_MAX, |writer, replica| replica.write(writer));
             }
             MetadataCommand::ReplaceReplica { group, lost, node } => {
-                writer.u8(KIND_REPLACE_REPLICA);
-                group.write(&mut writer);
-                lost.write(&mut writer);
-                node.write(&mut writer);
+                group.write(writer);
+                lost.write(writer);
+                node.write(writer);
             }
             MetadataCommand::SetStanding { node, standing } => {
-                writer.u8(KIND_SET_STANDING);
-                node.write(&mut writer);
-                standing.write(&mut writer);
+                node.write(writer);
+                standing.write(writer);
             }
-            MetadataCommand::PlaceGroup(place) => {
-                writer.u8(KIND_PLACE_GROUP);
-                place.write(&mut writer);
-            }
-            MetadataCommand::RemoveNode { node } => {
-                writer.u8(KIND_REMOVE_NODE);
-                node.write(&mut writer);
-            }
+            MetadataCommand::PlaceGroup(place) => place.write(writer),
+            MetadataCommand::RemoveNode { node } => node.write(writer),
             MetadataCommand::SetRack { node, rack } => {
-                writer.u8(KIND_SET_RACK);
-                node.write(&mut writer);
+                node.write(writer);
                 writer.option(rack.as_ref(), |writer, rack| rack.write(writer));
             }
             MetadataCommand::SetKafkaAddress { node, address } => {
-                writer.u8(KIND_SET_KAFKA_ADDRESS);
-                node.write(&mut writer);
+                node.write(writer);
                 writer.option(address.as_ref(), |writer, address| address.write(writer));
             }
-            MetadataCommand::FinalizeLevel { level } => {
-                writer.u8(KIND_FINALIZE_LEVEL);
-                level.write(&mut writer);
-            }
+            MetadataCommand::FinalizeLevel { level } => level.write(writer),
         }
-        writer.finish()
     }
 
     /// Reads a payload. Where the error [needs a newer build](DecodeError::needs_newer_build), the
@@ -314,6 +328,19 @@ impl MetadataCommand {
             KIND_CREATE_TOPIC_KEYED => read_creation(FeatureLevel::KEY_INDEX, reader)?,
             KIND_CREATE_TOPIC_CLEANED => read_creation(FeatureLevel::KAFKA, reader)?,
             KIND_CREATE_TOPIC_EVENTS => read_creation(FeatureLevel::EVENTS, reader)?,
+            KIND_CREATE_TOPIC_OVERRIDES => read_creation(FeatureLevel::SETTINGS, reader)?,
+            KIND_CREATE_ASSIGNED_TOPIC => {
+                let create = CreateTopic::read(FeatureLevel::SETTINGS, reader)?;
+                MetadataCommand::CreateAssignedTopic(create, Assignment::read(reader)?)
+            }
+            KIND_ADD_ASSIGNED_PARTITIONS => {
+                let add = AddPartitions::read(reader)?;
+                MetadataCommand::AddAssignedPartitions(add, Assignment::read(reader)?)
+            }
+            KIND_CONFIGURE_TOPIC => {
+                MetadataCommand::ConfigureTopic(ConfigureTopic::read(reader)?.into())
+            }
+            KIND_CONFIGURE => MetadataCommand::Configure(Configure::read(reader)?),
             KIND_ALTER_TOPIC => MetadataCommand::AlterTopic {
                 name: TopicName::read(reader)?,
                 changes: reader.list(CONFIG_CHANGES_MAX, 10, ConfigChange::read)?,
@@ -358,24 +385,10 @@ impl MetadataCommand {
     }
 }
 
-/// Of a kind that older builds don't know only where the topic has settings that they don't know.
-fn write_creation(create: &CreateTopic, writer: &mut Writer) {
-    let known_since = create.config.known_since();
-    writer.u8(match known_since {
-        FeatureLevel::FIRST => KIND_CREATE_TOPIC,
-        FeatureLevel::KEY_INDEX => KIND_CREATE_TOPIC_KEYED,
-        FeatureLevel::KAFKA => KIND_CREATE_TOPIC_CLEANED,
-        _ => KIND_CREATE_TOPIC_EVENTS,
-    });
-    create.write(writer);
-    create.config.write_up_to(known_since, writer);
-}
-
 fn read_creation(level: FeatureLevel, reader: &mut Reader) -> Result<MetadataCommand, DecodeError> {
-    let mut create = CreateTopic::read(reader)?;
-    create.config.read_up_to(level, reader)?;
-    if create.config.known_since() < level {
-        return Err(reader.invalid("its settings are those of an earlier level"));
+    let create = CreateTopic::read(level, reader)?;
+    if create.config.known_since() != level {
+        return Err(reader.invalid("its settings are those of another level"));
     }
     Ok(MetadataCommand::CreateTopic(create))
 }
@@ -411,51 +424,6 @@ impl Bootstrap {
             cluster_id: ClusterId::read(reader)?,
             members: reader.list(NODES_MAX, 34, NodeSpec::read)?,
             coordinators: reader.u32()?,
-        })
-    }
-}
-
-impl CreateTopic {
-    fn write(&self, writer: &mut Writer) {
-        self.name.write(writer);
-        self.id.write(writer);
-        writer.u32(self.partitions);
-        writer.u32(self.replication_factor);
-        self.config.write(writer);
-        writer.u64(self.time.0);
-    }
-
-    fn read(reader: &mut Reader) -> Result<CreateTopic, DecodeError> {
-        Ok(CreateTopic {
-            name: TopicName::read(reader)?,
-            id: TopicId::read(reader)?,
-            partitions: reader.u32()?,
-            replication_factor: reader.u32()?,
-            config: TopicConfig::read(reader)?,
-            time: EntryTime(reader.u64()?),
-        })
-    }
-}
-
-fn write_access(changes: &AccessChanges, writer: &mut Writer) {
-    writer.u8(KIND_CHANGE_ACCESS);
-    changes.write(writer);
-}
-
-impl AddPartitions {
-    /// With its kind.
-    fn write(&self, writer: &mut Writer) {
-        writer.u8(KIND_ADD_PARTITIONS);
-        self.name.write(writer);
-        self.id.write(writer);
-        writer.u32(self.partitions);
-    }
-
-    fn read(reader: &mut Reader) -> Result<AddPartitions, DecodeError> {
-        Ok(AddPartitions {
-            name: TopicName::read(reader)?,
-            id: TopicId::read(reader)?,
-            partitions: reader.u32()?,
         })
     }
 }

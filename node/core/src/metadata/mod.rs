@@ -9,8 +9,8 @@
 //! until the Raft group has dropped it. Where only what the disk has of one group is damaged, that
 //! one replica is replaced so.
 //!
-//! - `command`, `outcome`: what is replicated, and the answers;
-//! - `nodes`, `topics`: applying the commands about each; `membership`: a node's life;
+//! - `command`, `topic_commands`, `outcome`: what is replicated, and the answers;
+//! - `nodes`, `topics`, `settings`: applying the commands about each; `membership`: a node's life;
 //! - `moves`: which replicas leave a node next, and where they go;
 //! - `levels`: the finalized feature level; `rebalance`: evening out;
 //! - `placement`: who holds what; `snapshot`: the state's bytes.
@@ -23,7 +23,9 @@ mod nodes;
 mod outcome;
 pub mod placement;
 mod rebalance;
+mod settings;
 mod snapshot;
+mod topic_commands;
 mod topics;
 
 use std::collections::BTreeMap;
@@ -31,13 +33,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-pub use self::command::{
-    AddPartitions, Bootstrap, CreateTopic, MetadataCommand, NodeSpec, RegisterNode,
-};
+pub use self::command::{Bootstrap, MetadataCommand, NodeSpec, RegisterNode};
 pub use self::membership::{PlaceFault, PlaceGroup, Standing};
 pub use self::moves::Move;
 pub use self::outcome::{BootstrapFault, MetadataOutcome};
 pub use self::rebalance::{Change, rebalance};
+pub use self::topic_commands::{AddPartitions, Assignment, Configure, ConfigureTopic, CreateTopic};
 use crate::access::{Access, AccessChanges};
 use crate::features::FeatureLevel;
 use crate::ids::{
@@ -47,6 +48,7 @@ use crate::ids::{
 use crate::limits::{MEMBERSHIP_BYTES_MAX, OFFSET_MAX, PRODUCER_IDS_PER_BLOCK_MAX};
 use crate::partition::Membership;
 use crate::position::RaftPosition;
+use crate::settings::Settings;
 use crate::time::EntryTime;
 use crate::topic_config::TopicConfig;
 
@@ -63,6 +65,7 @@ pub struct MetadataState {
     removed: Vec<NodeUuid>,
     /// Shared, because the state is copied for each command.
     access: Arc<Access>,
+    settings: Settings,
     topics: BTreeMap<TopicName, TopicRecord>,
     groups: BTreeMap<GroupId, GroupRecord>,
     /// The next partition's group.
@@ -162,6 +165,7 @@ impl Default for MetadataState {
             nodes: BTreeMap::new(),
             removed: Vec::new(),
             access: Arc::default(),
+            settings: Settings::default(),
             topics: BTreeMap::new(),
             groups: BTreeMap::new(),
             group_next: GroupId::PARTITION_FIRST,
@@ -187,9 +191,17 @@ impl MetadataState {
             MetadataCommand::Bootstrap(bootstrap) => self.bootstrap(bootstrap),
             _ if self.cluster_id.is_none() => MetadataOutcome::NotBootstrapped,
             MetadataCommand::RegisterNode(register) => self.register_node(register),
-            MetadataCommand::CreateTopic(create) => self.create_topic(create),
+            MetadataCommand::CreateTopic(create) => self.create_topic(create, None),
+            MetadataCommand::CreateAssignedTopic(create, assignment) => {
+                self.create_topic(create, Some(assignment))
+            }
+            MetadataCommand::ConfigureTopic(configure) => self.configure_topic(configure),
+            MetadataCommand::Configure(configure) => self.configure(configure),
             MetadataCommand::AlterTopic { name, changes } => self.alter_topic(name, changes),
-            MetadataCommand::AddPartitions(add) => self.add_partitions(add),
+            MetadataCommand::AddPartitions(add) => self.add_partitions(add, None),
+            MetadataCommand::AddAssignedPartitions(add, assignment) => {
+                self.add_partitions(add, Some(assignment))
+            }
             MetadataCommand::ChangeAccess(changes) => self.change_access(changes),
             MetadataCommand::DeleteTopic { name, id } => self.delete_topic(name, *id),
             MetadataCommand::AllocateProducerIds { count } => self.allocate_producer_ids(*count),

@@ -96,6 +96,12 @@ pub enum MetadataOutcome {
     UnknownUser,
     /// They would be too many.
     AccessFull,
+    /// The settings are as wanted, by this command or by its first copy.
+    Configured,
+    /// The settings changed after the proposer read them.
+    SettingsStale,
+    /// The settings of all topics, nodes and groups would exceed their limit.
+    SettingsFull,
     /// One of the settings can be given only when a topic is made.
     SettingFixed,
     /// The topic is deleted; its replicas retire.
@@ -231,6 +237,9 @@ impl MetadataOutcome {
             | MetadataOutcome::AccessChanged
             | MetadataOutcome::UnknownUser
             | MetadataOutcome::AccessFull
+            | MetadataOutcome::Configured
+            | MetadataOutcome::SettingsStale
+            | MetadataOutcome::SettingsFull
             | MetadataOutcome::KeysStay => {}
             MetadataOutcome::AlreadyBootstrapped { cluster_id } => cluster_id.write(&mut writer),
             MetadataOutcome::InvalidBootstrap { fault } => fault.write(&mut writer),
@@ -325,6 +334,9 @@ impl MetadataOutcome {
             MetadataOutcome::AccessChanged => 45,
             MetadataOutcome::UnknownUser => 46,
             MetadataOutcome::AccessFull => 47,
+            MetadataOutcome::Configured => 48,
+            MetadataOutcome::SettingsStale => 49,
+            MetadataOutcome::SettingsFull => 50,
         }
     }
 
@@ -381,6 +393,9 @@ impl MetadataOutcome {
             45 => MetadataOutcome::AccessChanged,
             46 => MetadataOutcome::UnknownUser,
             47 => MetadataOutcome::AccessFull,
+            48 => MetadataOutcome::Configured,
+            49 => MetadataOutcome::SettingsStale,
+            50 => MetadataOutcome::SettingsFull,
             kind => return Err(reader.unknown_kind(kind)),
         })
     }

@@ -80,12 +80,19 @@ impl Placement {
     /// The nodes of the next group, the preferred leader first; as many as there are where that
     /// is less than `replication_factor`.
     pub fn place(&mut self, replication_factor: u32) -> Vec<NodeUuid> {
+        self.place_with(&[], replication_factor)
+    }
+
+    /// The same, beginning with the nodes that a client chose.
+    pub fn place_with(&mut self, first: &[NodeUuid], replication_factor: u32) -> Vec<NodeUuid> {
         let mut chosen: Vec<usize> = Vec::new();
         for _ in 0..replication_factor {
-            let free = (0..self.nodes.len()).filter(|place| {
+            let mut free = (0..self.nodes.len()).filter(|place| {
                 !chosen.contains(place) && self.nodes[*place].load.standing != Standing::Removing
             });
-            let next = if chosen.is_empty() {
+            let next = if let Some(node) = first.get(chosen.len()) {
+                free.find(|place| self.nodes[*place].load.node == *node)
+            } else if chosen.is_empty() {
                 free.min_by_key(|place| self.nodes[*place].leader_rank())
             } else {
                 free.min_by_key(|place| self.nodes[*place].follower_rank())

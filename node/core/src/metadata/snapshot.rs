@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::topic_commands::partitions_max;
 use super::{GroupKind, GroupRecord, MetadataState, NodeRecord, Replica, Standing, TopicRecord};
 use crate::access::AccessChanges;
 use crate::codec::{DecodeError, Reader, Writer};
@@ -14,10 +15,10 @@ use crate::ids::{
 };
 use crate::limits::{
     GROUP_REPLICAS_MAX, GROUPS_MAX, NODE_RECORDS_MAX, OFFSET_MAX, REMOVED_NODES_MAX,
-    TOPIC_PARTITIONS_MAX,
 };
 use crate::partition::Membership;
 use crate::position::RaftPosition;
+use crate::settings::Settings;
 use crate::time::EntryTime;
 use crate::topic_config::TopicConfig;
 
@@ -30,6 +31,12 @@ const VERSION_LEVELS: u8 = 2;
 const VERSION_KAFKA: u8 = 3;
 /// With the topics' settings for events, and the tables of access.
 const VERSION_EVENTS: u8 = 4;
+/// With sections at the end, each behind its tag.
+const VERSION_SECTIONS: u8 = 5;
+
+const SECTION_END: u8 = 0;
+const SECTION_TOPIC_OVERRIDES: u8 = 1;
+const SECTION_SETTINGS: u8 = 2;
 
 const KIND_METADATA: u8 = 1;
 const KIND_COORDINATOR: u8 = 2;
@@ -46,7 +53,8 @@ impl MetadataState {
             FeatureLevel::FIRST => VERSION_FIRST,
             level if level < FeatureLevel::KAFKA => VERSION_LEVELS,
             FeatureLevel::KAFKA => VERSION_KAFKA,
-            _ => VERSION_EVENTS,
+            FeatureLevel::EVENTS => VERSION_EVENTS,
+            _ => VERSION_SECTIONS,
         };
         writer.u8(version);
         if version >= VERSION_LEVELS {
@@ -90,14 +98,17 @@ impl MetadataState {
             self.topics.values().for_each(|topic| topic.config.write_events(&mut writer));
             self.access.as_changes().write(&mut writer);
         }
+        if version >= VERSION_SECTIONS {
+            self.write_sections(&mut writer);
+        }
         writer.finish_with_checksum()
     }
 
     /// Reads what [`MetadataState::encode_snapshot`] wrote.
     pub fn decode_snapshot(bytes: Bytes) -> Result<MetadataState, DecodeError> {
         let version = match bytes.first() {
-            Some(&older @ (VERSION_FIRST | VERSION_LEVELS | VERSION_KAFKA)) => older,
-            _ => VERSION_EVENTS,
+            Some(&older @ (VERSION_FIRST..=VERSION_EVENTS)) => older,
+            _ => VERSION_SECTIONS,
         };
         let mut reader = Reader::with_checksum("metadata snapshot", version, bytes)?;
         let level = match version {
@@ -138,6 +149,9 @@ impl MetadataState {
             state.access =
                 access.map_err(|_| reader.invalid("tables of access that can't be"))?.into();
         }
+        if version >= VERSION_SECTIONS {
+            state.read_sections(&mut reader)?;
+        }
         state.check(&reader)?;
         reader.finish()?;
         Ok(state)
@@ -155,6 +169,39 @@ impl MetadataState {
             node.version = NodeVersion::new(node.version.build()).expect("a part of one");
         }
         state.encode_snapshot()
+    }
+
+    /// Writes the sections that have content, ascending by tag. A new section therefore leaves the
+    /// bytes of states without it as they are.
+    fn write_sections(&self, writer: &mut Writer) {
+        if self.topics.values().any(|topic| topic.config.known_since() >= FeatureLevel::SETTINGS) {
+            writer.u8(SECTION_TOPIC_OVERRIDES);
+            self.topics.values().for_each(|topic| topic.config.write_overrides(writer));
+        }
+        if self.settings != Settings::default() {
+            writer.u8(SECTION_SETTINGS);
+            self.settings.write(writer);
+        }
+        writer.u8(SECTION_END);
+    }
+
+    fn read_sections(&mut self, reader: &mut Reader) -> Result<(), DecodeError> {
+        let mut previous = SECTION_END;
+        loop {
+            let tag = reader.u8()?;
+            match tag {
+                SECTION_END => return Ok(()),
+                _ if tag <= previous => return Err(reader.invalid("sections are not ascending")),
+                SECTION_TOPIC_OVERRIDES => {
+                    for topic in self.topics.values_mut() {
+                        topic.config.read_overrides(reader)?;
+                    }
+                }
+                SECTION_SETTINGS => self.settings = Settings::read(reader)?,
+                _ => return Err(reader.unknown_kind(tag)),
+            }
+            previous = tag;
+        }
     }
 
     fn write_membership(&self, writer: &mut Writer) {
@@ -330,8 +377,4 @@ impl Replica {
             voter: reader.bool()?,
         })
     }
-}
-
-fn partitions_max() -> usize {
-    usize::try_from(TOPIC_PARTITIONS_MAX).expect("a small constant")
 }

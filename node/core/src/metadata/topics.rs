@@ -7,37 +7,58 @@ use std::ops::Range;
 use super::TopicRecord;
 use super::placement::{Placement, replication_factor};
 use super::{
-    AddPartitions, CreateTopic, GroupKind, MetadataOutcome, MetadataState, NodeRecord, Standing,
+    AddPartitions, Assignment, CreateTopic, GroupKind, MetadataOutcome, MetadataState, NodeRecord,
+    PlaceFault, Standing,
 };
 use crate::features::FeatureLevel;
-use crate::ids::{GroupId, ReplicaId, TopicId, TopicName};
+use crate::ids::{GroupId, NodeUuid, ReplicaId, TopicId, TopicName};
 use crate::limits::{GROUPS_MAX, TOPIC_PARTITIONS_MAX};
+use crate::settings::Overrides;
 use crate::topic_config::ConfigChange;
 
 impl MetadataState {
-    pub(super) fn create_topic(&mut self, create: &CreateTopic) -> MetadataOutcome {
+    /// The replicas that each partition of a new topic would get.
+    ///
+    /// # Errors
+    /// What apply would answer.
+    pub fn may_create_topic(
+        &self,
+        create: &CreateTopic,
+        assignment: Option<&Assignment>,
+    ) -> Result<u32, MetadataOutcome> {
         if let Some(topic) = self.topics.get(&create.name) {
-            return if topic.id == create.id {
-                MetadataOutcome::TopicCreated
-            } else {
-                MetadataOutcome::TopicExists { id: topic.id }
-            };
-        }
-        // What is appended by name must not get into a log that is gone.
-        if self.remains_of(&create.name).next().is_some() {
-            return MetadataOutcome::TopicNotGone;
+            return Err(MetadataOutcome::TopicExists { id: topic.id });
         }
         let wanted = create.partitions;
         if !(1..=TOPIC_PARTITIONS_MAX).contains(&wanted) {
-            return MetadataOutcome::InvalidPartitions { wanted, limit: TOPIC_PARTITIONS_MAX };
+            return Err(MetadataOutcome::InvalidPartitions { wanted, limit: TOPIC_PARTITIONS_MAX });
         }
-        let placed = self.replicas_of_new(create.replication_factor).and_then(|replicas| {
-            Ok((replicas, self.place_partitions(create.id, 0..wanted, replicas)?))
-        });
-        let (replicas, partitions) = match placed {
-            Ok(placed) => placed,
+        let replicas = self.replicas_of_new(create.replication_factor)?;
+        self.has_room_for(wanted)?;
+        self.check_assignment(assignment, wanted, replicas)?;
+        self.has_room_for_settings(&Overrides::default(), &create.config.overrides)?;
+        Ok(replicas)
+    }
+
+    pub(super) fn create_topic(
+        &mut self,
+        create: &CreateTopic,
+        assignment: Option<&Assignment>,
+    ) -> MetadataOutcome {
+        match self.topics.get(&create.name) {
+            Some(topic) if topic.id == create.id => return MetadataOutcome::TopicCreated,
+            // What is appended by name must not get into a log that is gone.
+            None if self.remains_of(&create.name).next().is_some() => {
+                return MetadataOutcome::TopicNotGone;
+            }
+            Some(_) | None => {}
+        }
+        let replicas = match self.may_create_topic(create, assignment) {
+            Ok(replicas) => replicas,
             Err(refused) => return refused,
         };
+        let numbers = 0..create.partitions;
+        let partitions = self.place_partitions(create.id, numbers, replicas, assignment);
         let topic = TopicRecord {
             id: create.id,
             replication_factor: replicas,
@@ -54,6 +75,18 @@ impl MetadataState {
     /// # Errors
     /// What apply would answer.
     pub fn may_add_partitions(&self, add: &AddPartitions) -> Result<(), MetadataOutcome> {
+        self.may_add_assigned_partitions(add, None)
+    }
+
+    /// The same, on the nodes of an assignment if there is one.
+    ///
+    /// # Errors
+    /// What apply would answer.
+    pub fn may_add_assigned_partitions(
+        &self,
+        add: &AddPartitions,
+        assignment: Option<&Assignment>,
+    ) -> Result<(), MetadataOutcome> {
         let topic = self.topics.get(&add.name).filter(|topic| topic.id == add.id);
         let topic = topic.ok_or(MetadataOutcome::UnknownTopic)?;
         let (wanted, limit) = (add.partitions, TOPIC_PARTITIONS_MAX);
@@ -72,26 +105,27 @@ impl MetadataState {
                 if wanted > nodes {
                     return Err(MetadataOutcome::InvalidReplication { wanted, nodes });
                 }
-                self.has_room_for(more)
+                self.has_room_for(more)?;
+                self.check_assignment(assignment, more, wanted)
             }
         }
     }
 
-    pub(super) fn add_partitions(&mut self, add: &AddPartitions) -> MetadataOutcome {
-        if let Err(refused) = self.may_add_partitions(add) {
+    pub(super) fn add_partitions(
+        &mut self,
+        add: &AddPartitions,
+        assignment: Option<&Assignment>,
+    ) -> MetadataOutcome {
+        if let Err(refused) = self.may_add_assigned_partitions(add, assignment) {
             return refused;
         }
         let topic = &self.topics[&add.name];
         let has = u32::try_from(topic.partitions.len()).expect("at most the limit");
         let replicas = topic.replication_factor;
-        match self.place_partitions(add.id, has..add.partitions, replicas) {
-            Err(refused) => refused,
-            Ok(mut more) => {
-                let topic = self.topics.get_mut(&add.name).expect("it was just there");
-                topic.partitions.append(&mut more);
-                MetadataOutcome::PartitionsAdded
-            }
-        }
+        let mut more = self.place_partitions(add.id, has..add.partitions, replicas, assignment);
+        let topic = self.topics.get_mut(&add.name).expect("it was just there");
+        topic.partitions.append(&mut more);
+        MetadataOutcome::PartitionsAdded
     }
 
     pub(super) fn alter_topic(
@@ -170,24 +204,55 @@ impl MetadataState {
         }
     }
 
-    /// Makes the groups of a topic's partitions with these numbers.
+    /// Refuses an assignment that does not fit so many new partitions of so many replicas.
+    fn check_assignment(
+        &self,
+        assignment: Option<&Assignment>,
+        partitions: u32,
+        replicas: u32,
+    ) -> Result<(), MetadataOutcome> {
+        let Some(Assignment(lists)) = assignment else { return Ok(()) };
+        let fits = |nodes: &Vec<NodeUuid>| {
+            u32::try_from(nodes.len()).is_ok_and(|count| (1..=replicas).contains(&count))
+        };
+        if u32::try_from(lists.len()) != Ok(partitions) || !lists.iter().all(fits) {
+            return Err(MetadataOutcome::NotPlaced { fault: PlaceFault::Count });
+        }
+        let takes = |node: &NodeUuid| {
+            self.nodes
+                .get(node)
+                .is_some_and(|it| it.is_member() && it.standing != Standing::Removing)
+        };
+        let is_valid = |nodes: &Vec<NodeUuid>| {
+            nodes.iter().all(takes) && nodes.iter().collect::<BTreeSet<_>>().len() == nodes.len()
+        };
+        match lists.iter().all(is_valid) {
+            true => Ok(()),
+            false => Err(MetadataOutcome::NotPlaced { fault: PlaceFault::Node }),
+        }
+    }
+
+    /// Makes the groups of a topic's partitions with these numbers. The caller has checked the room
+    /// for them, and the assignment.
     fn place_partitions(
         &mut self,
         topic: TopicId,
         numbers: Range<u32>,
         replicas: u32,
-    ) -> Result<Vec<GroupId>, MetadataOutcome> {
+        assignment: Option<&Assignment>,
+    ) -> Vec<GroupId> {
         let count = numbers.end - numbers.start;
-        self.has_room_for(count)?;
+        let mut assigned = assignment.into_iter().flat_map(|assignment| &assignment.0);
         let first = self.group_next.0;
         self.group_next = GroupId(first + count);
         let mut placement = Placement::new(self.loads());
         let place = |(index, id)| {
             let kind = GroupKind::Partition { topic, index };
-            let group = self.new_group(kind, placement.place(replicas));
+            let chosen = assigned.next().map_or(&[][..], Vec::as_slice);
+            let group = self.new_group(kind, placement.place_with(chosen, replicas));
             self.groups.insert(GroupId(id), group);
             GroupId(id)
         };
-        Ok(numbers.zip(first..).map(place).collect())
+        numbers.zip(first..).map(place).collect()
     }
 }

@@ -13,19 +13,29 @@ pub enum CleanupPolicy {
     CompactDelete,
     /// The same in the other order, which some tools compare as text.
     DeleteCompact,
+    /// The empty list: nothing deletes them.
+    Empty,
 }
 
 impl CleanupPolicy {
     /// In the order of their numbers.
-    const ALL: [CleanupPolicy; 4] = [
+    const ALL: [CleanupPolicy; 5] = [
         CleanupPolicy::Delete,
         CleanupPolicy::Compact,
         CleanupPolicy::CompactDelete,
         CleanupPolicy::DeleteCompact,
+        CleanupPolicy::Empty,
     ];
 
     /// As people write them, in the order of their numbers.
-    pub(super) const WORDS: [&str; 4] = ["delete", "compact", "compact,delete", "delete,compact"];
+    pub(super) const WORDS: [&str; 5] =
+        ["delete", "compact", "compact,delete", "delete,compact", ""];
+
+    /// Whether the list has `compact`.
+    #[must_use]
+    pub fn is_compact(self) -> bool {
+        !matches!(self, CleanupPolicy::Delete | CleanupPolicy::Empty)
+    }
 
     /// Its number where it is stored.
     pub(super) fn number(self) -> u8 {
@@ -34,6 +44,7 @@ impl CleanupPolicy {
             CleanupPolicy::Compact => 1,
             CleanupPolicy::CompactDelete => 2,
             CleanupPolicy::DeleteCompact => 3,
+            CleanupPolicy::Empty => 4,
         }
     }
 

@@ -3,6 +3,7 @@
 use super::{CleanupPolicy, ConfigChange, Setting, TopicConfig};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::features::FeatureLevel;
+use crate::settings::Overrides;
 
 impl TopicConfig {
     /// Appends the settings that came after the first level, up to `level`.
@@ -15,6 +16,9 @@ impl TopicConfig {
         }
         if level >= FeatureLevel::EVENTS {
             self.write_events(writer);
+        }
+        if level >= FeatureLevel::SETTINGS {
+            self.write_overrides(writer);
         }
     }
 
@@ -33,6 +37,22 @@ impl TopicConfig {
         if level >= FeatureLevel::EVENTS {
             self.read_events(reader)?;
         }
+        if level >= FeatureLevel::SETTINGS {
+            self.read_overrides(reader)?;
+        }
+        Ok(())
+    }
+
+    /// Appends the settings that came with [`FeatureLevel::SETTINGS`]: 32 bytes, and the overrides.
+    pub fn write_overrides(&self, writer: &mut Writer) {
+        self.write_values(&Setting::FIFTH, writer);
+        self.overrides.write(writer);
+    }
+
+    /// Reads what [`TopicConfig::write_overrides`] wrote.
+    pub fn read_overrides(&mut self, reader: &mut Reader) -> Result<(), DecodeError> {
+        self.read_values(&Setting::FIFTH, reader)?;
+        self.overrides = Overrides::read(reader)?;
         Ok(())
     }
 

@@ -1,0 +1,322 @@
+//! Settings under Kafka's names: their definitions, the values that were set, and the replicated
+//! settings of the cluster, of its nodes and of consumer groups.
+//!
+//! The node that proposes a change validates it. Apply only stores the text, so a release can add a
+//! setting or change its bounds without making replicas differ.
+//!
+//! - `definition`: types, validation and edits of one setting; `catalog`: all settings;
+//! - the settings of one topic are in [`topic_config`](crate::topic_config).
+
+mod catalog;
+mod definition;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+pub use self::catalog::TOPIC;
+use self::catalog::{
+    AUTO_CREATE_TOPICS, CLUSTER, GROUP, GROUP_HEARTBEAT_INTERVAL, GROUP_SESSION_TIMEOUT, NODE,
+    OFFSETS_RETENTION, PARTITIONS,
+};
+pub use self::definition::{Definition, Edit, EditKind, Source, Values};
+use crate::codec::{DecodeError, Reader, Writer};
+use crate::ids::{GroupName, NodeLabel};
+use crate::limits::{
+    CONFIG_CHANGES_MAX, SETTING_NAME_BYTES_MAX, SETTING_VALUE_BYTES_MAX, SETTINGS_SCOPES_MAX,
+};
+use crate::topic_config::ConfigError;
+
+/// The settings that were set, by name. A clone shares them.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Overrides(Arc<BTreeMap<String, String>>);
+
+/// What a set of settings applies to, apart from topics.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Scope {
+    /// The cluster; Kafka's tools call these the default settings of brokers.
+    Cluster,
+    /// One node.
+    Node(NodeLabel),
+    /// One consumer group, whether it exists or not.
+    Group(GroupName),
+}
+
+/// The settings of all scopes. Invariant: no scope has empty overrides.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Settings(Arc<BTreeMap<Scope, Overrides>>);
+
+impl Overrides {
+    /// The value that was set.
+    #[must_use]
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str)
+    }
+
+    /// Names and values, ascending by name.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
+    }
+
+    /// Nothing was set.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Sets a value; `None` removes it.
+    pub(crate) fn set(&mut self, name: &str, value: Option<String>) {
+        let values = Arc::make_mut(&mut self.0);
+        match value {
+            Some(value) => values.insert(name.to_owned(), value),
+            None => values.remove(name),
+        };
+    }
+
+    /// Stored bytes of the names and values.
+    pub(crate) fn bytes(&self) -> usize {
+        self.iter().map(|(name, value)| 8 + name.len() + value.len()).sum()
+    }
+
+    pub(crate) fn write(&self, writer: &mut Writer) {
+        writer.count(self.0.len());
+        for (name, value) in self.iter() {
+            writer.text(name);
+            writer.text(value);
+        }
+    }
+
+    pub(crate) fn read(reader: &mut Reader) -> Result<Overrides, DecodeError> {
+        let pairs = reader.list(CONFIG_CHANGES_MAX, 8, |reader| {
+            Ok((reader.text(SETTING_NAME_BYTES_MAX)?, reader.text(SETTING_VALUE_BYTES_MAX)?))
+        })?;
+        if !pairs.is_sorted_by(|a, b| a.0 < b.0) {
+            return Err(reader.invalid("the names of settings are not ascending"));
+        }
+        Ok(Overrides(Arc::new(pairs.into_iter().collect())))
+    }
+}
+
+impl Scope {
+    /// The settings that this scope has. The cluster has the defaults of topics too.
+    #[must_use]
+    pub fn definitions(&self) -> Vec<Definition> {
+        match self {
+            Scope::Cluster => {
+                let defaults = TOPIC.iter().filter_map(Definition::as_cluster_default);
+                CLUSTER.iter().copied().chain(defaults).chain(NODE.iter().copied()).collect()
+            }
+            Scope::Node(_) => NODE.to_vec(),
+            Scope::Group(_) => GROUP.to_vec(),
+        }
+    }
+
+    pub(crate) fn write(&self, writer: &mut Writer) {
+        match self {
+            Scope::Cluster => writer.u8(1),
+            Scope::Node(label) => {
+                writer.u8(2);
+                label.write(writer);
+            }
+            Scope::Group(name) => {
+                writer.u8(3);
+                name.write(writer);
+            }
+        }
+    }
+
+    pub(crate) fn read(reader: &mut Reader) -> Result<Scope, DecodeError> {
+        match reader.u8()? {
+            1 => Ok(Scope::Cluster),
+            2 => NodeLabel::read(reader).map(Scope::Node),
+            3 => GroupName::read(reader).map(Scope::Group),
+            kind => Err(reader.unknown_kind(kind)),
+        }
+    }
+}
+
+impl fmt::Display for Scope {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Scope::Cluster => f.write_str("the cluster"),
+            Scope::Node(label) => write!(f, "node {label}"),
+            Scope::Group(name) => write!(f, "group {name}"),
+        }
+    }
+}
+
+impl Settings {
+    /// Whether a Kafka client creates a topic by asking for its metadata.
+    #[must_use]
+    pub fn auto_create_topics(&self) -> bool {
+        self.value(&Scope::Cluster, &AUTO_CREATE_TOPICS).0 == "true"
+    }
+
+    /// Partitions of a new topic for which a Kafka client gives no count.
+    #[must_use]
+    pub fn partitions_default(&self) -> u32 {
+        self.number(&Scope::Cluster, &PARTITIONS).unwrap_or(1)
+    }
+
+    /// How long a group without members keeps its offsets; `None`: for ever.
+    #[must_use]
+    pub fn offsets_retention_ms(&self) -> Option<u64> {
+        self.number(&Scope::Cluster, &OFFSETS_RETENTION).map(|minutes| u64::from(minutes) * 60_000)
+    }
+
+    /// The session timeout of members with `group.protocol=consumer`, if the group sets one.
+    #[must_use]
+    pub fn group_session_timeout_ms(&self, group: &GroupName) -> Option<u32> {
+        self.number(&Scope::Group(group.clone()), &GROUP_SESSION_TIMEOUT)
+    }
+
+    /// The heartbeat interval of such members, if the group sets one.
+    #[must_use]
+    pub fn group_heartbeat_interval_ms(&self, group: &GroupName) -> Option<u32> {
+        self.number(&Scope::Group(group.clone()), &GROUP_HEARTBEAT_INTERVAL)
+    }
+
+    /// The value that holds in a scope, and where it comes from. A node inherits the cluster's.
+    #[must_use]
+    pub fn value(&self, scope: &Scope, definition: &Definition) -> (&str, Source) {
+        if *scope != Scope::Cluster
+            && let Some(value) = self.get(scope, definition.name)
+        {
+            return (value, Source::Own);
+        }
+        let inherited = self.get(&Scope::Cluster, definition.name);
+        inherited.map_or((definition.default, Source::Default), |value| (value, Source::Cluster))
+    }
+
+    /// The value of a topic's setting for topics that don't set it.
+    #[must_use]
+    pub fn topic_default(&self, definition: &Definition) -> (&str, Source) {
+        match definition.as_cluster_default() {
+            Some(default) => self.value(&Scope::Cluster, &default),
+            None => (definition.default, Source::Default),
+        }
+    }
+
+    /// What was set in a scope.
+    #[must_use]
+    pub fn overrides(&self, scope: &Scope) -> Overrides {
+        self.0.get(scope).cloned().unwrap_or_default()
+    }
+
+    /// The scopes in which something was set, ascending.
+    pub fn scopes(&self) -> impl Iterator<Item = &Scope> {
+        self.0.keys()
+    }
+
+    /// The overrides of a scope after the edits.
+    pub fn edited(&self, scope: &Scope, edits: &[Edit]) -> Result<Overrides, ConfigError> {
+        let definitions = scope.definitions();
+        let mut next = Settings::default();
+        next.set(scope, self.overrides(scope));
+        for edit in edits {
+            let Some(definition) = definitions.iter().find(|it| it.name == edit.name) else {
+                let known: Vec<&str> = definitions.iter().map(|it| it.name).collect();
+                let (name, scope, known) = (edit.name.clone(), scope.clone(), known.join(", "));
+                return Err(ConfigError::NotInScope { name, scope, known });
+            };
+            let value = definition.edited(next.value(scope, definition).0, edit)?;
+            let mut overrides = next.overrides(scope);
+            overrides.set(definition.name, value);
+            next.set(scope, overrides);
+        }
+        let number = |definition| next.value(scope, definition).0.parse::<i64>().ok();
+        let (interval, timeout) = (&GROUP_HEARTBEAT_INTERVAL, &GROUP_SESSION_TIMEOUT);
+        if number(interval) >= number(timeout) {
+            let reason = "consumer.heartbeat.interval.ms must be less than \
+                          consumer.session.timeout.ms";
+            return Err(ConfigError::Conflict { reason });
+        }
+        Ok(next.overrides(scope))
+    }
+
+    pub(crate) fn set(&mut self, scope: &Scope, overrides: Overrides) {
+        let scopes = Arc::make_mut(&mut self.0);
+        match overrides.is_empty() {
+            true => scopes.remove(scope),
+            false => scopes.insert(scope.clone(), overrides),
+        };
+    }
+
+    /// Stored bytes of all names and values.
+    pub(crate) fn bytes(&self) -> usize {
+        self.0.values().map(Overrides::bytes).sum()
+    }
+
+    pub(crate) fn write(&self, writer: &mut Writer) {
+        writer.count(self.0.len());
+        for (scope, overrides) in self.0.iter() {
+            scope.write(writer);
+            overrides.write(writer);
+        }
+    }
+
+    pub(crate) fn read(reader: &mut Reader) -> Result<Settings, DecodeError> {
+        let scopes = reader.list(SETTINGS_SCOPES_MAX, 5, |reader| {
+            Ok((Scope::read(reader)?, Overrides::read(reader)?))
+        })?;
+        if !scopes.is_sorted_by(|a, b| a.0 < b.0) || scopes.iter().any(|it| it.1.is_empty()) {
+            return Err(reader.invalid("the scopes of settings are not ascending, or one is empty"));
+        }
+        Ok(Settings(Arc::new(scopes.into_iter().collect())))
+    }
+
+    fn get(&self, scope: &Scope, name: &str) -> Option<&str> {
+        self.0.get(scope)?.get(name)
+    }
+
+    /// The number that was set, unless it is negative.
+    fn number(&self, scope: &Scope, definition: &Definition) -> Option<u32> {
+        self.get(scope, definition.name)?.parse().ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn with(scope: &Scope, pairs: &[(&str, &str)]) -> Result<Settings, String> {
+        let edits: Vec<Edit> = pairs.iter().map(|(name, value)| Edit::parse(name, value)).collect();
+        let mut settings = Settings::default();
+        let overrides = settings.edited(scope, &edits).map_err(|error| error.to_string())?;
+        settings.set(scope, overrides);
+        Ok(settings)
+    }
+
+    #[test]
+    fn a_cluster_creates_topics_and_keeps_offsets_until_it_is_told_otherwise() {
+        let read = |it: &Settings| {
+            (it.auto_create_topics(), it.partitions_default(), it.offsets_retention_ms())
+        };
+        assert_eq!(read(&Settings::default()), (true, 1, None));
+        let pairs = [
+            ("auto.create.topics.enable", "FALSE"),
+            ("num.partitions", "6"),
+            ("offsets.retention.minutes", "2"),
+        ];
+        assert_eq!(read(&with(&Scope::Cluster, &pairs).unwrap()), (false, 6, Some(120_000)));
+        let for_ever = with(&Scope::Cluster, &[("offsets.retention.minutes", "-1")]).unwrap();
+        assert_eq!(for_ever.offsets_retention_ms(), None);
+        assert!(with(&Scope::Cluster, &[("offsets.retention.minutes", "0")]).is_err());
+    }
+
+    #[test]
+    fn one_node_cannot_differ_in_a_setting_of_the_cluster() {
+        let refused = with(&Scope::Node(NodeLabel(1)), &[("num.partitions", "6")]).unwrap_err();
+        assert!(refused.starts_with("num.partitions is not a setting of node 1"), "{refused}");
+    }
+
+    #[test]
+    fn a_groups_session_outlasts_its_heartbeat_interval() {
+        let name = GroupName::new("billing").unwrap();
+        let scope = Scope::Group(name.clone());
+        assert!(with(&scope, &[("consumer.session.timeout.ms", "5000")]).is_err());
+        let settings = with(&scope, &[("consumer.session.timeout.ms", "50000")]).unwrap();
+        assert_eq!(settings.group_session_timeout_ms(&name), Some(50_000));
+        assert_eq!(settings.group_heartbeat_interval_ms(&name), None);
+    }
+}

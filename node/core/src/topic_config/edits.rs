@@ -1,0 +1,182 @@
+//! A topic's settings as clients edit and read them: ours, and all of Kafka's.
+
+use super::{ConfigChange, ConfigError, Partitioner, Setting, TopicConfig};
+use crate::features::FeatureLevel;
+use crate::settings::{Definition, Edit, EditKind, Settings, Source};
+
+impl TopicConfig {
+    /// The settings of a new topic in a cluster at `level`: the cluster's defaults, edited.
+    pub fn of_new_topic(
+        edits: &[Edit],
+        cluster: &Settings,
+        level: FeatureLevel,
+    ) -> Result<TopicConfig, ConfigError> {
+        let mut config = TopicConfig::default();
+        for setting in Setting::ALL {
+            config.set(default_of(setting, cluster));
+        }
+        config.edit(edits, cluster)?;
+        let is_chosen =
+            |edit: &Edit| edit.name == Setting::Partitioner.name() && edit.kind == EditKind::Set;
+        if config.keys_indexed && level >= FeatureLevel::SETTINGS && !edits.iter().any(is_chosen) {
+            config.partitioner = Some(Partitioner::Murmur2);
+        }
+        Ok(config)
+    }
+
+    /// The settings of an existing topic after the edits. A deleted setting gets the default that
+    /// the cluster has now.
+    pub fn edited(&self, edits: &[Edit], cluster: &Settings) -> Result<TopicConfig, ConfigError> {
+        let mut fixed = Setting::ALL.into_iter().filter(|setting| setting.is_fixed());
+        if let Some(setting) = fixed.find(|it| edits.iter().any(|edit| edit.name == it.name())) {
+            return Err(ConfigError::Fixed { setting });
+        }
+        let mut next = self.clone();
+        next.edit(edits, cluster)?;
+        self.check_change(&next)?;
+        Ok(next)
+    }
+
+    /// The value of one of Kafka's settings, and where it comes from. A value with an effect counts
+    /// as the topic's own once it differs from the cluster's default.
+    #[must_use]
+    pub fn kafka_value(&self, definition: &Definition, cluster: &Settings) -> (String, Source) {
+        if let Some(value) = self.overrides.get(definition.name) {
+            return (value.to_owned(), Source::Own);
+        }
+        let (default, source) = cluster.topic_default(definition);
+        match definition.setting {
+            Some(setting) if setting.nearest(default) != Some(self.value(setting)) => {
+                (self.text(setting), Source::Own)
+            }
+            Some(_) | None => (default.to_owned(), source),
+        }
+    }
+
+    fn edit(&mut self, edits: &[Edit], cluster: &Settings) -> Result<(), ConfigError> {
+        for edit in edits {
+            match Definition::of_topic(&edit.name) {
+                Some(definition) => self.edit_kafka(definition, edit, cluster)?,
+                None => self.edit_own(Setting::from_name(&edit.name)?, edit, cluster)?,
+            }
+        }
+        let lag = |name| self.overrides.get(name).and_then(|ms| ms.parse::<i64>().ok());
+        let lags = lag("min.compaction.lag.ms").zip(lag("max.compaction.lag.ms"));
+        if lags.is_some_and(|(least, most)| least > most) {
+            let reason = "min.compaction.lag.ms can't be greater than max.compaction.lag.ms";
+            return Err(ConfigError::Conflict { reason });
+        }
+        Ok(())
+    }
+
+    fn edit_kafka(
+        &mut self,
+        definition: &Definition,
+        edit: &Edit,
+        cluster: &Settings,
+    ) -> Result<(), ConfigError> {
+        let text = definition.edited(&self.kafka_value(definition, cluster).0, edit)?;
+        if let Some(setting) = definition.setting {
+            self.set(match text.as_deref().and_then(|text| setting.nearest(text)) {
+                Some(value) => ConfigChange { setting, value },
+                None => default_of(setting, cluster),
+            });
+        }
+        self.overrides.set(definition.name, text);
+        Ok(())
+    }
+
+    fn edit_own(
+        &mut self,
+        setting: Setting,
+        edit: &Edit,
+        cluster: &Settings,
+    ) -> Result<(), ConfigError> {
+        self.replace(match edit.kind {
+            EditKind::Set => ConfigChange { setting, value: setting.read_text(&edit.value)? },
+            EditKind::Delete => default_of(setting, cluster),
+            EditKind::Append | EditKind::Subtract => {
+                return Err(ConfigError::NotList { name: setting.name() });
+            }
+        });
+        Ok(())
+    }
+}
+
+fn default_of(setting: Setting, cluster: &Settings) -> ConfigChange {
+    let default = Definition::of_setting(setting).map(|it| cluster.topic_default(it).0);
+    let value = default.and_then(|text| setting.nearest(text));
+    ConfigChange { setting, value: value.unwrap_or_else(|| TopicConfig::default().value(setting)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::Scope;
+
+    fn edits(pairs: &[(&str, &str)]) -> Vec<Edit> {
+        pairs.iter().map(|(name, value)| Edit::parse(name, value)).collect()
+    }
+
+    fn created(pairs: &[(&str, &str)], cluster: &Settings) -> TopicConfig {
+        TopicConfig::of_new_topic(&edits(pairs), cluster, FeatureLevel::SETTINGS).unwrap()
+    }
+
+    #[test]
+    fn both_tables_have_the_same_defaults() {
+        assert_eq!(created(&[], &Settings::default()), TopicConfig::default());
+    }
+
+    #[test]
+    fn a_topic_that_indexes_keys_gets_a_partitioner_once() {
+        let (cluster, keyed) = (Settings::default(), ("keys", "indexed"));
+        assert_eq!(created(&[keyed], &cluster).partitioner, Some(Partitioner::Murmur2));
+        assert_eq!(created(&[keyed, ("partitioner", "none")], &cluster).partitioner, None);
+        let old = TopicConfig::of_new_topic(&edits(&[keyed]), &cluster, FeatureLevel::EVENTS);
+        let old = old.unwrap();
+        assert_eq!(old.known_since(), FeatureLevel::KEY_INDEX);
+        let set = |config: &TopicConfig, value| {
+            config.edited(&edits(&[("partitioner", value)]), &cluster)
+        };
+        let crc32 = set(&old, "crc32").unwrap();
+        assert_eq!(crc32.partitioner, Some(Partitioner::Crc32));
+        assert_eq!(set(&crc32, "crc32").as_ref(), Ok(&crc32));
+        for other in ["murmur2", "none", ""] {
+            assert_eq!(set(&crc32, other), Err(ConfigError::PartitionerFixed));
+        }
+    }
+
+    #[test]
+    fn a_default_of_the_cluster_never_shortens_the_retention_of_an_existing_topic() {
+        let mut cluster = Settings::default();
+        let existing = created(&[], &cluster);
+        let overrides = cluster.edited(&Scope::Cluster, &edits(&[("log.retention.ms", "1s")]));
+        cluster.set(&Scope::Cluster, overrides.unwrap());
+        let definition = Definition::of_topic("retention.ms").unwrap();
+        let existing = existing.edited(&edits(&[("segment.ms", "5")]), &cluster).unwrap();
+        assert_eq!(existing.kafka_value(definition, &cluster), ("-1".to_owned(), Source::Own));
+        let reset = existing.edited(&edits(&[("retention.ms", "")]), &cluster).unwrap();
+        for config in [created(&[], &cluster), reset] {
+            assert_eq!(config.retention.ms, Some(1_000));
+            let inherited = ("1000".to_owned(), Source::Cluster);
+            assert_eq!(config.kafka_value(definition, &cluster), inherited);
+        }
+    }
+
+    #[test]
+    fn both_names_of_the_size_limit_report_the_same_value() {
+        let cluster = Settings::default();
+        let config = created(&[("max.message.bytes", "10485760")], &cluster);
+        assert_eq!(config.max_batch_bytes, 10_485_760);
+        let config = config.edited(&edits(&[("max.batch.bytes", "1KiB")]), &cluster).unwrap();
+        let definition = Definition::of_topic("max.message.bytes").unwrap();
+        assert_eq!(config.kafka_value(definition, &cluster), ("1024".to_owned(), Source::Own));
+    }
+
+    #[test]
+    fn an_empty_cleanup_policy_keeps_all_records() {
+        let pairs = [("retention.ms", "1"), ("cleanup.policy-", "delete")];
+        let config = created(&pairs, &Settings::default());
+        assert_eq!((config.retention_in_force().ms, config.cleanup.is_compact()), (None, false));
+    }
+}
