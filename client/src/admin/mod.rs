@@ -7,6 +7,7 @@
 mod description;
 mod nodes;
 mod rebalance;
+mod settings;
 
 use quipu_proto::MESSAGE_BYTES_MAX;
 use quipu_proto::v1;
@@ -208,7 +209,8 @@ impl Admin {
         self.take_topic(answer.topic)
     }
 
-    /// Changes the named settings; an empty value sets the default again.
+    /// Changes the named settings; an empty value sets the default again. The name of a list with
+    /// `+` or `-` at its end appends or subtracts the items of the value.
     ///
     /// # Errors
     /// [`AdminError::UnknownTopic`], `INVALID_CONFIG`.

@@ -19,6 +19,8 @@ const TABLE: &[(&str, &str, &str)] = &[
     ("DescribeTopic", "1=t", "describe topic:t"),
     ("CreateTopic", "1=t 2=1", "create topic:t"),
     ("AlterTopic", "1=t 2{ 1=retention.ms 2=7d }", "alter-configs topic:t"),
+    ("DescribeClusterSettings", "", "describe-configs cluster"),
+    ("AlterClusterSettings", "1{ 1=log.retention.ms 2=7d }", "alter-configs cluster"),
     ("AddPartitions", "1=t 2=2", "alter topic:t"),
     ("DeleteTopic TrimPartition", "1=t", "delete topic:t"),
     ("GroupHeartbeat", "1=g 2=m 8=t", "read group:g, read topic:t"),

@@ -40,9 +40,7 @@ pub(super) fn of_node(config: &NodeConfig) -> Vec<BrokerSetting> {
             "kafka-advertise of the configuration.",
         ),
         set("log.dirs", config.data_dir.display().to_string(), "data-dir of the configuration."),
-        same("auto.create.topics.enable", "true", "A topic is created when a client asks for it."),
         same("delete.topic.enable", "true", "Topics can be deleted."),
-        same("num.partitions", "1", "Partitions of a topic for which nobody says how many."),
     ];
     if let Some(rack) = &config.rack {
         settings.push(set("broker.rack", rack.to_string(), "rack of the configuration."));

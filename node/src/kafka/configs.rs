@@ -1,200 +1,82 @@
-//! DescribeConfigs, and AlterConfigs in its two forms: the settings of topics, which can be
-//! changed, and those of nodes, which can't.
+//! DescribeConfigs, AlterConfigs in its two forms, and ListConfigResources: the settings of topics,
+//! of the cluster (Kafka's default broker), of nodes and of consumer groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::alter_configs_response::AlterConfigsResourceResponse as Replaced;
-use kafka_protocol::messages::create_topics_response::CreatableTopicConfigs;
-use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
-use kafka_protocol::messages::describe_configs_response::{
-    DescribeConfigsResourceResult, DescribeConfigsResult, DescribeConfigsSynonym,
-};
+use kafka_protocol::messages::describe_configs_response::DescribeConfigsResult;
+use kafka_protocol::messages::incremental_alter_configs_request::AlterableConfig;
 use kafka_protocol::messages::incremental_alter_configs_response::AlterConfigsResourceResponse;
+use kafka_protocol::messages::list_config_resources_response::ConfigResource;
 use kafka_protocol::messages::{
     AlterConfigsRequest, AlterConfigsResponse, DescribeConfigsRequest, DescribeConfigsResponse,
-    IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
+    IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse, ListConfigResourcesRequest,
+    ListConfigResourcesResponse,
 };
 use kafka_protocol::protocol::StrBytes;
+use node_core::ids::NodeLabel;
+use node_core::settings::{self as catalog, Definition, Edit, EditKind, Scope, Values};
 use quipu_proto::v1::ErrorCode;
 
-use super::settings::{self, Given, KNOWN, Kind, Known};
-use super::topics::error;
-use super::{broker_settings, errors};
-use crate::service::access::{Operation, Resource};
+use super::broker_settings;
+use super::settings::{self, Entry};
+use super::topics::{once_each, told};
+use crate::limits;
 use crate::service::refusal::Refusal;
-use crate::service::topics::{self, NewSettings, Topic};
+use crate::service::topics::settings::{self as service, Owner, View};
 use crate::service::{Asked, Door, names};
 
 // What a resource is, by Kafka's numbers.
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
+const BROKER_LOGGER: i8 = 8;
+const CLIENT_METRICS: i8 = 16;
+const GROUP: i8 = 32;
 
-// Where a value comes from, likewise.
-const SOURCE_TOPIC: i8 = 1;
-const SOURCE_BROKER: i8 = 4;
-const SOURCE_DEFAULT: i8 = 5;
-
-// What shall become of a setting, likewise.
-const SET: i8 = 0;
-const DELETE: i8 = 1;
-
-/// One setting as tools get it.
-struct Entry {
-    name: &'static str,
-    value: String,
-    source: i8,
-    read_only: bool,
-    kind: Kind,
-    documentation: &'static str,
-    /// The name and value that hold where the topic has none of its own.
-    default: Option<(&'static str, String)>,
-}
-
+/// A resource that is named several times is described once, with all the settings asked for.
 pub(super) async fn describe(
     door: &Door,
     request: DescribeConfigsRequest,
 ) -> DescribeConfigsResponse {
-    let topics = topics_of(door, &request.resources).await;
-    let results = request.resources.iter().map(|resource| {
-        let entries = match resource.resource_type {
-            TOPIC => match topics.get(&resource.resource_name) {
-                Some(Ok(topic)) => Ok(KNOWN.iter().map(|known| of_topic(*known, topic)).collect()),
-                Some(Err(refusal)) => Err(refusal.clone()),
-                None => Err(Refusal::unknown_topic(&resource.resource_name)),
-            },
-            BROKER => of_broker(door, &resource.resource_name),
-            other => Err(no_such_kind(other)),
+    // `None`: all settings.
+    let mut wanted: BTreeMap<(i8, &StrBytes), Option<BTreeSet<&str>>> = BTreeMap::new();
+    for resource in &request.resources {
+        let key = (resource.resource_type, &resource.resource_name);
+        let names = wanted.entry(key).or_insert_with(|| Some(BTreeSet::new()));
+        let keys = resource.configuration_keys.as_deref().unwrap_or_default();
+        if keys.is_empty() {
+            *names = None;
+        } else if let Some(names) = names {
+            names.extend(keys.iter().map(StrBytes::as_str));
+        }
+    }
+    let topics = wanted.keys().filter(|(kind, _)| *kind == TOPIC);
+    let topics: Vec<_> = topics.filter_map(|(_, name)| names::topic(name).ok()).collect();
+    let view = View::new(door, &topics).await;
+    let (mut results, mut groups) = (Vec::new(), 0);
+    for resource in &request.resources {
+        let (kind, name) = (resource.resource_type, &resource.resource_name);
+        let Some(names) = wanted.remove(&(kind, name)) else { continue };
+        // Every name is that of a group, so only this bounds the answer.
+        groups += usize::from(kind == GROUP);
+        let entries = match &view {
+            _ if kind == GROUP && groups > limits::KAFKA_CONFIG_RESOURCES_MAX => Err(too_many()),
+            Ok(view) => owner(kind, name).and_then(|owner| entries(door, view, &owner)),
+            Err(refusal) => Err(refusal.clone()),
         };
+        let (code, message) = told(&entries);
+        let shown = entries.into_iter().flatten();
+        let shown = shown.filter(|entry| names.as_ref().is_none_or(|it| it.contains(entry.name)));
+        let shown = shown
+            .map(|entry| entry.described(request.include_synonyms, request.include_documentation));
         let result = DescribeConfigsResult::default()
-            .with_resource_type(resource.resource_type)
-            .with_resource_name(resource.resource_name.clone())
-            .with_error_message(None);
-        match entries {
-            Ok(entries) => {
-                let wanted = entries.into_iter().filter(|entry| is_wanted(resource, entry.name));
-                let shown = wanted.map(|entry| {
-                    entry.show(request.include_synonyms, request.include_documentation)
-                });
-                result.with_configs(shown.collect())
-            }
-            Err(refusal) => result
-                .with_error_code(error(&refusal).code())
-                .with_error_message(Some(errors::text(&refusal))),
-        }
-    });
-    let results = results.collect();
+            .with_resource_type(kind)
+            .with_resource_name(name.clone())
+            .with_configs(shown.collect());
+        results.push(result.with_error_code(code).with_error_message(message));
+    }
     DescribeConfigsResponse::default().with_results(results)
-}
-
-/// All topics that are asked for, at once: their number costs nothing then.
-async fn topics_of(
-    door: &Door,
-    resources: &[DescribeConfigsResource],
-) -> BTreeMap<StrBytes, Asked<Topic>> {
-    let wanted =
-        resources.iter().filter(|it| it.resource_type == TOPIC).map(|it| &it.resource_name);
-    let (mut asked, mut names, mut found) = (Vec::new(), Vec::new(), BTreeMap::new());
-    for name in wanted {
-        match names::topic(name) {
-            Ok(topic) => {
-                asked.push(name.clone());
-                names.push(topic);
-            }
-            Err(refusal) => {
-                found.insert(name.clone(), Err(refusal));
-            }
-        }
-    }
-    if asked.is_empty() {
-        return found;
-    }
-    match topics::describe(door, Operation::DescribeConfigs, Ok(names)).await {
-        Ok(topics) => found.extend(asked.into_iter().zip(topics)),
-        Err(refusal) => found.extend(asked.into_iter().map(|name| (name, Err(refusal.clone())))),
-    }
-    found
-}
-
-fn is_wanted(resource: &DescribeConfigsResource, name: &str) -> bool {
-    let names = resource.configuration_keys.as_deref().unwrap_or_default();
-    names.is_empty() || names.iter().any(|wanted| **wanted == *name)
-}
-
-fn of_topic(known: Known, topic: &Topic) -> Entry {
-    let (value, default) = (known.value(topic), known.default_value(topic.replication_factor));
-    Entry {
-        name: known.name,
-        source: if value == default { SOURCE_DEFAULT } else { SOURCE_TOPIC },
-        value,
-        read_only: !known.is_kept(),
-        kind: known.kind,
-        documentation: known.documentation,
-        default: Some((known.default_name, default)),
-    }
-}
-
-/// Those of this node. No name stands for what was changed for all nodes while they run: nothing.
-fn of_broker(door: &Door, name: &str) -> Asked<Vec<Entry>> {
-    door.allow(Operation::DescribeConfigs, Resource::CLUSTER)?;
-    if name.is_empty() {
-        return Ok(Vec::new());
-    }
-    let own = door.ground.label.to_string();
-    if name != own {
-        return Err(Refusal::invalid(format!("this is node {own}; ask node {name} itself")));
-    }
-    let settings = broker_settings::of_node(&door.ground.config).into_iter();
-    let entries = settings.map(|setting| Entry {
-        name: setting.name,
-        value: setting.value,
-        source: if setting.is_set { SOURCE_BROKER } else { SOURCE_DEFAULT },
-        read_only: true,
-        kind: Kind::String,
-        documentation: setting.documentation,
-        default: None,
-    });
-    Ok(entries.collect())
-}
-
-impl Entry {
-    fn show(self, with_synonyms: bool, with_documentation: bool) -> DescribeConfigsResourceResult {
-        let synonym = |name, value: String, source| {
-            DescribeConfigsSynonym::default()
-                .with_name(StrBytes::from_static_str(name))
-                .with_value(Some(value.into()))
-                .with_source(source)
-        };
-        let mut synonyms = Vec::new();
-        if with_synonyms {
-            if self.source != SOURCE_DEFAULT || self.default.is_none() {
-                synonyms.push(synonym(self.name, self.value.clone(), self.source));
-            }
-            let default = self.default.map(|(name, value)| synonym(name, value, SOURCE_DEFAULT));
-            synonyms.extend(default);
-        }
-        let documentation = StrBytes::from_static_str(self.documentation);
-        DescribeConfigsResourceResult::default()
-            .with_name(StrBytes::from_static_str(self.name))
-            .with_value(Some(self.value.into()))
-            .with_read_only(self.read_only)
-            .with_config_source(self.source)
-            .with_synonyms(synonyms)
-            .with_config_type(self.kind as i8)
-            .with_documentation(with_documentation.then_some(documentation))
-    }
-}
-
-/// The settings of a topic that was just created.
-pub(super) fn of_new_topic(topic: &Topic) -> Vec<CreatableTopicConfigs> {
-    let entries = KNOWN.iter().map(|known| of_topic(*known, topic));
-    let shown = entries.map(|entry| {
-        CreatableTopicConfigs::default()
-            .with_name(StrBytes::from_static_str(entry.name))
-            .with_value(Some(entry.value.into()))
-            .with_read_only(entry.read_only)
-            .with_config_source(entry.source)
-    });
-    shown.collect()
 }
 
 /// Changes the settings that are named, and leaves the others.
@@ -202,23 +84,18 @@ pub(super) async fn alter(
     door: &Door,
     request: IncrementalAlterConfigsRequest,
 ) -> IncrementalAlterConfigsResponse {
-    let mut responses = Vec::with_capacity(request.resources.len());
-    for resource in request.resources {
-        let changes = resource.configs.iter().map(|config| {
-            let value = config.value.as_deref().unwrap_or_default();
-            match config.config_operation {
-                SET if !value.is_empty() => Ok((config.name.as_str(), value)),
-                SET => Err(invalid(format!("{} needs a value", config.name))),
-                DELETE => Ok((config.name.as_str(), "")),
-                _ => Err(invalid(format!("{}: set the whole value", config.name))),
-            }
+    let mut responses = Vec::new();
+    let resources = once_each(request.resources, |it| (it.resource_type, it.resource_name.clone()));
+    for (resource, is_once) in resources {
+        let (kind, name) = (resource.resource_type, resource.resource_name);
+        let asked = is_once.and_then(|()| {
+            let edits = resource.configs.iter().map(edit).collect::<Asked<Vec<Edit>>>()?;
+            Ok((owner(kind, &name)?, edits))
         });
-        let changes = changes.collect::<Asked<Vec<_>>>();
-        let (kind, name) = (resource.resource_type, &resource.resource_name);
-        let (code, message) = told(change(door, kind, name, changes, request.validate_only).await);
+        let (code, message) = told(&change(door, asked, request.validate_only).await);
         let response = AlterConfigsResourceResponse::default()
             .with_resource_type(kind)
-            .with_resource_name(name.clone());
+            .with_resource_name(name);
         responses.push(response.with_error_code(code).with_error_message(message));
     }
     IncrementalAlterConfigsResponse::default().with_responses(responses)
@@ -226,68 +103,159 @@ pub(super) async fn alter(
 
 /// The older form: what is not named has its default again.
 pub(super) async fn replace(door: &Door, request: AlterConfigsRequest) -> AlterConfigsResponse {
-    let mut responses = Vec::with_capacity(request.resources.len());
-    for resource in request.resources {
-        let is_named = |known: &Known| resource.configs.iter().any(|it| *it.name == *known.name);
-        let others = KNOWN.iter().filter(|known| !is_named(known)).map(|known| (known.name, ""));
-        let named = resource.configs.iter();
-        let named = named.map(|it| (it.name.as_str(), it.value.as_deref().unwrap_or_default()));
-        let changes = Ok(named.chain(others).collect());
-        let (kind, name) = (resource.resource_type, &resource.resource_name);
-        let (code, message) = told(change(door, kind, name, changes, request.validate_only).await);
-        let response =
-            Replaced::default().with_resource_type(kind).with_resource_name(name.clone());
+    let mut responses = Vec::new();
+    let resources = once_each(request.resources, |it| (it.resource_type, it.resource_name.clone()));
+    for (resource, is_once) in resources {
+        let (kind, name) = (resource.resource_type, resource.resource_name);
+        let asked = is_once.and_then(|()| owner(kind, &name)).map(|owner| {
+            let is_named = |name: &str| resource.configs.iter().any(|it| *it.name == *name);
+            let others = definitions(&owner).into_iter().filter(|it| !is_named(it.name));
+            let named = resource.configs.iter().map(|it| set(&it.name, it.value.as_deref()));
+            let edits: Vec<Edit> = named.chain(others.map(|it| set(it.name, None))).collect();
+            (owner, edits)
+        });
+        let (code, message) = told(&change(door, asked, request.validate_only).await);
+        let response = Replaced::default().with_resource_type(kind).with_resource_name(name);
         responses.push(response.with_error_code(code).with_error_message(message));
     }
     AlterConfigsResponse::default().with_responses(responses)
 }
 
-/// An empty value stands for the default.
-async fn change(
+/// What has settings. Version 0 asks only for subscriptions to client metrics, and there are none.
+pub(super) async fn list(
     door: &Door,
-    kind: i8,
-    name: &str,
-    changes: Asked<Vec<(&str, &str)>>,
-    validate_only: bool,
-) -> Result<(), Refusal> {
-    match kind {
-        TOPIC => {}
-        BROKER => {
-            let message = "the settings of a node are in its configuration: change them there, and \
-                           start it again";
-            return Err(Refusal::invalid(message));
-        }
-        other => return Err(no_such_kind(other)),
+    request: ListConfigResourcesRequest,
+    version: i16,
+) -> ListConfigResourcesResponse {
+    let response = ListConfigResourcesResponse::default();
+    let owners = View::new(door, &[]).await.and_then(|view| view.owners());
+    let kinds: BTreeSet<i8> = request.resource_types.into_iter().collect();
+    let is_known = |kind: &i8| [TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP].contains(kind);
+    if owners.is_ok() && !kinds.iter().all(is_known) {
+        return response.with_error_code(ResponseError::UnsupportedVersion.code());
     }
-    let changes = changes?;
-    let names: BTreeSet<&str> = changes.iter().map(|(name, _)| *name).collect();
-    if names.len() < changes.len() {
+    let response = response.with_error_code(told(&owners).0);
+    let named = owners.into_iter().flatten().map(|owner| match owner {
+        Owner::Topic(name) => (TOPIC, name.to_string()),
+        Owner::Scope(Scope::Cluster) => (BROKER, String::new()),
+        Owner::Scope(Scope::Node(label)) => (BROKER, label.to_string()),
+        Owner::Scope(Scope::Group(name)) => (GROUP, name.to_string()),
+    });
+    let wanted =
+        named.filter(|(kind, _)| version > 0 && (kinds.is_empty() || kinds.contains(kind)));
+    let resources = wanted.map(|(kind, name)| {
+        ConfigResource::default().with_resource_type(kind).with_resource_name(name.into())
+    });
+    response.with_config_resources(resources.collect())
+}
+
+/// The settings that a client gives a new topic.
+pub(super) fn of_new_topic<'a>(
+    given: impl Iterator<Item = (&'a str, Option<&'a str>)>,
+) -> Asked<Vec<Edit>> {
+    known(catalog::TOPIC, given.map(|(name, value)| set(name, value)).collect())
+}
+
+/// Of the topics or groups beyond those that one request may have.
+pub(super) fn too_many() -> Refusal {
+    let most = limits::KAFKA_CONFIG_RESOURCES_MAX;
+    Refusal::invalid(format!("one request can name {most} of these; send the others in another"))
+}
+
+fn owner(kind: i8, name: &str) -> Asked<Owner> {
+    match kind {
+        TOPIC => names::topic(name).map(Owner::Topic),
+        BROKER if name.is_empty() => Ok(Owner::Scope(Scope::Cluster)),
+        BROKER => match name.parse() {
+            Ok(label) => Ok(Owner::Scope(Scope::Node(NodeLabel(label)))),
+            Err(_) => Err(Refusal::invalid("the name of a broker is its id, or empty for all")),
+        },
+        GROUP => names::group(name).map(|name| Owner::Scope(Scope::Group(name))),
+        _ => Err(Refusal::invalid(format!(
+            "topics, brokers and groups have settings, not resources of type {kind}"
+        ))),
+    }
+}
+
+fn definitions(owner: &Owner) -> Vec<Definition> {
+    match owner {
+        Owner::Topic(_) => catalog::TOPIC.to_vec(),
+        Owner::Scope(scope) => scope.definitions(),
+    }
+}
+
+fn entries(door: &Door, view: &View<'_>, owner: &Owner) -> Asked<Vec<Entry>> {
+    let scope = match owner {
+        Owner::Scope(scope) => scope,
+        Owner::Topic(name) => {
+            let (topic, cluster) = view.topic(name)?;
+            return Ok(settings::of_topic(&topic.config, topic.replication_factor, cluster));
+        }
+    };
+    let changeable = view.scope(scope)?;
+    let own = door.ground.label;
+    let configured = match scope {
+        Scope::Node(label) if *label == own => broker_settings::of_node(&door.ground.config),
+        Scope::Node(_) => return Err(Refusal::invalid(format!("this is node {own}; ask {scope}"))),
+        Scope::Cluster | Scope::Group(_) => Vec::new(),
+    };
+    let configured = configured.into_iter().map(Entry::of_configuration);
+    Ok(configured.chain(settings::of_scope(scope, changeable)).collect())
+}
+
+fn edit(config: &AlterableConfig) -> Asked<Edit> {
+    let name = config.name.to_string();
+    let kind = match config.config_operation {
+        0 => EditKind::Set,
+        1 => EditKind::Delete,
+        2 => EditKind::Append,
+        3 => EditKind::Subtract,
+        other => return Err(Refusal::invalid(format!("{name}: there is no operation {other}"))),
+    };
+    match config.value.as_deref() {
+        None if kind != EditKind::Delete => Err(Refusal::invalid(format!("{name} needs a value"))),
+        value => Ok(Edit { name, kind, value: value.unwrap_or_default().to_owned() }),
+    }
+}
+
+/// No value stands for the default. So does an empty one, unless it is an empty list.
+fn set(name: &str, value: Option<&str>) -> Edit {
+    let is_list = |it: &Definition| matches!(it.values, Values::Words(_) | Values::Replicas);
+    let value =
+        value.filter(|it| !it.is_empty() || Definition::of_topic(name).is_some_and(is_list));
+    let kind = if value.is_some() { EditKind::Set } else { EditKind::Delete };
+    Edit { name: name.to_owned(), kind, value: value.unwrap_or_default().to_owned() }
+}
+
+/// The edits of settings that exist. As in Kafka it is no error to delete another: MirrorMaker
+/// deletes all that its source has, of whatever version.
+fn known(definitions: &[Definition], mut edits: Vec<Edit>) -> Asked<Vec<Edit>> {
+    let is_known = |edit: &Edit| definitions.iter().any(|it| it.name == edit.name);
+    edits.retain(|edit| edit.kind != EditKind::Delete || is_known(edit));
+    let Some(Edit { name, .. }) = edits.iter().find(|edit| !is_known(edit)) else {
+        return Ok(edits);
+    };
+    let reason = match Scope::Cluster.definitions().iter().any(|it| it.name == name.as_str()) {
+        true => "is a setting of the whole cluster: change it for brokers with --entity-default",
+        false => "is unknown for this resource, or can't be changed here; see docs/settings.md",
+    };
+    Err(Refusal::new(ErrorCode::InvalidConfig, format!("{name} {reason}")))
+}
+
+async fn change(door: &Door, asked: Asked<(Owner, Vec<Edit>)>, validate_only: bool) -> Asked<()> {
+    let (owner, edits) = asked?;
+    if edits.iter().map(|edit| &edit.name).collect::<BTreeSet<_>>().len() < edits.len() {
         return Err(Refusal::invalid("a setting is named twice"));
     }
-    let changes = settings::translate(Given::ToExisting, changes.into_iter())?;
-    if validate_only || changes.is_empty() {
-        let described = topics::describe(
-            door,
-            Operation::AlterConfigs,
-            names::topic(name).map(|name| vec![name]),
-        )
-        .await?;
-        return described.into_iter().try_for_each(|topic| topic.map(drop));
-    }
-    topics::alter(door, NewSettings::new(name, changes)).await.map(drop)
-}
-
-fn told(changed: Result<(), Refusal>) -> (i16, Option<StrBytes>) {
-    match changed {
-        Ok(()) => (0, None),
-        Err(refusal) => (error(&refusal).code(), Some(errors::text(&refusal))),
-    }
-}
-
-fn invalid(message: String) -> Refusal {
-    Refusal::new(ErrorCode::InvalidConfig, message)
-}
-
-fn no_such_kind(kind: i8) -> Refusal {
-    Refusal::invalid(format!("topics and brokers have settings, not resources of type {kind}"))
+    let changed = match known(&definitions(&owner), edits) {
+        Ok(edits) if validate_only => service::check(door, &owner, &edits).await,
+        Ok(edits) => service::alter(door, &owner, &edits).await,
+        Err(refusal) => Err(refusal),
+    };
+    let is_broker = matches!(owner, Owner::Scope(Scope::Cluster | Scope::Node(_)));
+    changed.map_err(|refusal| match refusal.code {
+        // Kafka's error for any wrong setting of a broker.
+        ErrorCode::InvalidConfig if is_broker => Refusal::invalid(refusal.message),
+        _ => refusal,
+    })
 }

@@ -1,5 +1,7 @@
 //! CreatePartitions: more partitions for topics. DeleteRecords: the first records of a partition.
 
+use std::collections::BTreeMap;
+
 use futures::future::join_all;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
@@ -26,16 +28,15 @@ pub(super) async fn create(
     door: &Door,
     request: CreatePartitionsRequest,
 ) -> CreatePartitionsResponse {
-    let mut results = Vec::with_capacity(request.topics.len());
-    for topic in request.topics {
-        let grown = create_in(door, &topic, request.validate_only).await;
+    let mut results = Vec::new();
+    for (topic, is_once) in topics::once_each(request.topics, |topic| topic.name.clone()) {
+        let grown = match is_once {
+            Ok(()) => create_in(door, &topic, request.validate_only).await,
+            refused => refused,
+        };
+        let (code, message) = topics::told(&grown);
         let result = CreatePartitionsTopicResult::default().with_name(topic.name);
-        results.push(match grown {
-            Ok(()) => result.with_error_message(None),
-            Err(refusal) => result
-                .with_error_code(topics::error(&refusal).code())
-                .with_error_message(Some(errors::text(&refusal))),
-        });
+        results.push(result.with_error_code(code).with_error_message(message));
     }
     CreatePartitionsResponse::default().with_results(results)
 }
@@ -58,11 +59,10 @@ async fn create_in(
 }
 
 fn more(topic: &CreatePartitionsTopic) -> Asked<MorePartitions> {
-    if topic.assignments.as_ref().is_some_and(|them| !them.is_empty()) {
-        return Err(topics::assigned());
-    }
+    let nodes = topic.assignments.iter().flatten().map(|it| topics::labels(&it.broker_ids));
+    let nodes = nodes.collect::<Asked<Vec<_>>>()?;
     // What can't be is fewer than there are.
-    MorePartitions::new(&topic.name, u32::try_from(topic.count).unwrap_or(0))
+    Ok(MorePartitions::new(&topic.name, u32::try_from(topic.count).unwrap_or(0))?.on_nodes(nodes))
 }
 
 /// Answered by leaders, whom clients look up first.
@@ -70,9 +70,15 @@ pub(super) async fn delete_records(
     door: &Door,
     request: DeleteRecordsRequest,
 ) -> DeleteRecordsResponse {
-    let topics = request.topics.into_iter().map(async |topic| {
-        let name = &topic.name;
-        let partitions = topic.partitions.into_iter().map(async |asked| {
+    // Of a partition that is named several times the last offset counts, as in Kafka.
+    let mut wanted: BTreeMap<TopicName, BTreeMap<i32, DeleteRecordsPartition>> = BTreeMap::new();
+    for topic in request.topics {
+        let partitions = topic.partitions.into_iter().map(|it| (it.partition_index, it));
+        wanted.entry(topic.name).or_default().extend(partitions);
+    }
+    let topics = wanted.into_iter().map(async |(name, partitions)| {
+        let name = &name;
+        let partitions = partitions.into_values().map(async |asked| {
             let result =
                 DeleteRecordsPartitionResult::default().with_partition_index(asked.partition_index);
             match delete_first(door, name, &asked).await {

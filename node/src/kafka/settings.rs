@@ -1,247 +1,157 @@
-//! Topic settings under Kafka's names. One that changes what clients are promised is kept, or
-//! refused by its name; one that only says how Kafka keeps its files has nothing to say here.
+//! Settings as Kafka's tools are shown them: with source, type and synonyms. Which there are is
+//! in [`node_core::settings`]; the requests are in `configs`.
 
-use node_core::topic_config::{Setting, TopicConfig, parse_changes};
-use quipu_proto::v1::ErrorCode;
+use kafka_protocol::messages::create_topics_response::CreatableTopicConfigs;
+use kafka_protocol::messages::describe_configs_response::{
+    DescribeConfigsResourceResult, DescribeConfigsSynonym,
+};
+use kafka_protocol::protocol::StrBytes;
+use node_core::settings::{Definition, Scope, Settings, Source, TOPIC, Values};
+use node_core::topic_config::TopicConfig;
 
-use crate::service::refusal::Refusal;
-use crate::service::topics::Topic;
+use super::broker_settings::BrokerSetting;
 
-/// A setting that tools are shown.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Known {
+// Where a value comes from, by Kafka's numbers.
+const SOURCE_TOPIC: i8 = 1;
+const SOURCE_BROKER: i8 = 2;
+const SOURCE_BROKER_DEFAULT: i8 = 3;
+const SOURCE_STATIC: i8 = 4;
+const SOURCE_DEFAULT: i8 = 5;
+const SOURCE_GROUP: i8 = 8;
+
+// What a value is, likewise.
+const BOOLEAN: i8 = 1;
+const STRING: i8 = 2;
+const INT: i8 = 3;
+const LONG: i8 = 5;
+const DOUBLE: i8 = 6;
+const LIST: i8 = 7;
+
+const WITHOUT_EFFECT: &str = "Stored for Kafka's tools; it has no effect here.";
+
+/// One setting with its value.
+pub(super) struct Entry {
     pub(super) name: &'static str,
-    /// What Kafka calls the value for topics that have none of their own.
-    pub(super) default_name: &'static str,
-    pub(super) kind: Kind,
-    pub(super) documentation: &'static str,
-    meaning: Meaning,
+    value: String,
+    source: i8,
+    read_only: bool,
+    kind: i8,
+    documentation: &'static str,
+    /// The names, values and sources that this value hides, or from which it comes.
+    inherited: Vec<(&'static str, String, i8)>,
 }
 
-/// What a value is, by Kafka's numbers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
-    Boolean = 1,
-    String = 2,
-    Int = 3,
-    Long = 5,
-    List = 7,
-}
-
-#[derive(Debug, Clone, Copy)]
-enum Meaning {
-    /// A setting of each topic.
-    Kept(Setting),
-    /// All topics have the same.
-    Fixed(&'static str),
-    /// It follows from the number of replicas.
-    Majority,
-}
-
-/// Whose settings are given.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Given {
-    /// A new topic's. Programs send what they tuned Kafka's files by, and want to go on.
-    ToNew,
-    /// Those of a topic that is there: who changes one wants it to have an effect.
-    ToExisting,
-}
-
-/// All that tools are shown.
-pub(super) const KNOWN: [Known; 8] = [
-    Known {
-        name: "cleanup.policy",
-        default_name: "log.cleanup.policy",
-        kind: Kind::List,
-        documentation: "With delete, retention deletes old records. With compact the topic keeps \
-                        all records, whatever its retention: there is no compaction yet.",
-        meaning: Meaning::Kept(Setting::CleanupPolicy),
-    },
-    Known {
-        name: "retention.ms",
-        default_name: "log.retention.ms",
-        kind: Kind::Long,
-        documentation: "How long records are kept, in milliseconds; -1: no limit.",
-        meaning: Meaning::Kept(Setting::RetentionMs),
-    },
-    Known {
-        name: "retention.bytes",
-        default_name: "log.retention.bytes",
-        kind: Kind::Long,
-        documentation: "How many bytes of a partition are kept; -1: no limit.",
-        meaning: Meaning::Kept(Setting::RetentionBytes),
-    },
-    Known {
-        name: "max.message.bytes",
-        default_name: "message.max.bytes",
-        kind: Kind::Int,
-        documentation: "The largest batch of records, as it is sent.",
-        meaning: Meaning::Kept(Setting::MaxBatchBytes),
-    },
-    Known {
-        name: "compression.type",
-        default_name: "compression.type",
-        kind: Kind::String,
-        documentation: "Records stay as the producer compressed them.",
-        meaning: Meaning::Fixed("producer"),
-    },
-    Known {
-        name: "message.timestamp.type",
-        default_name: "log.message.timestamp.type",
-        kind: Kind::String,
-        documentation: "Records keep the timestamps that the producer gave them.",
-        meaning: Meaning::Fixed("CreateTime"),
-    },
-    Known {
-        name: "min.insync.replicas",
-        default_name: "min.insync.replicas",
-        kind: Kind::Int,
-        documentation: "Every append is synced on a majority of replicas, whatever acks says.",
-        meaning: Meaning::Majority,
-    },
-    Known {
-        name: "unclean.leader.election.enable",
-        default_name: "unclean.leader.election.enable",
-        kind: Kind::Boolean,
-        documentation: "Only a replica with all acknowledged records can lead.",
-        meaning: Meaning::Fixed("false"),
-    },
-];
-
-/// Settings that are about Kafka's files and caches, or ask to keep longer what is never deleted.
-const WITHOUT_EFFECT: [&str; 13] = [
-    "segment.bytes",
-    "segment.ms",
-    "segment.jitter.ms",
-    "segment.index.bytes",
-    "index.interval.bytes",
-    "flush.messages",
-    "flush.ms",
-    "file.delete.delay.ms",
-    "preallocate",
-    "delete.retention.ms",
-    "min.compaction.lag.ms",
-    "max.compaction.lag.ms",
-    "min.cleanable.dirty.ratio",
-];
-
-/// Every append is synced on a majority, which is two of three.
-const IN_SYNC: [&str; 2] = ["1", "2"];
-
-impl Known {
-    /// Whether a topic can have another value.
-    pub(super) fn is_kept(self) -> bool {
-        matches!(self.meaning, Meaning::Kept(_))
-    }
-
-    /// What a topic has.
-    pub(super) fn value(self, topic: &Topic) -> String {
-        self.value_of(&topic.config, topic.replication_factor)
-    }
-
-    /// What a topic has for which nobody says anything.
-    pub(super) fn default_value(self, replication_factor: u32) -> String {
-        self.value_of(&TopicConfig::default(), replication_factor)
-    }
-
-    fn value_of(self, config: &TopicConfig, replication_factor: u32) -> String {
-        match self.meaning {
-            Meaning::Kept(setting) => config.text(setting),
-            Meaning::Fixed(value) => value.to_owned(),
-            Meaning::Majority => (replication_factor / 2 + 1).to_string(),
-        }
-    }
-
-    /// Its name and value here, where it has one; an empty value is the default.
-    fn translate(self, value: &str) -> Result<Option<(String, String)>, Refusal> {
-        let allowed: &[&str] = match &self.meaning {
-            Meaning::Kept(setting) => {
-                // Kafka, too, takes lists with blanks.
-                let value = value.replace(' ', "");
-                return match parse_changes([(setting.name(), value.as_str())]) {
-                    Ok(_) => Ok(Some((setting.name().to_owned(), value))),
-                    Err(error) => {
-                        let message = error.to_string().replacen(setting.name(), self.name, 1);
-                        Err(Refusal::new(ErrorCode::InvalidConfig, message))
-                    }
-                };
-            }
-            Meaning::Fixed(value) => &[value],
-            Meaning::Majority => &IN_SYNC,
+/// All settings of a topic.
+pub(super) fn of_topic(config: &TopicConfig, replicas: u32, cluster: &Settings) -> Vec<Entry> {
+    let entry = |definition: &Definition| {
+        let default = match definition.name {
+            // Tools that restart brokers compute from it how many may be down.
+            "min.insync.replicas" => (replicas / 2 + 1).to_string(),
+            _ => definition.default.to_owned(),
         };
-        if value.is_empty() || allowed.contains(&value) {
-            return Ok(None);
-        }
-        let message = format!("{} can't be {value:?}; it is {}", self.name, allowed.join(" or "));
-        Err(Refusal::new(ErrorCode::InvalidConfig, message))
-    }
-}
-
-/// The settings that a topic gets here. An empty value stands for the default.
-pub(super) fn translate<'a>(
-    given_to: Given,
-    given: impl Iterator<Item = (&'a str, &'a str)>,
-) -> Result<Vec<(String, String)>, Refusal> {
-    let mut settings = Vec::new();
-    for (name, value) in given {
-        if let Some(known) = KNOWN.iter().find(|known| known.name == name) {
-            settings.extend(known.translate(value)?);
-            continue;
-        }
-        let reason = match (WITHOUT_EFFECT.contains(&name), given_to) {
-            (true, Given::ToNew) => continue,
-            (true, Given::ToExisting) if value.is_empty() => continue,
-            (true, Given::ToExisting) => "has no effect here",
-            (false, _) => "is no setting of topics here",
+        let (value, source) = match config.kafka_value(definition, cluster) {
+            (_, Source::Default) => (default.clone(), Source::Default),
+            set => set,
         };
-        let message = format!("{name} {reason}; see docs/kafka.md");
-        return Err(Refusal::new(ErrorCode::InvalidConfig, message));
-    }
-    Ok(settings)
+        let mut entry = Entry::new(definition, value, number(source, SOURCE_TOPIC));
+        if let Some(name) = definition.cluster_name {
+            entry.inherit(name, cluster.topic_default(definition), default);
+        }
+        entry
+    };
+    TOPIC.iter().map(entry).collect()
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn translated(
-        given_to: Given,
-        given: &[(&str, &str)],
-    ) -> Result<Vec<(String, String)>, String> {
-        translate(given_to, given.iter().copied()).map_err(|refusal| refusal.message)
-    }
-
-    #[test]
-    fn what_can_be_kept_is_translated_and_the_rest_refused_by_its_name() {
-        let given =
-            [("max.message.bytes", "1000"), ("segment.ms", "5"), ("cleanup.policy", "compact")];
-        let kept = translated(Given::ToNew, &given).unwrap();
-        let pair = |name: &str, value: &str| (name.to_owned(), value.to_owned());
-        assert_eq!(kept, [pair("max.batch.bytes", "1000"), pair("cleanup.policy", "compact")]);
-        for (name, value) in [
-            ("message.timestamp.type", "LogAppendTime"),
-            ("what.is.it", "1"),
-            ("max.message.bytes", "1000000000"),
-            ("cleanup.policy", "shrink"),
-            ("min.insync.replicas", "3"),
-        ] {
-            let refused = translated(Given::ToNew, &[(name, value)]).unwrap_err();
-            assert!(refused.starts_with(name), "{refused}");
+/// All settings of a scope. A node has those of the cluster too; the cluster only those that were
+/// set, as Kafka's default broker.
+pub(super) fn of_scope(scope: &Scope, settings: &Settings) -> Vec<Entry> {
+    let (definitions, own) = match scope {
+        Scope::Cluster | Scope::Node(_) => (Scope::Cluster.definitions(), SOURCE_BROKER),
+        Scope::Group(_) => (scope.definitions(), SOURCE_GROUP),
+    };
+    let entry = |definition: &Definition| {
+        let (value, source) = settings.value(scope, definition);
+        let mut entry = Entry::new(definition, value.to_owned(), number(source, own));
+        let of_cluster = settings.value(&Scope::Cluster, definition);
+        entry.inherit(definition.name, of_cluster, definition.default.to_owned());
+        if *scope == Scope::Cluster {
+            entry.inherited.truncate(1);
         }
+        entry
+    };
+    let entries = definitions.iter().map(entry);
+    entries.filter(|entry| *scope != Scope::Cluster || entry.source != SOURCE_DEFAULT).collect()
+}
+
+impl Entry {
+    fn new(definition: &Definition, value: String, source: i8) -> Entry {
+        let kind = match definition.values {
+            Values::Boolean => BOOLEAN,
+            Values::Word(_) => STRING,
+            Values::Int(..) => INT,
+            Values::Long(_) => LONG,
+            Values::Ratio => DOUBLE,
+            Values::Words(_) | Values::Replicas => LIST,
+        };
+        let (name, documentation) = (definition.name, definition.effect.unwrap_or(WITHOUT_EFFECT));
+        Entry { name, value, source, read_only: false, kind, documentation, inherited: Vec::new() }
     }
 
-    #[test]
-    fn who_changes_what_has_no_effect_is_told_so() {
-        assert_eq!(translated(Given::ToExisting, &[("segment.ms", "")]), Ok(Vec::new()));
-        let refused = translated(Given::ToExisting, &[("segment.ms", "5")]).unwrap_err();
-        assert!(refused.starts_with("segment.ms has no effect"), "{refused}");
+    /// A setting that is read when the node starts.
+    pub(super) fn of_configuration(setting: BrokerSetting) -> Entry {
+        let BrokerSetting { name, value, is_set, documentation } = setting;
+        let source = if is_set { SOURCE_STATIC } else { SOURCE_DEFAULT };
+        let inherited = vec![(name, value.clone(), source)];
+        Entry { name, value, source, read_only: true, kind: STRING, documentation, inherited }
     }
 
-    #[test]
-    fn every_default_is_a_value_that_is_taken() {
-        for known in KNOWN {
-            let value = known.default_value(3);
-            assert!(translated(Given::ToNew, &[(known.name, &value)]).is_ok(), "{}", known.name);
+    fn inherit(&mut self, name: &'static str, of_cluster: (&str, Source), default: String) {
+        if let (value, Source::Cluster) = of_cluster {
+            self.inherited.push((name, value.to_owned(), SOURCE_BROKER_DEFAULT));
         }
+        self.inherited.push((name, default, SOURCE_DEFAULT));
+    }
+
+    /// As DescribeConfigs has it.
+    pub(super) fn described(
+        self,
+        with_synonyms: bool,
+        with_documentation: bool,
+    ) -> DescribeConfigsResourceResult {
+        let is_own = matches!(self.source, SOURCE_TOPIC | SOURCE_BROKER | SOURCE_GROUP);
+        let own = is_own.then(|| (self.name, self.value.clone(), self.source));
+        let synonyms = own.into_iter().chain(self.inherited).filter(|_| with_synonyms);
+        let synonyms = synonyms.map(|(name, value, source)| {
+            DescribeConfigsSynonym::default()
+                .with_name(StrBytes::from_static_str(name))
+                .with_value(Some(value.into()))
+                .with_source(source)
+        });
+        let documentation = StrBytes::from_static_str(self.documentation);
+        DescribeConfigsResourceResult::default()
+            .with_name(StrBytes::from_static_str(self.name))
+            .with_value(Some(self.value.into()))
+            .with_read_only(self.read_only)
+            .with_config_source(self.source)
+            .with_synonyms(synonyms.collect())
+            .with_config_type(self.kind)
+            .with_documentation(with_documentation.then_some(documentation))
+    }
+
+    /// As CreateTopics has it.
+    pub(super) fn created(self) -> CreatableTopicConfigs {
+        CreatableTopicConfigs::default()
+            .with_name(StrBytes::from_static_str(self.name))
+            .with_value(Some(self.value.into()))
+            .with_read_only(self.read_only)
+            .with_config_source(self.source)
+    }
+}
+
+fn number(source: Source, own: i8) -> i8 {
+    match source {
+        Source::Own => own,
+        Source::Cluster => SOURCE_BROKER_DEFAULT,
+        Source::Default => SOURCE_DEFAULT,
     }
 }

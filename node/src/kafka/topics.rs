@@ -1,69 +1,103 @@
 //! CreateTopics and DeleteTopics, and topics that are made because somebody asks for them.
 
+use std::collections::BTreeMap;
+
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
 use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
 use kafka_protocol::messages::{
-    CreateTopicsRequest, CreateTopicsResponse, DeleteTopicsRequest, DeleteTopicsResponse, TopicName,
+    BrokerId, CreateTopicsRequest, CreateTopicsResponse, DeleteTopicsRequest, DeleteTopicsResponse,
+    TopicName,
 };
 use kafka_protocol::protocol::StrBytes;
+use node_core::ids::NodeLabel;
 use node_core::metadata::{NodeRecord, Standing};
 use quipu_proto::v1::ErrorCode;
 use uuid::Uuid;
 
-use super::settings::{self, Given};
-use super::{configs, errors, metadata};
-use crate::service::access;
+use super::settings::{self, Entry};
+use super::{configs, errors};
+use crate::limits;
+use crate::service::access::{self, Operation};
 use crate::service::refusal::Refusal;
-use crate::service::topics::{self, NewTopic, Topic};
+use crate::service::topics::{self, NewTopic, Planned};
 use crate::service::{Asked, Door, names};
 
-/// Partitions of a topic for which nobody says how many: as in Kafka.
-const PARTITIONS_DEFAULT: u32 = 1;
+/// Stands for the default, as a number of partitions or replicas.
+const DEFAULT: i32 = -1;
 
 pub(super) async fn create(door: &Door, request: CreateTopicsRequest) -> CreateTopicsResponse {
-    let mut results = Vec::with_capacity(request.topics.len());
-    for topic in request.topics {
-        let result = CreatableTopicResult::default().with_name(topic.name.clone());
-        let asked = new_topic(door, &topic);
-        let created = match (request.validate_only, asked) {
-            (true, asked) => topics::check_creation(door, asked).map(|()| None),
-            // It is answered when leaders serve: producers go on at once.
-            (false, asked) => topics::create(door, asked).await.map(Some),
+    let mut results = Vec::new();
+    for (topic, is_once) in once_each(request.topics, |topic| topic.name.clone()) {
+        // The answer has all settings of each, also where nothing is created.
+        let asked = match results.len() < limits::KAFKA_CONFIG_RESOURCES_MAX {
+            true => is_once.and_then(|()| new_topic(door, &topic)),
+            false => Err(configs::too_many()),
         };
+        let created = match request.validate_only {
+            true => topics::check_creation(door, asked).await,
+            // It is answered when leaders serve: producers go on at once.
+            false => topics::create(door, asked).await.map(|topic| {
+                let partitions = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
+                let (replication_factor, config) = (topic.replication_factor, topic.config);
+                Planned { id: topic.id, partitions, replication_factor, config }
+            }),
+        };
+        let (code, message) = told(&created);
+        let result = CreatableTopicResult::default().with_name(topic.name);
+        let result = result.with_error_code(code).with_error_message(message);
         results.push(match created {
-            Ok(created) => result_of(result, created),
-            Err(refusal) => result
-                .with_error_code(error(&refusal).code())
-                .with_error_message(Some(errors::text(&refusal)))
-                .with_configs(None),
+            Ok(planned) => with_settings(door, result.with_topic_id(planned.id.0), &planned),
+            Err(_) => result,
         });
     }
     CreateTopicsResponse::default().with_topics(results)
 }
 
+/// Each item once, in the request's order. One that is there several times comes with a refusal.
+pub(super) fn once_each<T, K: Ord>(items: Vec<T>, key: impl Fn(&T) -> K) -> Vec<(T, Asked<()>)> {
+    let mut counts: BTreeMap<K, usize> = BTreeMap::new();
+    for item in &items {
+        *counts.entry(key(item)).or_default() += 1;
+    }
+    let first = items.into_iter().filter_map(|item| match counts.remove(&key(&item))? {
+        1 => Some((item, Ok(()))),
+        _ => Some((item, Err(Refusal::invalid("the request names it more than once")))),
+    });
+    first.collect()
+}
+
 /// Of versions that lack a field, the encoder leaves it out.
-fn result_of(result: CreatableTopicResult, created: Option<Topic>) -> CreatableTopicResult {
-    let Some(topic) = created else { return result.with_configs(None) };
+fn with_settings(
+    door: &Door,
+    result: CreatableTopicResult,
+    topic: &Planned,
+) -> CreatableTopicResult {
+    let may = |name| door.may(Operation::DescribeConfigs, access::topic(&name));
+    let (Ok(true), Ok(member)) = (names::topic(&result.name).and_then(may), door.member()) else {
+        return result.with_topic_config_error_code(ResponseError::TopicAuthorizationFailed.code());
+    };
+    let metadata = member.metadata();
+    let entries = settings::of_topic(&topic.config, topic.replication_factor, metadata.settings());
     result
-        .with_topic_id(topic.id.0)
-        .with_num_partitions(i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX))
+        .with_num_partitions(i32::try_from(topic.partitions).unwrap_or(i32::MAX))
         .with_replication_factor(i16::try_from(topic.replication_factor).unwrap_or(i16::MAX))
-        .with_configs(Some(configs::of_new_topic(&topic)))
+        .with_configs(Some(entries.into_iter().map(Entry::created).collect()))
 }
 
 fn new_topic(door: &Door, topic: &CreatableTopic) -> Asked<NewTopic> {
-    if !topic.assignments.is_empty() {
-        return Err(assigned());
-    }
-    let partitions = match topic.num_partitions {
-        -1 => PARTITIONS_DEFAULT,
-        // What can't be is refused with the bounds.
-        number => u32::try_from(number).unwrap_or(0),
+    let lists = assigned(topic)?;
+    let count = |count: usize| i32::try_from(count).unwrap_or(i32::MAX);
+    let (partitions, replicas) = match (topic.num_partitions, i32::from(topic.replication_factor)) {
+        given if lists.is_empty() => given,
+        (DEFAULT, DEFAULT) => (count(lists.len()), count(lists[0].len().max(1))),
+        _ => return Err(Refusal::invalid("with assignments, partitions and replicas must be -1")),
     };
-    let replicas = match topic.replication_factor {
-        -1 => 0,
+    // What can't be is refused with the bounds.
+    let partitions = (partitions != DEFAULT).then(|| u32::try_from(partitions).unwrap_or(0));
+    let replicas = match replicas {
+        DEFAULT => 0,
         0 => return Err(Refusal::new(ErrorCode::InvalidReplication, "-1 is the default, not 0")),
         // Where there are no three nodes, two hold both.
         2 if nodes(door) == 2 => 2,
@@ -71,9 +105,28 @@ fn new_topic(door: &Door, topic: &CreatableTopic) -> Asked<NewTopic> {
         // copies has them among three.
         number => u32::try_from(number).unwrap_or(u32::MAX) | 1,
     };
-    let given = topic.configs.iter();
-    let given = given.filter_map(|it| Some((it.name.as_str(), it.value.as_deref()?)));
-    NewTopic::new(&topic.name, partitions, replicas, settings::translate(Given::ToNew, given)?)
+    let given = topic.configs.iter().map(|it| (it.name.as_str(), it.value.as_deref()));
+    let edits = configs::of_new_topic(given)?;
+    Ok(NewTopic::new(&topic.name, partitions, replicas, edits)?.on_nodes(lists))
+}
+
+/// The nodes that a client chose, in the order of the partitions.
+fn assigned(topic: &CreatableTopic) -> Asked<Vec<Vec<NodeLabel>>> {
+    let mut assignments: Vec<_> = topic.assignments.iter().collect();
+    assignments.sort_unstable_by_key(|it| it.partition_index);
+    if !(0..).zip(&assignments).all(|(index, it)| it.partition_index == index) {
+        return Err(Refusal::assignment("it must name each partition once, from 0 on"));
+    }
+    assignments.into_iter().map(|it| labels(&it.broker_ids)).collect()
+}
+
+/// The nodes that brokers are.
+pub(super) fn labels(brokers: &[BrokerId]) -> Asked<Vec<NodeLabel>> {
+    let label = |id: &BrokerId| match u64::try_from(id.0) {
+        Ok(label) => Ok(NodeLabel(label)),
+        Err(_) => Err(Refusal::assignment(&format!("node {} is unknown", id.0))),
+    };
+    brokers.iter().map(label).collect()
 }
 
 /// Nodes that may hold replicas of a new topic.
@@ -82,20 +135,21 @@ fn nodes(door: &Door) -> usize {
     door.member().map_or(0, |member| member.metadata().members().filter(takes).count())
 }
 
-/// Of a request that says where replicas go.
-pub(super) fn assigned() -> Refusal {
-    let message = "replicas are placed by the cluster; leave the assignments out, and even them \
-                   out afterwards with `quipu rebalance`";
-    Refusal::invalid(message)
+/// The code and the message that an answer has for a result.
+pub(super) fn told<T>(result: &Result<T, Refusal>) -> (i16, Option<StrBytes>) {
+    result.as_ref().err().map_or((0, None), |it| (error(it).code(), Some(errors::text(it))))
 }
 
-pub(super) fn error(refusal: &Refusal) -> ResponseError {
+fn error(refusal: &Refusal) -> ResponseError {
     match refusal.code {
         ErrorCode::InvalidArgument if refusal.message.starts_with("topic:") => {
             ResponseError::InvalidTopicException
         }
         ErrorCode::InvalidArgument if refusal.message.starts_with("partitions:") => {
             ResponseError::InvalidPartitions
+        }
+        ErrorCode::InvalidReplication if refusal.message.starts_with("assignment:") => {
+            ResponseError::InvalidReplicaAssignment
         }
         // Clients look for the leader of the metadata after this alone.
         ErrorCode::NotLeader | ErrorCode::LeaderUnknown | ErrorCode::LeadershipLost => {
@@ -108,12 +162,15 @@ pub(super) fn error(refusal: &Refusal) -> ResponseError {
 /// Topics that Kafka keeps for itself. sarama asks for the first when it finds no coordinator.
 const OF_KAFKA: [&str; 2] = ["__consumer_offsets", "__transaction_state"];
 
-/// Makes a topic that a client names and that is not there.
+/// Makes a topic that a client names and that is not there, if the cluster's settings allow it.
 pub(super) async fn create_unasked(door: &Door, name: &TopicName) -> Result<(), Refusal> {
     if OF_KAFKA.contains(&name.as_str()) {
         return Err(Refusal::invalid("topic: Kafka keeps one of this name for itself"));
     }
-    let asked = NewTopic::new(name, PARTITIONS_DEFAULT, 0, []);
+    if !door.member()?.metadata().settings().auto_create_topics() {
+        return Err(Refusal::unknown_topic(name));
+    }
+    let asked = NewTopic::new(name, None, 0, Vec::new());
     match topics::create(door, asked).await {
         Ok(topic) => {
             let topic = topic.name.as_str();
@@ -128,30 +185,36 @@ pub(super) async fn create_unasked(door: &Door, name: &TopicName) -> Result<(), 
 pub(super) async fn delete(door: &Door, request: DeleteTopicsRequest) -> DeleteTopicsResponse {
     let named = request.topic_names.into_iter().map(|name| (Some(name), Uuid::nil()));
     let either = request.topics.into_iter().map(|topic| (topic.name, topic.topic_id));
+    let asked = once_each(named.chain(either).collect(), Clone::clone);
+    let by_id = match asked.iter().any(|((name, _), _)| name.is_none()) {
+        true => names_by_id(door),
+        false => BTreeMap::new(),
+    };
     let mut responses = Vec::new();
-    for (name, id) in named.chain(either) {
-        let result = DeletableTopicResult::default().with_topic_id(id);
-        let name = name.or_else(|| name_of(door, id));
-        let Some(name) = name else {
-            responses
-                .push(result.with_name(None).with_error_code(ResponseError::UnknownTopicId.code()));
-            continue;
+    for ((name, id), is_once) in asked {
+        let is_clear = match name.is_some() == id.is_nil() {
+            true => is_once,
+            false => Err(Refusal::invalid("name a topic by either its name or its id")),
         };
-        let deleted = topics::delete(door, names::topic(&name)).await;
-        let result = result.with_name(Some(name));
-        responses.push(match deleted {
-            Ok(()) => result,
-            Err(refusal) => result
-                .with_error_code(error(&refusal).code())
-                .with_error_message(Some(errors::text(&refusal))),
-        });
+        let name = name.or_else(|| by_id.get(&id).cloned());
+        let mut result = DeletableTopicResult::default().with_topic_id(id);
+        let (code, message) = match (is_clear, &name) {
+            (Ok(()), Some(name)) => {
+                let deleted = topics::delete(door, names::topic(name)).await;
+                told(&deleted.map(|id| result.topic_id = id.0))
+            }
+            (Ok(()), None) => (ResponseError::UnknownTopicId.code(), None),
+            (refused, _) => told(&refused),
+        };
+        responses.push(result.with_name(name).with_error_code(code).with_error_message(message));
     }
     DeleteTopicsResponse::default().with_responses(responses)
 }
 
-fn name_of(door: &Door, id: Uuid) -> Option<TopicName> {
-    let metadata = door.member().ok()?.metadata();
-    let sees = door.sight().ok()?;
-    let (name, _) = metadata::by_id(&metadata, id).filter(|it| sees(access::topic(it.0)))?;
-    Some(TopicName(StrBytes::from_string(name.to_string())))
+/// The topics that the caller sees.
+fn names_by_id(door: &Door) -> BTreeMap<Uuid, TopicName> {
+    let (Ok(member), Ok(sees)) = (door.member(), door.sight()) else { return BTreeMap::new() };
+    let metadata = member.metadata();
+    let seen = metadata.topics().iter().filter(|(name, _)| sees(access::topic(name)));
+    seen.map(|(name, topic)| (topic.id.0, TopicName(name.to_string().into()))).collect()
 }

@@ -1,44 +1,33 @@
-//! Topics: making, listing, describing, changing and deleting them; `growth`: more partitions.
+//! Topics: listing, describing and deleting them.
+//!
+//! - `creation`: new topics; `growth`: more partitions;
+//! - `settings`: their settings, and those of the cluster that hold their defaults.
 
+mod creation;
 mod growth;
+pub(crate) mod settings;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
 use node_core::ids::{GroupId, NodeLabel, TopicId, TopicName};
-use node_core::limits::TOPIC_PARTITIONS_MAX;
+use node_core::limits::{SETTINGS_BYTES_MAX, SETTINGS_SCOPES_MAX};
 use node_core::metadata::{
-    CreateTopic, GroupRecord, MetadataCommand, MetadataOutcome, MetadataState, TopicRecord,
+    GroupRecord, MetadataCommand, MetadataOutcome, MetadataState, TopicRecord,
 };
-use node_core::time::EntryTime;
-use node_core::topic_config::{ConfigChange, ConfigError, TopicConfig, parse_changes};
+use node_core::topic_config::TopicConfig;
 use quipu_proto::v1::ErrorCode;
 use tokio::time::Instant;
 
+pub(crate) use self::creation::{NewTopic, Planned, check_creation, create};
 pub(crate) use self::growth::{MorePartitions, check_growth, grow};
 use super::refusal::Refusal;
-use super::{Asked, Door, names, route};
+use super::{Asked, Door, route};
 use crate::limits;
 use crate::member::Member;
 use crate::raft::RaftFailure;
 use crate::service::access::{self, Operation};
-
-/// A topic to make, that no rule but the cluster's own forbids.
-#[derive(Debug)]
-pub(crate) struct NewTopic {
-    name: TopicName,
-    partitions: u32,
-    replication_factor: u32,
-    config: TopicConfig,
-}
-
-/// New settings for a topic.
-#[derive(Debug)]
-pub(crate) struct NewSettings {
-    topic: TopicName,
-    changes: Vec<ConfigChange>,
-}
 
 /// A topic as this node knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,84 +75,48 @@ pub(super) enum Repeat {
     Harmful,
 }
 
-impl NewTopic {
-    /// With a replication factor of 0 there are three replicas where there are three nodes, else
-    /// one. Settings that are not named have their defaults.
-    pub(crate) fn new(
-        name: &str,
-        partitions: u32,
-        replication_factor: u32,
-        settings: impl IntoIterator<Item = (String, String)>,
-    ) -> Asked<Self> {
-        let name = names::topic(name)?;
-        if !(1..=TOPIC_PARTITIONS_MAX).contains(&partitions) {
-            return Err(Refusal::invalid(format!(
-                "partitions: a topic has 1 to {TOPIC_PARTITIONS_MAX}, not {partitions}"
-            )));
+impl Refusal {
+    /// The nodes that a client chose for new partitions can't hold them.
+    pub(crate) fn assignment(reason: &str) -> Self {
+        Self::new(ErrorCode::InvalidReplication, format!("assignment: {reason}"))
+    }
+
+    /// A command that creates partitions or changes settings, and was refused.
+    fn of_topic_outcome(outcome: MetadataOutcome, topic: &str) -> Self {
+        match outcome {
+            MetadataOutcome::NotPlaced { .. } => Self::assignment(
+                "each new partition needs as many different nodes as the topic has replicas",
+            ),
+            MetadataOutcome::SettingsStale => {
+                Self::overloaded("others keep changing these settings; try again")
+            }
+            MetadataOutcome::SettingsFull => Self::new(
+                ErrorCode::InvalidConfig,
+                format!(
+                    "the table of settings is full: it holds {SETTINGS_BYTES_MAX} bytes, and \
+                     {SETTINGS_SCOPES_MAX} nodes and groups; delete settings that are not used"
+                ),
+            ),
+            other => Self::of_outcome(other, topic),
         }
-        let settings = sorted(settings);
-        let pairs = settings.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        let config = TopicConfig::from_pairs(pairs).map_err(|error| invalid_config(&error))?;
-        Ok(Self { name, partitions, replication_factor, config })
     }
 }
 
-impl NewSettings {
-    /// The other settings stay.
-    pub(crate) fn new(
-        topic: &str,
-        settings: impl IntoIterator<Item = (String, String)>,
-    ) -> Asked<Self> {
-        let topic = names::topic(topic)?;
-        let settings = sorted(settings);
-        if settings.is_empty() {
-            return Err(Refusal::invalid("configs: name at least one setting to change"));
+/// The newest metadata, once the cluster is formed: before, they lack its feature level.
+async fn formed_metadata(
+    member: &Member,
+    deadline: Instant,
+) -> Result<Arc<MetadataState>, Refusal> {
+    loop {
+        let metadata = route::fresh_metadata(member, deadline).await?;
+        if metadata.cluster_id().is_some() {
+            return Ok(metadata);
         }
-        let pairs = settings.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        let changes = parse_changes(pairs).map_err(|error| invalid_config(&error))?;
-        Ok(Self { topic, changes })
+        if Instant::now() + limits::READ_INDEX_RETRY >= deadline {
+            return Err(Refusal::of_outcome(MetadataOutcome::NotBootstrapped, ""));
+        }
+        tokio::time::sleep(limits::READ_INDEX_RETRY).await;
     }
-}
-
-/// The same order in every run, whatever the map's.
-fn sorted(settings: impl IntoIterator<Item = (String, String)>) -> Vec<(String, String)> {
-    let mut settings: Vec<(String, String)> = settings.into_iter().collect();
-    settings.sort_unstable();
-    settings
-}
-
-fn invalid_config(error: &ConfigError) -> Refusal {
-    Refusal::new(ErrorCode::InvalidConfig, error.to_string())
-}
-
-/// Makes a topic, and waits for the leaders of its partitions as long as there is time.
-pub(crate) async fn create(door: &Door, asked: Asked<NewTopic>) -> Result<Topic, Refusal> {
-    let (member, asked) = (door.member()?, asked?);
-    let (name, what) = (asked.name.clone(), format!("create with {} partitions", asked.partitions));
-    door.act((Operation::Create, access::topic(&name)), what, create_in(member, asked).boxed())
-        .await
-}
-
-async fn create_in(member: Arc<Member>, asked: NewTopic) -> Result<Topic, Refusal> {
-    let NewTopic { name, partitions, replication_factor, config } = asked;
-    let deadline = Instant::now() + limits::CALL_WITHIN;
-    let id = TopicId(crate::env::random_uuid());
-    let time = EntryTime::from_ms(member.clock().now_ms());
-    let create =
-        CreateTopic { name: name.clone(), id, partitions, replication_factor, config, time };
-    // The id tells a repeat from a second topic.
-    let command = MetadataCommand::CreateTopic(create);
-    match propose(&member, command, Repeat::Harmless, deadline).await? {
-        MetadataOutcome::TopicCreated => {}
-        other => return Err(Refusal::of_outcome(other, name.as_str())),
-    }
-    let made = Made { id, partitions, what: "the creation of the topic" };
-    served(&member, &name, made, deadline).await
-}
-
-/// Whether the caller may make a topic. Changes nothing.
-pub(crate) fn check_creation(door: &Door, asked: Asked<NewTopic>) -> Result<(), Refusal> {
-    door.allow(Operation::Create, access::topic(&asked?.name))
 }
 
 /// Partitions that were made.
@@ -272,38 +225,15 @@ fn describe_in(
     Ok(describe_record(member, metadata, name, topic))
 }
 
-/// Changes settings, and describes what the topic has then.
-pub(crate) async fn alter(door: &Door, asked: Asked<NewSettings>) -> Result<Topic, Refusal> {
-    let (member, asked) = (door.member()?, asked?);
-    let (name, what) = (asked.topic.clone(), format!("alter {:?}", asked.changes));
-    door.act((Operation::AlterConfigs, access::topic(&name)), what, alter_in(member, asked).boxed())
-        .await
-}
-
-async fn alter_in(member: Arc<Member>, asked: NewSettings) -> Result<Topic, Refusal> {
-    let NewSettings { topic: name, changes } = asked;
-    let deadline = Instant::now() + limits::CALL_WITHIN;
-    let command = MetadataCommand::AlterTopic { name: name.clone(), changes };
-    match propose(&member, command, Repeat::Harmful, deadline).await? {
-        MetadataOutcome::TopicAltered => {}
-        other => return Err(Refusal::of_outcome(other, name.as_str())),
-    }
-    let metadata = route::fresh_metadata(&member, deadline).await;
-    // The change is made, only its result can't be shown.
-    let unseen = |_| Refusal::outcome_unknown("the change of the topic", false);
-    let metadata = metadata.map_err(unseen)?;
-    describe_in(&member, &metadata, &name)
-}
-
-/// Deletes a topic, and waits until it can't acknowledge appends any more.
-pub(crate) async fn delete(door: &Door, asked: Asked<TopicName>) -> Result<(), Refusal> {
+/// Deletes a topic, and waits until it can't acknowledge appends any more. Returns its id.
+pub(crate) async fn delete(door: &Door, asked: Asked<TopicName>) -> Result<TopicId, Refusal> {
     let (member, asked) = (door.member()?, asked?);
     let (name, what) = (asked.clone(), "delete");
     door.act((Operation::Delete, access::topic(&name)), what, delete_in(member, asked).boxed())
         .await
 }
 
-async fn delete_in(member: Arc<Member>, name: TopicName) -> Result<(), Refusal> {
+async fn delete_in(member: Arc<Member>, name: TopicName) -> Result<TopicId, Refusal> {
     let deadline = Instant::now() + limits::CALL_WITHIN;
     let metadata = route::fresh_metadata(&member, deadline).await?;
     let Some(topic) = metadata.topics().get(&name) else {
@@ -325,7 +255,7 @@ async fn delete_in(member: Arc<Member>, name: TopicName) -> Result<(), Refusal> 
     let metadata = metadata.map_err(|_| Refusal::topic_not_gone(name.as_str()))?;
     let remains = metadata.remains_of(&name).chain(topic.partitions.iter().copied()).collect();
     match member.are_gone(remains, deadline).await {
-        true => Ok(()),
+        true => Ok(topic.id),
         false => Err(Refusal::topic_not_gone(name.as_str())),
     }
 }
@@ -388,23 +318,4 @@ fn describe_partition(
     let replicas = record.map_or(&[][..], |record| &record.replicas).iter();
     let replicas = replicas.filter_map(|replica| member.label_of(replica.node));
     PartitionInfo { group, leader, replicas: replicas.collect() }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn settings_and_partitions_of_a_new_topic_are_checked() {
-        let code = |partitions, name: &str, value: &str| {
-            let settings = [(name.to_owned(), value.to_owned())];
-            NewTopic::new("t", partitions, 0, settings).map(drop).map_err(|refusal| refusal.code)
-        };
-        assert_eq!(code(1, "retention.ms", "7d"), Ok(()));
-        assert_eq!(code(0, "retention.ms", "7d"), Err(ErrorCode::InvalidArgument));
-        let many = TOPIC_PARTITIONS_MAX + 1;
-        assert_eq!(code(many, "retention.ms", "7d"), Err(ErrorCode::InvalidArgument));
-        assert_eq!(code(1, "retention", "7d"), Err(ErrorCode::InvalidConfig));
-        assert_eq!(code(1, "retention.ms", "soon"), Err(ErrorCode::InvalidConfig));
-    }
 }

@@ -30,7 +30,7 @@ fn count_panics() -> usize {
     PANICS.load(Ordering::SeqCst)
 }
 
-const METHODS: [&str; 41] = [
+const METHODS: [&str; 42] = [
     "/quipu.v1.Log/Append",
     "/quipu.v1.Log/AppendStream",
     "/quipu.v1.Log/Fetch",
@@ -50,6 +50,7 @@ const METHODS: [&str; 41] = [
     "/quipu.v1.Admin/ListTopics",
     "/quipu.v1.Admin/DescribeTopic",
     "/quipu.v1.Admin/AlterTopic",
+    "/quipu.v1.Admin/AlterClusterSettings",
     "/quipu.v1.Admin/DeleteTopic",
     "/quipu.v1.Admin/AddPartitions",
     "/quipu.v1.Admin/TrimPartition",

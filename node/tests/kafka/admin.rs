@@ -1,5 +1,7 @@
 //! What tools ask of a cluster: settings, sizes, nodes.
 
+mod settings;
+
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::alter_configs_request::{
     AlterConfigsResource as ReplacedResource, AlterableConfig as ReplacedConfig,
@@ -156,8 +158,8 @@ async fn what_cannot_be_changed_is_refused_by_its_name_and_changes_nothing() {
     let (node, mut client) = Running::with_topic().await;
     let before = describe(&mut client, OF_TOPIC, TOPIC).await;
     for (name, value) in [
-        ("segment.bytes", "1000000"),
-        ("message.timestamp.type", "LogAppendTime"),
+        ("segment.bytes", "1"),
+        ("message.timestamp.type", "Now"),
         ("max.message.bytes", "1000000000"),
         ("no.such.setting", "1"),
     ] {
@@ -179,9 +181,8 @@ async fn what_cannot_be_changed_is_refused_by_its_name_and_changes_nothing() {
     let other = describe(&mut client, OF_BROKER, "2").await;
     assert_eq!(other.error_code, ResponseError::InvalidRequest.code());
     let own = describe(&mut client, OF_BROKER, "1").await;
-    assert!(own.configs.iter().all(|config| config.read_only));
     let id = own.configs.iter().find(|config| &*config.name == "node.id").unwrap();
-    assert_eq!(id.value.as_deref(), Some("1"));
+    assert_eq!((id.value.as_deref(), id.read_only), (Some("1"), true));
     node.stop().await;
 }
 

@@ -120,8 +120,9 @@ async fn a_topic_gets_more_partitions_which_are_led_when_that_is_answered() {
         assert_eq!(create(&mut client, more(count), true).await, invalid, "{count}");
     }
     let placed = CreatePartitionsAssignment::default().with_broker_ids(vec![BrokerId(1)]);
-    let placed = more(5).with_assignments(Some(vec![placed]));
-    assert_eq!(create(&mut client, placed, false).await, ResponseError::InvalidRequest.code());
+    let too_few = more(6).with_assignments(Some(vec![placed]));
+    let refused = create(&mut client, too_few, false).await;
+    assert_eq!(refused, ResponseError::InvalidReplicaAssignment.code());
     let nothing = more(5).with_name(TopicName(StrBytes::from_static_str("nothing")));
     let unknown = ResponseError::UnknownTopicOrPartition.code();
     assert_eq!(create(&mut client, nothing, false).await, unknown);

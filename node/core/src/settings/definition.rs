@@ -1,6 +1,7 @@
 //! One setting under Kafka's name: its type, the values that it takes, and how it is edited.
 
 use std::collections::BTreeSet;
+use std::fmt;
 
 use super::TOPIC;
 use crate::limits::SETTING_VALUE_BYTES_MAX;
@@ -89,6 +90,18 @@ impl Edit {
             _ => (name, EditKind::Set),
         };
         Edit { name: name.to_owned(), kind, value: value.to_owned() }
+    }
+}
+
+impl fmt::Display for Edit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Edit { name, kind, value } = self;
+        match kind {
+            EditKind::Set => write!(f, "{name}={value}"),
+            EditKind::Delete => write!(f, "{name}="),
+            EditKind::Append => write!(f, "{name}+={value}"),
+            EditKind::Subtract => write!(f, "{name}-={value}"),
+        }
     }
 }
 

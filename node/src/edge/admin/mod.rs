@@ -124,6 +124,20 @@ impl Admin for AdminService {
         answer(topics::alter(&door_of(&request), request.into_inner()).await)
     }
 
+    async fn describe_cluster_settings(
+        &self,
+        request: Request<v1::DescribeClusterSettingsRequest>,
+    ) -> Result<Response<v1::DescribeClusterSettingsResponse>, Status> {
+        answer(topics::describe_settings(&door_of(&request)).await)
+    }
+
+    async fn alter_cluster_settings(
+        &self,
+        request: Request<v1::AlterClusterSettingsRequest>,
+    ) -> Result<Response<v1::AlterClusterSettingsResponse>, Status> {
+        answer(topics::alter_settings(&door_of(&request), request.get_ref()).await)
+    }
+
     async fn delete_topic(
         &self,
         request: Request<v1::DeleteTopicRequest>,

@@ -1,21 +1,28 @@
-//! Topics, as gRPC tells them.
+//! Topics and the cluster's settings, as gRPC tells them.
 
+use std::collections::BTreeMap;
+
+use node_core::settings::{Definition, Scope, Settings, Source};
+use node_core::topic_config::Setting;
 use quipu_proto::v1;
 
-use crate::service::access::Operation;
+use crate::service::access::{self, Operation};
 use crate::service::refusal::Refusal;
-use crate::service::topics::{
-    self, Leader, MorePartitions, NewSettings, NewTopic, PartitionInfo, Topic,
-};
+use crate::service::topics::settings::{self, View, parse_edits};
+use crate::service::topics::{self, Leader, MorePartitions, NewTopic, PartitionInfo, Topic};
 use crate::service::trim::{self, Trim};
 use crate::service::{Door, names};
+
+/// The settings that clients need to append and to read, so `describe` is enough to see them.
+const FOR_CLIENTS: [Setting; 5] =
+    [Setting::MaxBatchBytes, Setting::Keys, Setting::Events, Setting::Ids, Setting::Partitioner];
 
 pub(super) async fn create(
     door: &Door,
     request: v1::CreateTopicRequest,
 ) -> Result<v1::CreateTopicResponse, Refusal> {
     let v1::CreateTopicRequest { topic, partitions, replication_factor, configs } = request;
-    let asked = NewTopic::new(&topic, partitions, replication_factor, configs);
+    let asked = NewTopic::new(&topic, Some(partitions), replication_factor, parse_edits(&configs));
     let topic = Some(info(door, topics::create(door, asked).await?));
     Ok(v1::CreateTopicResponse { topic })
 }
@@ -45,8 +52,8 @@ pub(super) async fn alter(
     door: &Door,
     request: v1::AlterTopicRequest,
 ) -> Result<v1::AlterTopicResponse, Refusal> {
-    let asked = NewSettings::new(&request.topic, request.configs);
-    let topic = Some(info(door, topics::alter(door, asked).await?));
+    let (name, edits) = (names::topic(&request.topic), parse_edits(&request.configs));
+    let topic = Some(info(door, settings::alter_topic(door, name, &edits).await?));
     Ok(v1::AlterTopicResponse { topic })
 }
 
@@ -79,8 +86,35 @@ pub(super) async fn trim(
     Ok(v1::TrimPartitionResponse { log_start_offset })
 }
 
+pub(super) async fn describe_settings(
+    door: &Door,
+) -> Result<v1::DescribeClusterSettingsResponse, Refusal> {
+    let configs = cluster_configs(View::new(door, &[]).await?.scope(&Scope::Cluster)?);
+    Ok(v1::DescribeClusterSettingsResponse { configs })
+}
+
+pub(super) async fn alter_settings(
+    door: &Door,
+    request: &v1::AlterClusterSettingsRequest,
+) -> Result<v1::AlterClusterSettingsResponse, Refusal> {
+    let settings = settings::alter_cluster(door, &parse_edits(&request.configs)).await?;
+    Ok(v1::AlterClusterSettingsResponse { configs: cluster_configs(&settings) })
+}
+
+/// Every setting that has an effect, and the others that were set.
+fn cluster_configs(settings: &Settings) -> BTreeMap<String, String> {
+    let shown = |definition: Definition| {
+        let (value, source) = settings.value(&Scope::Cluster, &definition);
+        let is_shown = definition.effect.is_some() || source != Source::Default;
+        is_shown.then(|| (definition.name.to_owned(), value.to_owned()))
+    };
+    Scope::Cluster.definitions().into_iter().filter_map(shown).collect()
+}
+
 fn info(door: &Door, topic: Topic) -> v1::TopicInfo {
-    let configs = topic.config.pairs().into_iter();
+    let sees_all = door.may(Operation::DescribeConfigs, access::topic(&topic.name)) == Ok(true);
+    let is_shown = |name: &str| sees_all || FOR_CLIENTS.iter().any(|it| it.name() == name);
+    let configs = topic.config.pairs().into_iter().filter(|(name, _)| is_shown(name));
     let partitions = (0..).zip(topic.partitions);
     v1::TopicInfo {
         topic: topic.name.to_string(),

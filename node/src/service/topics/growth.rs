@@ -1,10 +1,11 @@
 //! More partitions for a topic. Which a topic can have is decided in `node/core`, by the same
 //! function whether it is asked for or carried out.
 
-use node_core::ids::TopicName;
+use node_core::ids::{NodeLabel, TopicName};
 use node_core::metadata::{AddPartitions, MetadataCommand, MetadataOutcome};
 use tokio::time::Instant;
 
+use super::creation::assignment;
 use super::{Made, Repeat, Topic, propose, served};
 use crate::limits;
 use crate::service::access::{self, Operation};
@@ -17,11 +18,14 @@ pub(crate) struct MorePartitions {
     topic: TopicName,
     /// How many it has then.
     partitions: u32,
+    /// The nodes of each new partition; empty: the cluster chooses them.
+    nodes: Vec<Vec<NodeLabel>>,
 }
 
 /// What more partitions would change.
 pub(crate) struct Growth {
     add: AddPartitions,
+    command: MetadataCommand,
     /// How many the topic has.
     pub(crate) partitions_now: u32,
 }
@@ -29,7 +33,12 @@ pub(crate) struct Growth {
 impl MorePartitions {
     /// The topic has so many then, those of before included.
     pub(crate) fn new(topic: &str, partitions: u32) -> Asked<Self> {
-        Ok(Self { topic: names::topic(topic)?, partitions })
+        Ok(Self { topic: names::topic(topic)?, partitions, nodes: Vec::new() })
+    }
+
+    /// Puts each new partition on the nodes of its list, of which the first should lead it.
+    pub(crate) fn on_nodes(self, nodes: Vec<Vec<NodeLabel>>) -> Self {
+        Self { nodes, ..self }
     }
 }
 
@@ -39,17 +48,27 @@ pub(crate) async fn check_growth(
     asked: Asked<MorePartitions>,
 ) -> Result<Growth, Refusal> {
     let member = door.member()?;
-    let MorePartitions { topic: name, partitions } = asked?;
+    let MorePartitions { topic: name, partitions, nodes } = asked?;
     door.allow(Operation::Alter, access::topic(&name))?;
     let metadata = route::fresh_metadata(&member, Instant::now() + limits::CALL_WITHIN).await?;
     let topic = metadata.topics().get(&name);
     let topic = topic.ok_or_else(|| Refusal::unknown_topic(name.as_str()))?;
     let add = AddPartitions { name, id: topic.id, partitions };
-    let admitted = metadata.admits(&MetadataCommand::AddPartitions(add.clone()));
-    let possible = admitted.and_then(|()| metadata.may_add_partitions(&add));
-    possible.map_err(|refused| Refusal::of_outcome(refused, add.name.as_str()))?;
+    let assignment = assignment(&metadata, &nodes)?;
+    let possible = metadata.may_add_assigned_partitions(&add, assignment.as_ref());
+    let command = match assignment {
+        Some(assignment) => MetadataCommand::AddAssignedPartitions(add.clone(), assignment),
+        None => MetadataCommand::AddPartitions(add.clone()),
+    };
+    let possible = metadata.admits(&command).and(possible);
+    possible.map_err(|refused| Refusal::of_topic_outcome(refused, add.name.as_str()))?;
+    // The cluster adds one node to an even number, as it does for a new topic.
+    let replicas = usize::try_from(topic.replication_factor).unwrap_or(usize::MAX);
+    if nodes.first().is_some_and(|nodes| nodes.len() != replicas && (nodes.len() | 1) != replicas) {
+        return Err(Refusal::assignment(&format!("each partition needs {replicas} nodes")));
+    }
     let partitions_now = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
-    Ok(Growth { add, partitions_now })
+    Ok(Growth { add, command, partitions_now })
 }
 
 /// Gives a topic more partitions, and waits for their leaders as long as there is time. Harmless if
@@ -57,12 +76,11 @@ pub(crate) async fn check_growth(
 pub(crate) async fn grow(door: &Door, growth: Growth) -> Result<Topic, Refusal> {
     let member = door.member()?;
     let deadline = Instant::now() + limits::CALL_WITHIN;
-    let AddPartitions { name, id, partitions } = growth.add.clone();
-    let command = MetadataCommand::AddPartitions(growth.add);
+    let Growth { add: AddPartitions { name, id, partitions }, command, .. } = growth;
     let grown = async {
         match propose(&member, command, Repeat::Harmless, deadline).await? {
             MetadataOutcome::PartitionsAdded => Ok(()),
-            other => Err(Refusal::of_outcome(other, name.as_str())),
+            other => Err(Refusal::of_topic_outcome(other, name.as_str())),
         }
     };
     let what = format!("grow to {partitions} partitions");

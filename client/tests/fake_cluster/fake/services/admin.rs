@@ -138,6 +138,20 @@ impl Admin for Node {
         answer(Ok(v1::AddPartitionsResponse { topic: topic.into_inner().topic }))
     }
 
+    async fn describe_cluster_settings(
+        &self,
+        _: Request<v1::DescribeClusterSettingsRequest>,
+    ) -> Answer<v1::DescribeClusterSettingsResponse> {
+        Err(not_faked())
+    }
+
+    async fn alter_cluster_settings(
+        &self,
+        _: Request<v1::AlterClusterSettingsRequest>,
+    ) -> Answer<v1::AlterClusterSettingsResponse> {
+        Err(not_faked())
+    }
+
     async fn trim_partition(
         &self,
         _: Request<v1::TrimPartitionRequest>,

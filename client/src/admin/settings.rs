@@ -1,0 +1,43 @@
+//! The settings that all nodes of a cluster share (docs/settings.md).
+
+use std::collections::BTreeMap;
+
+use quipu_proto::v1;
+
+use super::{Admin, Repeated};
+use crate::calls::Target;
+use crate::error::AdminError;
+
+impl Admin {
+    /// Every setting of the cluster that has an effect, and the others that were set.
+    ///
+    /// # Errors
+    /// `PERMISSION_DENIED` without `describe-configs` on the cluster.
+    pub async fn cluster_settings(&self) -> Result<BTreeMap<String, String>, AdminError> {
+        let answer = self
+            .call(Target::Any, Repeated::Harmless, |mut admin| async move {
+                admin.describe_cluster_settings(v1::DescribeClusterSettingsRequest {}).await
+            })
+            .await?;
+        Ok(answer.configs)
+    }
+
+    /// Changes the named settings, all or none, and returns what the cluster has then. Names and
+    /// values are as in [`Admin::alter_topic`].
+    ///
+    /// # Errors
+    /// `INVALID_CONFIG`; `NOT_SUPPORTED` before feature level 5.
+    pub async fn alter_cluster_settings(
+        &self,
+        configs: impl IntoIterator<Item = (String, String)>,
+    ) -> Result<BTreeMap<String, String>, AdminError> {
+        let request = v1::AlterClusterSettingsRequest { configs: configs.into_iter().collect() };
+        let answer = self
+            .call(Target::Metadata, Repeated::Harmless, |mut admin| {
+                let request = request.clone();
+                async move { admin.alter_cluster_settings(request).await }
+            })
+            .await?;
+        Ok(answer.configs)
+    }
+}
