@@ -42,7 +42,9 @@ pub fn command() -> Command {
         .about("One node of a Quipu cluster")
         .after_help(
             "You can set everything with a flag, an environment variable, or the same name in the \
-             file of --config. Flags override the environment, which overrides the file.",
+             file of --config. Flags override the environment, which overrides the file.\n\n\
+             Settings that all nodes share, such as auto.create.topics.enable, are stored in the \
+             cluster: see `quipu cluster settings`.",
         )
         .arg(
             Arg::new("config")
