@@ -16,6 +16,8 @@ pub(crate) enum TopicCommand {
         topic: String,
     },
     /// Change settings; an empty value restores the default
+    ///
+    /// For a list, NAME+=ITEMS appends and NAME-=ITEMS subtracts.
     Set {
         /// Name of the topic
         topic: String,

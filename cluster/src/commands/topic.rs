@@ -28,6 +28,12 @@ const RETENTION_NOTE: &str = "Retention works in steps: a record past its limit 
 const COMPACTION_NOTE: &str = "There is no compaction yet: with cleanup.policy=compact this topic\n\
     keeps all records, whatever its retention.";
 
+/// Said instead of it where the cleanup policy is the empty list.
+const NO_CLEANUP_NOTE: &str = "With an empty cleanup.policy this topic keeps all records.";
+
+/// Said instead of it where the node did not tell the retention.
+const HIDDEN_NOTE: &str = "The other settings need the permission describe-configs.";
+
 /// Said with new partitions.
 const KEYS_NOTE: &str = "New records of a key may go to another partition than its older ones.\n\
     Running producers use the new partitions within a minute.";
@@ -224,8 +230,12 @@ fn description(
         None => "not known at this moment".to_owned(),
     };
     text.push_str(&format!("\ngroups that read it: {readers}\n\n"));
-    let is_compacted = topic.configs.get("cleanup.policy").is_some_and(|it| it == "compact");
-    text.push_str(if is_compacted { COMPACTION_NOTE } else { RETENTION_NOTE });
+    text.push_str(match topic.configs.get("cleanup.policy").map(String::as_str) {
+        Some("compact") => COMPACTION_NOTE,
+        Some("") => NO_CLEANUP_NOTE,
+        None if !topic.configs.contains_key("retention.ms") => HIDDEN_NOTE,
+        _ => RETENTION_NOTE,
+    });
     text.push('\n');
     text
 }
@@ -285,5 +295,7 @@ mod tests {
         let compacted = Topic { configs, ..topic.clone() };
         let described = description(&compacted, &[], None);
         assert!(described.ends_with("keeps all records, whatever its retention.\n"), "{described}");
+        let hidden = Topic { configs: BTreeMap::new(), ..topic.clone() };
+        assert!(description(&hidden, &[], None).ends_with("describe-configs.\n"));
     }
 }

@@ -3,7 +3,7 @@
 use prost::Message as _;
 use quipu_client::NewTopic;
 
-use crate::nodes::{Cluster, add_user, rules};
+use crate::nodes::{Cluster, PASSWORD, add_user, rules};
 use crate::wire::check_needs;
 
 /// Calls; a request that each takes, as [`encoded`] reads it; and what they need.
@@ -79,6 +79,20 @@ async fn every_call_needs_what_was_decided_for_it() {
                 async || ask(&cluster, Some("ann"), path, request).await.contains("ann may not");
             check_needs(&owner, path, needs, is_denied).await;
         }
+    }
+}
+
+#[tokio::test]
+async fn a_producer_sees_only_the_settings_that_clients_need() {
+    let (cluster, owner) = Cluster::start(1, "closed", &[]).await;
+    owner.admin().create_topic(NewTopic::new("t", 1)).await.unwrap();
+    add_user(&owner, "ann", rules("ann", "write topic:t")).await;
+    add_user(&owner, "bob", rules("bob", "describe topic:t, describe-configs topic:t")).await;
+    for (user, sees_all) in [("ann", false), ("bob", true)] {
+        let client = cluster.client(cluster.tls().password(user, PASSWORD)).await;
+        let topic = client.admin().describe_topic("t").await.unwrap();
+        assert!(topic.configs.contains_key("max.batch.bytes"), "{user}");
+        assert_eq!(topic.configs.contains_key("retention.ms"), sees_all, "{user}");
     }
 }
 

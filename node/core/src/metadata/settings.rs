@@ -12,6 +12,13 @@ impl MetadataState {
         &self.settings
     }
 
+    /// Stored bytes of all settings that were set, those of topics too.
+    #[must_use]
+    pub fn settings_bytes(&self) -> usize {
+        let of_topics = self.topics.values().map(|topic| topic.config.overrides.bytes());
+        of_topics.sum::<usize>() + self.settings.bytes()
+    }
+
     /// Whether a topic can get these settings.
     ///
     /// # Errors
@@ -66,9 +73,7 @@ impl MetadataState {
         new: &Overrides,
     ) -> Result<(), MetadataOutcome> {
         let more = new.bytes().saturating_sub(old.bytes());
-        let of_topics = self.topics.values().map(|topic| topic.config.overrides.bytes());
-        if more > 0 && of_topics.sum::<usize>() + self.settings.bytes() + more > SETTINGS_BYTES_MAX
-        {
+        if more > 0 && self.settings_bytes() + more > SETTINGS_BYTES_MAX {
             return Err(MetadataOutcome::SettingsFull);
         }
         Ok(())

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use super::{Finding, Look, Severity, Trouble, name_of, named};
 use crate::ids::GroupId;
 use crate::limits::{
-    ACCESS_ROWS_MAX, GROUP_TABLE_BYTES_MAX, GROUPS_MAX, IDS_MAX, KEYS_MAX, NODES_MAX, PRODUCERS_MAX,
+    ACCESS_ROWS_MAX, GROUP_TABLE_BYTES_MAX, GROUPS_MAX, IDS_MAX, KEYS_MAX, NODES_MAX,
+    PRODUCERS_MAX, SETTINGS_BYTES_MAX, SETTINGS_SCOPES_MAX,
 };
 use crate::metadata::MetadataState;
 
@@ -28,6 +29,10 @@ pub enum Table {
     Nodes,
     /// Users, tokens, rules and quotas together.
     Access,
+    /// The settings that were set, in bytes.
+    Settings,
+    /// The nodes and groups that have settings.
+    SettingScopes,
     /// The producers that a partition remembers.
     Producers,
     /// The keys whose versions a partition has.
@@ -63,6 +68,8 @@ impl Table {
         Table::Partitions,
         Table::Nodes,
         Table::Access,
+        Table::Settings,
+        Table::SettingScopes,
         Table::Producers,
         Table::Keys,
         Table::EventIds,
@@ -76,6 +83,8 @@ impl Table {
             Table::Partitions => "topics and partitions",
             Table::Nodes => "nodes",
             Table::Access => "users, tokens, rules and quotas",
+            Table::Settings => "settings",
+            Table::SettingScopes => "nodes and groups with settings",
             Table::Producers => "producers",
             Table::Keys => "keys",
             Table::EventIds => "event ids",
@@ -90,6 +99,8 @@ impl Table {
             Table::Partitions => GROUPS_MAX,
             Table::Nodes => NODES_MAX,
             Table::Access => ACCESS_ROWS_MAX,
+            Table::Settings => SETTINGS_BYTES_MAX,
+            Table::SettingScopes => SETTINGS_SCOPES_MAX,
             Table::Producers => PRODUCERS_MAX,
             Table::Keys => KEYS_MAX,
             Table::EventIds => IDS_MAX,
@@ -128,6 +139,11 @@ impl Table {
                 advice: "remove unused users and tokens, and replace rules for single names by \
                          rules for prefixes",
             },
+            Table::Settings | Table::SettingScopes => Description {
+                when_full: Severity::Warning,
+                effect: "refuses more settings",
+                advice: "delete settings of groups that are gone, and lists of throttled replicas",
+            },
             Table::Producers => Description {
                 when_full: Severity::Warning,
                 effect: "forgets the producer that has been idle longest, whose retries are then \
@@ -163,11 +179,13 @@ impl TableUsage {
     }
 }
 
-fn metadata_usages(metadata: &MetadataState) -> [TableUsage; 3] {
+fn metadata_usages(metadata: &MetadataState) -> [TableUsage; 5] {
     let sizes = [
         (Table::Partitions, metadata.groups().len()),
         (Table::Nodes, metadata.members().count()),
         (Table::Access, metadata.access().row_count()),
+        (Table::Settings, metadata.settings_bytes()),
+        (Table::SettingScopes, metadata.settings().scopes().count()),
     ];
     sizes.map(|(table, used)| table.usage(GroupId::METADATA, used))
 }
@@ -238,7 +256,7 @@ mod tests {
     #[test]
     fn the_tables_of_the_metadata_are_reported_without_a_survey() {
         let figures = metadata_usages(&cluster_of(3)).map(|it| (it.used, it.limit));
-        assert_eq!(figures, [(5, 100_000), (3, 256), (0, 50_000)]);
+        assert_eq!(figures, [(5, 100_000), (3, 256), (0, 50_000), (0, 16 << 20), (0, 10_000)]);
         let reported = |nodes| {
             let found = findings(&cluster_of(nodes), &Survey::default());
             found.into_iter().find(|it| it.trouble == Trouble::TableFull).map(|it| it.what)
