@@ -178,6 +178,8 @@ specimens! {
     MergeKeepsPlaces: "found", ["events_are_found"], Events("none"), true;
     IdsNotStored: "once", ["events_are_found"], Events("power-cut-all"), true;
     AccessUnconfirmed: "revoked", ["revoked_are_out"], Access("isolate-leader,partition"), false;
+    EmptyDiskFounds: "consensus", ["raft_safety"], Seeds("empty-directory"), true;
+    ReplacedAtOnce: "recovers", ["serves_after_healing"], Seeds("empty-directory"), true;
 }
 
 #[cfg(test)]

@@ -6,18 +6,27 @@
 //! join asks those until one takes it in (`join`). What a node once adopted it keeps for ever.
 //!
 //! Who a node is its data directory says, and never its address: that is where it is looked for.
+//!
+//! Invariant: a cluster's id is derived from the UUIDs of its founders ([`cluster_of`]). A
+//! founder's replica id is its position among them, so a node on an empty directory, which has a
+//! new UUID, can never adopt an existing cluster and vote under a founder's id. The sender and the
+//! receiver of `Adopt` both check this, since either may run an older release.
 
 mod failure;
 mod join;
+mod replacement;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::join_all;
 use node_core::features::FeatureLevel;
 use node_core::ids::{ClusterId, GroupId, NodeUuid, ReplicaId};
+use node_core::zoo::{self, Bug};
 use quipu_proto::peer::v1 as pb;
 use tokio::sync::{Mutex, watch};
+use tokio::time::Instant;
 use uuid::Uuid;
 
 pub(crate) use self::failure::FormationFailure;
@@ -44,6 +53,7 @@ pub(crate) struct Formation {
     no_help: std::sync::Mutex<Vec<String>>,
     /// The disk belonged to a cluster when the node started.
     resumes: bool,
+    started: Instant,
 }
 
 /// One founding member, as everybody has it.
@@ -51,6 +61,19 @@ struct Founder {
     uuid: Uuid,
     label: u64,
     address: String,
+}
+
+/// What the nodes named in `InitCluster` have answered.
+#[derive(Default)]
+struct Answers {
+    /// Sorted by label.
+    founders: Vec<Founder>,
+    /// The cluster that some of them belong to, and the address of the first such node.
+    cluster: Option<(ClusterId, String)>,
+    /// The addresses of those that belong to none.
+    fresh: Vec<String>,
+    /// One of them has that cluster's metadata and hears other members.
+    is_running: bool,
 }
 
 impl Formation {
@@ -62,7 +85,15 @@ impl Formation {
         let resumes = identity.cluster.is_some();
         let (identity, member) = (Mutex::new(identity), watch::Sender::new(None));
         let no_help = std::sync::Mutex::default();
-        Arc::new(Self { ground, identity, member, readiness, no_help, resumes })
+        Arc::new(Self {
+            ground,
+            identity,
+            member,
+            readiness,
+            no_help,
+            resumes,
+            started: Instant::now(),
+        })
     }
 
     /// The member this node is; `None` while it belongs to no cluster.
@@ -136,7 +167,7 @@ impl Formation {
             version: self.version(),
             level: level.0.into(),
             members: self.member().map(|member| heard_members(&member)).unwrap_or_default(),
-            checks_replacements: false,
+            checks_replacements: true,
         }
     }
 
@@ -160,8 +191,21 @@ impl Formation {
                 }),
             };
         }
-        let (founders, cluster) = self.ask_all(addresses).await?;
-        let cluster = cluster.unwrap_or_else(|| cluster_of(&founders));
+        let Answers { founders, cluster: found, fresh, is_running } =
+            self.ask_all(&addresses).await?;
+        let derived = cluster_of(founders.iter().map(|founder| founder.uuid));
+        let found = match found {
+            Some((cluster, _)) if is_running && fresh.is_empty() => return Ok(cluster),
+            Some(found) => Some(found),
+            None => self.cluster_to_join(&addresses).await,
+        };
+        let cluster = match found {
+            Some((cluster, _)) if zoo::is(Bug::EmptyDiskFounds) => cluster,
+            Some((cluster, address)) if cluster != derived => {
+                return Err(FormationFailure::OtherFounders { address, cluster, fresh });
+            }
+            _ => derived,
+        };
         let request = pb::AdoptRequest {
             cluster_id: bytes_of(cluster.0),
             members: founders.iter().map(member_of).collect(),
@@ -178,18 +222,27 @@ impl Formation {
         Ok(cluster)
     }
 
-    /// Asks each address who is there. Answers the nodes by their labels, and the cluster some of
-    /// them have adopted already.
-    async fn ask_all(
-        &self,
-        addresses: Vec<String>,
-    ) -> Result<(Vec<Founder>, Option<ClusterId>), FormationFailure> {
+    /// The cluster of a node in `--join` that is not among `asked`, and that node's address.
+    /// Nodes on empty directories must not form a second cluster beside it.
+    async fn cluster_to_join(&self, asked: &[String]) -> Option<(ClusterId, String)> {
+        let others = self.ground.config.join.iter().map(ToString::to_string);
+        let others: Vec<String> = others.filter(|address| !asked.contains(address)).collect();
+        let answers = others.into_iter().map(|address| async move {
+            let hello = self.ground.peers.link_to(&address).hello(limits::HELLO_MAX).await.ok()?;
+            Some((ClusterId(uuid_of(&hello.cluster_id)?), address))
+        });
+        join_all(answers).await.into_iter().flatten().next()
+    }
+
+    /// Asks each address who is there.
+    async fn ask_all(&self, addresses: &[String]) -> Result<Answers, FormationFailure> {
         if addresses.is_empty() {
             return Err(FormationFailure::NoAddresses);
         }
-        let mut founders: Vec<Founder> = Vec::new();
-        let mut cluster: Option<ClusterId> = None;
+        let mut answers = Answers::default();
+        let Answers { founders, cluster, fresh, is_running } = &mut answers;
         for address in addresses {
+            let address = address.clone();
             let link = self.ground.peers.link_to(&address);
             let hello = link.hello(limits::HELLO_MAX).await.map_err(|error| {
                 let (address, reason) = (address.clone(), error.reason());
@@ -205,10 +258,12 @@ impl Formation {
                 return Err(FormationFailure::SameLabel { label, first, second: address });
             }
             if let Some(found) = uuid_of(&hello.cluster_id).map(ClusterId) {
-                if cluster.is_some_and(|known| known != found) {
+                if cluster.get_or_insert_with(|| (found, address.clone())).0 != found {
                     return Err(FormationFailure::OtherCluster { address, cluster: found });
                 }
-                cluster = Some(found);
+                *is_running |= !hello.members.is_empty();
+            } else {
+                fresh.push(address.clone());
             }
             // The node's own word counts: it is what the others will be told. Itself this node may
             // not reach there, as behind a translated address.
@@ -223,7 +278,7 @@ impl Formation {
             return Err(FormationFailure::NotIncluded { address });
         }
         founders.sort_by_key(|founder| founder.label);
-        Ok((founders, cluster))
+        Ok(answers)
     }
 
     /// Adopts a cluster as one of its founding members. The same again changes nothing; another
@@ -232,6 +287,10 @@ impl Formation {
         let cluster = uuid_of(&request.cluster_id).map(ClusterId);
         let cluster = cluster.ok_or(FormationFailure::Malformed("cluster id"))?;
         let hosted = self.founding_record(request)?;
+        let derived = cluster_of(hosted.founders.iter().map(|(_, node)| node.uuid));
+        if derived != cluster && !zoo::is(Bug::EmptyDiskFounds) {
+            return Err(FormationFailure::NotFounder { cluster });
+        }
         let mut identity = self.identity.lock().await;
         let known = manifest::get(&*self.ground.engine, GroupId::METADATA)?;
         if identity.cluster.is_some_and(|found| found != cluster)
@@ -273,8 +332,8 @@ impl Formation {
 
 /// The id of the cluster that these nodes form: the same whichever of them is asked, so that two
 /// requests at once make one cluster. As random as the nodes' own ids are.
-fn cluster_of(founders: &[Founder]) -> ClusterId {
-    let mixed = founders.iter().fold(0, |mixed, founder| mixed ^ founder.uuid.as_u128());
+fn cluster_of(founders: impl Iterator<Item = Uuid>) -> ClusterId {
+    let mixed = founders.fold(0, |mixed, founder| mixed ^ founder.as_u128());
     ClusterId(uuid::Builder::from_random_bytes(mixed.to_be_bytes()).into_uuid())
 }
 

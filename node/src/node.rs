@@ -18,6 +18,7 @@ use crate::gate::{Gate, Protocol, Refused};
 use crate::http::Readiness;
 use crate::kafka;
 use crate::limits;
+use crate::liveness::Departure;
 use crate::member::Ground;
 use crate::metrics::Metrics;
 use crate::peer::Peers;
@@ -159,7 +160,7 @@ impl Node {
         self.formation.member().map(|member| member.metadata())
     }
 
-    /// A node that was removed must not go on: the others have forgotten it.
+    /// A node that was removed or replaced must not go on: the others have forgotten it.
     fn end_when_removed(&self) {
         let (mut member, fatal) = (self.formation.watch(), self.fatal.clone());
         spawn_until(self.stop.clone(), async move {
@@ -167,7 +168,16 @@ impl Node {
                 return;
             };
             let Some(member) = member else { return };
-            member.liveness().was_removed().await;
+            if member.liveness().departure().await == Departure::Replaced {
+                let what = format!(
+                    "this data directory was replaced: another one has joined as node {} while \
+                     it was away. Start the node with that directory, or with an empty one and \
+                     --join; keep this one until `quipu cluster health` says healthy",
+                    member.label()
+                );
+                fatal.send_replace(Some(what));
+                return;
+            }
             // A member of an earlier release says so while the others still count on its vote.
             tokio::time::sleep(limits::REMOVED_VOTES_ON).await;
             let what = "this node was removed from the cluster; its data directory can be \

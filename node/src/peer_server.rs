@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use futures::{Stream, StreamExt};
-use node_core::ids::{GroupId, NodeUuid};
+use node_core::ids::{GroupId, NodeUuid, ReplicaId};
 use node_core::limits::GROUPS_MAX;
 use node_core::metadata::MetadataCommand;
 use quipu_proto::peer::v1 as pb;
@@ -18,7 +18,7 @@ use crate::env::in_place;
 use crate::formation::{Formation, FormationFailure};
 use crate::limits;
 use crate::member::{Member, Replica, answer_of, asked_of};
-use crate::peer::{NOT_LEADER, PURGED, UNREADABLE, survey};
+use crate::peer::{LABEL_HELD, NOT_LEADER, PURGED, UNREADABLE, survey};
 use crate::raft::{RaftFailure, ServeFailure};
 
 type Answer<T> = Result<Response<T>, Status>;
@@ -37,7 +37,12 @@ pub(crate) struct RaftServer {
 }
 
 fn refused(failure: &FormationFailure) -> Status {
-    Status::aborted(failure.to_string())
+    match failure {
+        FormationFailure::LabelReserved { .. } | FormationFailure::LabelNeeded { .. } => {
+            Status::new(LABEL_HELD, failure.to_string())
+        }
+        _ => Status::aborted(failure.to_string()),
+    }
 }
 
 fn not_served(failure: &ServeFailure) -> Status {
@@ -90,8 +95,11 @@ impl pb::peer_server::Peer for PeerServer {
         let request = request.get_ref();
         let member = member(&self.0, &request.cluster_id)?;
         let mut answer = member.liveness().answer(request);
-        let from = Uuid::from_slice(&request.from_node).map(NodeUuid);
-        answer.removed = from.is_ok_and(|node| member.has_left(node));
+        if let Ok(from) = Uuid::from_slice(&request.from_node).map(NodeUuid) {
+            answer.removed = member.has_left(from);
+            let replica = request.metadata_replica.map(ReplicaId);
+            answer.replaced = member.metadata().was_replaced(from, replica);
+        }
         Ok(Response::new(answer))
     }
 

@@ -132,6 +132,10 @@ bugs! {
         "a replica that starts again, or from a checkpoint, knows no event id from before";
     AccessUnconfirmed: "access-unconfirmed",
         "a node that is cut off goes on serving the users that it knows";
+    EmptyDiskFounds: "empty-disk-founds",
+        "a repeated `cluster init` gives a node on an empty directory the replica id of a founder";
+    ReplacedAtOnce: "replaced-at-once",
+        "a node on an empty directory replaces its former self without waiting";
 }
 
 /// Whether this process has the bug.

@@ -1,15 +1,52 @@
 //! Nodes that move: who one is its data directory says, and where it is it says itself.
 
+use std::sync::Mutex;
+
+use futures::future::BoxFuture;
 use node_core::ids::NodeUuid;
+use node_core::survey::Occupant;
+use quipu_proto::peer::v1 as pb;
 
 use super::membership::keep_metadata_from;
 use super::wires::{Lines, on_wires};
 use super::*;
+use crate::env::{Listener, Network, Socket};
+use crate::peer::Peers;
+
+/// Resolves every name to one address, which the test changes.
+struct Resolver(Mutex<String>);
+
+impl Network for Resolver {
+    fn listen(&self, address: String) -> BoxFuture<'static, std::io::Result<Listener>> {
+        Env::real(PathBuf::new()).network.listen(address)
+    }
+
+    fn connect(&self, _: String) -> BoxFuture<'static, std::io::Result<Socket>> {
+        Env::real(PathBuf::new()).network.connect(self.0.lock().expect("whole").clone())
+    }
+}
 
 /// Where the metadata of `node` say that each member is.
 fn addresses(node: &Running) -> BTreeMap<NodeUuid, String> {
     let metadata = node.member().metadata();
     metadata.members().map(|(uuid, record)| (uuid, record.address.to_string())).collect()
+}
+
+/// A survey names no node or replica, and goes by a connection that no beat checks.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_call_that_reaches_another_node_is_refused_and_the_name_is_resolved_again() {
+    let root = tempfile::tempdir().expect("a directory");
+    let nodes = three(root.path()).await;
+    let resolver = Arc::new(Resolver(Mutex::new(nodes[1].address.clone())));
+    let link = Peers::new(resolver.clone()).link(nodes[0].member().me(), "first.invalid:9400");
+    let request = pb::SurveyRequest { cluster_id: nodes[0].member().cluster_id().into() };
+    let survey = async || link.survey(request.clone(), Duration::from_secs(10)).await;
+
+    let refused = survey().await.expect_err("the second node is not the first");
+    assert_eq!(refused.occupant(), Some(Occupant::OtherNode), "{refused}");
+
+    resolver.0.lock().expect("whole").clone_from(&nodes[0].address);
+    until("the first node to answer", async || survey().await.ok()).await;
 }
 
 /// Each gets the address that another one had, and only the first is named to the others.

@@ -13,6 +13,7 @@ use super::warden::WardenService;
 use crate::env::Listener;
 use crate::formation::Formation;
 use crate::limits;
+use crate::peer::NodeCheck;
 use crate::peer_server::PeerServer;
 use crate::service::Door;
 
@@ -31,6 +32,10 @@ pub(crate) fn serve(
         .add_service(for_nodes(&door, peer))
         .add_service(for_nodes(&door, raft))
         .add_service(for_nodes(&door, warden));
+    // Weak: connections may outlive the node, and must not keep its store open.
+    let formed = Arc::downgrade(formation);
+    let has_cluster =
+        move || formed.upgrade().is_none_or(|it| it.member().is_some() || it.resumes());
     let server = tonic::transport::Server::builder()
         .initial_stream_window_size(limits::PEER_STREAM_WINDOW_BYTES)
         .initial_connection_window_size(limits::PEER_CONNECTION_WINDOW_BYTES)
@@ -38,6 +43,7 @@ pub(crate) fn serve(
         .http2_keepalive_interval(Some(limits::KEEP_ALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(limits::KEEP_ALIVE_ANSWER_MAX))
         .layer(crate::date_header::layer(clock))
+        .layer(NodeCheck::new(door.ground.me, has_cluster))
         .add_routes(routes);
     let cut = CancellationToken::new();
     let cut_off = cut.clone();

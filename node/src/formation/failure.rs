@@ -1,7 +1,7 @@
 //! Why a cluster was not formed or joined, in words for whoever wanted it.
 
 use node_core::features::{FeatureLevel, FeatureRange};
-use node_core::ids::ClusterId;
+use node_core::ids::{ClusterId, NodeUuid};
 
 use crate::member::OpenFailure;
 use crate::raft::RaftFailure;
@@ -34,6 +34,29 @@ pub(crate) enum FormationFailure {
     OtherCluster { address: String, cluster: ClusterId },
     #[error("cluster {cluster} is formed already, without {address}; start that node with --join")]
     AlreadyFormed { cluster: ClusterId, address: String },
+    #[error(
+        "{address} belongs to cluster {cluster} already, which other data directories have \
+         formed; nothing was changed. {}",
+        advice_for(.fresh)
+    )]
+    OtherFounders { address: String, cluster: ClusterId, fresh: Vec<String> },
+    #[error(
+        "cluster {cluster} was formed by other data directories: mount this node's volume if it \
+         has one, or start the node with --join"
+    )]
+    NotFounder { cluster: ClusterId },
+    #[error(
+        "node id {label} belongs to another data directory: if that volume is not mounted, mount \
+         it and restart this node. Otherwise this directory replaces it when `replace-after-ms` \
+         has passed"
+    )]
+    LabelReserved { label: u64 },
+    #[error(
+        "node id {label} belongs to another data directory, and these groups have no leader or no \
+         majority without it: {groups}. Mount that volume and restart this node. If the disk is \
+         lost for good, `--replaces {holder}` gives those groups up"
+    )]
+    LabelNeeded { label: u64, holder: NodeUuid, groups: String },
     #[error("node id {label} is held by a live node; choose another --node-id")]
     LabelTaken { label: u64 },
     #[error("this node was replaced by another; start it with an empty data directory")]
@@ -59,4 +82,17 @@ pub(crate) enum FormationFailure {
     Open(#[from] OpenFailure),
     #[error(transparent)]
     Raft(#[from] RaftFailure),
+}
+
+/// What to do after `InitCluster` found a cluster; `fresh` are the named nodes that belong to none.
+fn advice_for(fresh: &[String]) -> String {
+    match fresh {
+        [] => "If it was never completed, repeat the command with the nodes of the first attempt"
+            .to_owned(),
+        _ => format!(
+            "The data directory is empty on {}: mount the volume and restart the node, or start \
+             it with --join if it is new or its disk is lost",
+            fresh.join(", ")
+        ),
+    }
 }

@@ -14,16 +14,25 @@ use node_core::metadata::{MetadataCommand, MetadataOutcome, RegisterNode};
 use quipu_proto::peer::v1 as pb;
 use tokio::time::Instant;
 
-use super::{Formation, FormationFailure, Founder, bytes_of, member_of, uuid_of};
+use super::{Formation, FormationFailure, Founder, bytes_of, member_of, replacement, uuid_of};
 use crate::http::Readiness;
 use crate::limits;
 use crate::member::{Hosted, HostedKind, Member, node_spec};
-use crate::peer::{PeerError, PeerLink};
+use crate::peer::{LABEL_HELD, PeerError, PeerLink};
 use crate::storage::identity::IdentityError;
 use crate::storage::{Durability, WriteBatch, manifest};
 
 /// Nodes named in the reason for which a node waits; there may be 64.
 const NAMED_MAX: usize = 5;
+
+/// The result of asking one node to take this one in.
+enum Asked {
+    Joined,
+    /// That node belongs to no cluster.
+    NoCluster,
+    /// Another data directory keeps this node's id, for this reason.
+    LabelHeld(String),
+}
 
 impl Formation {
     /// Asks the configured nodes to take this one in, until one does or it is adopted otherwise.
@@ -34,8 +43,12 @@ impl Formation {
             let mut no_help = Vec::new();
             for address in &self.ground.config.join {
                 match self.join_at(&address.to_string()).await {
-                    Ok(true) => break,
-                    Ok(false) => {}
+                    Ok(Asked::Joined) => break,
+                    Ok(Asked::NoCluster) => {}
+                    Ok(Asked::LabelHeld(why)) => {
+                        no_help = vec![why];
+                        break;
+                    }
                     // Only another build can: asking again would never end.
                     Err(failure @ FormationFailure::LevelNotSpoken { .. }) => return Err(failure),
                     Err(failure) => no_help.push(in_short(&failure)),
@@ -61,11 +74,26 @@ impl Formation {
                 let hello = link.hello(limits::HELLO_MAX).await;
                 (link, hello)
             });
+            let answers = join_all(asked).await;
+            let own = member.cluster_id();
+            let mut hellos = answers.iter().filter_map(|(_, hello)| hello.as_ref().ok());
+            let is_confirmed = hellos.any(|hello| {
+                uuid_of(&hello.cluster_id) == Some(own.0)
+                    && uuid_of(&hello.node_uuid) != Some(self.ground.me.0)
+            });
             let mut no_help = Vec::new();
-            for (link, hello) in join_all(asked).await {
-                match hello {
-                    Ok(hello) => self.hear_hello(member, &link, hello).await?,
-                    Err(error) => no_help.push(in_short(&unreachable(&link, &error))),
+            for (link, hello) in answers {
+                let theirs = hello.as_ref().ok().and_then(|hello| uuid_of(&hello.cluster_id));
+                match (hello, theirs.map(ClusterId).filter(|theirs| *theirs != own)) {
+                    // A stale name, or a node that has formed a cluster on an empty directory.
+                    (_, Some(other)) if is_confirmed => {
+                        no_help.push(format!("{} belongs to cluster {other}", link.address()));
+                    }
+                    (_, Some(expected)) => {
+                        return Err(IdentityError::OtherCluster { found: own, expected }.into());
+                    }
+                    (Ok(hello), None) => self.hear_hello(member, &link, hello).await?,
+                    (Err(error), None) => no_help.push(in_short(&unreachable(&link, &error))),
                 }
             }
             self.note_no_help(no_help);
@@ -82,11 +110,7 @@ impl Formation {
         link: &PeerLink,
         hello: pb::HelloResponse,
     ) -> Result<(), FormationFailure> {
-        let own = member.cluster_id();
         let theirs = uuid_of(&hello.cluster_id).map(ClusterId);
-        if let Some(expected) = theirs.filter(|theirs| *theirs != own) {
-            return Err(IdentityError::OtherCluster { found: own, expected }.into());
-        }
         if let (Some(_), Ok(finalized @ 1..)) = (theirs, u16::try_from(hello.level)) {
             self.keep_level(FeatureLevel(finalized)).await?;
         }
@@ -121,24 +145,35 @@ impl Formation {
             member: Some(member_of(&me)),
             cluster_id,
             version: self.version(),
-            ..Default::default()
+            defers_replacement: self.defers_replacement(),
+            replaces: self.ground.config.replaces.map_or_else(Bytes::new, |it| bytes_of(it.0)),
         }
     }
 
-    /// Answers `false` where there is no cluster to join (yet).
-    async fn join_at(&self, address: &str) -> Result<bool, FormationFailure> {
+    async fn join_at(&self, address: &str) -> Result<Asked, FormationFailure> {
         let link = self.ground.peers.link_to(address);
         let hello = link.hello(limits::HELLO_MAX).await;
         let hello = hello.map_err(|error| unreachable(&link, &error))?;
         if hello.cluster_id.is_empty() {
-            return Ok(false);
+            return Ok(Asked::NoCluster);
         }
         let finalized = u16::try_from(hello.level).map_or(FeatureLevel(0), FeatureLevel);
         if finalized.0 > 0 {
             self.check_spoken(finalized)?;
         }
+        if !hello.checks_replacements
+            && self.defers_at_older(&link).await.map_err(|error| unreachable(&link, &error))?
+        {
+            let reserved = FormationFailure::LabelReserved { label: self.ground.label.0 };
+            return Ok(Asked::LabelHeld(reserved.to_string()));
+        }
         let joined = link.join(self.join_request(hello.cluster_id), limits::PROPOSAL_MAX).await;
-        let response = joined.map_err(|error| unreachable(&link, &error))?;
+        let response = match joined {
+            Err(PeerError::Refused { code: LABEL_HELD, reason, .. }) => {
+                return Ok(Asked::LabelHeld(reason));
+            }
+            other => other.map_err(|error| unreachable(&link, &error))?,
+        };
         let cluster = uuid_of(&response.cluster_id).map(ClusterId);
         let cluster = cluster.ok_or(FormationFailure::Malformed("cluster id"))?;
         let joined = self.adopt_joined(cluster, response.metadata_replica).await?;
@@ -150,7 +185,7 @@ impl Formation {
         for member in &response.members {
             self.ask_beats_of(&member.node_uuid, &member.address);
         }
-        Ok(true)
+        Ok(Asked::Joined)
     }
 
     /// Asks another member how this node stands, though no metadata here may name it yet: a node
@@ -196,7 +231,7 @@ impl Formation {
 
 /// What a member does.
 impl Formation {
-    /// Takes a fresh node into the cluster. One with the label of a dead node takes its place.
+    /// Takes a fresh node into the cluster. One with the label of a dead node may replace it.
     pub(crate) async fn take_in(
         &self,
         request: &pb::JoinRequest,
@@ -213,10 +248,13 @@ impl Formation {
         let node = node.ok_or(FormationFailure::Malformed("address or version"))?;
         let deadline = Instant::now() + limits::PROPOSAL_MAX;
         self.check_address(uuid, label, asked.address.clone()).await?;
-        let holder = member.fresh_metadata(deadline).await?;
-        let holder = holder.node_by_label(node.label).map(|(holder, _)| holder);
-        let replaces_dead =
-            holder.is_some_and(|it| it != uuid && member.liveness().was_found_dead(it));
+        let metadata = member.fresh_metadata(deadline).await?;
+        let holder = metadata.node_by_label(node.label).map(|(holder, _)| holder);
+        let dead = holder.filter(|it| *it != uuid && member.liveness().was_found_dead(*it));
+        if let Some(dead) = dead {
+            replacement::check(&member, &metadata, (label, dead), request).await?;
+        }
+        let replaces_dead = dead.is_some();
         let (build, spoken) = (node.version.build().to_owned(), node.version.levels());
         let command = MetadataCommand::RegisterNode(RegisterNode { node, replaces_dead });
         match member.propose(command, deadline).await? {

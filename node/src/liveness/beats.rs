@@ -13,10 +13,10 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::directory::Word;
-use super::{Liveness, Watched, lock};
+use super::{Departure, Liveness, Watched, lock};
 use crate::config::Address;
 use crate::limits;
-use crate::peer::PeerError;
+use crate::peer::{PeerError, PeerLink};
 
 impl Liveness {
     /// Begins to watch another node. Answers `false` if it was watched already.
@@ -73,6 +73,7 @@ impl Liveness {
         let asked = Instant::now();
         let parked_version =
             lock(&self.watched).get(&node).map_or(0, |peer| peer.parked_version_seen);
+        let metadata_replica = lock(&self.metadata_replica).map(|replica| replica.0);
         let request = pb::BeatRequest {
             cluster_id: Bytes::copy_from_slice(self.cluster_id.as_bytes()),
             from_node: Bytes::copy_from_slice(self.me.0.as_bytes()),
@@ -81,7 +82,7 @@ impl Liveness {
             clock_ms: self.clock.now_ms(),
             parked_version,
             unreachable: self.unreachable(),
-            metadata_replica: None,
+            metadata_replica,
         };
         let answer = link.beat(request, limits::BEAT_ANSWER_MAX).await;
         // Where a node was, another one may be.
@@ -89,11 +90,14 @@ impl Liveness {
             true => Ok(answer),
             false => Err(link.answered_by_another()),
         });
+        self.note_occupant(node, &link, answer.as_ref().err());
         match &answer {
             Ok(answer) => {
                 self.metrics.peer.beats.inc();
                 if answer.removed {
-                    self.removed.send_replace(true);
+                    self.departure.send_replace(Some(Departure::Removed));
+                } else if answer.replaced {
+                    self.departure.send_replace(Some(Departure::Replaced));
                 }
                 self.hear(node, asked, answer);
             }
@@ -114,6 +118,25 @@ impl Liveness {
         }
         self.note_opinion(node, answer.is_err());
         answer.map(drop)
+    }
+
+    /// Drops the connections to a wrong node, so that the name is resolved again. A node of an
+    /// older release refuses no misrouted call, so the other lanes may still lead to it when the
+    /// right node answers a beat: they are dropped once more then.
+    fn note_occupant(&self, node: NodeUuid, link: &PeerLink, failure: Option<&PeerError>) {
+        let occupant = failure.and_then(PeerError::occupant);
+        let is_misrouted =
+            occupant.is_some() || failure.is_some_and(PeerError::is_from_outside_the_cluster);
+        let mut watched = lock(&self.watched);
+        let Some(peer) = watched.get_mut(&node) else { return };
+        if let Some(failure) = failure.filter(|_| occupant.is_some() && !peer.was_misrouted) {
+            tracing::warn!(%node, %failure, "a node is not at its address");
+        }
+        if is_misrouted || (peer.was_misrouted && failure.is_none()) {
+            link.reset();
+        }
+        peer.was_misrouted = is_misrouted || (peer.was_misrouted && failure.is_some());
+        peer.occupant = occupant;
     }
 
     fn hear(&self, node: NodeUuid, asked: Instant, answer: &pb::BeatResponse) {

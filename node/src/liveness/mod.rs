@@ -20,8 +20,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use node_core::ids::{GroupId, NodeUuid};
+use node_core::ids::{GroupId, NodeUuid, ReplicaId};
 use node_core::liveness::{Liveness as Opinion, LivenessConfig, PeerLiveness};
+use node_core::survey::Occupant;
 use quipu_proto::peer::v1 as pb;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -57,12 +58,22 @@ pub(crate) struct Liveness {
     any_disk_low: AtomicBool,
     /// Nodes that should lead nothing while others can.
     aside: Mutex<BTreeSet<NodeUuid>>,
-    /// The others say that this node was removed from the cluster.
-    removed: watch::Sender<bool>,
+    /// This node's replica of the metadata group. It dates the node's membership.
+    metadata_replica: Mutex<Option<ReplicaId>>,
+    /// Why this node is no member any more, once another one has said so.
+    departure: watch::Sender<Option<Departure>>,
     /// Changes whenever another node is back.
     back: watch::Sender<()>,
     /// Something happened that `tend` should look at now.
     look_now: Notify,
+}
+
+/// Why a node is no member of its cluster any more.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Departure {
+    Removed,
+    /// Another data directory has its node id.
+    Replaced,
 }
 
 /// One other node.
@@ -78,6 +89,10 @@ struct Watched {
     clock_skew_ms: Option<i64>,
     parked_version_seen: u64,
     beat_now: Arc<Notify>,
+    /// Who answered the last beat in its place.
+    occupant: Option<Occupant>,
+    /// A beat has reached a wrong node since this one last answered.
+    was_misrouted: bool,
 }
 
 /// What this node tells of the groups it leads, made anew by `tend`.
@@ -124,7 +139,8 @@ impl Liveness {
             disk_low: AtomicBool::new(false),
             any_disk_low: AtomicBool::new(false),
             aside: Mutex::default(),
-            removed: watch::Sender::new(false),
+            metadata_replica: Mutex::default(),
+            departure: watch::Sender::new(None),
             back: watch::Sender::new(()),
             look_now: Notify::new(),
         })
@@ -204,14 +220,26 @@ impl Liveness {
 
     /// Another node said that this one was removed from the cluster.
     pub(crate) fn is_removed(&self) -> bool {
-        *self.removed.borrow()
+        *self.departure.borrow() == Some(Departure::Removed)
     }
 
-    /// Resolves when another node says that this one was removed from the cluster.
-    pub(crate) async fn was_removed(&self) {
-        if self.removed.subscribe().wait_for(|removed| *removed).await.is_err() {
-            std::future::pending().await
+    /// Resolves when another node says that this one is no member any more.
+    pub(crate) async fn departure(&self) -> Departure {
+        let told = self.departure.subscribe().wait_for(Option::is_some).await.map(|it| *it);
+        match told {
+            Ok(Some(departure)) => departure,
+            Ok(None) | Err(_) => std::future::pending().await,
         }
+    }
+
+    pub(crate) fn set_metadata_replica(&self, replica: Option<ReplicaId>) {
+        *lock(&self.metadata_replica) = replica;
+    }
+
+    /// The members at whose address another node answers.
+    pub(crate) fn occupants(&self) -> BTreeMap<NodeUuid, Occupant> {
+        let watched = lock(&self.watched);
+        watched.iter().filter_map(|(node, peer)| Some((*node, peer.occupant?))).collect()
     }
 
     /// Changes whenever a node is heard of again that was dead, or that was started again.
@@ -306,6 +334,8 @@ impl Watched {
             clock_skew_ms: None,
             parked_version_seen: 0,
             beat_now: Arc::new(Notify::new()),
+            occupant: None,
+            was_misrouted: false,
         }
     }
 }

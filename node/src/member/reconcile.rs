@@ -79,6 +79,8 @@ impl Member {
 
     /// Knows every node by its address, and watches it.
     fn learn_nodes(&self, metadata: &MetadataState) {
+        let own = self.registry.hosted(GroupId::METADATA);
+        self.liveness.set_metadata_replica(own.map(|hosted| hosted.replica));
         let mut known: BTreeMap<NodeUuid, String> = BTreeMap::new();
         self.registry.each_hosted(|hosted| {
             for (_, node) in &hosted.founders {
@@ -162,6 +164,7 @@ impl Member {
                 members.extend(self.own_spec());
             } else if let Some(link) = self.ground.peers.get(uuid)
                 && let Ok(hello) = link.hello(limits::HELLO_MAX).await
+                && hello.node_uuid.as_ref() == uuid.0.as_bytes()
                 && hello.cluster_id.as_ref() == self.cluster_id.0.as_bytes()
             {
                 members.extend(node_spec(uuid, hello.node_id, &hello.address, &hello.version));

@@ -44,7 +44,7 @@ impl Member {
             }
         }
         nodes.insert(self.me(), self.own_survey());
-        Survey { nodes, occupants: BTreeMap::new() }
+        Survey { nodes, occupants: self.liveness.occupants() }
     }
 
     /// What this node has.

@@ -15,8 +15,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
-use tonic::transport::Channel;
 
+use super::connection::Connection;
 use crate::limits;
 
 /// The stream to one node, open from the first question on.
@@ -44,7 +44,7 @@ impl Confirmations {
         &self,
         request: pb::ConfirmLeaderRequest,
         deadline: Duration,
-        client: impl FnOnce() -> Option<RaftClient<Channel>>,
+        client: impl FnOnce() -> Option<RaftClient<Connection>>,
     ) -> bool {
         let (answer, answered) = oneshot::channel();
         let Some(questions) = self.questions(client) else { return false };
@@ -56,7 +56,7 @@ impl Confirmations {
 
     fn questions(
         &self,
-        client: impl FnOnce() -> Option<RaftClient<Channel>>,
+        client: impl FnOnce() -> Option<RaftClient<Connection>>,
     ) -> Option<mpsc::Sender<Question>> {
         let mut open = locked(&self.0);
         if let Some(questions) = open.as_ref().filter(|questions| !questions.is_closed()) {
@@ -79,7 +79,7 @@ impl Confirmations {
 }
 
 async fn pass_answers(
-    mut client: RaftClient<Channel>,
+    mut client: RaftClient<Connection>,
     questions: mpsc::Receiver<Question>,
 ) -> Result<(), Status> {
     let unanswered = Arc::new(Mutex::new(Unanswered::default()));

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use node_core::survey::Occupant;
 use tonic::Code;
 
 /// The code with which a node says that it does not lead the group asked for.
@@ -12,6 +13,15 @@ pub(crate) const UNREADABLE: Code = Code::DataLoss;
 
 /// The code with which a node says that it let go of an entry with the log's beginning.
 pub(crate) const PURGED: Code = Code::OutOfRange;
+
+/// The code with which a node refuses a join because another data directory keeps the node id.
+pub(crate) const LABEL_HELD: Code = Code::AlreadyExists;
+
+/// The reason of a call that reached another node than it was meant for.
+pub(super) const OTHER_NODE: &str = "another node answers there";
+
+/// The same where that node belongs to no cluster.
+pub(super) const EMPTY_NODE: &str = "a node with an empty data directory answers there";
 
 /// A failed call to another node.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -34,6 +44,24 @@ impl PeerError {
             Self::Unreachable { reason, .. } | Self::Refused { reason, .. } => reason.clone(),
             Self::TimedOut { after, .. } => format!("no answer within {after:?}"),
         }
+    }
+
+    /// Who has answered instead of the node that was called, if anyone.
+    pub(crate) fn occupant(&self) -> Option<Occupant> {
+        match self {
+            Self::Unreachable { reason, .. } if reason.contains(EMPTY_NODE) => {
+                Some(Occupant::EmptyNode)
+            }
+            Self::Unreachable { reason, .. } if reason.contains(OTHER_NODE) => {
+                Some(Occupant::OtherNode)
+            }
+            _ => None,
+        }
+    }
+
+    /// The answer of a node that belongs to no cluster or to another one, to a beat.
+    pub(crate) fn is_from_outside_the_cluster(&self) -> bool {
+        matches!(self, Self::Refused { code: Code::Aborted, .. })
     }
 
     pub(super) fn of_status(address: &str, status: &tonic::Status) -> Self {

@@ -4,25 +4,26 @@
 mod access;
 mod admin;
 
-use std::io;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
-use hyper_util::rt::TokioIo;
+use node_core::ids::NodeUuid;
 use quipu_proto::peer::v1 as pb;
 use quipu_proto::peer::v1::peer_client::PeerClient;
 use quipu_proto::peer::v1::raft_client::RaftClient;
 use quipu_proto::v1;
+use quipu_proto::v1::admin_client::AdminClient;
 use quipu_proto::v1::groups_client::GroupsClient;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, timeout};
-use tonic::transport::{Channel, Endpoint};
+use tokio::time::timeout;
 
 use super::confirmations::Confirmations;
-use super::error::PeerError;
+use super::connection::{Connection, LastFailure};
+use super::error::{OTHER_NODE, PeerError};
 use super::groups::{GroupNames, GroupsPage};
 use crate::env::Network;
 use crate::limits;
@@ -32,6 +33,8 @@ type Answer<T> = Result<T, PeerError>;
 /// The connections to one node.
 pub(crate) struct PeerLink {
     address: String,
+    /// `None`: any node at the address.
+    node: Option<NodeUuid>,
     network: Arc<dyn Network>,
     lanes: [Lane; 3],
     last_failure: Arc<LastFailure>,
@@ -39,12 +42,7 @@ pub(crate) struct PeerLink {
     confirmations: Confirmations,
 }
 
-type Lane = Mutex<Option<Channel>>;
-
-/// When and why connecting to a node failed last, on any lane. All groups call a node that is gone
-/// again and again, and each call would be a connection attempt of its own.
-#[derive(Default)]
-struct LastFailure(Mutex<Option<(Instant, io::ErrorKind, String)>>);
+type Lane = Mutex<Option<Connection>>;
 
 /// Which connection a call takes.
 #[derive(Debug, Clone, Copy)]
@@ -60,9 +58,14 @@ struct Heartbeat {
 }
 
 impl PeerLink {
-    pub(super) fn new(network: Arc<dyn Network>, address: String) -> Arc<Self> {
+    pub(super) fn new(
+        network: Arc<dyn Network>,
+        address: String,
+        node: Option<NodeUuid>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             address,
+            node,
             network,
             lanes: Default::default(),
             last_failure: Arc::default(),
@@ -78,7 +81,7 @@ impl PeerLink {
 
     /// The failure of a call that reached another node than it was meant for.
     pub(crate) fn answered_by_another(&self) -> PeerError {
-        let reason = "another node answers there".to_owned();
+        let reason = OTHER_NODE.to_owned();
         PeerError::Unreachable { address: self.address.clone(), reason }
     }
 
@@ -92,7 +95,7 @@ impl PeerLink {
     }
 
     /// The connection for a call; refused at once while the node was just found not to be there.
-    fn channel(&self, on: On) -> Answer<Channel> {
+    fn channel(&self, on: On) -> Answer<Connection> {
         match self.last_failure.within(limits::CONNECT_AGAIN) {
             Some(error) => Err(PeerError::Unreachable {
                 address: self.address.clone(),
@@ -103,28 +106,28 @@ impl PeerLink {
     }
 
     /// Beats find out whether the node is there (again), so nothing is held against them.
-    fn channel_for_beats(&self, on: On) -> Answer<Channel> {
+    fn channel_for_beats(&self, on: On) -> Answer<Connection> {
         let lane = match on {
             On::Appends => &self.lanes[0],
             On::Control => &self.lanes[1],
             On::Bulk => &self.lanes[2],
         };
         let mut lane = lane.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(channel) = lane.as_ref() {
+        if let Some(channel) = lane.as_ref().filter(|it| !it.reached_wrong_node()) {
             return Ok(channel.clone());
         }
-        let channel = connect(&self.network, &self.address, &self.last_failure)?;
+        let channel = Connection::new(&self.network, &self.address, self.node, &self.last_failure)?;
         *lane = Some(channel.clone());
         Ok(channel)
     }
 
-    fn raft(&self, on: On) -> Answer<RaftClient<Channel>> {
+    fn raft(&self, on: On) -> Answer<RaftClient<Connection>> {
         Ok(RaftClient::new(self.channel(on)?)
             .max_decoding_message_size(limits::PEER_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(limits::PEER_MESSAGE_BYTES_MAX))
     }
 
-    fn peer(&self) -> Answer<PeerClient<Channel>> {
+    fn peer(&self) -> Answer<PeerClient<Connection>> {
         Ok(PeerClient::new(self.channel(On::Control)?))
     }
 
@@ -357,6 +360,14 @@ impl PeerLink {
             .map(GroupNames::from)
     }
 
+    /// The UUIDs of the cluster's members by label, as the node tells them to clients.
+    pub(crate) async fn node_uuids(&self, deadline: Duration) -> Answer<BTreeMap<u64, String>> {
+        let mut client = AdminClient::new(self.channel(On::Control)?);
+        let request = v1::DescribeClusterRequest::default();
+        let cluster = self.within(deadline, client.describe_cluster(request)).await?;
+        Ok(cluster.nodes.into_iter().map(|node| (node.node_id, node.uuid)).collect())
+    }
+
     pub(crate) async fn measure_positions(
         &self,
         request: pb::MeasurePositionsRequest,
@@ -390,57 +401,9 @@ async fn send_heartbeats(link: std::sync::Weak<PeerLink>, mut queue: mpsc::Recei
     }
 }
 
-fn connect(
-    network: &Arc<dyn Network>,
-    address: &str,
-    last_failure: &Arc<LastFailure>,
-) -> Answer<Channel> {
-    let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|error| {
-        PeerError::Unreachable { address: address.to_owned(), reason: error.to_string() }
-    })?;
-    let endpoint = endpoint
-        .initial_stream_window_size(limits::PEER_STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(limits::PEER_CONNECTION_WINDOW_BYTES)
-        .http2_keep_alive_interval(limits::KEEP_ALIVE_INTERVAL)
-        .keep_alive_timeout(limits::KEEP_ALIVE_ANSWER_MAX)
-        .keep_alive_while_idle(true);
-    let (network, address) = (network.clone(), address.to_owned());
-    let last_failure = last_failure.clone();
-    let connector = tower::service_fn(move |_: http::Uri| {
-        let (network, address) = (network.clone(), address.clone());
-        let last_failure = last_failure.clone();
-        async move {
-            // Calls that came before the failure was known wait in line, and try one by one.
-            if let Some(error) = last_failure.within(limits::CONNECT_AGAIN_IN_LINE) {
-                return Err(error);
-            }
-            let connected = match timeout(limits::CONNECT_MAX, network.connect(address)).await {
-                Ok(connected) => connected,
-                Err(_) => Err(io::Error::from(io::ErrorKind::TimedOut)),
-            };
-            last_failure.note(connected.as_ref().err());
-            connected.map(TokioIo::new)
-        }
-    });
-    Ok(endpoint.connect_with_connector_lazy(connector))
-}
-
-impl LastFailure {
-    fn note(&self, error: Option<&io::Error>) {
-        let refused = error.map(|error| (Instant::now(), error.kind(), error.to_string()));
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = refused;
-    }
-
-    /// The failure, if it is no older than this.
-    fn within(&self, age: Duration) -> Option<io::Error> {
-        let refused = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let (at, kind, text) = refused.as_ref()?;
-        (at.elapsed() < age).then(|| io::Error::new(*kind, text.clone()))
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::io;
     use std::sync::atomic::AtomicUsize;
 
     use futures::FutureExt as _;
@@ -467,7 +430,7 @@ mod tests {
     #[tokio::test]
     async fn calls_of_many_groups_to_a_node_that_is_gone_cost_few_connection_attempts() {
         let network = Arc::new(Deserted::default());
-        let link = PeerLink::new(network.clone(), "gone:1".to_owned());
+        let link = PeerLink::new(network.clone(), "gone:1".to_owned(), None);
         let (rounds, groups) = (20, 50);
         for _ in 0..rounds {
             let asks = (0..groups)
@@ -485,7 +448,7 @@ mod tests {
     #[tokio::test]
     async fn every_beat_to_a_node_that_is_gone_is_an_attempt_of_its_own() {
         let network = Arc::new(Deserted::default());
-        let link = PeerLink::new(network.clone(), "gone:1".to_owned());
+        let link = PeerLink::new(network.clone(), "gone:1".to_owned(), None);
         for beat in 1..=5 {
             let answer = link.beat(pb::BeatRequest::default(), limits::BEAT_ANSWER_MAX).await;
             assert!(matches!(answer, Err(PeerError::Unreachable { .. })), "{answer:?}");

@@ -8,6 +8,7 @@
 //! Not here: what a node answers to others (`peer_server.rs`).
 
 mod confirmations;
+mod connection;
 mod error;
 #[cfg(test)]
 pub(crate) mod followers;
@@ -20,7 +21,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use node_core::ids::NodeUuid;
 
-pub(crate) use error::{NOT_LEADER, PURGED, PeerError, UNREADABLE};
+pub(crate) use connection::NodeCheck;
+pub(crate) use error::{LABEL_HELD, NOT_LEADER, PURGED, PeerError, UNREADABLE};
 pub(crate) use groups::{GroupNames, GroupsPage};
 pub(crate) use link::PeerLink;
 
@@ -29,7 +31,7 @@ use crate::env::Network;
 /// Every other node that this one knows, and how to reach it.
 ///
 /// An address is where a node is looked for and never who it is: it may move, and another one may
-/// answer in its place. What answers is known by its identity, which beats compare.
+/// answer in its place. So every call names the node that it is meant for (`connection`).
 pub(crate) struct Peers {
     network: Arc<dyn Network>,
     // Ordered: it is walked when beats are sent.
@@ -51,39 +53,40 @@ impl Peers {
 
     /// The link to a node; `address` is used where the directory knows none.
     pub(crate) fn link(&self, node: NodeUuid, address: &str) -> Arc<PeerLink> {
-        self.known().entry(node).or_insert_with(|| self.new_at(address)).link.clone()
+        self.known().entry(node).or_insert_with(|| self.new_at(node, address)).link.clone()
     }
 
     /// Sets where a node is by the metadata. Only news of theirs count: until they have the node's
     /// new address, its own word goes before what they say.
-    pub(crate) fn set_recorded(&self, node: NodeUuid, address: &str) {
+    pub(crate) fn set_recorded(&self, uuid: NodeUuid, address: &str) {
         let mut known = self.known();
-        let node = known.entry(node).or_insert_with(|| self.new_at(address));
+        let node = known.entry(uuid).or_insert_with(|| self.new_at(uuid, address));
         let is_news = match &node.recorded {
             Some(recorded) => recorded != address,
             None => !node.told,
         };
         node.recorded = Some(address.to_owned());
         if is_news {
-            self.point(node, address);
+            self.point(node, uuid, address);
         }
     }
 
     /// Sets where a node is by its own word of this moment.
-    pub(crate) fn set_told(&self, node: NodeUuid, address: &str) {
+    pub(crate) fn set_told(&self, uuid: NodeUuid, address: &str) {
         let mut known = self.known();
-        let node = known.entry(node).or_insert_with(|| self.new_at(address));
+        let node = known.entry(uuid).or_insert_with(|| self.new_at(uuid, address));
         node.told = true;
-        self.point(node, address);
+        self.point(node, uuid, address);
     }
 
-    fn new_at(&self, address: &str) -> Known {
-        Known { link: self.link_to(address), recorded: None, told: false }
+    fn new_at(&self, uuid: NodeUuid, address: &str) -> Known {
+        let link = PeerLink::new(self.network.clone(), address.to_owned(), Some(uuid));
+        Known { link, recorded: None, told: false }
     }
 
-    fn point(&self, node: &mut Known, address: &str) {
+    fn point(&self, node: &mut Known, uuid: NodeUuid, address: &str) {
         if node.link.address() != address {
-            node.link = self.link_to(address);
+            node.link = self.new_at(uuid, address).link;
         }
     }
 
@@ -104,7 +107,7 @@ impl Peers {
 
     /// A link to an address of which nothing is known yet.
     pub(crate) fn link_to(&self, address: &str) -> Arc<PeerLink> {
-        PeerLink::new(self.network.clone(), address.to_owned())
+        PeerLink::new(self.network.clone(), address.to_owned(), None)
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<NodeUuid, Known>> {

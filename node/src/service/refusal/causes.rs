@@ -212,6 +212,8 @@ impl Refusal {
             | FormationFailure::SameNode { .. }
             | FormationFailure::NotIncluded { .. }
             | FormationFailure::LabelTaken { .. }
+            | FormationFailure::LabelReserved { .. }
+            | FormationFailure::LabelNeeded { .. }
             | FormationFailure::TooManyNodes { .. }
             | FormationFailure::LevelNotSpoken { .. }
             | FormationFailure::NotThere { .. }
@@ -220,7 +222,10 @@ impl Refusal {
             FormationFailure::Unreachable { .. } | FormationFailure::Refused { .. } => {
                 Self::open(ErrorCode::TimedOut, message)
             }
-            FormationFailure::OtherCluster { .. } | FormationFailure::AlreadyFormed { .. } => {
+            FormationFailure::OtherCluster { .. }
+            | FormationFailure::OtherFounders { .. }
+            | FormationFailure::NotFounder { .. }
+            | FormationFailure::AlreadyFormed { .. } => {
                 Self::new(ErrorCode::AlreadyInitialized, message)
             }
             FormationFailure::WasReplaced | FormationFailure::WasRemoved => {
