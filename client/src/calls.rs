@@ -116,6 +116,7 @@ impl Shared {
             if let (Target::Node(node), Some(other)) = (target, connection.node.get())
                 && node != other
             {
+                self.on_broken(&address, &connection);
                 return Err(CallError::moved(&address, *node, *other));
             }
             self.attempt_on(&address, &connection, patience, request).await
@@ -196,12 +197,26 @@ impl Shared {
         };
         match &answer {
             Err(error) if error.is_about_the_connection() => self.on_broken(address, connection),
-            Err(error) if error.is(ErrorCode::NotInitialized) => {
-                self.routing().on_unreachable(address, Instant::now());
+            Err(error) if self.is_from_wrong_node(address, connection, error) => {
+                self.on_broken(address, connection);
             }
             Ok(_) | Err(_) => self.routing().on_reachable(address),
         }
         answer
+    }
+
+    /// Whether a refusal shows that `address` has led to another node than the cluster's member
+    /// there, as a stale name does. Only a new connection resolves the name again.
+    pub(crate) fn is_from_wrong_node(
+        &self,
+        address: &str,
+        connection: &Connection,
+        error: &CallError,
+    ) -> bool {
+        let is_elsewhere = |node: &u64| self.routing().node(*node).as_deref() != Some(address);
+        error.is(ErrorCode::NotInitialized)
+            || (error.leader_address() == Some(address)
+                && connection.node.get().is_some_and(is_elsewhere))
     }
 
     /// The connection to whoever is at an address; remembers when nobody can be reached.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_proto::v1::{AppendStreamRequest, AppendStreamResponse};
+use quipu_proto::v1::{AppendStreamRequest, AppendStreamResponse, append_stream_response};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
@@ -191,12 +191,14 @@ impl<E: From<StreamEvent>> Line<E> {
             Ok(connection) => connection,
             Err(error) => return error,
         };
-        let why = tokio::select! {
+        let mut why = tokio::select! {
             biased;
             why = give_up => why.unwrap_or_else(|_| gone()),
             why = self.pass_answers(&connection, requests) => why,
         };
-        if why.is_about_the_connection() {
+        let is_misrouted = self.shared.is_from_wrong_node(&self.address, &connection, &why);
+        why.retriable |= is_misrouted;
+        if is_misrouted || why.is_about_the_connection() {
             self.shared.on_broken(&self.address, &connection);
         }
         why
@@ -215,7 +217,14 @@ impl<E: From<StreamEvent>> Line<E> {
         };
         loop {
             match answers.message().await {
-                Ok(Some(answer)) => self.report(StreamNews::Answer(answer)).await,
+                Ok(Some(mut answer)) => {
+                    let is_misrouted = self.retry_if_misrouted(connection, &mut answer);
+                    self.report(StreamNews::Answer(answer)).await;
+                    if is_misrouted {
+                        let message = format!("{}: another node answers there", self.address);
+                        return CallError::local(Code::ConnectionLost, message);
+                    }
+                }
                 Ok(None) => {
                     let message = format!("{}: the node ended the stream", self.address);
                     return CallError::local(Code::ConnectionLost, message);
@@ -223,6 +232,22 @@ impl<E: From<StreamEvent>> Line<E> {
                 Err(status) => return ended_by(&self.address, &status),
             }
         }
+    }
+
+    /// Whether a wrong node has refused the append. The right one may take it, so the refusal is
+    /// made retriable.
+    fn retry_if_misrouted(
+        &self,
+        connection: &Connection,
+        answer: &mut AppendStreamResponse,
+    ) -> bool {
+        let Some(append_stream_response::Result::Error(error)) = &mut answer.result else {
+            return false;
+        };
+        let refusal = CallError::of_node(error.clone());
+        let is_misrouted = self.shared.is_from_wrong_node(&self.address, connection, &refusal);
+        error.retriable |= is_misrouted;
+        is_misrouted
     }
 
     async fn report(&self, what: StreamNews) {

@@ -116,6 +116,38 @@ async fn a_node_is_known_by_its_label_wherever_it_is() {
     }
 }
 
+/// The leader's name leads to node 2 when the client connects, and is corrected a second later.
+async fn client_with_a_stale_name(cluster: &FakeCluster) -> Client {
+    cluster.elect(Some(1));
+    cluster.network.resolve(&address(1), &address(2));
+    let network = cluster.network.clone();
+    tokio::spawn(async move {
+        sleep(Duration::from_secs(1)).await;
+        network.resolve(&address(1), &address(1));
+    });
+    cluster.client().await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_name_that_led_to_another_node_is_resolved_again() {
+    let cluster = FakeCluster::start(1);
+    append(&client_with_a_stale_name(&cluster).await, "a").await;
+
+    let client = client_with_a_stale_name(&cluster).await;
+    let producer = client.producer(ProducerConfig::default()).unwrap();
+    producer.send(ProduceRecord::new("t", "b")).await.await.unwrap();
+
+    let client = client_with_a_stale_name(&cluster).await;
+    client.fetch("t", 0, 0, FetchOptions::default()).await.unwrap();
+    assert_eq!(cluster.values(0), ["a", "b"]);
+
+    sleep(Duration::from_secs(2)).await;
+    let first = client_with_a_stale_name(&cluster).await.admin().at_node(1);
+    first.describe_cluster().await.unwrap_err();
+    sleep(Duration::from_secs(2)).await;
+    assert_eq!(first.describe_cluster().await.unwrap().asked_node, 1);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_node_that_hangs_costs_a_new_client_less_than_a_second() {
     let cluster = FakeCluster::start(1);

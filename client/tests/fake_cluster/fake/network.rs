@@ -17,6 +17,8 @@ const PIPE_BYTES: usize = 64 << 10;
 #[derive(Clone, Default)]
 pub(crate) struct Network {
     hosts: Arc<Mutex<BTreeMap<String, Host>>>,
+    /// Names that resolve to another host than their own.
+    stale_names: Arc<Mutex<BTreeMap<String, String>>>,
 }
 
 struct Host {
@@ -65,7 +67,14 @@ impl Network {
         })
     }
 
-    async fn connect(&self, address: &str) -> io::Result<Pipe> {
+    /// New connections to `name` reach the host `to`.
+    pub(crate) fn resolve(&self, name: &str, to: &str) {
+        self.stale_names.lock().unwrap().insert(name.to_owned(), to.to_owned());
+    }
+
+    async fn connect(&self, name: &str) -> io::Result<Pipe> {
+        let stale = self.stale_names.lock().unwrap().get(name).cloned();
+        let address = stale.as_deref().unwrap_or(name);
         let silent = {
             let mut hosts = self.hosts.lock().unwrap();
             let host = hosts.get_mut(address).ok_or(io::ErrorKind::NotFound)?;
