@@ -218,7 +218,7 @@ impl Plan {
         // Coarse steps are cheap, fine ones show more orders of events.
         let tick_ms = [1, 1, 2, 3][rng.usize(..4)];
         let mut draw = Draw { rng: &mut rng, nodes: count, partitions: topic.partitions };
-        let faults = schedule::draw(until_ms, &wishes.faults, &mut draw);
+        let mut faults = schedule::draw(until_ms, &wishes.faults, &mut draw);
         // Who lost its disk may not vote again yet, and then nobody else may be missing for good.
         let has = |fits: fn(&Fault) -> bool| faults.iter().any(|it| fits(&it.fault));
         if has(|fault| matches!(fault, Fault::LostDisk(_))) {
@@ -228,6 +228,12 @@ impl Plan {
         if has(|fault| matches!(fault, Fault::Membership(_))) {
             // Where the replicas are is known when all is over, and not which nodes may be missing.
             stay_dead.clear();
+            // An empty directory would join under the label of a node that was removed meanwhile.
+            for planned in &mut faults {
+                if let Fault::EmptyDirectory(empty) = &mut planned.fault {
+                    empty.joins = false;
+                }
+            }
             let labels = count + 1..=count + rng.u64(1..=2);
             spares = labels.map(|label| NodePlan::draw(label, &mut rng)).collect();
         }

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::scene::{Scene, Struck};
 use super::{
-    clients, clocks, disk, failing_disk, leaders, links, membership, partition, pause, power,
-    retention, storm, upgrade,
+    clients, clocks, commands, disk, empty_directory, failing_disk, leaders, links, membership,
+    names, partition, pause, power, retention, storm, upgrade,
 };
 use crate::plan::Draw;
 
@@ -113,4 +113,7 @@ kinds! {
     RetryStorm: storm::RetryStorm, "Clients give up early and send the same again.";
     Membership: membership::Membership, "An operator changes who belongs to the cluster.";
     Upgrade: upgrade::Upgrade, "An operator exchanges nodes for those of another release.";
+    EmptyDirectory: empty_directory::EmptyDirectory, "Nodes run for a while without their volumes.";
+    RepeatedCommand: commands::RepeatedCommand, "An operator repeats a command.";
+    StaleName: names::StaleName, "A node's name resolves to another node.";
 }

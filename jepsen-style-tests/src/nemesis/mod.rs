@@ -12,13 +12,16 @@
 
 mod clients;
 mod clocks;
+mod commands;
 mod disk;
+mod empty_directory;
 mod failing_disk;
 mod healing;
 mod kinds;
 mod leaders;
 mod links;
 mod membership;
+mod names;
 mod partition;
 mod pause;
 mod power;

@@ -73,6 +73,17 @@ pub enum Order {
         /// How much stays.
         bytes: i64,
     },
+    /// Form the cluster again.
+    InitCluster {
+        /// "host:port" of the node that is asked.
+        at: String,
+        /// "host:port" of the nodes that shall form it.
+        addresses: Vec<String>,
+    },
+    /// Create the standing topic again.
+    CreateTopic,
+    /// The last order once more.
+    Again,
 }
 
 /// Orders that no client has taken yet, and what became of the others. Clones share it.

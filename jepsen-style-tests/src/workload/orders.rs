@@ -2,22 +2,28 @@
 
 use std::time::Duration;
 
-use quipu_client::{AdminError, Client, Outcome, PlannedChange};
-use tokio::time::sleep;
+use quipu_client::{AdminError, Client, NewTopic, Outcome, PlannedChange};
+use tokio::time::{sleep, timeout};
 
 use super::{TOPIC, Worker};
 use crate::nemesis::{Carried, Order, Orders, pick};
 
 /// How often it looks for orders.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// The operator interrupts `cluster init` after this long, so that other orders are not held up.
+const INIT_WITHIN: Duration = Duration::from_secs(1);
 
 /// Carries out orders until the faults are over.
 pub async fn carry_out(mut worker: Worker, orders: Orders) {
     let Some(client) = worker.client().await else { return };
+    let mut last = Order::Again;
     while worker.is_working() {
         match orders.take() {
             Some((kind, order)) => {
-                let (carried, detail) = carry(&client, &order).await;
+                if order != Order::Again {
+                    last = order;
+                }
+                let (carried, detail) = carry(&client, &last).await;
                 orders.done(kind, carried, detail);
             }
             None => sleep(LOOK_EVERY).await,
@@ -27,6 +33,15 @@ pub async fn carry_out(mut worker: Worker, orders: Orders) {
 
 async fn carry(client: &Client, order: &Order) -> (Carried, String) {
     let done = match order {
+        Order::Again => return (Carried::Refused, "no command was given yet".to_owned()),
+        Order::InitCluster { at, addresses } => {
+            let admin = client.admin().at_address(at);
+            match timeout(INIT_WITHIN, admin.init_cluster(addresses)).await {
+                Ok(done) => done.map(drop),
+                Err(_) => return (Carried::Unknown, format!("{order:?}: interrupted")),
+            }
+        }
+        Order::CreateTopic => client.admin().create_topic(NewTopic::new(TOPIC, 1)).await.map(drop),
         Order::MoveLeader { partition, to } => {
             client.admin().move_leader(TOPIC, *partition, *to).await.map(drop)
         }

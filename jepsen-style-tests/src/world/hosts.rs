@@ -1,5 +1,7 @@
 //! The hosts of nodes: real node code on a simulated disk, which outlives it.
 
+mod empty_directory;
+
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
@@ -20,6 +22,7 @@ use tokio::sync::{Notify, watch};
 use turmoil::Sim;
 use xxhash_rust::xxh3::Xxh3;
 
+use self::empty_directory::EmptyStart;
 use super::clock::SimulatedClock;
 use super::disk::HostDisk;
 use super::links::BarrierId;
@@ -40,6 +43,10 @@ pub struct NodeHost {
     label: u64,
     name: String,
     disk: HostDisk,
+    /// The directory on which a node runs while `disk` is not mounted. The host counts as down.
+    empty: Option<HostDisk>,
+    /// What the next start runs instead of its node.
+    empty_start: Rc<Cell<Option<EmptyStart>>>,
     /// With which its node starts the next time.
     config: Rc<RefCell<NodeConfig>>,
     clock: SimulatedClock,
@@ -91,7 +98,12 @@ impl NodeHost {
         let running: Rc<RefCell<Weak<Node>>> = Rc::default();
         let ends = Ends::default();
         let (seat, kept_ends) = (running.clone(), ends.clone());
+        let empty_start: Rc<Cell<Option<EmptyStart>>> = Rc::default();
+        let instead = empty_start.clone();
         sim.host(name.as_str(), move || {
+            if let Some(empty) = instead.take() {
+                return empty.run(env.clone()).boxed_local();
+            }
             let counted = Metrics::new();
             kept.borrow_mut().push(counted.clone());
             let node = run(
@@ -106,11 +118,14 @@ impl NodeHost {
                 recorder.started(label);
                 node.await
             }
+            .boxed_local()
         });
         Self {
             label,
             name,
             disk,
+            empty: None,
+            empty_start,
             config,
             clock,
             metrics,
@@ -297,6 +312,7 @@ impl NodeHost {
         self.stop(sim);
         self.disk.wipe();
         self.lost = true;
+        self.config.borrow_mut().replace_after = Duration::ZERO;
         self.joins_at(nodes);
     }
 

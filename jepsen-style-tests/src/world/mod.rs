@@ -243,7 +243,8 @@ impl World {
                 self.metadata.look(host.label(), &metadata)?;
             }
         }
-        let looks: Vec<_> = self.nodes.iter().map(NodeHost::look).collect();
+        let mut looks: Vec<_> = self.nodes.iter().map(NodeHost::look).collect();
+        looks.extend(self.nodes.iter().filter_map(NodeHost::look_at_empty));
         self.raft.look(&looks).map_err(Violation::Raft)
     }
 
@@ -397,6 +398,11 @@ impl World {
     /// Takes a barrier away.
     pub fn lower(&mut self, barrier: BarrierId) {
         self.links.lower(&self.sim, barrier);
+    }
+
+    /// New gRPC connections to the name of node `label` reach node `to`.
+    pub fn resolve(&self, label: u64, to: u64) {
+        net::resolve(self.host(label).address(), self.host(to).address());
     }
 
     /// Sets the greatest time of a message between two nodes; `None` is that of the plan.

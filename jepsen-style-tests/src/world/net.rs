@@ -4,6 +4,8 @@
 //! would wait for ever, hence the time-out. Everything that arrives at a socket goes into the
 //! trace.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io;
 use std::net::SocketAddr;
@@ -23,6 +25,16 @@ use crate::trace::Trace;
 
 /// Longest wait for a connection; callers have shorter ones of their own.
 const CONNECT_WITHIN: Duration = Duration::from_secs(5);
+
+thread_local! {
+    /// By "host:port": where new connections to it go instead. A thread has one world.
+    static RESOLVED: RefCell<BTreeMap<String, String>> = const { RefCell::new(BTreeMap::new()) };
+}
+
+/// New connections to `address` go to `to` from now on.
+pub(super) fn resolve(address: String, to: String) {
+    RESOLVED.with_borrow_mut(|resolved| resolved.insert(address, to));
+}
 
 /// The network as a simulated node sees it.
 pub(super) struct SimulatedNetwork {
@@ -70,6 +82,7 @@ pub(super) fn connector(trace: &Trace) -> Connector {
 }
 
 async fn connect(address: String, trace: &Trace) -> io::Result<TracedStream> {
+    let address = RESOLVED.with_borrow(|all| all.get(&address).cloned()).unwrap_or(address);
     match timeout(CONNECT_WITHIN, TcpStream::connect(address)).await {
         Ok(stream) => TracedStream::new(stream?, trace),
         Err(_) => Err(io::ErrorKind::TimedOut.into()),

@@ -60,6 +60,10 @@ impl Mixed {
         self.versions.release(side)
     }
 
+    pub(super) fn newer(&self) -> Release {
+        self.versions.release(Side::Newer)
+    }
+
     pub(super) fn table_logs(&self) -> TableLogs {
         self.versions.table_logs()
     }

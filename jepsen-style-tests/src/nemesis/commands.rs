@@ -1,0 +1,61 @@
+//! Commands that an operator or a deployment repeats, at any moment and on any node.
+//!
+//! The docs call each of them safe to repeat, so no promise may break.
+
+use serde::{Deserialize, Serialize};
+
+use super::kinds::Kind;
+use super::membership::pick;
+use super::scene::{Order, Scene, Struck};
+use crate::plan::Draw;
+
+/// An operator repeats a command.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RepeatedCommand {
+    /// Which.
+    pub command: Command,
+}
+
+/// What is repeated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Command {
+    /// `quipu cluster init`.
+    Init {
+        /// Which node is asked; modulo their number.
+        choice: u64,
+    },
+    /// `quipu topic create` of the standing topic.
+    CreateTopic,
+    /// The operator's last command, whichever fault caused it.
+    Last,
+}
+
+impl Kind for RepeatedCommand {
+    const NAME: &'static str = "repeated-command";
+    const PAUSE_MS: (u64, u64) = (1_000, 10_000);
+
+    fn draw(draw: &mut Draw<'_>) -> Self {
+        let command = match draw.rng.u8(0..6) {
+            0..=2 => Command::Init { choice: draw.rng.u64(..) },
+            3 => Command::CreateTopic,
+            _ => Command::Last,
+        };
+        Self { command }
+    }
+
+    fn strike(&self, scene: &mut Scene<'_>) -> Struck {
+        Struck::Ordered(match self.command {
+            Command::Init { choice } => {
+                let addresses = scene.world.founders();
+                let has_cluster = !scene.world.intact_founders().is_empty();
+                let Some(at) = pick(&addresses, choice).filter(|_| has_cluster).cloned() else {
+                    return Struck::Skipped("no founder has its first disk");
+                };
+                Order::InitCluster { at, addresses }
+            }
+            Command::CreateTopic => Order::CreateTopic,
+            Command::Last => Order::Again,
+        })
+    }
+}

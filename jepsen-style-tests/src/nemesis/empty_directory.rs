@@ -1,0 +1,66 @@
+//! Nodes that start before their volumes are mounted, and later start again with them.
+//!
+//! No disk is lost, so no promise may break, and each node must get its place back. One founder
+//! always keeps its volume: if all were empty, `cluster init` would rightly form a new cluster.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::kinds::Kind;
+use super::membership::pick;
+use super::scene::{Order, Scene, Struck};
+use crate::plan::Draw;
+
+/// Nodes crash and run on empty directories for a while, shorter than `replace-after-ms`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EmptyDirectory {
+    /// By node: its label, and after how many milliseconds it restarts with its volume.
+    pub nodes: Vec<(u64, u64)>,
+    /// They have `--join` with all other nodes.
+    pub joins: bool,
+    /// The deployment runs `quipu cluster init` on one of them after so many milliseconds.
+    pub init_after_ms: Option<u64>,
+    /// On which of them; modulo their number.
+    pub choice: u64,
+}
+
+impl Kind for EmptyDirectory {
+    const NAME: &'static str = "empty-directory";
+    const PAUSE_MS: (u64, u64) = (4_000, 20_000);
+
+    fn draw(draw: &mut Draw<'_>) -> Self {
+        let count = draw.rng.u64(1..=draw.nodes);
+        let labels: BTreeSet<u64> = (0..count).map(|_| draw.label()).collect();
+        Self {
+            nodes: labels.into_iter().map(|label| (label, draw.log_uniform(500, 8_000))).collect(),
+            joins: draw.rng.u8(0..4) > 0,
+            init_after_ms: (draw.rng.u8(0..4) > 0).then(|| draw.log_uniform(20, 1_000)),
+            choice: draw.rng.u64(..),
+        }
+    }
+
+    fn strike(&self, scene: &mut Scene<'_>) -> Struck {
+        let mut struck = Vec::new();
+        for (label, lasts_ms) in self.nodes.iter().copied() {
+            let is_up = scene.world.nodes().iter().any(|it| it.label() == label && it.is_up());
+            if !is_up || scene.world.intact_founders().iter().all(|it| *it == label) {
+                continue;
+            }
+            scene.world.start_empty(label, self.joins);
+            scene.undo_after(lasts_ms, move |world| {
+                world.mount_volume(label);
+                format!("node {label} starts again with its volume")
+            });
+            struck.push(label);
+        }
+        let Some(asked) = pick(&struck, self.choice) else {
+            return Struck::Skipped("the nodes are down, or the last founders with a volume");
+        };
+        if let Some(after_ms) = self.init_after_ms {
+            let (at, addresses) = (scene.world.host(*asked).address(), scene.world.founders());
+            scene.order_after(after_ms, Order::InitCluster { at, addresses });
+        }
+        Struck::Installed(format!("nodes {struck:?} start on empty directories"))
+    }
+}

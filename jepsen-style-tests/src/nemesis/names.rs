@@ -1,0 +1,54 @@
+//! Names that resolve to the wrong node, as cached answers do after pods exchanged addresses.
+
+use serde::{Deserialize, Serialize};
+
+use super::kinds::Kind;
+use super::power::restart_after;
+use super::scene::{Scene, Struck};
+use super::target::Target;
+use crate::plan::Draw;
+
+/// A node crashes, and for a while new gRPC connections to its name reach another node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StaleName {
+    /// Whose name.
+    pub target: Target,
+    /// Label of the node that answers instead.
+    pub other: u64,
+    /// How long the node stays down, in milliseconds.
+    pub down_ms: u64,
+    /// How long the name is wrong, in milliseconds.
+    pub lasts_ms: u64,
+}
+
+impl Kind for StaleName {
+    const NAME: &'static str = "stale-name";
+    const PAUSE_MS: (u64, u64) = (5_000, 30_000);
+
+    fn draw(draw: &mut Draw<'_>) -> Self {
+        Self {
+            target: Target::draw(draw),
+            other: draw.label(),
+            down_ms: draw.log_uniform(50, 1_000),
+            lasts_ms: draw.log_uniform(500, 6_000),
+        }
+    }
+
+    fn strike(&self, scene: &mut Scene<'_>) -> Struck {
+        let (label, other) = match self.target.find(scene) {
+            Ok(label) => (label, self.other),
+            Err(reason) => return Struck::Skipped(reason),
+        };
+        if other == label || scene.world.nodes().iter().all(|host| host.label() != other) {
+            return Struck::Skipped("no other node was drawn");
+        }
+        scene.world.kill(label);
+        restart_after(scene, label, self.down_ms);
+        scene.world.resolve(label, other);
+        scene.undo_after(self.lasts_ms, move |world| {
+            world.resolve(label, label);
+            format!("the name of node {label} is right again")
+        });
+        Struck::Installed(format!("the name of node {label} leads to node {other}"))
+    }
+}

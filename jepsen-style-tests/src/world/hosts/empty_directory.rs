@@ -1,0 +1,91 @@
+//! A host whose volume is not mounted: a node runs there on an empty directory.
+//!
+//! For other faults the host is down meanwhile. `raft_safety` looks at both directories, so it
+//! notices a replica id that exists twice.
+
+use std::time::Duration;
+
+use node::Node;
+use node::config::NodeConfig;
+use node::env::Env;
+use node::http::Readiness;
+use node::metrics::Metrics;
+use tokio::sync::watch;
+
+use super::{FOUNDERS, NodeHost, address};
+use crate::checkers::raft_safety::NodeLook;
+use crate::world::World;
+use crate::world::disk::HostDisk;
+use crate::world::versions::Mixed;
+
+/// Checkers know a host's empty directory by the host's label plus this.
+const LABEL_OFFSET: u64 = 1_000;
+
+/// A node that is about to start on an empty directory.
+pub(super) struct EmptyStart {
+    config: NodeConfig,
+    disk: HostDisk,
+}
+
+impl EmptyStart {
+    /// Runs it on the network and the clock of `env`. It must not end by itself.
+    pub(super) async fn run(self, env: Env) -> turmoil::Result {
+        let label = self.config.node_id;
+        let env = Env { disk: self.disk.for_node(Duration::from_millis(1)), ..env };
+        let readiness = watch::Sender::new(Readiness::NotReady("starting".into()));
+        let reason = match Node::start(self.config, env, Metrics::new(), readiness).await {
+            Ok(node) => node.failed().await,
+            Err(error) => error.to_string(),
+        };
+        Err(format!("node {label} on an empty directory: {reason}").into())
+    }
+}
+
+impl NodeHost {
+    /// What consensus has stored in its empty directory, if it runs on one.
+    pub(in crate::world) fn look_at_empty(&self) -> Option<NodeLook<'_>> {
+        let disk = self.empty.as_ref()?.model();
+        Some(NodeLook { node: self.label + LABEL_OFFSET, run: self.run(), live: Vec::new(), disk })
+    }
+}
+
+impl World {
+    /// Labels of the nodes that formed the cluster and have the same disk still, mounted.
+    pub fn intact_founders(&self) -> Vec<u64> {
+        let intact = self.nodes.iter().filter(|host| {
+            let is_first = !host.lost && !host.away && !host.joins && host.comings == 0;
+            host.label <= FOUNDERS && is_first && host.empty.is_none()
+        });
+        intact.map(NodeHost::label).collect()
+    }
+
+    /// Kills a node that is up and starts it on an empty directory, with `--join` if `joins`.
+    /// Whoever calls this plans [`World::mount_volume`].
+    pub fn start_empty(&mut self, label: u64, joins: bool) {
+        self.kill(label);
+        let others = (1..=self.labels_end()).filter(|other| joins && *other != label);
+        let index = self.index(label);
+        let host = &mut self.nodes[index];
+        let config = NodeConfig {
+            join: others.map(address).collect(),
+            replace_after: NodeConfig::default().replace_after,
+            // The older release would end if the newer one's level is finalized.
+            release: self.mixed.as_ref().map(Mixed::newer).unwrap_or_default(),
+            ..host.config.borrow().clone()
+        };
+        let disk = HostDisk::new(true);
+        host.empty = Some(disk.clone());
+        host.empty_start.set(Some(EmptyStart { config, disk }));
+        self.sim.bounce(host.name.as_str());
+    }
+
+    /// Kills the node on the empty directory, and starts it with its volume.
+    pub fn mount_volume(&mut self, label: u64) {
+        let index = self.index(label);
+        let host = &mut self.nodes[index];
+        self.sim.crash(host.name.as_str());
+        host.empty = None;
+        self.raft.disk_lost(label + LABEL_OFFSET);
+        self.restart(label);
+    }
+}
