@@ -85,6 +85,38 @@ fn a_file_gives_the_same_records_in_every_form() {
 }
 
 #[test]
+fn an_export_is_restored_into_the_same_partitions_unless_the_topic_needs_others() {
+    let folder = tempfile::tempdir().unwrap();
+    let local = Local::start(folder.path());
+    let places = |topic: &str| {
+        let read = local.succeed(&["read", topic, "-f", "%s %p\n"], "");
+        let mut lines: Vec<&str> = read.lines().collect();
+        lines.sort_unstable();
+        lines.join(", ")
+    };
+    local.succeed(&["topic", "create", "old", "-p", "3"], "");
+    local.succeed(&["append", "old", "-p", "1"], "plain\n");
+    // The key's hash chooses partition 0.
+    local.succeed(&["append", "old", "-p", "2", "--key", "bob"], "keyed\n");
+    let export = local.succeed(&["read", "old", "-o", "json"], "");
+    let restore = |topic: &str, create: &[&str], flags: &[&str]| {
+        local.succeed(&[&["topic", "create", topic], create].concat(), "");
+        let ended = local.run(&[&["append", topic, "-i", "json"], flags].concat(), &export);
+        assert!(ended.status.success(), "{ended:?}");
+        (places(topic), String::from_utf8(ended.stderr).unwrap().contains("--repartition"))
+    };
+    let expected = |places: &str, warns| (places.to_owned(), warns);
+
+    assert_eq!(restore("same", &["-p", "3"], &[]), expected("keyed 2, plain 1", false));
+    assert_eq!(restore("more", &["-p", "6"], &[]), expected("keyed 2, plain 1", true));
+    assert_eq!(restore("fewer", &["-p", "1"], &[]), expected("keyed 0, plain 0", true));
+    assert_eq!(restore("one", &["-p", "3"], &["-p", "1"]), expected("keyed 1, plain 1", false));
+    assert!(restore("by-key", &["-p", "3"], &["--repartition"]).0.starts_with("keyed 0, "));
+    let indexed = restore("indexed", &["-p", "3", "--set", "keys=indexed"], &[]);
+    assert_eq!(indexed, expected("keyed 0, plain 1", false));
+}
+
+#[test]
 fn lines_have_keys_headers_times_and_nulls_where_they_are_asked_for() {
     let folder = tempfile::tempdir().unwrap();
     let local = Local::start(folder.path());

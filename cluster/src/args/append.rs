@@ -52,12 +52,15 @@ pub(crate) struct AppendArgs {
     /// Store null instead of an empty value
     #[arg(short = 'Z', long)]
     pub(crate) empty_as_null: bool,
-    /// Compression of batches
-    #[arg(long, value_name = "CODEC", default_value = "lz4")]
+    /// Compression of batches. Some Kafka clients need an extra package for lz4 and zstd
+    #[arg(long, value_name = "CODEC", default_value = "none")]
     pub(crate) compression: CompressionArg,
     /// Partition of all records, whatever their keys are
     #[arg(short, long, value_name = "P")]
     pub(crate) partition: Option<u32>,
+    /// With -i json: choose each record's partition by its key, not by its `partition`
+    #[arg(long, conflicts_with = "partition")]
+    pub(crate) repartition: bool,
     /// Append all records as one atomic batch, only if the partition ends at this offset
     #[arg(long, value_name = "OFFSET", requires = "partition")]
     pub(crate) expect_end: Option<u64>,
@@ -87,7 +90,8 @@ pub(crate) enum InputArg {
     Lines,
     /// One record per line, with every byte up to the line feed
     Raw,
-    /// Records as `quipu read -o json` prints them, with their keys, headers and timestamps
+    /// Records as `quipu read -o json` prints them, with their partitions, keys, headers and
+    /// timestamps
     Json,
     /// CloudEvents, one per line or in arrays: data becomes the value, attributes become headers
     Cloudevents,
@@ -149,6 +153,9 @@ impl AppendArgs {
         let has_key = self.key.is_some() || self.key_path.is_some();
         if form == InputArg::Json && (has_key || self.time_path.is_some()) {
             return Err("with -i json each record has its own key and time");
+        }
+        if self.repartition && form != InputArg::Json {
+            return Err("--repartition goes with -i json; other inputs name no partitions");
         }
         if self.key_delimiter.is_some() && !is_lines {
             return Err("-K goes with lines of text, not with -i json, cloudevents or whole");

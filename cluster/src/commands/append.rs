@@ -19,7 +19,7 @@ use crate::args::{AppendArgs, CompressionArg, GlobalArgs, InputArg};
 use crate::commands::{connect, is_json, offsets};
 use crate::deliveries::{Deliveries, OffsetSpan, Summary, TELL_AFTER, Tally};
 use crate::failure::{self, Failure, usage};
-use crate::input::{Input, InputError, record_of};
+use crate::input::{Input, InputError, Parsed, Placement, record_of};
 use crate::interrupts::{Interrupts, LAST_ANSWER_WITHIN};
 use crate::latency::{Latencies, per_second, seconds};
 use crate::output::live::progress;
@@ -116,7 +116,7 @@ struct Records<'a> {
 
 impl Records<'_> {
     /// The next record, and the line where it begins.
-    async fn next(&mut self) -> Result<Option<(u64, AppendRecord)>, InputError> {
+    async fn next(&mut self) -> Result<Option<(u64, Parsed)>, InputError> {
         while let Some(item) = self.input.next().await? {
             if self.given >= self.args.skip {
                 let record = record_of(&item.bytes, self.args)
@@ -168,10 +168,15 @@ async fn append_all(
         delivery_timeout: args.delivery_timeout.unwrap_or(defaults.delivery_timeout),
         ..defaults
     })?;
+    let mut placement = tokio::select! {
+        placement = placement(client, args) => placement?,
+        () = interrupts.next() => return Err(Failure::Interrupted.into()),
+    };
     let bar = progress(None);
     let deliveries = Deliveries::start(client.clone(), bar.clone());
     let started = Instant::now();
-    let mut end = match send_all(&producer, &mut records, &mut interrupts, &deliveries).await {
+    let sending = send_all(&producer, &mut records, &mut placement, &mut interrupts, &deliveries);
+    let mut end = match sending.await {
         Ok(end) => end,
         Err(error) => {
             let from_here = match records.given {
@@ -198,6 +203,14 @@ async fn append_all(
     if tally.repeated > 0 {
         note(&format!("sent more than once, and stored once: {}", grouped(tally.repeated)));
     }
+    if let Some(mismatch) = placement.as_ref().and_then(Placement::mismatch) {
+        note(&mismatch);
+    }
+    conclude(&end, &records, &tally)
+}
+
+/// Says how to continue, and chooses the exit code.
+fn conclude(end: &End, records: &Records<'_>, tally: &Tally) -> anyhow::Result<()> {
     match end {
         End::Interrupted => {
             if records.given > 0 {
@@ -211,15 +224,26 @@ async fn append_all(
         End::Faulty => Err(Failure::Reported.into()),
         End::Whole => {
             records.note_blanks();
-            failures(&tally)
+            failures(tally)
         }
     }
+}
+
+/// How exported records return to their partitions; `None` where they don't.
+async fn placement(client: &Client, args: &AppendArgs) -> anyhow::Result<Option<Placement>> {
+    if args.form() != InputArg::Json || args.repartition || args.partition.is_some() {
+        return Ok(None);
+    }
+    let topic = client.admin().describe_topic(&args.topic).await?;
+    let has_key_index = topic.configs.get("keys").is_some_and(|keys| keys == "indexed");
+    Ok(Some(Placement::new(client.partition_count(&args.topic).await?, has_key_index)))
 }
 
 /// Hands all records over.
 async fn send_all(
     producer: &Producer,
     records: &mut Records<'_>,
+    placement: &mut Option<Placement>,
     interrupts: &mut Interrupts,
     deliveries: &Deliveries,
 ) -> Result<End, InputError> {
@@ -230,9 +254,13 @@ async fn send_all(
             next = records.next() => next?,
             () = interrupts.next() => break,
         };
-        let Some((line, record)) = next else { return Ok(End::Whole) };
+        let Some((line, Parsed { record, partition: exported })) = next else {
+            return Ok(End::Whole);
+        };
+        let restored = placement.as_mut().zip(exported);
+        let restored = restored.and_then(|(to, exported)| to.partition_of(&record, exported));
         let AppendRecord { key, value, headers, timestamp_ms } = record;
-        let (topic, partition) = (topic.clone(), *partition);
+        let (topic, partition) = (topic.clone(), partition.or(restored));
         let record = ProduceRecord { topic, partition, key, value, headers, timestamp_ms };
         let at = Instant::now();
         let delivery = tokio::select! {
@@ -270,7 +298,7 @@ async fn append_if(
     };
     let mut records = Vec::new();
     let mut bytes = 0;
-    while let Some((line, record)) = input.next().await? {
+    while let Some((line, Parsed { record, .. })) = input.next().await? {
         bytes += record.value.as_ref().map_or(0, Bytes::len);
         if bytes > quipu_batch::DECOMPRESSED_BYTES_MAX {
             anyhow::bail!(
@@ -372,7 +400,7 @@ mod tests {
 
     fn made(line: &'static str, of: &str) -> Result<AppendRecord, String> {
         let line = Bytes::from_static(line.as_bytes());
-        record_of(&line, &args(of)).map_err(|error| error.to_string())
+        record_of(&line, &args(of)).map(|parsed| parsed.record).map_err(|error| error.to_string())
     }
 
     #[test]

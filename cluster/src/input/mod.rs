@@ -1,13 +1,15 @@
 //! What people append: a file or a pipe, cut into records, each with the line where it began.
 //!
 //! - `source`: the encoding; `lines`, `json_values`: where one record ends and the next begins;
-//! - `recipe`: what of it is key, headers, time and value; `printed`: what `read -o json` prints.
+//! - `recipe`: what of it is key, headers, time and value; `printed`: what `read -o json` prints;
+//! - `placement`: the partition of such a printed record.
 //!
 //! Memory holds a record at a time. Whatever can't be read is an error with its line.
 
 pub(crate) mod json_fields;
 pub(crate) mod json_values;
 mod lines;
+mod placement;
 mod printed;
 mod recipe;
 mod source;
@@ -17,6 +19,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use quipu_batch::BATCH_BYTES_MAX;
+use quipu_client::AppendRecord;
 use tokio::io::AsyncBufRead;
 
 use self::json_values::JsonValues;
@@ -24,6 +27,7 @@ use self::lines::Lines;
 use self::source::{Reading, Source};
 use crate::args::{AppendArgs, InputArg};
 
+pub(crate) use self::placement::Placement;
 pub(crate) use self::recipe::record_of;
 
 /// Bytes of a record at most: no topic takes more. What a topic takes its nodes say.
@@ -37,6 +41,14 @@ pub(crate) const JSON_BYTES_MAX: usize = 6 * RECORD_BYTES_MAX;
 pub(crate) struct Item {
     pub(crate) line: u64,
     pub(crate) bytes: Bytes,
+}
+
+/// A record of the input.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Parsed {
+    pub(crate) record: AppendRecord,
+    /// The partition that it was exported from, if the input says so.
+    pub(crate) partition: Option<u32>,
 }
 
 /// Why there is no next record.

@@ -1,7 +1,7 @@
-//! Takes back what `quipu read -o json` printed: key, headers, time and value, byte for byte.
+//! Takes back what `quipu read -o json` printed: partition, key, headers, time and value.
 //!
-//! Topic, partition, offset and version say where the record was, and have no say where it goes. A
-//! field that `read` does not print is refused: it would be lost in silence.
+//! Topic, offset and version are ignored. A field that `read` does not print is refused: it would
+//! be lost in silence.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -11,6 +11,7 @@ use quipu_client::AppendRecord;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
+use super::Parsed;
 use super::json_fields::JsonFields;
 
 /// Text, or bytes that are none.
@@ -34,7 +35,7 @@ impl Content {
 ///
 /// # Errors
 /// Why it is none, for people.
-pub(crate) fn record_of_text(text: &[u8]) -> Result<AppendRecord, String> {
+pub(crate) fn record_of_text(text: &[u8]) -> Result<Parsed, String> {
     let fields = JsonFields::read(text)?;
     for (name, _) in &fields.0 {
         match name.as_str() {
@@ -54,12 +55,17 @@ pub(crate) fn record_of_text(text: &[u8]) -> Result<AppendRecord, String> {
     let timestamp_ms = fields.get("timestamp_ms").map(|raw| {
         serde_json::from_str(raw.get()).map_err(|_| "`timestamp_ms` is no whole number".to_owned())
     });
-    Ok(AppendRecord {
+    let partition = fields.get("partition").map(|raw| {
+        serde_json::from_str::<Option<u32>>(raw.get())
+            .map_err(|_| "`partition` is not the number of a partition".to_owned())
+    });
+    let record = AppendRecord {
         key: bytes_of(&fields, "key")?.flatten(),
         value,
         headers: fields.get("headers").map(headers_of).transpose()?.unwrap_or_default(),
         timestamp_ms: timestamp_ms.transpose()?,
-    })
+    };
+    Ok(Parsed { record, partition: partition.transpose()?.flatten() })
 }
 
 /// `None` where the field is missing, `Some(None)` where it is null.
@@ -155,6 +161,7 @@ mod tests {
             };
             let text = String::from_utf8(printed).unwrap();
             let read = record_of_text(text.as_bytes());
+            let wanted = Parsed { record: wanted, partition: Some(3) };
             assert_eq!(read, Ok(wanted), "{text}SEED={seed} cargo test -p quipu printed");
         }
     }
@@ -170,12 +177,13 @@ mod tests {
             (r#"{"value":"a","headers":{"a":"b"}}"#, "not a list"),
             (r#"{"value":"a","timestamp_ms":"1"}"#, "no whole number"),
             (r#"{"value":"a","value":"b"}"#, "there twice"),
+            (r#"{"value":"a","partition":-1}"#, "not the number of a partition"),
             ("a", "not a JSON object"),
         ] {
             let error = record_of_text(text.as_bytes()).unwrap_err();
             assert!(error.contains(wanted), "{text}: {error}");
         }
         let least = record_of_text(br#"{"value":null}"#).unwrap();
-        assert_eq!(least, AppendRecord::default());
+        assert_eq!(least, Parsed { record: AppendRecord::default(), partition: None });
     }
 }

@@ -4,7 +4,7 @@ use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use quipu_client::AppendRecord;
 
-use super::printed;
+use super::{Parsed, printed};
 use crate::args::{AppendArgs, InputArg};
 use crate::cloudevents::{EventRecord, record_of_line};
 use crate::position::EPOCH_MS_MIN;
@@ -14,9 +14,14 @@ use crate::rfc3339;
 ///
 /// # Errors
 /// Why it is none.
-pub(crate) fn record_of(text: &Bytes, args: &AppendArgs) -> anyhow::Result<AppendRecord> {
+pub(crate) fn record_of(text: &Bytes, args: &AppendArgs) -> anyhow::Result<Parsed> {
+    let mut partition = None;
     let mut record = match args.form() {
-        InputArg::Json => printed::record_of_text(text).map_err(anyhow::Error::msg)?,
+        InputArg::Json => {
+            let printed = printed::record_of_text(text).map_err(anyhow::Error::msg)?;
+            partition = printed.partition;
+            printed.record
+        }
         InputArg::Cloudevents => {
             let EventRecord { value, headers, timestamp_ms } = record_of_line(text)?;
             AppendRecord { key: None, value, headers, timestamp_ms }
@@ -33,7 +38,7 @@ pub(crate) fn record_of(text: &Bytes, args: &AppendArgs) -> anyhow::Result<Appen
         record.timestamp_ms = Some(time_ms(&String::from_utf8_lossy(&time))?);
     }
     record.headers.extend(args.headers.iter().map(|header| header.0.clone()));
-    Ok(record)
+    Ok(Parsed { record, partition })
 }
 
 fn plain(text: &Bytes, args: &AppendArgs) -> anyhow::Result<AppendRecord> {

@@ -134,10 +134,12 @@ def every_setting(session: Session) -> None:
         ("unclean.leader.election.enable", "true"),
         ("unknown", "1"),
     ]
-    for name, *values in settings:
+    for setting, *values in settings:
         for value in values:
-            topics = [new_topic("validated", 1, {str(name): value})]
-            session.compare(f"{name}={value}", "CreateTopics", 4, Topics=topics, validateOnly=True)
+            topics = [new_topic("validated", 1, {str(setting): value})]
+            session.compare(
+                f"{setting}={value}", "CreateTopics", 4, Topics=topics, validateOnly=True
+            )
 
 
 def changes(session: Session) -> None:
