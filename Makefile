@@ -7,8 +7,8 @@ SHELL := bash
 
 TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 
-.PHONY: help deps build package demo test test-package test-upgrade test-clients sim zoo bench \
-  bench-peers microbench fmt lint verify
+.PHONY: help deps build package demo test test-package test-upgrade test-clients test-kafka sim zoo \
+  bench bench-peers microbench fmt lint verify
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-12s %s\n", $$1, $$2 }' Makefile
@@ -53,6 +53,10 @@ test-clients: deps ## Kafka clients of five languages, while nodes are killed
 	python3 scripts/clients $(ARGS)
 	$(if $(ARGS),,python3 scripts/clients/connect.py $(TARGET_DIR)/debug || [ $$? = 77 ])
 	$(if $(ARGS),,python3 scripts/clients/tools.py $(TARGET_DIR)/debug || [ $$? = 77 ])
+
+test-kafka: deps ## compare answers with a real Kafka broker, and migrate from it
+	cargo build --locked --workspace --bins
+	python3 scripts/kafka $(TARGET_DIR)/debug $(ARGS) || [ $$? = 77 ]
 
 sim: deps ## simulate a cluster under faults; ARGS go to quipu-sim
 	cargo sim $(ARGS)
@@ -104,3 +108,4 @@ verify: lint ## the quick checks, nothing is written: format, clippy, tidy, shel
 	for script in scripts/*.sh scripts/package/*.sh .ci/run; do bash -n "$$script"; done
 	! command -v python3 >/dev/null || python3 -B scripts/peers/tests.py
 	! command -v python3 >/dev/null || python3 -B scripts/clients/tests.py
+	! command -v python3 >/dev/null || bash scripts/lint-python.sh
