@@ -283,6 +283,8 @@ pub(crate) enum DiskReader {
     Index,
     /// Hashes of passwords, which take a processor too.
     Password,
+    /// Decoding and answering a request with very many elements.
+    LargeRequest,
     /// Decompressing and parsing a batch that stays small.
     SmallBatch,
     /// The same for a batch that may expand to the format's limit.
@@ -298,7 +300,9 @@ impl DiskReader {
         static PASSWORD: Semaphore = Semaphore::const_new(limits::PASSWORDS_AT_WORK_MAX);
         static SMALL_BATCH: Semaphore = Semaphore::const_new(limits::SMALL_BATCHES_AT_WORK_MAX);
         static LARGE_BATCH: Semaphore = Semaphore::const_new(limits::LARGE_BATCHES_AT_WORK_MAX);
+        static LARGE_REQUEST: Semaphore = Semaphore::const_new(limits::LARGE_REQUESTS_AT_WORK_MAX);
         match self {
+            Self::LargeRequest => &LARGE_REQUEST,
             Self::Consensus => &CONSENSUS,
             Self::Client => &CLIENT,
             Self::Filter => &FILTER,
@@ -319,7 +323,9 @@ impl DiskReader {
             Self::Consensus | Self::Index | Self::SmallBatch | Self::LargeBatch => {
                 elsewhere(self, work).await
             }
-            Self::Client | Self::Filter | Self::Password => beside_tasks(self, work).await,
+            Self::Client | Self::Filter | Self::Password | Self::LargeRequest => {
+                beside_tasks(self, work).await
+            }
         }
     }
 }

@@ -51,3 +51,37 @@ async fn a_group_whose_disk_does_not_keep_up_still_votes_and_beats_and_its_queue
     engine.set_sync_delay(Duration::ZERO);
     drop(tickets);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_node_says_that_a_live_replica_which_is_far_behind_is_not_in_sync() {
+    let engines = [(); 3].map(|()| Arc::new(MemoryEngine::new()));
+    let mut nodes = Vec::new();
+    for (label, engine) in (1..).zip(&engines) {
+        let disk = Disk::Simulated { engine: engine.clone(), sync: Duration::ZERO };
+        nodes.push(start_on(label, free_port(), disk, &[]).await);
+    }
+    form(&nodes).await;
+    create_topic(&nodes[0], "t", 1, TopicConfig::default()).await;
+    append(&nodes, "t", 0, "first").await;
+    let leading = leader(&nodes, "t", 0).await.member().me();
+    let slow = nodes.iter().position(|node| node.member().me() != leading).expect("a follower");
+    let partition = hosted(&nodes[slow], "t", 0).await;
+    let (group, replica, host) =
+        (partition.group(), partition.replica(), nodes[slow].member().me());
+    let all_say = |is_in_sync: bool| {
+        let says = |member: Arc<Member>| {
+            let liveness = member.liveness();
+            liveness.is_alive(host) && liveness.is_in_sync(group, replica, host) == is_in_sync
+        };
+        nodes.iter().all(|node| says(node.member())).then_some(())
+    };
+    until("a replica in sync", async || all_say(true)).await;
+
+    engines[slow].set_sync_delay(Duration::from_secs(86_400));
+    for _ in 0..node_core::survey::CAUGHT_UP_ENTRIES + 10 {
+        append(&nodes, "t", 0, "more").await;
+    }
+
+    until("a replica out of sync", async || all_say(false)).await;
+    engines[slow].set_sync_delay(Duration::ZERO);
+}

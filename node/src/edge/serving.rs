@@ -4,19 +4,13 @@
 use std::sync::Arc;
 
 use futures::stream::BoxStream;
-use quipu_proto::v1::admin_server::AdminServer;
-use quipu_proto::v1::groups_server::GroupsServer;
-use quipu_proto::v1::log_server::LogServer;
-use tonic::server::NamedService;
+use quipu_proto::v1::{access_server, admin_server, events_server, groups_server, log_server};
 use tonic::{Request, Response, Status};
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::Health;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
-use super::admin::AdminService;
-use super::groups::GroupsService;
 use super::kept_with;
-use super::log::LogService;
 use crate::service::Door;
 use crate::service::refusal::Refusal;
 
@@ -24,26 +18,28 @@ use crate::service::refusal::Refusal;
 pub(super) struct Serving(pub(super) Arc<Door>);
 
 /// Services whose health may be asked for. All share one; the empty name is the node itself.
-const SERVICES: [&str; 4] = [
+const SERVICES: [&str; 6] = [
     "",
-    LogServer::<LogService>::NAME,
-    GroupsServer::<GroupsService>::NAME,
-    AdminServer::<AdminService>::NAME,
+    log_server::SERVICE_NAME,
+    events_server::SERVICE_NAME,
+    groups_server::SERVICE_NAME,
+    admin_server::SERVICE_NAME,
+    access_server::SERVICE_NAME,
 ];
 
 impl Serving {
-    fn now(&self) -> ServingStatus {
+    fn now(&self, is_known: bool) -> ServingStatus {
         let serves = self.0.formation.member().is_some() && !self.0.ground.stop.is_cancelled();
-        if serves { ServingStatus::Serving } else { ServingStatus::NotServing }
+        match (is_known, serves) {
+            (false, _) => ServingStatus::ServiceUnknown,
+            (true, false) => ServingStatus::NotServing,
+            (true, true) => ServingStatus::Serving,
+        }
     }
 }
 
-fn known(request: &HealthCheckRequest) -> Result<(), Status> {
-    if SERVICES.contains(&request.service.as_str()) {
-        Ok(())
-    } else {
-        Err(Status::not_found("no such service"))
-    }
+fn is_known(request: &HealthCheckRequest) -> bool {
+    SERVICES.contains(&request.service.as_str())
 }
 
 fn response(status: ServingStatus) -> HealthCheckResponse {
@@ -58,15 +54,18 @@ impl Health for Serving {
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<HealthCheckResponse>, Status> {
-        known(request.get_ref())?;
-        Ok(Response::new(response(self.now())))
+        match self.now(is_known(request.get_ref())) {
+            ServingStatus::ServiceUnknown => Err(Status::not_found("no such service")),
+            status => Ok(Response::new(response(status))),
+        }
     }
 
     async fn watch(
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        known(request.get_ref())?;
+        // By the protocol, the stream of an unknown service stays open.
+        let is_known = is_known(request.get_ref());
         let room = self.0.watches.take().map_err(Refusal::into_status)?;
         let serving = Self(self.0.clone());
         let member = self.0.formation.watch();
@@ -75,7 +74,7 @@ impl Health for Serving {
         let watched = futures::stream::unfold((member, told), move |(mut member, told)| {
             let serving = Self(serving.0.clone());
             async move {
-                let mut now = serving.now();
+                let mut now = serving.now(is_known);
                 while told == Some(now) {
                     if serving.0.ground.stop.is_cancelled() {
                         return None;
@@ -85,7 +84,7 @@ impl Health for Serving {
                         () = serving.0.ground.stop.cancelled() => {}
                         changed = member.changed() => changed.ok()?,
                     }
-                    now = serving.now();
+                    now = serving.now(is_known);
                 }
                 Some((Ok(response(now)), (member, Some(now))))
             }

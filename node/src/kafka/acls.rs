@@ -13,6 +13,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 use node_core::access::{ANY, AccessChange, Operation, Pattern, Resource, ResourceKind, Rule};
+use node_core::limits::ACCESS_CHANGES_MAX;
 
 use super::errors::told;
 use crate::service::access::tables;
@@ -67,6 +68,11 @@ pub(super) async fn delete(door: &Door, request: DeleteAclsRequest) -> DeleteAcl
     for filter in &request.filters {
         let deleted = async {
             tables::check_admin(door)?;
+            // Each filter is matched against all rules, and is a command of its own.
+            if request.filters.len() > ACCESS_CHANGES_MAX {
+                let most = format!("one request has at most {ACCESS_CHANGES_MAX} filters");
+                return Err(Refusal::invalid(most));
+            }
             let rules = matching(door, filter).await?;
             let changes = rules.iter().cloned().map(AccessChange::RemoveRule).collect();
             tables::change(door, Ok(changes)).await.map(|()| rules)

@@ -1,5 +1,8 @@
 //! Metadata: which nodes there are, and who leads which partition.
 
+pub(super) mod pages;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kafka_protocol::error::ResponseError;
@@ -16,12 +19,15 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::epochs::Epochs;
-use super::topics;
+use super::{authorized, topics};
 use crate::limits;
 use crate::member::Member;
-use crate::service::access::{self, Operation};
+use crate::service::access::{self, Operation, Resource};
 use crate::service::refusal::Refusal;
 use crate::service::{Door, listeners, names, route};
+
+/// A topic of the metadata, or the error in its place.
+type Found<'a> = Result<(&'a node_core::ids::TopicName, &'a TopicRecord), ResponseError>;
 
 /// The nodes, and the topics that were asked for.
 pub(super) async fn answer(
@@ -32,10 +38,10 @@ pub(super) async fn answer(
     let response = MetadataResponse::default().with_controller_id(BrokerId(-1));
     let Ok(member) = door.member() else { return response };
     // Before version 1 there was no other way to ask for all of them.
-    let wanted = request.topics.filter(|topics| version > 0 || !topics.is_empty());
+    let wanted = request.topics.filter(|topics| version > 0 || !topics.is_empty()).map(distinct);
     let may_create = request.allow_auto_topic_creation;
     let metadata = match &wanted {
-        Some(topics) => with_topics(&member, topics.iter().map(|it| (&it.name, it.topic_id))).await,
+        Some(topics) => with_topics(&member, topics).await,
         None => newest(&member).await,
     };
     let metadata = match &wanted {
@@ -43,15 +49,33 @@ pub(super) async fn answer(
         _ => metadata,
     };
     let Ok(sees) = door.sight() else { return response };
-    let all = || metadata.topics().iter().filter(|(name, _)| sees(access::topic(name)));
-    let look = || match &wanted {
-        None => all().map(|it| found(&member, &metadata, it)).collect(),
-        Some(topics) => {
-            let topics = topics.iter();
-            topics
-                .map(|it| describe(door, &member, &metadata, it.name.clone(), it.topic_id))
-                .collect()
+    let found: Vec<_> = match &wanted {
+        None => {
+            let seen = metadata.topics().iter().filter(|(name, _)| sees(access::topic(name)));
+            seen.map(Ok).collect()
         }
+        Some(topics) => {
+            let found = topics.iter().zip(find_all(&metadata, topics));
+            let seen = found.map(|(asked, found)| {
+                visible(door, asked.name.as_ref(), found).map_err(|error| (asked, error))
+            });
+            seen.collect()
+        }
+    };
+    let look = || {
+        let described = found.iter().map(|found| match *found {
+            Ok((name, topic)) => {
+                let is_requested = request.include_topic_authorized_operations;
+                let operations = authorized::operations(door, is_requested, access::topic(name));
+                describe(&member, &metadata, name, topic)
+                    .with_topic_authorized_operations(operations)
+            }
+            Err((asked, error)) => MetadataResponseTopic::default()
+                .with_error_code(error.code())
+                .with_name(asked.name.clone())
+                .with_topic_id(asked.topic_id),
+        });
+        described.collect()
     };
     // Some producers fail a record for good if they are told that its partition has no leader, or
     // one that is not among the brokers.
@@ -67,7 +91,13 @@ pub(super) async fn answer(
         }
         tokio::time::sleep(limits::KAFKA_LEADERS_LOOK).await;
     };
+    let is_requested = request.include_cluster_authorized_operations;
     response
+        .with_cluster_authorized_operations(authorized::operations(
+            door,
+            is_requested,
+            Resource::CLUSTER,
+        ))
         .with_brokers(brokers)
         .with_cluster_id(Some(StrBytes::from_string(member.cluster_id().to_string())))
         // Whichever node is asked has what it can't do itself done by another.
@@ -75,11 +105,22 @@ pub(super) async fn answer(
         .with_topics(without_ids(topics, version))
 }
 
+/// Each topic once, however often it is named: its description can be far larger than its name.
+fn distinct(mut topics: Vec<MetadataRequestTopic>) -> Vec<MetadataRequestTopic> {
+    let mut seen = BTreeSet::new();
+    topics.retain_mut(|topic| {
+        // Java's admin client sends an empty name beside an id.
+        topic.name.take_if(|name| name.is_empty() && !topic.topic_id.is_nil());
+        seen.insert(topic.name.clone().ok_or(topic.topic_id))
+    });
+    topics
+}
+
 /// Whether a partition has no leader, but enough live replicas to elect one.
 fn is_electing(topic: &MetadataResponseTopic) -> bool {
     topic.partitions.iter().any(|partition| {
         partition.error_code == ResponseError::LeaderNotAvailable.code()
-            && 2 * partition.isr_nodes.len() > partition.replica_nodes.len()
+            && 2 * partition.offline_replicas.len() < partition.replica_nodes.len()
     })
 }
 
@@ -114,12 +155,10 @@ async fn newest(member: &Member) -> Arc<MetadataState> {
 }
 
 /// Metadata in which the topics are. Only the newest can say that one is not.
-async fn with_topics(
-    member: &Member,
-    mut topics: impl Iterator<Item = (&Option<TopicName>, Uuid)>,
-) -> Arc<MetadataState> {
+async fn with_topics(member: &Member, topics: &[MetadataRequestTopic]) -> Arc<MetadataState> {
     let metadata = member.metadata();
-    match topics.all(|(name, id)| topic(&metadata, name.as_ref(), id).is_ok()) {
+    let has_all = find_all(&metadata, topics).iter().all(Result::is_ok);
+    match has_all {
         true => metadata,
         false => newest(member).await,
     }
@@ -139,7 +178,7 @@ async fn with_new(
         let unknown = Err(ResponseError::UnknownTopicOrPartition);
         // Without a leader of the metadata each attempt takes long.
         let is_late = Instant::now() >= deadline;
-        if !is_late && topic(&metadata, Some(name), Uuid::nil()).map(drop) == unknown {
+        if !is_late && by_name(&metadata, name).map(drop) == unknown {
             any = true;
             if let Err(refusal) = topics::create_unasked(door, name).await {
                 tracing::debug!(message = refusal.message, "a topic was not made");
@@ -149,15 +188,20 @@ async fn with_new(
     if any { member.metadata() } else { metadata }
 }
 
-/// A topic by its name, or by its id where it has none.
-fn topic<'a>(
-    metadata: &'a MetadataState,
-    name: Option<&TopicName>,
-    id: Uuid,
-) -> Result<(&'a node_core::ids::TopicName, &'a TopicRecord), ResponseError> {
-    let Some(name) = name else {
-        return by_id(metadata, id).ok_or(ResponseError::UnknownTopicId);
-    };
+/// Each topic by its name, or by its id where it has none.
+fn find_all<'a>(metadata: &'a MetadataState, topics: &[MetadataRequestTopic]) -> Vec<Found<'a>> {
+    let mut by_id = BTreeMap::new();
+    if topics.iter().any(|topic| topic.name.is_none()) {
+        by_id.extend(metadata.topics().iter().map(|(name, topic)| (topic.id.0, (name, topic))));
+    }
+    let found = topics.iter().map(|topic| match &topic.name {
+        Some(name) => by_name(metadata, name),
+        None => by_id.get(&topic.topic_id).copied().ok_or(ResponseError::UnknownTopicId),
+    });
+    found.collect()
+}
+
+fn by_name<'a>(metadata: &'a MetadataState, name: &TopicName) -> Found<'a> {
     let name = names::topic(name).map_err(|_| ResponseError::InvalidTopicException)?;
     metadata.topics().get_key_value(&name).ok_or(ResponseError::UnknownTopicOrPartition)
 }
@@ -170,34 +214,23 @@ pub(super) fn by_id(
     metadata.topics().iter().find(|(_, topic)| topic.id == TopicId(id))
 }
 
-fn describe(
-    door: &Door,
-    member: &Member,
-    metadata: &MetadataState,
-    name: Option<TopicName>,
-    id: Uuid,
-) -> MetadataResponseTopic {
-    let known = topic(metadata, name.as_ref(), id);
+/// What was found under a name, if the caller may describe it.
+fn visible<'a>(door: &Door, name: Option<&TopicName>, known: Found<'a>) -> Found<'a> {
     // The answer is the same whether a hidden topic exists or not.
-    let named = known.ok().map(|it| it.0.clone()).or_else(|| names::topic(name.as_ref()?).ok());
+    let named = known.ok().map(|it| it.0.clone()).or_else(|| names::topic(name?).ok());
     let allowed = named.map_or(Ok(()), |it| door.allow(Operation::Describe, access::topic(&it)));
     let refused = |it: Refusal| match it.retriable() {
         true => ResponseError::LeaderNotAvailable,
         false => ResponseError::TopicAuthorizationFailed,
     };
-    match allowed.map_err(refused).and(known) {
-        Ok(topic) => found(member, metadata, topic),
-        Err(error) => MetadataResponseTopic::default()
-            .with_error_code(error.code())
-            .with_name(name)
-            .with_topic_id(id),
-    }
+    allowed.map_err(refused).and(known)
 }
 
-fn found(
+fn describe(
     member: &Member,
     metadata: &MetadataState,
-    (name, topic): (&node_core::ids::TopicName, &TopicRecord),
+    name: &node_core::ids::TopicName,
+    topic: &TopicRecord,
 ) -> MetadataResponseTopic {
     let epochs = Epochs::of(topic);
     let partitions = (0..).zip(&topic.partitions);
@@ -217,20 +250,28 @@ fn partition(
     group: GroupId,
     index: i32,
 ) -> MetadataResponsePartition {
-    let replicas = metadata.groups().get(&group).map_or(&[][..], |group| &group.replicas);
-    let labels = |alive: bool| {
-        let chosen = replicas
-            .iter()
-            .filter(move |it| !alive || !member.liveness().was_found_dead(it.node))
-            .filter_map(|it| metadata.nodes().get(&it.node));
-        chosen.map(|node| broker_id(node.label.0)).collect::<Vec<_>>()
-    };
-    let response = MetadataResponsePartition::default()
+    let mut response = MetadataResponsePartition::default()
         .with_partition_index(index)
-        .with_replica_nodes(labels(false))
-        .with_isr_nodes(labels(true))
         .with_leader_id(BrokerId(-1));
-    let Some((leader, term)) = member.live_leader_of(group) else {
+    let leader = member.live_leader_of(group);
+    // As in Kafka, a replica that is being moved away is listed until it is gone.
+    let record = metadata.groups().get(&group);
+    for replica in record.iter().flat_map(|it| it.replicas.iter().chain(&it.retiring)) {
+        let Some(node) = metadata.nodes().get(&replica.node) else { continue };
+        let id = broker_id(node.label.0);
+        // A lost replica has the label of the one that replaces it.
+        if response.replica_nodes.contains(&id) {
+            continue;
+        }
+        response.replica_nodes.push(id);
+        let leads = leader.is_some_and(|(place, _)| place.replica == replica.id);
+        if leads || member.liveness().is_in_sync(group, replica.id, replica.node) {
+            response.isr_nodes.push(id);
+        } else if member.liveness().was_found_dead(replica.node) {
+            response.offline_replicas.push(id);
+        }
+    }
+    let Some((leader, term)) = leader else {
         return response.with_error_code(ResponseError::LeaderNotAvailable.code());
     };
     match metadata.nodes().get(&leader.node).filter(|node| node.kafka_address.is_some()) {

@@ -6,6 +6,16 @@ use std::time::Duration;
 /// Bytes of one answer in either protocol (100 MiB), as of the largest request.
 pub const ANSWER_BYTES_MAX: usize = 100 << 20;
 
+/// A Kafka request with more elements is handled off the runtime's threads. Fewer take a few
+/// milliseconds.
+pub const LARGE_REQUEST_ELEMENTS: usize = 5_000;
+
+/// The same for the bytes of a request without records (256 KiB), in either protocol.
+pub const LARGE_REQUEST_BYTES: usize = 256 << 10;
+
+/// Threads that work on such requests. They take turns whenever one waits.
+pub const LARGE_REQUESTS_AT_WORK_MAX: usize = 2;
+
 /// Partitions in one page of DescribeTopicPartitions, as in Kafka.
 pub const KAFKA_PAGE_PARTITIONS_MAX: usize = 2_000;
 

@@ -20,6 +20,7 @@ struct Claim {
     term: u64,
     commit: u64,
     parked: bool,
+    in_sync: Vec<u64>,
     /// At each of these moments no more than the commit index beside it was acknowledged.
     known: VecDeque<(u64, Instant)>,
 }
@@ -57,6 +58,11 @@ impl Directory {
         let claim = self.claims.get(&group)?;
         let Claim { place, term, commit, parked, .. } = *claim;
         Some(Claimed { place, term, commit, parked })
+    }
+
+    /// The ids of the replicas that the leader says are in sync. Empty: it names none, so all are.
+    pub(super) fn in_sync(&self, group: GroupId) -> &[u64] {
+        self.claims.get(&group).map_or(&[], |claim| &claim.in_sync)
     }
 
     /// The term in which a group's leader was lost for certain: its process has ended, and a new
@@ -101,6 +107,7 @@ impl Directory {
                 term: lead.term,
                 commit: 0,
                 parked,
+                in_sync: Vec::new(),
                 known: VecDeque::new(),
             }),
         };
@@ -108,6 +115,7 @@ impl Directory {
         claim.term = lead.term;
         claim.commit = lead.commit;
         claim.parked = parked;
+        claim.in_sync.clone_from(&lead.in_sync);
         if let Some(age_ms) = lead.quorum_age_ms
             && let Some(at) = word.asked.checked_sub(Duration::from_millis(age_ms.into()))
         {

@@ -7,11 +7,13 @@
 //!
 //! - `beats`: asks every other node, and answers.
 //! - `directory`: what the others say of the groups they lead.
+//! - `in_sync`: which replicas of a group that this node leads keep up.
 //! - `pulse`: one hosted group's timers, and whether it is parked.
 //! - `tend`: parks, wakes, and takes over groups whose leader is dead.
 
 mod beats;
 mod directory;
+mod in_sync;
 mod pulse;
 mod tend;
 
@@ -178,6 +180,15 @@ impl Liveness {
     /// The Raft index up to which a group's leader says that it has committed.
     pub(crate) fn commit_of(&self, group: GroupId) -> Option<u64> {
         lock(&self.directory).claim(group).map(|claim| claim.commit)
+    }
+
+    /// Whether a replica is in sync by the last word of its leader, and its node not found dead.
+    pub(crate) fn is_in_sync(&self, group: GroupId, replica: ReplicaId, node: NodeUuid) -> bool {
+        !self.was_found_dead(node) && {
+            let directory = lock(&self.directory);
+            let in_sync = directory.in_sync(group);
+            in_sync.is_empty() || in_sync.contains(&replica.0)
+        }
     }
 
     /// How old the state of a replica that has applied everything below `applied_end` may be.

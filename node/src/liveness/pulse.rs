@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::in_sync::InSync;
 use super::lock;
 use crate::limits;
 use crate::raft::RaftGroup;
@@ -24,6 +25,8 @@ pub(crate) struct Pulse {
     /// Counts changes of this node's list of parked groups.
     parked_version: Arc<AtomicU64>,
     leaderless: Mutex<Leaderless>,
+    /// Kept by `tend` while this replica leads and is not parked.
+    pub(super) in_sync: Mutex<Option<InSync>>,
 }
 
 /// What is remembered while a group has no live leader.
@@ -61,6 +64,7 @@ impl Pulse {
             active_ms: AtomicU64::new(0),
             parked_version,
             leaderless: Mutex::default(),
+            in_sync: Mutex::default(),
         }
     }
 
@@ -84,6 +88,7 @@ impl Pulse {
     /// Stops the group's timers; this replica leads it and everybody has everything.
     pub(super) fn park(&self) {
         self.set_timers(false);
+        *lock(&self.in_sync) = None;
         self.parked.store(true, Ordering::Release);
         self.parked_version.fetch_add(1, Ordering::AcqRel);
     }

@@ -11,9 +11,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use node_core::ids::{GroupId, NodeUuid};
+use quipu_proto::peer::v1 as pb;
 use tokio::time::Instant;
 
 use super::directory::Claimed;
+use super::in_sync::InSync;
 use super::pulse::{Leaderless, Pulse};
 use super::{Leads, Liveness, lock};
 use crate::limits;
@@ -97,8 +99,19 @@ impl Liveness {
             }
             leads.parked.push(lead);
         } else {
+            lead.in_sync = self.in_sync(pulse, &lead);
             leads.active.push(lead);
         }
+    }
+
+    fn in_sync(&self, pulse: &Pulse, lead: &pb::GroupLead) -> Vec<u64> {
+        let (status, now) = (pulse.raft().status(), Instant::now());
+        let mut tracker = lock(&pulse.in_sync);
+        tracker.take_if(|tracker| tracker.term != status.term);
+        let tracker = tracker.get_or_insert_with(|| {
+            InSync::new(&status, lock(&self.directory).in_sync(GroupId(lead.group)), now)
+        });
+        tracker.update(&status, lead, |node| !self.was_found_dead(node), now)
     }
 
     fn may_park(&self, pulse: &Pulse, brief: Brief) -> bool {

@@ -66,8 +66,12 @@ async fn the_health_service_follows_the_nodes_life() {
 
     node.init().await;
     assert_eq!(status(&watched.next().await.unwrap().unwrap()), ServingStatus::Serving);
-    let checked = client.check(health_of("quipu.v1.Log")).await.unwrap().into_inner();
-    assert_eq!(status(&checked), ServingStatus::Serving);
+    for service in ["Log", "Events", "Groups", "Admin", "Access"] {
+        let checked = client.check(health_of(&format!("quipu.v1.{service}"))).await.unwrap();
+        assert_eq!(status(checked.get_ref()), ServingStatus::Serving, "{service}");
+    }
+    let mut unknown = client.watch(health_of("quipu.v2.Log")).await.unwrap().into_inner();
+    assert_eq!(status(&unknown.next().await.unwrap().unwrap()), ServingStatus::ServiceUnknown);
 
     node.node.stop().await;
     // Its last word, where it is faster than the end of the connection.

@@ -24,13 +24,13 @@ pub(super) async fn describe(
 ) -> Result<v1::DescribeNodesResponse, Refusal> {
     let member = door.member()?;
     let metadata = member.metadata();
-    for label in &request.node_ids {
+    let wanted: BTreeSet<u64> = request.node_ids.iter().copied().collect();
+    for label in &wanted {
         known(&metadata, *label)?;
     }
     let survey = member.survey().boxed().await;
     // What happened while the others were asked is known by now.
     let metadata = member.metadata();
-    let wanted: BTreeSet<u64> = request.node_ids.iter().copied().collect();
     let nodes =
         metadata.members().filter(|(_, node)| wanted.is_empty() || wanted.contains(&node.label.0));
     let mut nodes: Vec<v1::NodeStatus> =
