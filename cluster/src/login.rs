@@ -11,6 +11,7 @@ use crate::args::{GlobalArgs, LoginArgs};
 use crate::failure::usage;
 use crate::input::text_file;
 use crate::local::layout::{ClusterDir, DIR_DEFAULT};
+use crate::output::note;
 
 /// Where Debian, Red Hat and others keep the public authorities.
 const OF_THE_SYSTEM: [&str; 3] =
@@ -63,7 +64,14 @@ pub(crate) async fn secret(login: &LoginArgs) -> anyhow::Result<Option<Secret>> 
 /// A password for a user that is added.
 pub(crate) async fn new_password(file: Option<&Path>) -> anyhow::Result<Secret> {
     if let Some(given) = given(file, "QUIPU_NEW_PASSWORD").await? {
-        return Ok(given);
+        // A file is read as a line, so the same secret in a variable must be too.
+        let line = given.without_line_end();
+        if line.is_some() {
+            note("the line end in QUIPU_NEW_PASSWORD is not part of the password");
+        }
+        let password = line.unwrap_or(given);
+        ensure!(!password.expose().is_empty(), "the password is empty");
+        return Ok(password);
     }
     let ask = |what| prompt(what, "--new-password-file, QUIPU_NEW_PASSWORD or --no-password");
     let password = ask("New password")?;

@@ -19,12 +19,12 @@ use axum::routing::get;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use quipu_secure::{Keyring, Protocol, Stream, TlsError};
+use quipu_secure::{NodeKeyring, Protocol, Stream, TlsError};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::config::{Security, SecurityConfig};
+use crate::config::{NodeConfig, Security};
 use crate::limits;
 use crate::metrics::Exposition;
 
@@ -49,15 +49,16 @@ pub struct Sources {
 /// The node's certificates, for this port.
 #[derive(Debug)]
 pub struct Tls {
-    keyring: Keyring,
+    keyring: NodeKeyring,
     is_required: bool,
 }
 
 impl Tls {
     /// `None`: the node has no TLS.
-    pub fn of(security: &SecurityConfig) -> Result<Option<Tls>, TlsError> {
-        let keyring = security.files().map(Keyring::open).transpose()?;
-        Ok(keyring.map(|keyring| Tls { keyring, is_required: security.step == Security::Closed }))
+    pub fn of(config: &NodeConfig) -> Result<Option<Tls>, TlsError> {
+        let keyring = config.tls().map(NodeKeyring::open).transpose()?;
+        let is_required = config.security.step == Security::Closed;
+        Ok(keyring.map(|keyring| Tls { keyring, is_required }))
     }
 }
 

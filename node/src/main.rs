@@ -218,7 +218,7 @@ async fn serve_http(
     config: &NodeConfig,
     sources: Sources,
 ) -> anyhow::Result<impl Future<Output = Infallible> + use<>> {
-    let tls = http::Tls::of(&config.security).context("can't use TLS")?;
+    let tls = http::Tls::of(config).context("can't use TLS")?;
     let listener = match config.http_listen {
         Some(address) => {
             let listener = TcpListener::bind(address)

@@ -36,11 +36,13 @@ const ELSEWHERE: [&str; 5] = [
 ];
 
 /// cluster/tests/security looks at these.
-const OF_SECURITY: [&str; 8] = [
+const OF_SECURITY: [&str; 10] = [
     "security",
     "tls-authority",
     "tls-certificate",
     "tls-key",
+    "tls-peer-certificate",
+    "tls-peer-key",
     "tls-node-subject",
     "tls-user-subject",
     "max-connections-per-address",

@@ -95,6 +95,11 @@ pub(super) async fn acl(global: &GlobalArgs, command: AclCommand) -> anyhow::Res
         AclCommand::Add(args) => {
             shown = rules(&args)?;
             access.change(Changes { add_rules: shown.clone(), ..Changes::default() }).await?;
+            // The rules are added, even if they now hide the tables from this caller.
+            let (name, tables) = (&args.name, access.tables().await);
+            if name != "*" && tables.is_ok_and(|it| it.users.iter().all(|it| it.name != *name)) {
+                note(&format!("there is no user {name}; the rules apply only once it is added"));
+            }
         }
         AclCommand::Rm(args) => {
             let (there, named) = (access.tables().await?.rules, rules(&args)?);

@@ -44,6 +44,14 @@ impl Address {
         }
     }
 
+    /// The name or IP address, without brackets.
+    pub fn host(&self) -> String {
+        match &self.host {
+            Host::Ip(ip) => ip.to_string(),
+            Host::Name(name) => name.clone(),
+        }
+    }
+
     /// The port; 0 only where the address was made from a socket's.
     pub fn port(&self) -> u16 {
         self.port

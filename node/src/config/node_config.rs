@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use node_core::ids::{NodeUuid, RackName};
+use quipu_secure::NodeTls;
 
 use crate::config::address::Address;
 use crate::config::security::SecurityConfig;
@@ -175,6 +176,18 @@ impl NodeConfig {
             );
         }
         Ok(())
+    }
+
+    /// `None`: the node has no TLS.
+    pub fn tls(&self) -> Option<NodeTls> {
+        let security = &self.security;
+        let advertised = [self.advertise.clone()].into_iter().chain(self.kafka_address());
+        Some(NodeTls {
+            files: security.files()?,
+            peer: security.peer_certificate.clone().zip(security.peer_key.clone()),
+            hosts: advertised.map(|address| address.host()).collect(),
+            node_subject: security.node_subject.clone(),
+        })
     }
 
     /// Where Kafka clients find this node, if anywhere.

@@ -33,6 +33,10 @@ pub struct SecurityConfig {
     pub certificate: Option<PathBuf>,
     /// `tls-key`.
     pub key: Option<PathBuf>,
+    /// `tls-peer-certificate`.
+    pub peer_certificate: Option<PathBuf>,
+    /// `tls-peer-key`.
+    pub peer_key: Option<PathBuf>,
     /// `tls-node-subject`.
     pub node_subject: String,
     /// `tls-user-subject`.
@@ -52,8 +56,10 @@ impl Default for SecurityConfig {
             authority: None,
             certificate: None,
             key: None,
+            peer_certificate: None,
+            peer_key: None,
             node_subject: "OU=quipu-nodes".to_owned(),
-            user_subject: "CN=(.+)".to_owned(),
+            user_subject: "(?:CN=|DNS:)(.+)".to_owned(),
             connections_per_address_max: 10_000,
             audit_days: 90,
             is_simulated: false,
@@ -69,7 +75,7 @@ impl SecurityConfig {
             .filter(|_| self.step > Security::Off)
     }
 
-    /// What a whole part of a subject must match; its one group is the user's name.
+    /// What a whole name in a certificate must match; its one group is the user's name.
     pub(crate) fn user_rule(&self) -> Result<Regex, InvalidConfig> {
         let rule = Regex::new(&format!("^(?:{})$", self.user_subject)).ok();
         rule.filter(|rule| rule.captures_len() == 2).ok_or_else(|| InvalidConfig {
@@ -83,6 +89,10 @@ impl SecurityConfig {
             let reason =
                 format!("`{}` needs tls-authority, tls-certificate and tls-key", self.step);
             return Err(InvalidConfig { key: "security", reason });
+        }
+        if self.peer_certificate.is_some() != self.peer_key.is_some() {
+            let reason = "set it and tls-peer-key together".to_owned();
+            return Err(InvalidConfig { key: "tls-peer-certificate", reason });
         }
         self.user_rule().map(drop)
     }

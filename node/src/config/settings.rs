@@ -163,6 +163,22 @@ pub const SETTINGS: &[Setting] = &[
         show: |config| file(config.security.key.as_deref()),
     },
     Setting {
+        key: "tls-peer-certificate",
+        placeholder: "FILE",
+        help: "PEM file with a certificate for use between nodes, or `none` for tls-certificate",
+        required: false,
+        set: |config, text| optional_file(text).map(|it| config.security.peer_certificate = it),
+        show: |config| file(config.security.peer_certificate.as_deref()),
+    },
+    Setting {
+        key: "tls-peer-key",
+        placeholder: "FILE",
+        help: "PEM file with the key of that certificate",
+        required: false,
+        set: |config, text| optional_file(text).map(|it| config.security.peer_key = it),
+        show: |config| file(config.security.peer_key.as_deref()),
+    },
+    Setting {
         key: "tls-node-subject",
         placeholder: "PART",
         help: "A certificate whose subject has this part is a node's, and may do everything",
@@ -173,7 +189,7 @@ pub const SETTINGS: &[Setting] = &[
     Setting {
         key: "tls-user-subject",
         placeholder: "PATTERN",
-        help: "Matches a part of a client certificate's subject; its group is the user's name",
+        help: "Matches a name in a client's certificate; its group is the user's name",
         required: false,
         set: |config, text| parsed(text).map(|it| config.security.user_subject = it),
         show: |config| string(&config.security.user_subject),

@@ -1,9 +1,11 @@
 //! What happens to a connection before any protocol sees it: TLS, certificates, and limits.
 //!
 //! A port takes TLS and plain connections alike until it is closed, so no address changes when
-//! security is turned on. `guarded` has the limits. Logins and permissions are `service/access`.
+//! security is turned on. `guarded` has the limits, `users` the names in certificates. Logins and
+//! permissions are `service/access`.
 
 mod guarded;
+mod users;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,7 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use futures::future::{BoxFuture, ready};
 use futures::{FutureExt as _, StreamExt as _};
 pub(crate) use quipu_secure::Protocol;
-use quipu_secure::{Accepted, Certificate, Keyring};
+use quipu_secure::{Accepted, Certificate, NodeKeyring};
 use regex::Regex;
 use tokio::time::timeout;
 
@@ -28,9 +30,7 @@ pub(crate) type Refused = Arc<dyn Fn(&Line, &str) + Send + Sync>;
 pub(crate) struct Gate {
     network: Arc<dyn Network>,
     config: SecurityConfig,
-    /// As others call this node.
-    host: String,
-    pub(crate) keyring: Option<Keyring>,
+    pub(crate) keyring: Option<NodeKeyring>,
     user_rule: Regex,
     seats: Seats,
     /// By the address of another node: why the last handshake with it failed.
@@ -47,10 +47,9 @@ impl Gate {
         security.check().map_err(|error| error.to_string())?;
         let gate = Self {
             network,
-            host: host_of(&config.advertise.to_string()).to_owned(),
-            keyring: security
-                .files()
-                .map(Keyring::open)
+            keyring: config
+                .tls()
+                .map(NodeKeyring::open)
                 .transpose()
                 .map_err(|it| it.to_string())?,
             user_rule: security.user_rule().map_err(|error| error.to_string())?,
@@ -58,13 +57,7 @@ impl Gate {
             troubles: Mutex::default(),
             config: security.clone(),
         };
-        gate.check_own().map(|()| Arc::new(gate))
-    }
-
-    /// What is wrong with the files as they are now.
-    pub(crate) fn check_own(&self) -> Result<(), String> {
-        let Some(keyring) = &self.keyring else { return Ok(()) };
-        self.check_node(&keyring.check_own(&self.host)?)
+        Ok(Arc::new(gate))
     }
 
     /// Why there is no TLS to the node at an address.
@@ -114,41 +107,32 @@ impl Gate {
             return Err(denied("a connection without TLS"));
         }
         line.is_encrypted = is_encrypted;
-        line.certified = certificate.and_then(|certificate| self.owner_of(&certificate));
+        if let Some(certificate) = certificate {
+            line.certified = self.owner_of(keyring, &certificate);
+            line.unnamed = line.certified.is_none().then(|| certificate.to_string());
+        }
         let is_stranger = self.config.step >= Security::Require && !line.is_of_node();
         let until = is_stranger.then(|| line.logged_in.clone());
         Ok(Socket::new(Guarded::new(stream, seat, until)).on(line))
     }
 
-    fn owner_of(&self, certificate: &Certificate) -> Option<Certified> {
-        if self.check_node(certificate).is_ok() {
+    fn owner_of(&self, keyring: &NodeKeyring, certificate: &Certificate) -> Option<Certified> {
+        if keyring.is_of_node(certificate) {
             return Some(Certified::Node(certificate.to_string()));
         }
-        let names = certificate.subject.iter().filter_map(|it| self.user_rule.captures(it)?.get(1));
-        let [name] = Vec::from_iter(names)[..] else { return None };
-        Some(Certified::User { name: name.as_str().to_owned(), ends_ms: certificate.ends_ms })
-    }
-
-    fn check_node(&self, certificate: &Certificate) -> Result<(), String> {
-        let part = &self.config.node_subject;
-        match certificate.subject.contains(part) {
-            true => Ok(()),
-            false => {
-                Err(format!("the certificate of {certificate} lacks {part} (tls-node-subject)"))
-            }
-        }
+        let name = users::named_by(certificate, &self.user_rule)?;
+        Some(Certified::User { name, ends_ms: certificate.ends_ms })
     }
 
     async fn connect_to(self: Arc<Self>, address: String) -> io::Result<Socket> {
         let socket = self.network.connect(address.clone()).await?;
         let Some(keyring) = &self.keyring else { return Ok(socket) };
-        let secured = keyring.connect(socket, host_of(&address)).await.map_err(|it| it.to_string());
-        let why = match secured.and_then(|(stream, of)| self.check_node(&of).map(|()| stream)) {
+        let why = match keyring.connect(socket, host_of(&address)).await {
             Ok(stream) => {
                 self.troubles().remove(&address);
                 return Ok(Socket::new(stream));
             }
-            Err(why) => why,
+            Err(why) => why.to_string(),
         };
         if self.troubles().insert(address.clone(), why.clone()).is_none() {
             tracing::warn!(address, why, "there is no TLS to another node");

@@ -1,4 +1,5 @@
 //! Who a Kafka client is: by SASL, which comes before all other requests, or by its certificate.
+//! A client may log in again as the same user, as before its token ends (KIP-368).
 //! And when its next request may be read, if it has a quota.
 
 use std::sync::Arc;
@@ -25,11 +26,16 @@ use crate::service::access::Meter;
 use crate::service::access::login::Scram;
 use crate::service::refusal::Refusal;
 
+/// The answer to a token that is not accepted (RFC 7628, section 3.2.2).
+const INVALID_TOKEN: &str = r#"{"status":"invalid_token"}"#;
+
 /// One connection's login.
 pub(super) struct Session {
     door: Arc<Door>,
     line: Line,
     state: State,
+    /// Of its first handshake. A later one must choose the same.
+    way: Option<Way>,
     /// After version 0 of the handshake, the messages of SASL come without a request around them.
     is_bare: bool,
     /// What its last request used.
@@ -40,20 +46,22 @@ enum State {
     New,
     Chosen(Way),
     Proving(Box<Scram>),
+    /// Its token was refused. It hears why after it has confirmed [`INVALID_TOKEN`].
+    Challenged(Box<Refusal>),
     In,
     Failed,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 enum Way {
     Scram(Mechanism),
-    /// The client sends its secret, which this reads.
-    Secret(fn(&[u8]) -> Option<Credentials>),
+    Plain,
+    Bearer,
 }
 
 impl Session {
     pub(super) fn new(door: Arc<Door>, line: Line) -> Self {
-        Self { door, line, state: State::New, is_bare: false, meter: Meter::Requests }
+        Self { door, line, state: State::New, way: None, is_bare: false, meter: Meter::Requests }
     }
 
     /// It has to log in first, so its requests are small and take no room of others.
@@ -131,12 +139,15 @@ impl Session {
             ways.extend(Mechanism::ALL.map(|it| (it.name(), Way::Scram(it))));
         }
         if self.line.is_encrypted {
-            ways.push(("PLAIN", Way::Secret(Credentials::of_plain)));
-            ways.push(("OAUTHBEARER", Way::Secret(Credentials::of_bearer)));
+            ways.push(("PLAIN", Way::Plain));
+            ways.push(("OAUTHBEARER", Way::Bearer));
         }
-        let code = match (&self.state, ways.iter().find(|(name, _)| **name == *asked.mechanism)) {
-            (State::New, Some((_, way))) => {
-                (self.state, self.is_bare) = (State::Chosen(*way), request.version == 0);
+        let chosen = ways.iter().find(|(name, _)| **name == *asked.mechanism).map(|(_, way)| *way);
+        let is_again = matches!(self.state, State::In) && request.version > 0 && chosen == self.way;
+        let code = match (&self.state, chosen) {
+            (state, Some(way)) if is_again || matches!(state, State::New) => {
+                (self.state, self.way) = (State::Chosen(way), chosen);
+                self.is_bare = request.version == 0;
                 0
             }
             (State::New, None) => ResponseError::UnsupportedSaslMechanism.code(),
@@ -151,7 +162,9 @@ impl Session {
         let asked: SaslAuthenticateRequest = request.decode()?;
         let response = SaslAuthenticateResponse::default().with_error_message(None);
         Ok(request.answer(&match self.step(&asked.auth_bytes).await {
-            Ok(answer) => response.with_auth_bytes(answer.into()),
+            Ok(answer) => response
+                .with_auth_bytes(answer.into())
+                .with_session_lifetime_ms(if request.version > 0 { self.lifetime_ms() } else { 0 }),
             // Clients give up after any error here, but try again if the connection ends.
             Err(refusal) if refusal.retriable() => return Err(refusal.into()),
             Err(refusal) => response
@@ -160,12 +173,32 @@ impl Session {
         }))
     }
 
+    /// Within this time the client must log in again. 0: it need not.
+    fn lifetime_ms(&self) -> i64 {
+        let left_ms = self.door.token_left_ms().filter(|_| matches!(self.state, State::In));
+        left_ms.map_or(0, |ms| i64::try_from(ms).unwrap_or(i64::MAX).max(1))
+    }
+
     /// Answers one message of SASL. After a failure nothing more is served.
     async fn step(&mut self, message: &[u8]) -> Result<String, Refusal> {
         let (door, answer) = match std::mem::replace(&mut self.state, State::Failed) {
-            State::Chosen(Way::Secret(read)) => {
-                (self.door.log_in(read(message)).await?, String::new())
+            State::Chosen(Way::Plain) => {
+                (self.door.log_in(Credentials::of_plain(message)).await?, String::new())
             }
+            State::Chosen(Way::Bearer) => {
+                let token = Credentials::of_bearer(message);
+                let is_token = token.is_some();
+                let door = match self.door.log_in(token).await {
+                    Err(refusal) if is_token && !refusal.retriable() => {
+                        self.state = State::Challenged(Box::new(refusal));
+                        return Ok(INVALID_TOKEN.to_owned());
+                    }
+                    entered => entered?,
+                };
+                door.check_user(Credentials::bearer_acts_as(message).as_deref())?;
+                (door, String::new())
+            }
+            State::Challenged(refusal) => return Err(*refusal),
             State::Chosen(Way::Scram(mechanism)) => {
                 let (scram, challenge) = self.door.begin_scram(mechanism, message)?;
                 self.state = State::Proving(Box::new(scram));
@@ -174,6 +207,7 @@ impl Session {
             State::Proving(scram) => self.door.finish_scram(*scram, message).await?,
             State::New | State::In | State::Failed => return Err(out_of_turn()),
         };
+        door.check_user(self.door.user())?;
         (self.door, self.state) = (door, State::In);
         Ok(answer)
     }

@@ -1,6 +1,6 @@
 //! DescribeUserScramCredentials and AlterUserScramCredentials, on the users of `quipu user`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::alter_user_scram_credentials_response as altered;
@@ -13,7 +13,7 @@ use kafka_protocol::messages::{
     DescribeUserScramCredentialsRequest as DescribeRequest,
     DescribeUserScramCredentialsResponse as DescribeResponse,
 };
-use node_core::access::{AccessChange, Hidden, Mechanism, Verifier};
+use node_core::access::{Access, AccessChange, Hidden, Mechanism, Verifier};
 
 use super::errors::told;
 use crate::service::access::login::hash_of;
@@ -48,7 +48,13 @@ pub(super) async fn describe(door: &Door, request: DescribeRequest) -> DescribeR
 
 /// All of them or none.
 pub(super) async fn alter(door: &Door, request: AlterRequest) -> AlterResponse {
-    let (code, message) = told(&tables::change(door, changes(door, &request)).await);
+    let altered = async {
+        tables::check_admin(door)?;
+        let mut changes = changes(door, &request)?;
+        changes.extend(outdated(tables::fresh(door).await?.access(), &changes));
+        tables::change(door, Ok(changes)).await
+    };
+    let (code, message) = told(&altered.await);
     let result = altered::AlterUserScramCredentialsResult::default()
         .with_error_code(code)
         .with_error_message(message);
@@ -89,4 +95,23 @@ fn changes(door: &Door, request: &AlterRequest) -> Asked<Vec<AccessChange>> {
         ));
     }
     Ok(changes)
+}
+
+/// A request has the password for one mechanism only, and PLAIN and gRPC take that of any. So where
+/// it replaces a password, those of the other mechanisms are removed. Where it adds one they stay:
+/// Kafka's tools set two mechanisms by two requests.
+fn outdated(access: &Access, changes: &[AccessChange]) -> Vec<AccessChange> {
+    let set = BTreeMap::from_iter(changes.iter().filter_map(|change| match change {
+        AccessChange::SetPassword(user, mechanism, new) => Some(((user, *mechanism), new)),
+        _ => None,
+    }));
+    let mut removals = Vec::new();
+    for (&(user, mechanism), &new) in &set {
+        let Some((passwords, new)) = access.users.get(user).zip(new.as_ref()) else { continue };
+        if passwords.get(&mechanism).is_some_and(|old| old != new) {
+            let others = passwords.keys().filter(|other| !set.contains_key(&(user, **other)));
+            removals.extend(others.map(|it| AccessChange::SetPassword(user.clone(), *it, None)));
+        }
+    }
+    removals
 }

@@ -1,16 +1,34 @@
 //! What a certificate says of its owner. Whether to believe it is decided in `keyring`.
 
 use std::fmt;
+use std::net::IpAddr;
 
 use x509_cert::der::Decode as _;
+use x509_cert::ext::pkix::name::GeneralName;
+use x509_cert::ext::pkix::{ExtendedKeyUsage, SubjectAltName};
+use x509_cert::time::Time;
+
+/// The object identifier of the extended key usage `serverAuth` (RFC 5280), as DER.
+const SERVER_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 1];
 
 /// Whose a certificate is, and until when.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Certificate {
-    /// Each part by itself, such as `CN=ann`, so that no value can pass for another part.
+    /// Each part by itself, such as `CN=ann`, so that no value can pass for another part. Values
+    /// are escaped as in RFC 4514.
     pub subject: Vec<String>,
+    /// The whole subject as in RFC 4514, such as `CN=ann,O=Acme`.
+    pub distinguished_name: String,
+    /// The same of its issuer.
+    pub issuer: String,
+    /// As OpenSSL writes them: `DNS:…`, `URI:…`, `email:…` and `IP:…`, in the certificate's order.
+    pub alternative_names: Vec<String>,
+    /// Milliseconds since 1970.
+    pub begins_ms: u64,
     /// Milliseconds since 1970.
     pub ends_ms: u64,
+    /// Its extended key usage, if it has one, includes `serverAuth`.
+    pub is_for_servers: bool,
 }
 
 impl Certificate {
@@ -19,17 +37,73 @@ impl Certificate {
     pub fn parse(der: &[u8]) -> Option<Certificate> {
         let signed = x509_cert::Certificate::from_der(der).ok()?.tbs_certificate;
         let parts = signed.subject.0.iter().flat_map(|part| part.0.iter());
-        let text = |part| {
-            let mut text = String::new();
-            fmt::write(&mut text, format_args!("{part}")).ok().map(|()| text)
+        let names = signed.filter::<SubjectAltName>().flatten().flat_map(|(_, names)| names.0);
+        let mut usages = signed.filter::<ExtendedKeyUsage>().flatten();
+        let is_for_servers =
+            usages.all(|(_, usage)| usage.0.iter().any(|it| it.as_bytes() == SERVER_AUTH));
+        let ms = |time: Time| u64::try_from(time.to_unix_duration().as_millis()).ok();
+        let certificate = Certificate {
+            subject: parts.map(text).collect::<Option<_>>()?,
+            distinguished_name: text(&signed.subject)?,
+            issuer: text(&signed.issuer)?,
+            alternative_names: names.filter_map(|name| alternative_name(&name)).collect(),
+            begins_ms: ms(signed.validity.not_before)?,
+            ends_ms: ms(signed.validity.not_after)?,
+            is_for_servers,
         };
-        let ends_ms = signed.validity.not_after.to_unix_duration().as_millis().try_into().ok()?;
-        Some(Certificate { subject: parts.map(text).collect::<Option<_>>()?, ends_ms })
+        Some(certificate)
+    }
+
+    /// A value of a subject without the escapes of RFC 4514: `Doe\, Jane` is `Doe, Jane`. Those of
+    /// control characters stay.
+    #[must_use]
+    pub fn unescape(value: &str) -> String {
+        let (mut plain, mut rest) = (String::new(), value.chars().peekable());
+        while let Some(next) = rest.next() {
+            let escaped = rest.next_if(|it| next == '\\' && "\"+,;<>\\# ".contains(*it));
+            plain.push(escaped.unwrap_or(next));
+        }
+        plain
     }
 }
 
 impl fmt::Display for Certificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:.200}", self.subject.join(","))
+        let names = if self.subject.is_empty() { &self.alternative_names } else { &self.subject };
+        write!(f, "{:.200}", names.join(","))
+    }
+}
+
+/// `to_string` would panic where a name can't be encoded.
+fn text(name: &impl fmt::Display) -> Option<String> {
+    let mut text = String::new();
+    fmt::write(&mut text, format_args!("{name}")).ok().map(|()| text)
+}
+
+/// Leaves out names that could pass for an escaped value, or break a line of the log.
+fn alternative_name(name: &GeneralName) -> Option<String> {
+    let text = match name {
+        GeneralName::DnsName(name) => format!("DNS:{}", name.as_str()),
+        GeneralName::UniformResourceIdentifier(name) => format!("URI:{}", name.as_str()),
+        GeneralName::Rfc822Name(name) => format!("email:{}", name.as_str()),
+        GeneralName::IpAddress(address) => {
+            let v4 = <[u8; 4]>::try_from(address.as_bytes()).map(IpAddr::from);
+            let v6 = <[u8; 16]>::try_from(address.as_bytes()).map(IpAddr::from);
+            format!("IP:{}", v4.or(v6).ok()?)
+        }
+        _ => return None,
+    };
+    text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'\\').then_some(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn escapes_are_removed_once() {
+        assert_eq!(Certificate::unescape(r"Doe\, Jane"), "Doe, Jane");
+        assert_eq!(Certificate::unescape(r"a\\\,b"), r"a\,b");
+        assert_eq!(Certificate::unescape(r"a\0ab\"), r"a\0ab\");
     }
 }

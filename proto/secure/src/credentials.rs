@@ -38,6 +38,13 @@ impl Secret {
     pub fn expose(&self) -> &str {
         &self.0
     }
+
+    /// Without the line end that `echo` leaves in a file or variable; `None` if it has none.
+    #[must_use]
+    pub fn without_line_end(&self) -> Option<Secret> {
+        let line = self.0.trim_end_matches(['\r', '\n']);
+        (line.len() < self.0.len()).then(|| line.into())
+    }
 }
 
 impl<T: Into<String>> From<T> for Secret {
@@ -60,7 +67,7 @@ impl Credentials {
             Self::Password(user, Secret(it)) => {
                 format!("Basic {}", STANDARD.encode(format!("{user}:{it}")))
             }
-            Self::Token(Secret(token)) => format!("Bearer {token}"),
+            Self::Token(Secret(token)) => format!("Bearer {}", token.trim()),
         })
     }
 
@@ -84,12 +91,20 @@ impl Credentials {
         ["", user].contains(&acts_as).then(|| Self::Password(user.into(), password.into()))
     }
 
-    /// Reads SASL OAUTHBEARER (RFC 7628). The token alone says who it is.
+    /// Reads the token of SASL OAUTHBEARER (RFC 7628).
     #[must_use]
     pub fn of_bearer(message: &[u8]) -> Option<Credentials> {
         let mut pairs = message.split(|byte| *byte == 1).skip(1);
         let header = pairs.find_map(|pair| pair.strip_prefix(b"auth="))?;
         Self::of_header(header).filter(|it| matches!(it, Self::Token(_)))
+    }
+
+    /// The user that such a message asks to act as (its authzid), if it names one.
+    #[must_use]
+    pub fn bearer_acts_as(message: &[u8]) -> Option<String> {
+        let header = String::from_utf8_lossy(message.split(|byte| *byte == 1).next()?);
+        let user = header.split(',').nth(1)?.strip_prefix("a=").filter(|it| !it.is_empty())?;
+        Some(user.replace("=2C", ",").replace("=3D", "="))
     }
 }
 

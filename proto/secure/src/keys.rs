@@ -1,6 +1,6 @@
 //! What the files of TLS hold at one moment, as the settings of rustls.
 
-use std::io::Read as _;
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -8,18 +8,31 @@ use rustls::client::Resumption;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
 use rustls::{
     CertificateError, CipherSuite, ClientConfig, DigitallySignedStruct, DistinguishedName,
     OtherError, RootCertStore, ServerConfig, SignatureScheme,
 };
 
+use crate::causes;
 use crate::certificate::Certificate;
 
 /// Five times the bundle of all public authorities.
 const FILE_BYTES_MAX: u64 = 1 << 20;
+
+const NO_CERTIFICATE: &str = "it has no certificate in PEM; convert DER with `openssl x509 -inform \
+    der`, or PKCS #12 with `openssl pkcs12 -nokeys`";
+
+const NO_KEY: &str = "it has no private key in PEM; name the key's file, or convert DER with \
+    `openssl pkey -inform der`, or PKCS #12 with `openssl pkcs12 -nocerts -noenc`";
+
+const ENCRYPTED_KEY: &str =
+    "the key has a password; remove it with `openssl pkey -in FILE -out NEW_FILE`";
+
+const UNSUPPORTED_KEY: &str = "this kind of key is not supported; make one of RSA with 2048 to 4096 \
+    bits, of the named curve P-256 or P-384, or of Ed25519";
 
 /// The files of one side, in PEM.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,13 +55,14 @@ pub struct TlsError {
 pub(crate) type Texts = [Vec<u8>; 3];
 
 pub(crate) struct Keys {
+    pub(crate) files: TlsFiles,
     pub(crate) client: Arc<ClientConfig>,
     /// `None` without a certificate of its own.
     pub(crate) server: Option<ServerConfig>,
-    pub(crate) trust: Arc<dyn ClientCertVerifier>,
+    trust: Arc<dyn ClientCertVerifier>,
     /// Its own, then those above it.
     pub(crate) chain: Vec<CertificateDer<'static>>,
-    pub(crate) authorities: Vec<Certificate>,
+    authorities: Vec<Certificate>,
 }
 
 /// Checks a client's certificate, if it has one, and names one that it refuses.
@@ -71,7 +85,12 @@ impl TlsError {
 }
 
 impl Keys {
-    pub(crate) fn new(files: &TlsFiles, [authority, own, key]: &Texts) -> Result<Keys, TlsError> {
+    /// `protocols` are offered when it connects.
+    pub(crate) fn new(
+        files: &TlsFiles,
+        [authority, own, key]: &Texts,
+        protocols: &[&[u8]],
+    ) -> Result<Keys, TlsError> {
         const VERSIONS: &str = "ring has TLS 1.2 and 1.3";
         let listed = certificates(&files.authority, authority)?;
         let authorities = listed.iter().filter_map(|der| Certificate::parse(der)).collect();
@@ -79,28 +98,58 @@ impl Keys {
         roots.add_parsable_certificates(listed);
         let (roots, provider) = (Arc::new(roots), provider());
         let trust = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
-        let trust = trust.build().map_err(|error| TlsError::new(&files.authority, error))?;
+        let trust =
+            trust.build().map_err(|_| TlsError::new(&files.authority, causes::MALFORMED))?;
         let client = ClientConfig::builder_with_provider(provider.clone());
         let client = client.with_safe_default_protocol_versions().expect(VERSIONS);
         let client = client.with_root_certificates(roots);
-        let Some((own_file, key_file)) = &files.own else {
-            let client = for_grpc(client.with_no_client_auth());
-            return Ok(Keys { client, server: None, trust, chain: Vec::new(), authorities });
+        let (mut client, server, chain) = match &files.own {
+            None => (client.with_no_client_auth(), None, Vec::new()),
+            Some(own_files) => {
+                let chain = certificates(&own_files.0, own)?;
+                let key = private_key(&own_files.1, key)?;
+                let unusable = |error| unusable(own_files, &error);
+                let client = client.with_client_auth_cert(chain.clone(), key.clone_key());
+                let server = ServerConfig::builder_with_provider(provider);
+                let server = server.with_safe_default_protocol_versions().expect(VERSIONS);
+                let server = server.with_client_cert_verifier(Arc::new(Naming(trust.clone())));
+                let mut server = server.with_single_cert(chain.clone(), key).map_err(unusable)?;
+                // Connections are few and long, so resuming one would save nothing.
+                (server.session_storage, server.send_tls13_tickets) =
+                    (Arc::new(NoServerSessionStorage {}), 0);
+                (client.map_err(unusable)?, Some(server), chain)
+            }
         };
-        let chain = certificates(own_file, own)?;
-        let no_key = |_| TlsError::new(key_file, "it has no private key in PEM without a password");
-        let key = PrivateKeyDer::from_pem_slice(key).map_err(no_key)?;
-        let misfit = |it| TlsError::new(key_file, format!("it does not fit the certificate: {it}"));
-        let client =
-            client.with_client_auth_cert(chain.clone(), key.clone_key()).map_err(misfit)?;
-        let server = ServerConfig::builder_with_provider(provider);
-        let server = server.with_safe_default_protocol_versions().expect(VERSIONS);
-        let server = server.with_client_cert_verifier(Arc::new(Naming(trust.clone())));
-        let mut server = server.with_single_cert(chain.clone(), key).map_err(misfit)?;
-        // Connections are few and long, so resuming one would save nothing.
-        (server.session_storage, server.send_tls13_tickets) =
-            (Arc::new(NoServerSessionStorage {}), 0);
-        Ok(Keys { client: for_grpc(client), server: Some(server), trust, chain, authorities })
+        client.alpn_protocols = protocols.iter().map(|it| it.to_vec()).collect();
+        client.resumption = Resumption::disabled();
+        let (files, client) = (files.clone(), Arc::new(client));
+        Ok(Keys { files, client, server, trust, chain, authorities })
+    }
+
+    /// Its own certificate, if others who trust the same would take it from a client.
+    pub(crate) fn verified(&self) -> Result<Certificate, String> {
+        let (own, above) = self.chain.split_first().ok_or("there is no certificate")?;
+        verified(&*self.trust, own, above)
+    }
+
+    /// Whether its own certificate is valid for a host.
+    pub(crate) fn has_host(&self, host: &str) -> bool {
+        let own = self.chain.first().and_then(|der| ParsedCertificate::try_from(der).ok());
+        own.zip(name_of(host).ok())
+            .is_some_and(|(own, name)| rustls::client::verify_server_name(&own, &name).is_ok())
+    }
+
+    /// Its chain and the authority that signed it, each with its file. Of several authorities with
+    /// that name, the one that ends last counts.
+    pub(crate) fn in_use(&self) -> Vec<(PathBuf, Certificate)> {
+        let Some((file, _)) = &self.files.own else { return Vec::new() };
+        let chain = Vec::from_iter(self.chain.iter().filter_map(|der| Certificate::parse(der)));
+        let root = chain.iter().rev().find_map(|own| {
+            let issuers = self.authorities.iter().filter(|it| it.distinguished_name == own.issuer);
+            issuers.max_by_key(|it| it.ends_ms)
+        });
+        let root = root.map(|it| (self.files.authority.clone(), it.clone()));
+        chain.into_iter().map(|it| (file.clone(), it)).chain(root).collect()
     }
 }
 
@@ -119,8 +168,7 @@ impl ClientCertVerifier for Naming {
         above: &[CertificateDer<'_>],
         _: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let refused =
-            |why| CertificateError::Other(OtherError(Arc::new(std::io::Error::other(why))));
+        let refused = |why| CertificateError::Other(OtherError(Arc::new(io::Error::other(why))));
         verified(&*self.0, own, above).map_err(refused)?;
         Ok(ClientCertVerified::assertion())
     }
@@ -148,15 +196,18 @@ impl ClientCertVerifier for Naming {
     }
 }
 
-pub(crate) fn verified(
+fn verified(
     trust: &dyn ClientCertVerifier,
     own: &CertificateDer<'_>,
     above: &[CertificateDer<'_>],
 ) -> Result<Certificate, String> {
-    let certificate = Certificate::parse(own).ok_or("a certificate can't be read")?;
+    let certificate = Certificate::parse(own)
+        .ok_or_else(|| format!("a certificate is not trusted: {}", causes::MALFORMED))?;
     match trust.verify_client_cert(own, above, UnixTime::now()) {
         Ok(_) => Ok(certificate),
-        Err(error) => Err(format!("the certificate of {certificate} is not trusted: {error}")),
+        Err(error) => {
+            Err(format!("the certificate of {certificate} is not trusted: {}", causes::of(&error)))
+        }
     }
 }
 
@@ -169,24 +220,48 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(provider)
 }
 
-fn for_grpc(mut client: ClientConfig) -> Arc<ClientConfig> {
-    (client.alpn_protocols, client.resumption) = (vec![b"h2".to_vec()], Resumption::disabled());
-    Arc::new(client)
+pub(crate) fn name_of(host: &str) -> io::Result<ServerName<'static>> {
+    let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());
+    name.map_err(|_| io::Error::other(format!("no certificate can have the name {host}")))
+}
+
+fn private_key(file: &Path, text: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
+    let is_encrypted = String::from_utf8_lossy(text).contains("ENCRYPTED");
+    let reason = if is_encrypted { ENCRYPTED_KEY } else { NO_KEY };
+    PrivateKeyDer::from_pem_slice(text).map_err(|_| TlsError::new(file, reason))
+}
+
+/// Why rustls does not take a certificate with its key.
+fn unusable((certificate, key): &(PathBuf, PathBuf), error: &rustls::Error) -> TlsError {
+    match error {
+        rustls::Error::InvalidCertificate(_) => TlsError::new(certificate, causes::of(error)),
+        rustls::Error::InconsistentKeys(_) => {
+            let reason = format!(
+                "it is not the key of the first certificate in {}; replace both files together, \
+                 and put the own certificate before its chain",
+                certificate.display()
+            );
+            TlsError::new(key, reason)
+        }
+        _ => TlsError::new(key, UNSUPPORTED_KEY),
+    }
 }
 
 fn certificates(file: &Path, text: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let all = CertificateDer::pem_slice_iter(text).collect::<Result<Vec<_>, _>>().ok();
-    all.filter(|all| !all.is_empty())
-        .ok_or_else(|| TlsError::new(file, "it has no certificate in PEM"))
+    all.filter(|all| !all.is_empty()).ok_or_else(|| TlsError::new(file, NO_CERTIFICATE))
 }
 
 /// PEM is ASCII, so without all other bytes it is the same in UTF-16 or behind a byte-order mark.
 fn read(file: &Path) -> Result<Vec<u8>, TlsError> {
+    let unreadable = |error| {
+        TlsError::new(file, format!("{error}; check the path, and that this user may read it"))
+    };
     let mut text = Vec::new();
     let read =
         std::fs::File::open(file).and_then(|it| it.take(FILE_BYTES_MAX).read_to_end(&mut text));
-    if read.map_err(|error| TlsError::new(file, error))? as u64 == FILE_BYTES_MAX {
-        return Err(TlsError::new(file, "it has 1 MiB or more"));
+    if read.map_err(unreadable)? as u64 == FILE_BYTES_MAX {
+        return Err(TlsError::new(file, "it has 1 MiB or more; name a file in PEM"));
     }
     text.retain(|byte| (1..128).contains(byte));
     Ok(text)

@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use super::{ANY, AUDIT_TOPIC, Access};
+use crate::ids::TopicName;
 
 macro_rules! numbered {
     ($(#[$about:meta])* $name:ident { $($each:ident $number:literal $word:literal,)+ }) => {
@@ -113,6 +114,32 @@ impl Access {
         let from_there = own.filter(|rule| rule.host == ANY || rule.host == host);
         from_there.filter(|rule| rule.covers(operation, resource)).min_by_key(|rule| rule.allows)
     }
+
+    /// Why no request can match a rule, if none can.
+    #[must_use]
+    pub fn why_ineffective(&self, rule: &Rule) -> Option<String> {
+        use Operation::{Alter, ClusterAction, Create, Delete, IdempotentWrite, Read, Write};
+        let (Pattern { kind, name }, operation) = (&rule.resources, rule.operation);
+        let is_never_checked = match (kind, operation) {
+            // Kafka's tools grant it with `write`, which is all that a producer needs here.
+            (_, IdempotentWrite) => !rule.allows,
+            (ResourceKind::Topic | ResourceKind::Group, ClusterAction)
+            | (ResourceKind::Group, Write | Create | Alter)
+            | (ResourceKind::Cluster, Read | Write | Delete) => true,
+            _ => false,
+        };
+        // A prefix is valid if a longer name is.
+        let example = name.strip_suffix(ANY).map_or_else(|| name.clone(), |it| format!("{it}a"));
+        if rule.user != ANY && !self.users.contains_key(&rule.user) {
+            Some(format!("there is no user {}", rule.user))
+        } else if is_never_checked {
+            Some(format!("no request needs {operation} on a {kind}"))
+        } else if *kind == ResourceKind::Topic && TopicName::new(example).is_err() {
+            Some("no topic can have such a name".to_owned())
+        } else {
+            None
+        }
+    }
 }
 
 impl Resource<'_> {
@@ -183,5 +210,33 @@ impl fmt::Display for Rule {
         let Rule { user, resources, operation, allows, host } = self;
         let effect = if *allows { "allow" } else { "deny" };
         write!(f, "{effect} {user} {operation} {resources} from {host}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rule_that_no_request_matches_is_found() {
+        let mut access = Access::default();
+        access.users.entry("ann".to_owned()).or_default();
+        for (user, operation, resources, why) in [
+            ("ann", "read", "topic:wages", None),
+            ("*", "all", "topic:*", None),
+            ("ann", "read", "group:a b", None),
+            ("an", "read", "topic:wages", Some("there is no user an")),
+            ("ann", "write", "group:g", Some("no request needs write on a group")),
+            ("ann", "read", "topic:a,b*", Some("no topic can have such a name")),
+        ] {
+            let rule = Rule {
+                user: user.to_owned(),
+                resources: resources.parse().unwrap(),
+                operation: operation.parse().unwrap(),
+                allows: false,
+                host: ANY.to_owned(),
+            };
+            assert_eq!(access.why_ineffective(&rule).as_deref(), why, "{rule}");
+        }
     }
 }

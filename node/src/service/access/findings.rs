@@ -1,10 +1,10 @@
 //! What health says of security: what anyone on the network could do, and what is wrong with
-//! certificates.
+//! certificates and rules.
 
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
-use node_core::access::AUDIT_ID;
+use node_core::access::{AUDIT_ID, Access};
 use node_core::features::FeatureLevel;
 use quipu_proto::peer::v1 as pb;
 
@@ -15,6 +15,12 @@ use crate::member::Member;
 use crate::service::Door;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+
+/// Rules named in one finding; the rest are counted.
+const RULES_NAMED_MAX: usize = 5;
+
+const REFUSED_FILES: &str =
+    "the certificates from before stay in use; correct the files before the node restarts";
 
 /// Those of all nodes that answer, each with the nodes that say it. Asking also makes each bring
 /// its tables up to date.
@@ -51,17 +57,23 @@ pub(crate) async fn of_node(door: &Door, member: &Member) -> pb::InspectAccessRe
         let what = format!("security={}, so anyone on the network can {open}", door.step());
         add("open", &what, "see docs/operating/security.md");
     }
-    if let Err(why) = door.gate.check_own() {
-        add("certificate", &why, "correct the files of TLS");
-    }
-    if let Some(first) = door.gate.keyring.as_ref().and_then(|keyring| keyring.first_to_end()) {
-        let days = first.ends_ms.saturating_sub(member.clock().now_ms()).div_ceil(DAY_MS);
-        if days <= limits::CERTIFICATE_WARNING_DAYS {
-            let what = format!("the certificate of {first} ends within {days} days");
-            add("certificate", &what, "replace its file; no restart is needed");
+    if let Some(keyring) = &door.gate.keyring {
+        for fault in keyring.faults() {
+            add("certificate", &fault.to_string(), REFUSED_FILES);
+        }
+        for (file, certificate) in keyring.in_use() {
+            if let Some(end) = ending(certificate.ends_ms, member.clock().now_ms()) {
+                let what = format!("the certificate of {certificate} in {} {end}", file.display());
+                add("certificate", &what, "replace its file; no restart is needed");
+            }
         }
     }
     let metadata = member.metadata();
+    if door.step() > Security::Off
+        && let Some(what) = ineffective_rules(metadata.access())
+    {
+        add("ineffective_rule", &what, "add the user, or correct the rule with `quipu acl`");
+    }
     for (_, node) in metadata.members() {
         if let Some(why) = door.gate.trouble_with(node.address.as_ref()) {
             let what = format!("there is no TLS to node {}: {why}", node.label);
@@ -77,4 +89,25 @@ pub(crate) async fn of_node(door: &Door, member: &Member) -> pb::InspectAccessRe
         }
     }
     pb::InspectAccessResponse { node_id: member.label().0, concerns }
+}
+
+/// `None`: it is valid for long enough.
+fn ending(ends_ms: u64, now_ms: u64) -> Option<String> {
+    match ends_ms.saturating_sub(now_ms).div_ceil(DAY_MS) {
+        0 => Some("has ended".to_owned()),
+        days if days <= limits::CERTIFICATE_WARNING_DAYS => {
+            Some(format!("ends within {days} days"))
+        }
+        _ => None,
+    }
+}
+
+/// Prohibitions come first: one that never applies leaves something open.
+fn ineffective_rules(access: &Access) -> Option<String> {
+    let found = access.rules().filter_map(|rule| Some((rule, access.why_ineffective(rule)?)));
+    let mut found = Vec::from_iter(found);
+    found.sort_by_key(|(rule, _)| rule.allows);
+    let named = found.iter().take(RULES_NAMED_MAX).map(|(rule, why)| format!("`{rule}` ({why})"));
+    let named = Vec::from_iter(named).join(", ");
+    (!found.is_empty()).then(|| format!("{} of the rules never apply: {named}", found.len()))
 }

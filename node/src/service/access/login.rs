@@ -9,7 +9,7 @@ use node_core::access::{Access, Hidden, Mechanism, Verifier};
 use node_core::limits::ACCESS_NAME_BYTES_MAX;
 use quipu_proto::v1::ErrorCode;
 use quipu_secure::scram::{Exchange, Hash, Stored};
-use quipu_secure::{Credentials, Secret, Token};
+use quipu_secure::{Certificate, Credentials, Secret, Token};
 
 use super::{Caller, Proof, Who};
 use crate::env::{Certified, DiskReader, Line, beside_tasks, random_uuid};
@@ -41,13 +41,19 @@ impl Door {
     pub(crate) async fn log_in_by_certificate(&self) -> Result<Arc<Door>, Refusal> {
         match self.caller.line.certified.clone() {
             None => {
-                self.check_login().inspect_err(|_| self.note("refusal", "no login", "denied"))?;
+                self.check_login().map_err(|refusal| self.without_login(refusal))?;
                 Ok(self.for_caller(self.caller.clone()))
             }
             Some(Certified::Node(subject)) => Ok(self.enter(Who::Node(subject), "certificate")),
             Some(Certified::User { name, ends_ms }) => {
-                let proved =
-                    async |_: &Access| Some((name.clone(), Proof::Certificate { ends_ms }));
+                let proved = async |access: &Access| {
+                    // A user may have the name with its escapes, as in Kafka.
+                    let user = match access.users.contains_key(&name) {
+                        true => name.clone(),
+                        false => Certificate::unescape(&name),
+                    };
+                    Some((user, Proof::Certificate { ends_ms }))
+                };
                 self.attempt(&name, "certificate", proved).await
             }
         }
@@ -71,7 +77,10 @@ impl Door {
             }
             Some(Credentials::Password(user, password)) => {
                 let proved = async |access: &Access| {
-                    let check = || proof_of(access, &user, &password);
+                    let check = || {
+                        let proof = |password: &Secret| proof_of(access, &user, password);
+                        proof(&password).or_else(|| proof(&password.without_line_end()?))
+                    };
                     Some((user.clone(), beside_tasks(DiskReader::Password, check).await?))
                 };
                 self.attempt(&user, "password", proved).await
@@ -106,6 +115,28 @@ impl Door {
         Ok((door, answer.unwrap_or_default()))
     }
 
+    /// The user that has logged in.
+    pub(crate) fn user(&self) -> Option<&str> {
+        self.caller.user()
+    }
+
+    /// Refuses a login that has proved another user than it must be.
+    pub(crate) fn check_user(&self, expected: Option<&str>) -> Result<(), Refusal> {
+        if expected.is_none() || expected == self.user() {
+            return Ok(());
+        }
+        self.note("refusal", "act as another user", "denied");
+        let message = format!("{} can't act as another user", self.caller);
+        Err(Refusal::new(ErrorCode::Unauthenticated, message))
+    }
+
+    /// How long the token of this login is still valid. `None` for other logins.
+    pub(crate) fn token_left_ms(&self) -> Option<u64> {
+        let Who::User(_, Proof::Token(id)) = &self.caller.who else { return None };
+        let ends_ms = self.member().ok()?.metadata().access().tokens.get(id)?.ends_ms;
+        Some(ends_ms.saturating_sub(self.ground.clock.now_ms()))
+    }
+
     /// Refuses a connection on which others could read a secret.
     pub(crate) fn check_encrypted(&self) -> Result<(), Refusal> {
         match self.caller.line.is_encrypted {
@@ -130,9 +161,31 @@ impl Door {
             return Ok(self.enter(Who::User(user, proof), how));
         }
         // Any other name may be a password that was typed in the wrong place.
-        let user = if access.users.contains_key(claimed) { claimed } else { "an unknown user" };
+        let is_name = how == "certificate" || access.users.contains_key(claimed);
+        let user = if is_name { claimed } else { "an unknown user" };
         self.note("login", &format!("{how} of {user}"), "failed");
+        if how == "certificate" {
+            let message = format!(
+                "there is no user {}, or its certificate has ended; see `quipu user add`",
+                Certificate::unescape(claimed)
+            );
+            return Err(Refusal::new(ErrorCode::Unauthenticated, message));
+        }
         Err(failed())
+    }
+
+    /// Records that a caller has no login, and says why its certificate is none.
+    fn without_login(&self, refusal: Refusal) -> Refusal {
+        let Some(subject) = &self.caller.line.unnamed else {
+            self.note("refusal", "no login", "denied");
+            return refusal;
+        };
+        let why = format!(
+            "the certificate of {subject} names no user: tls-user-subject must match one part of \
+             its subject, or an alternative name"
+        );
+        self.note("refusal", &why, "denied");
+        Refusal { message: format!("{}; {why}", refusal.message), ..refusal }
     }
 
     fn enter(&self, who: Who, how: &str) -> Arc<Door> {

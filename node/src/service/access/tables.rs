@@ -36,6 +36,7 @@ pub(crate) async fn change(door: &Door, asked: Asked<Vec<AccessChange>>) -> Resu
     check_admin(door)?;
     let command = AccessChanges { pepper: Hidden(random_bytes().to_vec().into()), changes: asked? };
     command.check().map_err(Refusal::invalid)?;
+    check_subjects(door, &command.changes).await?;
     let what = Vec::from_iter(command.changes.iter().map(ToString::to_string)).join("; ");
     let changed = async {
         let (command, now) = (MetadataCommand::ChangeAccess(command), Instant::now());
@@ -108,6 +109,36 @@ pub(crate) async fn explain(door: &Door, question: Rule) -> Result<(bool, String
     })
 }
 
-async fn fresh(door: &Door) -> Result<Arc<MetadataState>, Refusal> {
+/// Kafka's rules name a certificate's whole subject. Unless a user has that name too, such a rule
+/// would never apply, and a prohibition would be lost.
+async fn check_subjects(door: &Door, changes: &[AccessChange]) -> Result<(), Refusal> {
+    let is_subject = |user: &str| {
+        user.split_once('=').is_some_and(|(_, value)| value.starts_with(|it| it != '='))
+    };
+    let mut subjects = Vec::new();
+    for change in changes {
+        if let AccessChange::AddRule(Rule { user, .. }) = change
+            && is_subject(user)
+            && !changes.contains(&AccessChange::AddUser(user.clone()))
+        {
+            subjects.push(user);
+        }
+    }
+    if subjects.is_empty() {
+        return Ok(());
+    }
+    let metadata = fresh(door).await?;
+    match subjects.into_iter().find(|user| !metadata.access().users.contains_key(*user)) {
+        None => Ok(()),
+        Some(user) => Err(Refusal::invalid(format!(
+            "there is no user {user}: a certificate logs in as the user that tls-user-subject \
+             takes from it, by default its CN. Name that user, or set tls-user-subject to \
+             DN:(.+) and add the whole subject as a user first"
+        ))),
+    }
+}
+
+/// The newest metadata, for a caller whose permission is checked.
+pub(crate) async fn fresh(door: &Door) -> Result<Arc<MetadataState>, Refusal> {
     route::fresh_metadata(&*door.member()?, Instant::now() + limits::CALL_WITHIN).await
 }

@@ -1,0 +1,163 @@
+//! Which certificates a node takes, at its start and as a renewal, and what it says of the others.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use local_nodes::authority::Authority;
+use local_nodes::health::admin_with;
+use quipu_secure::{Keyring, NodeKeyring, NodeTls, Protocol, TlsFiles};
+use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, KeyPair};
+use tempfile::TempDir;
+use tokio::io::AsyncReadExt as _;
+
+use crate::nodes::{Cluster, add_user, until};
+
+/// Made by `openssl x509 -req` of OpenSSL 3.0, without extensions.
+const VERSION_1: &str = "-----BEGIN CERTIFICATE-----
+MIHBMHUCAQcwBQYDK2VwMA0xCzAJBgNVBAMMAmNhMB4XDTI2MTIyNjE2MjEyNloX
+DTI3MDEyNTE2MjEyNlowDjEMMAoGA1UEAwwDYXBwMCowBQYDK2VwAyEAWkqcRkUO
+BDG5Zo5qA202qHMeN60uS1tef1Ozg73+2rswBQYDK2VwA0EAEjTQofqjAB0j3IQy
+xmoEJWEW1drBmRJpj8DjByptgom+rNHZ+dNyOirTBhExub/cfd4ebtxgDlDURSXp
+eUe9Dg==
+-----END CERTIFICATE-----
+";
+
+const HOSTS: [&str; 2] = ["node.test", "kafka.test"];
+
+type Files = (PathBuf, PathBuf);
+
+/// An authority with the certificate `node`, valid for [`HOSTS`].
+fn authority() -> (TempDir, Authority) {
+    let folder = tempfile::tempdir().unwrap();
+    let authority = Authority(folder.path().to_owned());
+    authority.issue("node", &HOSTS.map(String::from), 90).unwrap();
+    (folder, authority)
+}
+
+fn open(authority: &Authority, own: Files, peer: Option<Files>) -> Result<NodeKeyring, String> {
+    let files = TlsFiles { authority: authority.file(), own: Some(own) };
+    let (hosts, node_subject) = (HOSTS.map(String::from).into(), "OU=quipu-nodes".to_owned());
+    NodeKeyring::open(NodeTls { files, peer, hosts, node_subject }).map_err(|it| it.to_string())
+}
+
+/// Writes a certificate for servers only that signs itself.
+fn self_signed(authority: &Authority, name: &str, end_year: i32) -> Files {
+    let mut params = CertificateParams::new(HOSTS.map(String::from)).unwrap();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    params.not_after = rcgen::date_time_ymd(end_year, 1, 1);
+    let (key, files) = (KeyPair::generate().unwrap(), authority.files_of(name));
+    fs::write(&files.0, params.self_signed(&key).unwrap().pem()).unwrap();
+    fs::write(&files.1, key.serialize_pem()).unwrap();
+    files
+}
+
+/// The subject that a client sees, or its error.
+async fn visit(node: &NodeKeyring, client: TlsFiles) -> Result<String, String> {
+    let ((near, far), client) = (tokio::io::duplex(1 << 16), Keyring::open(client).unwrap());
+    let (accepted, connected) =
+        tokio::join!(node.accept(far, Protocol::Grpc), client.connect(near, HOSTS[0]));
+    let (mut stream, shown) = connected.map_err(|it| it.to_string())?;
+    match accepted {
+        Ok(_) => Ok(shown.to_string()),
+        Err(_) => Err(stream.read_u8().await.unwrap_err().to_string()),
+    }
+}
+
+#[test]
+fn a_refusal_names_the_file_the_cause_and_the_way_out() {
+    let ((_folder, ours), (_other, theirs)) = (authority(), authority());
+    ours.issue("ann", &[], 90).unwrap();
+    ours.issue("elsewhere", &["other.test".to_owned()], 90).unwrap();
+    let ((node, key), old) = (ours.files_of("node"), ours.files_of("old"));
+    fs::write(&old.0, VERSION_1).unwrap();
+    fs::write(&old.1, fs::read_to_string(&key).unwrap().replace("PRIVATE", "ENCRYPTED PRIVATE"))
+        .unwrap();
+    for (own, said) in [
+        ((old.0, key.clone()), ["old.pem: ", "version 1", "-extfile"]),
+        ((node.clone(), old.1), ["old.key: ", "has a password", "openssl pkey"]),
+        ((node.clone(), node.clone()), ["node.pem: ", "no private key", "name the key's file"]),
+        ((key.clone(), key), ["node.key: ", "no certificate", "convert"]),
+        ((node, ours.files_of("ann").1), ["ann.key: ", "not the key of", "replace both"]),
+        (ours.files_of("missing"), ["missing.pem: ", "No such file", "check the path"]),
+        (ours.files_of("authority"), ["authority.pem: ", "CA:TRUE", "CA:FALSE"]),
+        (ours.files_of("ann"), ["ann.pem: ", "lacks OU=quipu-nodes", "tls-node-subject"]),
+        (ours.files_of("elsewhere"), ["elsewhere.pem: ", "valid for node.test", "subjectAltName"]),
+        (theirs.files_of("node"), ["node.pem: ", "signature", "file of authorities"]),
+        (self_signed(&ours, "a", 2100), ["a.pem: ", "valid for clients", "tls-peer-certificate"]),
+        (self_signed(&ours, "b", 2020), ["b.pem: ", "ended at 2020-01-01", "renew"]),
+    ] {
+        let refusal = open(&ours, own, None).unwrap_err();
+        assert!(said.iter().all(|it| refusal.contains(it)), "{said:?}: {refusal}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_renewal_is_used_only_if_it_keeps_every_host() {
+    let (_folder, authority) = authority();
+    let node = open(&authority, authority.files_of("node"), None).unwrap();
+    for (hosts, missing) in [(&HOSTS[1..], Some(0)), (&HOSTS[..1], Some(1)), (&HOSTS[..], None)] {
+        let before = node.in_use();
+        authority.issue("node", &Vec::from_iter(hosts.iter().map(ToString::to_string)), 9).unwrap();
+        tokio::time::advance(Duration::from_secs(1)).await;
+        let fault = node.faults().pop().map(|it| it.to_string());
+        assert_eq!(fault.is_some(), missing.is_some(), "{fault:?}");
+        assert!(fault.zip(missing).is_none_or(|(fault, it)| fault.contains(HOSTS[it])));
+        assert_eq!(node.in_use() == before, missing.is_some());
+    }
+}
+
+#[test]
+fn only_the_authority_that_signed_counts_in_a_bundle() {
+    let (_folder, authority) = authority();
+    let retired = self_signed(&authority, "retired", 2020).0;
+    let bundle = [retired, authority.file()].map(|it| fs::read_to_string(it).unwrap());
+    fs::write(authority.file(), bundle.concat()).unwrap();
+    let in_use = open(&authority, authority.files_of("node"), None).unwrap().in_use();
+    let names = Vec::from_iter(in_use.iter().map(|(_, it)| it.to_string()));
+    assert_eq!(names, ["CN=node,OU=quipu-nodes", "CN=Quipu local authority"]);
+}
+
+#[tokio::test]
+async fn clients_and_nodes_see_different_certificates_on_one_port() {
+    let (_folder, authority) = authority();
+    let (public, peer) = (self_signed(&authority, "public", 2100), authority.files_of("node"));
+    let node = open(&authority, public.clone(), Some(peer.clone())).unwrap();
+    let trusting = |authority| TlsFiles { authority, own: None };
+    assert_eq!(visit(&node, trusting(public.0.clone())).await.unwrap(), "CN=public");
+    let refusal = visit(&node, trusting(authority.file())).await.unwrap_err();
+    assert!(refusal.contains("authority.pem: no trusted authority has signed it"), "{refusal}");
+
+    let (near, far) = tokio::io::duplex(1 << 16);
+    let (accepted, connected) =
+        tokio::join!(node.accept(far, Protocol::Grpc), node.connect(near, HOSTS[0]));
+    assert!(connected.is_ok() && node.is_of_node(&accepted.unwrap().certificate.unwrap()));
+
+    let as_client = TlsFiles { authority: public.0.clone(), own: Some(public) };
+    let refusal = visit(&node, as_client).await.unwrap_err();
+    assert!(refusal.contains("public.pem") && refusal.contains("clientAuth"), "{refusal}");
+    let ended = open(&authority, self_signed(&authority, "old", 2020), Some(peer)).unwrap_err();
+    assert!(ended.contains("ended at"), "{ended}");
+}
+
+#[tokio::test]
+async fn health_says_why_a_renewal_is_not_in_use() {
+    let peer = [
+        ("QUIPUD_TLS_PEER_CERTIFICATE", "tls/owner.pem"),
+        ("QUIPUD_TLS_PEER_KEY", "tls/owner.key"),
+    ];
+    let (cluster, owner) = Cluster::start(2, "closed", &peer).await;
+    // It lacks the node's host. Without a peer certificate it would first fail as a client's.
+    self_signed(&cluster.authority, "node-1", 2100);
+    let said = async || format!("{:?}", owner.admin().cluster_health().await.map(|it| it.findings));
+    until("a finding", async || said().await.contains("not valid for 127.0.0.1").then_some(()))
+        .await;
+
+    cluster.authority.issue("Doe, Jane", &[], 1).unwrap();
+    let log_in = || admin_with(&cluster.nodes[0].grpc, cluster.authority.login_of("Doe, Jane"));
+    let refusal = format!("{:#}", log_in().await.unwrap_err());
+    assert!(refusal.contains("there is no user Doe, Jane"), "{refusal}");
+    add_user(&owner, "Doe, Jane", Vec::new()).await;
+    log_in().await.unwrap();
+}
