@@ -49,6 +49,8 @@ pub(crate) struct Connections {
 #[derive(Debug, Default)]
 struct Open {
     by_address: BTreeMap<String, Slot>,
+    /// By advertised address, the one that is used in its place (`aliases`).
+    aliases: BTreeMap<String, String>,
     /// Numbers the slots, so that a late failure does not discard a newer connection.
     slots: u64,
 }
@@ -81,6 +83,8 @@ pub(crate) struct Connection {
     pub(crate) reads: Arc<ReadStream>,
     /// Label of the node, once it has said that it belongs to the cluster.
     pub(crate) node: Arc<OnceCell<u64>>,
+    /// It goes to another address than the one that was asked for.
+    pub(crate) is_alias: bool,
     number: u64,
 }
 
@@ -111,6 +115,8 @@ impl Connections {
     /// # Errors
     /// Always definite: nothing has been sent.
     pub(crate) async fn get(&self, address: &str) -> Result<Connection, CallError> {
+        let alias = self.open().aliases.get(address).cloned();
+        let (address, is_alias) = (alias.as_deref().unwrap_or(address), alias.is_some());
         if self.circuits().is_open(self.breaker, address) {
             let why = "it has not answered several times, so the circuit breaker is open";
             return Err(CallError::unreachable(address, why));
@@ -119,7 +125,7 @@ impl Connections {
         match slot.connecting.await {
             Ok(channel) => {
                 let Slot { number, reads, node, .. } = slot;
-                Ok(Connection { channel, reads, node, number })
+                Ok(Connection { channel, reads, node, is_alias, number })
             }
             Err(error) => {
                 let is_late = slot.begun_at.elapsed() >= self.connect_timeout;
@@ -133,11 +139,23 @@ impl Connections {
 
     /// The connection failed a call: open another one next time.
     pub(crate) fn discard(&self, address: &str, connection: &Connection) {
-        self.discard_slot(address, connection.number);
+        let alias = self.open().aliases.get(address).cloned();
+        self.discard_slot(alias.as_deref().unwrap_or(address), connection.number);
+    }
+
+    /// Connects to `alias` whenever `address` is asked for. `None` ends that.
+    pub(crate) fn set_alias(&self, address: &str, alias: Option<String>) {
+        let aliases = &mut self.open().aliases;
+        aliases.remove(address);
+        aliases.extend(alias.map(|alias| (address.to_owned(), alias)));
+    }
+
+    fn open(&self) -> MutexGuard<'_, Open> {
+        self.open.lock().expect("no panic while the lock is held")
     }
 
     fn slot(&self, address: &str) -> Slot {
-        let mut open = self.open.lock().expect("no panic while the lock is held");
+        let mut open = self.open();
         if let Some(slot) = open.by_address.get(address)
             && !slot.ended.is_ended()
             && !slot.is_abandoned(self.connect_timeout)
@@ -168,7 +186,7 @@ impl Connections {
 
     /// Answers whether it was still there.
     fn discard_slot(&self, address: &str, number: u64) -> bool {
-        let mut open = self.open.lock().expect("no panic while the lock is held");
+        let mut open = self.open();
         open.by_address.get(address).is_some_and(|slot| slot.number == number)
             && open.by_address.remove(address).is_some()
     }

@@ -210,19 +210,19 @@ impl Shared {
         Ok(())
     }
 
-    /// The connection to a node of this cluster; remembers when it can't be reached.
+    /// The connection to an address, and the label of the node there.
     ///
     /// # Errors
-    /// Always definite: nothing has been sent. `WRONG_CLUSTER`: the address is another cluster's.
-    pub(crate) async fn connection(&self, address: &str) -> Result<Connection, CallError> {
+    /// As [`Shared::connection`].
+    pub(crate) async fn greeted(&self, address: &str) -> Result<(Connection, u64), CallError> {
         let connection = self.connect(address).await?;
         let patience = self.metadata_patience(self.deadline());
         // Who is there belongs to making a connection.
         let patience = Patience { request_timeout: self.config.connect_timeout, ..patience };
         let greeted =
             connection.node.get_or_try_init(|| self.greet(address, &connection, patience));
-        greeted.await.map_err(not_sent)?;
-        Ok(connection)
+        let node = *greeted.await.map_err(not_sent)?;
+        Ok((connection, node))
     }
 
     /// Hears which node is at the other end of a connection, and of the others.

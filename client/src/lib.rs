@@ -78,6 +78,7 @@ pub mod access;
 
 mod admin;
 mod aggregate;
+mod aliases;
 mod append;
 mod breaker;
 mod calls;

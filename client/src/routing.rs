@@ -47,6 +47,8 @@ pub(crate) struct Routing {
     avoided: BTreeMap<String, Avoided>,
     /// Place in the rotation of nodes.
     turn: usize,
+    /// A node has answered at the address that it advertises, so the client is in their network.
+    pub(crate) reaches_advertised: bool,
 }
 
 /// A node that is asked last.
@@ -133,6 +135,7 @@ impl Routing {
             metadata_leader: None,
             avoided: BTreeMap::new(),
             turn,
+            reaches_advertised: false,
         }
     }
 
@@ -324,6 +327,20 @@ impl Routing {
     /// The address of a node by its label.
     pub(crate) fn node(&self, node: u64) -> Option<String> {
         self.nodes.get(&node).cloned()
+    }
+
+    /// Whether the cluster lists this node with this address.
+    pub(crate) fn advertises(&self, node: u64, address: &str) -> bool {
+        self.nodes.get(&node).is_some_and(|known| known == address)
+    }
+
+    /// The seeds that may lead to the node which advertises `address`.
+    pub(crate) fn seeds_instead_of(&self, address: &str) -> Vec<String> {
+        let is_advertised = |address: &str| self.nodes.values().any(|known| known == address);
+        if self.reaches_advertised || !is_advertised(address) {
+            return Vec::new();
+        }
+        self.seeds.iter().filter(|seed| !is_advertised(seed)).cloned().collect()
     }
 
     /// All addresses worth asking, the best first; the next call begins with the next one.

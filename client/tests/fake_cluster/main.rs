@@ -18,6 +18,7 @@ mod keys;
 mod large_records;
 mod moving;
 mod producing;
+mod published_ports;
 mod random_trouble;
 mod topics_made_again;
 mod worked_example;

@@ -1,0 +1,55 @@
+//! Reaches nodes from outside their network. Where the address that a node advertises can't be
+//! reached and one of the configured addresses leads to the same node, as a container's published
+//! port does, that one is used in its place.
+
+use crate::client::Shared;
+use crate::connections::Connection;
+use crate::contacts::first_answer;
+use crate::error::CallError;
+
+impl Shared {
+    /// The connection to a node of this cluster; remembers when it can't be reached.
+    ///
+    /// # Errors
+    /// Always definite: nothing has been sent. `WRONG_CLUSTER`: the address is another cluster's.
+    pub(crate) async fn connection(&self, address: &str) -> Result<Connection, CallError> {
+        let error = match self.greeted(address).await {
+            Ok((connection, node)) => {
+                let mut routing = self.routing();
+                let is_advertised = routing.advertises(node, address);
+                routing.reaches_advertised |= is_advertised && !connection.is_alias;
+                if is_advertised || !connection.is_alias {
+                    return Ok(connection);
+                }
+                CallError::unreachable(address, "the address used for it leads to another node")
+            }
+            Err(error) => error,
+        };
+        self.connections.set_alias(address, None);
+        Box::pin(self.through_seed(address, error)).await
+    }
+
+    /// `error` is why `address` itself can't be used.
+    async fn through_seed(&self, address: &str, error: CallError) -> Result<Connection, CallError> {
+        let seeds = self.routing().seeds_instead_of(address);
+        if seeds.is_empty() {
+            return Err(error);
+        }
+        let reach = |seed: String| async move {
+            let (connection, node) = self.greeted(&seed).await?;
+            let is_same = self.routing().advertises(node, address);
+            match is_same {
+                true => Ok((connection, seed)),
+                false => Err(CallError::unreachable(&seed, "it leads to another node")),
+            }
+        };
+        let Some((connection, seed)) = first_answer(seeds, reach).await.answer else {
+            let hint =
+                "a node advertises this address, and no configured address reaches that node";
+            return Err(CallError { message: format!("{} ({hint})", error.message), ..error });
+        };
+        self.connections.set_alias(address, Some(seed));
+        self.routing().on_reachable(address);
+        Ok(connection)
+    }
+}
