@@ -61,6 +61,11 @@ pub(crate) struct UpArgs {
     #[arg(long, value_name = "PORT",
         value_parser = clap::value_parser!(u16).range(1024..=65_000))]
     pub(crate) base_port: Option<u16>,
+    /// Port of the first node for Kafka clients; the others get the next ports [default: 9092, or
+    /// any free port if that is in use]
+    #[arg(long, value_name = "PORT",
+        value_parser = clap::value_parser!(u16).range(1024..=65_000))]
+    pub(crate) kafka_port: Option<u16>,
     /// A new cluster needs TLS and logins; its certificates are made in DIR/tls
     #[arg(long)]
     pub(crate) secure: bool,

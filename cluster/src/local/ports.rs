@@ -54,7 +54,7 @@ pub(crate) fn check_free(ports: impl IntoIterator<Item = u16>) -> anyhow::Result
         if let Err(error) = probe(port) {
             bail!(
                 "port {port} is in use ({error}); no node was started. Stop the program that \
-                 listens there, or choose other ports with --base-port"
+                 listens there, or choose other ports with --base-port and --kafka-port"
             );
         }
     }

@@ -35,7 +35,8 @@ pub(super) async fn run(global: &GlobalArgs, args: &UpArgs) -> anyhow::Result<()
     let starting = cluster.nodes_down();
     for node_id in &starting {
         let node = cluster.layout.node(*node_id)?;
-        ports::check_free([node.listen_port, node.http_port])?;
+        let chosen = node.kafka_port.filter(|_| args.kafka_port.is_some());
+        ports::check_free([node.listen_port, node.http_port].into_iter().chain(chosen))?;
     }
     let spinner = progress(None);
     for node_id in &starting {
@@ -72,7 +73,15 @@ fn layout_for(known: Option<Layout>, args: &UpArgs) -> anyhow::Result<Layout> {
     let Some(layout) = known else {
         let count = args.count.unwrap_or(NODES_DEFAULT);
         let ports = ports::counted_from(args.base_port.unwrap_or(BASE_PORT), count)?;
-        return Ok(Layout::new(&ports));
+        let mut layout = Layout::new(&ports);
+        let Some(first) = args.kafka_port else { return Ok(layout) };
+        for (node, port) in layout.nodes.iter_mut().zip(first..) {
+            if ports.iter().any(|it| [it.listen, it.http].contains(&port)) {
+                return usage(format!("port {port} has another use; choose another --kafka-port"));
+            }
+            node.kafka_port = Some(port);
+        }
+        return Ok(layout);
     };
     let has = layout.nodes.len();
     if args.count.is_some_and(|count| usize::from(count) != has) {
@@ -81,6 +90,10 @@ fn layout_for(known: Option<Layout>, args: &UpArgs) -> anyhow::Result<Layout> {
     let first_port = layout.nodes.first().map(|node| node.listen_port);
     if args.base_port.is_some() && args.base_port != first_port {
         return usage("the cluster has its ports already; --base-port is for a new one");
+    }
+    let first_port = layout.nodes.first().and_then(|node| node.kafka_port);
+    if args.kafka_port.is_some() && args.kafka_port != first_port {
+        return usage("the cluster has its ports already; --kafka-port is for a new one");
     }
     Ok(layout)
 }
@@ -109,11 +122,24 @@ mod tests {
 
     #[test]
     fn a_cluster_keeps_its_size_and_its_ports() {
-        let args = |count, base_port| UpArgs { count, base_port, secure: false, quipud: None };
+        let args = |count, base_port| UpArgs {
+            count,
+            base_port,
+            kafka_port: None,
+            secure: false,
+            quipud: None,
+        };
         assert_eq!(layout_for(None, &args(None, None)).unwrap().nodes.len(), 3);
         assert_eq!(layout_for(Some(layout()), &args(None, None)).unwrap(), layout());
         assert_eq!(layout_for(Some(layout()), &args(Some(2), Some(9400))).unwrap(), layout());
         assert!(layout_for(Some(layout()), &args(Some(3), None)).is_err());
         assert!(layout_for(Some(layout()), &args(None, Some(9500))).is_err());
+
+        let kafka = |port| UpArgs { kafka_port: Some(port), ..args(Some(2), None) };
+        let chosen = layout_for(None, &kafka(7000)).unwrap();
+        assert_eq!(chosen.bootstrap_servers().unwrap(), "127.0.0.1:7000,127.0.0.1:7001");
+        assert!(layout_for(Some(chosen.clone()), &kafka(7000)).is_ok());
+        assert!(layout_for(Some(chosen), &kafka(7001)).is_err());
+        assert!(layout_for(None, &kafka(9399)).is_err());
     }
 }
