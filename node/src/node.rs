@@ -1,7 +1,6 @@
 //! One node from start to stop: disk, identity, port, then the cluster it belongs to.
 
 use std::io;
-use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 
 use node_core::ids::{NodeLabel, NodeUuid};
@@ -10,7 +9,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::config::NodeConfig;
+use crate::config::{ListenerConfig, NodeConfig};
 use crate::edge;
 use crate::env::{Disk, Env, Listener};
 use crate::formation::Formation;
@@ -91,11 +90,8 @@ impl Node {
                 levels: config.release.levels,
             },
         )?;
-        let listener = listen(&env, config.listen).await?;
-        let kafka = match config.kafka_listen {
-            Some(address) => Some(listen(&env, address).await?),
-            None => None,
-        };
+        let grpc = listen(&env, config.grpc_listeners()).await?;
+        let kafka = listen(&env, config.kafka_listeners()).await?;
         let stop = CancellationToken::new();
         let ground = Ground {
             me: identity.node,
@@ -111,7 +107,7 @@ impl Node {
         tracing::info!(node = %ground.me, label = %ground.label, "the store is open");
         let formation = Formation::new(ground.clone(), identity, readiness.clone());
         let door = Arc::new(Door::new(ground, formation.clone(), gate));
-        serve(&door, listener, kafka);
+        serve(&door, grpc, kafka);
         let fatal = watch::Sender::new(None);
         let node = Self {
             door,
@@ -242,21 +238,27 @@ impl Node {
     }
 }
 
-fn serve(door: &Arc<Door>, grpc: Listener, kafka: Option<Listener>) {
+fn serve(door: &Arc<Door>, grpc: Vec<Listener>, kafka: Vec<Listener>) {
     let (stop, recorder) = (door.ground.stop.clone(), door.clone());
     let refused: Refused = Arc::new(move |line, why| recorder.turned_away(line, why));
-    if let Some(listener) = kafka {
-        kafka::serve(door.gate.guard(listener, Protocol::Other, refused.clone()), door.clone());
+    if !kafka.is_empty() {
+        let guard = |listener| door.gate.guard(listener, Protocol::Other, refused.clone());
+        kafka::serve(kafka.into_iter().map(guard).collect(), door.clone());
     }
-    let grpc = door.gate.guard(grpc, Protocol::Grpc, refused);
-    edge::serve(grpc, door.clone(), &door.formation, stop.clone());
+    for (index, listener) in grpc.into_iter().enumerate() {
+        let listener = door.gate.guard(listener, Protocol::Grpc, refused.clone());
+        edge::serve(listener, door.on_listener(index), &door.formation, stop.clone());
+    }
     spawn_until(stop, Box::pin(upkeep::run(door.clone())));
 }
 
-async fn listen(env: &Env, address: SocketAddr) -> Result<Listener, StartError> {
-    let address = address.to_string();
-    let listener = env.network.listen(address.clone()).await;
-    listener.map_err(|source| StartError::Listen { address, source })
+async fn listen(env: &Env, all: Vec<ListenerConfig>) -> Result<Vec<Listener>, StartError> {
+    let mut listeners = Vec::new();
+    for address in all.into_iter().map(|it| it.listen.to_string()) {
+        let listener = env.network.listen(address.clone()).await;
+        listeners.push(listener.map_err(|source| StartError::Listen { address, source })?);
+    }
+    Ok(listeners)
 }
 
 fn spawn_until(stop: CancellationToken, task: impl Future<Output = ()> + Send + 'static) {

@@ -101,6 +101,8 @@ pub const REBALANCE_MS: RangeInclusive<u32> = 1_000..=24 * 60 * 60 * 1_000;
 
 /// Nodes of a cluster. Each beats with each other, so the work grows with the square.
 pub const NODES_MAX: usize = 256;
+/// Listeners of one node for one protocol: one for each network from which clients come.
+pub const LISTENERS_MAX: usize = 8;
 /// Nodes known, with those that were replaced and still have retiring replicas.
 pub const NODE_RECORDS_MAX: usize = 2 * NODES_MAX;
 /// Removed nodes that are remembered, so that their old disks are refused; then the first is

@@ -1,8 +1,8 @@
 //! Reads what `quipud` is told: command line, environment and file become one [`NodeConfig`].
 //!
 //! - `node_config`: the result, its defaults and its rules; `address`: "host:port"; `log_filter`:
-//!   the levels of the log; `security`: TLS and logins;
-//! - `settings`: the table from which all the rest is made;
+//!   the levels of the log; `security`: TLS and logins; `listeners`: several of a protocol;
+//! - `settings`: the table from which all the rest is made; `values`: how they are read and shown;
 //! - `args`, `written`, `file`: the three sources; `error`: every refusal;
 //! - `documents`: what a package has beside the program.
 //!
@@ -15,10 +15,12 @@ mod args;
 mod documents;
 mod error;
 mod file;
+mod listeners;
 mod log_filter;
 mod node_config;
 mod security;
 mod settings;
+mod values;
 mod written;
 
 use std::collections::BTreeMap;
@@ -30,6 +32,7 @@ pub use address::{Address, NotAnAddress};
 pub use args::command;
 pub use documents::Document;
 pub use error::{ConfigError, Origin};
+pub use listeners::{ListenerConfig, MoreListeners};
 pub use log_filter::{LogFilterError, log_filter};
 pub use node_config::{InvalidConfig, LogConfig, LogFormat, NodeConfig, StorageConfig, TableLogs};
 pub use security::{Security, SecurityConfig};

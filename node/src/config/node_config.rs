@@ -12,6 +12,7 @@ use node_core::ids::{NodeUuid, RackName};
 use quipu_secure::NodeTls;
 
 use crate::config::address::Address;
+use crate::config::listeners::MoreListeners;
 use crate::config::security::SecurityConfig;
 use crate::limits;
 use crate::version::Release;
@@ -41,6 +42,8 @@ pub struct NodeConfig {
     pub kafka_listen: Option<SocketAddr>,
     /// What Kafka clients are told to connect to; `None`: `kafka_listen`.
     pub kafka_advertise: Option<Address>,
+    /// Listeners beside the first of each protocol.
+    pub more_listeners: MoreListeners,
     /// TLS and logins.
     pub security: SecurityConfig,
     /// What is logged, and how.
@@ -130,6 +133,7 @@ impl Default for NodeConfig {
             http_listen: None,
             kafka_listen: None,
             kafka_advertise: None,
+            more_listeners: MoreListeners::default(),
             security: SecurityConfig::default(),
             log: LogConfig { format: LogFormat::Text, level: "info".to_owned() },
             append_in_flight_bytes_max: 64 << 20,
@@ -148,6 +152,7 @@ impl NodeConfig {
     pub fn check(&self) -> Result<(), InvalidConfig> {
         self.check_addresses()?;
         self.check_kafka()?;
+        self.check_more_listeners()?;
         self.security.check()?;
         if self.node_id == 0 {
             return invalid("node-id", "must be 1 or more");
@@ -181,11 +186,11 @@ impl NodeConfig {
     /// `None`: the node has no TLS.
     pub fn tls(&self) -> Option<NodeTls> {
         let security = &self.security;
-        let advertised = [self.advertise.clone()].into_iter().chain(self.kafka_address());
+        let listeners = self.grpc_listeners().into_iter().chain(self.kafka_listeners());
         Some(NodeTls {
             files: security.files()?,
             peer: security.peer_certificate.clone().zip(security.peer_key.clone()),
-            hosts: advertised.map(|address| address.host()).collect(),
+            hosts: listeners.map(|it| it.advertise.host()).collect(),
             node_subject: security.node_subject.clone(),
         })
     }
@@ -218,7 +223,7 @@ impl NodeConfig {
         if advertise.is_loopback() && !self.advertise.is_loopback() {
             let reason = format!(
                 "clients on other hosts would look for {advertise} on their own; set it to an \
-                 address of this host that they reach"
+                 address of this host that they reach, and give a published port a second listener"
             );
             return invalid("kafka-advertise", reason);
         }
@@ -258,11 +263,11 @@ impl NodeConfig {
 }
 
 /// Whether both can't be bound at once. A wildcard covers the port on every address.
-fn collide(a: SocketAddr, b: SocketAddr) -> bool {
+pub(super) fn collide(a: SocketAddr, b: SocketAddr) -> bool {
     a.port() == b.port() && (a.ip() == b.ip() || a.ip().is_unspecified() || b.ip().is_unspecified())
 }
 
-fn invalid(key: &'static str, reason: impl Into<String>) -> Result<(), InvalidConfig> {
+pub(super) fn invalid(key: &'static str, reason: impl Into<String>) -> Result<(), InvalidConfig> {
     Err(InvalidConfig { key, reason: reason.into() })
 }
 

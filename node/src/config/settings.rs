@@ -4,19 +4,14 @@
 //! `--print-config` and the row of docs/operating/configuration.md, so these can't drift apart. A
 //! new setting is a field of [`NodeConfig`] and a row here.
 
-use std::fmt::Display;
-use std::net::SocketAddr;
-use std::ops::RangeInclusive;
-use std::path::{Path, PathBuf};
-use std::str::FromStr;
-use std::time::Duration;
-
-use node_core::ids::{NodeUuid, RackName};
 use toml::Value;
 
-use crate::config::address::Address;
-use crate::config::log_filter::log_filter;
 use crate::config::node_config::{LogFormat, NodeConfig};
+use crate::config::values::{
+    addresses, bytes, directory, file, integer, joined, listeners, log_format, log_level,
+    milliseconds, number, optional_file, optional_listeners, optional_socket, optional_uuid,
+    parsed, rack, socket, string, whole_milliseconds,
+};
 use crate::limits;
 
 /// One setting.
@@ -50,19 +45,24 @@ pub const SETTINGS: &[Setting] = &[
     },
     Setting {
         key: "listen",
-        placeholder: "IP:PORT",
-        help: "IP address and port for clients and other nodes (gRPC)",
+        placeholder: "IP:PORT,…",
+        help: "IP address and port for clients and other nodes (gRPC); more for other networks",
         required: false,
-        set: |config, text| socket(text).map(|socket| config.listen = socket),
-        show: |config| string(config.listen),
+        set: |config, text| {
+            listeners(text, socket).map(|it| (config.listen, config.more_listeners.listen) = it)
+        },
+        show: |config| joined(Some(&config.listen), &config.more_listeners.listen),
     },
     Setting {
         key: "advertise",
-        placeholder: "HOST:PORT",
-        help: "Address that clients and other nodes connect to; unless set, the value of listen",
+        placeholder: "HOST:PORT,…",
+        help: "What clients and nodes connect to, for each listener; unless set, the value of listen",
         required: false,
-        set: |config, text| parsed(text).map(|address| config.advertise = address),
-        show: |config| string(&config.advertise),
+        set: |config, text| {
+            listeners(text, parsed)
+                .map(|it| (config.advertise, config.more_listeners.advertise) = it)
+        },
+        show: |config| joined(Some(&config.advertise), &config.more_listeners.advertise),
     },
     Setting {
         key: "data-dir",
@@ -116,19 +116,27 @@ pub const SETTINGS: &[Setting] = &[
     },
     Setting {
         key: "kafka-listen",
-        placeholder: "IP:PORT",
-        help: "Where Kafka clients are served, or `none`",
+        placeholder: "IP:PORT,…",
+        help: "Where Kafka clients are served, once for each network, or `none`",
         required: false,
-        set: |config, text| optional_socket(text).map(|socket| config.kafka_listen = socket),
-        show: |config| config.kafka_listen.map_or_else(|| string("none"), string),
+        set: |config, text| {
+            optional_listeners(text, socket)
+                .map(|it| (config.kafka_listen, config.more_listeners.kafka_listen) = it)
+        },
+        show: |config| joined(config.kafka_listen.as_ref(), &config.more_listeners.kafka_listen),
     },
     Setting {
         key: "kafka-advertise",
-        placeholder: "HOST:PORT",
-        help: "What Kafka clients are told to connect to, or `none` for the value of kafka-listen",
+        placeholder: "HOST:PORT,…",
+        help: "What Kafka clients connect to, for each listener; `none`: the value of kafka-listen",
         required: false,
-        set: |config, text| optional_address(text).map(|it| config.kafka_advertise = it),
-        show: |config| config.kafka_advertise.as_ref().map_or_else(|| string("none"), string),
+        set: |config, text| {
+            optional_listeners(text, parsed)
+                .map(|it| (config.kafka_advertise, config.more_listeners.kafka_advertise) = it)
+        },
+        show: |config| {
+            joined(config.kafka_advertise.as_ref(), &config.more_listeners.kafka_advertise)
+        },
     },
     Setting {
         key: "security",
@@ -329,137 +337,6 @@ pub(super) fn setting(key: &str) -> Option<&'static Setting> {
     SETTINGS.iter().find(|setting| setting.key == key)
 }
 
-fn number(text: &str, range: RangeInclusive<u64>) -> Result<u64, String> {
-    let wanted = || {
-        if *range.end() == u64::MAX {
-            format!("write a whole number, {} or more", range.start())
-        } else {
-            format!("write a whole number from {} to {}", range.start(), range.end())
-        }
-    };
-    let number: u64 = text.parse().map_err(|_| wanted())?;
-    if range.contains(&number) { Ok(number) } else { Err(wanted()) }
-}
-
-/// Reads "67108864" or "64 MiB".
-fn bytes(text: &str, range: RangeInclusive<u64>) -> Result<u64, String> {
-    const UNITS: [(&str, u64); 3] = [("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30)];
-    let (digits, unit) = UNITS
-        .iter()
-        .find_map(|(name, unit)| Some((text.strip_suffix(name)?.trim_end(), *unit)))
-        .unwrap_or((text, 1));
-    let count: Option<u64> = digits.parse().ok();
-    count
-        .and_then(|count| count.checked_mul(unit))
-        .filter(|bytes| range.contains(bytes))
-        .ok_or_else(|| {
-            format!(
-                "write bytes, or a whole number of KiB, MiB or GiB as in `64MiB`; from {} to {}",
-                range.start(),
-                range.end()
-            )
-        })
-}
-
-fn milliseconds(text: &str, range: RangeInclusive<u64>) -> Result<Duration, String> {
-    number(text, range).map(Duration::from_millis)
-}
-
-fn socket(text: &str) -> Result<SocketAddr, String> {
-    text.parse().map_err(|_| {
-        "write an IP address and a port, such as 127.0.0.1:9400, 0.0.0.0:9400 or [::1]:9400"
-            .to_owned()
-    })
-}
-
-fn optional_socket(text: &str) -> Result<Option<SocketAddr>, String> {
-    if text == "none" { Ok(None) } else { socket(text).map(Some) }
-}
-
-fn optional_address(text: &str) -> Result<Option<Address>, String> {
-    if text == "none" { Ok(None) } else { parsed(text).map(Some) }
-}
-
-fn optional_file(text: &str) -> Result<Option<PathBuf>, String> {
-    match text {
-        "" => Err("write the path of a file, or `none`".to_owned()),
-        "none" => Ok(None),
-        path => Ok(Some(path.into())),
-    }
-}
-
-fn file(path: Option<&Path>) -> Value {
-    path.map_or_else(|| string("none"), |path| string(path.display()))
-}
-
-fn optional_uuid(text: &str) -> Result<Option<NodeUuid>, String> {
-    if text == "none" {
-        return Ok(None);
-    }
-    let wanted = "write the node's UUID as `quipu cluster health` shows it, or `none`";
-    text.parse().map(|uuid| Some(NodeUuid(uuid))).map_err(|_| wanted.to_owned())
-}
-
-fn rack(text: &str) -> Result<Option<RackName>, String> {
-    if text == "none" { Ok(None) } else { parsed(text).map(Some) }
-}
-
-fn parsed<T: FromStr<Err: Display>>(text: &str) -> Result<T, String> {
-    text.parse().map_err(|error: T::Err| error.to_string())
-}
-
-fn addresses(text: &str) -> Result<Vec<Address>, String> {
-    if text.trim().is_empty() {
-        return Ok(Vec::new());
-    }
-    let addresses: Vec<Address> =
-        text.split(',').map(|one| parsed(one.trim())).collect::<Result<_, _>>()?;
-    if addresses.len() > limits::JOIN_ADDRESSES_MAX {
-        return Err(format!("name at most {} nodes", limits::JOIN_ADDRESSES_MAX));
-    }
-    Ok(addresses)
-}
-
-fn directory(text: &str) -> Result<PathBuf, String> {
-    if text.is_empty() {
-        return Err("write the path of a directory".to_owned());
-    }
-    Ok(Path::new(text).to_owned())
-}
-
-fn log_format(text: &str) -> Result<LogFormat, String> {
-    match text {
-        "text" => Ok(LogFormat::Text),
-        "json" => Ok(LogFormat::Json),
-        _ => Err("write `text` or `json`".to_owned()),
-    }
-}
-
-fn log_level(text: &str) -> Result<String, String> {
-    const WANTED: &str = "write error, warn, info, debug, trace or off, or a list such as \
-                          `info,node=debug`";
-    if text.trim().is_empty() {
-        return Err(WANTED.to_owned());
-    }
-    match log_filter(text) {
-        Ok(_) => Ok(text.to_owned()),
-        Err(error) => Err(format!("{error}; {WANTED}")),
-    }
-}
-
-fn string(value: impl Display) -> Value {
-    Value::String(value.to_string())
-}
-
-/// TOML's integers are signed. What does not fit is shown as a string, which is read as well.
-fn integer(value: u64) -> Value {
-    i64::try_from(value).map_or_else(|_| string(value), Value::Integer)
-}
-
-fn whole_milliseconds(duration: Duration) -> Value {
-    integer(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -480,6 +357,12 @@ mod tests {
             http_listen: Some("127.0.0.1:0".parse().unwrap()),
             kafka_listen: Some("127.0.0.1:9092".parse().unwrap()),
             kafka_advertise: Some("kafka.example:9092".parse().unwrap()),
+            more_listeners: crate::config::MoreListeners {
+                listen: vec!["[::1]:1".parse().unwrap()],
+                advertise: vec!["a:1".parse().unwrap()],
+                kafka_listen: vec!["[::1]:2".parse().unwrap(), "[::1]:3".parse().unwrap()],
+                kafka_advertise: vec!["a:2".parse().unwrap()],
+            },
             ..NodeConfig::default()
         };
         for config in [NodeConfig::default(), changed] {

@@ -117,11 +117,25 @@ where
             (self.clone(), request.into_parts());
         Box::pin(async move {
             match check(&door, is_for_nodes, &mut head).await {
-                Ok(()) => inner.oneshot(Request::from_parts(head, body)).await,
+                Ok(()) => {
+                    let response = inner.oneshot(Request::from_parts(head, body)).await?;
+                    Ok(redirected(&door, &response).unwrap_or(response))
+                }
                 Err(refusal) => Ok(refusal.into_status().into_http()),
             }
         })
     }
+}
+
+/// A call's refusal again, with the leader's address for the caller's listener. `None`: it stays.
+fn redirected(door: &Door, response: &Response<Body>) -> Option<Response<Body>> {
+    if door.listener == 0 {
+        return None;
+    }
+    let status = tonic::Status::from_header_map(response.headers())?;
+    let mut error = quipu_proto::error_of_status(&status)?;
+    error.leader_address = door.advertised(error.leader_address);
+    Some(quipu_proto::status_of_error(&error).into_http())
 }
 
 async fn check(

@@ -1,4 +1,4 @@
-//! The port for Kafka clients: who is let in, and until when.
+//! The ports for Kafka clients: who is let in, and until when.
 
 use std::sync::Arc;
 
@@ -11,23 +11,29 @@ use crate::limits;
 use crate::service::{Door, Rooms};
 
 /// Serves Kafka clients until the node stops.
-pub(crate) fn serve(listener: Listener, door: Arc<Door>) {
+pub(crate) fn serve(listeners: Vec<Listener>, door: Arc<Door>) {
     crate::env::spawn(async move {
         let stop = door.ground.stop.clone();
         tokio::select! {
             biased;
             () = stop.cancelled() => {}
-            () = accept(listener, door) => {}
+            () = accept(listeners, door) => {}
         }
     });
 }
 
-async fn accept(mut listener: Listener, door: Arc<Door>) {
-    tracing::info!(address = listener.address, "listens for Kafka clients");
+async fn accept(listeners: Vec<Listener>, door: Arc<Door>) {
+    let mut all = Vec::new();
+    for (index, listener) in listeners.into_iter().enumerate() {
+        tracing::info!(address = listener.address, "listens for Kafka clients");
+        let door = door.on_listener(index);
+        all.push(listener.incoming.map(move |socket| (socket, door.clone())).boxed());
+    }
+    let mut incoming = futures::stream::select_all(all);
     let full = "too many Kafka clients are connected to this node";
     let connections = Rooms::new(limits::KAFKA_CONNECTIONS_MAX, full);
     let mut told = None;
-    while let Some(socket) = listener.incoming.next().await {
+    while let Some((socket, door)) = incoming.next().await {
         let socket = match socket {
             Ok(socket) => socket,
             Err(error) => {
@@ -39,7 +45,6 @@ async fn accept(mut listener: Listener, door: Arc<Door>) {
         match room {
             Ok(room) => {
                 told = None;
-                let door = door.clone();
                 crate::env::spawn(async move {
                     connection::serve(socket, door).await;
                     drop(room);
@@ -59,12 +64,12 @@ async fn accept(mut listener: Listener, door: Arc<Door>) {
 /// Other nodes are found by their addresses in the metadata, which are there from this level on.
 fn ready(door: &Door) -> Result<(), String> {
     let level = door.member().map_err(|refusal| refusal.message)?.metadata().level();
-    match level >= FeatureLevel::KAFKA {
+    let needed = if door.listener == 0 { FeatureLevel::KAFKA } else { FeatureLevel::LISTENERS };
+    match level >= needed {
         true => Ok(()),
         false => Err(format!(
-            "they need feature level {}, which is not finalized yet: when every node runs a build \
-             that speaks it, run `quipu upgrade finalize`",
-            FeatureLevel::KAFKA
+            "they need feature level {needed}, which is not finalized yet: when every node runs a build \
+             that speaks it, run `quipu upgrade finalize`"
         )),
     }
 }

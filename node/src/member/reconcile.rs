@@ -10,8 +10,10 @@ use std::sync::Arc;
 
 use node_core::features::FeatureLevel;
 use node_core::ids::{GroupId, NodeUuid, ReplicaId};
-use node_core::metadata::{Bootstrap, GroupKind, GroupRecord, MetadataCommand, MetadataState};
-use node_core::metadata::{RegisterNode, Replica as Placed};
+use node_core::metadata::{
+    Bootstrap, GroupKind, GroupRecord, MetadataCommand, MetadataState, MoreAddresses,
+};
+use node_core::metadata::{MoreAddresses, RegisterNode, Replica as Placed};
 use node_core::survey::CAUGHT_UP_ENTRIES;
 use node_core::zoo::{self, Bug};
 use tokio::time::Instant;
@@ -20,6 +22,7 @@ use super::Member;
 use super::hosted::{Hosted, HostedKind};
 use super::metadata::node_spec;
 use super::replica::Replica;
+use crate::config::ListenerConfig;
 use crate::limits;
 use crate::raft::{GroupStatus, ReplicaNode, Role};
 
@@ -201,6 +204,18 @@ impl Member {
         if admitted && known.is_some_and(|known| known.kafka_address != address) {
             let node = self.ground.me;
             self.propose_quietly(MetadataCommand::SetKafkaAddress { node, address }).await;
+        }
+        let more = |all: Vec<ListenerConfig>| {
+            all.iter().skip(1).filter_map(|it| it.advertise.to_string().parse().ok()).collect()
+        };
+        let (node, config) = (self.ground.me, &self.ground.config);
+        let addresses = MoreAddresses {
+            grpc: more(config.grpc_listeners()),
+            kafka: more(config.kafka_listeners()),
+        };
+        let admitted = metadata.level() >= FeatureLevel::LISTENERS;
+        if admitted && known.is_some_and(|known| known.more_addresses != addresses) {
+            self.propose_quietly(MetadataCommand::SetMoreAddresses { node, addresses }).await;
         }
     }
 

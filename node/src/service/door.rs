@@ -66,6 +66,11 @@ impl Door {
         Self { hall: Arc::new(hall), caller: Caller::default(), listener: 0 }
     }
 
+    /// For the callers of one listener.
+    pub(crate) fn on_listener(&self, listener: usize) -> Arc<Door> {
+        Arc::new(Door { hall: self.hall.clone(), caller: Caller::default(), listener })
+    }
+
     pub(super) fn for_caller(&self, caller: Caller) -> Arc<Door> {
         Arc::new(Door { hall: self.hall.clone(), caller, listener: self.listener })
     }

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 
 use super::{
-    AddPartitions, Assignment, Configure, ConfigureTopic, CreateTopic, PlaceGroup, Standing,
+    AddPartitions, Assignment, Configure, ConfigureTopic, CreateTopic, MoreAddresses, PlaceGroup,
+    Standing,
 };
 use crate::access::AccessChanges;
 use crate::codec::{DecodeError, Reader, Writer};
@@ -45,6 +46,7 @@ const KIND_CONFIGURE_TOPIC: u8 = 32;
 const KIND_CONFIGURE: u8 = 33;
 const KIND_CREATE_ASSIGNED_TOPIC: u8 = 34;
 const KIND_ADD_ASSIGNED_PARTITIONS: u8 = 35;
+const KIND_SET_MORE_ADDRESSES: u8 = 40;
 
 /// A command of the metadata group. Each may be proposed again after an unknown outcome: the
 /// second time changes nothing (but another block of producer ids is given out).
@@ -131,6 +133,13 @@ pub enum MetadataCommand {
         /// `None`: nowhere.
         address: Option<NodeAddress>,
     },
+    /// A node says what it advertises for its listeners beyond the first of each protocol.
+    SetMoreAddresses {
+        /// Which.
+        node: NodeUuid,
+        /// They replace those from before.
+        addresses: MoreAddresses,
+    },
     /// Raises the finalized feature level. Proposed only when every member speaks it.
     FinalizeLevel {
         /// To this.
@@ -195,6 +204,7 @@ impl MetadataCommand {
             | MetadataCommand::SetRack { .. }
             | MetadataCommand::FinalizeLevel { .. } => FeatureLevel::MEMBERSHIP,
             MetadataCommand::SetKafkaAddress { .. } => FeatureLevel::KAFKA,
+            MetadataCommand::SetMoreAddresses { .. } => FeatureLevel::LISTENERS,
             MetadataCommand::AddPartitions(_) => FeatureLevel::TOPICS_GROW,
             MetadataCommand::ChangeAccess(_) => FeatureLevel::ACCESS,
             MetadataCommand::CreateAssignedTopic(..)
@@ -246,6 +256,7 @@ impl MetadataCommand {
             MetadataCommand::RemoveNode { .. } => KIND_REMOVE_NODE,
             MetadataCommand::SetRack { .. } => KIND_SET_RACK,
             MetadataCommand::SetKafkaAddress { .. } => KIND_SET_KAFKA_ADDRESS,
+            MetadataCommand::SetMoreAddresses { .. } => KIND_SET_MORE_ADDRESSES,
             MetadataCommand::FinalizeLevel { .. } => KIND_FINALIZE_LEVEL,
         }
     }
@@ -297,6 +308,10 @@ impl MetadataCommand {
             MetadataCommand::SetRack { node, rack } => {
                 node.write(writer);
                 writer.option(rack.as_ref(), |writer, rack| rack.write(writer));
+            }
+            MetadataCommand::SetMoreAddresses { node, addresses } => {
+                node.write(writer);
+                addresses.write(writer);
             }
             MetadataCommand::SetKafkaAddress { node, address } => {
                 node.write(writer);
@@ -372,6 +387,10 @@ impl MetadataCommand {
             KIND_SET_RACK => MetadataCommand::SetRack {
                 node: NodeUuid::read(reader)?,
                 rack: reader.option(RackName::read)?,
+            },
+            KIND_SET_MORE_ADDRESSES => MetadataCommand::SetMoreAddresses {
+                node: NodeUuid::read(reader)?,
+                addresses: MoreAddresses::read(reader)?,
             },
             KIND_SET_KAFKA_ADDRESS => MetadataCommand::SetKafkaAddress {
                 node: NodeUuid::read(reader)?,

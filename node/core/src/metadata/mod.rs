@@ -17,6 +17,7 @@
 
 mod command;
 mod levels;
+mod listeners;
 mod membership;
 mod moves;
 mod nodes;
@@ -34,6 +35,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub use self::command::{Bootstrap, MetadataCommand, NodeSpec, RegisterNode};
+pub use self::listeners::MoreAddresses;
 pub use self::membership::{PlaceFault, PlaceGroup, Standing};
 pub use self::moves::Move;
 pub use self::outcome::{BootstrapFault, MetadataOutcome};
@@ -94,6 +96,8 @@ pub struct NodeRecord {
     pub rack: Option<RackName>,
     /// Where Kafka clients reach it; `None`: nowhere.
     pub kafka_address: Option<NodeAddress>,
+    /// Where clients of its other listeners reach it.
+    pub more_addresses: MoreAddresses,
 }
 
 /// A topic.
@@ -213,6 +217,9 @@ impl MetadataState {
             MetadataCommand::PlaceGroup(place) => self.place_group(place),
             MetadataCommand::RemoveNode { node } => self.remove_node(*node),
             MetadataCommand::SetRack { node, rack } => self.set_rack(*node, rack.as_ref()),
+            MetadataCommand::SetMoreAddresses { node, addresses } => {
+                self.set_more_addresses(*node, addresses)
+            }
             MetadataCommand::SetKafkaAddress { node, address } => {
                 self.set_kafka_address(*node, address.as_ref())
             }

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use super::placement::{NodeLoad, Placement, replication_factor};
 use super::{
-    Bootstrap, BootstrapFault, GroupKind, GroupRecord, MetadataOutcome, MetadataState, NodeRecord,
-    NodeSpec, RegisterNode, Replica, Standing,
+    Bootstrap, BootstrapFault, GroupKind, GroupRecord, MetadataOutcome, MetadataState,
+    MoreAddresses, NodeRecord, NodeSpec, RegisterNode, Replica, Standing,
 };
 use crate::features::{FeatureLevel, FeatureRange};
 use crate::ids::{GroupId, NodeUuid, ReplicaId};
@@ -67,7 +67,14 @@ impl MetadataState {
                 (None, None) => {
                     let (standing, rack) = (known.standing, known.rack.take());
                     let kafka_address = known.kafka_address.take();
-                    *known = NodeRecord { standing, rack, kafka_address, ..record_of(node) };
+                    let more_addresses = std::mem::take(&mut known.more_addresses);
+                    *known = NodeRecord {
+                        standing,
+                        rack,
+                        kafka_address,
+                        more_addresses,
+                        ..record_of(node)
+                    };
                     MetadataOutcome::NodeUpdated
                 }
             };
@@ -259,5 +266,6 @@ fn record_of(node: &NodeSpec) -> NodeRecord {
         standing: Standing::Active,
         rack: None,
         kafka_address: None,
+        more_addresses: MoreAddresses::default(),
     }
 }

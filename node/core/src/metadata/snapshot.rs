@@ -5,7 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::topic_commands::partitions_max;
-use super::{GroupKind, GroupRecord, MetadataState, NodeRecord, Replica, Standing, TopicRecord};
+use super::{
+    GroupKind, GroupRecord, MetadataState, MoreAddresses, NodeRecord, Replica, Standing,
+    TopicRecord,
+};
 use crate::access::AccessChanges;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::features::FeatureLevel;
@@ -37,6 +40,7 @@ const VERSION_SECTIONS: u8 = 5;
 const SECTION_END: u8 = 0;
 const SECTION_TOPIC_OVERRIDES: u8 = 1;
 const SECTION_SETTINGS: u8 = 2;
+const SECTION_MORE_ADDRESSES: u8 = 3;
 
 const KIND_METADATA: u8 = 1;
 const KIND_COORDINATOR: u8 = 2;
@@ -182,6 +186,10 @@ impl MetadataState {
             writer.u8(SECTION_SETTINGS);
             self.settings.write(writer);
         }
+        if self.nodes.values().any(|node| node.more_addresses != MoreAddresses::default()) {
+            writer.u8(SECTION_MORE_ADDRESSES);
+            self.nodes.values().for_each(|node| node.more_addresses.write(writer));
+        }
         writer.u8(SECTION_END);
     }
 
@@ -198,6 +206,11 @@ impl MetadataState {
                     }
                 }
                 SECTION_SETTINGS => self.settings = Settings::read(reader)?,
+                SECTION_MORE_ADDRESSES => {
+                    for node in self.nodes.values_mut() {
+                        node.more_addresses = MoreAddresses::read(reader)?;
+                    }
+                }
                 _ => return Err(reader.unknown_kind(tag)),
             }
             previous = tag;
@@ -304,6 +317,7 @@ impl NodeRecord {
             standing: Standing::Active,
             rack: None,
             kafka_address: None,
+            more_addresses: MoreAddresses::default(),
         })
     }
 }

@@ -1,5 +1,5 @@
 //! What health says of security: what anyone on the network could do, and what is wrong with
-//! certificates and rules.
+//! certificates, rules and addresses.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use super::{audit, upkeep};
 use crate::config::Security;
 use crate::limits;
 use crate::member::Member;
-use crate::service::Door;
+use crate::service::{Door, listeners};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
@@ -67,6 +67,9 @@ pub(crate) async fn of_node(door: &Door, member: &Member) -> pb::InspectAccessRe
                 add("certificate", &what, "replace its file; no restart is needed");
             }
         }
+    }
+    for (what, advice) in listeners::problems(door, member) {
+        add("address", &what, advice);
     }
     let metadata = member.metadata();
     if door.step() > Security::Off
