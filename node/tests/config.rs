@@ -195,8 +195,8 @@ fn the_page_names_every_setting_with_its_variable_and_default() {
     let page = include_str!("../../docs/operating/configuration.md");
     let rows = page.lines().filter(|line| line.starts_with("| `"));
     let found: Vec<Vec<String>> = rows
-        .map(|row| row.trim_matches('|').split(" | ").take(3).map(|cell| cell.trim().into()))
-        .map(Iterator::collect)
+        .map(|row| row.trim_matches('|').split(" | ").take(3))
+        .map(|cells| cells.map(|cell| cell.trim().replace("\\|", "|")).collect())
         .collect();
     let expected: Vec<Vec<String>> = SETTINGS
         .iter()

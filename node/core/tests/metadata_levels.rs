@@ -10,7 +10,7 @@ use node_core::ids::{
 };
 use node_core::metadata::{
     Bootstrap, BootstrapFault, CreateTopic, MetadataCommand, MetadataOutcome, MetadataState,
-    NodeSpec, PlaceGroup, RegisterNode, Standing,
+    MoreAddresses, NodeSpec, PlaceGroup, RegisterNode, Standing,
 };
 use node_core::position::RaftPosition;
 use node_core::time::EntryTime;
@@ -160,6 +160,24 @@ fn a_node_is_found_by_kafka_clients_only_once_the_level_is_finalized() {
     assert_eq!(apply(&mut state, &set), MetadataOutcome::NodeUpdated);
     register(&mut state, member);
     assert_eq!(state.nodes()[&node].kafka_address, Some(address), "a start does not forget it");
+    assert_eq!(MetadataState::decode_snapshot(state.encode_snapshot()), Ok(state));
+}
+
+#[test]
+fn a_node_has_more_listeners_only_once_the_level_is_finalized() {
+    let mut state = MetadataState::default();
+    bootstrap(&mut state, vec![node(1, 1, 4)]);
+    let (member, address) = (node(1, 1, 5), NodeAddress::new("localhost:19400").unwrap());
+    let (node, addresses) = (member.uuid, MoreAddresses { grpc: vec![address], kafka: Vec::new() });
+    let set = MetadataCommand::SetMoreAddresses { node, addresses: addresses.clone() };
+    assert_eq!(MetadataCommand::decode(set.encode()).as_ref(), Ok(&set));
+    let too_low = MetadataOutcome::LevelTooLow { needed: FeatureLevel::LISTENERS };
+    assert_eq!(apply(&mut state, &set), too_low);
+    register(&mut state, member.clone());
+    finalize(&mut state, 5);
+    assert_eq!(apply(&mut state, &set), MetadataOutcome::NodeUpdated);
+    register(&mut state, member);
+    assert_eq!(state.nodes()[&node].more_addresses, addresses, "a start does not forget them");
     assert_eq!(MetadataState::decode_snapshot(state.encode_snapshot()), Ok(state));
 }
 
