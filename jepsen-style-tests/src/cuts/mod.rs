@@ -10,7 +10,7 @@
 //!
 //! `controls` are disks that break the rules; the same checks must find each of them out, or they
 //! prove nothing. `rocks` does the same on RocksDB, at fewer points, and cuts its log at bytes.
-//! `segments` does it on the log of segments, whose disk loses single sectors.
+//! `segments` does it on the log of segments, whose disk loses single sectors and tears blocks.
 //!
 //! - `story`: the log that leaders wrote; `workload`: what a replica is asked; `check`: what must
 //!   be true.
@@ -388,6 +388,7 @@ mod tests {
         let report = report.expect("a temporary directory");
         assert!(report.is_clean(), "{report}");
         assert!(report.cuts.contains_key(OLDER_END_LOST), "{report}");
+        assert!(report.cuts.contains_key(segments::TORN_BLOCKS), "{report}");
         assert!(report.steps > 50 && report.writes_lost > 20 && report.refused > 0, "{report}");
         assert!(report.files_reused > 0 && report.entries_moved > 0, "{report}");
         assert!(report.rocks_kills > 1 && report.rocks_log_cuts > 1, "{report}");

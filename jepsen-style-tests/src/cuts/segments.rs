@@ -4,6 +4,8 @@
 //! The disk keeps its un-synced sectors in each of six ways, and the rows had flushed none, some or
 //! all of their writes. Every such disk must open. In a third of the cuts the power goes again
 //! while the store is opened.
+//!
+//! All of it runs again with doublewrite, where each cut also tears blocks that were being written.
 
 use std::sync::Arc;
 
@@ -15,14 +17,41 @@ use node_core::features::FeatureLevel;
 use super::workload::Fact;
 use super::{Report, Workload, on_one_thread};
 
-const OPTIONS: SegmentOptions = SegmentOptions::simulated(4 << 10);
+/// A format of segments, and the cuts that it must survive.
+struct Format {
+    level: FeatureLevel,
+    options: SegmentOptions,
+    cuts: &'static [Kept],
+}
+
+const FORMATS: [Format; 2] = [
+    Format {
+        level: FeatureLevel::SEGMENTS,
+        options: SegmentOptions::simulated(4 << 10),
+        cuts: &Kept::ALL,
+    },
+    Format {
+        level: FeatureLevel::DOUBLEWRITE,
+        // The slots take the first 16 KiB.
+        options: SegmentOptions::simulated(26 << 10),
+        cuts: &[Kept::All, Kept::Some(50)],
+    },
+];
+
+pub(super) const TORN_BLOCKS: &str = "segments with doublewrite, blocks torn";
 
 /// The second cut comes within so many steps of the start.
 const START_STEPS: u64 = 4;
 
 pub(super) fn cut_everywhere(workload: &Workload, seed: u64, report: &mut Report) {
+    for format in &FORMATS {
+        cut_format(workload, format, seed, report);
+    }
+}
+
+fn cut_format(workload: &Workload, format: &Format, seed: u64, report: &mut Report) {
     let whole = SegmentDisk::default();
-    report.entries_moved += run(workload, &whole).1.moved;
+    report.entries_moved += run(workload, format, &whole).1.moved;
     report.files_reused += whole.files.reused();
     let file_steps = whole.files.steps();
     let mut rng = fastrand::Rng::with_seed(seed);
@@ -36,21 +65,37 @@ pub(super) fn cut_everywhere(workload: &Workload, seed: u64, report: &mut Report
             None => disk.files.die_at_step(step),
             Some(step) => disk.rows.die_at_step(step),
         }
-        let (facts, _) = run(workload, &disk);
-        for kept in Kept::ALL {
-            let mode = name(kept);
+        let (facts, _) = run(workload, format, &disk);
+        for kept in format.cuts.iter().copied() {
+            let mode = if format.tears() { TORN_BLOCKS } else { name(kept) };
             *report.cuts.entry(mode).or_default() += 1;
-            if let Err(what) = cut_and_check(workload, (disk.duplicate(), &facts), kept, &mut rng) {
+            if let Err(what) =
+                cut_and_check(workload, format, (disk.duplicate(), &facts), kept, &mut rng)
+            {
                 report.violated(format!("seed {seed}, cut at step {step}, {mode}: {what}"));
             }
         }
     }
 }
 
+impl Format {
+    fn tears(&self) -> bool {
+        self.level >= FeatureLevel::DOUBLEWRITE
+    }
+
+    fn cut(&self, disk: &SegmentDisk, kept: Kept, rng: &mut fastrand::Rng) {
+        if self.tears() {
+            disk.files.tear_blocks(rng.u64(..));
+        }
+        disk.cut(kept, rng);
+    }
+}
+
 /// Begins the segments and runs the workload, as far as the disk lets it.
-fn run(workload: &Workload, disk: &SegmentDisk) -> (Vec<Vec<Fact>>, Tended) {
-    let engine = Arc::new(disk.open(OPTIONS).expect("an empty disk is opened without a write"));
-    if engine.reach_level(FeatureLevel::SEGMENTS).is_err() {
+fn run(workload: &Workload, format: &Format, disk: &SegmentDisk) -> (Vec<Vec<Fact>>, Tended) {
+    let engine =
+        Arc::new(disk.open(format.options).expect("an empty disk is opened without a write"));
+    if engine.reach_level(format.level).is_err() {
         return (workload.replicas.iter().map(|_| Vec::new()).collect(), Tended::default());
     }
     (workload.run_on_store(engine.clone()), engine.tended())
@@ -58,17 +103,18 @@ fn run(workload: &Workload, disk: &SegmentDisk) -> (Vec<Vec<Fact>>, Tended) {
 
 fn cut_and_check(
     workload: &Workload,
+    format: &Format,
     (disk, facts): (SegmentDisk, &[Vec<Fact>]),
     kept: Kept,
     rng: &mut fastrand::Rng,
 ) -> Result<(), String> {
-    disk.cut(kept, rng);
+    format.cut(&disk, kept, rng);
     if rng.u8(..3) == 0 {
         disk.die_within(START_STEPS, rng);
-        drop(disk.open(OPTIONS));
-        disk.cut(kept, rng);
+        drop(disk.open(format.options));
+        format.cut(&disk, kept, rng);
     }
-    let engine = disk.open(OPTIONS).map_err(|error| error.to_string())?;
+    let engine = disk.open(format.options).map_err(|error| error.to_string())?;
     on_one_thread(workload.check(Arc::new(engine), facts, u64::MAX))
 }
 

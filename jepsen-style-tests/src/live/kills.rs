@@ -1,13 +1,15 @@
 //! Kill -9 under appends: all nodes at once at random moments, or one after the other.
 //!
 //! Page caches survive kill -9, so this shows that a crash of the processes loses nothing, not
-//! that a power cut doesn't; that is the simulator's business, with its disks that forget.
+//! that a power cut doesn't. `power_cuts` runs the same rounds on disks that each kill shuts down.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
 use quipu_client::{Client, NewTopic};
+use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 
 use crate::history::{FaultResult, History, What};
@@ -15,6 +17,7 @@ use crate::live::NODES;
 use crate::live::cluster::LiveCluster;
 use crate::live::judge::judge;
 use crate::live::load::{Acks, Load, Plan};
+use crate::live::loop_disks::LoopDisks;
 use crate::live::recorder::Recorder;
 use crate::live::stage::{Report, Stage};
 use crate::live::survey::survey;
@@ -44,7 +47,7 @@ const SECOND_KILL_ONE_IN: u32 = 4;
 
 /// What is appended.
 #[derive(Debug, Args)]
-struct Appends {
+pub(super) struct Appends {
     /// Records per second, at least
     #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
@@ -87,9 +90,11 @@ struct Measured {
 }
 
 /// A cluster under load.
-struct Scene<'a> {
+pub(super) struct Scene<'a> {
     stage: &'a Stage,
     cluster: LiveCluster,
+    /// With them, each kill is a power cut. Invariant: after `cluster`, which is dropped first.
+    disks: Option<LoopDisks>,
     client: Client,
     recorder: Recorder,
     load: Load,
@@ -105,13 +110,8 @@ impl KillAll {
 
     /// Carries it out.
     pub(super) async fn run(&self, stage: &Stage) -> anyhow::Result<Report> {
-        let mut scene = Scene::set(stage, &self.appends).await?;
-        for round in 1..=self.rounds {
-            if !scene.kill_all(round).await? {
-                break;
-            }
-        }
-        scene.end(&self.appends).await
+        let scene = Scene::set(stage, &self.appends, stage.dir()).await?;
+        scene.kill_all_repeatedly(self.rounds, &self.appends).await
     }
 }
 
@@ -123,7 +123,7 @@ impl KillTurns {
 
     /// Carries it out.
     pub(super) async fn run(&self, stage: &Stage) -> anyhow::Result<Report> {
-        let mut scene = Scene::set(stage, &self.appends).await?;
+        let mut scene = Scene::set(stage, &self.appends, stage.dir()).await?;
         let until = Instant::now() + Duration::from_secs(self.seconds);
         for node in (1..=NODES).cycle() {
             if Instant::now() >= until || !scene.kill_one(node).await? {
@@ -135,8 +135,44 @@ impl KillTurns {
 }
 
 impl<'a> Scene<'a> {
-    async fn set(stage: &'a Stage, appends: &Appends) -> anyhow::Result<Self> {
-        let cluster = stage.cluster().await?;
+    /// A cluster whose data directories in `dir` are on `disks`.
+    pub(super) async fn on_disks(
+        stage: &'a Stage,
+        appends: &Appends,
+        dir: &Path,
+        disks: LoopDisks,
+    ) -> anyhow::Result<Self> {
+        Ok(Self { disks: Some(disks), ..Self::set(stage, appends, dir).await? })
+    }
+
+    /// Kills all nodes `rounds` times, and judges.
+    pub(super) async fn kill_all_repeatedly(
+        mut self,
+        rounds: u32,
+        appends: &Appends,
+    ) -> anyhow::Result<Report> {
+        for round in 1..=rounds {
+            if !self.kill_all(round).await? {
+                break;
+            }
+        }
+        self.end(appends).await
+    }
+
+    /// Cuts the power once, with no append in flight, and judges. The disks are synced before the
+    /// last appends, so a cluster whose own syncs are ignored starts again and shows what it lost.
+    pub(super) async fn cut_once_after_load(mut self, appends: &Appends) -> anyhow::Result<Report> {
+        self.disks.as_ref().map_or(Ok(()), LoopDisks::sync)?;
+        self.stay_up().await;
+        self.load.stop().await?;
+        self.kill(&self.cluster.ids(), "all nodes").await?;
+        self.restart_all().await?;
+        self.cluster.wait_healthy().await?;
+        self.end(appends).await
+    }
+
+    async fn set(stage: &'a Stage, appends: &Appends, dir: &Path) -> anyhow::Result<Self> {
+        let cluster = stage.cluster_in(dir).await?;
         let client = cluster.client(stage.client_config(1)).await?;
         let topic = NewTopic { replication_factor: 3, ..NewTopic::new(TOPIC, PARTITIONS) };
         client.admin().create_topic(topic).await?;
@@ -156,7 +192,7 @@ impl<'a> Scene<'a> {
         let load = Load::start(&clients, &plan, &recorder)?;
         let rng = stage.rng(2);
         let measured = Measured::default();
-        let mut scene = Self { stage, cluster, client, recorder, load, rng, measured };
+        let mut scene = Self { stage, cluster, disks: None, client, recorder, load, rng, measured };
         scene.serves_since(Instant::now()).await;
         Ok(scene)
     }
@@ -199,7 +235,10 @@ impl<'a> Scene<'a> {
         let killed_at = Instant::now();
         self.kill(&ids, &format!("round {round}: all nodes")).await?;
         let mut restarted_at = self.restart_all().await?;
-        let again = self.rng.u32(..SECOND_KILL_ONE_IN) == 0;
+        let again = match self.disks {
+            Some(_) => round.is_multiple_of(2),
+            None => self.rng.u32(..SECOND_KILL_ONE_IN) == 0,
+        };
         if again {
             sleep(Duration::from_millis(self.rng.u64(SECOND_KILL_AFTER_MS))).await;
             self.kill(&ids, &format!("round {round}: all nodes, while they recover")).await?;
@@ -275,8 +314,14 @@ impl<'a> Scene<'a> {
 
     async fn kill(&mut self, ids: &[u64], detail: &str) -> anyhow::Result<()> {
         self.recorder.fault("kill", FaultResult::Installed, detail.to_owned());
+        let Some(disks) = &mut self.disks else { return self.cluster.kill(ids) };
+        // Stopped first, or a node would see its disk fail and end by itself.
+        for node in ids.iter().map(|id| self.cluster.node(*id)).filter(|node| node.is_up()) {
+            node.signal(Signal::STOP)?;
+        }
+        disks.shut_down()?;
         self.cluster.kill(ids)?;
-        Ok(())
+        disks.remount()
     }
 
     async fn restart_all(&mut self) -> anyhow::Result<Instant> {

@@ -151,7 +151,7 @@ impl Load {
     ///
     /// # Errors
     /// If a producer panicked, or records did not end within the time the producer promises.
-    pub(super) async fn stop(mut self) -> anyhow::Result<()> {
+    pub(super) async fn stop(&mut self) -> anyhow::Result<()> {
         self.stop.send_replace(true);
         let all = async {
             while let Some(ended) = self.producers.join_next().await {

@@ -1,5 +1,5 @@
-//! Real `quipud` processes on this machine under kill -9 and SIGSTOP: what the simulator can't
-//! show, because it replaces the disk, the clock and the kernel.
+//! Real `quipud` processes on this machine under kill -9, SIGSTOP and power cuts: what the
+//! simulator can't show, because it replaces the disk, the clock and the kernel.
 //!
 //! Each check starts a fresh cluster on loopback, does its worst for a bounded time, and ends with
 //! a verdict line and an exit code: 0 kept, 1 broken or not in time, 2 wrong arguments, 3 the
@@ -13,10 +13,11 @@
 //! | file | what |
 //! |---|---|
 //! | `node`, `cluster` | processes: start, kill, stop, wait |
+//! | `loop_disks` | file systems that can lose power |
 //! | `recorder`, `load`, `payload`, `survey` | the history: how it comes about |
 //! | `pump`, `agreement` | appends in bulk, counted and compared |
 //! | `judge`, `promptness`, `stage` | the verdict and how it is told |
-//! | `kills`, `linearizable`, `pause`, `catch_up`, `saturate`, `idle`, `upgrade` | the checks |
+//! | `kills`, `power_cuts`, `linearizable`, `pause`, `catch_up`, `saturate`, `idle`, `upgrade` | the checks |
 
 mod agreement;
 mod catch_up;
@@ -26,9 +27,11 @@ mod judge;
 mod kills;
 mod linearizable;
 mod load;
+mod loop_disks;
 mod node;
 mod pause;
 mod payload;
+mod power_cuts;
 mod promptness;
 mod pump;
 mod recorder;
@@ -83,6 +86,8 @@ enum Check {
     KillAll(kills::KillAll),
     /// Kill the nodes in turn under appends: nothing acknowledged is lost
     KillTurns(kills::KillTurns),
+    /// Cut the power of all nodes under appends, on loop file systems; needs root
+    PowerCuts(power_cuts::PowerCuts),
     /// Read on every node right after each acknowledged append, while leaders move
     Linearizable(linearizable::Linearizable),
     /// Lose a disk, and be away for longer than the log is kept: one checkpoint, then the log
@@ -101,6 +106,7 @@ impl Check {
         match self {
             Self::KillAll(check) => check.bound(),
             Self::KillTurns(check) => check.bound(),
+            Self::PowerCuts(check) => check.bound(),
             Self::Linearizable(check) => check.bound(),
             Self::CatchUp(check) => check.bound(),
             Self::Saturate(check) => check.bound(),
@@ -113,6 +119,7 @@ impl Check {
         match self {
             Self::KillAll(check) => check.run(stage).await,
             Self::KillTurns(check) => check.run(stage).await,
+            Self::PowerCuts(check) => check.run(stage).await,
             Self::Linearizable(check) => check.run(stage).await,
             Self::CatchUp(check) => check.run(stage).await,
             Self::Saturate(check) => check.run(stage).await,
@@ -124,6 +131,11 @@ impl Check {
 
 /// Runs the check that the arguments ask for, and says how it ended.
 pub fn main(args: &LiveArgs) -> ExitCode {
+    if let Check::PowerCuts(check) = &args.check
+        && let Err(error) = loop_disks::enter_namespace(check.file_system)
+    {
+        return stage::not_carried_out(&error);
+    }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let runtime = match runtime {
         Ok(runtime) => runtime,

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 
 use anyhow::Context as _;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 
 /// Lines of a log that are shown with a failure.
 const LOG_LINES: usize = 25;
@@ -41,7 +41,7 @@ impl LiveNode {
     /// A node that was not started yet.
     pub(super) fn new(dir: &Path, id: u64, ports: [u16; 2]) -> Self {
         let [grpc, http] = ports.map(|port| format!("127.0.0.1:{port}"));
-        let data_dir = dir.join(format!("node-{id}"));
+        let data_dir = data_dir(dir, id);
         let log = dir.join(format!("node-{id}.log"));
         Self { id, address: grpc, http, data_dir, log, child: None }
     }
@@ -63,6 +63,7 @@ impl LiveNode {
         for (name, value) in &program.settings {
             command.arg(format!("--{name}={value}"));
         }
+        end_with_parent(&mut command);
         let child = command
             .args(["--node-id", &self.id.to_string()])
             .args(["--listen", &self.address, "--advertise", &self.address])
@@ -159,4 +160,16 @@ impl Drop for LiveNode {
             let _ = child.wait();
         }
     }
+}
+
+/// The data directory of node `id` of the cluster in `dir`.
+pub(super) fn data_dir(dir: &Path, id: u64) -> PathBuf {
+    dir.join(format!("node-{id}"))
+}
+
+/// Has the kernel kill the node if this program is killed, so that it holds no port or mount.
+#[allow(unsafe_code, reason = "the standard library has no safe way to set this")]
+fn end_with_parent(command: &mut Command) {
+    // SAFETY: the closure makes one system call, and neither allocates nor locks.
+    unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?)) };
 }

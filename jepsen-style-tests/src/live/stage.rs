@@ -116,7 +116,12 @@ impl Stage {
     /// # Errors
     /// If it can't be started.
     pub(super) async fn cluster(&self) -> anyhow::Result<LiveCluster> {
-        let cluster = LiveCluster::start(self.program.clone(), self.dir(), NODES).await?;
+        self.cluster_in(self.dir()).await
+    }
+
+    /// The same with its data and logs in `dir`.
+    pub(super) async fn cluster_in(&self, dir: &Path) -> anyhow::Result<LiveCluster> {
+        let cluster = LiveCluster::start(self.program.clone(), dir, NODES).await?;
         self.formed();
         self.say(format_args!("{NODES} nodes: {}", cluster.addresses().join(", ")));
         Ok(cluster)

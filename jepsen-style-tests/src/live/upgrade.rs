@@ -105,7 +105,7 @@ impl Upgrade {
             rate: self.rate,
             value_bytes: self.value_bytes,
         };
-        let load = Load::start(&clients, &plan, &recorder)?;
+        let mut load = Load::start(&clients, &plan, &recorder)?;
         tokio::time::sleep(AROUND).await;
         let mut misses = Vec::new();
         let moved = self.there_and_back_and_there(&operator, &old, &new, &mut misses).await;

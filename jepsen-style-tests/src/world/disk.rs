@@ -39,6 +39,9 @@ struct Real {
     /// Until the node ends.
     failure: Option<StorageError>,
     was_damaged: bool,
+    /// Power cuts tear blocks only once the store promises to survive that.
+    has_doublewrite: bool,
+    blocks_torn: u64,
     /// Entries, by the stores before this one.
     moved: u64,
     recoveries: u64,
@@ -62,6 +65,9 @@ impl HostDisk {
     /// Keeps about so much of what was not synced. Returns how many writes are gone.
     pub(super) fn cut_power(&self, keep_percent: u8) -> usize {
         let torn = self.real().as_mut().map_or(0, |real| {
+            if real.has_doublewrite && real.rng().bool() {
+                real.blocks_torn += real.disk.files.tear_blocks(real.disk.files.steps() + 1);
+            }
             real.disk.cut(Kept::Some(keep_percent), &mut real.rng());
             real.recover(&self.model)
         });
@@ -109,11 +115,12 @@ impl HostDisk {
     }
 
     /// What its segments went through.
-    pub(crate) fn effects(&self) -> [(&'static str, u64); 3] {
+    pub(crate) fn effects(&self) -> [(&'static str, u64); 4] {
         let count = |of: fn(&Real) -> u64| self.real().as_ref().map_or(0, of);
         [
             ("segments: files used again", count(|it| it.disk.files.reused())),
             ("segments: entries moved", count(|it| it.moved + it.store.tended().moved)),
+            ("segments: blocks torn", count(|it| it.blocks_torn)),
             ("segments: recoveries equal to the model", count(|it| it.recoveries)),
         ]
     }
@@ -237,9 +244,15 @@ impl Engine for HostDisk {
 
     fn reach_level(&self, level: FeatureLevel) -> Result<(), StorageError> {
         let mut real = self.real();
+        let has_doublewrite = level >= FeatureLevel::DOUBLEWRITE;
+        if let Some(real) = &mut *real {
+            real.store.reach_level(level)?;
+            real.has_doublewrite = has_doublewrite;
+            return Ok(());
+        }
         // A sync has just been answered, so writes are pending only on a disk that has failed.
         let stays = self.without_segments || self.model.pending_batches() > 0;
-        if level < FeatureLevel::SEGMENTS || real.is_some() || stays {
+        if level < FeatureLevel::SEGMENTS || stays {
             return Ok(());
         }
         let disk = SegmentDisk { rows: self.model.duplicate(), ..SegmentDisk::default() };
@@ -253,6 +266,8 @@ impl Engine for HostDisk {
             unsynced: Vec::new(),
             failure: None,
             was_damaged: !self.model.harmed_keys().is_empty(),
+            has_doublewrite,
+            blocks_torn: 0,
             moved: 0,
             recoveries: 0,
         });

@@ -5,10 +5,11 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use super::io_error;
 use super::torn::NOTE_FILE;
+use super::{io_error, spent};
 use crate::storage::StorageError;
 use crate::storage::error::ADVICE_STORE;
+use crate::storage::segments::Directory;
 
 /// Files of these kinds hold data; a directory that has them has a store.
 const DATA_FILE_EXTENSIONS: [&str; 3] = ["sst", "blob", "log"];
@@ -21,8 +22,13 @@ const FIRST_FILE: &str = "CURRENT";
 pub(super) enum StoreFiles {
     /// A store, or nothing.
     Ordinary,
-    /// A store whose very first opening was interrupted: it was never written to.
-    Unfinished,
+    /// A store without a write-ahead log that has lost no write with it. One of these holds:
+    ///
+    /// - Its very first opening was interrupted, so it was never written to.
+    /// - It has segments, so its log was empty.
+    /// - RocksDB had just flushed the old log and moved it to the archive. On btrfs it does not sync
+    ///   the directory for the new log, so a power cut may keep the move and lose the new file.
+    NeedsEmptyLog,
 }
 
 /// Looks at the directory of a store.
@@ -37,12 +43,14 @@ pub(super) fn look(path: &Path) -> Result<StoreFiles, StorageError> {
         Err(error) => return Err(failed(error)),
     };
     let (mut has_first, mut has_note, mut data_file) = (false, false, None);
+    let mut has_log = false;
     for file in files {
         let name = file.map_err(failed)?.file_name();
         has_first |= name == FIRST_FILE;
         // It is made when a store was opened, BEFORE anything is written to it.
         has_note |= name == NOTE_FILE;
         let extension = Path::new(&name).extension().and_then(OsStr::to_str);
+        has_log |= extension == Some("log");
         if extension.is_some_and(|extension| DATA_FILE_EXTENSIONS.contains(&extension)) {
             data_file = Some(name);
         }
@@ -52,7 +60,10 @@ pub(super) fn look(path: &Path) -> Result<StoreFiles, StorageError> {
             what: format!("{} has {} but no {FIRST_FILE}", path.display(), name.display()),
             advice: ADVICE_STORE,
         }),
-        None if has_first && !has_note => Ok(StoreFiles::Unfinished),
+        None if has_first && !has_note => Ok(StoreFiles::NeedsEmptyLog),
+        _ if has_first && !has_log && (Directory::exists_in(path) || spent::has_any(path)) => {
+            Ok(StoreFiles::NeedsEmptyLog)
+        }
         _ => Ok(StoreFiles::Ordinary),
     }
 }

@@ -129,8 +129,8 @@ impl RocksEngine {
             DB::open_cf_descriptors(&database, path, options.column_families())
                 .map_err(|error| translate(Operation::Open, path, error.as_ref()))
         };
-        if files == StoreFiles::Unfinished {
-            // Makes the first file of the log, without which RocksDB takes the store for damaged.
+        if files == StoreFiles::NeedsEmptyLog {
+            // Makes a file of the log, without which RocksDB takes the store for damaged.
             drop(open(false)?);
         }
         let hidden = torn::may_hide_a_gap(path).map_err(|error| log_error(path, &error))?;

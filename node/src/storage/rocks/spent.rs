@@ -107,6 +107,12 @@ pub(super) fn bytes_coming(directory: &Path, wanted: u64) -> u64 {
     bytes.sum::<u64>().min(wanted / COMING_PART_MAX)
 }
 
+/// Whether the store in `directory` has a spent log. One is removed only AFTER a sync of the
+/// directory, which then has the log that followed it.
+pub(super) fn has_any(directory: &Path) -> bool {
+    logs_in(&directory.join(ARCHIVE)).is_ok_and(|logs| !logs.is_empty())
+}
+
 fn run(store: &Store, stop: &Stop) {
     let rest = |time| match store.is_short() {
         Ok(true) => stop.rest(Duration::ZERO),

@@ -51,10 +51,12 @@ impl SyncedNote {
     pub(super) fn open(directory: &Path, sequence: u64) -> io::Result<Self> {
         let path = directory.join(NOTE_FILE);
         let file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
+        // BEFORE the note: on btrfs its sync would persist that RocksDB has moved the old log
+        // away, but not the name of the new one.
+        File::open(directory)?.sync_all()?;
         let note = Self(file);
         note.write(sequence)?;
         note.0.sync_all()?;
-        File::open(directory)?.sync_all()?;
         Ok(note)
     }
 

@@ -65,6 +65,11 @@ impl Directory {
         Self::at(data_dir.join(FOLDER))
     }
 
+    /// Whether the store in `data_dir` has begun its segments.
+    pub(in crate::storage) fn exists_in(data_dir: &Path) -> bool {
+        data_dir.join(FOLDER).join(NOTE_FILE).exists()
+    }
+
     /// The folder of a file and the number in its name, if it is named as a segment.
     pub(super) fn of_file(file: &Path) -> Option<(Self, Segment)> {
         Some((Self::at(file.parent()?.to_owned()), number_of(file)?))
@@ -169,8 +174,28 @@ impl Files for Directory {
     fn write(&self, segment: Segment, position: u64, parts: &[&[u8]]) -> Result<(), StorageError> {
         let mut newest = locked(&self.newest);
         let newest = newest.as_mut().expect("a file is created before it is written");
+        if newest.written == 0 {
+            (newest.written, newest.synced) = (position, position);
+        }
         assert_eq!((segment, position), (newest.segment, newest.written), "a log only grows");
         newest.append(parts).map_err(|error| io_error("writing to", &self.path_of(segment), &error))
+    }
+
+    fn write_blocks(
+        &self,
+        segment: Segment,
+        position: u64,
+        blocks: &[u8],
+    ) -> Result<(), StorageError> {
+        let write = |file: &File| file.write_all_at(blocks, position);
+        let written = match locked(&self.newest).as_ref().filter(|it| it.segment == segment) {
+            Some(newest) => write(&newest.file),
+            None => OpenOptions::new()
+                .write(true)
+                .open(self.path_of(segment))
+                .and_then(|file| write(&file)),
+        };
+        written.map_err(|error| io_error("writing to", &self.path_of(segment), &error))
     }
 
     fn sync(&self, segment: Segment) -> Result<(), StorageError> {
@@ -213,6 +238,14 @@ impl Files for Directory {
         if let Some(Err(error)) = locked(&self.note).as_ref().map(|file| file.write_all_at(note, 0))
         {
             tracing::debug!(%error, "the note of what was synced can't be written");
+        }
+    }
+
+    fn sync_note(&self) {
+        // Not under the lock of `note`, which each synced write takes.
+        if let Err(error) = File::open(self.path.join(NOTE_FILE)).and_then(|file| file.sync_data())
+        {
+            tracing::debug!(%error, "the note of what was synced can't be synced");
         }
     }
 

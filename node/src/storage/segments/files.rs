@@ -14,7 +14,8 @@ pub struct Segment(pub u64);
 
 /// The segment files of one store, and its note of what was synced.
 ///
-/// A power cut may keep or lose each sector that was written since its file's last sync.
+/// A power cut may keep or lose each sector that was written since its file's last sync, and may
+/// destroy each block that has such a sector.
 /// A file that is missing or can't be read answers [`StorageError::Damaged`].
 pub trait Files: Send + Sync {
     /// All segments, ascending.
@@ -27,8 +28,16 @@ pub trait Files: Send + Sync {
     fn create(&self, segment: Segment, reused: Option<Segment>) -> Result<(), StorageError>;
 
     /// Writes `parts` one after the other, where the last write to the newest file ended.
-    /// What the file had behind them may become zeros.
+    /// The first write may begin anywhere. What the file had behind them may become zeros.
     fn write(&self, segment: Segment, position: u64, parts: &[&[u8]]) -> Result<(), StorageError>;
+
+    /// Overwrites whole blocks of any file. They are readable afterwards.
+    fn write_blocks(
+        &self,
+        segment: Segment,
+        position: u64,
+        blocks: &[u8],
+    ) -> Result<(), StorageError>;
 
     /// Puts all that was written to a file on stable storage.
     fn sync(&self, segment: Segment) -> Result<(), StorageError>;
@@ -47,6 +56,9 @@ pub trait Files: Send + Sync {
 
     /// Replaces the note, without a sync. If that fails the note stays what it was.
     fn write_note(&self, note: &[u8]);
+
+    /// Puts the note on stable storage. If that fails a power cut may leave an older one.
+    fn sync_note(&self);
 
     /// The newest note, after a power cut perhaps an older one.
     fn read_note(&self) -> Option<Bytes>;

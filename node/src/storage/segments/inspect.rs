@@ -5,6 +5,7 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
+use super::doublewrite::FRAMES_START;
 use super::frame::{Change, Frame, Stretch};
 use super::recovery::read_around_damage;
 use super::rows::Mark;
@@ -53,6 +54,10 @@ impl Inspection {
         let synced = witnesses.max().unwrap_or(0);
         let mut found = Self::default();
         let mut end = Mark::default();
+        if frames.first().is_some_and(|first| first.header.position == FRAMES_START) {
+            found.line(&format!("doublewrite slots up to byte {FRAMES_START}"));
+            end.position = FRAMES_START;
+        }
         for frame in &frames {
             if frame.header.position > end.position {
                 let what = format!("no frame from byte {} on", end.position);

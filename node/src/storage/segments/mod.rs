@@ -10,12 +10,14 @@
 //!
 //! - `frame`, `rows`: the bytes, as in docs/formats/segment.md; `inspect` prints them;
 //! - `writer`, `reading`, `recovery`: a write, a read, a start;
+//! - `doublewrite`: the copy of the last block, in case a power cut tears it;
 //! - `upkeep`, `census`, `caretaker`: giving space back, finding what lives, and their thread;
 //! - `files`: the file system, real in `directory` and in memory in `simulated`.
 
 mod caretaker;
 mod census;
 mod directory;
+mod doublewrite;
 mod files;
 mod frame;
 pub mod inspect;
@@ -174,14 +176,20 @@ impl Engine for SegmentEngine {
     }
 
     fn reach_level(&self, level: FeatureLevel) -> Result<(), StorageError> {
-        if level < FeatureLevel::SEGMENTS || self.last_frame().is_some() {
+        if level < FeatureLevel::SEGMENTS {
             return Ok(());
         }
-        // While writes go on, so that the flush which they must wait for has little left.
-        self.store.rows.flush()?;
-        match &mut *self.store.writer() {
-            Some(_) => Ok(()),
-            none => none.insert(Writer::first(&self.store)?).take_over(&self.store),
+        if self.last_frame().is_none() {
+            // While writes go on, so that the flush which they must wait for has little left.
+            self.store.rows.flush()?;
+        }
+        let mut writer = self.store.writer();
+        if writer.is_none() {
+            writer.insert(Writer::first(&self.store)?).take_over(&self.store)?;
+        }
+        match writer.as_mut().filter(|_| level >= FeatureLevel::DOUBLEWRITE) {
+            Some(writer) => writer.enable_doublewrite(&self.store),
+            None => Ok(()),
         }
     }
 

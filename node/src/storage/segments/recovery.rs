@@ -1,5 +1,6 @@
 //! A start: replays the frames behind the rows' mark, and tells a torn end from damage.
 //!
+//! Blocks that differ from their doublewrite copy are restored first.
 //! A frame is known to have been synced if a later frame or the note says so.
 //!
 //! | frame | known to have been synced | not known |
@@ -15,8 +16,9 @@ use std::ops::Range;
 use bytes::Bytes;
 use node_core::zoo::{self, Bug};
 
+use super::doublewrite::TailCopy;
 use super::frame::{Frame, Header, Stretch};
-use super::rows::{Mark, Share};
+use super::rows::{Mark, Place, Share};
 use super::writer::Writer;
 use super::{Files, Segment, Store, usize_of};
 use crate::storage::error::ADVICE_STORE;
@@ -46,10 +48,16 @@ pub(super) fn recover(store: &Store) -> Result<Option<Writer>, StorageError> {
     segments.retain(|segment| *segment >= mark.segment);
     let mut found = Vec::new();
     let mut next = mark.segment;
+    // How far the log was written, by the copies of its end.
+    let mut written = (mark.segment, 0);
     for segment in segments.iter().copied() {
         if segment == next {
             if note.is_none_or(|note| note.segment <= segment) {
                 distrust_cache(&*store.files, segment)?;
+            }
+            for copy in TailCopy::read_all(&*store.files, mark.store, segment)? {
+                copy.restore(&*store.files, segment)?;
+                written = written.max((segment, copy.range().end));
             }
             found.extend(frames_behind(&*store.files, mark, segment)?);
             next = segment.next();
@@ -61,13 +69,13 @@ pub(super) fn recover(store: &Store) -> Result<Option<Writer>, StorageError> {
 
     let witnesses = found.iter().map(|it| it.frame.header.synced).chain(note.map(|it| it.frame));
     let synced = witnesses.max().unwrap_or(0);
-    let mut writer = Writer::at(mark);
+    let (mut writer, mut is_cut_off) = (Writer::at(mark), false);
     for Found { frame, has_all_entries } in found {
         let number = frame.header.number;
         let follows = number == writer.end().frame + 1
             || (zoo::is(Bug::FrameOfEarlierLife) && frame.header.segment < mark.segment);
         if !follows || (!has_all_entries && number > synced) {
-            tracing::warn!(frame = number, "cut off what a power cut left of writes never synced");
+            is_cut_off = true;
             break;
         }
         writer.replay(store, frame)?;
@@ -78,6 +86,9 @@ pub(super) fn recover(store: &Store) -> Result<Option<Writer>, StorageError> {
             "the log was synced up to frame {synced} and can be read up to frame {frame}, which \
              ends at byte {position} of {segment}"
         )));
+    }
+    if is_cut_off || (segment, position) < written {
+        tracing::warn!(frame = frame + 1, "cut off an incomplete write, not known to be synced");
     }
     writer.begin(store, next)?;
     // BEFORE any write: new frames take the numbers of those that were cut off.
@@ -115,14 +126,22 @@ fn frames_behind(
     segment: Segment,
 ) -> Result<Vec<Found>, StorageError> {
     let start = if segment == mark.segment { mark.position } else { 0 };
-    let bytes = read_around_damage(files, segment, start..files.size(segment)?.max(start))?;
+    let range = start..files.size(segment)?.max(start);
+    let (bytes, has_bad_sectors) = match files.read(segment, range.clone()) {
+        Err(StorageError::Damaged { .. }) => (read_around_damage(files, segment, range)?, true),
+        read => (read?, false),
+    };
+    // The zeros that stand for a bad sector may happen to be what an entry has there.
+    let is_readable =
+        |at: &Place| !has_bad_sectors || files.read(segment, at.position..at.end()).is_ok();
     let stretch = Stretch { start, bytes };
     let is_of_this_life = |header: &Header| {
         header.store == mark.store
             && (header.segment == segment || zoo::is(Bug::FrameOfEarlierLife))
     };
     let found = stretch.frames(is_of_this_life).into_iter().map(|frame| {
-        let has_all_entries = frame.places().all(|(key, at)| stretch.value(key, at).is_some());
+        let has_all_entries =
+            frame.places().all(|(key, at)| stretch.value(key, at).is_some() && is_readable(at));
         Found { frame, has_all_entries }
     });
     Ok(found.collect())

@@ -75,6 +75,9 @@ pub(super) struct Upkeep {
     /// So many deletions are taken in; `None` at first, for an earlier run may have left some.
     deletions: Option<u64>,
     flushed: Progress,
+    /// The newest synced frame at the last idle step, and when the note was last synced.
+    synced_when_idle: u64,
+    synced_in_note: u64,
     is_reviewing: bool,
     pub(super) tended: Tended,
 }
@@ -110,7 +113,11 @@ impl Upkeep {
         // A copy that finds no space would stop the node.
         let Some((segment, _)) = self.most_wasteful(slack).filter(|(_, it)| it.living < left / 2)
         else {
-            return Ok(if worked { Step::Worked } else { Step::Idle });
+            if worked {
+                return Ok(Step::Worked);
+            }
+            self.sync_note_if_quiet(store, progress.synced);
+            return Ok(Step::Idle);
         };
         let is_behind = self.most_wasteful(slack * BEHIND_SEGMENTS).is_some();
         let bytes_max = if is_behind { GROUP_COMMIT_BYTES_MAX } else { COPY_BYTES_MAX };
@@ -124,6 +131,16 @@ impl Upkeep {
         for usage in self.ended.values_mut() {
             usage.take_if(|usage| *usage == Usage::UNKNOWN);
         }
+    }
+
+    /// Syncs the note if the log was not synced since the last idle step. No later frame proves the
+    /// last sync of a quiet store, and a busy one does not pay for a second sync.
+    fn sync_note_if_quiet(&mut self, store: &Store, synced: u64) {
+        if synced == self.synced_when_idle && synced != self.synced_in_note {
+            store.files.sync_note();
+            self.synced_in_note = synced;
+        }
+        self.synced_when_idle = synced;
     }
 
     fn meet_segments(&mut self, store: &Store, progress: Progress) -> Result<(), StorageError> {

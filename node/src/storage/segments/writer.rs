@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 
 use node_core::zoo::{self, Bug};
 
+use super::doublewrite::{Doublewrite, FRAMES_START};
 use super::frame::{Change, Frame, Header, WRITE_BYTES_MAX};
 use super::rows::{Bucket, Deletion, Mark, Share};
 use super::{Segment, Store, locked};
@@ -24,6 +25,8 @@ pub(super) struct Writer {
     staged: Vec<Frame>,
     /// Those that are known to have a share in the newest segment.
     buckets: BTreeSet<Bucket>,
+    /// `None` below its feature level.
+    doublewrite: Option<Doublewrite>,
     progress: Progress,
     failure: Option<StorageError>,
 }
@@ -33,6 +36,8 @@ pub(super) struct Writer {
 pub(super) struct Progress {
     /// The segment that takes frames. All frames of earlier ones are in the rows.
     pub(super) newest: Segment,
+    /// The newest frame on stable storage.
+    pub(super) synced: u64,
     pub(super) changes: u64,
     pub(super) deletions: u64,
 }
@@ -53,6 +58,7 @@ impl Writer {
             synced: end.frame,
             staged: Vec::new(),
             buckets: BTreeSet::new(),
+            doublewrite: None,
             progress: Progress::default(),
             failure: None,
         }
@@ -68,12 +74,23 @@ impl Writer {
         })
     }
 
+    /// Gives all further segments doublewrite slots, and ends one that has frames without them.
+    pub(super) fn enable_doublewrite(&mut self, store: &Store) -> Result<(), StorageError> {
+        if self.doublewrite.is_none() {
+            if self.end.position > 0 {
+                self.begin(store, self.end.segment.next())?;
+            }
+            self.doublewrite = Some(Doublewrite::default());
+        }
+        Ok(())
+    }
+
     pub(super) fn end(&self) -> Mark {
         self.end
     }
 
     pub(super) fn progress(&self) -> Result<Progress, StorageError> {
-        let progress = Progress { newest: self.end.segment, ..self.progress };
+        let progress = Progress { newest: self.end.segment, synced: self.synced, ..self.progress };
         self.failure.clone().map_or(Ok(progress), Err)
     }
 
@@ -109,11 +126,16 @@ impl Writer {
                 writer.begin(store, writer.end.segment.next())?;
             }
             let Mark { store: id, segment, position, frame: last } = writer.end;
+            let position = position.max(writer.doublewrite.as_ref().map_or(0, |_| FRAMES_START));
             let header =
                 Header { store: id, segment, position, number: last + 1, synced: writer.synced };
             let (frame, values) = Frame::of(header, batch, store.options.placed_bytes_min);
             let label: &[&[u8]] = &[&frame.label];
-            store.files.write(segment, position, &[label, &values, label].concat())?;
+            let parts = [label, &values, label].concat();
+            store.files.write(segment, position, &parts)?;
+            if let Some(doublewrite) = &mut writer.doublewrite {
+                doublewrite.append(&parts);
+            }
             writer.end = frame.end();
             writer.staged.push(frame);
             match zoo::is(Bug::PlacesBeforeValues) {
@@ -142,12 +164,16 @@ impl Writer {
             store.files.create(segment, reused)?;
             writer.end = Mark { segment, position: 0, ..writer.end };
             writer.buckets.clear();
+            writer.doublewrite = writer.doublewrite.as_ref().map(|_| Doublewrite::default());
             writer.mark(store, WriteBatch::new(), Durability::Buffered)
         })
     }
 
     fn sync(&mut self, store: &Store) -> Result<(), StorageError> {
         if self.synced < self.end.frame {
+            if let Some(doublewrite) = &mut self.doublewrite {
+                doublewrite.write(&*store.files, self.end)?;
+            }
             store.files.sync(self.end.segment)?;
             self.synced = self.end.frame;
             store.files.write_note(&self.end.to_note());

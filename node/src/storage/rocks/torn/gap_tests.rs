@@ -155,6 +155,30 @@ fn a_store_whose_first_opening_was_interrupted_is_opened() {
     assert_eq!(read(&opened(directory.path()), GROUP, 1), Ok(Some(entry(1, 1000))));
 }
 
+#[test]
+fn a_store_that_has_archived_its_log_and_lost_the_new_one_opens_unless_that_was_synced() {
+    for is_new_log_synced in [false, true] {
+        let directory = directory();
+        append(&opened(directory.path()), GROUP, 1, 1000, Synced);
+        let engine = opened(directory.path());
+        if is_new_log_synced {
+            append(&engine, GROUP, 2, 1000, Synced);
+        }
+        drop(engine);
+        // On a slow machine the archived log is gone by now.
+        fs::write(directory.path().join("archive/000001.log"), []).expect("writable");
+        for log in files(directory.path(), "log") {
+            fs::remove_file(log).expect("deletable");
+        }
+        match is_new_log_synced {
+            true => assert!(is_damaged(&open(directory.path()))),
+            false => {
+                assert_eq!(read(&opened(directory.path()), GROUP, 1), Ok(Some(entry(1, 1000))))
+            }
+        }
+    }
+}
+
 fn open_raw(path: &Path, begun: bool) -> Result<DB, rocksdb::Error> {
     let options: RocksOptions = small();
     let database = options.database(Opening { direct: false, begun });

@@ -2,9 +2,10 @@
 //!
 //! A power cut keeps or loses each sector of each un-synced write. Where one is lost, the file has
 //! what it had before, which in a file that is used again are the frames of its earlier life.
+//! A block that was being written may also tear, which destroys its synced bytes too.
 //! After a sync that failed, the cache has bytes that no later sync writes, as on Linux.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
@@ -13,6 +14,7 @@ use bytes::Bytes;
 use crate::storage::StorageError;
 use crate::storage::error::ADVICE_VALUE;
 use crate::storage::memory::MemoryFault;
+use crate::storage::segments::doublewrite::BLOCK_BYTES;
 use crate::storage::segments::recovery::SECTOR_BYTES;
 use crate::storage::segments::{Files, Segment, locked, u64_of, usize_of};
 
@@ -101,6 +103,23 @@ impl MemoryFiles {
         (folder.dies_at_step, folder.fail_next_write, folder.fail_next_sync) = (None, None, None);
     }
 
+    /// Tears about half of the blocks that have un-synced sectors: each becomes zeros, noise or
+    /// unreadable. [`Self::cut`] follows. Returns how many were torn.
+    pub fn tear_blocks(&self, seed: u64) -> u64 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut torn = 0;
+        for file in locked(&self.0).files.values_mut() {
+            let blocks: BTreeSet<u64> = file.dirty.iter().map(block_of).collect();
+            for block in blocks {
+                if rng.bool() {
+                    file.tear(block, &mut rng);
+                    torn += 1;
+                }
+            }
+        }
+        torn
+    }
+
     /// Creations, writes, syncs and deletions so far: where a power cut can come.
     pub fn steps(&self) -> u64 {
         locked(&self.0).steps
@@ -140,7 +159,7 @@ impl MemoryFiles {
         }
     }
 
-    /// Every read that meets `range` fails, until the file is used again.
+    /// Every read that meets `range` fails, until it is overwritten or the file is used again.
     pub fn make_unreadable(&self, segment: Segment, range: Range<u64>) {
         locked(&self.0).files.entry(segment).and_modify(|file| file.unreadable.push(range));
     }
@@ -176,16 +195,23 @@ impl Files for MemoryFiles {
         if fault.is_some() {
             bytes.truncate(FAILED_WRITE_BYTES);
         }
-        let file = folder.file(segment)?;
-        let mut start = usize_of(position);
-        let end = start + bytes.len();
-        overwrite(&mut file.cached, start, &bytes);
-        while start < end {
-            let sector_end = (start + 1).next_multiple_of(usize_of(SECTOR_BYTES)).min(end);
-            file.dirty.push(start..sector_end);
-            start = sector_end;
-        }
+        folder.file(segment)?.write(position, &bytes);
         fault.map_or(Ok(()), |fault| Err(fault.during("a write")))
+    }
+
+    fn write_blocks(
+        &self,
+        segment: Segment,
+        position: u64,
+        blocks: &[u8],
+    ) -> Result<(), StorageError> {
+        let mut folder = locked(&self.0);
+        folder.step()?;
+        let file = folder.file(segment)?;
+        file.write(position, blocks);
+        let end = position + u64_of(blocks.len());
+        file.unreadable.retain(|bad| bad.start < position || end < bad.end);
+        Ok(())
     }
 
     fn sync(&self, segment: Segment) -> Result<(), StorageError> {
@@ -232,6 +258,11 @@ impl Files for MemoryFiles {
         locked(&self.0).note = Some(Bytes::copy_from_slice(note));
     }
 
+    fn sync_note(&self) {
+        let folder = &mut *locked(&self.0);
+        folder.durable_note.clone_from(&folder.note);
+    }
+
     fn read_note(&self) -> Option<Bytes> {
         locked(&self.0).note.clone()
     }
@@ -255,6 +286,29 @@ impl Folder {
 }
 
 impl File {
+    fn write(&mut self, position: u64, bytes: &[u8]) {
+        let mut start = usize_of(position);
+        let end = start + bytes.len();
+        overwrite(&mut self.cached, start, bytes);
+        while start < end {
+            let sector_end = (start + 1).next_multiple_of(usize_of(SECTOR_BYTES)).min(end);
+            self.dirty.push(start..sector_end);
+            start = sector_end;
+        }
+    }
+
+    fn tear(&mut self, block: u64, rng: &mut fastrand::Rng) {
+        self.dirty.retain(|sector| block_of(sector) != block);
+        let start = block * BLOCK_BYTES;
+        let mut bytes = vec![0; usize_of(BLOCK_BYTES)];
+        match rng.u8(..3) {
+            0 => rng.fill(&mut bytes),
+            1 => self.unreadable.push(start..start + BLOCK_BYTES),
+            _ => {}
+        }
+        overwrite(&mut self.durable, usize_of(start), &bytes);
+    }
+
     /// Puts those dirty sectors on the disk whose number `reaches` it. None is dirty afterwards.
     fn write_back(&mut self, mut reaches: impl FnMut(usize) -> bool) {
         for (number, range) in self.dirty.drain(..).enumerate() {
@@ -263,6 +317,10 @@ impl File {
             }
         }
     }
+}
+
+fn block_of(sector: &Range<usize>) -> u64 {
+    u64_of(sector.start) / BLOCK_BYTES
 }
 
 fn overwrite(file: &mut Vec<u8>, start: usize, bytes: &[u8]) {

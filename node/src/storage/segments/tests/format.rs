@@ -20,15 +20,21 @@ fn on_the_page(what: &str) -> Vec<u8> {
     digits.map(|digits| u8::from_str_radix(digits, 16).unwrap()).collect()
 }
 
-#[test]
-fn the_example_of_the_page_is_what_is_written_and_printed() {
+/// Returns the disk and the placed entry.
+fn write_example(level: FeatureLevel) -> (SegmentDisk, String) {
     let (disk, engine) = begin(OPTIONS);
+    engine.reach_level(level).unwrap();
     let value = "knot".repeat(128);
     let mut batch = WriteBatch::new();
     batch.put(Space::Log, key(1000, 7), value.clone().into());
     batch.delete(Space::State, keys::vote(GroupId(1000)));
     engine.write(batch, Durability::Synced).unwrap();
+    (disk, value)
+}
 
+#[test]
+fn the_example_of_the_page_is_what_is_written_and_printed() {
+    let (disk, value) = write_example(FeatureLevel::SEGMENTS);
     let label = on_the_page("label");
     let file = disk.files.read(FIRST, 0..10_000).unwrap();
     assert_eq!(file, [&label, value.as_bytes(), &label].concat());
@@ -36,6 +42,18 @@ fn the_example_of_the_page_is_what_is_written_and_printed() {
     assert_eq!(disk.files.read_note().unwrap(), on_the_page("note"));
     let printed = inspect::inspect(&disk.files, FIRST).unwrap().text;
     assert!(PAGE.contains(&printed), "{printed}");
+}
+
+#[test]
+fn the_slot_of_the_page_is_what_is_written() {
+    let (disk, _) = write_example(FeatureLevel::DOUBLEWRITE);
+    let frame = disk.files.read(FIRST, 16_384..20_000).unwrap();
+    let mut slots = [on_the_page("slot"), frame.to_vec()].concat();
+    slots.resize(16_384, 0);
+    let written = disk.files.read(FIRST, 0..16_384).unwrap();
+    assert!(written == slots, "{:02x?}", &written[..17]);
+    let printed = inspect::inspect(&disk.files, FIRST).unwrap().text;
+    assert!(printed.ends_with("frames 1, bytes 17080, damaged 0\n"), "{printed}");
 }
 
 #[test]

@@ -7,6 +7,7 @@ use fastrand::Rng;
 use super::*;
 use crate::storage::Write;
 use crate::storage::memory::MemoryFault;
+use crate::storage::segments::doublewrite::FRAMES_START;
 
 const GROUPS: u32 = 3;
 
@@ -83,12 +84,13 @@ pub(super) fn draw_batch(ends: &mut BTreeMap<u32, u64>, rng: &mut Rng) -> WriteB
 /// whether all went well.
 fn work(
     engine: &SegmentEngine,
+    level: FeatureLevel,
     ends: &mut BTreeMap<u32, u64>,
     rng: &mut Rng,
 ) -> (Vec<Model>, bool) {
     let mut states = vec![Model::of(engine)];
     for _ in 0..rng.usize(..60) {
-        if rng.u8(..20) == 0 && engine.reach_level(FeatureLevel::SEGMENTS).is_err() {
+        if rng.u8(..20) == 0 && engine.reach_level(level).is_err() {
             return (states, false);
         }
         let batch = draw_batch(ends, rng);
@@ -113,21 +115,36 @@ fn work(
 
 #[test]
 fn every_crash_leaves_a_first_part_of_the_writes_with_all_that_were_synced() {
-    let (mut moved, mut reused) = (0, 0);
+    crash_repeatedly(FeatureLevel::SEGMENTS, 0);
+}
+
+#[test]
+fn with_doublewrite_so_does_every_crash_that_tears_blocks() {
+    assert!(crash_repeatedly(FeatureLevel::DOUBLEWRITE, FRAMES_START) > 0);
+}
+
+/// Returns how many blocks were torn, which happens only at the level that protects them.
+fn crash_repeatedly(level: FeatureLevel, slots_bytes: u64) -> u64 {
+    let (mut moved, mut reused, mut torn) = (0, 0, 0);
     with_seeds(40, |mut rng| {
         let rng = &mut rng;
         let tending = Tending::EveryWrites(rng.u64(1..9));
-        let options = SegmentOptions { segment_bytes: rng.u64(2_000..20_000), tending, ..OPTIONS };
+        let segment_bytes = slots_bytes + rng.u64(2_000..20_000);
+        let options = SegmentOptions { segment_bytes, tending, ..OPTIONS };
         let (disk, mut ends) = (SegmentDisk::default(), BTreeMap::new());
         let mut engine = disk.open(options).unwrap();
         for _ in 0..20 {
+            // As a node does at each start.
+            if engine.last_frame().is_some() {
+                engine.reach_level(level).unwrap();
+            }
             match rng.u8(..10) {
                 0 => disk.files.fail_next_sync(Some(MemoryFault::Io)),
                 1 => disk.files.fail_next_write(Some(MemoryFault::Full)),
                 2..=6 => disk.die_within(80, rng),
                 _ => {}
             }
-            let (mut states, went_well) = work(&engine, &mut ends, rng);
+            let (mut states, went_well) = work(&engine, level, &mut ends, rng);
             moved += engine.tended().moved;
             let mut keeps_all = went_well && engine.last_frame().is_some();
             disk.end_process(rng);
@@ -135,6 +152,9 @@ fn every_crash_leaves_a_first_part_of_the_writes_with_all_that_were_synced() {
             for cuts_left in (0..3).rev() {
                 if opened.is_none() {
                     keeps_all = false;
+                    if level >= FeatureLevel::DOUBLEWRITE {
+                        torn += disk.files.tear_blocks(rng.u64(..));
+                    }
                     disk.cut(Kept::ALL[rng.usize(..Kept::ALL.len())], rng);
                     if cuts_left > 0 && rng.bool() {
                         disk.die_within(6, rng);
@@ -153,4 +173,5 @@ fn every_crash_leaves_a_first_part_of_the_writes_with_all_that_were_synced() {
         reused += disk.files.reused();
     });
     assert!(moved > 0 && reused > 0, "{moved} entries moved, {reused} files used again");
+    torn
 }

@@ -52,6 +52,28 @@ fn below_its_level_a_store_is_rocksdb_alone_and_what_that_has_stays_readable() {
 }
 
 #[test]
+fn a_store_opens_whole_without_its_last_block_its_note_and_its_write_ahead_log() {
+    let store = tempfile::tempdir().unwrap();
+    let (rows, engine) = open(store.path(), SegmentOptions { segment_bytes: 1 << 20, ..OPTIONS });
+    engine.reach_level(FeatureLevel::DOUBLEWRITE).unwrap();
+    append(&engine, 1, 0..20);
+    let last = place(&*rows, &key(1, 19)).unwrap();
+
+    let image = image_of(store.path());
+    fs::write(image.path().join("segments/SYNCED"), []).unwrap();
+    let files = Directory::of_store(image.path());
+    files.write_blocks(last.segment, last.end() / 4_096 * 4_096, &[0; 4_096]).unwrap();
+    for file in fs::read_dir(image.path()).unwrap().flatten() {
+        if file.path().extension().is_some_and(|extension| extension == "log") {
+            fs::remove_file(file.path()).unwrap();
+        }
+    }
+    for _ in 0..2 {
+        assert_log(&open(image.path(), OPTIONS).1, 1, 0..20);
+    }
+}
+
+#[test]
 fn rocksdb_without_a_log_flushes_both_spaces_when_one_is_full() {
     let store = tempfile::tempdir().unwrap();
     let options = RocksOptions { log_memtable_bytes: 1 << 20, ..RocksOptions::default() };

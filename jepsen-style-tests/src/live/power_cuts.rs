@@ -1,0 +1,58 @@
+//! Power cuts of all nodes under appends, on real file systems.
+//!
+//! The rounds and the verdict are those of `kills`; the disks are in `loop_disks`. A control comes
+//! first: the same binary on disks that ignore syncs must lose acknowledged records. Otherwise the
+//! cuts drop nothing on this machine, and a clean run would prove nothing.
+
+use std::time::Duration;
+
+use anyhow::Context as _;
+use clap::Args;
+
+use crate::live::kills::{Appends, Scene};
+use crate::live::loop_disks::{FileSystem, LoopDisks, Syncs};
+use crate::live::stage::{Report, Stage};
+use crate::violation::Violation;
+
+/// Cuts the power of all nodes at once.
+#[derive(Debug, Args)]
+pub(super) struct PowerCuts {
+    /// Of each node's disk
+    #[arg(long, value_enum, default_value_t = FileSystem::Ext4)]
+    pub(super) file_system: FileSystem,
+    /// How often; every second round cuts again while the nodes start
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: u32,
+    #[command(flatten)]
+    appends: Appends,
+}
+
+impl PowerCuts {
+    /// As for kills, and the control.
+    pub(super) fn bound(&self) -> Duration {
+        Duration::from_secs(360) + Duration::from_secs(30) * self.rounds
+    }
+
+    /// Carries it out.
+    pub(super) async fn run(&self, stage: &Stage) -> anyhow::Result<Report> {
+        let disks = LoopDisks::create(stage.dir(), self.file_system, Syncs::Performed)?;
+        let control = self.control(stage).await.context("the control without syncs")?;
+        let is_loss = |violation: &Violation| matches!(violation, Violation::Lost { .. });
+        let has_lost = control.violations.iter().any(is_loss);
+        let found = control.line.trim_start_matches("verdict: ");
+        stage.say(format_args!("control without syncs, which must lose records: {found}"));
+
+        stage.say(format_args!("power cuts on {}", self.file_system.name()));
+        let scene = Scene::on_disks(stage, &self.appends, stage.dir(), disks).await?;
+        let mut report = scene.kill_all_repeatedly(self.rounds, &self.appends).await?;
+        report.demand(has_lost, || "the control without syncs lost no record".to_owned());
+        Ok(report)
+    }
+
+    async fn control(&self, stage: &Stage) -> anyhow::Result<Report> {
+        let dir = stage.dir().join("control");
+        let disks = LoopDisks::create(&dir, self.file_system, Syncs::Ignored)?;
+        let scene = Scene::on_disks(stage, &self.appends, &dir, disks).await?;
+        scene.cut_once_after_load(&self.appends).await
+    }
+}
