@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use node_core::ids::{GroupId, NodeUuid};
-use node_core::limits::GROUP_TABLE_BYTES_MAX;
 use node_core::survey::{
     LeadSurvey, NodeSurvey, ReplicaProgress, ReplicaSurvey, Survey, Table, TableUsage,
 };
@@ -78,12 +77,16 @@ impl Member {
 
 /// How full the replica's tables with a size limit are.
 fn table_usages(replica: &Replica) -> impl Iterator<Item = TableUsage> {
-    let usage = |table: Table, used: usize, limit: usize| {
-        let [used, limit] = [used, limit].map(|size| u64::try_from(size).unwrap_or(u64::MAX));
-        TableUsage { table, group: replica.hosted().group, used, limit }
-    };
-    let groups = replica.groups().map(|table| table.read().bytes());
-    groups.map(|bytes| usage(Table::Groups, bytes, GROUP_TABLE_BYTES_MAX)).into_iter()
+    let groups = replica.groups().map(|table| (Table::Groups, table.read().bytes()));
+    let of_partition = replica.partition().map(|partition| partition.view()).map(|view| {
+        [
+            (Table::Producers, view.producers),
+            (Table::Keys, view.keys),
+            (Table::EventIds, view.event_ids),
+        ]
+    });
+    let (group, sizes) = (replica.hosted().group, of_partition.into_iter().flatten().chain(groups));
+    sizes.map(move |(table, used)| table.usage(group, used))
 }
 
 fn look(replica: &Replica) -> ReplicaSurvey {

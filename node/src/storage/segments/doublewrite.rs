@@ -64,7 +64,8 @@ impl Doublewrite {
     /// Writes the bytes before `end` to the older slot. The caller syncs the file next.
     pub(super) fn write(&mut self, files: &dyn Files, end: Mark) -> Result<(), StorageError> {
         // As much as fits into one block, and at least all that the last block has.
-        let wanted = (BLOCK_BYTES - HEADER_BYTES).max(end.position % BLOCK_BYTES);
+        let in_last_block = end.position.saturating_sub(1) % BLOCK_BYTES + 1;
+        let wanted = in_last_block.max(BLOCK_BYTES - HEADER_BYTES);
         let bytes = last_bytes(&self.tail, usize_of(wanted));
         let position = end.position - u64_of(bytes.len());
         let body = [&position.to_be_bytes(), bytes].concat();

@@ -59,9 +59,7 @@ fn a_last_block_that_is_nearly_full_is_copied_whole() {
         engine.write(batch, Durability::Synced).unwrap();
         assert_eq!(disk.files.size(FIRST), Ok(FRAMES_START + used));
         disk.files.cut(Kept::Nothing, 0);
-        if used < BLOCK_BYTES {
-            zero_block(&disk, FRAMES_START);
-        }
+        zero_block(&disk, FRAMES_START);
         assert_eq!(reopen(&disk).unwrap().get(Space::Log, &key(1, 0)), Ok(Some(value)));
     }
 }
