@@ -272,8 +272,13 @@ async fn three(root: &Path) -> Vec<Running> {
 async fn commit(nodes: &[Running], group: &GroupName, offset: u64) {
     until("a commit", async || {
         for node in nodes {
-            let offsets =
-                vec![OffsetCommit { topic: topic("t"), partition: 0, offset, metadata: None }];
+            let offsets = vec![OffsetCommit {
+                topic: topic("t"),
+                partition: 0,
+                offset,
+                metadata: None,
+                kafka: Default::default(),
+            }];
             let time = EntryTime::from_ms(1);
             let commit = CommitOffsets {
                 group: group.clone(),

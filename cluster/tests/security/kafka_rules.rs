@@ -109,6 +109,12 @@ impl Table {
         })
         .await;
         self.row::<OffsetFetchRequest>(7, describe, |it| it.group_id = group()).await;
+        self.row::<OffsetFetchRequest>(7, "describe group:g, describe topic:orders", |it| {
+            it.group_id = group();
+            let named = one(it.topics.insert(vec![]));
+            (named.name, named.partition_indexes) = (topic(), vec![0]);
+        })
+        .await;
         self.row::<ConsumerGroupHeartbeatRequest>(1, MEMBER, |it| {
             (it.group_id, it.member_id, it.rebalance_timeout_ms) = (group(), "m".into(), 60_000);
             (it.subscribed_topic_names, it.topic_partitions) = (Some(vec![topic()]), Some(vec![]));

@@ -27,7 +27,13 @@ fn at(index: u64) -> RaftPosition {
 }
 
 fn offset_of(name: &str, partition: u32, offset: u64) -> OffsetCommit {
-    OffsetCommit { topic: topic(name), partition, offset, metadata: None }
+    OffsetCommit {
+        topic: topic(name),
+        partition,
+        offset,
+        metadata: None,
+        kafka: Default::default(),
+    }
 }
 
 fn commit(offsets: Vec<OffsetCommit>, reset: bool) -> GroupCommand {

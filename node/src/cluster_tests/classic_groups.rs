@@ -81,7 +81,13 @@ impl Client {
     }
 
     async fn commit(&self, nodes: &[Running], offset: u64) -> GroupOutcome {
-        let offset = OffsetCommit { topic: topic("t"), partition: 0, offset, metadata: None };
+        let offset = OffsetCommit {
+            topic: topic("t"),
+            partition: 0,
+            offset,
+            metadata: None,
+            kafka: Default::default(),
+        };
         let commit = CommitOffsets {
             group: group(),
             offsets: vec![offset],

@@ -292,4 +292,18 @@ async fn a_restart_with_an_instance_id_keeps_the_partitions_and_fences_the_older
     twin.beat(&nodes).await.expect("it takes over");
     assert_eq!(again.beat(&nodes).await, Err(ErrorCode::GroupInstanceFenced));
     settle(&nodes, &mut [&mut a, &mut twin]).await;
+
+    // A running process nearly always has a heartbeat waiting for news.
+    for _ in 0..5 {
+        (twin.request.session_timeout_ms, twin.request.max_wait_ms) = (30_000, 0);
+        settle(&nodes, &mut [&mut a, &mut twin]).await;
+        twin.request.max_wait_ms = 10_000;
+        let mut next = named();
+        let (older, newer) = tokio::join!(twin.beat(&nodes), async {
+            describe(&nodes).await;
+            next.beat(&nodes).await
+        });
+        assert_eq!((older, newer), (Err(ErrorCode::GroupInstanceFenced), Ok(())));
+        twin = next;
+    }
 }

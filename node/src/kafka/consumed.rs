@@ -1,63 +1,62 @@
-//! What groups have consumed: OffsetCommit and OffsetFetch; and FindCoordinator, which says whom to
-//! ask for a group.
+//! What groups have consumed: OffsetCommit, and in `fetch` OffsetFetch; and FindCoordinator, which
+//! says whom to ask for a group.
 
-use std::collections::BTreeMap;
+mod fetch;
 
-use futures::future::join_all;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::find_coordinator_response::Coordinator;
 use kafka_protocol::messages::offset_commit_request::OffsetCommitRequestPartition;
 use kafka_protocol::messages::offset_commit_response::{
     OffsetCommitResponsePartition, OffsetCommitResponseTopic,
 };
-use kafka_protocol::messages::offset_fetch_response::{
-    OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions,
-    OffsetFetchResponseTopic, OffsetFetchResponseTopics,
-};
 use kafka_protocol::messages::{
-    BrokerId, FindCoordinatorRequest, FindCoordinatorResponse, GroupId, OffsetCommitRequest,
-    OffsetCommitResponse, OffsetFetchRequest, OffsetFetchResponse, TopicName,
+    BrokerId, FindCoordinatorRequest, FindCoordinatorResponse, OffsetCommitRequest,
+    OffsetCommitResponse,
 };
 use kafka_protocol::protocol::StrBytes;
-use node_core::groups::OffsetCommit;
+use node_core::features::FeatureLevel;
+use node_core::groups::{KafkaFields, OffsetCommit};
+use quipu_proto::v1::ErrorCode;
 use tokio::time::{Instant, sleep};
 
-use super::{errors, members, metadata, sharers};
+pub(super) use self::fetch::fetch;
+use super::groups::readable_partitions;
+use super::{errors, members, metadata};
 use crate::limits;
 use crate::service::access::{self, Operation};
-use crate::service::groups::{self, ClassicCommit, ClassicRefusal, Committed, FetchOffsets};
+use crate::service::groups::{self, ClassicCommit, ClassicRefusal};
+use crate::service::names::PartitionName;
 use crate::service::refusal::Refusal;
-use crate::service::{Asked, Door, names, route};
+use crate::service::{Asked, Door, names};
 
-/// The kind of key that names a group; the other is that of transactions.
+/// The kinds of keys of FindCoordinator.
 const KEY_OF_GROUP: i8 = 0;
+const KEY_OF_TRANSACTION: i8 = 1;
 /// From this version on one request is about several groups.
 const FINDS_MANY: i16 = 4;
-/// Likewise.
-const FETCHES_MANY: i16 = 8;
+
+const NO_TRANSACTIONS: &str =
+    "this cluster does not support transactions; use a producer without a transactional.id";
 
 pub(super) async fn commit(door: &Door, request: OffsetCommitRequest) -> OffsetCommitResponse {
-    let mut offsets = Vec::new();
-    let mut codes = Vec::new();
-    let deadline = Instant::now() + limits::CALL_WITHIN;
-    for topic in &request.topics {
-        for partition in &topic.partitions {
-            let wanted = offset_of(door, &topic.name, partition, deadline).await;
-            codes.push(wanted.as_ref().err().map(ResponseError::code));
-            offsets.extend(wanted);
+    let (own_codes, committed) = match offsets_of(door, &request).await {
+        Ok(offsets) => {
+            let codes = offsets.iter().map(|it| it.as_ref().err().copied()).collect();
+            let offsets: Vec<OffsetCommit> = offsets.into_iter().flatten().collect();
+            match offsets.is_empty() {
+                true => (codes, Ok(())),
+                false => (codes, groups::commit_classic(door, commit_of(&request, offsets)).await),
+            }
         }
-    }
-    let committed = match offsets.is_empty() {
-        true => Ok(()),
-        false => groups::commit_classic(door, commit_of(&request, offsets)).await,
+        Err(refusal) => (Vec::new(), Err(refusal.into())),
     };
-    let code = committed.err().map_or(0, |refusal| errors::of_group(&refusal).code());
-    let mut codes = codes.into_iter().map(|own| own.unwrap_or(code));
+    let code = committed.err().map_or(0, |refusal| commit_error(&refusal).code());
+    let mut own_codes = own_codes.into_iter();
     let topics = request.topics.into_iter().map(|topic| {
-        let partitions = topic.partitions.iter().zip(&mut codes).map(|(partition, code)| {
+        let partitions = topic.partitions.iter().map(|partition| {
             OffsetCommitResponsePartition::default()
                 .with_partition_index(partition.partition_index)
-                .with_error_code(code)
+                .with_error_code(own_codes.next().flatten().unwrap_or(code))
         });
         let partitions = partitions.collect();
         OffsetCommitResponseTopic::default().with_name(topic.name).with_partitions(partitions)
@@ -65,146 +64,66 @@ pub(super) async fn commit(door: &Door, request: OffsetCommitRequest) -> OffsetC
     OffsetCommitResponse::default().with_topics(topics.collect())
 }
 
-/// Who has neither an id nor a generation is not in the group: an operator's tool, or a consumer
-/// that was told its partitions by its program.
+/// A commit that is too large, or finds the table full, gets the error that Kafka has for one that
+/// it can't store. Clients report it to the application and don't repeat the commit.
+fn commit_error(refusal: &ClassicRefusal) -> ResponseError {
+    match refusal {
+        ClassicRefusal::Call(it)
+            if it.code == ErrorCode::GroupFull || it.message.starts_with("offsets:") =>
+        {
+            ResponseError::InvalidCommitOffsetSize
+        }
+        _ => errors::of_group(refusal),
+    }
+}
+
+/// A caller without a generation is not in the group, even if it has a member id or an instance
+/// id: it is an operator's tool, or a consumer that assigns partitions to itself.
 fn commit_of(request: &OffsetCommitRequest, offsets: Vec<OffsetCommit>) -> Asked<ClassicCommit> {
     let OffsetCommitRequest { member_id, group_instance_id, .. } = request;
     let generation = request.generation_id_or_member_epoch;
-    let is_member = generation >= 0 || !member_id.is_empty() || group_instance_id.is_some();
     let caller = || members::caller(member_id, group_instance_id.as_ref(), generation);
     let group = names::group(&request.group_id)?;
-    Ok(ClassicCommit { group, offsets, caller: is_member.then(caller).transpose()? })
+    Ok(ClassicCommit { group, offsets, caller: (generation >= 0).then(caller).transpose()? })
 }
 
-async fn offset_of(
+/// Each offset of the request, or its own error code.
+async fn offsets_of(
     door: &Door,
-    topic: &TopicName,
+    request: &OffsetCommitRequest,
+) -> Result<Vec<Result<OffsetCommit, i16>>, Refusal> {
+    door.allow_reading(&names::group(&request.group_id)?, [])?;
+    let level = door.member()?.metadata().level();
+    let named = request.topics.iter().map(|topic| {
+        (&topic.name, topic.partitions.iter().map(|it| it.partition_index).collect::<Vec<_>>())
+    });
+    let named: Vec<_> = named.collect();
+    let partitions = readable_partitions(door, &named).await?.into_iter();
+    let wanted = request.topics.iter().flat_map(|topic| &topic.partitions);
+    Ok(partitions.zip(wanted).map(|(name, wanted)| offset_of(&name?, wanted, level)).collect())
+}
+
+fn offset_of(
+    partition: &PartitionName,
     wanted: &OffsetCommitRequestPartition,
-    deadline: Instant,
-) -> Result<OffsetCommit, ResponseError> {
-    let unknown = ResponseError::UnknownTopicOrPartition;
-    let number = u32::try_from(wanted.partition_index).map_err(|_| unknown)?;
-    let offset =
-        u64::try_from(wanted.committed_offset).map_err(|_| ResponseError::OffsetOutOfRange)?;
+    level: FeatureLevel,
+) -> Result<OffsetCommit, i16> {
+    let offset = wanted.committed_offset;
+    let kafka = match level >= FeatureLevel::KAFKA_OFFSETS {
+        true => KafkaFields {
+            leader_epoch: u32::try_from(wanted.committed_leader_epoch).ok(),
+            negative_offset: (offset < 0).then_some(offset),
+        },
+        false if offset < 0 => return Err(ResponseError::OffsetOutOfRange.code()),
+        false => KafkaFields::default(),
+    };
     let text = wanted.committed_metadata.as_ref().map(ToString::to_string);
     let metadata = text.filter(|text| !text.is_empty());
-    let commit = groups::offset_commit(topic, number, offset, metadata);
-    let commit = commit.map_err(|refusal| match refusal.message.starts_with("metadata:") {
-        true => ResponseError::OffsetMetadataTooLarge,
-        false => unknown,
-    })?;
-    let member = door.member().map_err(|_| ResponseError::NotCoordinator)?;
-    door.allow(Operation::Read, access::topic(&commit.topic))
-        .map_err(|it| errors::of_group(&it.into()))?;
-    let partition = [(&commit.topic, commit.partition)];
-    let found = route::partitions_exist(&member, partition.into_iter(), deadline).await;
-    found.map_err(|refusal| errors::of_group(&ClassicRefusal::Call(refusal)))?;
-    Ok(commit)
-}
-
-/// What was asked for of a group: partitions by topic, or all there are.
-type Wanted = Option<Vec<(TopicName, Vec<i32>)>>;
-/// What is told of a topic: by partition, what was committed.
-type Told = Vec<(TopicName, Vec<(i32, Option<Committed>)>)>;
-
-pub(super) async fn fetch(
-    door: &Door,
-    request: OffsetFetchRequest,
-    version: i16,
-) -> OffsetFetchResponse {
-    if version < FETCHES_MANY {
-        let topics = request.topics.map(|topics| {
-            topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)).collect()
-        });
-        let (told, code) = fetch_one(door, &request.group_id, topics).await;
-        let topics = told.into_iter().map(|(name, partitions)| {
-            let partitions = partitions.into_iter().map(|(number, at)| {
-                OffsetFetchResponsePartition::default()
-                    .with_partition_index(number)
-                    .with_committed_offset(offset_out(at.as_ref()))
-                    .with_committed_leader_epoch(-1)
-                    .with_metadata(Some(text_out(at)))
-                    .with_error_code(code)
-            });
-            let partitions = partitions.collect();
-            OffsetFetchResponseTopic::default().with_name(name).with_partitions(partitions)
-        });
-        let topics = topics.collect();
-        // Version 1 has no place for it but at the partitions.
-        let code = if version >= 2 { code } else { 0 };
-        return OffsetFetchResponse::default().with_topics(topics).with_error_code(code);
-    }
-    let mut groups = Vec::with_capacity(request.groups.len());
-    for group in request.groups {
-        let topics = group.topics.map(|topics| {
-            topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)).collect()
-        });
-        let member = (group.member_id.as_ref(), group.member_epoch);
-        let (told, code) = match sharers::check(door, &group.group_id, member).await {
-            Ok(()) => fetch_one(door, &group.group_id, topics).await,
-            Err(refusal) => (Told::new(), errors::of_group(&ClassicRefusal::Call(refusal)).code()),
-        };
-        let topics = told.into_iter().map(|(name, partitions)| {
-            let partitions = partitions.into_iter().map(|(number, at)| {
-                OffsetFetchResponsePartitions::default()
-                    .with_partition_index(number)
-                    .with_committed_offset(offset_out(at.as_ref()))
-                    .with_committed_leader_epoch(-1)
-                    .with_metadata(Some(text_out(at)))
-            });
-            let partitions = partitions.collect();
-            OffsetFetchResponseTopics::default().with_name(name).with_partitions(partitions)
-        });
-        groups.push(
-            OffsetFetchResponseGroup::default()
-                .with_group_id(group.group_id)
-                .with_topics(topics.collect())
-                .with_error_code(code),
-        );
-    }
-    OffsetFetchResponse::default().with_groups(groups)
-}
-
-async fn fetch_one(door: &Door, group: &GroupId, wanted: Wanted) -> (Told, i16) {
-    let asked = names::group(group);
-    let asked = asked.map(|group| FetchOffsets { group, partitions: Vec::new() });
-    let (committed, code) = match groups::fetch_offsets(door, asked).await {
-        Ok(committed) => (committed, 0),
-        Err(refusal) => (Vec::new(), errors::of_group(&ClassicRefusal::Call(refusal)).code()),
-    };
-    let mut by_topic: BTreeMap<String, BTreeMap<i32, Committed>> = BTreeMap::new();
-    for at in committed {
-        let number = i32::try_from(at.partition).unwrap_or(i32::MAX);
-        by_topic.entry(at.topic.to_string()).or_default().insert(number, at);
-    }
-    let told = match wanted {
-        None => by_topic
-            .into_iter()
-            .map(|(topic, partitions)| {
-                let partitions = partitions.into_iter().map(|(number, at)| (number, Some(at)));
-                (TopicName(StrBytes::from_string(topic)), partitions.collect())
-            })
-            .collect(),
-        Some(topics) => topics
-            .into_iter()
-            .map(|(topic, numbers)| {
-                let mut known = by_topic.remove(topic.as_str()).unwrap_or_default();
-                let partitions = numbers.into_iter().map(|number| (number, known.remove(&number)));
-                let partitions = partitions.collect();
-                (topic, partitions)
-            })
-            .collect(),
-    };
-    (told, code)
-}
-
-/// -1 where nothing was committed.
-fn offset_out(at: Option<&Committed>) -> i64 {
-    at.map_or(-1, |at| i64::try_from(at.at.offset).unwrap_or(i64::MAX))
-}
-
-fn text_out(at: Option<Committed>) -> StrBytes {
-    at.and_then(|at| at.at.metadata).unwrap_or_default().into()
+    let offset = u64::try_from(offset).unwrap_or(0);
+    let commit =
+        groups::offset_commit(partition.topic.as_str(), partition.number, offset, metadata);
+    let commit = commit.map_err(|_| ResponseError::OffsetMetadataTooLarge.code())?;
+    Ok(OffsetCommit { kafka, ..commit })
 }
 
 /// Waits a while where an election is under way: after a refusal kafka-go leaves its group, and
@@ -219,25 +138,33 @@ pub(super) async fn find_coordinator(
         false => vec![request.key],
     };
     let deadline = Instant::now() + limits::KAFKA_COORDINATOR_WITHIN;
-    let found = keys.into_iter().map(async |key| {
+    if let (KEY_OF_TRANSACTION, Some(id)) = (request.key_type, keys.first()) {
+        tracing::warn!(id = id.as_str(), "a producer is refused: {NO_TRANSACTIONS}");
+    }
+    let mut found = Vec::with_capacity(keys.len());
+    for key in keys {
         let coordinator = match request.key_type {
             KEY_OF_GROUP => coordinator_by(door, &key, deadline).await,
+            // librdkafka gives up only after an authorization error; it silently repeats the rest.
+            KEY_OF_TRANSACTION => {
+                Err((ResponseError::TransactionalIdAuthorizationFailed, NO_TRANSACTIONS.to_owned()))
+            }
             _ => Err((
                 ResponseError::InvalidRequest,
-                "there are no transactions; use a producer without a transactional.id".to_owned(),
+                "this cluster does not support share groups".to_owned(),
             )),
         };
         let answer = Coordinator::default().with_key(key);
-        match coordinator {
+        found.push(match coordinator {
             Ok((node, host, port)) => answer.with_node_id(node).with_host(host).with_port(port),
             Err((error, message)) => answer
                 .with_node_id(BrokerId(-1))
                 .with_port(-1)
                 .with_error_code(error.code())
                 .with_error_message(Some(message.into())),
-        }
-    });
-    let mut found = join_all(found).await;
+        });
+        tokio::task::coop::consume_budget().await;
+    }
     if version >= FINDS_MANY {
         return FindCoordinatorResponse::default().with_coordinators(found);
     }

@@ -1,5 +1,7 @@
 //! What tools ask of groups: DescribeGroups, ListGroups, DeleteGroups and OffsetDelete.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
@@ -11,22 +13,21 @@ use kafka_protocol::messages::offset_delete_response::{
 use kafka_protocol::messages::{
     DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest, DescribeGroupsResponse,
     GroupId, ListGroupsRequest, ListGroupsResponse, OffsetDeleteRequest, OffsetDeleteResponse,
-    TopicName,
 };
 use kafka_protocol::protocol::StrBytes;
+use node_core::access::ResourceKind;
+use node_core::groups::GroupType;
 use node_core::groups::classic::ClassicGroup;
 use node_core::groups::classic::meetings::MeetingState;
 use quipu_proto::v1::ErrorCode;
-use tokio::time::Instant;
 
-use super::errors;
+use super::authorized;
+use super::groups::{AnswerSize, code_of, distinct, readable_partitions};
 use super::members::text;
-use crate::limits;
 use crate::member::LedGroup;
-use crate::service::access::{self, Operation};
-use crate::service::groups::{self, ClassicRefusal, Forget};
-use crate::service::names::PartitionName;
-use crate::service::{Door, names, route};
+use crate::service::access::Resource;
+use crate::service::groups::{self, Forget};
+use crate::service::{Door, names};
 
 /// The kind of all groups but those of Kafka Connect and the like.
 const CONSUMERS: &str = "consumer";
@@ -34,32 +35,38 @@ const CONSUMERS: &str = "consumer";
 pub(super) async fn describe(
     door: &Door,
     request: DescribeGroupsRequest,
+    version: i16,
 ) -> DescribeGroupsResponse {
-    let mut described = Vec::with_capacity(request.groups.len());
-    for group in request.groups {
+    let (mut described, mut size) = (Vec::new(), AnswerSize::new(version));
+    for group in distinct(request.groups) {
+        let led = match size.check() {
+            Ok(()) => match groups::describe_led(door, names::group(&group)).await {
+                Ok(led) => Ok(Some(led)),
+                Err(refusal) if refusal.code == ErrorCode::UnknownGroup => Ok(None),
+                Err(refusal) => Err(code_of(refusal)),
+            },
+            Err(code) => Err(code),
+        };
+        let is_requested = request.include_authorized_operations && led.is_ok();
+        let resource = Resource(ResourceKind::Group, group.as_str());
         let answer = DescribedGroup::default()
-            .with_group_id(group.clone())
-            .with_authorized_operations(i32::MIN);
-        described.push(match groups::describe_led(door, names::group(&group)).await {
-            Ok(led) => described_group(answer, led),
+            .with_authorized_operations(authorized::operations(door, is_requested, resource))
+            .with_group_id(group);
+        let answer = match led {
+            Ok(Some(led)) => described_group(answer, led),
             // As Kafka calls a group that there is not.
-            Err(refusal) if refusal.code == ErrorCode::UnknownGroup => {
-                answer.with_group_state(StrBytes::from_static_str("Dead"))
-            }
-            Err(refusal) => {
-                answer.with_error_code(errors::of_group(&ClassicRefusal::Call(refusal)).code())
-            }
-        });
+            Ok(None) => answer.with_group_state(StrBytes::from_static_str("Dead")),
+            Err(code) => answer.with_error_code(code),
+        };
+        size.add(&answer).await;
+        described.push(answer);
     }
     DescribeGroupsResponse::default().with_groups(described)
 }
 
 fn described_group(answer: DescribedGroup, led: LedGroup) -> DescribedGroup {
-    let answer = answer.with_group_state(state(led.state));
-    let Some(group) = led.classic else {
-        return answer.with_protocol_type(StrBytes::from_static_str(CONSUMERS));
-    };
-    let ClassicGroup { protocol_type, protocol, members, .. } = group;
+    let answer = answer.with_group_state(state(led.state)).with_protocol_type(protocol_type(&led));
+    let Some(ClassicGroup { protocol, members, .. }) = led.classic else { return answer };
     // While members meet nobody knows by which protocol they will share.
     let is_stable = led.state == MeetingState::Stable;
     let members = members.into_iter().map(|member| {
@@ -74,10 +81,16 @@ fn described_group(answer: DescribedGroup, led: LedGroup) -> DescribedGroup {
     });
     let members = members.collect();
     let protocol = if is_stable { protocol.into() } else { StrBytes::default() };
-    answer
-        .with_members(members)
-        .with_protocol_type(protocol_type.into())
-        .with_protocol_data(protocol)
+    answer.with_members(members).with_protocol_data(protocol)
+}
+
+/// Clients call a group without one a simple consumer group.
+fn protocol_type(led: &LedGroup) -> StrBytes {
+    match &led.classic {
+        Some(classic) => text(&classic.protocol_type),
+        None if led.group_type == GroupType::Simple => StrBytes::default(),
+        None => StrBytes::from_static_str(CONSUMERS),
+    }
 }
 
 fn state(state: MeetingState) -> StrBytes {
@@ -93,42 +106,37 @@ fn state(state: MeetingState) -> StrBytes {
 pub(super) fn list(door: &Door, request: &ListGroupsRequest) -> ListGroupsResponse {
     let led = match groups::list_led(door) {
         Ok(led) => led,
-        Err(refusal) => {
-            let error = errors::of_group(&ClassicRefusal::Call(refusal));
-            return ListGroupsResponse::default().with_error_code(error.code());
-        }
+        Err(refusal) => return ListGroupsResponse::default().with_error_code(code_of(refusal)),
     };
-    let wanted = |filter: &[StrBytes], text: &str| {
-        filter.is_empty() || filter.iter().any(|it| it.eq_ignore_ascii_case(text))
+    let [states, types] = [&request.states_filter, &request.types_filter].map(|filter| {
+        filter.iter().map(|it| it.to_ascii_lowercase()).collect::<BTreeSet<String>>()
+    });
+    let wanted = |filter: &BTreeSet<String>, text: &str| {
+        filter.is_empty() || filter.contains(&text.to_ascii_lowercase())
     };
     let groups = led.into_iter().map(|led| {
-        let kind = led.classic.map_or_else(|| CONSUMERS.to_owned(), |it| it.protocol_type);
+        let is_consumer = led.group_type == GroupType::Consumer;
+        let group_type = if is_consumer { "consumer" } else { "classic" };
         ListedGroup::default()
             .with_group_id(GroupId(text(&led.name)))
-            .with_protocol_type(kind.into())
-            .with_group_state(match led.has_roster && led.state != MeetingState::Stable {
-                true => StrBytes::from_static_str("Reconciling"),
-                false => state(led.state),
+            .with_protocol_type(protocol_type(&led))
+            .with_group_state(match led.state {
+                MeetingState::PreparingRebalance if is_consumer => {
+                    StrBytes::from_static_str("Reconciling")
+                }
+                other => state(other),
             })
-            .with_group_type(StrBytes::from_static_str(match led.has_roster {
-                true => "consumer",
-                false => "classic",
-            }))
+            .with_group_type(StrBytes::from_static_str(group_type))
     });
-    let groups = groups.filter(|group| {
-        wanted(&request.states_filter, &group.group_state)
-            && wanted(&request.types_filter, &group.group_type)
-    });
+    let groups =
+        groups.filter(|it| wanted(&states, &it.group_state) && wanted(&types, &it.group_type));
     ListGroupsResponse::default().with_groups(groups.collect())
 }
 
 pub(super) async fn delete(door: &Door, request: DeleteGroupsRequest) -> DeleteGroupsResponse {
-    let mut results = Vec::with_capacity(request.groups_names.len());
-    for group in request.groups_names {
-        let code = match groups::delete(door, names::group(&group)).await {
-            Ok(()) => 0,
-            Err(refusal) => errors::of_group(&ClassicRefusal::Call(refusal)).code(),
-        };
+    let mut results = Vec::new();
+    for group in distinct(request.groups_names) {
+        let code = groups::delete(door, names::group(&group)).await.err().map_or(0, code_of);
         results.push(DeletableGroupResult::default().with_group_id(group).with_error_code(code));
     }
     DeleteGroupsResponse::default().with_results(results)
@@ -139,24 +147,23 @@ pub(super) async fn delete_offsets(
     door: &Door,
     request: OffsetDeleteRequest,
 ) -> OffsetDeleteResponse {
-    let mut known = Vec::new();
-    let deadline = Instant::now() + limits::CALL_WITHIN;
-    for topic in &request.topics {
-        for partition in &topic.partitions {
-            known.push(partition_of(door, &topic.name, partition.partition_index, deadline).await);
-        }
-    }
-    let partitions = known.iter().filter_map(|it| it.as_ref().ok().cloned()).collect();
+    let named = request.topics.iter().map(|topic| {
+        (&topic.name, topic.partitions.iter().map(|it| it.partition_index).collect::<Vec<_>>())
+    });
+    let named: Vec<_> = named.collect();
+    let refused = |refusal| OffsetDeleteResponse::default().with_error_code(code_of(refusal));
+    let known = match readable_partitions(door, &named).await {
+        Ok(known) => known,
+        Err(refusal) => return refused(refusal),
+    };
+    let partitions = known.iter().flatten().cloned().collect();
     let asked = names::group(&request.group_id).map(|group| Forget { group, partitions });
     let consumed = match groups::forget(door, asked).await {
         Ok(consumed) => consumed,
-        Err(refusal) => {
-            let error = errors::of_group(&ClassicRefusal::Call(refusal));
-            return OffsetDeleteResponse::default().with_error_code(error.code());
-        }
+        Err(refusal) => return refused(refusal),
     };
     let mut codes = known.into_iter().map(|it| match it {
-        Err(error) => error.code(),
+        Err(code) => code,
         Ok(it) if consumed.contains(&it.topic) => ResponseError::GroupSubscribedToTopic.code(),
         Ok(_) => 0,
     });
@@ -170,22 +177,4 @@ pub(super) async fn delete_offsets(
         OffsetDeleteResponseTopic::default().with_name(topic.name).with_partitions(partitions)
     });
     OffsetDeleteResponse::default().with_topics(topics.collect())
-}
-
-async fn partition_of(
-    door: &Door,
-    topic: &TopicName,
-    number: i32,
-    deadline: Instant,
-) -> Result<PartitionName, ResponseError> {
-    let unknown = |_| ResponseError::UnknownTopicOrPartition;
-    let name = names::partition(topic, u32::try_from(number).map_err(unknown)?);
-    let name = name.map_err(|_| ResponseError::UnknownTopicOrPartition)?;
-    let member = door.member().map_err(|_| ResponseError::NotCoordinator)?;
-    door.allow(Operation::Read, access::topic(&name.topic))
-        .map_err(|it| errors::of_group(&it.into()))?;
-    let partition = [(&name.topic, name.number)];
-    let found = route::partitions_exist(&member, partition.into_iter(), deadline).await;
-    found.map_err(|refusal| errors::of_group(&ClassicRefusal::Call(refusal)))?;
-    Ok(name)
 }

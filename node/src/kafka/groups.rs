@@ -1,19 +1,54 @@
-//! Requests about consumer groups, and the files that answer them.
+//! Requests about consumer groups: the files that answer them, and what these have in common.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::FutureExt as _;
-use kafka_protocol::messages::ApiKey;
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::{ApiKey, GroupId, TopicName};
+use kafka_protocol::protocol::Encodable;
+use node_core::limits::COMMIT_OFFSETS_MAX;
+use tokio::time::Instant;
 
 use super::api::{Answering, NotARequest, Request};
-use super::{consumed, group_admin, members, sharers};
-use crate::service::Door;
+use super::{consumed, errors, group_admin, members, sharers};
+use crate::limits;
+use crate::service::access::{self, Operation};
+use crate::service::names::PartitionName;
+use crate::service::refusal::Refusal;
+use crate::service::{Door, names, route};
 
 /// Who sent a request, for people.
 pub(super) struct Sender {
     /// What it calls itself.
     pub(super) client: String,
     pub(super) host: String,
+}
+
+/// The size of an answer about several groups, as it grows.
+pub(super) struct AnswerSize {
+    version: i16,
+    bytes: usize,
+}
+
+impl AnswerSize {
+    pub(super) fn new(version: i16) -> Self {
+        Self { version, bytes: 0 }
+    }
+
+    /// Refuses further groups once the answer is full. Clients then ask again for those alone.
+    pub(super) fn check(&self) -> Result<(), i16> {
+        match self.bytes < limits::KAFKA_GROUPS_ANSWER_BYTES_MAX {
+            true => Ok(()),
+            false => Err(ResponseError::CoordinatorLoadInProgress.code()),
+        }
+    }
+
+    /// Counts one group, and lets other tasks run now and then.
+    pub(super) async fn add(&mut self, group: &(impl Encodable + Sync)) {
+        self.bytes += group.compute_size(self.version).unwrap_or(0);
+        tokio::task::coop::consume_budget().await;
+    }
 }
 
 impl Request {
@@ -66,11 +101,13 @@ pub(super) fn take(door: Arc<Door>, request: Request) -> Result<Answering, NotAR
         }
         ApiKey::ConsumerGroupDescribe => {
             let describe = request.decode()?;
-            async move { request.answer(&sharers::describe(&door, describe).await) }.boxed()
+            async move { request.answer(&sharers::describe(&door, describe, version).await) }
+                .boxed()
         }
         ApiKey::DescribeGroups => {
             let describe = request.decode()?;
-            async move { request.answer(&group_admin::describe(&door, describe).await) }.boxed()
+            async move { request.answer(&group_admin::describe(&door, describe, version).await) }
+                .boxed()
         }
         ApiKey::ListGroups => {
             let list = request.decode()?;
@@ -86,4 +123,55 @@ pub(super) fn take(door: Arc<Door>, request: Request) -> Result<Answering, NotAR
         }
         key => return Err(NotARequest::Unsupported { key: key as i16, version }),
     })
+}
+
+/// The error code of a refused request about a group.
+pub(super) fn code_of(refusal: Refusal) -> i16 {
+    errors::of_group(&refusal.into()).code()
+}
+
+/// The groups in their order, each once.
+pub(super) fn distinct(mut groups: Vec<GroupId>) -> Vec<GroupId> {
+    let mut seen = BTreeSet::new();
+    groups.retain(|group| seen.insert(group.clone()));
+    groups
+}
+
+/// Each named partition if it exists and the caller may read it, or else its error code. Asks for
+/// the newest metadata at most once, however many partitions are missing.
+pub(super) async fn readable_partitions(
+    door: &Door,
+    topics: &[(&TopicName, Vec<i32>)],
+) -> Result<Vec<Result<PartitionName, i16>>, Refusal> {
+    let member = door.member()?;
+    let count: usize = topics.iter().map(|(_, numbers)| numbers.len()).sum();
+    if count > COMMIT_OFFSETS_MAX {
+        let message = format!("offsets: a request has at most {COMMIT_OFFSETS_MAX}, not {count}");
+        return Err(Refusal::invalid(message));
+    }
+    let unknown = ResponseError::UnknownTopicOrPartition.code();
+    let mut partitions = Vec::with_capacity(count);
+    for (topic, numbers) in topics {
+        let topic = names::topic(topic).map_err(|_| unknown).and_then(|topic| {
+            door.allow(Operation::Read, access::topic(&topic)).map_err(code_of)?;
+            Ok(topic)
+        });
+        partitions.extend(numbers.iter().map(|number| -> Result<PartitionName, i16> {
+            let topic = topic.clone()?;
+            Ok(PartitionName { topic, number: u32::try_from(*number).map_err(|_| unknown)? })
+        }));
+    }
+    let (mut metadata, mut missing) = (member.metadata(), unknown);
+    let is_missing = |it: &PartitionName| metadata.partition_group(&it.topic, it.number).is_none();
+    if partitions.iter().flatten().any(is_missing) {
+        match route::fresh_metadata(&member, Instant::now() + limits::CALL_WITHIN).await {
+            Ok(fresh) => metadata = fresh,
+            Err(refusal) => missing = code_of(refusal),
+        }
+    }
+    let existing = |it: PartitionName| match metadata.partition_group(&it.topic, it.number) {
+        Some(_) => Ok(it),
+        None => Err(missing),
+    };
+    Ok(partitions.into_iter().map(|it| it.and_then(existing)).collect())
 }

@@ -15,15 +15,19 @@ use kafka_protocol::messages::{
     ConsumerGroupHeartbeatResponse, GroupId, TopicName,
 };
 use kafka_protocol::protocol::StrBytes;
+use node_core::access::ResourceKind;
+use node_core::features::FeatureLevel;
+use node_core::groups::assignor::Assignor;
 use node_core::groups::kafka::epoch_of;
-use node_core::groups::{GroupMember, TopicPartitions as Partitions};
-use node_core::ids::{Generation, MemberId, TopicId};
+use node_core::groups::{GroupMember, MemberPartitions, TopicPartitions as Partitions};
+use node_core::ids::{MemberId, TopicId};
 use node_core::limits::REBALANCE_MS;
 use quipu_proto::v1::ErrorCode;
 
-use super::errors;
-use super::groups::Sender;
+use super::groups::{AnswerSize, Sender, code_of, distinct};
 use super::members::{instance, known_member, shortened, text};
+use super::{authorized, errors};
+use crate::service::access::Resource;
 use crate::service::groups::{
     self, ClassicRefusal, KafkaSays, KafkaTold, Leave, LedRoster, check_member,
 };
@@ -33,8 +37,9 @@ use crate::service::{Asked, Door, names};
 /// A member leaves, for good or to come back soon.
 const LEAVES: i32 = -1;
 const LEAVES_TO_RETURN: i32 = -2;
-/// How partitions are shared out. Clients can't choose, so the name is Kafka's for the same idea.
-const ASSIGNOR: &str = "uniform";
+/// The values of `group.remote.assignor`.
+const UNIFORM: &str = "uniform";
+const RANGE: &str = "range";
 /// The kind of a member that speaks this protocol.
 const MEMBER_TYPE: i8 = 1;
 
@@ -55,14 +60,14 @@ pub(super) async fn heartbeat(
             Ok(()) => return response,
             Err(refusal) => Err(refusal),
         },
-        _ => groups::hear_kafka(door, says_of(sender, request)).await,
+        _ => groups::hear_kafka(door, says_of(door, sender, request)).await,
     };
     match told {
         Ok(KafkaTold { epoch, assigned, pause }) => response
             .with_member_epoch(epoch)
             .with_heartbeat_interval_ms(i32::try_from(pause.as_millis()).unwrap_or(i32::MAX))
             .with_assignment(assigned.map(assignment)),
-        Err(refusal) => response
+        Err(refusal) => ConsumerGroupHeartbeatResponse::default()
             .with_error_code(refused(&refusal, epoch).code())
             .with_error_message(Some(errors::text(&refusal))),
     }
@@ -80,7 +85,11 @@ fn no_id() -> Refusal {
     Refusal::invalid("member id: it is empty")
 }
 
-fn says_of(sender: Sender, request: ConsumerGroupHeartbeatRequest) -> Asked<KafkaSays> {
+fn says_of(
+    door: &Door,
+    sender: Sender,
+    request: ConsumerGroupHeartbeatRequest,
+) -> Asked<KafkaSays> {
     let ConsumerGroupHeartbeatRequest { member_epoch: epoch, rebalance_timeout_ms, .. } = request;
     let is_complete = rebalance_timeout_ms >= 0
         && (request.subscribed_topic_names.is_some() || request.subscribed_topic_regex.is_some());
@@ -88,14 +97,11 @@ fn says_of(sender: Sender, request: ConsumerGroupHeartbeatRequest) -> Asked<Kafk
         let message = "member epoch: who joins with 0 says its topics and its rebalance time-out";
         return Err(Refusal::invalid(message));
     }
-    if let Some(assignor) = request.server_assignor.filter(|assignor| &**assignor != ASSIGNOR) {
-        let message = format!("server assignor {assignor}: there is only {ASSIGNOR}");
-        return Err(Refusal::new(ErrorCode::NotSupported, message));
-    }
-    let topics = request.subscribed_topic_names.map(|topics| {
-        let topics = topics.iter().map(|topic| names::topic(topic));
-        topics.collect::<Asked<BTreeSet<_>>>()
-    });
+    let assignor = request.server_assignor.map(|name| assignor_of(door, &name));
+    // An invalid name is that of a topic that never exists. The other topics are still consumed.
+    let topics = request
+        .subscribed_topic_names
+        .map(|topics| topics.iter().filter_map(|topic| names::topic(topic).ok()).collect());
     // "For ever" is what Streams says.
     let rebalance_ms = u32::try_from(rebalance_timeout_ms).ok();
     let rebalance_ms = rebalance_ms.map(|ms| ms.clamp(*REBALANCE_MS.start(), *REBALANCE_MS.end()));
@@ -107,10 +113,22 @@ fn says_of(sender: Sender, request: ConsumerGroupHeartbeatRequest) -> Asked<Kafk
         client: shortened(sender.client),
         host: sender.host,
         rebalance_ms,
-        topics: topics.transpose()?,
+        topics,
+        assignor: assignor.transpose()?,
         pattern: request.subscribed_topic_regex.map(|pattern| pattern.to_string()),
         owned: request.topic_partitions.map(owned),
     })
+}
+
+fn assignor_of(door: &Door, name: &str) -> Asked<Assignor> {
+    let level = FeatureLevel::KAFKA_OFFSETS;
+    let reason = match name {
+        UNIFORM => return Ok(Assignor::Uniform),
+        RANGE if door.member()?.metadata().level() >= level => return Ok(Assignor::Range),
+        RANGE => format!("it needs feature level {level}; run `quipu upgrade finalize`"),
+        _ => format!("there are only {UNIFORM} and {RANGE}"),
+    };
+    Err(Refusal::new(ErrorCode::NotSupported, format!("server assignor {name}: {reason}")))
 }
 
 fn owned(topics: Vec<OwnedPartitions>) -> BTreeMap<TopicId, BTreeSet<u32>> {
@@ -151,6 +169,7 @@ fn refused(refusal: &Refusal, epoch: i32) -> ResponseError {
         ErrorCode::InvalidArgument if refusal.message.starts_with("pattern:") => {
             ResponseError::InvalidRegularExpression
         }
+        ErrorCode::InvalidArgument => ResponseError::InvalidRequest,
         _ => errors::of_group(&ClassicRefusal::Call(refusal.clone())),
     }
 }
@@ -174,50 +193,71 @@ pub(super) async fn check(
 pub(super) async fn describe(
     door: &Door,
     request: ConsumerGroupDescribeRequest,
+    version: i16,
 ) -> ConsumerGroupDescribeResponse {
-    let mut described = Vec::with_capacity(request.group_ids.len());
-    for group in request.group_ids {
-        let answer = DescribedGroup::default()
-            .with_group_id(group.clone())
-            .with_authorized_operations(i32::MIN);
-        described.push(match groups::describe_roster(door, names::group(&group)).await {
-            Ok(Some(led)) => described_group(answer, &led),
+    let (mut described, mut size) = (Vec::new(), AnswerSize::new(version));
+    for group in distinct(request.group_ids) {
+        let answer = DescribedGroup::default().with_group_id(group.clone());
+        if let Err(code) = size.check() {
+            described.push(answer.with_error_code(code));
+            continue;
+        }
+        let answer = match groups::describe_roster(door, names::group(&group)).await {
+            Ok(Some(led)) => {
+                let is_requested = request.include_authorized_operations;
+                let resource = Resource(ResourceKind::Group, group.as_str());
+                let operations = authorized::operations(door, is_requested, resource);
+                described_group(answer, &led).with_authorized_operations(operations)
+            }
             // Clients then ask for a group of the other kind.
-            Ok(None) => answer
-                .with_error_code(ResponseError::GroupIdNotFound.code())
-                .with_error_message(Some(StrBytes::from_static_str("it has no such members"))),
+            Ok(None) => {
+                answer.with_error_code(ResponseError::GroupIdNotFound.code()).with_error_message(
+                    Some(StrBytes::from_static_str("there is no such group of type consumer")),
+                )
+            }
             Err(refusal) => answer
                 .with_error_message(Some(errors::text(&refusal)))
-                .with_error_code(errors::of_group(&ClassicRefusal::Call(refusal)).code()),
-        });
+                .with_error_code(code_of(refusal)),
+        };
+        size.add(&answer).await;
+        described.push(answer);
     }
     ConsumerGroupDescribeResponse::default().with_groups(described)
 }
 
 fn described_group(answer: DescribedGroup, led: &LedRoster) -> DescribedGroup {
     let epoch = epoch_of(led.roster.generation());
-    let state = if led.roster.is_settled() { "Stable" } else { "Reconciling" };
-    let members = led.roster.members().iter();
+    let state = match led.roster.is_settled() {
+        _ if led.roster.members().is_empty() => "Empty",
+        true => "Stable",
+        false => "Reconciling",
+    };
+    let assignor = match led.roster.assignor() {
+        Assignor::Uniform => UNIFORM,
+        Assignor::Range => RANGE,
+    };
+    let members = led.roster.members_with_partitions();
+    let members = members.map(|(member, partitions)| described_member(led, member, partitions));
     answer
         .with_group_state(StrBytes::from_static_str(state))
         .with_group_epoch(epoch)
         .with_assignment_epoch(epoch)
-        .with_assignor_name(StrBytes::from_static_str(ASSIGNOR))
-        .with_members(
-            members.map(|(joined, member)| described_member(led, *joined, member)).collect(),
-        )
+        .with_assignor_name(StrBytes::from_static_str(assignor))
+        .with_members(members.collect())
 }
 
-fn described_member(led: &LedRoster, joined: Generation, member: &GroupMember) -> DescribedMember {
+fn described_member(
+    led: &LedRoster,
+    member: &GroupMember,
+    partitions: MemberPartitions,
+) -> DescribedMember {
     let topics = member.profile.topics.iter();
     let topics = topics.map(|topic| TopicName(text(topic)));
     let kafka = member.kafka.as_ref();
     let pattern = kafka.and_then(|kafka| kafka.pattern.as_ref());
-    let mut has = led.roster.assigned(joined);
+    let MemberPartitions { assigned: mut has, giving_up, waiting_for } = partitions;
     let mut gets = has.clone();
-    for (partitions, more) in
-        [(&mut has, led.roster.giving_up(joined)), (&mut gets, led.roster.waiting_for(joined))]
-    {
+    for (partitions, more) in [(&mut has, giving_up), (&mut gets, waiting_for)] {
         for (topic, numbers) in more {
             partitions.entry(topic).or_default().extend(numbers);
         }

@@ -1,8 +1,9 @@
 //! Consumer groups: commands and linearizable reads of the coordinator groups. Members' sessions
 //! are in `sessions`, Kafka's classic groups in `classic`, other Kafka clients in `kafka`, and how
-//! they choose topics in `patterns`.
+//! they choose topics in `patterns`. `expiry` deletes unused groups.
 
 mod classic;
+mod expiry;
 mod kafka;
 mod patterns;
 mod recreated;
@@ -11,6 +12,7 @@ mod sessions;
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
 
+use futures::FutureExt as _;
 use node_core::features::FeatureLevel;
 use node_core::groups::{CommitOffsets, DeleteOffsets, GroupCommand, GroupOutcome, GroupTable};
 use node_core::ids::{GroupId, GroupName, TopicName};
@@ -88,6 +90,7 @@ impl Member {
         let replica = self.registry.replica(coordinator);
         let replica = replica.ok_or(CoordinatorFailure::NotHere { coordinator })?;
         replica.pulse().touch();
+        self.track_usage(&replica, deadline).boxed().await?;
         if zoo::is(Bug::CommitFromMemory) && matches!(command, GroupCommand::Commit(_)) {
             return replica.raft().propose(command.encode()).await.map_or_else(
                 |failure| Err(failure.into()),
@@ -95,7 +98,10 @@ impl Member {
             );
         }
         match replica.raft().execute(command.encode(), deadline).await? {
-            (Applied::Group(outcome), _) => Ok(outcome),
+            (Applied::Group(outcome), _) => {
+                self.warn_if_full(coordinator, group, &outcome);
+                Ok(outcome)
+            }
             (other, _) => {
                 Err(RaftFailure::Stopped(format!("the coordinator answered {other}")).into())
             }
@@ -138,7 +144,11 @@ impl Member {
     /// offsets: nobody may begin with them meanwhile.
     pub(crate) fn made_again(&self, coordinator: GroupId) -> Vec<TopicName> {
         let Some(replica) = self.registry.replica(coordinator) else { return Vec::new() };
-        self.note_recreated(&self.metadata());
+        let metadata = self.metadata();
+        // Noting visits every topic, and one request can ask about many groups.
+        if !self.recreated.lock().unwrap_or_else(PoisonError::into_inner).has_noted(&metadata) {
+            self.note_recreated(&metadata);
+        }
         self.recreated_in(&replica)
     }
 

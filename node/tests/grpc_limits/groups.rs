@@ -61,7 +61,7 @@ async fn what_was_committed_is_found_listed_and_deleted() {
     committed(&node, commit("shipping", vec![offset(0, 5), offset(1, 7)])).await;
     committed(&node, commit("billing", vec![offset(1, 2)])).await;
     assert_eq!(fetched(&node, "shipping", &[]).await, [(0, 5), (1, 7)]);
-    assert_eq!(fetched(&node, "shipping", &[1, 9]).await, [(1, 7)]);
+    assert_eq!(fetched(&node, "shipping", &[1, 9, 1]).await, [(1, 7)]);
     assert_eq!(fetched(&node, "nobody", &[]).await, []);
     let all = node.groups().list_groups(v1::ListGroupsRequest::default()).await.unwrap();
     assert_eq!(all.into_inner().groups, ["billing", "shipping"]);

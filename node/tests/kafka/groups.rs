@@ -261,3 +261,150 @@ async fn members_share_a_topic_and_the_lag_is_right_when_they_are_gone() {
     assert_eq!(committed(&mut client).await.0, 0);
     node.stop().await;
 }
+
+/// The error code of a commit's first partition.
+async fn error_of(client: &mut Client, commit: &OffsetCommitRequest) -> i16 {
+    client.call(9, commit).await.topics[0].partitions[0].error_code
+}
+
+/// Commits from outside of the group as soon as its coordinator has a leader.
+async fn commit_outside(client: &mut Client, commit: &OffsetCommitRequest) -> i16 {
+    client.call(3, &FindCoordinatorRequest::default().with_key(commit.group_id.0.clone())).await;
+    error_of(client, commit).await
+}
+
+fn all_of(group: GroupId) -> OffsetFetchRequestGroup {
+    OffsetFetchRequestGroup::default().with_group_id(group).with_topics(None)
+}
+
+#[tokio::test]
+async fn offsets_and_leader_epochs_come_back_as_they_were_committed() {
+    let (node, mut client) = Running::with_topic().await;
+    for (offset, epoch) in [(500, 7), (3, -1), (-1, -1), (-2, 0)] {
+        // As librdkafka commits with `group.protocol=consumer` after `assign`.
+        let mut request = commit(None, offset).with_member_id(text("made-up"));
+        request.topics[0].partitions[0].committed_leader_epoch = epoch;
+        assert_eq!(commit_outside(&mut client, &request).await, 0);
+        let fetch = OffsetFetchRequest::default().with_groups(vec![all_of(group())]);
+        let fetched = client.call(8, &fetch).await.groups.remove(0).topics.remove(0).partitions;
+        assert_eq!(
+            (fetched[0].committed_offset, fetched[0].committed_leader_epoch),
+            (offset, epoch)
+        );
+        assert_eq!(committed(&mut client).await, (offset, Some(text("a note"))));
+        let own = node.describe_group(GROUP).await;
+        let expected = u64::try_from(offset).ok();
+        assert_eq!(own.offsets.first().map(|it| it.offset), expected);
+        assert_eq!(own.lags[0].group_offset, expected);
+    }
+    let listed = client.call(5, &ListGroupsRequest::default()).await.groups.remove(0);
+    assert_eq!((&*listed.group_type, &*listed.protocol_type), ("classic", ""), "a simple group");
+    let joined = consume(&mut client, 1).await;
+    let assigned = commit(None, 0).with_member_id(text("made-up"));
+    assert_eq!(error_of(&mut client, &assigned).await, ResponseError::UnknownMemberId.code());
+    leave(&mut client, joined).await;
+    let listed = client.call(5, &ListGroupsRequest::default()).await.groups.remove(0);
+    assert_eq!((&*listed.group_type, &*listed.protocol_type), ("classic", "consumer"));
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn a_repeated_group_is_answered_once() {
+    let (node, mut client) = Running::with_topic().await;
+    assert_eq!(commit_outside(&mut client, &commit(None, 4)).await, 0);
+    let named = |numbers: Vec<i32>| {
+        let topic = OffsetFetchRequestTopics::default().with_name(topic_name());
+        all_of(group()).with_topics(Some(vec![topic.with_partition_indexes(numbers); 2]))
+    };
+    let groups = [vec![named(vec![0, 0]); 50], vec![named(vec![0, 1])], vec![all_of(group()); 50]];
+    let fetched = client.call(8, &OffsetFetchRequest::default().with_groups(groups.concat())).await;
+    let partitions = fetched.groups.iter().flat_map(|it| &it.topics).flat_map(|it| &it.partitions);
+    let offsets: Vec<_> = partitions.map(|it| (it.partition_index, it.committed_offset)).collect();
+    assert_eq!((fetched.groups.len(), offsets), (3, vec![(0, 4), (1, -1), (0, 4)]));
+
+    let repeated = vec![group(); 50];
+    let describe = DescribeGroupsRequest::default().with_groups(repeated.clone());
+    let described = client.call(5, &describe).await.groups;
+    assert_eq!((described.len(), described[0].authorized_operations), (1, i32::MIN));
+    let described = client.call(5, &describe.with_include_authorized_operations(true)).await;
+    // Read, delete, describe, describe-configs and alter-configs.
+    assert_eq!(described.groups[0].authorized_operations, 0b1101_0100_1000);
+    let describe = ConsumerGroupDescribeRequest::default().with_group_ids(repeated.clone());
+    assert_eq!(client.call(1, &describe).await.groups.len(), 1);
+    let deleted = client.call(2, &DeleteGroupsRequest::default().with_groups_names(repeated)).await;
+    assert_eq!((deleted.results.len(), deleted.results[0].error_code), (1, 0));
+    let leavers = vec![MemberIdentity::default(); 1_001];
+    let leave = LeaveGroupRequest::default().with_group_id(group()).with_members(leavers);
+    assert_eq!(client.call(4, &leave).await.error_code, ResponseError::InvalidRequest.code());
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn a_full_table_is_reported_and_refuses_without_a_retry() {
+    const PARTITIONS: i32 = 32;
+    let node = Running::start(Default::default()).await;
+    let mut client = node.client().await;
+    crate::sharers::make(&mut client, TOPIC, PARTITIONS).await;
+    let mut request = commit(None, 0);
+    let large = OffsetCommitRequestPartition::default()
+        .with_committed_metadata(Some("x".repeat(4_000).into()));
+    request.topics[0].partitions =
+        (0..PARTITIONS).map(|it| large.clone().with_partition_index(it)).collect();
+    let coordinator = |name: &str| node_core::groups::coordinator_of(&name.parse().unwrap(), 4);
+    let names = (0..2_000).map(|number| format!("old-{number}"));
+    let mut groups = Vec::new();
+    let mut error = 0;
+    for name in names.filter(|name| coordinator(name) == coordinator(GROUP)) {
+        request.group_id = GroupId(name.into());
+        error = commit_outside(&mut client, &request).await;
+        if error != 0 {
+            break;
+        }
+        groups.push(request.group_id.clone());
+    }
+    assert_eq!(error, ResponseError::InvalidCommitOffsetSize.code());
+    let offset = |partition| v1::GroupOffset {
+        topic: TOPIC.to_owned(),
+        partition,
+        metadata: Some("x".repeat(4_000)),
+        ..v1::GroupOffset::default()
+    };
+    let offsets = (0..PARTITIONS.unsigned_abs()).map(offset).collect();
+    let own = v1::CommitOffsetsRequest {
+        group: request.group_id.to_string(),
+        offsets,
+        ..Default::default()
+    };
+    let status = node.groups().commit_offsets(own).await.unwrap_err();
+    let refused = quipu_proto::error_of_status(&status).unwrap();
+    assert_eq!((refused.code(), refused.retriable), (v1::ErrorCode::GroupFull, false));
+    let health =
+        node.admin().health(v1::HealthRequest { all_nodes: true }).await.unwrap().into_inner();
+    assert!(!health.healthy && health.findings[0].trouble == "table_full", "{health:?}");
+
+    // The groups that don't fit into one answer are asked for again.
+    let fetch =
+        OffsetFetchRequest::default().with_groups(groups.iter().cloned().map(all_of).collect());
+    let fetched = client.call(8, &fetch).await.groups;
+    let ends = [fetched[0].error_code, fetched[groups.len() - 1].error_code];
+    assert_eq!(ends, [0, ResponseError::CoordinatorLoadInProgress.code()]);
+
+    groups.truncate(1);
+    client.call(2, &DeleteGroupsRequest::default().with_groups_names(groups)).await;
+    assert_eq!(error_of(&mut client, &request).await, 0);
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn a_transactional_producer_gets_an_error_that_ends_it() {
+    let (node, mut client) = Running::with_topic().await;
+    let fatal = ResponseError::TransactionalIdAuthorizationFailed.code();
+    let find = FindCoordinatorRequest::default().with_key_type(1).with_key(text("payments"));
+    let found = client.call(2, &find).await;
+    assert_eq!(found.error_code, fatal);
+    assert!(found.error_message.unwrap().contains("does not support transactions"));
+    let id = Some(TransactionalId(text("payments")));
+    let init = InitProducerIdRequest::default().with_transactional_id(id);
+    assert_eq!(client.call(4, &init).await.error_code, fatal);
+    node.stop().await;
+}

@@ -88,6 +88,7 @@ impl Sharer {
     async fn commit(&self, client: &mut Client, partition: i32, offset: i64) -> i16 {
         let partition = OffsetCommitRequestPartition::default()
             .with_partition_index(partition)
+            .with_committed_leader_epoch(1)
             .with_committed_offset(offset);
         let topic = OffsetCommitRequestTopic::default().with_name(topic("shared"));
         let request = OffsetCommitRequest::default()
@@ -113,7 +114,7 @@ impl Sharer {
     }
 }
 
-async fn make(client: &mut Client, name: &'static str, partitions: i32) {
+pub(crate) async fn make(client: &mut Client, name: &'static str, partitions: i32) {
     let topic = CreatableTopic::default()
         .with_name(topic(name))
         .with_num_partitions(partitions)
@@ -245,5 +246,58 @@ async fn an_instance_returns_and_a_classic_group_takes_no_other_members() {
     let refused = client.call(1, &joining("c")).await;
     assert_eq!(refused.error_code, ResponseError::InconsistentGroupProtocol.code());
     assert!(refused.error_message.is_some());
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn ranges_are_assigned_beside_a_bad_name_and_the_empty_group_keeps_its_type() {
+    let node = Running::start(Default::default()).await;
+    let mut client = node.client().await;
+    make(&mut client, "shared", 3).await;
+    make(&mut client, "joined", 3).await;
+    let with = |id, assignor| {
+        let topics = vec![topic("shared"), topic("no#name!"), topic("joined")];
+        joining(id)
+            .with_subscribed_topic_names(Some(topics))
+            .with_server_assignor(Some(text(assignor)))
+    };
+    let refused = client.call(1, &with("a", "sticky")).await;
+    assert_eq!(refused.error_code, ResponseError::UnsupportedAssignor.code());
+    let mut b = Sharer::join(&mut client, &with("b", "range")).await;
+    let mut a = Sharer::join(&mut client, &with("a", "range")).await;
+    b.beat(&mut client).await;
+    a.beat(&mut client).await;
+    let numbers = |it: &Sharer| it.has.iter().map(|it| it.1.clone()).collect::<Vec<_>>();
+    assert_eq!((numbers(&a), numbers(&b)), (vec![vec![0, 1]; 2], vec![vec![2]; 2]));
+    let describe = ConsumerGroupDescribeRequest::default()
+        .with_group_ids(vec![group()])
+        .with_include_authorized_operations(true);
+    let described = client.call(1, &describe).await.groups.remove(0);
+    assert_eq!((&*described.assignor_name, described.authorized_operations), ("range", 0xd48));
+
+    assert_eq!(a.commit(&mut client, 0, 0).await, 0);
+    for member in [a, b] {
+        assert_eq!(client.call(1, &member.heartbeat().with_member_epoch(-1)).await.error_code, 0);
+    }
+    assert_eq!(&*client.call(1, &describe).await.groups[0].group_state, "Empty");
+    let listed = client.call(5, &ListGroupsRequest::default()).await.groups.remove(0);
+    assert_eq!((&*listed.group_type, &*listed.group_state), ("consumer", "Empty"));
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn nothing_of_level_5_is_replicated_before_it_is_finalized() {
+    use node_core::features::{FeatureLevel, FeatureRange};
+    let levels = FeatureRange { min: FeatureLevel::FIRST, max: FeatureLevel(4) };
+    let node = Running::start(node::version::Release { levels, ..Default::default() }).await;
+    let mut client = node.client().await;
+    make(&mut client, "shared", 1).await;
+    let member = Sharer::join(&mut client, &joining("a")).await;
+    let refused = client.call(1, &joining("b").with_server_assignor(Some(text("range")))).await;
+    assert_eq!(refused.error_code, ResponseError::UnsupportedAssignor.code());
+    assert!(refused.error_message.unwrap().contains("quipu upgrade finalize"));
+    assert_eq!(member.commit(&mut client, 0, -1).await, ResponseError::OffsetOutOfRange.code());
+    assert_eq!(member.commit(&mut client, 0, 5).await, 0, "its leader epoch is dropped");
+    assert_eq!(member.committed(&mut client, 0).await, (0, 5));
     node.stop().await;
 }

@@ -1,4 +1,5 @@
-//! Decides which member of a group should have which partition: sticky and balanced.
+//! Decides which member of a group should have which partition: sticky and balanced, unless a
+//! member asks for [ranges](assign_ranges).
 //!
 //! Every partition of a topic goes to one member that subscribes to it, if there is one. Members
 //! with equal subscriptions get equally many, give or take one, and nobody gives up what its share
@@ -15,6 +16,16 @@ use crate::ids::{Generation, TopicName};
 
 /// For each topic, by partition number, which member (by the generation it joined in) has it.
 pub type Plan = BTreeMap<TopicName, Vec<Option<Generation>>>;
+
+/// How a group's partitions are assigned, by Kafka's names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Assignor {
+    /// See [`assign`].
+    #[default]
+    Uniform,
+    /// See [`assign_ranges`].
+    Range,
+}
 
 /// Pairs of classes that are compared to level them, in all. Only groups whose members subscribe
 /// to very many different sets of topics come near; theirs is then balanced less well.
@@ -34,6 +45,27 @@ pub fn assign(members: &BTreeMap<Generation, &BTreeSet<TopicName>>, now: &Plan) 
         desk.deal(class);
     }
     desk.plan(now)
+}
+
+/// Splits each topic into consecutive ranges, one for each subscriber in the order of `members`;
+/// the first ranges take the remainder. Topics with the same subscribers and equally many
+/// partitions are therefore co-partitioned. Of `now`, only the numbers of partitions count.
+#[must_use]
+pub fn assign_ranges(members: &[(Generation, &BTreeSet<TopicName>)], now: &Plan) -> Plan {
+    let mut plan = Plan::new();
+    for (topic, seats) in now {
+        let subscribers = members.iter().filter(|(_, topics)| topics.contains(topic));
+        let subscribers: Vec<Generation> = subscribers.map(|(joined, _)| *joined).collect();
+        let mut targets = Vec::with_capacity(seats.len());
+        for (rank, joined) in subscribers.iter().enumerate() {
+            let remainder = seats.len() % subscribers.len();
+            let count = seats.len() / subscribers.len() + usize::from(rank < remainder);
+            targets.extend(std::iter::repeat_n(Some(*joined), count));
+        }
+        targets.resize(seats.len(), None);
+        plan.insert(topic.clone(), targets);
+    }
+    plan
 }
 
 /// Members with equal subscriptions: what one of them holds each other could hold.

@@ -2,8 +2,11 @@
 
 use bytes::Bytes;
 
-use super::classic::ClassicCommand;
+use super::assignor::Assignor;
+use super::classic::{ClassicCommand, CommitAsClassic};
+use super::commit::KafkaFields;
 use super::deletion::DeleteOffsets;
+use super::expiry::ExpireOffsets;
 use super::heartbeat::{Heartbeat, TopicNews};
 use super::kafka::KafkaHeartbeat;
 use crate::codec::{DecodeError, Reader, Writer};
@@ -25,9 +28,16 @@ const KIND_TOPICS_CHANGED: u8 = 8;
 const KIND_KAFKA_HEARTBEAT: u8 = 14;
 const KIND_TOPICS_READ: u8 = 32;
 const KIND_DELETE_OFFSETS: u8 = 33;
+/// Wraps a commit of any kind, and adds the [`KafkaFields`] of its offsets.
+const KIND_KAFKA_COMMIT: u8 = 34;
+/// As [`KIND_KAFKA_HEARTBEAT`], from a member that asks for [`Assignor::Range`].
+const KIND_RANGE_HEARTBEAT: u8 = 35;
+const KIND_EXPIRE_OFFSETS: u8 = 36;
 
 /// An offset without metadata, of a topic with a name of one letter.
 const OFFSET_BYTES_MIN: usize = 4 + 1 + 4 + 8 + 1;
+/// The [`KafkaFields`] of one offset.
+const KAFKA_FIELDS_BYTES_MAX: usize = 1 + 4 + 1 + 8;
 
 /// A command of a coordinator group.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -55,6 +65,8 @@ pub enum GroupCommand {
     Leave(LeaveGroup),
     /// Ends the sessions of members that were silent or did not give up what they should.
     Expire(ExpireMembers),
+    /// Deletes groups that have been unused for too long.
+    ExpireOffsets(ExpireOffsets),
     /// Topics came, went or grew.
     TopicsChanged {
         /// What is known of them.
@@ -131,10 +143,12 @@ pub struct OffsetCommit {
     pub topic: TopicName,
     /// The partition of it.
     pub partition: u32,
-    /// The next offset to consume.
+    /// The next offset to consume; 0 if `kafka` has a negative one.
     pub offset: u64,
     /// Free text of the committer, at most [`OFFSET_METADATA_BYTES_MAX`].
     pub metadata: Option<String>,
+    /// Must be the default before [`FeatureLevel::KAFKA_OFFSETS`].
+    pub kafka: KafkaFields,
 }
 
 impl GroupCommand {
@@ -148,63 +162,87 @@ impl GroupCommand {
     pub fn encode(&self) -> Bytes {
         let mut writer = Writer::default();
         writer.u8(VERSION);
+        let kafka_commit = self.commit_with_kafka_fields();
+        if kafka_commit.is_some() {
+            writer.u8(KIND_KAFKA_COMMIT);
+        }
+        self.write(&mut writer);
+        for offset in kafka_commit.iter().flat_map(|commit| &commit.offsets) {
+            offset.kafka.write(&mut writer);
+        }
+        writer.finish()
+    }
+
+    /// Appends kind and content.
+    fn write(&self, writer: &mut Writer) {
         match self {
             GroupCommand::Commit(commit) => {
                 assert_eq!(commit.check(), Ok(()));
-                commit.write(&mut writer);
+                commit.write(writer);
             }
             GroupCommand::Delete { group } => {
                 writer.u8(KIND_DELETE);
-                group.write(&mut writer);
+                group.write(writer);
             }
             GroupCommand::DeleteOffsets(delete) => {
                 writer.u8(KIND_DELETE_OFFSETS);
-                delete.write(&mut writer);
+                delete.write(writer);
             }
             GroupCommand::ForgetTopic { topic } => {
                 writer.u8(KIND_FORGET_TOPIC);
-                topic.write(&mut writer);
+                topic.write(writer);
             }
             GroupCommand::Heartbeat(heartbeat) => {
                 assert_eq!(heartbeat.check(), Ok(()));
                 writer.u8(KIND_HEARTBEAT);
-                heartbeat.write(&mut writer);
+                heartbeat.write(writer);
             }
             GroupCommand::KafkaHeartbeat(heartbeat) => {
                 assert_eq!(heartbeat.check(), Ok(()));
-                writer.u8(KIND_KAFKA_HEARTBEAT);
-                heartbeat.write(&mut writer);
+                writer.u8(match heartbeat.assignor {
+                    Assignor::Uniform => KIND_KAFKA_HEARTBEAT,
+                    Assignor::Range => KIND_RANGE_HEARTBEAT,
+                });
+                heartbeat.write(writer);
             }
             GroupCommand::Leave(leave) => {
                 writer.u8(KIND_LEAVE);
-                leave.write(&mut writer);
+                leave.write(writer);
             }
             GroupCommand::Expire(expire) => {
                 writer.u8(KIND_EXPIRE);
-                expire.write(&mut writer);
+                expire.write(writer);
+            }
+            GroupCommand::ExpireOffsets(expire) => {
+                writer.u8(KIND_EXPIRE_OFFSETS);
+                expire.write(writer);
             }
             GroupCommand::TopicsChanged { news, time } => {
                 writer.u8(KIND_TOPICS_CHANGED);
                 writer.u64(time.0);
-                news.write(&mut writer);
+                news.write(writer);
             }
             GroupCommand::TopicsRead { news, time } => {
                 writer.u8(KIND_TOPICS_READ);
                 writer.u64(time.0);
-                news.write(&mut writer);
+                news.write(writer);
             }
             GroupCommand::Classic(classic) => {
                 assert!(classic.is_valid(), "a command that breaks the limits: {classic:?}");
-                classic.write(&mut writer);
+                classic.write(writer);
             }
         }
-        writer.finish()
     }
 
     /// The feature level that a cluster must have finalized before this may be proposed.
     #[must_use]
     pub fn known_since(&self) -> FeatureLevel {
         match self {
+            _ if self.commit_with_kafka_fields().is_some() => FeatureLevel::KAFKA_OFFSETS,
+            GroupCommand::ExpireOffsets(_)
+            | GroupCommand::KafkaHeartbeat(KafkaHeartbeat { assignor: Assignor::Range, .. }) => {
+                FeatureLevel::KAFKA_OFFSETS
+            }
             GroupCommand::Classic(_)
             | GroupCommand::DeleteOffsets(_)
             | GroupCommand::KafkaHeartbeat(_) => FeatureLevel::KAFKA,
@@ -225,32 +263,59 @@ impl GroupCommand {
         let mut reader = Reader::new("group command", payload);
         reader.version(VERSION)?;
         let command = match reader.u8()? {
-            KIND_COMMIT => GroupCommand::Commit(CommitOffsets::read(&mut reader, false)?),
-            KIND_DELETE => GroupCommand::Delete { group: GroupName::read(&mut reader)? },
-            KIND_FORGET_TOPIC => GroupCommand::ForgetTopic { topic: TopicName::read(&mut reader)? },
-            KIND_COMMIT_BY_MEMBER => GroupCommand::Commit(CommitOffsets::read(&mut reader, true)?),
-            KIND_HEARTBEAT => GroupCommand::Heartbeat(Heartbeat::read(&mut reader)?),
-            KIND_KAFKA_HEARTBEAT => {
-                GroupCommand::KafkaHeartbeat(KafkaHeartbeat::read(&mut reader)?)
-            }
-            KIND_LEAVE => GroupCommand::Leave(LeaveGroup::read(&mut reader)?),
-            KIND_EXPIRE => GroupCommand::Expire(ExpireMembers::read(&mut reader)?),
-            KIND_TOPICS_CHANGED => GroupCommand::TopicsChanged {
-                time: EntryTime(reader.u64()?),
-                news: TopicNews::read(&mut reader)?,
-            },
-            KIND_DELETE_OFFSETS => GroupCommand::DeleteOffsets(DeleteOffsets::read(&mut reader)?),
-            KIND_TOPICS_READ => GroupCommand::TopicsRead {
-                time: EntryTime(reader.u64()?),
-                news: TopicNews::read(&mut reader)?,
-            },
-            kind => match ClassicCommand::read(kind, &mut reader)? {
-                Some(classic) => GroupCommand::Classic(classic),
-                None => return Err(reader.unknown_kind(kind)),
-            },
+            KIND_KAFKA_COMMIT => GroupCommand::read_kafka_commit(&mut reader)?,
+            kind => GroupCommand::read(kind, &mut reader)?,
         };
         reader.finish()?;
         Ok(command)
+    }
+
+    fn read(kind: u8, reader: &mut Reader) -> Result<GroupCommand, DecodeError> {
+        Ok(match kind {
+            KIND_COMMIT => GroupCommand::Commit(CommitOffsets::read(reader, false)?),
+            KIND_DELETE => GroupCommand::Delete { group: GroupName::read(reader)? },
+            KIND_FORGET_TOPIC => GroupCommand::ForgetTopic { topic: TopicName::read(reader)? },
+            KIND_COMMIT_BY_MEMBER => GroupCommand::Commit(CommitOffsets::read(reader, true)?),
+            KIND_HEARTBEAT => GroupCommand::Heartbeat(Heartbeat::read(reader)?),
+            KIND_KAFKA_HEARTBEAT => {
+                GroupCommand::KafkaHeartbeat(KafkaHeartbeat::read(reader, Assignor::Uniform)?)
+            }
+            KIND_RANGE_HEARTBEAT => {
+                GroupCommand::KafkaHeartbeat(KafkaHeartbeat::read(reader, Assignor::Range)?)
+            }
+            KIND_EXPIRE_OFFSETS => GroupCommand::ExpireOffsets(ExpireOffsets::read(reader)?),
+            KIND_LEAVE => GroupCommand::Leave(LeaveGroup::read(reader)?),
+            KIND_EXPIRE => GroupCommand::Expire(ExpireMembers::read(reader)?),
+            KIND_TOPICS_CHANGED => GroupCommand::TopicsChanged {
+                time: EntryTime(reader.u64()?),
+                news: TopicNews::read(reader)?,
+            },
+            KIND_DELETE_OFFSETS => GroupCommand::DeleteOffsets(DeleteOffsets::read(reader)?),
+            KIND_TOPICS_READ => GroupCommand::TopicsRead {
+                time: EntryTime(reader.u64()?),
+                news: TopicNews::read(reader)?,
+            },
+            kind => match ClassicCommand::read(kind, reader)? {
+                Some(classic) => GroupCommand::Classic(classic),
+                None => return Err(reader.unknown_kind(kind)),
+            },
+        })
+    }
+
+    fn read_kafka_commit(reader: &mut Reader) -> Result<GroupCommand, DecodeError> {
+        let mut command = GroupCommand::read(reader.u8()?, reader)?;
+        if let GroupCommand::Commit(commit)
+        | GroupCommand::Classic(ClassicCommand::Commit(CommitAsClassic { commit, .. })) =
+            &mut command
+        {
+            for offset in &mut commit.offsets {
+                offset.kafka = KafkaFields::read(reader)?;
+            }
+        }
+        match command.commit_with_kafka_fields() {
+            Some(_) => Ok(command),
+            None => Err(reader.invalid("a Kafka commit without a leader epoch or negative offset")),
+        }
     }
 
     /// When the leader proposed it; the beginning of time for those that do not say.
@@ -264,11 +329,22 @@ impl GroupCommand {
             GroupCommand::KafkaHeartbeat(heartbeat) => heartbeat.time,
             GroupCommand::Leave(leave) => leave.time,
             GroupCommand::Expire(expire) => expire.time,
+            GroupCommand::ExpireOffsets(expire) => expire.time,
             GroupCommand::TopicsChanged { time, .. } | GroupCommand::TopicsRead { time, .. } => {
                 *time
             }
             GroupCommand::Classic(classic) => classic.time(),
         }
+    }
+
+    /// The commit in this command, if it needs [`KIND_KAFKA_COMMIT`].
+    fn commit_with_kafka_fields(&self) -> Option<&CommitOffsets> {
+        let (GroupCommand::Commit(commit)
+        | GroupCommand::Classic(ClassicCommand::Commit(CommitAsClassic { commit, .. }))) = self
+        else {
+            return None;
+        };
+        commit.has_kafka_fields().then_some(commit)
     }
 }
 
@@ -321,7 +397,15 @@ impl CommitOffsets {
         let offset_bytes: usize = self.offsets.iter().map(commit_bytes).sum();
         let committer = self.committer.as_ref();
         let committer_bytes = committer.map_or(0, |it| 4 + it.member.as_str().len() + 8);
-        19 + self.group.as_str().len() + committer_bytes + offset_bytes
+        let kafka_bytes = match self.has_kafka_fields() {
+            true => 1 + KAFKA_FIELDS_BYTES_MAX * self.offsets.len(),
+            false => 0,
+        };
+        19 + self.group.as_str().len() + committer_bytes + offset_bytes + kafka_bytes
+    }
+
+    fn has_kafka_fields(&self) -> bool {
+        self.offsets.iter().any(|offset| offset.kafka != KafkaFields::default())
     }
 
     fn write(&self, writer: &mut Writer) {
@@ -367,6 +451,7 @@ impl CommitOffsets {
                 partition: reader.u32()?,
                 offset: reader.u64()?,
                 metadata: reader.option(|reader| reader.text(OFFSET_METADATA_BYTES_MAX))?,
+                kafka: KafkaFields::default(),
             });
         }
         Ok(CommitOffsets { group, offsets, committer, reset, time })

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{CommitOffsets, GroupOutcome, GroupTable, OffsetCommit};
+use crate::codec::{DecodeError, Reader, Writer};
 use crate::ids::TopicName;
 use crate::limits::{
     COMMIT_BYTES_MAX, COMMIT_OFFSETS_MAX, GROUP_TABLE_BYTES_MAX, OFFSET_METADATA_BYTES_MAX,
@@ -16,12 +17,45 @@ const OFFSET_BYTES: usize = 64;
 /// How far a group has consumed one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupOffset {
-    /// The next offset to consume.
+    /// The next offset to consume; 0 if a negative one was committed.
     pub offset: u64,
     /// Free text of the committer.
     pub metadata: Option<String>,
     /// The coordinator's time of the commit.
     pub committed_at: EntryTime,
+    /// What only Kafka clients commit.
+    pub kafka: KafkaFields,
+}
+
+/// The parts of a commit that only Kafka's protocol has. They are stored and returned unchanged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct KafkaFields {
+    /// The leader epoch of the last consumed record.
+    pub leader_epoch: Option<u32>,
+    /// The committed offset, if it is negative. Clients treat it as "no offset".
+    pub negative_offset: Option<i64>,
+}
+
+impl GroupOffset {
+    /// Where a consumer continues; `None` after a negative commit.
+    #[must_use]
+    pub fn position(&self) -> Option<u64> {
+        self.kafka.negative_offset.is_none().then_some(self.offset)
+    }
+}
+
+impl KafkaFields {
+    pub(super) fn write(&self, writer: &mut Writer) {
+        writer.option(self.leader_epoch, Writer::u32);
+        writer.option(self.negative_offset, Writer::i64);
+    }
+
+    pub(super) fn read(reader: &mut Reader) -> Result<KafkaFields, DecodeError> {
+        Ok(KafkaFields {
+            leader_epoch: reader.option(Reader::u32)?,
+            negative_offset: reader.option(Reader::i64)?,
+        })
+    }
 }
 
 /// Why a commit must not even be proposed.
@@ -99,6 +133,7 @@ impl GroupTable {
                 offset: wanted.offset,
                 metadata: wanted.metadata.clone(),
                 committed_at: self.time_last,
+                kafka: wanted.kafka,
             };
             staged.insert(place, offset);
         }

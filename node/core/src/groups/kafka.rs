@@ -10,6 +10,7 @@
 
 use std::collections::BTreeSet;
 
+use super::assignor::Assignor;
 use super::heartbeat::{ascending, check_owned, read_owned, write_owned};
 use super::roster::{GroupMember, MemberProfile, Roster, TopicPartitions};
 use super::{GroupOutcome, GroupTable, Hearing, HeartbeatChange, InvalidHeartbeat, TopicNews};
@@ -31,6 +32,8 @@ pub struct KafkaMember {
     pub host: String,
     /// How it chooses topics, unless by name alone.
     pub pattern: Option<TopicPattern>,
+    /// The assignor that it asks for.
+    pub assignor: Assignor,
     /// The generation in which it last said something new of itself; 0: when it joined.
     pub said_in: Generation,
 }
@@ -60,6 +63,8 @@ pub struct KafkaHeartbeat {
     pub host: String,
     /// How it chooses topics, unless by name alone.
     pub pattern: Option<TopicPattern>,
+    /// The assignor that it asks for.
+    pub assignor: Assignor,
     /// Every partition that it was assigned and has not given up; `None`: as it said before.
     pub owned: Option<TopicPartitions>,
     /// The topics of its subscription, as the coordinator's leader knows them.
@@ -101,7 +106,10 @@ impl KafkaHeartbeat {
     /// It says something of the member that the table does not have.
     fn is_news_of(&self, member: &GroupMember) -> bool {
         let known = member.kafka.as_ref().and_then(|kafka| kafka.pattern.as_ref());
-        member.profile != self.profile || known != self.pattern.as_ref()
+        let assignor = member.kafka.as_ref().map(|kafka| kafka.assignor).unwrap_or_default();
+        member.profile != self.profile
+            || known != self.pattern.as_ref()
+            || assignor != self.assignor
     }
 
     /// What the member may still be at work on, of all that it is to give up: it was told that it
@@ -134,7 +142,12 @@ impl KafkaHeartbeat {
     }
 
     fn said(&self, said_in: Generation) -> KafkaMember {
-        KafkaMember { host: self.host.clone(), pattern: self.pattern.clone(), said_in }
+        KafkaMember {
+            host: self.host.clone(),
+            pattern: self.pattern.clone(),
+            assignor: self.assignor,
+            said_in,
+        }
     }
 
     pub(super) fn write(&self, writer: &mut Writer) {
@@ -149,7 +162,11 @@ impl KafkaHeartbeat {
         self.topics.write(writer);
     }
 
-    pub(super) fn read(reader: &mut Reader) -> Result<KafkaHeartbeat, DecodeError> {
+    /// The kind of the command says which `assignor` it is.
+    pub(super) fn read(
+        reader: &mut Reader,
+        assignor: Assignor,
+    ) -> Result<KafkaHeartbeat, DecodeError> {
         Ok(KafkaHeartbeat {
             time: EntryTime(reader.u64()?),
             group: GroupName::read(reader)?,
@@ -158,6 +175,7 @@ impl KafkaHeartbeat {
             profile: MemberProfile::read(reader)?,
             host: reader.text(GROUP_MEMBER_NAME_BYTES_MAX)?,
             pattern: reader.option(TopicPattern::read)?,
+            assignor,
             owned: reader.option(read_owned)?,
             topics: TopicNews::read(reader)?,
         })
@@ -256,10 +274,15 @@ impl KafkaMember {
         self.said_in.write(writer);
     }
 
-    pub(super) fn read(reader: &mut Reader) -> Result<KafkaMember, DecodeError> {
+    /// The member's flags say which `assignor` it is.
+    pub(super) fn read(
+        reader: &mut Reader,
+        assignor: Assignor,
+    ) -> Result<KafkaMember, DecodeError> {
         Ok(KafkaMember {
             host: reader.text(GROUP_MEMBER_NAME_BYTES_MAX)?,
             pattern: reader.option(TopicPattern::read)?,
+            assignor,
             said_in: Generation::read(reader)?,
         })
     }

@@ -9,10 +9,10 @@ use std::ops::Range;
 
 use super::roster::{GroupMember, Roster, TopicPartitions};
 use super::{
-    ExpireMembers, Group, GroupOffset, GroupOutcome, GroupTable, Heartbeat, LeaveGroup, TopicFact,
-    TopicNews, account,
+    ExpireMembers, Group, GroupOffset, GroupOutcome, GroupTable, Heartbeat, KafkaFields,
+    LeaveGroup, TopicFact, TopicNews, account,
 };
-use crate::ids::{Generation, GroupName, TopicName};
+use crate::ids::{Generation, GroupName, InstanceId, TopicName};
 use crate::limits::{GROUP_MEMBERS_MAX, GROUP_TABLE_BYTES_MAX};
 use crate::time::EntryTime;
 
@@ -97,6 +97,17 @@ impl GroupTable {
             return Hearing::Changes(HeartbeatChange::Update(joined));
         }
         Hearing::AsBefore { joined, generation: current }
+    }
+
+    /// Why a process that was a member a moment ago is none now. One that another process has
+    /// replaced must be fenced: after `UnknownMember` it would join again and take over in turn.
+    #[must_use]
+    pub fn why_removed(&self, group: &GroupName, instance: Option<&InstanceId>) -> GroupOutcome {
+        let roster = self.roster(group).zip(instance);
+        match roster.and_then(|(roster, instance)| roster.with_instance(instance)) {
+            Some(_) => GroupOutcome::InstanceFenced,
+            None => GroupOutcome::UnknownMember,
+        }
     }
 
     pub(super) fn unknown_member(&self, group: &GroupName) -> GroupOutcome {
@@ -275,6 +286,7 @@ impl GroupTable {
         }
         for (name, roster) in draft.rosters {
             self.groups.entry(name.clone()).or_default().roster = roster;
+            self.note_members(&name);
             self.drop_if_empty(&name);
         }
         for (topic, partitions) in grown {
@@ -287,7 +299,12 @@ impl GroupTable {
     /// however late they notice, and whatever they do where they have no offset. A group whose
     /// offsets don't fit into the table goes without them.
     fn begin_at_start(&mut self, topic: &TopicName, partitions: Range<u32>) {
-        let start = GroupOffset { offset: 0, metadata: None, committed_at: self.time_last };
+        let start = GroupOffset {
+            offset: 0,
+            metadata: None,
+            committed_at: self.time_last,
+            kafka: KafkaFields::default(),
+        };
         for group in self.groups.values_mut() {
             let mut known = group.offsets.range((topic.clone(), 0)..(topic.clone(), u32::MAX));
             if known.next().is_none() && !group.roster.subscribes(topic) {

@@ -10,7 +10,7 @@
 //! only to the coordinator's leader ([`sessions`]).
 //!
 //! - here: the table, what is asked of it, deleting;
-//! - `commit`: group offsets; `deletion`: deleting some of them;
+//! - `commit`: group offsets; `deletion`: deleting some of them; `expiry`: unused groups;
 //! - `membership`: joining, heartbeats, leaving, expiry, topics;
 //! - `heartbeat`: what members say; `roster`: one group's members and partitions;
 //! - [`kafka`]: members that are Kafka clients of the newer kind, which follow the same rules;
@@ -23,6 +23,7 @@ pub mod classic;
 mod command;
 mod commit;
 mod deletion;
+mod expiry;
 mod heartbeat;
 pub mod kafka;
 mod membership;
@@ -42,13 +43,17 @@ pub use self::command::{
     CommitOffsets, Committer, ExpireMembers, GroupCommand, LeaveGroup, OffsetCommit,
 };
 use self::commit::account;
-pub use self::commit::{GroupOffset, InvalidCommit};
+pub use self::commit::{GroupOffset, InvalidCommit, KafkaFields};
 pub use self::deletion::{DeleteOffsets, MembersSeen};
+pub use self::expiry::{ExpireOffsets, GroupType};
 pub use self::heartbeat::{Heartbeat, InvalidHeartbeat, TopicFact, TopicNews};
 use self::membership::topic_account;
 pub use self::membership::{Hearing, HeartbeatChange};
 pub use self::outcome::GroupOutcome;
-pub use self::roster::{GroupMember, Hold, MemberProfile, Roster, Seat, TopicPartitions};
+pub use self::roster::{
+    GroupMember, Hold, MemberPartitions, MemberProfile, Roster, Seat, TopicPartitions,
+};
+use crate::features::FeatureLevel;
 use crate::ids::{Generation, GroupId, GroupName, TopicName};
 use crate::limits::{GROUP_TABLE_BYTES_MAX, MEMBERSHIP_BYTES_MAX};
 use crate::partition::Membership;
@@ -86,6 +91,9 @@ pub struct GroupTable {
     topics: BTreeMap<TopicName, TopicFact>,
     /// The highest generation that a classic group ever had.
     classic_last: ClassicGeneration,
+    /// A command of [`FeatureLevel::KAFKA_OFFSETS`] was applied. Since then the table keeps each
+    /// group's `last_type` and `empty_since`; before, they have their defaults.
+    tracks_usage: bool,
     /// Size of the table by its own account; follows from `groups` and `topics`.
     bytes: usize,
 }
@@ -98,6 +106,10 @@ struct Group {
     roster: Roster,
     /// Members by Kafka's classic protocol. Invariant: then `roster` has none.
     classic: Option<ClassicGroup>,
+    /// The protocol of its latest members.
+    last_type: GroupType,
+    /// When [`ExpireOffsets`] first found it without the members that it had.
+    empty_since: Option<EntryTime>,
 }
 
 impl GroupTable {
@@ -108,6 +120,9 @@ impl GroupTable {
     pub fn apply(&mut self, at: RaftPosition, command: &GroupCommand) -> GroupOutcome {
         self.apply_blank(at);
         self.time_last = self.time_last.max(command.time());
+        if command.known_since() >= FeatureLevel::KAFKA_OFFSETS {
+            self.begin_tracking_usage();
+        }
         match command {
             GroupCommand::Commit(commit) => self.commit(commit),
             GroupCommand::Delete { group } => self.delete(group),
@@ -117,6 +132,7 @@ impl GroupTable {
             GroupCommand::KafkaHeartbeat(heartbeat) => self.kafka_heartbeat(heartbeat),
             GroupCommand::Leave(leave) => self.leave(leave),
             GroupCommand::Expire(expire) => self.expire(expire),
+            GroupCommand::ExpireOffsets(expire) => self.expire_offsets(expire),
             GroupCommand::TopicsChanged { news, .. } => self.topics_changed(news, false),
             GroupCommand::TopicsRead { news, .. } => self.topics_changed(news, true),
             GroupCommand::Classic(classic) => self.apply_classic(classic),

@@ -50,6 +50,11 @@ pub enum GroupOutcome {
         /// How many they were.
         members: usize,
     },
+    /// Groups that were unused for too long are deleted.
+    OffsetsExpired {
+        /// How many they were.
+        groups: usize,
+    },
     /// What is known of topics is up to date.
     TopicsLearned {
         /// How many groups it concerned.

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::assignor::{self, Plan};
+use super::assignor::{self, Assignor, Plan};
 use super::kafka::KafkaMember;
 use crate::ids::{Generation, InstanceId, MemberId, TopicName};
 use crate::time::EntryTime;
@@ -51,6 +51,17 @@ pub struct GroupMember {
     pub joined_at: EntryTime,
     /// It left for a moment and keeps its partitions until its session ends.
     pub away: bool,
+}
+
+/// The partitions of one member.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct MemberPartitions {
+    /// As [`Roster::assigned`].
+    pub assigned: TopicPartitions,
+    /// As [`Roster::giving_up`].
+    pub giving_up: TopicPartitions,
+    /// As [`Roster::waiting_for`].
+    pub waiting_for: TopicPartitions,
 }
 
 /// What a member says of itself with each heartbeat.
@@ -124,6 +135,16 @@ impl Roster {
         &self.seats
     }
 
+    /// `Range` while any member asks for it: that member may rely on co-partitioning.
+    #[must_use]
+    pub fn assignor(&self) -> Assignor {
+        let mut kafka = self.members.values().filter_map(|member| member.kafka.as_ref());
+        match kafka.any(|kafka| kafka.assignor == Assignor::Range) {
+            true => Assignor::Range,
+            false => Assignor::Uniform,
+        }
+    }
+
     /// Every partition is with the member that should have it.
     #[must_use]
     pub fn is_settled(&self) -> bool {
@@ -162,6 +183,32 @@ impl Roster {
     #[must_use]
     pub fn waiting_for(&self, member: Generation) -> TopicPartitions {
         self.partitions(|seat| seat.target == Some(member) && seat.kept().is_none())
+    }
+
+    /// All members with their partitions, in the order of joining. Takes one pass over the seats.
+    pub fn members_with_partitions(
+        &self,
+    ) -> impl Iterator<Item = (&GroupMember, MemberPartitions)> {
+        let mut all: BTreeMap<Generation, MemberPartitions> = BTreeMap::new();
+        for (topic, seats) in &self.seats {
+            for (number, seat) in (0_u32..).zip(seats) {
+                let add = |partitions: &mut TopicPartitions| {
+                    partitions.entry(topic.clone()).or_default().insert(number);
+                };
+                if let Some(owner) = seat.kept() {
+                    add(&mut all.entry(owner.member).or_default().assigned);
+                    continue;
+                }
+                if let Some(owner) = seat.owner {
+                    add(&mut all.entry(owner.member).or_default().giving_up);
+                }
+                if let Some(target) = seat.target {
+                    add(&mut all.entry(target).or_default().waiting_for);
+                }
+            }
+        }
+        let members = self.members.iter();
+        members.map(move |(joined, member)| (member, all.remove(joined).unwrap_or_default()))
     }
 
     fn partitions(&self, wanted: impl Fn(&Seat) -> bool) -> TopicPartitions {
@@ -286,13 +333,27 @@ impl Roster {
             };
             now.insert(topic.clone(), seats.iter().map(holder).collect());
         }
-        let members = self.members.iter();
-        let members = members.map(|(joined, member)| (*joined, &member.profile.topics)).collect();
-        let mut plan = assignor::assign(&members, &now);
+        let mut plan = self.plan(&now);
         for (topic, seats) in &mut self.seats {
             let targets = plan.remove(topic).unwrap_or_else(|| vec![None; seats.len()]);
             for (seat, target) in seats.iter_mut().zip(targets) {
                 seat.target = target;
+            }
+        }
+    }
+
+    fn plan(&self, now: &Plan) -> Plan {
+        let members = self.members.iter().map(|(joined, member)| (*joined, &member.profile.topics));
+        match self.assignor() {
+            Assignor::Uniform => assignor::assign(&members.collect(), now),
+            Assignor::Range => {
+                // Members with instance ids come first, in that order, so a restart moves nothing.
+                let mut members: Vec<_> = members.collect();
+                members.sort_by_key(|(joined, _)| {
+                    let GroupMember { id, profile, .. } = &self.members[joined];
+                    (profile.instance.is_none(), &profile.instance, id)
+                });
+                assignor::assign_ranges(&members, now)
             }
         }
     }

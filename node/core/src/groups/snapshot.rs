@@ -1,17 +1,19 @@
 //! The bytes of a coordinator's whole state; see `docs/formats/checkpoints.md`.
 //!
-//! A table is written in the first version that can tell all of it: 1 knows no members, and 2 no
-//! Kafka clients. So nodes of older releases read it until there is something new in it.
+//! A table is written in the first version that can tell all of it: 1 knows no members, 2 no
+//! Kafka clients, and 3 no expiry. So nodes of older releases read it until there is something new
+//! in it.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::assignor::Assignor;
 use super::classic::{ClassicGeneration, ClassicGroup};
 use super::heartbeat::TopicFact;
 use super::kafka::KafkaMember;
 use super::roster::{GroupMember, Hold, MemberProfile, Roster, Seat};
-use super::{Group, GroupOffset, GroupTable};
+use super::{Group, GroupOffset, GroupTable, GroupType, KafkaFields};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::features::FeatureLevel;
 use crate::ids::{Generation, GroupName, MemberId, TopicName};
@@ -27,11 +29,15 @@ const OFFSETS_VERSION: u8 = 1;
 /// Offsets, members and topics.
 const MEMBERS_VERSION: u8 = 2;
 /// Kafka's classic groups and other members that are Kafka clients as well.
-const VERSION: u8 = 3;
+const KAFKA_VERSION: u8 = 3;
+/// Leader epochs, negative offsets, assignors, and the usage of groups as well.
+const VERSION: u8 = 4;
 
-/// What is said of a member in one byte: it is away; what is kept of a Kafka client follows.
+/// What is said of a member in one byte: it is away; what is kept of a Kafka client follows;
+/// that client asks for the range assignor.
 const AWAY: u8 = 1;
 const KAFKA: u8 = 2;
+const RANGE: u8 = 4;
 
 impl GroupTable {
     /// The whole state in one buffer; the same bytes on every replica.
@@ -52,18 +58,22 @@ impl GroupTable {
                 fact.write(&mut writer);
             }
         }
-        if version == VERSION {
+        if version >= KAFKA_VERSION {
             writer.u32(self.classic_last.0);
         }
         writer.count(self.groups.len());
         for (name, group) in &self.groups {
             name.write(&mut writer);
-            write_offsets(&group.offsets, &mut writer);
+            write_offsets(&group.offsets, &mut writer, version);
             if version >= MEMBERS_VERSION {
                 group.roster.write(&mut writer, version);
             }
-            if version == VERSION {
+            if version >= KAFKA_VERSION {
                 writer.option(group.classic.as_ref(), |writer, classic| classic.write(writer));
+            }
+            if version >= VERSION {
+                group.last_type.write(&mut writer);
+                writer.option(group.empty_since, |writer, since| writer.u64(since.0));
             }
         }
         writer.finish_with_checksum()
@@ -78,6 +88,7 @@ impl GroupTable {
             applied: RaftPosition::read_option(&mut reader)?,
             membership: Membership::read_option(&mut reader)?,
             time_last: EntryTime(reader.u64()?),
+            tracks_usage: version >= VERSION,
             ..GroupTable::default()
         };
         if version >= MEMBERS_VERSION {
@@ -90,18 +101,18 @@ impl GroupTable {
                 }
             }
         }
-        if version == VERSION {
+        if version >= KAFKA_VERSION {
             table.classic_last = ClassicGeneration(reader.u32()?);
         }
         for _ in 0..reader.count(GROUP_TABLE_ROWS_MAX, 4 + 1 + 4)? {
             let name = GroupName::read(&mut reader)?;
-            let offsets = read_offsets(&mut reader)?;
+            let offsets = read_offsets(&mut reader, version)?;
             let roster = match version {
                 OFFSETS_VERSION => Roster::default(),
                 _ => Roster::read(&mut reader, version, table.generation_last)?,
             };
             let classic = match version {
-                VERSION => reader.option(ClassicGroup::read)?,
+                KAFKA_VERSION.. => reader.option(ClassicGroup::read)?,
                 _ => None,
             };
             if classic.as_ref().is_some_and(|classic| {
@@ -109,7 +120,10 @@ impl GroupTable {
             }) {
                 return Err(reader.invalid("a classic group ahead of its table, or another too"));
             }
-            let group = Group { offsets, roster, classic };
+            let mut group = Group { offsets, roster, classic, ..Group::default() };
+            if version >= VERSION {
+                read_usage(&mut reader, &mut group)?;
+            }
             if group.is_empty() || table.groups.insert(name, group).is_some() {
                 return Err(reader.invalid("a group with nothing in it, or two of one name"));
             }
@@ -128,8 +142,9 @@ impl GroupTable {
             || self.metadata_index != 0
             || !self.topics.is_empty();
         match had_members {
-            _ if self.classic_last != ClassicGeneration::default() => VERSION,
-            _ if self.has_kafka_members() => VERSION,
+            _ if self.tracks_usage => VERSION,
+            _ if self.classic_last != ClassicGeneration::default() => KAFKA_VERSION,
+            _ if self.has_kafka_members() => KAFKA_VERSION,
             true => MEMBERS_VERSION,
             false => OFFSETS_VERSION,
         }
@@ -139,7 +154,8 @@ impl GroupTable {
     #[must_use]
     pub fn level(&self) -> FeatureLevel {
         match self.version() {
-            VERSION => FeatureLevel::KAFKA,
+            VERSION => FeatureLevel::KAFKA_OFFSETS,
+            KAFKA_VERSION => FeatureLevel::KAFKA,
             _ => FeatureLevel::FIRST,
         }
     }
@@ -155,7 +171,10 @@ impl Roster {
             member.profile.write(writer);
             member.generation.write(writer);
             writer.u64(member.joined_at.0);
-            let kafka = if member.kafka.is_some() { KAFKA } else { 0 };
+            let kafka = member.kafka.as_ref().map_or(0, |kafka| match kafka.assignor {
+                Assignor::Uniform => KAFKA,
+                Assignor::Range => KAFKA | RANGE,
+            });
             writer.u8(kafka | if member.away { AWAY } else { 0 });
             if let Some(kafka) = &member.kafka {
                 kafka.write(writer);
@@ -170,7 +189,7 @@ impl Roster {
                 writer.option(seat.owner, |writer, owner| {
                     owner.member.write(writer);
                     owner.since.write(writer);
-                    if version == VERSION {
+                    if version >= KAFKA_VERSION {
                         writer.option(owner.asked, |writer, asked| asked.write(writer));
                     }
                 });
@@ -216,6 +235,16 @@ impl Roster {
     }
 }
 
+fn read_usage(reader: &mut Reader, group: &mut Group) -> Result<(), DecodeError> {
+    group.last_type = GroupType::read(reader)?;
+    group.empty_since = reader.option(Reader::u64)?.map(EntryTime);
+    let is_in_use = group.last_type == group.type_by_members() && group.empty_since.is_none();
+    match is_in_use || group.member_count() == 0 {
+        true => Ok(()),
+        false => Err(reader.invalid("a group with members that counts as unused")),
+    }
+}
+
 fn read_member(reader: &mut Reader, version: u8) -> Result<GroupMember, DecodeError> {
     let mut member = GroupMember {
         id: MemberId::read(reader)?,
@@ -228,9 +257,14 @@ fn read_member(reader: &mut Reader, version: u8) -> Result<GroupMember, DecodeEr
     let flags = reader.u8()?;
     member.away = flags & AWAY != 0;
     if flags & KAFKA != 0 {
-        member.kafka = Some(KafkaMember::read(reader)?);
+        let assignor = if flags & RANGE != 0 { Assignor::Range } else { Assignor::Uniform };
+        member.kafka = Some(KafkaMember::read(reader, assignor)?);
     }
-    let known = if version == VERSION { AWAY | KAFKA } else { AWAY };
+    let known = match version {
+        VERSION.. if member.kafka.is_some() => AWAY | KAFKA | RANGE,
+        KAFKA_VERSION.. => AWAY | KAFKA,
+        _ => AWAY,
+    };
     if flags & !known != 0 || (member.kafka.is_none() && member.profile.topics.is_empty()) {
         return Err(reader.invalid("a member that no release makes"));
     }
@@ -244,7 +278,7 @@ fn read_seat(reader: &mut Reader, version: u8) -> Result<Seat, DecodeError> {
             member: Generation::read(reader)?,
             since: Generation::read(reader)?,
             asked: match version {
-                VERSION => reader.option(Generation::read)?,
+                KAFKA_VERSION.. => reader.option(Generation::read)?,
                 _ => None,
             },
         })
@@ -252,7 +286,11 @@ fn read_seat(reader: &mut Reader, version: u8) -> Result<Seat, DecodeError> {
     Ok(Seat { target, owner })
 }
 
-fn write_offsets(offsets: &BTreeMap<(TopicName, u32), GroupOffset>, writer: &mut Writer) {
+fn write_offsets(
+    offsets: &BTreeMap<(TopicName, u32), GroupOffset>,
+    writer: &mut Writer,
+    version: u8,
+) {
     writer.count(offsets.len());
     for ((topic, partition), offset) in offsets {
         topic.write(writer);
@@ -260,11 +298,15 @@ fn write_offsets(offsets: &BTreeMap<(TopicName, u32), GroupOffset>, writer: &mut
         writer.u64(offset.offset);
         writer.option(offset.metadata.as_deref(), Writer::text);
         writer.u64(offset.committed_at.0);
+        if version >= VERSION {
+            offset.kafka.write(writer);
+        }
     }
 }
 
 fn read_offsets(
     reader: &mut Reader,
+    version: u8,
 ) -> Result<BTreeMap<(TopicName, u32), GroupOffset>, DecodeError> {
     let mut offsets = BTreeMap::new();
     for _ in 0..reader.count(GROUP_TABLE_ROWS_MAX, 4 + 1 + 4 + 8 + 1 + 8)? {
@@ -273,6 +315,10 @@ fn read_offsets(
             offset: reader.u64()?,
             metadata: reader.option(|reader| reader.text(OFFSET_METADATA_BYTES_MAX))?,
             committed_at: EntryTime(reader.u64()?),
+            kafka: match version {
+                VERSION.. => KafkaFields::read(reader)?,
+                _ => KafkaFields::default(),
+            },
         };
         if offsets.insert(place, offset).is_some() {
             return Err(reader.invalid("two offsets for one partition"));

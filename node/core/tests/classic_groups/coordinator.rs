@@ -78,7 +78,13 @@ pub(crate) fn commit_of(offset: u64) -> CommitOffsets {
     let metadata = Some("a note".to_owned());
     CommitOffsets {
         group: group(),
-        offsets: vec![OffsetCommit { topic, partition: 0, offset, metadata }],
+        offsets: vec![OffsetCommit {
+            topic,
+            partition: 0,
+            offset,
+            metadata,
+            kafka: Default::default(),
+        }],
         committer: None,
         reset: false,
         time: EntryTime::from_ms(1),

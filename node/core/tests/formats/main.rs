@@ -10,6 +10,7 @@
 mod access;
 mod events;
 mod files;
+mod groups;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -100,8 +101,13 @@ fn an_append_with_any_sequence_has_version_2() {
 }
 
 fn commit() -> CommitOffsets {
-    let offset =
-        OffsetCommit { topic: topic(), partition: 2, offset: 300, metadata: Some("eu".to_owned()) };
+    let offset = OffsetCommit {
+        topic: topic(),
+        partition: 2,
+        offset: 300,
+        metadata: Some("eu".to_owned()),
+        kafka: Default::default(),
+    };
     let group = GroupName::new("billing").unwrap();
     CommitOffsets { group, offsets: vec![offset], committer: None, reset: false, time: TIME }
 }
@@ -311,6 +317,7 @@ fn kafka_heartbeat() -> KafkaHeartbeat {
         profile: MemberProfile { instance: None, ..profile },
         host: "/10.0.0.7".to_owned(),
         pattern: Some(TopicPattern { text: "ord.*".to_owned(), named: [].into() }),
+        assignor: Default::default(),
         owned: Some([].into()),
         topics,
         time,

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use node_core::groups::assignor::Assignor;
 use node_core::groups::kafka::KafkaHeartbeat;
 use node_core::groups::sessions::Sessions;
 use node_core::groups::{
@@ -69,6 +70,8 @@ pub(crate) struct Desk {
     pub(crate) metadata_index: u64,
     pub(crate) entries: u64,
     pub(crate) sessions: Sessions,
+    /// What Kafka clients ask for.
+    pub(crate) assignor: Assignor,
 }
 
 impl Desk {
@@ -158,6 +161,7 @@ impl Desk {
             generation: said.generation,
             host: "/10.0.0.7".to_owned(),
             pattern: None,
+            assignor: self.assignor,
             owned: said.owned.clone(),
             topics: self.news(profile.topics.iter().cloned()),
             time: EntryTime::from_ms(self.entries),
@@ -235,6 +239,7 @@ pub(crate) fn commit(
         partition: *partition,
         offset: *offset,
         metadata: None,
+        kafka: Default::default(),
     });
     CommitOffsets {
         group: group(),

@@ -1,6 +1,7 @@
 //! Kafka clients among the members of a group: what they leave out, and what differs for them.
 
-use node_core::groups::{GroupOutcome, TopicPartitions};
+use node_core::groups::assignor::Assignor;
+use node_core::groups::{GroupOutcome, GroupTable, TopicPartitions};
 use node_core::ids::Generation;
 
 use super::desk::{Desk, KafkaSaid, partitions, profile, topic, with_instance};
@@ -118,4 +119,36 @@ fn who_joins_again_under_its_id_can_not_commit_what_it_did_before() {
     let entries = desk.entries;
     assert_eq!(desk.beat_kafka(&joins("a", None)).unwrap().0, again, "a copy changes nothing");
     assert_eq!(desk.entries, entries);
+}
+
+/// The instance id of each partition's target, as one text for each topic.
+fn targets(desk: &Desk) -> Vec<String> {
+    let roster = desk.roster();
+    let instance = |joined| roster.members()[&joined].profile.instance.clone().unwrap().to_string();
+    let topics = roster.seats().values();
+    topics.map(|seats| seats.iter().map(|seat| instance(seat.target.unwrap())).collect()).collect()
+}
+
+#[test]
+fn the_range_assignor_gives_a_member_the_same_partitions_of_equally_large_topics() {
+    let mut desk = Desk::with_topics(&[("left", 5), ("right", 5), ("small", 2)]);
+    desk.assignor = Assignor::Range;
+    let all = ["left", "right", "small"];
+    let joins = |id, instance| KafkaSaid {
+        profile: Some(with_instance(instance, &all)),
+        ..joins(id, None)
+    };
+    desk.beat_kafka(&joins("1", "c")).unwrap();
+    desk.beat_kafka(&joins("2", "a")).unwrap();
+    assert_eq!(targets(&desk), ["aaacc", "aaacc", "ac"]);
+    desk.join("ours", with_instance("b", &all));
+    assert_eq!(targets(&desk), ["aabbc", "aabbc", "ab"], "one request for it is enough");
+    desk.leave("2", true);
+    desk.beat_kafka(&joins("3", "a")).unwrap();
+    assert_eq!(targets(&desk), ["aabbc", "aabbc", "ab"], "a restart moves nothing");
+    assert_eq!(GroupTable::decode_snapshot(desk.table.encode_snapshot()).as_ref(), Ok(&desk.table));
+    for id in ["1", "3"] {
+        desk.leave(id, false);
+    }
+    assert_eq!(desk.roster().assignor(), Assignor::Uniform);
 }

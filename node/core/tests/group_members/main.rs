@@ -5,6 +5,7 @@
 
 mod deletion;
 mod desk;
+mod expiry;
 mod growth;
 mod kafka;
 mod schedules;

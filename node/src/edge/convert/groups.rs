@@ -136,12 +136,15 @@ pub(in crate::edge) fn fetch_offsets(request: &v1::FetchOffsetsRequest) -> Asked
     }
     let group = names::group(&request.group)?;
     let partitions = request.partitions.iter();
-    let partitions = partitions.map(|wanted| names::partition(&wanted.topic, wanted.partition));
-    Ok(FetchOffsets { group, partitions: partitions.collect::<Result<_, _>>()? })
+    let partitions = partitions.map(|it| Ok((names::topic(&it.topic)?, vec![it.partition])));
+    let partitions = partitions.collect::<Asked<Vec<_>>>()?;
+    Ok(FetchOffsets { group, partitions: (count > 0).then_some(partitions) })
 }
 
+/// A negative offset that a Kafka client committed counts as none.
 pub(in crate::edge) fn offsets(offsets: Vec<Committed>) -> Vec<v1::GroupOffset> {
-    let offsets = offsets.into_iter().map(|Committed { topic, partition, at }| v1::GroupOffset {
+    let offsets = offsets.into_iter().filter(|it| it.at.position().is_some());
+    let offsets = offsets.map(|Committed { topic, partition, at }| v1::GroupOffset {
         topic: topic.to_string(),
         partition,
         offset: at.offset,
@@ -188,7 +191,7 @@ pub(in crate::edge) fn described(description: Description) -> v1::DescribeGroupR
 }
 
 fn members(roster: &Roster) -> Vec<v1::GroupMember> {
-    let members = roster.members().iter().map(|(joined, member)| v1::GroupMember {
+    let members = roster.members_with_partitions().map(|(member, partitions)| v1::GroupMember {
         member_id: member.id.to_string(),
         instance_id: member.profile.instance.as_ref().map(ToString::to_string).unwrap_or_default(),
         client: member.profile.client.clone(),
@@ -198,9 +201,9 @@ fn members(roster: &Roster) -> Vec<v1::GroupMember> {
         joined_at_ms: member.joined_at.ms(),
         away: member.away,
         topics: member.profile.topics.iter().map(ToString::to_string).collect(),
-        assigned: topics_out(&roster.assigned(*joined)),
-        giving_up: topics_out(&roster.giving_up(*joined)),
-        waiting_for: topics_out(&roster.waiting_for(*joined)),
+        assigned: topics_out(&partitions.assigned),
+        giving_up: topics_out(&partitions.giving_up),
+        waiting_for: topics_out(&partitions.waiting_for),
     });
     members.collect()
 }

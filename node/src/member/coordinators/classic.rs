@@ -14,7 +14,7 @@ use node_core::groups::classic::meetings::{
     Caller, Effects, MeetingError, MeetingRules, MeetingState, Meetings, Reply, Request, Ticket,
 };
 use node_core::groups::classic::{ClassicCommand, ClassicCommitter, ClassicGroup, CommitAsClassic};
-use node_core::groups::{CommitOffsets, GroupCommand, GroupOutcome, GroupTable};
+use node_core::groups::{CommitOffsets, GroupCommand, GroupOutcome, GroupTable, GroupType};
 use node_core::ids::{GroupId, GroupName};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -41,8 +41,7 @@ pub(crate) struct LedGroup {
     pub(crate) state: MeetingState,
     /// Its members, if they share partitions by themselves.
     pub(crate) classic: Option<ClassicGroup>,
-    /// It has members that leave that to the coordinator.
-    pub(crate) has_roster: bool,
+    pub(crate) group_type: GroupType,
 }
 
 /// A command that meetings want, by the leader of a coordinator in a term.
@@ -246,8 +245,10 @@ impl Member {
             None => meets,
         };
         let classic = table.classic(group).cloned();
-        let has_roster = table.roster(group).is_some();
-        is_there.then(|| LedGroup { name: group.clone(), state, classic, has_roster })
+        // The first members of a classic group are not in the table yet.
+        let group_type = table.group_type(group).filter(|_| meets == MeetingState::Empty);
+        let group_type = group_type.unwrap_or(GroupType::Classic);
+        is_there.then(|| LedGroup { name: group.clone(), state, classic, group_type })
     }
 
     /// Proposes what meetings decide, as long as the node runs.
@@ -277,6 +278,7 @@ impl Member {
             let deadline = Instant::now() + limits::PROPOSAL_MAX;
             match replica.raft().execute(command.clone(), deadline).await {
                 Ok((Applied::Group(outcome), _)) => {
+                    self.warn_if_full(coordinator, &group, &outcome);
                     read(&replica, |table| {
                         self.sessions.meet(coordinator, term, table, |desk, now_ms| {
                             (desk.meetings.settle(table, &group, &outcome, now_ms), ())

@@ -4,13 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use node_core::groups::assignor::Assignor;
 use node_core::groups::kafka::{KafkaHeartbeat, TopicPattern, generation_of};
 use node_core::groups::{
-    Committer, GroupCommand, GroupMember, GroupOutcome, GroupTable, InvalidHeartbeat,
+    Committer, GroupCommand, GroupMember, GroupOutcome, GroupTable, GroupType, InvalidHeartbeat,
     MemberProfile, Roster, TopicNews, TopicPartitions,
 };
 use node_core::ids::{Generation, GroupName, InstanceId, MemberId, TopicId, TopicName};
-use node_core::limits::{GROUPS_MAX, SUBSCRIPTION_TOPICS_MAX};
+use node_core::limits::{GROUPS_MAX, SESSION_MS, SUBSCRIPTION_TOPICS_MAX};
 use node_core::time::EntryTime;
 use tokio::time::Instant;
 
@@ -33,6 +34,7 @@ pub(crate) struct KafkaSays {
     pub(crate) topics: Option<BTreeSet<TopicName>>,
     /// Chooses topics beside those; an empty one chooses none.
     pub(crate) pattern: Option<String>,
+    pub(crate) assignor: Option<Assignor>,
     pub(crate) owned: Option<BTreeMap<TopicId, BTreeSet<u32>>>,
 }
 
@@ -71,8 +73,11 @@ impl Member {
             Some((text, matched))
         });
         let time = EntryTime::from_ms(self.ground.clock.now_ms());
+        let session_ms = self.metadata().settings().group_session_timeout_ms(&says.group);
+        let session_ms = session_ms.unwrap_or(limits::KAFKA_SESSION_MS);
+        let session_ms = session_ms.clamp(*SESSION_MS.start(), *SESSION_MS.end());
         let judge = |table: &GroupTable| {
-            let heartbeat = says.fill_in(table, matched.as_ref(), time);
+            let heartbeat = says.fill_in(table, matched.as_ref(), session_ms, time);
             if let Some(late) = self.overtaken(&replica, table, &heartbeat) {
                 return Judged::Refused(late);
             }
@@ -104,8 +109,8 @@ impl Member {
         (!follows).then_some(GroupOutcome::MemberFenced { current: found.generation })
     }
 
-    /// The members of a group as the leader of its coordinator sees them; `None`: it has none, or
-    /// such that share by Kafka's classic protocol.
+    /// The members of a group as the leader of its coordinator sees them; `None`: there is no such
+    /// group, or it is of another type.
     pub(crate) async fn led_roster(
         &self,
         group: &GroupName,
@@ -114,7 +119,8 @@ impl Member {
         let (replica, _) = self.leads(group, false, deadline).await?;
         let coordinator = replica.hosted().group;
         let found = read(&replica, |table| {
-            let roster = table.roster(group)?.clone();
+            table.group_type(group).filter(|it| *it == GroupType::Consumer)?;
+            let roster = table.roster(group).cloned().unwrap_or_default();
             let id = |topic: &TopicName| Some((topic.clone(), table.topics().get(topic)?.id));
             let topic_ids = roster.seats().keys().filter_map(id).collect();
             Some(LedRoster { roster, topic_ids })
@@ -149,6 +155,7 @@ impl KafkaSays {
         &self,
         table: &GroupTable,
         matched: Option<&Matched>,
+        session_ms: u32,
         time: EntryTime,
     ) -> KafkaHeartbeat {
         let known = self.known(table);
@@ -160,16 +167,19 @@ impl KafkaSays {
         let pattern = known.and_then(|member| member.kafka.as_ref()?.pattern.as_ref());
         let (topics, pattern) = self.subscription(before, pattern, matched, generation == current);
         let rebalance_ms = before.map(|before| before.rebalance_ms);
+        // A changed setting waits for a current heartbeat: news in a late one would fence it.
+        let late = before.filter(|_| generation != current);
         let profile = MemberProfile {
             instance: self.instance.clone().or_else(|| before?.instance.clone()),
             client: before.map_or_else(|| self.client.clone(), |before| before.client.clone()),
-            session_ms: limits::KAFKA_SESSION_MS,
+            session_ms: late.map_or(session_ms, |before| before.session_ms),
             rebalance_ms: self
                 .rebalance_ms
                 .or(rebalance_ms)
                 .unwrap_or(limits::GROUP_REBALANCE_DEFAULT_MS),
             topics,
         };
+        let assignor = self.assignor.or_else(|| Some(known?.kafka.as_ref()?.assignor));
         KafkaHeartbeat {
             group: self.group.clone(),
             member: self.member.clone(),
@@ -177,6 +187,7 @@ impl KafkaSays {
             profile,
             host: self.host.clone(),
             pattern,
+            assignor: assignor.unwrap_or_default(),
             owned: self.owned.as_ref().map(|owned| by_name(table, &self.group, owned)),
             topics: TopicNews::default(),
             time,

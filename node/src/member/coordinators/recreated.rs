@@ -11,12 +11,15 @@ use std::collections::BTreeMap;
 use node_core::groups::GroupTable;
 use node_core::ids::{GroupId, TopicId, TopicName};
 use node_core::metadata::MetadataState;
+use node_core::position::RaftPosition;
 use node_core::time::EntryTime;
 
 /// What a node remembers of topics' ids.
 #[derive(Debug, Default)]
 pub(in crate::member) struct Recreated {
     ids: BTreeMap<TopicName, TopicId>,
+    /// The last entry of the metadata that `ids` are from.
+    noted: Option<RaftPosition>,
     /// The newest commit that is of an earlier topic, by coordinator and topic.
     stale: BTreeMap<(GroupId, TopicName), EntryTime>,
 }
@@ -29,6 +32,7 @@ impl Recreated {
         metadata: &MetadataState,
         newest: impl Fn(&TopicName) -> Vec<(GroupId, EntryTime)>,
     ) {
+        self.noted = metadata.applied();
         for (name, topic) in metadata.topics() {
             let before = self.ids.insert(name.clone(), topic.id);
             if before.is_none_or(|before| before == topic.id) {
@@ -42,6 +46,10 @@ impl Recreated {
         // its successor's.
         let known = |name: &TopicName| metadata.topics().contains_key(name);
         self.ids.retain(|name, _| known(name) || !newest(name).is_empty());
+    }
+
+    pub(super) fn has_noted(&self, metadata: &MetadataState) -> bool {
+        self.noted == metadata.applied()
     }
 
     /// The topics of which a coordinator's table still has stale offsets.
@@ -77,7 +85,6 @@ mod tests {
     use node_core::groups::{CommitOffsets, GroupCommand, OffsetCommit};
     use node_core::ids::{ClusterId, NodeLabel, NodeUuid};
     use node_core::metadata::{Bootstrap, CreateTopic, MetadataCommand, NodeSpec};
-    use node_core::position::RaftPosition;
     use node_core::topic_config::TopicConfig;
     use uuid::Uuid;
 
@@ -131,7 +138,13 @@ mod tests {
     }
 
     fn commit(table: &mut GroupTable, ms: u64) {
-        let offset = OffsetCommit { topic: name(), partition: 0, offset: ms, metadata: None };
+        let offset = OffsetCommit {
+            topic: name(),
+            partition: 0,
+            offset: ms,
+            metadata: None,
+            kafka: Default::default(),
+        };
         let commit = CommitOffsets {
             group: "billing".parse().expect("a name"),
             offsets: vec![offset],

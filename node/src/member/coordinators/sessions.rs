@@ -18,7 +18,7 @@ use node_core::groups::{
     ExpireMembers, GroupCommand, GroupOutcome, GroupTable, Hearing, Heartbeat, LeaveGroup,
     TopicFact, TopicNews, TopicPartitions,
 };
-use node_core::ids::{Generation, GroupId, GroupName, MemberId, TopicId, TopicName};
+use node_core::ids::{Generation, GroupId, GroupName, InstanceId, MemberId, TopicId, TopicName};
 use node_core::limits::TOPIC_NEWS_MAX;
 use node_core::metadata::MetadataState;
 use node_core::position::RaftPosition;
@@ -31,7 +31,7 @@ use super::classic::{ClassicDesk, Proposal, is_current};
 use super::patterns::Patterns;
 use crate::limits;
 use crate::member::{Member, Replica};
-use crate::raft::{RaftFailure, Role};
+use crate::raft::{Applied, RaftFailure, Role};
 
 /// What this node remembers of the members of each coordinator it leads.
 pub(crate) struct GroupSessions {
@@ -42,6 +42,8 @@ pub(crate) struct GroupSessions {
     pub(super) patterns: Patterns,
     /// There are proposals.
     pub(super) proposed: Notify,
+    /// When this node last warned of a full table.
+    pub(super) full_logged: Mutex<Option<Instant>>,
 }
 
 /// One time of leading a coordinator.
@@ -52,6 +54,8 @@ pub(super) struct Reign {
     pub(super) sessions: Sessions,
     /// Made when it is first needed.
     pub(super) classic: Option<ClassicDesk>,
+    /// When the table was last scanned for groups that expire.
+    pub(super) expiry_checked: Option<Instant>,
     /// The table and the metadata, by what each had applied, when the table knew of all topics.
     topics_known: Option<(Option<RaftPosition>, Option<RaftPosition>)>,
 }
@@ -93,6 +97,7 @@ impl GroupSessions {
             proposals: Mutex::default(),
             patterns: Patterns::default(),
             proposed: Notify::new(),
+            full_logged: Mutex::default(),
         }
     }
 
@@ -140,6 +145,7 @@ impl Reign {
             confirmed: None,
             sessions: Sessions::default(),
             classic: None,
+            expiry_checked: None,
             topics_known: None,
         }
     }
@@ -206,24 +212,25 @@ impl Member {
         self.execute_on(&group, GroupCommand::Leave(leave), deadline).await
     }
 
-    /// What a member of a group has whose coordinator this node leads; `None`: it is no member.
+    /// What a member of a group has whose coordinator this node leads, or why it is no member.
     pub(crate) fn standing(
         &self,
         group: &GroupName,
-        member: &MemberId,
-    ) -> Result<Option<Assignment>, CoordinatorFailure> {
+        (member, instance): (&MemberId, Option<&InstanceId>),
+    ) -> Result<Result<Assignment, GroupOutcome>, CoordinatorFailure> {
         let replica = self.led_coordinator(group)?.0;
-        Ok(read(&replica, |table| {
-            let roster = table.roster(group)?;
-            let (joined, found) = roster.member(member)?;
+        let standing = read(&replica, |table| {
+            let removed = || table.why_removed(group, instance);
+            let roster = table.roster(group).ok_or_else(removed)?;
+            let (joined, found) = roster.member(member).ok_or_else(removed)?;
             let assigned = roster.assigned(joined);
             let moves =
                 !roster.giving_up(joined).is_empty() || !roster.waiting_for(joined).is_empty();
             let id = |topic: &TopicName| Some((topic.clone(), table.topics().get(topic)?.id));
             let topic_ids = assigned.keys().filter_map(id).collect();
-            Some(Assignment { generation: found.generation, assigned, moves, topic_ids })
-        })
-        .flatten())
+            Ok(Assignment { generation: found.generation, assigned, moves, topic_ids })
+        });
+        standing.ok_or(CoordinatorFailure::NotHere { coordinator: replica.hosted().group })
     }
 
     /// Tells of each change of the members of a coordinator's groups.
@@ -359,14 +366,21 @@ impl Member {
             false => GroupCommand::TopicsChanged { news, time },
         });
         let deadline = Instant::now() + limits::PROPOSAL_MAX;
-        let commands: Vec<_> = expired.chain(news).map(|command| command.encode()).collect();
+        let commands = expired.chain(news).chain(self.due_expiry(replica, term, time));
+        let commands: Vec<_> = commands.map(|command| command.encode()).collect();
         let proposals = commands.into_iter().map(|command| async {
             replica.pulse().touch();
             replica.raft().execute(command, deadline).await
         });
         for outcome in futures::future::join_all(proposals).await {
-            if let Err(failure) = outcome {
-                tracing::debug!(%coordinator, %failure, "its groups are tended again later");
+            match outcome {
+                Ok((Applied::Group(GroupOutcome::OffsetsExpired { groups }), _)) if groups > 0 => {
+                    tracing::info!(%coordinator, groups, "the offsets of unused groups have expired");
+                }
+                Ok(_) => {}
+                Err(failure) => {
+                    tracing::debug!(%coordinator, %failure, "its groups are tended again later");
+                }
             }
         }
     }

@@ -8,7 +8,7 @@ use node_core::groups::classic::meetings::{
 };
 use node_core::groups::{CommitOffsets, Committer, GroupOutcome, OffsetCommit};
 use node_core::ids::{Generation, GroupName, MemberId};
-use node_core::limits::GROUP_MEMBER_NAME_BYTES_MAX;
+use node_core::limits::{GROUP_MEMBER_NAME_BYTES_MAX, GROUP_MEMBERS_MAX};
 use node_core::time::EntryTime;
 use tokio::time::Instant;
 
@@ -86,7 +86,12 @@ pub(crate) async fn leave_classic(
     door: &Door,
     asked: Asked<(GroupName, Vec<Leaver>)>,
 ) -> Result<Vec<Result<(), MeetingError>>, ClassicRefusal> {
-    match ask(door, asked.map(|(group, leavers)| (group, Request::Leave(leavers)))).await? {
+    // Each one is searched for among the members, while the coordinator's other groups wait.
+    let asked = asked.and_then(|(group, leavers)| match leavers.len() > GROUP_MEMBERS_MAX {
+        true => Err(Refusal::invalid(format!("members: a group has at most {GROUP_MEMBERS_MAX}"))),
+        false => Ok((group, Request::Leave(leavers))),
+    });
+    match ask(door, asked).await? {
         Reply::Left(left) => Ok(left),
         other => Err(unexpected(&other)),
     }

@@ -116,10 +116,14 @@ pub(super) fn of_outcome(group: &GroupName, outcome: &GroupOutcome) -> Refusal {
             );
             Refusal::regression(message, *committed)
         }
-        GroupOutcome::TableFull { limit_bytes } => Refusal::overloaded(format!(
-            "the coordinator's table of groups is full ({limit_bytes} bytes); delete groups that \
-             are not used any more"
-        )),
+        GroupOutcome::TableFull { limit_bytes } => {
+            let message = format!(
+                "the table of consumer groups that holds group {group} is full ({} MiB); delete \
+                 unused groups with `quipu group rm`, or set offsets.retention.minutes",
+                limit_bytes >> 20
+            );
+            Refusal::new(ErrorCode::GroupFull, message)
+        }
         GroupOutcome::Committed
         | GroupOutcome::Deleted
         | GroupOutcome::OffsetsDeleted { .. }
@@ -128,6 +132,7 @@ pub(super) fn of_outcome(group: &GroupName, outcome: &GroupOutcome) -> Refusal {
         | GroupOutcome::Heard { .. }
         | GroupOutcome::Left
         | GroupOutcome::Expired { .. }
+        | GroupOutcome::OffsetsExpired { .. }
         | GroupOutcome::Classic(_)
         | GroupOutcome::TopicsLearned { .. } => {
             Refusal::internal(&format!("the coordinator answered {outcome:?}"))

@@ -44,19 +44,20 @@ pub(crate) async fn hear_kafka(door: &Door, asked: Asked<KafkaSays>) -> Result<K
         let outcome = member.hear_kafka(&says, deadline).boxed().await;
         let outcome = outcome.map_err(|failure| refused(&member, group, failure, deadline))?;
         let GroupOutcome::Heard { .. } = outcome else { return Err(of_outcome(group, &outcome)) };
-        let standing = member.standing(group, &says.member);
+        let standing = member.standing(group, (&says.member, says.instance.as_ref()));
         let standing = standing.map_err(|failure| refused(&member, group, failure, deadline))?;
-        let mut standing =
-            standing.ok_or_else(|| of_outcome(group, &GroupOutcome::UnknownMember))?;
+        let mut standing = standing.map_err(|removed| of_outcome(group, &removed))?;
         // A pattern may match topics that the caller must not hear of.
         let sees = door.sight()?;
         standing.assigned.retain(|topic, _| sees(access::topic(topic)));
-        Ok(told(&says, &standing))
+        let interval_ms = member.metadata().settings().group_heartbeat_interval_ms(group);
+        let interval = interval_ms.map(|ms| Duration::from_millis(ms.into()));
+        Ok(told(&says, &standing, interval.unwrap_or(limits::KAFKA_HEARTBEAT_INTERVAL)))
     };
     door.unless_stopped(heard).await
 }
 
-fn told(says: &KafkaSays, standing: &Assignment) -> KafkaTold {
+fn told(says: &KafkaSays, standing: &Assignment, interval: Duration) -> KafkaTold {
     let epoch = epoch_of(standing.generation);
     // Who says all of itself wants to hear all.
     let says_all = says.rebalance_ms.is_some() && says.topics.is_some() && says.owned.is_some();
@@ -71,8 +72,8 @@ fn told(says: &KafkaSays, standing: &Assignment) -> KafkaTold {
         epoch,
         assigned: (says_all || epoch != says.epoch).then(assigned),
         pause: match standing.moves {
-            true => limits::KAFKA_HEARTBEAT_INTERVAL_MOVING,
-            false => limits::KAFKA_HEARTBEAT_INTERVAL,
+            true => interval.min(limits::KAFKA_HEARTBEAT_INTERVAL_MOVING),
+            false => interval,
         },
     }
 }
@@ -105,7 +106,7 @@ pub(crate) async fn check_member(
 }
 
 /// The members of a group and their partitions, where this node leads its coordinator; `None`: it
-/// has none of this kind.
+/// is of another type.
 pub(crate) async fn describe_roster(
     door: &Door,
     asked: Asked<GroupName>,

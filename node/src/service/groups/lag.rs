@@ -1,7 +1,7 @@
 //! How far a group is behind, by the ends of the partitions themselves; and commits that lie beyond
 //! them, which are refused.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use node_core::groups::classic::{ClassicGroup, ClassicMember};
 use node_core::groups::{CommitOffsets, GroupTable};
@@ -49,7 +49,7 @@ pub(super) struct Shares(BTreeMap<(TopicName, u32), Share>);
 pub(super) fn shares(table: &GroupTable, group: &GroupName) -> Shares {
     let mut shares: BTreeMap<(TopicName, u32), Share> = BTreeMap::new();
     for (place, committed) in table.offsets(group).into_iter().flatten() {
-        shares.entry(place.clone()).or_default().offset = Some(committed.offset);
+        shares.entry(place.clone()).or_default().offset = committed.position();
     }
     for (classic, member) in members_of(table, group) {
         for (topic, partitions) in classic.assigned(member) {
@@ -60,7 +60,8 @@ pub(super) fn shares(table: &GroupTable, group: &GroupName) -> Shares {
         }
     }
     let Some(roster) = table.roster(group) else { return Shares(shares) };
-    for topic in roster.members().values().flat_map(|member| &member.profile.topics) {
+    let topics = roster.members().values().flat_map(|member| &member.profile.topics);
+    for topic in topics.collect::<BTreeSet<_>>() {
         let count = table.topics().get(topic).map_or(0, |fact| fact.partitions);
         for partition in 0..count {
             let share = shares.entry((topic.clone(), partition)).or_default();

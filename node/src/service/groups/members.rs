@@ -94,15 +94,14 @@ async fn news(
     heartbeat: &Heartbeat,
     until: Instant,
 ) -> Result<Assignment, Refusal> {
-    let Heartbeat { group, member: id, .. } = heartbeat;
+    let Heartbeat { group, member: id, profile, .. } = heartbeat;
     let failed = |failure| refused(member, group, failure, until);
     let mut changes = member.group_changes(group).map_err(failed)?;
     loop {
         changes.mark_unchanged();
         // Also asks whether this node still leads.
-        let assignment = member.standing(group, id).map_err(failed)?;
-        let unknown = || of_outcome(group, &GroupOutcome::UnknownMember);
-        let assignment = assignment.ok_or_else(unknown)?;
+        let assignment = member.standing(group, (id, profile.instance.as_ref())).map_err(failed)?;
+        let assignment = assignment.map_err(|removed| of_outcome(group, &removed))?;
         let told = assignment.generation != heartbeat.generation;
         if told || lacks(heartbeat, &assignment) || Instant::now() >= until {
             return Ok(assignment);

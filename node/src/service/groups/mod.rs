@@ -16,13 +16,15 @@ mod lag;
 mod list;
 mod members;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
 use node_core::groups::classic::ClassicGroup;
 use node_core::groups::{
-    CommitOffsets, Committer, GroupOffset, GroupOutcome, GroupTable, OffsetCommit, Roster,
+    CommitOffsets, Committer, GroupOffset, GroupOutcome, GroupTable, KafkaFields, OffsetCommit,
+    Roster,
 };
 use node_core::ids::{GroupId, GroupName, NodeLabel, TopicName};
 use node_core::time::EntryTime;
@@ -40,9 +42,8 @@ pub(crate) use self::kafka::{
 pub(crate) use self::lag::Lag;
 pub(crate) use self::list::{GroupNames, GroupsPage, list};
 pub(crate) use self::members::{Assignment, Hear, Heard, Leave, hear, leave};
-use super::names::{self, PartitionName};
 use super::refusal::Refusal;
-use super::{Asked, Door, deadline, route};
+use super::{Asked, Door, deadline, names, route};
 use crate::limits;
 use crate::member::Member;
 use crate::service::access::{self, Operation};
@@ -65,8 +66,8 @@ pub(crate) struct Commit {
 #[derive(Debug)]
 pub(crate) struct FetchOffsets {
     pub(crate) group: GroupName,
-    /// None means all.
-    pub(crate) partitions: Vec<PartitionName>,
+    /// By topic; `None` means all. A partition that is repeated is answered once.
+    pub(crate) partitions: Option<Vec<(TopicName, Vec<u32>)>>,
 }
 
 /// What a group has committed of a partition.
@@ -126,7 +127,13 @@ pub(crate) fn offset_commit(
             limits::GROUP_OFFSET_METADATA_BYTES_MAX
         )));
     }
-    Ok(OffsetCommit { topic: names::topic(topic)?, partition, offset, metadata })
+    Ok(OffsetCommit {
+        topic: names::topic(topic)?,
+        partition,
+        offset,
+        metadata,
+        kafka: KafkaFields::default(),
+    })
 }
 
 /// Commits all offsets or none.
@@ -176,7 +183,8 @@ pub(crate) async fn fetch_offsets(
         door.allow(Operation::Describe, access::group(&group))?;
         // BEFORE the offsets are looked at: they may be forgotten a moment later.
         let made_again = member.made_again(coordinator_of(&member, &group)?);
-        let offsets = look(&member, &group, |table| offsets_of(table, &group, &partitions)).await?;
+        let offsets =
+            look(&member, &group, |table| offsets_of(table, &group, partitions.as_deref())).await?;
         let mut offsets = offsets.unwrap_or_default();
         let sees = door.sight()?;
         offsets.retain(|it| !made_again.contains(&it.topic) && sees(access::topic(&it.topic)));
@@ -194,7 +202,7 @@ pub(crate) async fn describe(door: &Door, asked: Asked<Describe>) -> Result<Desc
         let (offsets, roster, classic, shares) = look(&member, &group, |table| {
             let shares = with_lag.then(|| lag::shares(table, &group));
             let classic = table.classic(&group).cloned();
-            (offsets_of(table, &group, &[]), table.roster(&group).cloned(), classic, shares)
+            (offsets_of(table, &group, None), table.roster(&group).cloned(), classic, shares)
         })
         .await?;
         let mut offsets = offsets.ok_or_else(|| Refusal::unknown_group(group.as_str()))?;
@@ -237,26 +245,30 @@ fn topics_of(roster: &Roster) -> impl Iterator<Item = &TopicName> {
     roster.members().values().flat_map(|member| &member.profile.topics)
 }
 
-/// The offsets of a group for the partitions wanted, for none of them: for all. `None`: there is
-/// no such group.
+/// The offsets of a group for the partitions wanted, or for all. `None`: there is no such group.
 fn offsets_of(
     table: &GroupTable,
     group: &GroupName,
-    wanted: &[PartitionName],
+    wanted: Option<&[(TopicName, Vec<u32>)]>,
 ) -> Option<Vec<Committed>> {
     let committed = |topic: &TopicName, partition, at: &GroupOffset| Committed {
         topic: topic.clone(),
         partition,
         at: at.clone(),
     };
-    if wanted.is_empty() {
+    let Some(wanted) = wanted else {
         let all = table.offsets(group)?.iter();
         return Some(all.map(|((topic, number), at)| committed(topic, *number, at)).collect());
+    };
+    let (mut found, mut answered) = (Vec::new(), BTreeSet::new());
+    for (topic, numbers) in wanted {
+        for number in numbers {
+            let at = table.offset(group, topic, *number);
+            let at = at.filter(|_| answered.insert((topic, *number)));
+            found.extend(at.map(|at| committed(topic, *number, at)));
+        }
     }
-    let found = wanted.iter().filter_map(|PartitionName { topic, number }| {
-        Some(committed(topic, *number, table.offset(group, topic, *number)?))
-    });
-    Some(found.collect())
+    Some(found)
 }
 
 #[cfg(test)]

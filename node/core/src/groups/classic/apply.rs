@@ -140,6 +140,7 @@ impl GroupTable {
         self.bytes = bytes;
         self.classic_last = self.classic_last.max(group.generation);
         self.groups.entry(name.clone()).or_default().classic = Some(group);
+        self.note_members(name);
         GroupOutcome::Classic(ClassicOutcome::Changed)
     }
 

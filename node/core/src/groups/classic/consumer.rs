@@ -30,14 +30,19 @@ pub fn assigned(assignment: &Bytes) -> TopicPartitions {
 fn topics(mut rest: Bytes) -> Option<BTreeSet<TopicName>> {
     let _version = rest.try_get_i16().ok()?;
     let count = rest.try_get_i32().ok()?;
-    (0..count).map(|_| topic(&mut rest)).collect()
+    let mut found = BTreeSet::new();
+    for _ in 0..count {
+        // No topic has an invalid name, and the other names still count.
+        found.extend(topic(&name(&mut rest)?));
+    }
+    Some(found)
 }
 
 fn partitions(mut rest: Bytes) -> Option<TopicPartitions> {
     let _version = rest.try_get_i16().ok()?;
     let mut found = TopicPartitions::new();
     for _ in 0..rest.try_get_i32().ok()? {
-        let numbers = found.entry(topic(&mut rest)?).or_default();
+        let numbers = found.entry(topic(&name(&mut rest)?)?).or_default();
         for _ in 0..rest.try_get_i32().ok()? {
             numbers.insert(u32::try_from(rest.try_get_i32().ok()?).ok()?);
         }
@@ -45,12 +50,13 @@ fn partitions(mut rest: Bytes) -> Option<TopicPartitions> {
     Some(found)
 }
 
-fn topic(rest: &mut Bytes) -> Option<TopicName> {
+fn name(rest: &mut Bytes) -> Option<Bytes> {
     let length = usize::try_from(rest.try_get_i16().ok()?).ok()?;
-    if rest.len() < length {
-        return None;
-    }
-    TopicName::new(std::str::from_utf8(&rest.split_to(length)).ok()?).ok()
+    (length <= rest.len()).then(|| rest.split_to(length))
+}
+
+fn topic(name: &[u8]) -> Option<TopicName> {
+    TopicName::new(std::str::from_utf8(name).ok()?).ok()
 }
 
 #[cfg(test)]
@@ -67,6 +73,8 @@ mod tests {
         let name = |name: &str| TopicName::new(name).expect("a name");
         let topics = subscribed(&Bytes::from_static(SUBSCRIPTION));
         assert_eq!(topics, [name("a"), name("b")].into());
+        let with_bad_name = Bytes::from_static(b"\0\0\0\0\0\x02\0\x01#\0\x01a");
+        assert_eq!(subscribed(&with_bad_name), [name("a")].into());
         let partitions = assigned(&Bytes::from_static(ASSIGNMENT));
         assert_eq!(partitions, [(name("a"), [0, 7].into())].into());
     }

@@ -311,7 +311,8 @@ impl Meeting {
     fn assign(&mut self, assignments: Vec<(MemberId, Bytes)>, turn: &mut Turn<'_>) {
         // Somebody may be named twice, or have gone.
         let mut assignments: BTreeMap<MemberId, Bytes> = assignments.into_iter().collect();
-        assignments.retain(|member, _| self.guest(member).is_some());
+        let members: BTreeSet<&MemberId> = self.guests.iter().map(|it| &it.member.id).collect();
+        assignments.retain(|member, _| members.contains(member));
         let assignments = assignments.into_iter().collect();
         let (group, generation) = (turn.group.clone(), self.generation);
         let assign = ClassicCommand::Assign(AssignMembers { group, generation, assignments });

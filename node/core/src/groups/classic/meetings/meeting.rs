@@ -427,6 +427,7 @@ impl Meeting {
     fn failed(&mut self, failed: &Proposed, outcome: &GroupOutcome, turn: &mut Turn<'_>) {
         let error = match outcome {
             GroupOutcome::NotEmpty { .. } => MeetingError::InconsistentProtocol,
+            GroupOutcome::TableFull { .. } => MeetingError::GroupFull,
             _ => MeetingError::TooLarge,
         };
         if let Proposed::Replace { ticket, .. } = failed {

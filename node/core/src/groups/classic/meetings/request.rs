@@ -136,9 +136,9 @@ pub enum MeetingError {
     #[error("a session lasts from 1 s to 30 min")]
     InvalidSession,
     /// No more members.
-    #[error("the group has as many members as a group may have")]
+    #[error("the group has as many members as it may have, or its coordinator's table is full")]
     GroupFull,
     /// What members say or get is more than a group may keep.
-    #[error("the group would be larger than a group may be, or its coordinator's table is full")]
+    #[error("the group would be larger than a group may be")]
     TooLarge,
 }
