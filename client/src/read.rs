@@ -1,7 +1,8 @@
 //! One-shot reads: fetch from an offset, and find an offset by position or time.
 //!
 //! What a node returns is checked before it is given out: the producer's checksum of each batch,
-//! and that the offsets are dense from the one asked for.
+//! and that the offsets are dense from the one asked for. Records before a damaged batch are given
+//! out, and the next read fails there.
 
 use std::time::Duration;
 
@@ -114,7 +115,8 @@ impl Client {
     ///
     /// # Errors
     /// [`ReadError::OffsetOutOfRange`] outside the partition, [`ReadError::Corrupt`] and
-    /// [`ReadError::Gap`] where what came is not what was appended.
+    /// [`ReadError::Gap`] where what came is not what was appended. A malformed batch is
+    /// `Corrupt` too: see [`Client::malformed_batch_end`].
     pub async fn fetch(
         &self,
         topic: &str,
@@ -139,40 +141,70 @@ impl Client {
 
     pub(crate) async fn fetch_patiently(
         &self,
-        Place { topic, topic_id, partition, filter }: Place<'_>,
+        place: Place<'_>,
         offset: u64,
         options: &FetchOptions,
         patience: Patience,
     ) -> Result<Fetched, ReadError> {
-        let (level, max_lag_ms) = options.level.to_wire();
-        let request = v1::FetchRequest {
-            topic: topic.to_owned(),
-            partition,
-            offset,
-            max_bytes: options.max_bytes,
-            min_bytes: options.min_bytes,
-            max_wait_ms: millis_u32(options.max_wait),
-            level: level.into(),
-            max_lag_ms,
-            topic_id: topic_id.to_owned(),
-        };
-        let target = match options.node {
-            Some(node) => Target::Node(node),
-            None => Target::Leader(topic.to_owned(), partition),
-        };
+        let (target, request) = place.request(offset, options);
         let patience = Patience { may_wait: options.max_wait, ..patience };
-        if let Some(filter) = filter {
+        if let Some(filter) = place.filter {
             return Box::pin(self.select(&target, patience, request, filter)).await;
         }
+        let answer = self.fetch_batches(&target, patience, request).await?;
+        fetched(place.topic, place.partition, offset, answer)
+    }
+
+    async fn fetch_batches(
+        &self,
+        target: &Target,
+        patience: Patience,
+        request: v1::FetchRequest,
+    ) -> Result<v1::FetchResponse, ReadError> {
         let answer = self
             .shared
-            .call(&target, patience, |connection| connection.read(Read::Fetch(request.clone())))
+            .call(target, patience, |connection| connection.read(Read::Fetch(request.clone())))
             .await
-            .map_err(|error| out_of_range_or(error, offset))?;
+            .map_err(|error| out_of_range_or(error, request.offset))?;
         match answer {
-            Answered::Fetched(answer) => fetched(topic, partition, offset, answer),
+            Answered::Fetched(answer) => Ok(answer),
             _ => Err(CallError::other_question().into()),
         }
+    }
+
+    /// Where to go on after [`ReadError::Corrupt`] at `offset`, if a producer has stored a
+    /// malformed batch there. Older nodes accepted such batches. `None`: the record can be read, or
+    /// its bytes were damaged on the way, so it must not be skipped.
+    ///
+    /// # Errors
+    /// What prevents asking.
+    pub async fn malformed_batch_end(
+        &self,
+        topic: &str,
+        partition: u32,
+        offset: u64,
+        options: FetchOptions,
+    ) -> Result<Option<u64>, ReadError> {
+        let place = Place { topic, topic_id: "", partition, filter: None };
+        self.malformed_end_at(place, offset, options).await
+    }
+
+    pub(crate) async fn malformed_end_at(
+        &self,
+        place: Place<'_>,
+        offset: u64,
+        FetchOptions { level, node, .. }: FetchOptions,
+    ) -> Result<Option<u64>, ReadError> {
+        let one_batch = FetchOptions { level, node, max_bytes: 1, ..FetchOptions::default() };
+        let (target, request) = place.request(offset, &one_batch);
+        let batch =
+            self.fetch_batches(&target, self.shared.patience(true), request).await?.record_set;
+        let Ok(header) = quipu_batch::verify(&batch) else { return Ok(None) };
+        let mut records = Vec::new();
+        let decoded = decode(place.topic, place.partition, offset, batch, &mut records);
+        let is_malformed = records.is_empty() && matches!(decoded, Err(ReadError::Corrupt { .. }));
+        let holds_offset = (header.base_offset..=header.last_offset()).contains(&offset);
+        Ok((is_malformed && holds_offset).then(|| header.last_offset() + 1))
     }
 
     /// Finds an offset, as of now: linearizable, at the leader.
@@ -216,6 +248,29 @@ impl Client {
     }
 }
 
+impl Place<'_> {
+    fn request(self, offset: u64, options: &FetchOptions) -> (Target, v1::FetchRequest) {
+        let Place { topic, topic_id, partition, .. } = self;
+        let (level, max_lag_ms) = options.level.to_wire();
+        let request = v1::FetchRequest {
+            topic: topic.to_owned(),
+            partition,
+            offset,
+            max_bytes: options.max_bytes,
+            min_bytes: options.min_bytes,
+            max_wait_ms: millis_u32(options.max_wait),
+            level: level.into(),
+            max_lag_ms,
+            topic_id: topic_id.to_owned(),
+        };
+        let target = match options.node {
+            Some(node) => Target::Node(node),
+            None => Target::Leader(topic.to_owned(), partition),
+        };
+        (target, request)
+    }
+}
+
 impl ReadLevel {
     pub(crate) fn to_wire(self) -> (v1::ReadLevel, u32) {
         match self {
@@ -251,10 +306,14 @@ fn fetched(
     offset: u64,
     answer: v1::FetchResponse,
 ) -> Result<Fetched, ReadError> {
-    let records = decode(topic, partition, offset, answer.record_set)?;
+    let mut records = Vec::new();
+    let decoded = decode(topic, partition, offset, answer.record_set, &mut records);
     let next_offset = records.last().map_or(offset, |record| record.offset + 1);
-    if answer.next_offset != next_offset {
-        return Err(ReadError::Gap { expected: next_offset, found: answer.next_offset });
+    match decoded {
+        Err(ReadError::Corrupt { .. }) if !records.is_empty() => {}
+        Err(error) => return Err(error),
+        Ok(()) if answer.next_offset == next_offset => {}
+        Ok(()) => return Err(ReadError::Gap { expected: next_offset, found: answer.next_offset }),
     }
     Ok(Fetched {
         records,
@@ -266,21 +325,25 @@ fn fetched(
     })
 }
 
-/// The records of `record_set` from `offset` on, dense.
+/// Adds the records of `record_set` from `offset` on, dense, up to the first fault.
 fn decode(
     topic: &str,
     partition: u32,
     offset: u64,
     record_set: Bytes,
-) -> Result<Vec<ConsumedRecord>, ReadError> {
+    records: &mut Vec<ConsumedRecord>,
+) -> Result<(), ReadError> {
     let corrupt =
         |error: quipu_batch::BatchError| ReadError::Corrupt { offset, reason: error.to_string() };
-    let mut records = Vec::new();
     let mut expected = offset;
     for batch in quipu_batch::split(record_set) {
         let batch = quipu_batch::records(batch.map_err(corrupt)?).map_err(corrupt)?;
         let leader_epoch = u64::try_from(batch.header().partition_leader_epoch).unwrap_or(0);
         for record in batch {
+            if matches!(record, Err(quipu_batch::BatchError::BytesAfterRecords { .. })) {
+                // The fault needs an offset at which it is told.
+                records.pop();
+            }
             let quipu_batch::OffsetRecord { offset: found, record } = record.map_err(corrupt)?;
             if found < expected {
                 if records.is_empty() {
@@ -304,5 +367,5 @@ fn decode(
             });
         }
     }
-    Ok(records)
+    Ok(())
 }

@@ -8,6 +8,7 @@
 mod access;
 mod admin;
 mod events;
+mod reads;
 mod records;
 
 use std::ops::RangeInclusive;
@@ -16,6 +17,7 @@ use std::time::Duration;
 pub use self::access::*;
 pub use self::admin::*;
 pub use self::events::*;
+pub use self::reads::*;
 pub use self::records::*;
 
 use quipu_batch::BATCH_BYTES_MAX;
@@ -268,7 +270,7 @@ pub const QUORUM_POLL: Duration = Duration::from_millis(5);
 pub const INDEX_RECORDS_RECENT_MAX: usize = 1_024;
 /// Records of a key looked up for one page of them; the page ends earlier where it is full.
 pub const KEY_RECORDS_MAX: u64 = 4_096;
-/// Records of a key copied before others get a turn.
+/// Batches with records of a key that are read before they are opened together.
 pub const KEY_RECORDS_AT_ONCE: usize = 64;
 /// Rungs whose changed keys are read at once, when the log start has passed them.
 pub const RUNG_KEYS_SCANNED_MAX: usize = 4;
@@ -277,8 +279,6 @@ pub const RUNG_KEYS_SCANNED_MAX: usize = 4;
 pub const KEYED_RUNGS_PASSED_MAX: usize = 16;
 /// Index records that one scan of the store reads.
 pub const INDEX_RECORDS_SCANNED_MAX: usize = 256;
-/// Entries that a search by event time reads before it settles for the place it reached.
-pub const TIME_SEARCH_ENTRIES_MAX: usize = 10_000;
 /// Entries applied before their effects are shown and their rows queued.
 pub const APPLY_ENTRIES_MAX: usize = 256;
 /// Entries of a metadata or coordinator group's log after which a snapshot is made.

@@ -9,6 +9,7 @@
 //! start, because the offsets of the first say nothing about it.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -82,13 +83,7 @@ impl Fetcher {
             max_wait,
             node: self.config.node,
         };
-        let place = Place {
-            topic: &self.topic,
-            topic_id: self.topic_id.as_deref().unwrap_or_default(),
-            partition: self.partition,
-            filter: self.filter.as_deref(),
-        };
-        let patience = self.patience();
+        let (place, patience) = (self.place(), self.patience());
         let fetched = self.client.fetch_patiently(place, wanted.offset, &options, patience).await;
         match fetched {
             // A node of an older build does not compare the topic.
@@ -107,9 +102,34 @@ impl Fetcher {
             Err(ReadError::OffsetOutOfRange { offset, log_start_offset, .. }) => {
                 self.find_place(wanted, offset, log_start_offset).await;
             }
+            Err(ReadError::Corrupt { reason, .. })
+                if self.share.skips_malformed.load(Ordering::Relaxed) =>
+            {
+                Box::pin(self.skip_malformed(wanted, options, reason)).await;
+            }
             Err(error) => self.report(wanted, error).await,
         }
         false
+    }
+
+    fn place(&self) -> Place<'_> {
+        Place {
+            topic: &self.topic,
+            topic_id: self.topic_id.as_deref().unwrap_or_default(),
+            partition: self.partition,
+            filter: self.filter.as_deref(),
+        }
+    }
+
+    async fn skip_malformed(&mut self, wanted: Wanted, options: FetchOptions, reason: String) {
+        let offset = wanted.offset;
+        match self.client.malformed_end_at(self.place(), offset, options).await {
+            Ok(Some(end)) => self.go_on(wanted, end, false, Some(reason)),
+            Ok(None) => self.report(wanted, ReadError::Corrupt { offset, reason }).await,
+            // The next fetch finds out where to go on.
+            Err(ReadError::OffsetOutOfRange { .. }) => self.pause().await,
+            Err(error) => self.report(wanted, error).await,
+        }
     }
 
     fn patience(&self) -> Patience {
@@ -151,7 +171,7 @@ impl Fetcher {
         let start = ends.log_start_offset.max(replica_start);
         match out_of_range(self.config.out_of_range, offset, start, ends.high_watermark) {
             OutOfRangeStep::AskAgain => self.pause().await,
-            OutOfRangeStep::GoTo(to) => self.go_on(wanted, to, false),
+            OutOfRangeStep::GoTo(to) => self.go_on(wanted, to, false, None),
             OutOfRangeStep::Stop => {
                 let error = ReadError::OffsetOutOfRange {
                     offset,
@@ -174,19 +194,26 @@ impl Fetcher {
         match self.client.list_offsets(&self.topic, self.partition, Position::Earliest).await {
             Ok(found) => {
                 self.topic_id = self.client.shared.routing().topic_id(&self.topic);
-                self.go_on(wanted, found.offset, true);
+                self.go_on(wanted, found.offset, true, None);
             }
             Err(error) => self.report(wanted, error).await,
         }
     }
 
-    fn go_on(&self, wanted: Wanted, next_offset: u64, is_new_topic: bool) {
+    fn go_on(
+        &self,
+        wanted: Wanted,
+        next_offset: u64,
+        is_new_topic: bool,
+        malformed: Option<String>,
+    ) {
         let missed = Missed {
             topic: self.topic.clone(),
             partition: self.partition,
             offset: wanted.offset,
             next_offset,
             is_new_topic,
+            malformed,
         };
         tracing::warn!(records = missed.records(), "{missed}");
         self.slot.put_missed(wanted, missed);

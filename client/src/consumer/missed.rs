@@ -4,7 +4,8 @@ use std::fmt;
 use std::sync::Arc;
 
 /// A partition did not hold the next offset, and the consumer has gone on elsewhere, as
-/// [`OutOfRange`](crate::OutOfRange) says.
+/// [`OutOfRange`](crate::OutOfRange) says. Or it has
+/// [skipped a malformed batch](crate::Consumer::skip_malformed).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Missed {
@@ -18,6 +19,8 @@ pub struct Missed {
     pub next_offset: u64,
     /// The topic was deleted and made again: its offsets began anew.
     pub is_new_topic: bool,
+    /// What is wrong with the batch, where a malformed one was skipped.
+    pub malformed: Option<String>,
 }
 
 impl Missed {
@@ -31,10 +34,15 @@ impl Missed {
 
 impl fmt::Display for Missed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Missed { topic, partition, offset, next_offset, is_new_topic } = self;
+        let Missed { topic, partition, offset, next_offset, is_new_topic, malformed } = self;
         write!(f, "{topic}/{partition}: ")?;
         if *is_new_topic {
             return write!(f, "the topic was made again; reading goes on at offset {next_offset}");
+        }
+        if let Some(reason) = malformed {
+            let last = next_offset - 1;
+            write!(f, "skipped offsets {offset} to {last} of a malformed batch ({reason})")?;
+            return write!(f, "; reading goes on at offset {next_offset}");
         }
         match self.records() {
             0 => write!(f, "the partition ends before offset {offset}")?,
@@ -84,7 +92,8 @@ mod tests {
     fn people_are_told_how_many_records_they_miss_and_where_reading_goes_on() {
         let missed = |offset, next_offset, is_new_topic| {
             let topic = "t".to_owned();
-            Missed { topic, partition: 2, offset, next_offset, is_new_topic }.to_string()
+            Missed { topic, partition: 2, offset, next_offset, is_new_topic, malformed: None }
+                .to_string()
         };
         assert_eq!(
             missed(3, 10, false),

@@ -14,6 +14,7 @@ mod whole;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::sync::Notify;
@@ -117,6 +118,13 @@ impl Consumer {
     /// from within [`Consumer::next`], after the records before the gap and before those behind it.
     pub fn on_missed(&mut self, tell: impl Fn(&Missed) + Send + Sync + 'static) {
         self.teller = Teller::new(tell);
+    }
+
+    /// From now on skips the unreadable records of malformed batches, which older nodes accepted,
+    /// and tells [`Consumer::on_missed`]. Otherwise the partition stops there with
+    /// [`ReadError::Corrupt`]. Bytes that fail their checksum are never skipped.
+    pub fn skip_malformed(&mut self) {
+        self.share.skips_malformed.store(true, Ordering::Relaxed);
     }
 
     /// Replaces the assignment. Each start is looked up before this returns, so that records

@@ -382,6 +382,7 @@ mod tests {
             offset: 2,
             next_offset: 7,
             is_new_topic: false,
+            malformed: None,
         };
         place.on_missed(before, missed.clone());
         assert_eq!(place.on_fetched(before, fetched(2, 1)), Ok(false), "asked before the jump");

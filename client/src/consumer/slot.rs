@@ -4,7 +4,7 @@
 //! takes a whole chunk out and gives its records out without the lock. A slot lives as long as its
 //! partition is assigned, whatever else comes and goes.
 
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::sync::Notify;
@@ -48,6 +48,8 @@ pub(crate) struct Slot {
 pub(crate) struct Share {
     share_bytes: AtomicU32,
     fetch_bytes: AtomicU32,
+    /// Set by the application, for all partitions.
+    pub(crate) skips_malformed: AtomicBool,
 }
 
 impl Share {

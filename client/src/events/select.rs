@@ -8,7 +8,7 @@ use super::{events_client, records_of};
 use crate::calls::{Patience, Target};
 use crate::client::Client;
 use crate::consumer::{Consumer, ConsumerConfig};
-use crate::error::{ConnectError, ReadError};
+use crate::error::{ConnectError, ErrorCode, ReadError};
 use crate::group::{GroupConfig, GroupConsumer};
 use crate::read::{FetchOptions, Fetched, Place, out_of_range_or};
 
@@ -68,7 +68,10 @@ impl Client {
             let request = v1::SelectRequest { fetch: Some(fetch.clone()), filter: filter.into() };
             async move { events_client(connection).select(request).await }
         });
-        let answer = answer.await.map_err(|error| out_of_range_or(error, fetch.offset))?;
+        let answer = answer.await.map_err(|error| match error.is(ErrorCode::BatchCorrupt) {
+            true => ReadError::Corrupt { offset: fetch.offset, reason: error.message },
+            false => out_of_range_or(error, fetch.offset),
+        })?;
         let offsets = fetch.offset..answer.next_offset;
         Ok(Fetched {
             records: records_of(&fetch.topic, fetch.partition, offsets, answer.events)?,

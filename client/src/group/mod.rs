@@ -134,6 +134,11 @@ impl GroupConsumer {
         self.consumer.on_missed(tell);
     }
 
+    /// As [`Consumer::skip_malformed`].
+    pub fn skip_malformed(&mut self) {
+        self.consumer.skip_malformed();
+    }
+
     /// The next record. Asking for it says that the application is done with those before, so with
     /// [`CommitMode::AfterProcessing`] they may be committed.
     ///

@@ -256,6 +256,31 @@ async fn damage_stops_its_partition_after_all_that_is_sound() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_malformed_batch_hides_nothing_before_it_and_is_skipped_only_on_request() {
+    let cluster = FakeCluster::start(1);
+    cluster.partition(0, |partition| partition.add_malformed());
+    fill(&cluster, 0, 3..5);
+    cluster.partition(0, |partition| partition.damage(4));
+    let mut strict = assigned(&cluster, ConsumerConfig::default(), StartAt::Earliest).await;
+    assert_eq!(next(&mut strict).await.offset, 0);
+    assert!(matches!(next_error(&mut strict).await, (ReadError::Corrupt { offset: 1, .. }, true)));
+    let client = cluster.client().await;
+    for (offset, end) in [(0, None), (1, Some(3)), (2, Some(3)), (3, None), (4, None), (5, None)] {
+        let found = client.malformed_batch_end("t", 0, offset, Default::default()).await;
+        assert_eq!(found, Ok(end), "offset {offset}");
+    }
+
+    let mut lenient = consumer(&cluster, ConsumerConfig::default()).await;
+    let (told, missed) = std::sync::mpsc::channel();
+    lenient.on_missed(move |missed| told.send(missed.to_string()).unwrap());
+    lenient.skip_malformed();
+    lenient.assign(vec![("t".to_owned(), 0, StartAt::Earliest)]).await.unwrap();
+    assert_eq!([next(&mut lenient).await.offset, next(&mut lenient).await.offset], [0, 3]);
+    assert!(missed.try_recv().unwrap().contains("skipped offsets 1 to 2 of a malformed batch"));
+    assert!(matches!(next_error(&mut lenient).await, (ReadError::Corrupt { offset: 4, .. }, true)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_unreachable_partition_is_reported_and_tried_again() {
     let cluster = FakeCluster::start(1);
     fill(&cluster, 0, 0..2);

@@ -37,6 +37,9 @@ pub(crate) struct ConsumeArgs {
     /// What to do if retention has deleted records that the group had not read
     #[arg(long, value_name = "WHAT", default_value = "start")]
     pub(crate) on_gap: OnGap,
+    /// Report and skip malformed batches, which older releases accepted, instead of ending there
+    #[arg(long)]
+    pub(crate) skip_malformed: bool,
     /// Name that this consumer keeps when it restarts, so that no partition moves if it is back
     /// within --session
     #[arg(long, value_name = "NAME")]

@@ -43,6 +43,9 @@ pub(crate) struct ReadArgs {
     /// What to do if retention has deleted records before they were read
     #[arg(long, value_name = "WHAT", default_value = "start", conflicts_with = "key")]
     pub(crate) on_gap: OnGap,
+    /// Report and skip malformed batches, which older releases accepted, instead of ending there
+    #[arg(long, conflicts_with = "key")]
+    pub(crate) skip_malformed: bool,
     /// Consistency of the read [default: linearizable, with --follow committed]
     #[arg(
         long,

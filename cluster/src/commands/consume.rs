@@ -17,6 +17,7 @@ use crate::args::{ConsumeArgs, DEFAULT_FORMAT, GlobalArgs};
 use crate::commands::connect;
 use crate::commands::group::places_text;
 use crate::commands::printer::{self, Printer};
+use crate::commands::read::MALFORMED_ADVICE;
 use crate::failure::Failure;
 use crate::interrupts::{Interrupts, LAST_ANSWER_WITHIN};
 use crate::output::reader::PipeReader;
@@ -41,6 +42,9 @@ pub(super) async fn run(global: &GlobalArgs, args: ConsumeArgs) -> anyhow::Resul
         None => client.group_consumer(config)?,
     };
     consumer.on_missed(|missed| note(&missed.to_string()));
+    if args.skip_malformed {
+        consumer.skip_malformed();
+    }
     let reader = PipeReader::of_stdout();
     let ended = tokio::select! {
         biased;
@@ -102,8 +106,15 @@ async fn consume(
     Ok(())
 }
 
-/// Names what helps where the group's next records are gone.
+/// Names what helps where the group's next records are gone or malformed.
 fn way_out(error: GroupConsumeError, args: &ConsumeArgs) -> anyhow::Error {
+    if let GroupConsumeError::Consume(ConsumeError::Read {
+        source: ReadError::Corrupt { .. }, ..
+    }) = &error
+        && !args.skip_malformed
+    {
+        return anyhow::Error::from(error).context(MALFORMED_ADVICE);
+    }
     let GroupConsumeError::Consume(ConsumeError::Read {
         source: ReadError::OffsetOutOfRange { .. },
         topic,

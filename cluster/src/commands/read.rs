@@ -11,8 +11,8 @@ use anyhow::{Context as _, bail};
 use futures::{StreamExt as _, TryStreamExt as _};
 use quipu_cel::{Event, Filter};
 use quipu_client::{
-    Client, ConsumedRecord, Consumer, ConsumerConfig, FetchOptions, ReadError, ReadKeyOptions,
-    ReadLevel, StartAt,
+    Client, ConsumeError, ConsumedRecord, Consumer, ConsumerConfig, FetchOptions, ReadError,
+    ReadKeyOptions, ReadLevel, StartAt,
 };
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
@@ -38,6 +38,9 @@ const FETCH_WAIT: Duration = Duration::from_millis(500);
 
 /// A replica that gets no further for so long won't reach the end.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) const MALFORMED_ADVICE: &str =
+    "use --skip-malformed to continue behind a malformed batch";
 
 pub(super) async fn run(global: &GlobalArgs, args: ReadArgs) -> anyhow::Result<()> {
     let default = if args.key.is_some() { KEY_FORMAT } else { DEFAULT_FORMAT };
@@ -140,6 +143,7 @@ async fn read_to_end(
             },
             filter: args.filter.clone(),
             on_gap: args.on_gap,
+            skip_malformed: args.skip_malformed,
             queue: queue.clone(),
         };
         let turns = Arc::clone(&turns);
@@ -206,7 +210,8 @@ async fn bounds(
     level: ReadLevel,
 ) -> Result<(u64, u64), ReadError> {
     let options = FetchOptions { level, max_bytes: 1, node: args.node, ..Default::default() };
-    match client.fetch(&args.topic, partition, 0, options).await {
+    // Beyond the end, so that no batch is read.
+    match client.fetch(&args.topic, partition, u64::MAX, options).await {
         Ok(fetched) => Ok((fetched.log_start_offset, fetched.high_watermark)),
         Err(ReadError::OffsetOutOfRange { log_start_offset, high_watermark, .. }) => {
             Ok((log_start_offset, high_watermark))
@@ -224,6 +229,7 @@ struct Reader {
     options: FetchOptions,
     filter: Option<String>,
     on_gap: OnGap,
+    skip_malformed: bool,
     queue: mpsc::Sender<Vec<ConsumedRecord>>,
 }
 
@@ -254,6 +260,10 @@ impl Reader {
                     next = log_start_offset;
                     continue;
                 }
+                Err(error @ ReadError::Corrupt { .. }) => {
+                    next = self.behind_malformed(next, error).await?;
+                    continue;
+                }
                 fetched => fetched?,
             };
             if fetched.next_offset == next {
@@ -280,6 +290,18 @@ impl Reader {
         }
         Ok(())
     }
+
+    /// Where to go on after `error` at `offset`.
+    async fn behind_malformed(&self, offset: u64, error: ReadError) -> anyhow::Result<u64> {
+        let (topic, partition, options) = (&self.topic, self.partition, self.options.clone());
+        let end = self.client.malformed_batch_end(topic, partition, offset, options).await?;
+        let Some(end) = end else { bail!("{topic}/{partition}: {error}") };
+        if !self.skip_malformed {
+            bail!("{topic}/{partition}: {error}; {MALFORMED_ADVICE}, at offset {end}");
+        }
+        note(&format!("{topic}/{partition}: {error}; continuing at offset {end}"));
+        Ok(end)
+    }
 }
 
 async fn follow(
@@ -299,6 +321,9 @@ async fn follow(
         None => client.consumer(config)?,
     };
     consumer.on_missed(|missed| note(&missed.to_string()));
+    if args.skip_malformed {
+        consumer.skip_malformed();
+    }
     let mut assignment = Vec::with_capacity(partitions.len());
     for partition in partitions {
         let from = offsets::resolve(client, &args.topic, *partition, args.from).await?;
@@ -314,6 +339,11 @@ async fn follow(
             Err(error) if error.retriable() => {
                 note(&format!("{error}; trying again"));
                 continue;
+            }
+            Err(error @ ConsumeError::Read { source: ReadError::Corrupt { .. }, .. })
+                if !args.skip_malformed =>
+            {
+                return Err(anyhow::Error::from(error).context(MALFORMED_ADVICE));
             }
             records => records?,
         };

@@ -5,7 +5,7 @@ use std::sync::{Condvar, Mutex};
 
 use super::*;
 use crate::env::DiskReader;
-use crate::partition::OffsetPosition;
+use crate::partition::{OffsetPosition, OffsetQuery, Reservation};
 use crate::storage::{Durability, Engine, KeyRange, KeyValue, ScanLimit, WriteBatch};
 
 /// Reads wait while it is cold.
@@ -112,7 +112,9 @@ async fn while_a_cold_disk_is_read_the_group_votes_and_takes_appends() {
     let found = tokio::spawn({
         let partition = partition.clone();
         let position = OffsetPosition::EntryTime(1);
-        async move { partition.find_offset(position, Level::Committed, soon(60)).await }
+        let (level, deadline) = (Level::Committed, soon(60));
+        let query = OffsetQuery { position, level, deadline, search_until: deadline };
+        async move { partition.find_offset(query, &mut Reservation::unshared()).await }
     });
     let hash = tokio::spawn({
         let partition = partition.clone();

@@ -5,7 +5,7 @@ use node_core::topic_config::parse_changes;
 use quipu_batch::{Header, names};
 
 use super::*;
-use crate::partition::FindQuery;
+use crate::partition::{FindQuery, Reservation};
 use crate::service::append::Appended;
 use crate::storage::{Durability, Engine, ScanLimit, WriteBatch};
 
@@ -35,7 +35,7 @@ async fn offsets_of(partition: &Partition, link: Link, value: u64) -> Vec<u64> {
             level: Level::Linearizable,
             deadline: soon(10),
         };
-        let found = partition.find(&query).await.unwrap();
+        let found = partition.find(&query, &mut Reservation::unshared()).await.unwrap();
         offsets.extend(found.picking.records.iter().map(|picked| picked.offset));
         offset = found.next_offset;
         (offset == found.high_watermark).then_some(())

@@ -59,7 +59,8 @@ async fn read_key(
             level,
             deadline: soon(10),
         };
-        let read = partition.read_key(query).await?;
+        let read =
+            partition.read_key(query, &mut crate::partition::Reservation::unshared()).await?;
         let batch = (!read.record_set.is_empty()).then(|| quipu_batch::decode(read.record_set));
         for record in batch.into_iter().flat_map(|it| it.expect("well-formed")) {
             let value = record.record.value.expect("a value");

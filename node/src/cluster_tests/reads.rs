@@ -1,5 +1,7 @@
 //! Linearizable reads: who may answer them, and how long that takes while a node is not there.
 
+mod unvalidated;
+
 use quipu_proto::peer::v1::ConfirmLeaderRequest;
 
 use super::wires::{Lines, on_wires};

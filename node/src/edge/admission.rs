@@ -59,7 +59,7 @@ where
         let call = self.inner.call(request);
         let call = async move {
             let _room = room;
-            call.await
+            call.await.map(super::delivery::watched)
         };
         Box::pin(call.instrument(span))
     }

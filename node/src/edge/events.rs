@@ -9,9 +9,11 @@ use quipu_proto::v1;
 use quipu_proto::v1::events_server::Events;
 use tonic::{Request, Response, Status};
 
+use super::delivery::{self, Outbox};
 use super::login::door_of;
-use super::status::answer;
 use super::{convert, kept_with};
+use crate::limits;
+use crate::service::read::Reservation;
 use crate::service::read::events::{self, Find, Picked, Selected};
 use crate::service::refusal::Refusal;
 use crate::service::{Asked, Door, names};
@@ -27,7 +29,10 @@ impl Events for EventsService {
         &self,
         request: Request<v1::SelectRequest>,
     ) -> Result<Response<v1::SelectResponse>, Status> {
-        answer(select(&door_of(&request), request.get_ref()).await)
+        let door = door_of(&request);
+        let mut memory = door.read_memory.reservation(limits::CALL_WITHIN);
+        let selected = select(&door, request.get_ref(), &mut memory).await;
+        delivery::answer(&door, selected, memory)
     }
 
     async fn follow_selected(
@@ -36,16 +41,18 @@ impl Events for EventsService {
     ) -> Result<Response<Self::FollowSelectedStream>, Status> {
         let door = door_of(&request);
         let room = door.streams.take().map_err(Refusal::into_status)?;
+        let outbox = Outbox::new(&door);
         let first = (door, request.into_inner());
         let messages = futures::stream::try_unfold(first, |(door, mut request)| async move {
             door.pace_stream().await;
-            let message = select(&door, &request).await;
+            let mut memory = door.read_memory.reservation(limits::READ_WAIT_MAX);
+            let message = select(&door, &request, &mut memory).await;
             let message = message.map_err(|refusal| door.redirect(refusal).into_status())?;
             let next = request.fetch.get_or_insert_default();
             (next.offset, next.min_bytes, next.max_wait_ms) = (message.next_offset, 1, u32::MAX);
-            Ok(Some((message, (door, request))))
+            Ok(Some(((message, memory), (door, request))))
         });
-        Ok(Response::new(kept_with(room, messages)))
+        Ok(outbox.stream(kept_with(room, messages)))
     }
 
     async fn find(
@@ -53,22 +60,28 @@ impl Events for EventsService {
         request: Request<v1::FindRequest>,
     ) -> Result<Response<v1::FindResponse>, Status> {
         let door = door_of(&request);
-        let found = events::find(&door, search(request.into_inner())).await;
-        answer(found.map(|found| v1::FindResponse {
+        let mut memory = door.read_memory.reservation(limits::CALL_WITHIN);
+        let found = events::find(&door, search(request.into_inner()), &mut memory).await;
+        let found = found.map(|found| v1::FindResponse {
             events: found.picking.records.into_iter().map(event).collect(),
             next_offset: found.next_offset,
             raft_group: found.group.0,
             log_start_offset: found.log_start,
             high_watermark: found.high_watermark,
             served_by: door.ground.label.0,
-        }))
+        });
+        delivery::answer(&door, found, memory)
     }
 }
 
-async fn select(door: &Door, request: &v1::SelectRequest) -> Result<v1::SelectResponse, Refusal> {
+async fn select(
+    door: &Door,
+    request: &v1::SelectRequest,
+    memory: &mut Reservation,
+) -> Result<v1::SelectResponse, Refusal> {
     let fetch = request.fetch.as_ref().ok_or_else(|| Refusal::invalid("fetch: is missing"));
     let Selected { picking, fetched } =
-        events::select(door, fetch.and_then(convert::fetch), &request.filter).await?;
+        events::select(door, fetch.and_then(convert::fetch), &request.filter, memory).await?;
     Ok(v1::SelectResponse {
         events: picking.records.into_iter().map(event).collect(),
         next_offset: fetched.next_offset,

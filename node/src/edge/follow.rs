@@ -6,17 +6,17 @@ use std::time::Duration;
 use futures::stream::BoxStream;
 use quipu_proto::v1;
 use tokio::time::Instant;
-use tonic::Status;
 
 use super::convert::{self, FollowWish};
+use super::delivery::Message;
 use super::kept_with;
 use crate::limits;
 use crate::service::Door;
-use crate::service::read::{FetchQuery, Level, Source, counted};
+use crate::service::read::{FetchQuery, Level, Reservation, Source, counted};
 use crate::service::refusal::Refusal;
 
 /// The messages of a follow.
-pub(super) type Following = BoxStream<'static, Result<v1::FetchResponse, Status>>;
+pub(super) type Following = BoxStream<'static, Message<v1::FetchResponse>>;
 
 /// Begins to read on and on.
 pub(super) async fn follow(
@@ -38,8 +38,9 @@ pub(super) async fn follow(
     // is the last message.
     let messages = futures::stream::unfold(Some(follower), |follower| async move {
         let mut follower = follower?;
-        match follower.next().await {
-            Ok(message) => Some((Ok(message), Some(follower))),
+        let mut memory = follower.door.read_memory.reservation(limits::READ_WAIT_MAX);
+        match follower.next(&mut memory).await {
+            Ok(message) => Some((Ok((message, memory)), Some(follower))),
             Err(refusal) => Some((Err(follower.door.redirect(refusal).into_status()), None)),
         }
     });
@@ -61,12 +62,12 @@ struct Follower {
 impl Follower {
     /// The next message. The first comes at once, also where it is empty: it says that the level
     /// is met. Later ones come with data, or now and then, so that a dead client is found out.
-    async fn next(&mut self) -> Result<v1::FetchResponse, Refusal> {
-        let message = self.door.clone().unless_stopped(self.read()).await;
+    async fn next(&mut self, memory: &mut Reservation) -> Result<v1::FetchResponse, Refusal> {
+        let message = self.door.clone().unless_stopped(self.read(memory)).await;
         counted(&self.door, message)
     }
 
-    async fn read(&mut self) -> Result<v1::FetchResponse, Refusal> {
+    async fn read(&mut self, memory: &mut Reservation) -> Result<v1::FetchResponse, Refusal> {
         loop {
             self.door.pace_stream().await;
             let now = Instant::now();
@@ -82,7 +83,7 @@ impl Follower {
                 level,
                 deadline: now + limits::CALL_WITHIN,
             };
-            let fetched = self.source.read(&self.door, query).await?;
+            let fetched = self.source.read(&self.door, query, memory).await?;
             let is_due = self.told.is_none_or(|at| at.elapsed() >= limits::FETCH_WAIT_MAX);
             if is_due || !fetched.record_set.is_empty() {
                 self.offset = fetched.next_offset;

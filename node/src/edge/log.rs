@@ -6,13 +6,17 @@ use futures::FutureExt as _;
 use futures::stream::BoxStream;
 use quipu_proto::v1;
 use quipu_proto::v1::log_server::Log;
+use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::append_stream::{self, Taker, Taking};
+use super::delivery::{self, Outbox};
 use super::login::door_of;
 use super::status::answer;
 use super::{convert, follow, kept_with, read_stream};
+use crate::limits;
 use crate::service::access::Meter;
+use crate::service::read::Reservation;
 use crate::service::refusal::Refusal;
 use crate::service::{Door, Room, append, read};
 
@@ -26,7 +30,7 @@ struct Appends(Arc<Door>);
 impl Log for LogService {
     type AppendStreamStream = BoxStream<'static, Result<v1::AppendStreamResponse, Status>>;
     type ReadStreamStream = BoxStream<'static, Result<v1::ReadStreamResponse, Status>>;
-    type FollowStream = follow::Following;
+    type FollowStream = BoxStream<'static, Result<v1::FetchResponse, Status>>;
 
     async fn append(
         &self,
@@ -55,29 +59,38 @@ impl Log for LogService {
         request: Request<Streaming<v1::ReadStreamRequest>>,
     ) -> Result<Response<Self::ReadStreamStream>, Status> {
         let (door, room) = begin_stream(&request)?;
+        let outbox = Outbox::new(&door);
         let answers = read_stream::answers(request.into_inner(), door);
-        Ok(Response::new(kept_with(room, answers)))
+        Ok(outbox.stream(kept_with(room, answers)))
     }
 
     async fn fetch(
         &self,
         request: Request<v1::FetchRequest>,
     ) -> Result<Response<v1::FetchResponse>, Status> {
-        answer(fetch(&door_of(&request), request.get_ref()).await)
+        let door = door_of(&request);
+        let mut memory = door.read_memory.reservation(limits::CALL_WITHIN);
+        let fetched = fetch(&door, request.get_ref(), &mut memory).await;
+        delivery::answer(&door, fetched, memory)
     }
 
     async fn follow(
         &self,
         request: Request<v1::FollowRequest>,
     ) -> Result<Response<Self::FollowStream>, Status> {
-        answer(follow::follow(&door_of(&request), request.get_ref()).await)
+        let door = door_of(&request);
+        let messages = answer(follow::follow(&door, request.get_ref()).await)?;
+        Ok(Outbox::new(&door).stream(messages.into_inner()))
     }
 
     async fn read_key(
         &self,
         request: Request<v1::ReadKeyRequest>,
     ) -> Result<Response<v1::ReadKeyResponse>, Status> {
-        answer(read_key(&door_of(&request), request.into_inner()).await)
+        let door = door_of(&request);
+        let mut memory = door.read_memory.reservation(limits::CALL_WITHIN);
+        let found = read_key(&door, request.into_inner(), &mut memory).await;
+        delivery::answer(&door, found, memory)
     }
 
     async fn list_offsets(
@@ -99,16 +112,18 @@ impl Log for LogService {
 pub(super) async fn fetch(
     door: &Door,
     request: &v1::FetchRequest,
+    memory: &mut Reservation,
 ) -> Result<v1::FetchResponse, Refusal> {
-    let fetched = read::fetch(door, convert::fetch(request)).await?;
+    let fetched = read::fetch(door, convert::fetch(request), memory).await?;
     Ok(convert::fetched(fetched, door.ground.label.0))
 }
 
 pub(super) async fn read_key(
     door: &Door,
     request: v1::ReadKeyRequest,
+    memory: &mut Reservation,
 ) -> Result<v1::ReadKeyResponse, Refusal> {
-    let found = read::read_key(door, convert::read_key(request)).await?;
+    let found = read::read_key(door, convert::read_key(request), memory).await?;
     Ok(convert::key_read(found, door.ground.label.0))
 }
 
@@ -116,7 +131,8 @@ pub(super) async fn list_offsets(
     door: &Door,
     request: &v1::ListOffsetsRequest,
 ) -> Result<v1::ListOffsetsResponse, Refusal> {
-    let found = read::find_offset(door, convert::list_offsets(request)).await?;
+    let until = Instant::now() + limits::CALL_WITHIN;
+    let found = read::find_offset(door, convert::list_offsets(request), until).await?;
     Ok(convert::offsets_found(found))
 }
 

@@ -7,6 +7,7 @@
 //! - `admission`: room for calls, taken before they are read; `serving`: the health service;
 //! - `log`: appending and reading; `append_stream`, `read_stream`, `follow`: many of them on one
 //!   stream;
+//! - `delivery`: the memory of answers with records, until they are sent;
 //! - `events`: filters and searches; `groups`: consumer groups;
 //! - `admin`: topics, cluster, replicas;
 //! - `login`: who calls; `access`: users, rules and quotas; `warden`: what nodes ask of those;
@@ -20,6 +21,7 @@ mod admin;
 mod admission;
 mod append_stream;
 mod convert;
+mod delivery;
 mod events;
 mod follow;
 mod groups;

@@ -11,10 +11,12 @@ use quipu_proto::v1::read_stream_request::Read;
 use quipu_proto::v1::read_stream_response::Result as Answered;
 use tonic::Status;
 
+use super::delivery::Message;
 use super::log::{fetch, list_offsets, read_key};
 use crate::limits;
 use crate::service::Door;
 use crate::service::access::Meter;
+use crate::service::read::Reservation;
 use crate::service::refusal::Refusal;
 
 /// The answers to `requests`. What can't be read as a request ends the stream, and so does the
@@ -22,12 +24,16 @@ use crate::service::refusal::Refusal;
 pub(super) fn answers(
     requests: impl Stream<Item = Result<v1::ReadStreamRequest, Status>> + Send + 'static,
     door: Arc<Door>,
-) -> impl Stream<Item = Result<v1::ReadStreamResponse, Status>> + Send {
+) -> impl Stream<Item = Message<v1::ReadStreamResponse>> + Send {
     let stop = door.ground.stop.clone();
     let requests = requests.take_until(stop.clone().cancelled_owned());
     let answers = requests.map(move |request| {
         let door = door.clone();
-        async move { Ok(answer(&door, request?).await) }
+        async move {
+            let mut memory = door.read_memory.reservation(limits::CALL_WITHIN);
+            let answer = answer(&door, request?, &mut memory).await;
+            Ok((answer, memory))
+        }
     });
     let why = futures::stream::once(async move { stop.is_cancelled() }).filter_map(|is_stopping| {
         let stopping = || Err(Refusal::stopping().into_status());
@@ -36,13 +42,17 @@ pub(super) fn answers(
     answers.buffer_unordered(limits::READ_STREAM_UNANSWERED_MAX).chain(why)
 }
 
-async fn answer(door: &Door, request: v1::ReadStreamRequest) -> v1::ReadStreamResponse {
+async fn answer(
+    door: &Door,
+    request: v1::ReadStreamRequest,
+    memory: &mut Reservation,
+) -> v1::ReadStreamResponse {
     let read = async {
         door.pace(Meter::Requests, 1).await?;
         match request.read {
-            Some(Read::Fetch(read)) => fetch(door, &read).await.map(Answered::Fetched),
+            Some(Read::Fetch(read)) => fetch(door, &read, memory).await.map(Answered::Fetched),
             Some(Read::ListOffsets(read)) => list_offsets(door, &read).await.map(Answered::Offsets),
-            Some(Read::ReadKey(read)) => read_key(door, read).await.map(Answered::Key),
+            Some(Read::ReadKey(read)) => read_key(door, read, memory).await.map(Answered::Key),
             None => {
                 Err(Refusal::invalid("read: is missing, or of a kind that this node can't read"))
             }

@@ -1,14 +1,19 @@
 //! Reading ahead. Kafka's consumers ask for more of a partition when they have worked through what
 //! they got; meanwhile the node reads what comes next, so that they don't wait for the disk.
+//!
+//! It uses only memory that is plentiful, and not for long.
 
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use node_core::ids::GroupId;
-use tokio::task::JoinHandle;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
 
+use crate::limits;
 use crate::service::Door;
-use crate::service::read::{self, Fetch, Fetched};
-use crate::service::refusal::Refusal;
+use crate::service::read::{self, Fetch, Fetched, Reservation};
 
 /// Where a reader goes on: a partition, an offset, and how much it takes at once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,34 +32,42 @@ pub(super) struct Ahead(Mutex<Option<Next>>);
 struct Next {
     place: Place,
     /// Begun once the reader has gone on before: one that jumps costs nothing.
-    reading: Option<JoinHandle<Result<Fetched, Refusal>>>,
+    reading: Option<Reading>,
 }
 
-impl Drop for Next {
-    fn drop(&mut self) {
-        if let Some(reading) = &self.reading {
-            reading.abort();
-        }
-    }
+/// A task that reads, and keeps the result until it is asked for or has expired.
+#[derive(Debug)]
+struct Reading {
+    ask: oneshot::Sender<()>,
+    task: AbortOnDropHandle<Option<(Fetched, Reservation)>>,
 }
 
 impl Ahead {
     /// What was read for this place, and whether the reader has gone on where it was.
-    pub(super) async fn take(&self, place: Place) -> (Option<Fetched>, bool) {
+    pub(super) async fn take(&self, place: Place) -> (Option<(Fetched, Reservation)>, bool) {
         let next = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let Some(mut next) = next.filter(|next| next.place == place) else {
+        let Some(next) = next.filter(|next| next.place == place) else {
             return (None, false);
         };
-        let Some(reading) = next.reading.take() else { return (None, true) };
-        (reading.await.ok().and_then(Result::ok), true)
+        let Some(Reading { ask, task }) = next.reading else { return (None, true) };
+        let _ = ask.send(());
+        (task.await.ok().flatten(), true)
     }
 
     /// Expects the reader at `place`. `fetch` is what it would ask for there, if that is worth
     /// reading now.
     pub(super) fn expect(&self, place: Place, fetch: Option<(Arc<Door>, Fetch)>) {
         let read = |(door, fetch): (Arc<Door>, Fetch)| {
-            tokio::spawn(async move { read::fetch(&door, Ok(fetch)).await })
+            let (ask, asked) = oneshot::channel();
+            let task = tokio::spawn(async move {
+                let mut memory = door.read_memory.reservation(Duration::ZERO);
+                let fetched = read::fetch(&door, Ok(fetch), &mut memory).await.ok()?;
+                timeout(limits::KAFKA_AHEAD_KEPT, asked).await.ok()?.ok()?;
+                Some((fetched, memory))
+            });
+            Reading { ask, task: AbortOnDropHandle::new(task) }
         };
+        let fetch = fetch.filter(|(door, _)| door.read_memory.is_plentiful());
         let next = Next { place, reading: fetch.map(read) };
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(next);
     }

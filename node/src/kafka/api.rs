@@ -37,7 +37,7 @@ const fn api(key: ApiKey, min: i16, max: i16) -> Api {
 pub(super) const APIS: &[Api] = &[
     api(ApiKey::Produce, 3, 9),
     api(ApiKey::Fetch, 4, 13),
-    api(ApiKey::ListOffsets, 1, 7),
+    api(ApiKey::ListOffsets, 1, 10),
     api(ApiKey::Metadata, 0, 12),
     api(ApiKey::ApiVersions, 0, 3),
     api(ApiKey::CreateTopics, 2, 7),

@@ -7,8 +7,8 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use super::ahead::Ahead;
 use super::api::{self, Answering, NotARequest};
+use super::fetch::Fetches;
 use super::frame::{self, FrameError};
 use super::session::Session;
 use crate::env::Socket;
@@ -28,7 +28,7 @@ enum Ending {
 pub(super) struct Peer {
     /// "/address", as Kafka shows members of groups.
     pub(super) host: Arc<str>,
-    pub(super) ahead: Ahead,
+    pub(super) fetches: Fetches,
 }
 
 /// An answer to come.
@@ -43,7 +43,7 @@ struct UnderWay {
 
 pub(super) async fn serve(socket: Socket, door: Arc<Door>) {
     let host = socket.line.address.map(|peer| format!("/{peer}")).unwrap_or_default().into();
-    let peer = Arc::new(Peer { host, ahead: Ahead::default() });
+    let peer = Arc::new(Peer { host, fetches: Fetches::default() });
     let session = Session::new(door.clone(), socket.line.clone());
     let (reader, writer) = tokio::io::split(socket);
     let (sender, answers) = mpsc::channel(limits::KAFKA_REQUESTS_UNDER_WAY_MAX);
@@ -70,7 +70,7 @@ pub(super) async fn serve(socket: Socket, door: Arc<Door>) {
     };
     tokio::select! {
         () = reading => {}
-        () = write(writer, answers) => {}
+        () = write(writer, &peer, answers) => {}
         () = cut => {}
     }
 }
@@ -120,7 +120,11 @@ async fn room(door: &Door, size: usize) -> Vec<Room> {
 }
 
 /// Writes answers until there are no more, or the client takes none.
-async fn write(mut writer: impl AsyncWrite + Unpin, mut answers: mpsc::Receiver<UnderWay>) {
+async fn write(
+    mut writer: impl AsyncWrite + Unpin,
+    peer: &Peer,
+    mut answers: mpsc::Receiver<UnderWay>,
+) {
     while let Some(UnderWay { answering, mut room, is_idle }) = answers.recv().await {
         if is_idle {
             room.clear();
@@ -128,7 +132,7 @@ async fn write(mut writer: impl AsyncWrite + Unpin, mut answers: mpsc::Receiver<
         if let Some(answer) = answering.await {
             // TLS keeps what the socket does not take at once.
             let written = async {
-                writer.write_all(&answer).await?;
+                peer.fetches.write(&mut writer, &answer).await?;
                 writer.flush().await
             };
             let written = timeout(limits::KAFKA_TRANSFER_MAX, written).await;

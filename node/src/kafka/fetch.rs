@@ -3,7 +3,10 @@
 //! There are no fetch sessions: every answer says session 0, and clients then name all of their
 //! partitions each time.
 
-use std::sync::Arc;
+mod wanted;
+
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,49 +14,61 @@ use futures::FutureExt as _;
 use futures::future::select_all;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::fetch_request::FetchPartition;
-use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
-use kafka_protocol::messages::{BrokerId, FetchRequest, FetchResponse, TopicName};
+use kafka_protocol::messages::fetch_response::PartitionData;
+use kafka_protocol::messages::{BrokerId, FetchRequest, FetchResponse};
 use node_core::ids::RackName;
-use node_core::metadata::MetadataState;
 use quipu_proto::v1::ErrorCode;
+use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::time::Instant;
-use uuid::Uuid;
 
+use self::wanted::Wanted;
 use super::ahead::{Ahead, Place};
 use super::api::{Answering, NotARequest, Request};
 use super::connection::Peer;
 use super::epochs::Epochs;
 use super::led::Led;
 use super::near::Reader;
-use super::{errors, led, metadata, near};
+use super::{errors, led, near};
 use crate::limits;
 use crate::partition::Partition;
+use crate::service::Door;
 use crate::service::access::{self, Meter, Operation};
-use crate::service::names::{self, PartitionName};
-use crate::service::read::{self, Fetch, Fetched, Level};
+use crate::service::names::PartitionName;
+use crate::service::read::{self, Fetch, Fetched, Level, Reservation};
 use crate::service::refusal::Refusal;
-use crate::service::{Door, route};
 
-/// A topic as it was asked for.
-struct Wanted {
-    /// Empty where it was asked for by its id.
-    name: TopicName,
-    id: Uuid,
-    partitions: Vec<(FetchPartition, Result<PartitionName, ResponseError>)>,
+/// The fetches of one connection. They are answered one after the other.
+#[derive(Default)]
+pub(super) struct Fetches {
+    ahead: Ahead,
+    /// The first partition that the last answer had no memory for. The next one begins there, so
+    /// that none starves whatever order the client asks in.
+    left_out: Mutex<Option<PartitionName>>,
+    /// The memory of the answer that is written next.
+    unwritten: Mutex<Option<Reservation>>,
 }
 
 /// Who reads, through which door.
 struct Reading<'a> {
     door: &'a Arc<Door>,
-    ahead: &'a Ahead,
+    fetches: &'a Fetches,
     /// Where it stands, if it says so.
     rack: Option<RackName>,
+    /// Of the answer.
+    memory: Reservation,
+}
+
+/// A replica that was read.
+struct Seen {
+    partition: Arc<Partition>,
+    high_watermark: u64,
+    led: bool,
 }
 
 /// A read of one partition.
 enum Read {
     /// Records, with the epochs of their topic.
-    Records(Epochs, Fetched),
+    Records(Epochs, Fetched, Seen),
     /// A replica nearer to the reader, and where the partition begins and ends here.
     Elsewhere { nearer: BrokerId, log_start: u64, high_watermark: u64 },
 }
@@ -70,13 +85,20 @@ struct Patience {
 const NOW: Patience = Patience { is_alone: false, bytes_min: 0, wait: Duration::ZERO };
 
 /// One look at all partitions.
+#[derive(Default)]
 struct Look {
-    topics: Vec<FetchableTopicResponse>,
+    /// In the order of [`Wanted::partitions`].
+    partitions: Vec<PartitionData>,
+    seen: Vec<Seen>,
     bytes: usize,
     /// Something is to be told at once: an error, or a partition with as much as it may answer.
     is_due: bool,
     /// A batch had no room any more. Nothing else is read.
     is_full: bool,
+    /// The answer is smaller than was asked for, because memory is short.
+    is_short: bool,
+    /// The first partition that has records and returns none.
+    left_out: Option<PartitionName>,
 }
 
 pub(super) fn take(
@@ -86,20 +108,47 @@ pub(super) fn take(
 ) -> Result<Answering, NotARequest> {
     let fetch = request.decode()?;
     let answer = async move {
-        let fetched = answer((&door, &peer.ahead), fetch, request.version).await;
+        let fetched = answer((&door, &peer.fetches), fetch, request.version).await;
         request.answer(&fetched)
     };
     Ok(answer.boxed())
 }
 
+impl Fetches {
+    /// Writes the connection's next answer. One with records fails if the client takes too little
+    /// of it while other reads wait for its memory.
+    pub(super) async fn write(
+        &self,
+        writer: &mut (impl AsyncWrite + Unpin),
+        answer: &[u8],
+    ) -> io::Result<()> {
+        let memory = self.unwritten.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let Some(memory) = memory.filter(|memory| memory.bytes() > 0) else {
+            return writer.write_all(answer).await;
+        };
+        for step in answer.chunks(limits::ANSWER_STEP_BYTES) {
+            tokio::select! {
+                biased;
+                written = writer.write_all(step) => written?,
+                () = memory.stalled() => {
+                    tracing::info!("a Kafka client is disconnected: it does not take its answer");
+                    return Err(io::ErrorKind::TimedOut.into());
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
 async fn answer(
-    (door, ahead): (&Arc<Door>, &Ahead),
+    (door, fetches): (&Arc<Door>, &Fetches),
     request: FetchRequest,
     version: i16,
 ) -> FetchResponse {
     // A rack that can't be one has no replica.
     let rack = RackName::new(request.rack_id.as_str()).ok();
-    let reading = Reading { door, ahead, rack };
+    let memory = door.read_memory.reservation(limits::READ_WAIT_MAX);
+    let mut reading = Reading { door, fetches, rack, memory };
     if request.session_id != 0 && request.session_epoch > 0 {
         let unknown = ResponseError::FetchSessionIdNotFound.code();
         return FetchResponse::default().with_error_code(unknown);
@@ -109,106 +158,106 @@ async fn answer(
     let bytes_min = usize::try_from(request.min_bytes).unwrap_or(0);
     let bytes_max = usize::try_from(request.max_bytes).unwrap_or(0);
     let bytes_max = door.portion(bytes_max).clamp(1, limits::FETCH_BYTES_MAX);
-    let wanted = wanted(door, request, version).await;
-    let is_alone = wanted.iter().map(|topic| topic.partitions.len()).sum::<usize>() == 1;
+    let wanted = Wanted::of(door, request.topics, version).await;
+    let is_alone = wanted.partitions.len() == 1;
     loop {
         let left = until.saturating_duration_since(Instant::now());
         let patience = if is_alone { Patience { is_alone, bytes_min, wait: left } } else { NOW };
-        let look = look(&reading, &wanted, bytes_max, patience).await;
+        let look = look(&mut reading, &wanted, bytes_max, patience).await;
         let enough = look.is_due || look.bytes >= bytes_min || is_alone;
         if enough || Instant::now() >= until {
+            let left_out = look.left_out.filter(|_| look.is_short);
+            *fetches.left_out.lock().unwrap_or_else(PoisonError::into_inner) = left_out;
+            *fetches.unwritten.lock().unwrap_or_else(PoisonError::into_inner) =
+                Some(reading.memory);
             door.charge(Meter::BytesOut, look.bytes);
             let throttle_ms = super::session::throttle_ms(door, Meter::BytesOut);
             return FetchResponse::default()
                 .with_throttle_time_ms(throttle_ms)
-                .with_responses(look.topics);
+                .with_responses(wanted.answer(look.partitions, request.isolation_level));
         }
-        changed(&reading, &wanted, &look, until).await;
+        // It holds no memory while it waits.
+        drop(look.partitions);
+        reading.memory.resize(0);
+        changed(door, &look.seen, until).await;
     }
-}
-
-/// The topics with their names, which a request of version 13 does not have.
-async fn wanted(door: &Door, request: FetchRequest, version: i16) -> Vec<Wanted> {
-    let Ok(member) = door.member() else { return Vec::new() };
-    let mut metadata = member.metadata();
-    let by_id = version >= 13;
-    let is_known = |metadata: &MetadataState, id| metadata::by_id(metadata, id).is_some();
-    if by_id && !request.topics.iter().all(|topic| is_known(&metadata, topic.topic_id)) {
-        let deadline = Instant::now() + limits::METADATA_FRESH_WITHIN;
-        metadata = route::fresh_metadata(&member, deadline).await.unwrap_or(metadata);
-    }
-    let topics = request.topics.into_iter().map(|topic| {
-        let name = match by_id {
-            true => metadata::by_id(&metadata, topic.topic_id)
-                .map(|(name, _)| name.clone())
-                .ok_or(ResponseError::UnknownTopicId),
-            false => names::topic(&topic.topic).map_err(|_| ResponseError::UnknownTopicOrPartition),
-        };
-        let partitions = topic.partitions.into_iter().map(|partition| {
-            let number = u32::try_from(partition.partition).unwrap_or(u32::MAX);
-            let name = name.clone().map(|topic| PartitionName { topic, number });
-            (partition, name)
-        });
-        Wanted { name: topic.topic, id: topic.topic_id, partitions: partitions.collect() }
-    });
-    topics.collect()
 }
 
 async fn look(
-    reading: &Reading<'_>,
-    wanted: &[Wanted],
+    reading: &mut Reading<'_>,
+    wanted: &Wanted,
     bytes_max: usize,
     patience: Patience,
 ) -> Look {
-    let topics = Vec::with_capacity(wanted.len());
-    let mut look = Look { topics, bytes: 0, is_due: false, is_full: false };
-    for topic in wanted {
-        let mut partitions = Vec::with_capacity(topic.partitions.len());
-        for (asked, name) in &topic.partitions {
-            let left = if look.is_full { 0 } else { bytes_max.saturating_sub(look.bytes) };
-            let data = PartitionData::default().with_partition_index(asked.partition);
-            let read = match name {
-                Ok(name) => read(reading, name, asked, left, patience).await,
-                Err(error) => Err(*error),
-            };
-            partitions.push(match read {
-                Ok(Read::Elsewhere { nearer, log_start, high_watermark }) => {
-                    look.is_due = true;
-                    data.with_high_watermark(offset(high_watermark))
-                        .with_last_stable_offset(offset(high_watermark))
-                        .with_log_start_offset(offset(log_start))
-                        .with_preferred_read_replica(nearer)
-                        .with_records(Some(Bytes::new()))
-                }
-                Ok(Read::Records(epochs, mut fetched)) => {
-                    // The first batch comes whole whatever its size, but only once in an answer.
-                    if look.bytes > 0 && fetched.record_set.len() > left {
-                        fetched.record_set = Bytes::new();
-                        (look.is_full, look.is_due) = (true, true);
-                    }
-                    // What is at its maximum does not grow by waiting.
-                    look.is_due |= fetched.next_offset < fetched.high_watermark
-                        || fetched.record_set.len() >= most(asked, left);
-                    look.bytes += fetched.record_set.len();
-                    let end = offset(fetched.high_watermark);
-                    data.with_high_watermark(end)
-                        .with_last_stable_offset(end)
-                        .with_log_start_offset(offset(fetched.log_start))
-                        .with_aborted_transactions(Some(Vec::new()))
-                        .with_records(Some(epochs.place(fetched.record_set)))
-                }
-                Err(error) => {
-                    look.is_due = true;
-                    data.with_error_code(error.code())
-                        .with_high_watermark(-1)
-                        .with_records(Some(Bytes::new()))
-                }
-            });
-        }
-        let answered = FetchableTopicResponse::default().with_partitions(partitions);
-        look.topics.push(answered.with_topic(topic.name.clone()).with_topic_id(topic.id));
+    let allowance = reading.memory.allowance();
+    let mut look = Look { is_short: allowance < bytes_max, ..Look::default() };
+    let bytes_max = bytes_max.min(allowance);
+    let left_out = reading.fetches.left_out.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let first = left_out.and_then(|name| wanted.position(&name)).unwrap_or(0);
+    let (earlier, later) = wanted.partitions.split_at(first);
+    for (_, asked, name) in later.iter().chain(earlier) {
+        let left = if look.is_full { 0 } else { bytes_max.saturating_sub(look.bytes) };
+        let read = match name {
+            Ok(name) => read(reading, name, asked, left, patience).await.map(|it| (name, it)),
+            Err(error) => Err(*error),
+        };
+        let data = match read {
+            Ok((name, read)) => look.take(name, asked, read, left),
+            Err(error) => {
+                look.is_due = true;
+                PartitionData::default()
+                    .with_error_code(error.code())
+                    .with_high_watermark(-1)
+                    .with_records(Some(Bytes::new()))
+            }
+        };
+        look.partitions.push(data.with_partition_index(asked.partition));
+        reading.memory.resize(look.bytes);
+        tokio::task::coop::consume_budget().await;
     }
+    look.partitions.rotate_right(first);
     look
+}
+
+impl Look {
+    /// The answer for a partition that was read while `left` bytes were free in the answer.
+    fn take(
+        &mut self,
+        name: &PartitionName,
+        asked: &FetchPartition,
+        read: Read,
+        left: usize,
+    ) -> PartitionData {
+        let data = |log_start, high_watermark| {
+            PartitionData::default()
+                .with_high_watermark(offset(high_watermark))
+                .with_last_stable_offset(offset(high_watermark))
+                .with_log_start_offset(offset(log_start))
+        };
+        let (epochs, mut fetched, seen) = match read {
+            Read::Records(epochs, fetched, seen) => (epochs, fetched, seen),
+            Read::Elsewhere { nearer, log_start, high_watermark } => {
+                self.is_due = true;
+                return data(log_start, high_watermark)
+                    .with_preferred_read_replica(nearer)
+                    .with_records(Some(Bytes::new()));
+            }
+        };
+        self.seen.push(seen);
+        let has_more = fetched.next_offset < fetched.high_watermark;
+        let is_denied = has_more && fetched.record_set.is_empty();
+        // The first batch comes whole whatever its size, but only once in an answer.
+        if self.bytes > 0 && (is_denied || fetched.record_set.len() > left) {
+            self.is_short |= is_denied && left > 0;
+            self.left_out.get_or_insert_with(|| name.clone());
+            (self.is_full, self.is_due, fetched.record_set) = (true, true, Bytes::new());
+        }
+        // What is at its maximum does not grow by waiting.
+        self.is_due |= has_more || fetched.record_set.len() >= most(asked, left);
+        self.bytes += fetched.record_set.len();
+        data(fetched.log_start, fetched.high_watermark)
+            .with_records(Some(epochs.place(fetched.record_set)))
+    }
 }
 
 fn offset(offset: u64) -> i64 {
@@ -221,7 +270,7 @@ fn most(asked: &FetchPartition, left: usize) -> usize {
 }
 
 async fn read(
-    reading: &Reading<'_>,
+    reading: &mut Reading<'_>,
     name: &PartitionName,
     asked: &FetchPartition,
     left: usize,
@@ -236,7 +285,7 @@ async fn read(
     let Led { partition, epochs, level, .. } = match &reading.rack {
         None => led::find(&member, name, epoch, deadline).await?,
         Some(rack) => {
-            let reader = Reader { rack, offset };
+            let reader = Reader { rack, offset, listener: door.listener };
             let (led, nearer) = near::find(&member, name, epoch, reader, deadline).await?;
             if let Some(nearer) = nearer {
                 let view = led.partition.view();
@@ -246,13 +295,7 @@ async fn read(
             led
         }
     };
-    if left == 0 {
-        let view = partition.view();
-        let (log_start, high_watermark) = (view.log_start, view.high_watermark);
-        let (record_set, next_offset, staleness) = (Bytes::new(), offset, None);
-        let none = Fetched { record_set, next_offset, log_start, high_watermark, staleness };
-        return Ok(Read::Records(epochs, none));
-    }
+    let led = partition.leads();
     let fetch = Fetch {
         partition: name.clone(),
         topic_id: None,
@@ -262,31 +305,45 @@ async fn read(
         wait: patience.wait,
         level,
     };
-    if patience.is_alone {
-        return Ok(Read::Records(epochs, read_on(reading, &partition, fetch).await?));
-    }
-    Ok(Read::Records(epochs, read_now(door, fetch).await?))
+    let fetched = if left == 0 {
+        let view = partition.view();
+        Fetched {
+            record_set: Bytes::new(),
+            next_offset: offset,
+            log_start: view.log_start,
+            high_watermark: view.high_watermark,
+            staleness: None,
+            is_validated: false,
+        }
+    } else if patience.is_alone {
+        read_on(reading, &partition, fetch).await?
+    } else {
+        read_now(reading, fetch).await?
+    };
+    let seen = Seen { partition, high_watermark: fetched.high_watermark, led };
+    Ok(Read::Records(epochs, fetched, seen))
 }
 
 /// Reads of one partition, one after the other: the next one is begun before it is asked for.
 async fn read_on(
-    reading: &Reading<'_>,
+    reading: &mut Reading<'_>,
     partition: &Partition,
     fetch: Fetch,
 ) -> Result<Fetched, ResponseError> {
-    let Reading { door, ahead, .. } = reading;
+    let (door, Fetches { ahead, .. }) = (reading.door, reading.fetches);
     let bytes_max = fetch.bytes_max;
     let place = |offset| Place { partition: partition.group(), offset, bytes_max };
     let (found, goes_on) = ahead.take(place(fetch.offset)).await;
     let view = partition.view();
-    let found = found.filter(|it| !it.record_set.is_empty() && view.log_start <= fetch.offset);
+    let found = found.filter(|(it, _)| !it.record_set.is_empty() && view.log_start <= fetch.offset);
     let next = |offset| Fetch { offset, bytes_min: 0, wait: Duration::ZERO, ..fetch.clone() };
     let fetched = match found {
-        Some(found) => {
+        Some((found, memory)) => {
+            reading.memory = memory;
             let (log_start, high_watermark) = (view.log_start, view.high_watermark);
             Fetched { log_start, high_watermark, ..found }
         }
-        None => read_now(door, fetch.clone()).await?,
+        None => read_now(reading, fetch.clone()).await?,
     };
     let offset = fetched.next_offset;
     let has_more = offset < fetched.high_watermark && bytes_max <= limits::KAFKA_AHEAD_BYTES_MAX;
@@ -294,13 +351,14 @@ async fn read_on(
     Ok(fetched)
 }
 
-async fn read_now(door: &Door, fetch: Fetch) -> Result<Fetched, ResponseError> {
+async fn read_now(reading: &mut Reading<'_>, fetch: Fetch) -> Result<Fetched, ResponseError> {
+    let (door, memory) = (reading.door, &mut reading.memory);
     let level = fetch.level;
-    let fetched = match read::fetch(door, Ok(fetch.clone())).await {
+    let fetched = match read::fetch(door, Ok(fetch.clone()), memory).await {
         // A leader that was deposed and has not heard of it may miss the end. Clients throw their
         // position away for this error, so it is made sure of.
         Err(Refusal { code: ErrorCode::OffsetOutOfRange, .. }) if level == Level::Committed => {
-            read::fetch(door, Ok(Fetch { level: Level::Linearizable, ..fetch })).await
+            read::fetch(door, Ok(Fetch { level: Level::Linearizable, ..fetch }), memory).await
         }
         other => other,
     };
@@ -308,20 +366,11 @@ async fn read_now(door: &Door, fetch: Fetch) -> Result<Fetched, ResponseError> {
 }
 
 /// Waits until a partition has more than at the last look, or can't be read any more.
-async fn changed(reading: &Reading<'_>, wanted: &[Wanted], last: &Look, until: Instant) {
-    let wait = until.saturating_duration_since(Instant::now());
-    let had = last.topics.iter().flat_map(|topic| &topic.partitions);
-    let partitions = wanted.iter().flat_map(|topic| &topic.partitions);
-    let more = partitions.zip(had).filter_map(|((asked, name), had)| {
-        let bytes = had.records.as_ref().map_or(0, Bytes::len);
-        let patience = Patience { is_alone: false, bytes_min: bytes + 1, wait };
-        let name = name.as_ref().ok()?;
-        Some(read(reading, name, asked, limits::FETCH_BYTES_MAX, patience).boxed())
-    });
-    let more: Vec<_> = more.collect();
-    if more.is_empty() {
-        tokio::time::sleep_until(until).await;
-    } else {
-        drop(select_all(more).await);
+async fn changed(door: &Door, seen: &[Seen], until: Instant) {
+    let mut changes = vec![tokio::time::sleep_until(until).boxed()];
+    changes.push(door.ground.stop.cancelled().boxed());
+    for Seen { partition, high_watermark, led } in seen {
+        changes.push(partition.changed(*high_watermark, *led).boxed());
     }
+    drop(select_all(changes).await);
 }

@@ -182,7 +182,8 @@ fn list_offsets(walk: &mut Walk<'_>, version: i16) -> Walked {
             partition.tags()
         })?;
         topic.tags()
-    })
+    })?;
+    walk.fixed(if version >= 10 { 4 } else { 0 })
 }
 
 fn offset_for_leader_epoch(walk: &mut Walk<'_>, version: i16) -> Walked {

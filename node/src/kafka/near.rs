@@ -20,6 +20,8 @@ use crate::service::route;
 pub(super) struct Reader<'a> {
     pub(super) rack: &'a RackName,
     pub(super) offset: u64,
+    /// Which listener it is connected to.
+    pub(super) listener: usize,
 }
 
 /// A partition's replica on this node for a reader, and the node that it should rather ask.
@@ -68,7 +70,7 @@ async fn nearer(member: &Member, partition: &Partition, reader: Reader<'_>) -> O
     near.into_iter().find_map(|replica| {
         let has = matched.get(&replica.id).copied().flatten()?;
         let node = metadata.nodes().get(&replica.node)?;
-        let broker = metadata::broker(member, replica.node, node, 0)?;
+        let broker = metadata::broker(member, replica.node, node, reader.listener)?;
         (has >= next).then_some(broker.node_id)
     })
 }

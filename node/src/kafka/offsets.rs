@@ -1,6 +1,8 @@
 //! ListOffsets: where a partition begins and ends, and what was there at a time.
 //! OffsetForLeaderEpoch: where the records of a leader end.
 
+use std::collections::BTreeMap;
+
 use futures::future::join_all;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::list_offsets_request::ListOffsetsPartition;
@@ -13,21 +15,28 @@ use kafka_protocol::messages::offset_for_leader_epoch_response::{
 };
 use kafka_protocol::messages::{
     ListOffsetsRequest, ListOffsetsResponse, OffsetForLeaderEpochRequest,
-    OffsetForLeaderEpochResponse, TopicName,
+    OffsetForLeaderEpochResponse,
 };
+use node_core::ids::TopicName;
 use tokio::time::Instant;
 
 use super::{errors, led};
 use crate::limits;
 use crate::service::access::{self, Operation};
 use crate::service::names::{self, PartitionName};
-use crate::service::read::{self, Fetch, FindOffset, Level, OffsetPosition};
-use crate::service::{Asked, Door, route};
+use crate::service::read::{self, FindOffset, Level, OffsetPosition};
+use crate::service::{Door, route};
 
 /// Numbers that stand for a place and not for a time.
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 const GREATEST_TIME: i64 = -3;
+/// For tiered storage. Here all records are local, and none is tiered.
+const EARLIEST_LOCAL: i64 = -4;
+const LATEST_TIERED: i64 = -5;
+
+/// A topic's name, or why it can't be one.
+type Topic = Result<TopicName, ResponseError>;
 
 /// An offset, the time of its record, and the epoch of its leader; -1 for what there is not.
 struct Found {
@@ -43,86 +52,105 @@ pub(super) async fn list(
     request: ListOffsetsRequest,
     version: i16,
 ) -> ListOffsetsResponse {
-    let topics = request.topics.into_iter().map(async |topic| {
-        let name = &topic.name;
-        let partitions = topic.partitions.into_iter().map(async |asked| {
-            let response =
-                ListOffsetsPartitionResponse::default().with_partition_index(asked.partition_index);
-            let (found, error) = match find(door, name, &asked).await {
-                Ok(found) => (found, 0),
-                Err(error) => (NOTHING, error.code()),
-            };
-            response
-                .with_error_code(error)
-                .with_offset(found.offset)
-                .with_timestamp(found.timestamp_ms)
-                // Older versions have no place for it.
-                .with_leader_epoch(if version >= 4 { found.epoch } else { -1 })
-        });
-        let partitions = join_all(partitions).await;
-        ListOffsetsTopicResponse::default().with_name(name.clone()).with_partitions(partitions)
-    });
-    ListOffsetsResponse::default().with_topics(join_all(topics).await)
+    let until = Instant::now() + limits::READ_WAIT_MAX;
+    let names = Vec::from_iter(request.topics.iter().map(|topic| topic_of(&topic.name)));
+    // As in Kafka, a repeated partition is refused once, so a request can't repeat a search.
+    let (mut all, mut counts) = (Vec::new(), BTreeMap::new());
+    for (position, (topic, name)) in request.topics.iter().zip(&names).enumerate() {
+        for asked in &topic.partitions {
+            let key = (name.as_ref().map_err(|_| position), asked.partition_index);
+            let count = counts.entry(key).or_insert(0_usize);
+            all.extend((*count == 0).then_some((position, key, asked)));
+            *count += 1;
+        }
+    }
+    let empty = |name| ListOffsetsTopicResponse::default().with_name(name);
+    let mut topics = Vec::from_iter(request.topics.iter().map(|topic| empty(topic.name.clone())));
+    for some in all.chunks(limits::OFFSET_LOOKUPS_AT_ONCE) {
+        let mut lookups = Vec::new();
+        for (position, key, asked) in some {
+            let (name, is_repeated) = (&names[*position], counts[key] > 1);
+            lookups.push(async move {
+                let found = match is_repeated {
+                    true => Err(ResponseError::InvalidRequest),
+                    false => find(door, name, asked, version, until).await,
+                };
+                (*position, answer(asked, found, version))
+            });
+        }
+        for (position, answer) in join_all(lookups).await {
+            topics[position].partitions.push(answer);
+        }
+    }
+    topics.retain(|topic| !topic.partitions.is_empty());
+    ListOffsetsResponse::default().with_topics(topics)
 }
 
-fn partition(topic: &TopicName, number: i32) -> Asked<PartitionName> {
-    names::partition(topic, u32::try_from(number).unwrap_or(u32::MAX))
+fn answer(
+    asked: &ListOffsetsPartition,
+    found: Result<Found, ResponseError>,
+    version: i16,
+) -> ListOffsetsPartitionResponse {
+    let error_code = found.as_ref().err().map_or(0, ResponseError::code);
+    let found = found.unwrap_or(NOTHING);
+    ListOffsetsPartitionResponse::default()
+        .with_partition_index(asked.partition_index)
+        .with_error_code(error_code)
+        .with_offset(found.offset)
+        .with_timestamp(found.timestamp_ms)
+        // Older versions have no place for it.
+        .with_leader_epoch(if version >= 4 { found.epoch } else { -1 })
 }
 
+fn topic_of(name: &str) -> Topic {
+    names::topic(name).map_err(|_| ResponseError::UnknownTopicOrPartition)
+}
+
+fn partition(topic: &Topic, number: i32) -> Result<PartitionName, ResponseError> {
+    Ok(PartitionName { topic: topic.clone()?, number: u32::try_from(number).unwrap_or(u32::MAX) })
+}
+
+/// `until` is the end of the time for the whole request.
 async fn find(
     door: &Door,
-    topic: &TopicName,
+    topic: &Topic,
     asked: &ListOffsetsPartition,
+    version: i16,
+    until: Instant,
 ) -> Result<Found, ResponseError> {
     let refused = |refusal| errors::of_read(&refusal);
     let member = door.member().map_err(refused)?;
-    let partition = partition(topic, asked.partition_index).map_err(refused)?;
+    let partition = partition(topic, asked.partition_index)?;
     door.allow(Operation::Describe, access::topic(&partition.topic)).map_err(refused)?;
-    let deadline = Instant::now() + limits::CALL_WITHIN;
+    let position = match (asked.timestamp, version) {
+        (LATEST, _) => Some(OffsetPosition::Latest),
+        (EARLIEST, _) | (EARLIEST_LOCAL, 8..) => Some(OffsetPosition::Earliest),
+        (GREATEST_TIME, 7..) => Some(OffsetPosition::GreatestTime),
+        (LATEST_TIERED, 9..) => None,
+        (ms @ 0.., _) => Some(OffsetPosition::EventTime(ms)),
+        _ => return Err(ResponseError::UnsupportedVersion),
+    };
+    let deadline = until.min(Instant::now() + limits::CALL_WITHIN);
     // Any replica can tell, as it asks the leader first. aiokafka needs that: it asks the one that
     // led before until its metadata is five minutes old.
     let replica = route::partition(&member, &partition, deadline).await.map_err(refused)?;
     let led = led::in_epoch(&member, &partition, replica, asked.current_leader_epoch)?;
-    let position = match asked.timestamp {
-        LATEST => OffsetPosition::Latest,
-        EARLIEST => OffsetPosition::Earliest,
-        GREATEST_TIME => OffsetPosition::GreatestTime,
-        ms if ms >= 0 => OffsetPosition::EventTime(ms),
-        _ => return Err(ResponseError::InvalidRequest),
-    };
-    let level = Level::Linearizable;
-    let sought = FindOffset { partition: partition.clone(), position, level };
-    let found = read::find_offset(door, Ok(sought)).await.map_err(refused)?;
-    let offset = i64::try_from(found.offset).unwrap_or(i64::MAX);
-    match position {
-        OffsetPosition::Earliest => Ok(Found { offset, ..NOTHING }),
-        OffsetPosition::Latest => {
-            // A follower may have learned of a newer leader only now, when it asked it.
-            let epoch = led.epochs.epoch(led.partition.raft().brief().term);
-            Ok(Found { offset, epoch, ..NOTHING })
+    let Some(position) = position else { return Ok(NOTHING) };
+    let sought = FindOffset { partition, position, level: Level::Linearizable };
+    let found = read::find_offset(door, Ok(sought), until).await.map_err(refused)?;
+    // A follower may have learned of a newer leader only now, when it asked it.
+    let current = led.partition.raft().brief().term;
+    let (timestamp_ms, term) = match (position, found.record) {
+        (_, Some(record)) => (record.timestamp_ms, Some(record.term)),
+        (OffsetPosition::Earliest, _) if found.offset < found.high_watermark => {
+            (-1, led.partition.term_at(found.offset).await)
         }
+        (OffsetPosition::Earliest | OffsetPosition::Latest, _) => (-1, Some(current)),
         // There is no such record.
-        _ if found.offset >= found.high_watermark => Ok(NOTHING),
-        _ => {
-            // Its time is told too, and only the record itself has it.
-            let fetch = Fetch {
-                partition,
-                topic_id: None,
-                offset: found.offset,
-                bytes_max: 1,
-                bytes_min: 0,
-                wait: std::time::Duration::ZERO,
-                level: Level::Committed,
-            };
-            let fetched = read::fetch(door, Ok(fetch)).await.map_err(refused)?;
-            let records = quipu_batch::records(led.epochs.place(fetched.record_set));
-            let mut records = records.map_err(|_| ResponseError::CorruptMessage)?;
-            let epoch = records.header().partition_leader_epoch;
-            let record = records.find_map(|it| it.ok().filter(|it| it.offset == found.offset));
-            let timestamp_ms = record.map_or(-1, |it| it.record.timestamp_ms);
-            Ok(Found { offset, timestamp_ms, epoch })
-        }
-    }
+        _ => return Ok(NOTHING),
+    };
+    let offset = i64::try_from(found.offset).unwrap_or(i64::MAX);
+    Ok(Found { offset, timestamp_ms, epoch: term.map_or(-1, |term| led.epochs.epoch(term)) })
 }
 
 /// Where the records of leaders up to an epoch end. By this a client finds out whether what it has
@@ -131,31 +159,45 @@ pub(super) async fn ends_of_epochs(
     door: &Door,
     request: OffsetForLeaderEpochRequest,
 ) -> OffsetForLeaderEpochResponse {
-    let topics = request.topics.into_iter().map(async |topic| {
-        let name = &topic.topic;
-        let ends = topic.partitions.into_iter().map(async |asked| {
-            let response = EpochEndOffset::default().with_partition(asked.partition);
-            match end_of_epoch(door, name, &asked).await {
-                Ok((epoch, end)) => response.with_leader_epoch(epoch).with_end_offset(end),
-                Err(error) => response.with_error_code(error.code()),
-            }
-        });
-        let ends = join_all(ends).await;
-        OffsetForLeaderTopicResult::default().with_topic(name.clone()).with_partitions(ends)
+    let until = Instant::now() + limits::READ_WAIT_MAX;
+    let names = Vec::from_iter(request.topics.iter().map(|topic| topic_of(&topic.topic)));
+    let mut all = Vec::new();
+    for (topic, name) in request.topics.iter().zip(&names) {
+        all.extend(topic.partitions.iter().map(|asked| (name, asked)));
+    }
+    let mut answers = Vec::with_capacity(all.len());
+    for some in all.chunks(limits::OFFSET_LOOKUPS_AT_ONCE) {
+        let mut lookups = Vec::new();
+        for (name, asked) in some.iter().copied() {
+            lookups.push(async move {
+                let response = EpochEndOffset::default().with_partition(asked.partition);
+                match end_of_epoch(door, name, asked, until).await {
+                    Ok((epoch, end)) => response.with_leader_epoch(epoch).with_end_offset(end),
+                    Err(error) => response.with_error_code(error.code()),
+                }
+            });
+        }
+        answers.extend(join_all(lookups).await);
+    }
+    let mut answers = answers.into_iter();
+    let topics = request.topics.iter().map(|topic| {
+        let ends = answers.by_ref().take(topic.partitions.len()).collect();
+        OffsetForLeaderTopicResult::default().with_topic(topic.topic.clone()).with_partitions(ends)
     });
-    OffsetForLeaderEpochResponse::default().with_topics(join_all(topics).await)
+    OffsetForLeaderEpochResponse::default().with_topics(topics.collect())
 }
 
 async fn end_of_epoch(
     door: &Door,
-    topic: &TopicName,
+    topic: &Topic,
     asked: &OffsetForLeaderPartition,
+    until: Instant,
 ) -> Result<(i32, i64), ResponseError> {
     let refused = |refusal| errors::of_read(&refusal);
     let member = door.member().map_err(refused)?;
-    let partition = partition(topic, asked.partition).map_err(refused)?;
+    let partition = partition(topic, asked.partition)?;
     door.allow(Operation::Describe, access::topic(&partition.topic)).map_err(refused)?;
-    let deadline = Instant::now() + limits::CALL_WITHIN;
+    let deadline = until.min(Instant::now() + limits::CALL_WITHIN);
     let led = led::find(&member, &partition, asked.current_leader_epoch, deadline).await?;
     if asked.leader_epoch > led.epoch {
         return Ok((-1, -1));

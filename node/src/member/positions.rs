@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::Member;
 use crate::limits;
-use crate::partition::{Level, OffsetPosition, Partition};
+use crate::partition::Partition;
 
 /// A place in a partition.
 #[derive(Debug, Clone, Copy)]
@@ -103,7 +103,7 @@ impl Member {
         offset: Option<u64>,
         deadline: Instant,
     ) -> Option<Measured> {
-        let end = partition.find_offset(OffsetPosition::Latest, Level::Linearizable, deadline);
+        let end = partition.linearizable_view(deadline);
         let end = end.boxed().await.ok()?;
         let offset = offset.unwrap_or(0).max(end.log_start);
         let came = match offset < end.high_watermark {

@@ -9,7 +9,9 @@ use tokio::time::Instant;
 use super::Partition;
 use super::barrier::{Level, ReadFailure};
 use super::machine::PartitionView;
+use super::memory::Reservation;
 use super::read::ReadFault;
+use super::time_search::{TimeSearch, TimedRecord};
 use crate::limits;
 use crate::raft::Role;
 
@@ -34,6 +36,8 @@ pub(crate) struct Fetched {
     pub(crate) log_start: u64,
     pub(crate) high_watermark: u64,
     pub(crate) staleness: Option<Duration>,
+    /// The headers of the batches are known to be true.
+    pub(crate) is_validated: bool,
 }
 
 /// Which offset is looked for.
@@ -45,6 +49,17 @@ pub(crate) enum OffsetPosition {
     EventTime(i64),
     /// The record with the greatest time of its producer.
     GreatestTime,
+}
+
+/// A search for an offset.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct OffsetQuery {
+    pub(crate) position: OffsetPosition,
+    pub(crate) level: Level,
+    /// Until when the level's condition must be met.
+    pub(crate) deadline: Instant,
+    /// Until when a search by time may read the log.
+    pub(crate) search_until: Instant,
 }
 
 /// Where the records of a Raft term, and of those before it, end.
@@ -62,41 +77,48 @@ pub(crate) struct OffsetsFound {
     pub(crate) offset: u64,
     pub(crate) log_start: u64,
     pub(crate) high_watermark: u64,
+    /// What a search by the producers' time has found.
+    pub(crate) record: Option<TimedRecord>,
 }
 
 impl Partition {
-    /// Reads whole batches from the one that holds the offset.
-    pub(crate) async fn fetch(&self, query: FetchQuery) -> Result<Fetched, ReadFailure> {
+    /// Reads whole batches from the one that holds the offset, and adds them to `memory`.
+    pub(crate) async fn fetch_within(
+        &self,
+        query: FetchQuery,
+        memory: &mut Reservation,
+    ) -> Result<Fetched, ReadFailure> {
         let within = query.deadline.saturating_duration_since(Instant::now());
         let mut staleness = self.barrier(query.level, query.deadline).await?;
         let led = self.leads();
         // Who waits for records of a leader that was deposed should ask another node.
         let is_over = || Instant::now() >= query.wait_until || (led && !self.leads());
+        // Retention may have taken it between the look and the read.
+        let failure = |fault: ReadFault| {
+            self.check_offset(query.offset, query.level, &self.view()).err().unwrap_or(fault.into())
+        };
         let mut changes = self.shared.view.subscribe();
         loop {
             let view = changes.borrow_and_update().clone();
             self.check_offset(query.offset, query.level, &view)?;
-            let run = self.reader.read(query.offset, view.high_watermark, query.bytes_max).await;
-            let run = match run {
-                Ok(run) => run,
-                Err(fault) => {
-                    // Retention may have taken it between the look and the read.
-                    self.check_offset(query.offset, query.level, &self.view())?;
-                    return Err(fault.into());
-                }
-            };
+            let bytes_max = query.bytes_max.min(memory.allowance());
+            let plan = self.reader.plan(query.offset..view.high_watermark, bytes_max).await;
+            let plan = plan.map_err(failure)?;
             // What is cut by `bytes_max` will not grow by waiting.
-            let cut = run.next_offset < view.high_watermark;
-            let enough = !run.bytes.is_empty() && (cut || run.bytes.len() >= query.bytes_min);
+            let cut = plan.next_offset < view.high_watermark;
+            let enough = plan.bytes > 0 && (cut || plan.bytes >= query.bytes_min);
             if enough || is_over() {
+                let run = self.reader.load_within(plan, memory).await.map_err(failure)?;
                 return Ok(Fetched {
                     record_set: run.bytes,
                     next_offset: run.next_offset,
                     log_start: view.log_start,
                     high_watermark: view.high_watermark,
                     staleness,
+                    is_validated: run.is_validated,
                 });
             }
+            drop(plan);
             let _waiting = self.context.metrics.fetch.waiting.hold(1);
             while !is_over() {
                 let look = match query.level {
@@ -127,7 +149,26 @@ impl Partition {
         }
     }
 
-    fn leads(&self) -> bool {
+    /// Reads with a budget of its own.
+    #[cfg(test)]
+    pub(crate) async fn fetch(&self, query: FetchQuery) -> Result<Fetched, ReadFailure> {
+        self.fetch_within(query, &mut Reservation::unshared()).await
+    }
+
+    /// Resolves when the partition has grown beyond `high_watermark`, or this replica has `led` and
+    /// is deposed.
+    pub(crate) async fn changed(&self, high_watermark: u64, led: bool) {
+        let _waiting = self.context.metrics.fetch.waiting.hold(1);
+        let mut views = self.shared.view.subscribe();
+        let grown = async { drop(views.wait_for(|it| it.high_watermark > high_watermark).await) };
+        tokio::select! {
+            biased;
+            () = grown => {}
+            () = self.raft.deposed(), if led => {}
+        }
+    }
+
+    pub(crate) fn leads(&self) -> bool {
         self.raft.brief().role == Role::Leader
     }
 
@@ -157,40 +198,66 @@ impl Partition {
         Some(self.shared.index.at(offset).await.ok()??.position.index)
     }
 
+    /// The Raft term of the record at an offset, where it can be found out.
+    pub(crate) async fn term_at(&self, offset: u64) -> Option<u64> {
+        Some(self.shared.index.at(offset).await.ok()??.position.term)
+    }
+
+    /// The view with all that was acknowledged before this call.
+    pub(crate) async fn linearizable_view(
+        &self,
+        deadline: Instant,
+    ) -> Result<PartitionView, ReadFailure> {
+        self.barrier(Level::Linearizable, deadline).await?;
+        Ok(self.view())
+    }
+
     /// Finds an offset by position or time.
     pub(crate) async fn find_offset(
         &self,
-        position: OffsetPosition,
-        level: Level,
-        deadline: Instant,
+        query: OffsetQuery,
+        memory: &mut Reservation,
     ) -> Result<OffsetsFound, ReadFailure> {
-        self.barrier(level, deadline).await?;
-        let view = self.view();
+        self.barrier(query.level, query.deadline).await?;
+        loop {
+            let view = self.view();
+            let found = self.find_offset_in(&view, query, memory).await;
+            // Retention may have taken a part between the look and the read.
+            let is_trimmed = found.is_err() && self.view().log_start != view.log_start;
+            if !is_trimmed || Instant::now() >= query.search_until {
+                return Ok(found?);
+            }
+        }
+    }
+
+    async fn find_offset_in(
+        &self,
+        view: &PartitionView,
+        query: OffsetQuery,
+        memory: &mut Reservation,
+    ) -> Result<OffsetsFound, ReadFault> {
         let (log_start, high_watermark) = (view.log_start, view.high_watermark);
-        let offset = match position {
-            OffsetPosition::Earliest => log_start,
-            OffsetPosition::Latest => high_watermark,
+        let at = |offset| OffsetsFound { offset, log_start, high_watermark, record: None };
+        let mut search = TimeSearch {
+            reader: &self.reader,
+            known: &self.known_times,
+            offsets: log_start..high_watermark,
+            until: query.search_until,
+            memory,
+        };
+        let record = match query.position {
+            OffsetPosition::Earliest => return Ok(at(log_start)),
+            OffsetPosition::Latest => return Ok(at(high_watermark)),
             OffsetPosition::EntryTime(ms) => {
                 let reached =
                     move |record: &node_core::partition::IndexRecord| record.time.ms() >= ms;
-                self.reader.first_entry_where(log_start, high_watermark, reached).await?
+                let found = self.reader.first_entry_where(log_start, high_watermark, reached);
+                return found.await.map(at);
             }
-            OffsetPosition::EventTime(ms) => self.first_at_event_time(&view, ms).await?,
-            OffsetPosition::GreatestTime if log_start == high_watermark => high_watermark,
-            OffsetPosition::GreatestTime => {
-                let last = self.shared.index.at(high_watermark - 1).await;
-                let greatest = last.map_err(ReadFault::from)?.map(|last| last.timestamp_max);
-                self.first_at_event_time(&view, greatest.unwrap_or(i64::MIN)).await?
-            }
+            OffsetPosition::EventTime(ms) => Box::pin(search.first_at(ms)).await?,
+            OffsetPosition::GreatestTime => Box::pin(search.greatest()).await?,
         };
-        Ok(OffsetsFound { offset, log_start, high_watermark })
-    }
-
-    async fn first_at_event_time(&self, view: &PartitionView, ms: i64) -> Result<u64, ReadFault> {
-        let reached = move |record: &node_core::partition::IndexRecord| record.timestamp_max >= ms;
-        let (log_start, end) = (view.log_start, view.high_watermark);
-        let from = self.reader.first_entry_where(log_start, end, reached).await?;
-        self.reader.first_at_event_time(from, end, ms).await
+        Ok(OffsetsFound { record, ..at(record.map_or(high_watermark, |it| it.offset)) })
     }
 
     /// Finds the end of a term, by what is committed alone.

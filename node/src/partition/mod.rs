@@ -7,6 +7,8 @@
 //! - `select`: the records that a filter wants; `events`: the index of event ids and links.
 //! - `decode`: the threads that decompress and parse batches.
 //! - `misplaced`: keys that belong to another partition.
+//! - `scan`: many batches of a read on those threads; `time_search`: records by their timestamps.
+//! - `memory`: the budget that all reads share.
 //! - `machine`: what applying an entry changes, in memory and in the store.
 //! - `retention`: the leader's proposals to let old records go; `trim`: deleting the first ones.
 
@@ -19,14 +21,17 @@ mod gathered;
 mod index;
 mod key_heads;
 mod machine;
+mod memory;
 mod misplaced;
 mod read;
 mod read_key;
 mod retention;
+mod scan;
 mod select;
+mod time_search;
 mod trim;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use node_core::ids::{GroupId, ReplicaId, TopicName};
 use node_core::time::EntryTime;
@@ -36,9 +41,10 @@ use tokio::sync::{Semaphore, watch};
 pub(crate) use append::{AppendFailure, Appended, Appender, NewAppend, Ticket};
 pub(crate) use barrier::{Level, ReadFailure};
 pub(crate) use events::{FindQuery, Found};
-pub(crate) use fetch::{FetchQuery, Fetched, OffsetPosition, OffsetsFound};
+pub(crate) use fetch::{FetchQuery, Fetched, OffsetPosition, OffsetQuery, OffsetsFound};
 pub(crate) use machine::{PartitionMachine, PartitionShared, PartitionView};
-pub(crate) use read::BatchReader;
+pub(crate) use memory::{ReadMemory, Reservation};
+pub(crate) use read::{BatchReader, ReadFault};
 pub(crate) use read_key::{KeyQuery, KeyRead};
 pub(crate) use select::{Picked, Selected};
 pub(crate) use trim::TrimFailure;
@@ -69,6 +75,7 @@ pub(crate) struct Partition {
     appender: Appender,
     config: watch::Sender<TopicConfig>,
     ages: retention::Ages,
+    known_times: Mutex<time_search::KnownTimes>,
     misplaced: misplaced::MisplacedKeys,
 }
 
@@ -95,7 +102,19 @@ impl Partition {
         let config = watch::Sender::new(config);
         let ages = retention::Ages::new();
         let misplaced = misplaced::MisplacedKeys::default();
-        Self { topic, context, raft, pulse, shared, reader, appender, config, ages, misplaced }
+        Self {
+            topic,
+            context,
+            raft,
+            pulse,
+            shared,
+            reader,
+            appender,
+            config,
+            ages,
+            misplaced,
+            known_times: Mutex::default(),
+        }
     }
 
     pub(crate) fn group(&self) -> GroupId {

@@ -4,6 +4,7 @@
 //! by their conditions. Base offset and leader epoch, which lie outside the batch's checksum, are
 //! filled in here; nothing else of a batch is ever touched.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -11,9 +12,14 @@ use node_core::partition::IndexRecord;
 use node_core::zoo::{self, Bug};
 
 use super::index::{IndexError, OffsetIndex};
+use super::memory::{NoMemory, Reservation};
+use super::scan;
 use crate::env::{DiskReader, beside_tasks};
 use crate::limits;
 use crate::raft::{GroupLog, LogCommandBytes};
+
+/// Memory that a read takes for each entry beside its payload.
+const ENTRY_OVERHEAD_BYTES: usize = 256;
 
 /// Why stored batches could not be read.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -26,6 +32,13 @@ pub(crate) enum ReadFault {
     /// What an index says of a record is not so.
     #[error("the record at offset {offset} can't be found: {reason}")]
     Record { offset: u64, reason: &'static str },
+    /// Older releases stored batches without opening them.
+    #[error("the batch with offset {offset} is malformed: {reason}")]
+    Malformed { offset: u64, reason: String },
+    #[error(transparent)]
+    NoMemory(#[from] NoMemory),
+    #[error("the search by time has read the log up to offset {offset}, and is not finished")]
+    SearchUnfinished { offset: u64 },
 }
 
 /// Batches that were read, one after the other.
@@ -34,6 +47,19 @@ pub(crate) struct BatchRun {
     pub(crate) bytes: Bytes,
     /// Offset after the last record; the one asked for where nothing was read.
     pub(crate) next_offset: u64,
+    /// The leader has compared the header of each batch with its records.
+    pub(crate) is_validated: bool,
+}
+
+/// What a read will return, as the index says. No entry is read yet.
+pub(super) struct Plan {
+    wanted: Wanted,
+    records: Vec<Arc<IndexRecord>>,
+    /// Of the batches as they are stored.
+    pub(super) bytes: usize,
+    pub(super) next_offset: u64,
+    /// Batches that are encoded again without their repeated events.
+    thinned: usize,
 }
 
 /// The batches from the one that holds `offset`, below `end`, until they have `bytes_max` bytes.
@@ -52,37 +78,121 @@ pub(crate) struct BatchReader {
     pub(crate) disk: DiskReader,
 }
 
+impl ReadFault {
+    pub(super) fn malformed(offset: u64, error: &quipu_batch::BatchError) -> Self {
+        Self::Malformed { offset, reason: error.to_string() }
+    }
+}
+
+impl Plan {
+    fn memory_bytes(&self) -> usize {
+        let payloads = self.records.iter().map(|record| u64::from(record.payload_bytes));
+        let payloads = usize::try_from(payloads.sum::<u64>()).unwrap_or(usize::MAX / 2);
+        // Only decompressing tells how large a thinned batch is.
+        let growth = if self.thinned > 0 { quipu_batch::BATCH_BYTES_MAX } else { 0 };
+        payloads + self.records.len() * ENTRY_OVERHEAD_BYTES + growth
+    }
+}
+
 impl BatchReader {
-    /// Reads whole batches from the one that holds `offset`, below `end`: at least one if there is
-    /// one, then until they have `bytes_max` bytes.
-    pub(crate) async fn read(
+    /// Plans a read of whole batches from the one that holds the first offset: at least one if
+    /// there is one, then while they fit `bytes_max`.
+    pub(super) async fn plan(
+        &self,
+        Range { start: offset, end }: Range<u64>,
+        bytes_max: usize,
+    ) -> Result<Plan, ReadFault> {
+        let wanted = Wanted { offset, end, bytes_max };
+        let mut plan =
+            Plan { wanted, records: Vec::new(), bytes: 0, next_offset: offset, thinned: 0 };
+        if offset >= end {
+            return Ok(plan);
+        }
+        for record in self.index.run_from(self.disk, offset, bytes_max).await? {
+            let before = plan.bytes;
+            for (base_offset, batch) in record.batches_with_offsets() {
+                let next_offset = base_offset + u64::from(batch.records);
+                if next_offset <= offset {
+                    continue;
+                }
+                let bytes = plan.bytes + batch.range().len();
+                let is_full =
+                    bytes > bytes_max || plan.thinned == limits::THINNED_BATCHES_PER_READ_MAX;
+                if base_offset >= end || (is_full && plan.bytes > 0) {
+                    break;
+                }
+                (plan.bytes, plan.next_offset) = (bytes, next_offset);
+                plan.thinned += usize::from(record.left_out_of(batch).is_some());
+            }
+            let is_whole = plan.next_offset == record.next_offset();
+            plan.records.extend((plan.bytes > before).then_some(record));
+            if !is_whole {
+                break;
+            }
+        }
+        Ok(plan)
+    }
+
+    /// Reads for the node itself, outside the memory of clients' reads.
+    pub(super) async fn read(
         &self,
         offset: u64,
         end: u64,
         bytes_max: usize,
     ) -> Result<BatchRun, ReadFault> {
-        let mut run = BatchRun { bytes: Bytes::new(), next_offset: offset };
-        if offset >= end {
-            return Ok(run);
+        self.load(self.plan(offset..end, bytes_max).await?).await
+    }
+
+    /// Plans and [loads](Self::load_within).
+    pub(super) async fn read_within(
+        &self,
+        offsets: Range<u64>,
+        bytes_max: usize,
+        memory: &mut Reservation,
+    ) -> Result<BatchRun, ReadFault> {
+        self.load_within(self.plan(offsets, bytes_max).await?, memory).await
+    }
+
+    /// Reads what was planned, and adds it to `memory`. Where memory is short, an empty reservation
+    /// waits, and any other gets no batches.
+    pub(super) async fn load_within(
+        &self,
+        mut plan: Plan,
+        memory: &mut Reservation,
+    ) -> Result<BatchRun, ReadFault> {
+        let (before, needed) = (memory.bytes(), plan.memory_bytes());
+        if !memory.try_add(needed) {
+            let Wanted { offset, end, bytes_max } = plan.wanted;
+            if before > 0 {
+                return Ok(BatchRun { next_offset: offset, ..BatchRun::default() });
+            }
+            // The index records of many small entries are large themselves.
+            drop(plan);
+            memory.wait_for(needed).await?;
+            plan = self.plan(offset..end, bytes_max).await.inspect_err(|_| memory.resize(0))?;
         }
-        let records = self.index.run_from(self.disk, offset, bytes_max).await?;
-        let mut out = BytesMut::new();
-        let mut rest = records.as_slice();
-        while let Some(first) = rest.first() {
-            let last = rest.last().map_or(first, |last| last);
-            let (start, stop) = (first.position.index, last.position.index + 1);
-            let entries = self.entries(start, stop, bytes_max).await?;
-            let bytes: usize = entries.iter().map(|entry| entry.bytes.len()).sum();
-            let most = entries.first().map_or(0, |entry| entry.bytes.len()).max(bytes_max);
-            out.reserve(bytes.min(most));
-            let taken = append_all(&mut out, rest, &entries, Wanted { offset, end, bytes_max })?;
-            rest = rest.get(taken..).unwrap_or_default();
-            if out.len() >= bytes_max || taken == 0 {
-                break;
+        let run = self.load(plan).await;
+        memory.resize(before + run.as_ref().map_or(0, |run| run.bytes.len()));
+        run
+    }
+
+    async fn load(&self, plan: Plan) -> Result<BatchRun, ReadFault> {
+        let stop = plan.records.last().map_or(0, |last| last.position.index + 1);
+        let mut entries = Vec::with_capacity(plan.records.len());
+        let next = |entries: &Vec<LogCommandBytes>| {
+            plan.records.get(entries.len()).map(|record| record.position.index)
+        };
+        while let Some(start) = next(&entries) {
+            for entry in self.entries(start, stop, plan.wanted.bytes_max).await? {
+                if next(&entries) == Some(entry.index) {
+                    entries.push(entry);
+                }
             }
         }
-        run.bytes = cut(out.freeze(), bytes_max, &mut run.next_offset);
-        Ok(run)
+        match plan.thinned {
+            0 => assemble(&plan, &entries),
+            _ => scan::detached(DiskReader::LargeBatch, move || assemble(&plan, &entries)).await,
+        }
     }
 
     async fn entries(
@@ -101,43 +211,6 @@ impl BatchReader {
         } else {
             Err(ReadFault::Entry { index: start, reason: "it is not in the log".to_owned() })
         }
-    }
-
-    /// First offset at or after `from` whose record has a timestamp of at least `timestamp_ms`,
-    /// looked for in at most [`limits::TIME_SEARCH_ENTRIES_MAX`] entries; then the offset reached,
-    /// which is never too late.
-    pub(crate) async fn first_at_event_time(
-        &self,
-        from: u64,
-        end: u64,
-        timestamp_ms: i64,
-    ) -> Result<u64, ReadFault> {
-        let mut offset = from;
-        for _ in 0..limits::TIME_SEARCH_ENTRIES_MAX {
-            let run = self.read(offset, end, 1).await?;
-            if run.bytes.is_empty() {
-                return Ok(end);
-            }
-            for batch in quipu_batch::split(run.bytes) {
-                let fault = |error: quipu_batch::BatchError| ReadFault::Entry {
-                    index: offset,
-                    reason: error.to_string(),
-                };
-                let batch = batch.map_err(fault)?;
-                let header = quipu_batch::BatchHeader::parse(&batch).map_err(fault)?;
-                if header.max_timestamp_ms < timestamp_ms {
-                    continue;
-                }
-                for record in quipu_batch::records(batch).map_err(fault)? {
-                    let record = record.map_err(fault)?;
-                    if record.offset >= from && record.record.timestamp_ms >= timestamp_ms {
-                        return Ok(record.offset);
-                    }
-                }
-            }
-            offset = run.next_offset;
-        }
-        Ok(offset)
     }
 
     /// First record of the first indexed entry in `start..end` for which `reached` holds. It must
@@ -178,21 +251,22 @@ fn first_where(
     Ok(low)
 }
 
-/// Appends the batches of the records whose entries were read; answers how many records.
-fn append_all(
-    out: &mut BytesMut,
-    records: &[Arc<IndexRecord>],
-    entries: &[LogCommandBytes],
-    wanted: Wanted,
-) -> Result<usize, ReadFault> {
-    let mut taken = 0;
-    let mut entries = entries.iter();
-    for record in records {
-        let Some(entry) = entries.find(|entry| entry.index == record.position.index) else { break };
-        taken += 1;
-        append_record(out, record, entry, wanted)?;
+/// The planned batches, from one entry for each index record.
+fn assemble(plan: &Plan, entries: &[LogCommandBytes]) -> Result<BatchRun, ReadFault> {
+    let wanted = Wanted { end: plan.next_offset, ..plan.wanted };
+    let mut out = BytesMut::with_capacity(plan.bytes);
+    for (record, entry) in plan.records.iter().zip(entries) {
+        append_record(&mut out, record, entry, wanted)?;
     }
-    Ok(taken)
+    let mut next_offset = wanted.offset;
+    let bytes = cut(out.freeze(), wanted.bytes_max, &mut next_offset);
+    let is_validated = entries.first().is_some_and(|entry| is_validated(&entry.bytes));
+    Ok(BatchRun { bytes, next_offset, is_validated })
+}
+
+/// Commands of version 2 need a feature level at which every leader validates batches.
+fn is_validated(payload: &[u8]) -> bool {
+    payload.first().is_some_and(|version| *version >= 2)
 }
 
 fn append_record(

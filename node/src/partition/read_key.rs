@@ -4,19 +4,25 @@
 //! The answer is a batch made of these records alone, since the batches that hold them may hold
 //! thousands of others. Their own checksums are checked here, before a record is taken out.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use node_core::partition::{IndexRecord, KeyHash, KeyHead, MILESTONE_VERSIONS};
-use quipu_batch::{BATCH_BYTES_MAX, BatchBuilder, Compression, PushError, Record, Records};
+use quipu_batch::{
+    BATCH_BYTES_MAX, BatchBuilder, BatchError, BatchHeader, Compression, PushError, RecordView,
+    Records,
+};
 use tokio::time::Instant;
 
 use super::Partition;
 use super::barrier::{Level, ReadFailure};
 use super::index::{IndexError, OffsetIndex};
 use super::machine::{PartitionShared, PartitionView};
-use super::read::{BatchReader, ReadFault};
+use super::memory::Reservation;
+use super::read::ReadFault;
+use super::scan::{self, Visitor};
 use crate::env::{DiskReader, beside_tasks};
 use crate::limits;
 
@@ -66,12 +72,17 @@ struct Place {
 
 impl Partition {
     /// Reads the records of one key, in the order of their versions and without a gap.
-    pub(crate) async fn read_key(&self, query: KeyQuery) -> Result<KeyRead, ReadFailure> {
+    pub(crate) async fn read_key(
+        &self,
+        query: KeyQuery,
+        memory: &mut Reservation,
+    ) -> Result<KeyRead, ReadFailure> {
         let staleness = self.barrier(query.level, query.deadline).await?;
         loop {
             // BEFORE the key is looked up, so that what the view shows is found.
             let view = self.view();
-            let read = self.read_key_in(&view, &query).await;
+            let read = self.read_key_in(&view, &query, memory).await;
+            memory.resize(read.as_ref().map_or(0, |(.., record_set)| record_set.len()));
             if let Err(KeyFault::Read(_)) = &read
                 && self.view().log_start != view.log_start
                 && Instant::now() < query.deadline
@@ -96,6 +107,7 @@ impl Partition {
         &self,
         view: &PartitionView,
         query: &KeyQuery,
+        memory: &mut Reservation,
     ) -> Result<(u64, Vec<u64>, Bytes), KeyFault> {
         let wanted = Wanted {
             key: KeyHash::of(&query.key),
@@ -111,17 +123,58 @@ impl Partition {
             found => found,
         };
         let (version, places) = found?;
-        let mut extract = Extract::new(&self.reader, view.high_watermark, query);
-        for (place, number) in places.iter().rev().zip(1_usize..) {
-            if !extract.take(place.offset).await? {
+        let bytes_max = query.bytes_max.min(memory.allowance());
+        let mut extract = Extract {
+            key: query.key.clone(),
+            wanted: places.iter().rev().map(|place| place.offset).collect(),
+            builder: BatchBuilder::new(Compression::None, bytes_max),
+            offsets: Vec::new(),
+            copied_bytes: 0,
+            decoded_bytes: 0,
+            end: None,
+        };
+        while extract.end.is_none() && !extract.wanted.is_empty() {
+            let batches = self.batches_at(&extract.wanted, bytes_max, memory).await?;
+            if batches.is_empty() {
                 break;
             }
-            if number.is_multiple_of(limits::KEY_RECORDS_AT_ONCE) {
-                tokio::task::yield_now().await;
-            }
+            extract = scan::visit(batches, extract).await;
+            // Not empty, so that it answers with what it has instead of waiting for memory.
+            memory.resize(extract.copied_bytes.max(1));
         }
-        let (offsets, record_set) = extract.finish();
-        Ok((version, offsets, record_set))
+        // A fault behind the first record is told to the next read, which begins there.
+        if let (Some(Err(fault)), true) = (extract.end, extract.offsets.is_empty()) {
+            return Err(fault);
+        }
+        // Only a batch without records is refused, or one with a producer.
+        Ok((version, extract.offsets, extract.builder.build(None).unwrap_or_default()))
+    }
+
+    /// The batches that hold the first of `offsets`, which ascend. None where memory is short.
+    async fn batches_at(
+        &self,
+        offsets: &VecDeque<u64>,
+        bytes_max: usize,
+        memory: &mut Reservation,
+    ) -> Result<VecDeque<Bytes>, ReadFault> {
+        let bytes_max = bytes_max.clamp(1, limits::SCANNED_BYTES_AT_ONCE);
+        let (mut batches, mut bytes, mut end) = (VecDeque::new(), 0, 0);
+        for offset in offsets.iter().copied() {
+            if offset < end {
+                continue;
+            }
+            if bytes >= bytes_max || batches.len() == limits::KEY_RECORDS_AT_ONCE {
+                break;
+            }
+            let run = self.reader.read_within(offset..offset + 1, 1, memory).await?;
+            match run.bytes.len() {
+                0 if memory.bytes() > 0 => break,
+                0 => return Err(ReadFault::Record { offset, reason: "the log does not have it" }),
+                length => (bytes, end) = (bytes + length, run.next_offset),
+            }
+            batches.push_back(run.bytes);
+        }
+        Ok(batches)
     }
 }
 
@@ -268,69 +321,69 @@ impl Trail<'_> {
     }
 }
 
-/// Takes records out of their batches.
-struct Extract<'a> {
-    reader: &'a BatchReader,
-    end: u64,
-    key: &'a Bytes,
+/// Copies records out of their batches.
+struct Extract {
+    key: Bytes,
+    /// Offsets that are not copied yet, ascending.
+    wanted: VecDeque<u64>,
     builder: BatchBuilder,
     offsets: Vec<u64>,
-    /// The batch that was opened last, as far as it was read.
-    open: Option<Records>,
+    copied_bytes: usize,
+    decoded_bytes: usize,
+    /// The answer is full, or the next record can't be copied.
+    end: Option<Result<(), KeyFault>>,
 }
 
-impl<'a> Extract<'a> {
-    fn new(reader: &'a BatchReader, end: u64, query: &'a KeyQuery) -> Self {
-        let builder = BatchBuilder::new(Compression::None, query.bytes_max);
-        Self { reader, end, key: &query.key, builder, offsets: Vec::new(), open: None }
+impl Visitor for Extract {
+    fn visit(&mut self, _: &BatchHeader, records: Result<Records, BatchError>) -> bool {
+        self.end = match self.take_from(records) {
+            Ok(true) if self.decoded_bytes < limits::DECODED_BYTES_PER_ANSWER_MAX => None,
+            ended => Some(ended.map(drop)),
+        };
+        self.end.is_none()
+    }
+}
+
+impl Extract {
+    /// Copies the wanted records of the next batch. False: there is no more room.
+    fn take_from(&mut self, records: Result<Records, BatchError>) -> Result<bool, KeyFault> {
+        let Some(first) = self.wanted.front().copied() else { return Ok(false) };
+        let records = records.map_err(|error| ReadFault::malformed(first, &error))?;
+        self.decoded_bytes += records.plain_bytes();
+        let mut views = records.views();
+        while let Some(offset) = self.wanted.front().copied()
+            && (offset == first || offset <= records.header().last_offset())
+        {
+            let view = views.find(|view| view.as_ref().map_or(true, |it| it.offset == offset));
+            let missing = ReadFault::Record { offset, reason: "its batch does not have it" };
+            let view =
+                view.ok_or(missing)?.map_err(|error| ReadFault::malformed(offset, &error))?;
+            if !self.take(&view)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
-    /// Takes the record at an offset, higher than that before. False: there is no more room.
-    async fn take(&mut self, offset: u64) -> Result<bool, KeyFault> {
-        let record = self.record_at(offset).await?;
-        if record.key.as_ref() != Some(self.key) {
+    fn take(&mut self, view: &RecordView<'_>) -> Result<bool, KeyFault> {
+        let offset = view.offset;
+        if view.key != Some(&self.key[..]) {
             let reason = "the key index leads to it from another key";
             return Err(ReadFault::Record { offset, reason }.into());
         }
+        let record = view.to_record();
         let mut pushed = self.builder.push(&record);
         if self.offsets.is_empty() && matches!(pushed, Err(PushError::RecordTooLarge { .. })) {
             self.builder = BatchBuilder::new(Compression::None, BATCH_BYTES_MAX);
             pushed = self.builder.push(&record);
+            pushed.map_err(|error| KeyFault::NotCopied { offset, reason: error.to_string() })?;
+            // It fills the answer alone.
+            self.offsets.push(offset);
+            return Ok(false);
         }
-        match pushed {
-            Ok(()) => {
-                self.offsets.push(offset);
-                Ok(true)
-            }
-            // What can't be copied is refused when it is the first that is asked for.
-            Err(_) if !self.offsets.is_empty() => Ok(false),
-            Err(error) => Err(KeyFault::NotCopied { offset, reason: error.to_string() }),
-        }
-    }
-
-    async fn record_at(&mut self, offset: u64) -> Result<Record, ReadFault> {
-        let broken = |error: quipu_batch::BatchError| ReadFault::Entry {
-            index: offset,
-            reason: error.to_string(),
-        };
-        let is_open = self.open.as_ref().is_some_and(|open| offset <= open.header().last_offset());
-        if !is_open {
-            let run = self.reader.read(offset, self.end, 1).await?;
-            let batch = quipu_batch::split(run.bytes).next().transpose().map_err(broken)?;
-            let batch = batch.map(quipu_batch::records).transpose().map_err(broken)?;
-            self.open = batch;
-        }
-        for record in self.open.iter_mut().flatten() {
-            let record = record.map_err(broken)?;
-            if record.offset == offset {
-                return Ok(record.record);
-            }
-        }
-        Err(ReadFault::Record { offset, reason: "its batch does not have it" })
-    }
-
-    fn finish(self) -> (Vec<u64>, Bytes) {
-        // Only a batch without records is refused, or one with a producer.
-        (self.offsets, self.builder.build(None).unwrap_or_default())
+        pushed.map_err(|error| KeyFault::NotCopied { offset, reason: error.to_string() })?;
+        self.offsets.extend(self.wanted.pop_front());
+        self.copied_bytes += view.size_bytes();
+        Ok(true)
     }
 }

@@ -1,12 +1,14 @@
 //! Reading a partition through a filter: the records that it wants, and how far it has looked.
 
 use bytes::Bytes;
-use quipu_batch::{BatchError, BatchHeader, Record, RecordView};
+use quipu_batch::{BatchHeader, Record, RecordView};
 use quipu_cel::{Event, Filter};
 
 use super::Partition;
 use super::barrier::ReadFailure;
 use super::fetch::{FetchQuery, Fetched};
+use super::memory::Reservation;
+use super::read::ReadFault;
 use crate::env::{DiskReader, beside_tasks};
 use crate::limits;
 
@@ -73,34 +75,41 @@ impl Picking {
 }
 
 impl Partition {
-    /// Reads as [`fetch`](Self::fetch) does, until the answer is full or has cost enough.
+    /// Reads as [`fetch_within`](Self::fetch_within) does, until the answer is full or has cost enough.
     pub(crate) async fn select(
         &self,
         query: FetchQuery,
         filter: &Filter,
         partition: u32,
+        memory: &mut Reservation,
     ) -> Result<Selected, ReadFailure> {
         let at_once = limits::SCANNED_BYTES_AT_ONCE;
-        let mut fetched = self.fetch(FetchQuery { bytes_max: at_once, ..query }).await?;
+        let mut fetched =
+            self.fetch_within(FetchQuery { bytes_max: at_once, ..query }, memory).await?;
         let mut sieve = Sieve {
             filter,
             partition,
-            bytes_max: query.bytes_max,
+            bytes_max: query.bytes_max.min(memory.allowance()),
             picking: Picking::default(),
             next_offset: query.offset,
             steps: 0,
         };
         let mut batches = std::mem::take(&mut fetched.record_set);
+        let mut is_validated = fetched.is_validated;
         while !batches.is_empty() {
             // What fails further on fails again for the next read, which begins there.
-            match beside_tasks(DiskReader::Filter, || sieve.sift(batches)).await {
+            match beside_tasks(DiskReader::Filter, || sieve.sift(batches, is_validated)).await {
                 Ok(true) => {}
                 Err(failure) if sieve.next_offset == query.offset => return Err(failure),
                 Ok(false) | Err(_) => break,
             }
-            let run = self.reader.read(sieve.next_offset, fetched.high_watermark, at_once).await;
-            batches = run.unwrap_or_default().bytes;
+            // Not empty, so that it answers with what it has instead of waiting for memory.
+            memory.resize(sieve.picking.bytes.max(1));
+            let rest = sieve.next_offset..fetched.high_watermark;
+            let run = self.reader.read_within(rest, at_once, memory).await.unwrap_or_default();
+            (batches, is_validated) = (run.bytes, run.is_validated);
         }
+        memory.resize(sieve.picking.bytes);
         fetched.next_offset = sieve.next_offset;
         Ok(Selected { picking: sieve.picking, fetched })
     }
@@ -108,25 +117,34 @@ impl Partition {
 
 impl Sieve<'_> {
     /// Answers whether it would take more.
-    fn sift(&mut self, batches: Bytes) -> Result<bool, ReadFailure> {
+    fn sift(&mut self, batches: Bytes, is_validated: bool) -> Result<bool, ReadFailure> {
         for batch in quipu_batch::split(batches) {
-            let malformed = malformed_at(self.next_offset);
+            let offset = self.next_offset;
+            let malformed = |error| ReadFault::malformed(offset, &error);
             let batch = batch.map_err(malformed)?;
-            let header = BatchHeader::parse(&batch).map_err(malformed)?;
+            let mut header = BatchHeader::parse(&batch).map_err(malformed)?;
+            if !is_validated {
+                // Its records may be later than it claims.
+                header.max_timestamp_ms = i64::MAX;
+            }
             let mut bytes = batch.len();
             if !self.filter.rules_out(self.partition, &header) {
                 let records = quipu_batch::records(batch).map_err(malformed)?;
                 bytes = records.plain_bytes();
                 for view in records.views() {
-                    if !self.look_at(&header, view.map_err(malformed)?)? {
+                    let view = view.map_err(|it| ReadFault::malformed(self.next_offset, &it))?;
+                    if !self.look_at(&header, view)? {
                         return Ok(false);
                     }
                 }
             }
             self.next_offset = header.last_offset() + 1;
             self.steps += bytes / 16;
+            if self.steps >= limits::SELECT_STEPS_MAX {
+                return Ok(false);
+            }
         }
-        Ok(self.steps < limits::SELECT_STEPS_MAX)
+        Ok(true)
     }
 
     /// Answers whether to go on.
@@ -148,9 +166,4 @@ impl Sieve<'_> {
         self.steps += verdict.steps;
         Ok(self.steps < limits::SELECT_STEPS_MAX)
     }
-}
-
-/// An append checks a batch's checksum, not its records, so a producer can store malformed ones.
-pub(super) fn malformed_at(offset: u64) -> impl Fn(BatchError) -> ReadFailure + Copy {
-    move |error| ReadFailure::NotCopied { offset, reason: error.to_string() }
 }

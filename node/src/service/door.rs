@@ -13,6 +13,7 @@ use crate::formation::Formation;
 use crate::gate::Gate;
 use crate::limits;
 use crate::member::{Ground, Member};
+use crate::partition::ReadMemory;
 
 /// The node, for one caller. A listener gets a caller's door by a login (`access::login`).
 pub(crate) struct Door {
@@ -20,6 +21,8 @@ pub(crate) struct Door {
     pub(super) caller: Caller,
     /// Which of its protocol's listeners the caller connected to, counted from 0.
     pub(crate) listener: usize,
+    /// For the answers to the caller's reads.
+    pub(crate) read_memory: ReadMemory,
 }
 
 /// What is behind all doors of a node.
@@ -63,7 +66,12 @@ impl Door {
             filters: Filters::default(),
             unacknowledged: Unacknowledged::default(),
         };
-        Self { hall: Arc::new(hall), caller: Caller::default(), listener: 0 }
+        Self {
+            hall: Arc::new(hall),
+            caller: Caller::default(),
+            listener: 0,
+            read_memory: ReadMemory::default(),
+        }
     }
 
     /// For the callers of one listener.
@@ -72,7 +80,12 @@ impl Door {
     }
 
     pub(super) fn for_caller(&self, caller: Caller) -> Arc<Door> {
-        Arc::new(Door { hall: self.hall.clone(), caller, listener: self.listener })
+        Arc::new(Door {
+            hall: self.hall.clone(),
+            caller,
+            listener: self.listener,
+            read_memory: self.read_memory.for_connection(),
+        })
     }
 
     /// The node's wall clock.

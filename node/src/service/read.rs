@@ -1,4 +1,6 @@
 //! Reading a partition on this node's replica, leader or not: once, by key, and finding offsets.
+//!
+//! A read adds its answer to the caller's [`Reservation`]. Keep that until the answer is written.
 
 pub(crate) mod events;
 
@@ -15,9 +17,9 @@ use super::refusal::Refusal;
 use super::{Asked, Door, route};
 use crate::member::Member;
 pub(crate) use crate::partition::{
-    FetchQuery, Fetched, KeyRead, Level, OffsetPosition, OffsetsFound,
+    FetchQuery, Fetched, KeyRead, Level, OffsetPosition, OffsetsFound, ReadMemory, Reservation,
 };
-use crate::partition::{KeyQuery, Partition, ReadFailure};
+use crate::partition::{KeyQuery, OffsetQuery, Partition, ReadFailure};
 use crate::service::access::{self, Meter, Operation};
 use crate::{limits, metrics};
 
@@ -58,10 +60,14 @@ pub(crate) struct ReadKey {
 }
 
 /// Reads once.
-pub(crate) async fn fetch(door: &Door, asked: Asked<Fetch>) -> Result<Fetched, Refusal> {
+pub(crate) async fn fetch(
+    door: &Door,
+    asked: Asked<Fetch>,
+    memory: &mut Reservation,
+) -> Result<Fetched, Refusal> {
     let fetched = async {
         let (source, query) = Source::of_fetch(door, asked).await?;
-        source.read(door, query).await
+        source.read(door, query, memory).await
     };
     counted(door, door.unless_stopped(fetched).await)
 }
@@ -84,24 +90,32 @@ impl Fetch {
     }
 }
 
-/// Finds an offset by position or time.
+/// Finds an offset by position or time. A search by time reads the log until `search_until`.
 pub(crate) async fn find_offset(
     door: &Door,
     asked: Asked<FindOffset>,
+    search_until: Instant,
 ) -> Result<OffsetsFound, Refusal> {
     let found = async {
         door.member()?;
         let FindOffset { partition, position, level } = asked?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
         let source = Source::open_to(door, Operation::Describe, partition, deadline).await?;
-        let found = source.partition.find_offset(position, level, deadline).boxed().await;
+        let query = OffsetQuery { position, level, deadline, search_until };
+        let wait_max = search_until.saturating_duration_since(Instant::now());
+        let mut memory = door.read_memory.reservation(wait_max);
+        let found = source.partition.find_offset(query, &mut memory).boxed().await;
         found.map_err(|failure| source.refused(&failure))
     };
     counted(door, door.unless_stopped(found).await)
 }
 
 /// Reads the records of one key.
-pub(crate) async fn read_key(door: &Door, asked: Asked<ReadKey>) -> Result<KeyRead, Refusal> {
+pub(crate) async fn read_key(
+    door: &Door,
+    asked: Asked<ReadKey>,
+    memory: &mut Reservation,
+) -> Result<KeyRead, Refusal> {
     let found = async {
         door.member()?;
         let ReadKey { partition, key, after_version, bytes_max, level } = asked?;
@@ -113,7 +127,7 @@ pub(crate) async fn read_key(door: &Door, asked: Asked<ReadKey>) -> Result<KeyRe
         if !source.partition.config().keys_indexed {
             return Err(Refusal::keys_not_indexed(source.name.topic.as_str()));
         }
-        let found = source.partition.read_key(query).boxed().await;
+        let found = source.partition.read_key(query, memory).boxed().await;
         let found = found.map_err(|failure| source.refused(&failure))?;
         source.hand_out(door, level, found.record_set.len())?;
         Ok(found)
@@ -176,8 +190,13 @@ impl Source {
     }
 
     /// Reads once. Who refuses it, and nobody else, has it [`counted`].
-    pub(crate) async fn read(&self, door: &Door, query: FetchQuery) -> Result<Fetched, Refusal> {
-        let fetched = self.partition.fetch(query).boxed().await;
+    pub(crate) async fn read(
+        &self,
+        door: &Door,
+        query: FetchQuery,
+        memory: &mut Reservation,
+    ) -> Result<Fetched, Refusal> {
+        let fetched = self.partition.fetch_within(query, memory).boxed().await;
         let fetched = fetched.map_err(|failure| self.refused(&failure))?;
         self.hand_out(door, query.level, fetched.record_set.len())?;
         Ok(fetched)

@@ -11,6 +11,7 @@ mod partitions;
 mod ports;
 mod produce_fetch;
 mod protocol;
+mod reads;
 mod running;
 mod sharers;
 mod too_much;

@@ -1,5 +1,7 @@
 //! What is wrong with an expression, and where.
 
+use crate::program::NESTING_MAX;
+
 /// An expression that is refused before it has seen an event.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}, column {column}: {reason}")]
@@ -22,6 +24,12 @@ impl InvalidExpression {
 
     /// The parser's first complaint, without its list of all tokens that it would have taken.
     pub(crate) fn of_parser(errors: &cel::ParseErrors) -> Self {
+        let place = |number: isize| usize::try_from(number).unwrap_or(1).max(1);
+        // The parser has no type for this, and may wrap the message in debug text.
+        if let Some(deep) = errors.errors.iter().find(|it| it.msg.contains("Recursion limit of")) {
+            let reason = format!("it is nested more than {NESTING_MAX} levels deep");
+            return Self { line: place(deep.pos.0), column: place(deep.pos.1), reason };
+        }
         let first = errors.errors.iter().min_by_key(|error| (error.pos.0 < 1, error.pos));
         let Some(first) = first else { return Self::at("", 0, "it is not CEL") };
         let said = first.msg.trim_start_matches("Syntax error: ");
@@ -37,7 +45,6 @@ impl InvalidExpression {
             Some(token) => format!("`{token}` is not expected here"),
             None => said.to_owned(),
         };
-        let place = |number: isize| usize::try_from(number).unwrap_or(1).max(1);
         Self { line: place(first.pos.0), column: place(first.pos.1), reason }
     }
 

@@ -13,8 +13,9 @@ use serde_json::Value as Json;
 
 use crate::comparison::Comparison;
 use crate::error::InvalidExpression;
-use crate::guard::within;
+use crate::guard::{was_too_deep, within};
 use crate::input::{Event, Input};
+use crate::json;
 use crate::prepare::input_number;
 use crate::program::Program;
 
@@ -40,12 +41,13 @@ pub struct Verdict {
 
 /// A filter was stopped before it had decided about an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the filter needs more than {steps_max} steps for the event at offset {offset}")]
 pub struct TooCostly {
     /// Of the event.
     pub offset: u64,
     /// What it was allowed.
     pub steps_max: usize,
+    /// It had steps left, but needs a value that is nested too deeply.
+    is_too_deep: bool,
 }
 
 enum Logic {
@@ -90,13 +92,29 @@ impl Filter {
     /// Decides about one event.
     ///
     /// # Errors
-    /// If that takes too long, as loops within loops can.
+    /// If that takes too long, as loops within loops can, or depends on JSON that is nested too
+    /// deeply.
     pub fn judge(&self, event: &Event<'_>) -> Result<Verdict, TooCostly> {
         let steps_max = STEPS_MAX.min(STEPS_MIN + STEPS_PER_BYTE * event.record.size_bytes());
         let decide = || self.logic.decide(&|condition| condition.decide(&self.program, event));
-        let (truth, steps) = within(steps_max, decide)
-            .ok_or(TooCostly { offset: event.record.offset, steps_max })?;
+        let stopped =
+            |is_too_deep| TooCostly { offset: event.record.offset, steps_max, is_too_deep };
+        let (truth, steps) = within(steps_max, decide).ok_or(stopped(false))?;
+        if truth.is_none() && was_too_deep() {
+            return Err(stopped(true));
+        }
         Ok(Verdict { is_wanted: truth == Some(true), steps: steps + self.program.steps })
+    }
+}
+
+impl fmt::Display for TooCostly {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let TooCostly { offset, steps_max, is_too_deep } = self;
+        match is_too_deep {
+            true => write!(f, "the filter reads JSON of more than {} levels", json::DEPTH_MAX)?,
+            false => write!(f, "the filter needs more than {steps_max} steps")?,
+        }
+        write!(f, " for the event at offset {offset}")
     }
 }
 

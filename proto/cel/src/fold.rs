@@ -8,7 +8,7 @@ use serde_json::{Map, Value as Json};
 
 use crate::error::InvalidExpression;
 use crate::functions::{add, mixed};
-use crate::guard::within;
+use crate::guard::{was_too_deep, within};
 use crate::input::Event;
 use crate::json;
 use crate::program::{Program, is_missing};
@@ -112,6 +112,9 @@ impl Rule {
         let run = || self.program.run(&self.program.root, event, state);
         let value = match within(STEPS_MAX, run).ok_or("it takes too long")?.0 {
             Ok(value) => value,
+            Err(_) if was_too_deep() => {
+                return Err(format!("it reads JSON of more than {} levels", json::DEPTH_MAX));
+            }
             Err(error) if is_missing(&error) => return Ok(()),
             Err(error) => return Err(error.to_string()),
         };

@@ -14,6 +14,7 @@ const STEP_BYTES: usize = 16;
 
 thread_local! {
     static STEPS_LEFT: Cell<Option<usize>> = const { Cell::new(None) };
+    static IS_TOO_DEEP: Cell<bool> = const { Cell::new(false) };
     static CATCHES: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -21,6 +22,7 @@ thread_local! {
 #[inline]
 pub(crate) fn within<T>(steps_max: usize, work: impl FnOnce() -> T) -> Option<(T, usize)> {
     STEPS_LEFT.set(Some(steps_max));
+    IS_TOO_DEEP.set(false);
     let result = work();
     STEPS_LEFT.take().map(|left| (result, steps_max - left))
 }
@@ -31,6 +33,16 @@ pub(crate) fn spend(steps: usize) -> Option<()> {
     let left = STEPS_LEFT.get()?.checked_sub(steps);
     STEPS_LEFT.set(left);
     left.map(drop)
+}
+
+/// Notes that a value could not be read because of its depth.
+pub(crate) fn note_too_deep() {
+    IS_TOO_DEEP.set(true);
+}
+
+/// Whether that happened in the last [`within`].
+pub(crate) fn was_too_deep() -> bool {
+    IS_TOO_DEEP.get()
 }
 
 /// The steps for reading so many bytes.

@@ -162,5 +162,5 @@ fn data(value: &[u8], path: &[String]) -> Option<Value> {
     let text = text_at(value, path)?;
     // Lists and objects take many times their text in memory, so they are paid for first.
     spend(if text.starts_with('"') { 0 } else { text.len() })?;
-    Some(json::to_value(&serde_json::from_str(text).ok()?))
+    Some(json::to_value(&json::parse(text)?))
 }

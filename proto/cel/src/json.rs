@@ -10,6 +10,9 @@ use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, Visitor};
 use serde_json::Value as Json;
 use serde_json::value::RawValue;
 
+/// Lists and objects within each other that `serde_json` reads.
+pub(crate) const DEPTH_MAX: usize = 127;
+
 /// The text of a record's value, without a byte-order mark.
 pub(crate) fn text_of(value: &[u8]) -> Option<&str> {
     let text = str::from_utf8(value).ok()?;
@@ -22,6 +25,21 @@ pub(crate) fn field<'a>(object: &'a str, name: &str) -> Option<&'a str> {
     let found = parser.deserialize_map(Field(name)).ok()?;
     parser.end().ok()?;
     found.map(RawValue::get)
+}
+
+/// `None`: it is no JSON, or deeper than [`DEPTH_MAX`], which is noted.
+pub(crate) fn parse(text: &str) -> Option<Json> {
+    let error = match serde_json::from_str(text) {
+        Ok(json) => return Some(json),
+        Err(error) => error,
+    };
+    // Skipping a value takes no stack, so it has no such limit.
+    if error.to_string().starts_with("recursion limit")
+        && serde_json::from_str::<IgnoredAny>(text).is_ok()
+    {
+        crate::guard::note_too_deep();
+    }
+    None
 }
 
 pub(crate) fn to_value(json: &Json) -> Value {

@@ -19,7 +19,7 @@ use crate::prepare::{Preparation, input_number};
 const TEXT_BYTES_MAX: usize = 8 << 10;
 
 /// Brackets within brackets. The parser takes many frames of the stack for each.
-const NESTING_MAX: u16 = 24;
+pub(crate) const NESTING_MAX: u16 = 24;
 
 /// The stack that the parser may need, in a build without optimisation too.
 const STACK_BYTES: usize = 16 << 20;

@@ -98,6 +98,28 @@ fn no_depth_of_an_expression_exhausts_the_stack() {
 }
 
 #[test]
+fn too_deep_brackets_are_refused_in_plain_words() {
+    let nested = |depth| format!("{}true{}", "(".repeat(depth), ")".repeat(depth));
+    assert!(Filter::new(&nested(24)).is_ok());
+    let refused = Filter::new(&nested(25)).unwrap_err();
+    assert_eq!(refused.reason, "it is nested more than 24 levels deep");
+}
+
+#[test]
+fn too_deep_json_is_an_error_where_the_result_depends_on_it() {
+    let data = |depth| format!(r#"{{"a":1,"b":{}{}}}"#, "[".repeat(depth), "]".repeat(depth));
+    assert!(wants("size(data.b) == 1", &data(127)));
+    assert!(wants("data.a == 1 && has(data.b)", &data(128)));
+    assert!(wants("size(data.b) == 1 || data.a == 1", &data(128)));
+    let filter = Filter::new("size(data.b) == 1").unwrap();
+    let error = with_event(&data(128), |event| filter.judge(event)).unwrap_err().to_string();
+    assert_eq!(error, "the filter reads JSON of more than 127 levels for the event at offset 7");
+    let fold = Fold::new("b = size(data.b)").unwrap();
+    let error = with_event(&data(128), |event| fold.apply(&mut Json::Null, event)).unwrap_err();
+    assert!(error.reason.contains("127 levels"), "{error}");
+}
+
+#[test]
 fn the_work_for_an_event_is_bounded() {
     let long = json!({ "items": Vec::from_iter(0..5_000) }).to_string();
     assert!(wants("data.items.map(n, n * 2).exists(n, n == 9998)", &long));

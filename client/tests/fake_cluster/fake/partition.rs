@@ -57,6 +57,20 @@ impl FakePartition {
         *batch = bytes.freeze();
     }
 
+    /// Appends a batch with a right checksum that claims three records and has one.
+    pub(crate) fn add_malformed(&mut self) {
+        self.add("long enough for the sizes of three records");
+        let (_, count, batch) = self.batches.last_mut().unwrap();
+        let mut bytes = batch.to_vec();
+        (bytes[26], bytes[60], *count) = (2, 3, 3);
+        let Err(quipu_batch::BatchError::Checksum { computed, .. }) = quipu_batch::verify(&bytes)
+        else {
+            panic!("only the checksum is wrong");
+        };
+        bytes[17..21].copy_from_slice(&computed.to_be_bytes());
+        *batch = bytes.into();
+    }
+
     /// Loses the batch that begins at `base`.
     pub(crate) fn lose(&mut self, base: u64) {
         self.batches.retain(|batch| batch.0 != base);

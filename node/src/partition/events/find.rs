@@ -16,8 +16,8 @@ use super::pages::{Bounded, Lost, Shelf};
 use crate::env::{DiskReader, beside_tasks};
 use crate::limits;
 use crate::partition::read::ReadFault;
-use crate::partition::select::{Picking, malformed_at};
-use crate::partition::{Level, Partition, ReadFailure};
+use crate::partition::select::Picking;
+use crate::partition::{Level, Partition, ReadFailure, Reservation};
 
 /// What is looked for.
 #[derive(Debug, Clone)]
@@ -51,9 +51,20 @@ struct Candidates {
     range: Range<u64>,
 }
 
+/// The candidates that are not read yet, and the events that were.
+struct Search {
+    offsets: BTreeSet<u64>,
+    picking: Picking,
+    decoded_bytes: usize,
+}
+
 impl Partition {
     /// Finds events by their ids and links.
-    pub(crate) async fn find(&self, query: &FindQuery) -> Result<Found, ReadFailure> {
+    pub(crate) async fn find(
+        &self,
+        query: &FindQuery,
+        memory: &mut Reservation,
+    ) -> Result<Found, ReadFailure> {
         self.barrier(query.level, query.deadline).await?;
         let (index, high_watermark) = (&self.shared.events, self.view().high_watermark);
         let mut end = index.end.subscribe();
@@ -63,19 +74,24 @@ impl Partition {
         }
         let start = query.offset.max(self.view().log_start);
         let Candidates { offsets, range } = self.candidates(query, start..high_watermark).await;
-        let (mut picking, mut offsets) = (Picking::default(), offsets);
+        let mut search = Search { offsets, picking: Picking::default(), decoded_bytes: 0 };
         for known in &query.except {
-            offsets.remove(known);
+            search.offsets.remove(known);
         }
-        while let Some(first) = offsets.first().copied() {
-            match self.pick(query, &mut offsets, &mut picking).await {
+        while let Some(first) = search.offsets.first().copied() {
+            let picked = self.pick(query, &mut search, memory).await;
+            memory.resize(search.picking.bytes);
+            match picked {
                 Ok(true) => tokio::task::yield_now().await,
                 Ok(false) => break,
                 // Retention took it between the look and the read.
-                Err(_) if first < self.view().log_start => drop(offsets.remove(&first)),
+                Err(_) if first < self.view().log_start => drop(search.offsets.remove(&first)),
+                // It fails again for the next search, which begins there.
+                Err(_) if !search.picking.records.is_empty() => break,
                 Err(failure) => return Err(failure),
             }
         }
+        let Search { offsets, picking, .. } = search;
         let next_offset = offsets.first().copied().unwrap_or(range.end).max(start);
         Ok(Found {
             group: self.group(),
@@ -102,20 +118,34 @@ impl Partition {
         found
     }
 
-    /// Looks at those of `offsets` that the first one's batch holds, and takes them out of it.
-    /// Answers whether the answer has room for more.
+    /// Reads the batch of the first candidate. Answers whether the answer has room for more.
     async fn pick(
         &self,
         query: &FindQuery,
-        offsets: &mut BTreeSet<u64>,
-        picking: &mut Picking,
+        search: &mut Search,
+        memory: &mut Reservation,
     ) -> Result<bool, ReadFailure> {
-        let Some(offset) = offsets.first().copied() else { return Ok(false) };
-        let batch = self.reader.read(offset, offset + 1, 1).await?.bytes;
+        let Some(offset) = search.offsets.first().copied() else { return Ok(false) };
+        let batch = self.reader.read_within(offset..offset + 1, 1, memory).await?.bytes;
         if batch.is_empty() {
             return Err(ReadFault::Record { offset, reason: "the log does not have it" }.into());
         }
-        let records = quipu_batch::records(batch).map_err(malformed_at(offset))?;
+        beside_tasks(DiskReader::Filter, || search.take_from(query, offset, batch)).await
+    }
+}
+
+impl Search {
+    /// Looks at the candidates in the batch of the first one, at `offset`, and removes them.
+    fn take_from(
+        &mut self,
+        query: &FindQuery,
+        offset: u64,
+        batch: Bytes,
+    ) -> Result<bool, ReadFailure> {
+        let Search { offsets, picking, decoded_bytes } = self;
+        let records =
+            quipu_batch::records(batch).map_err(|it| ReadFault::malformed(offset, &it))?;
+        *decoded_bytes += records.plain_bytes();
         let header = records.header();
         let last = offsets.range(..=header.last_offset()).next_back().copied().unwrap_or(offset);
         let views = records.views().flatten().take_while(|view| view.offset <= last);
@@ -126,7 +156,7 @@ impl Partition {
             }
         }
         *offsets = offsets.split_off(&(header.last_offset().max(offset) + 1));
-        Ok(true)
+        Ok(*decoded_bytes < limits::DECODED_BYTES_PER_ANSWER_MAX)
     }
 }
 

@@ -16,7 +16,7 @@ use super::pages::{Lost, RunWriter};
 use super::{EventIndex, State};
 use crate::env::{DiskReader, elsewhere};
 use crate::limits;
-use crate::partition::read::BatchReader;
+use crate::partition::read::{BatchReader, ReadFault};
 use crate::partition::{Partition, PartitionView};
 use crate::storage::{Space, WriteBatch, keys, row};
 
@@ -133,8 +133,13 @@ impl Indexer<'_> {
         let reader = BatchReader { disk: DiskReader::Index, ..self.partition.reader.clone() };
         let run = reader.read(from, view.high_watermark, limits::SCANNED_BYTES_AT_ONCE).await;
         let batches = run.unwrap_or_default().bytes;
-        let (new, end) =
+        let (new, end, malformed) =
             elsewhere(DiskReader::Index, move || postings_of(batches, start, from)).await;
+        if let Some(ReadFault::Malformed { offset, reason }) = malformed {
+            let topic = &self.partition.topic;
+            let group = self.partition.group();
+            tracing::warn!(%topic, %group, offset, reason, "a malformed batch is not indexed");
+        }
         if end == from {
             // Retention has taken the entry, or it is being repaired.
             sleep(limits::EVENT_INDEX_RETRY).await;
@@ -226,9 +231,9 @@ impl Indexer<'_> {
 }
 
 /// The postings of the events from offset `from` on, for a run that begins at `start`, and the
-/// offset that they reach. Malformed records have none.
-fn postings_of(batches: Bytes, start: u64, from: u64) -> (Vec<Posting>, u64) {
-    let (mut postings, mut end, mut bytes) = (Vec::new(), from, 0);
+/// offset that they reach. Malformed records have none; the first fault is returned.
+fn postings_of(batches: Bytes, start: u64, from: u64) -> (Vec<Posting>, u64, Option<ReadFault>) {
+    let (mut postings, mut end, mut bytes, mut fault) = (Vec::new(), from, 0, None);
     for batch in quipu_batch::split(batches).flatten() {
         let Ok(header) = BatchHeader::parse(&batch) else { break };
         // Compressed batches may hold far more than was read.
@@ -236,14 +241,18 @@ fn postings_of(batches: Bytes, start: u64, from: u64) -> (Vec<Posting>, u64) {
             break;
         }
         end = header.last_offset() + 1;
-        let Ok(records) = quipu_batch::records(batch) else { continue };
+        let mut note = |error: &quipu_batch::BatchError| {
+            fault.get_or_insert_with(|| ReadFault::malformed(header.base_offset, error));
+        };
+        let Ok(records) = quipu_batch::records(batch).inspect_err(&mut note) else { continue };
         bytes += records.plain_bytes();
-        for view in records.views().flatten().filter(|view| view.offset >= from) {
+        let views = records.views().filter_map(|view| view.inspect_err(&mut note).ok());
+        for view in views.filter(|view| view.offset >= from) {
             let terms = Role::all_of(Envelope::of(view.headers));
             postings.extend(terms.map(|(role, it)| Posting::of(role, it).at(view.offset - start)));
         }
     }
     postings.sort_unstable();
     postings.dedup();
-    (postings, end)
+    (postings, end, fault)
 }

@@ -7,7 +7,7 @@ use futures::FutureExt as _;
 use node_core::event_index::Role;
 use tokio::time::Instant;
 
-use super::{Fetch, Level, Source, counted};
+use super::{Fetch, Level, Reservation, Source, counted};
 use crate::limits;
 use crate::partition::FindQuery;
 pub(crate) use crate::partition::{Found, Picked, Selected};
@@ -35,11 +35,13 @@ pub(crate) async fn select(
     door: &Door,
     asked: Asked<Fetch>,
     filter: &str,
+    memory: &mut Reservation,
 ) -> Result<Selected, Refusal> {
     let selected = async {
         let (source, query) = Source::of_fetch(door, asked).await?;
         let filter = door.filters.checked(filter).await?;
-        let selected = source.partition.select(query, &filter, source.name.number).boxed().await;
+        let selected =
+            source.partition.select(query, &filter, source.name.number, memory).boxed().await;
         let selected = selected.map_err(|failure| source.refused(&failure))?;
         source.hand_out(door, query.level, selected.picking.bytes)?;
         Ok(selected)
@@ -48,7 +50,11 @@ pub(crate) async fn select(
 }
 
 /// Finds events by their ids and links.
-pub(crate) async fn find(door: &Door, asked: Asked<Find>) -> Result<Found, Refusal> {
+pub(crate) async fn find(
+    door: &Door,
+    asked: Asked<Find>,
+    memory: &mut Reservation,
+) -> Result<Found, Refusal> {
     let found = async {
         door.member()?;
         let Find { partition, mut terms, offset, except, wait, level } = asked?;
@@ -65,7 +71,7 @@ pub(crate) async fn find(door: &Door, asked: Asked<Find>) -> Result<Found, Refus
         source.check_indexed(deadline).await?;
         let wait_until = Instant::now() + wait.min(limits::FETCH_WAIT_MAX);
         let query = FindQuery { terms, offset, except, wait_until, level, deadline };
-        let found = source.partition.find(&query).boxed().await;
+        let found = source.partition.find(&query, memory).boxed().await;
         let found = found.map_err(|failure| source.refused(&failure))?;
         source.hand_out(door, level, found.picking.bytes)?;
         Ok(found)

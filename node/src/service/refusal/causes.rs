@@ -8,7 +8,7 @@ use quipu_proto::v1::ErrorCode;
 use super::{Detail, Refusal};
 use crate::formation::FormationFailure;
 use crate::levels::LevelFailure;
-use crate::partition::{AppendFailure, ReadFailure};
+use crate::partition::{AppendFailure, ReadFailure, ReadFault};
 use crate::raft::RaftFailure;
 
 impl Refusal {
@@ -110,7 +110,18 @@ impl Refusal {
             ReadFailure::NotCopied { .. } => {
                 Self::new(ErrorCode::NotSupported, format!("{what}: {failure}; fetch it there"))
             }
-            ReadFailure::TooCostly(_) => Self::invalid(format!("{what}: {failure}; simplify it")),
+            ReadFailure::TooCostly(_) => {
+                Self::invalid(format!("{what}: {failure}; change it, or read on after that offset"))
+            }
+            ReadFailure::Fault(ReadFault::Malformed { .. }) => {
+                Self::new(ErrorCode::BatchCorrupt, format!("{what}: {failure}"))
+            }
+            ReadFailure::Fault(ReadFault::NoMemory(_)) => {
+                Self::overloaded(format!("{failure}; try again later, or ask another replica"))
+            }
+            ReadFailure::Fault(ReadFault::SearchUnfinished { .. }) => {
+                Self::new(ErrorCode::TimedOut, format!("{what}: {failure}; ask again to continue"))
+            }
             ReadFailure::Fault(fault) => {
                 tracing::warn!(what, %fault, "a stored entry is not served");
                 let message = format!(

@@ -1,0 +1,116 @@
+//! Batches as older releases stored them, without opening them: with wrong headers, or malformed.
+
+use quipu_cel::Filter;
+
+use super::super::*;
+use crate::partition::{OffsetPosition, OffsetQuery, ReadFailure, ReadFault, Reservation};
+
+/// One node, and its replica of a new topic.
+async fn alone() -> ([Running; 1], Arc<Partition>) {
+    let nodes = [start_on(1, free_port(), Disk::Given(Arc::new(MemoryEngine::new())), &[]).await];
+    form(&nodes).await;
+    let (id, time) = (node_core::ids::TopicId(crate::env::random_uuid()), EntryTime::from_ms(1));
+    let config = TopicConfig::default();
+    let create =
+        CreateTopic { name: topic("t"), id, partitions: 1, replication_factor: 1, config, time };
+    nodes[0].member().propose(MetadataCommand::CreateTopic(create), soon(10)).await.unwrap();
+    let partition = hosted(leader(&nodes, "t", 0).await, "t", 0).await;
+    (nodes, partition)
+}
+
+/// Stores records of these times, after `change` has had its way with their batch.
+async fn store(partition: &Partition, times: &[i64], change: impl FnOnce(&mut [u8])) {
+    let mut builder = BatchBuilder::new(Compression::None, 1 << 20);
+    for timestamp_ms in times.iter().copied() {
+        let value = Some(vec![7; 3_000].into());
+        builder.push(&Record { timestamp_ms, value, ..Record::default() }).unwrap();
+    }
+    let mut batch = builder.build(None).unwrap().to_vec();
+    change(&mut batch);
+    let checksum = crc32c::crc32c(&batch[quipu_batch::CHECKSUM_START..]);
+    batch[17..21].copy_from_slice(&checksum.to_be_bytes());
+    let new = NewAppend::plain(batch.into(), soon(9));
+    partition.enqueue(new).await.unwrap().answer().await.unwrap();
+}
+
+fn claiming(max_ms: i64) -> impl FnOnce(&mut [u8]) {
+    move |batch| batch[35..43].copy_from_slice(&max_ms.to_be_bytes())
+}
+
+/// Offset and time. Each attempt has no time to spare, so it must go on where the last one ended.
+async fn search(partition: &Partition, position: OffsetPosition) -> Option<(u64, i64)> {
+    for _ in 0..100 {
+        let (level, deadline, search_until) = (Level::Committed, soon(9), Instant::now());
+        let query = OffsetQuery { position, level, deadline, search_until };
+        match partition.find_offset(query, &mut Reservation::unshared()).await {
+            Err(ReadFailure::Fault(ReadFault::SearchUnfinished { .. })) => {}
+            found => return found.unwrap().record.map(|it| (it.offset, it.timestamp_ms)),
+        }
+    }
+    panic!("the search for {position:?} gets no further");
+}
+
+/// The offsets that one read through a filter returns, and its next offset.
+async fn select(
+    partition: &Partition,
+    offset: u64,
+    filter: &str,
+) -> Result<(Vec<u64>, u64), ReadFailure> {
+    let (level, wait_until, deadline) = (Level::Committed, Instant::now(), soon(9));
+    let query =
+        FetchQuery { offset, bytes_max: 1 << 20, bytes_min: 0, wait_until, level, deadline };
+    let filter = Filter::new(filter).unwrap();
+    let read = partition.select(query, &filter, 0, &mut Reservation::unshared()).await?;
+    Ok((read.picking.records.iter().map(|it| it.offset).collect(), read.fetched.next_offset))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn searches_and_filters_go_by_the_times_of_records_whatever_headers_claim() {
+    let (_nodes, partition) = alone().await;
+    let mut times = Vec::new();
+    for number in 0..40_i64 {
+        let mut batch = [0, 1, 2].map(|place| number * 10 + (number * 7 + place * 13) % 31);
+        if number == 2 {
+            batch[0] = 9_000_000;
+        }
+        let claims = [-1, batch[0], batch[0] + 5_000];
+        store(&partition, &batch, claiming(claims[times.len() / 3 % 3])).await;
+        times.extend(batch);
+    }
+    // The second start is in the batch of the record from the future, and behind that.
+    for start in [0, 7, 100] {
+        partition.trim(Some(start), soon(9)).await.unwrap();
+        let kept = || (0..).zip(times.iter().copied()).filter(|(offset, _)| *offset >= start);
+        for ms in (0..450).rev().step_by(7).chain([10_000_000]) {
+            let expected = kept().find(|(_, time)| *time >= ms);
+            assert_eq!(search(&partition, OffsetPosition::EventTime(ms)).await, expected, "{ms}");
+        }
+        let greatest = kept().min_by_key(|(_, time)| -time);
+        assert_eq!(search(&partition, OffsetPosition::GreatestTime).await, greatest);
+    }
+    store(&partition, &[1_000, 3_000], claiming(1_000)).await;
+    assert_eq!(select(&partition, 100, "time > timestamp(2)").await.unwrap(), (vec![121], 122));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_malformed_batch_stops_a_filter_at_its_fault_and_no_search() {
+    let (_nodes, partition) = alone().await;
+    store(&partition, &[10], |_| {}).await;
+    // It claims three records, and then gzip.
+    store(&partition, &[20], |batch| (batch[26], batch[60]) = (2, 3)).await;
+    store(&partition, &[30], |batch| batch[22] = 1).await;
+    store(&partition, &[40], |_| {}).await;
+    assert_eq!(select(&partition, 0, "true").await.unwrap(), (vec![0, 1], 2));
+    for at in 2..5 {
+        let Err(ReadFailure::Fault(ReadFault::Malformed { offset, .. })) =
+            select(&partition, at, "true").await
+        else {
+            panic!("offset {at} is not told as malformed");
+        };
+        assert_eq!(offset, at);
+    }
+    assert_eq!(select(&partition, 5, "true").await.unwrap(), (vec![5], 6));
+    for (ms, found) in [(15, (1, 20)), (25, (4, 30)), (35, (5, 40))] {
+        assert_eq!(search(&partition, OffsetPosition::EventTime(ms)).await, Some(found));
+    }
+}
