@@ -145,6 +145,8 @@ impl Shared {
         if topic.configs.get("ids").is_some_and(|ids| ids == "unique") {
             routing.learn_unique_ids(&topic.topic);
         }
+        let partitioner = topic.configs.get("partitioner").map(String::as_str);
+        routing.learn_partitioner(&topic.topic, partitioner);
         let limit = topic.configs.get("max.batch.bytes").and_then(|bytes| bytes.parse().ok());
         if let Some(limit) = limit {
             routing.limit_batches(&topic.topic, limit);

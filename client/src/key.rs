@@ -175,13 +175,14 @@ impl Client {
         Ok(whole)
     }
 
-    /// The partition that a producer chooses by this key.
+    /// The partition that a producer chooses by this key, with the topic's partitioner.
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC`, or what prevents asking.
     pub async fn partition_of_key(&self, topic: &str, key: &[u8]) -> Result<u32, CallError> {
-        let count = self.partition_count(topic).await?;
-        Ok(quipu_batch::partition_of_key(key, count))
+        // This renews what is known of the topic.
+        self.partition_count(topic).await?;
+        Ok(self.shared.shape(topic, self.shared.deadline()).await?.partition_of(key))
     }
 }
 

@@ -68,6 +68,7 @@ struct TopicRoute {
     /// Greatest batch that it takes, as far as that is known.
     batch_bytes_max: Option<usize>,
     ids_unique: bool,
+    is_crc32: bool,
     learned_at: Instant,
 }
 
@@ -79,6 +80,18 @@ pub(crate) struct Shape {
     pub(crate) batch_bytes_max: Option<usize>,
     /// An event without a key goes to the partition of its id.
     pub(crate) ids_unique: bool,
+    /// The topic's partitioner is CRC-32, not murmur2.
+    pub(crate) is_crc32: bool,
+}
+
+impl Shape {
+    /// The partition that the topic's partitioner chooses.
+    pub(crate) fn partition_of(self, key: &[u8]) -> u32 {
+        match self.is_crc32 {
+            true => quipu_batch::partition_of_key_crc32(key, self.partition_count),
+            false => quipu_batch::partition_of_key(key, self.partition_count),
+        }
+    }
 }
 
 #[derive(Debug, Clone, Default)]
@@ -192,6 +205,7 @@ impl Routing {
             leaders: Vec::new(),
             batch_bytes_max: None,
             ids_unique: false,
+            is_crc32: false,
             learned_at: now,
         });
         if known.id != id {
@@ -202,6 +216,7 @@ impl Routing {
                 leaders: Vec::new(),
                 batch_bytes_max: None,
                 ids_unique: false,
+                is_crc32: false,
                 learned_at: now,
             };
         }
@@ -233,6 +248,13 @@ impl Routing {
         }
     }
 
+    /// The topic's setting `partitioner`, as a node says.
+    pub(crate) fn learn_partitioner(&mut self, topic: &str, partitioner: Option<&str>) {
+        if let Some(route) = self.topics.get_mut(topic) {
+            route.is_crc32 = partitioner == Some("crc32");
+        }
+    }
+
     /// The topic is gone, as a node says.
     pub(crate) fn forget_topic(&mut self, topic: &str) {
         self.topics.remove(topic);
@@ -260,6 +282,7 @@ impl Routing {
             partition_count,
             batch_bytes_max: route.batch_bytes_max,
             ids_unique: route.ids_unique,
+            is_crc32: route.is_crc32,
         })
     }
 

@@ -27,8 +27,8 @@ use quipu_proto::MESSAGE_BYTES_MAX;
 
 /// Greatest value of a setting in bytes (1 TiB): beyond what any node has, far below an overflow.
 pub const SETTING_BYTES_MAX: u64 = 1 << 40;
-/// Least room for appends in flight, in bytes (24 MiB): three of the greatest batches, so that
-/// one large append does not stop all others.
+/// Least room for appends in flight, in bytes (24 MiB): three batches of 8 MiB. A larger
+/// append counts as this much, so that it fits.
 pub const APPEND_IN_FLIGHT_BYTES_MIN: u64 = 24 << 20;
 /// Least disk reserve in bytes (16 MiB): what was acknowledged to be written must still fit.
 pub const DISK_RESERVE_BYTES_MIN: u64 = 16 << 20;
@@ -138,7 +138,6 @@ pub const GROUP_OFFSET_METADATA_BYTES_MAX: usize = 4 << 10;
 
 // A fetch may answer FETCH_BYTES_MAX without its last batch, and that batch on top.
 const _: () = assert!(FETCH_BYTES_MAX + BATCH_BYTES_MAX < MESSAGE_BYTES_MAX);
-const _: () = assert!(APPEND_IN_FLIGHT_BYTES_MIN >= BATCH_BYTES_MAX as u64);
 const _: () = assert!(
     GROUP_OFFSETS_PER_COMMIT_MAX * (GROUP_OFFSET_METADATA_BYTES_MAX + 512)
         < GROUPS_REQUEST_BYTES_MAX
@@ -180,6 +179,8 @@ pub const REPLICATE_ENTRIES_MAX: u64 = 1_024;
 
 /// Bytes of the largest message between nodes: one append, or a checkpoint.
 pub const PEER_MESSAGE_BYTES_MAX: usize = 64 << 20;
+const _: () =
+    assert!(node_core::limits::ENTRY_BYTES_MAX + REPLICATE_BYTES_MAX < PEER_MESSAGE_BYTES_MAX);
 const _: () = assert!(node_core::partition::CHECKPOINT_BYTES_MAX < PEER_MESSAGE_BYTES_MAX);
 /// HTTP/2 window of one stream between nodes: bounds what one group has in flight to one peer.
 pub const PEER_STREAM_WINDOW_BYTES: u32 = 4 << 20;

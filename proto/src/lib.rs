@@ -40,7 +40,7 @@ pub mod peer {
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
 /// Bytes of the largest gRPC message that either side takes: the largest batch and room around it.
-pub const MESSAGE_BYTES_MAX: usize = 24 << 20;
+pub const MESSAGE_BYTES_MAX: usize = 48 << 20;
 
 /// The name under which a call's metadata have what the client calls itself.
 pub const CLIENT_ID: &str = "quipu-client-id";

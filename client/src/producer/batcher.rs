@@ -4,14 +4,14 @@
 //! while its partition has room on the way, and keeps growing until then, so that batches become
 //! larger just when a partition is slow.
 //!
-//! Which partition a record without a partition of its own belongs to is decided here too: by its
-//! key, or, without a key, the one whose batch is being filled (sticky), then the next one.
+//! A record without a partition goes to the one whose batch is being filled (sticky), then to the
+//! next one. The caller has chosen the partition of a record with a key.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_batch::{BatchBuilder, Compression, PushError, RECORDS_MAX, Record, partition_of_key};
+use quipu_batch::{BatchBuilder, Compression, PushError, RECORDS_MAX, Record};
 use tokio::time::Instant;
 
 use crate::producer::ending::{Listener, Teller};
@@ -234,10 +234,9 @@ impl Batcher {
             self.topics.insert(topic.to_owned(), TopicLanes { name, lanes, sticky });
         }
         let known = self.topics.get_mut(topic).expect("inserted above");
-        let partition = match (entering.partition, &entering.record.key) {
-            (Some(partition), _) => partition,
-            (None, Some(key)) => partition_of_key(key, partition_count),
-            (None, None) => {
+        let partition = match entering.partition {
+            Some(partition) => partition,
+            None => {
                 if known.sticky >= partition_count {
                     known.sticky = 0;
                 }
@@ -419,19 +418,6 @@ mod tests {
             records[partition] += batches.into_iter().map(|one| numbers(one).len()).sum::<usize>();
         }
         assert!(records.iter().all(|count| *count > 0), "{records:?}");
-    }
-
-    #[test]
-    fn records_of_one_key_share_a_partition() {
-        let now = Instant::now();
-        let mut batcher = batcher(1 << 10);
-        for number in 0..5 {
-            let mut entering = entering(1000, None, b"v", number);
-            entering.record.key = Some(bytes::Bytes::from_static(b"21"));
-            batcher.push(entering, || now, &mut rng()).unwrap();
-        }
-        assert_eq!(batcher.place(0), Some((Arc::from("t"), 340)));
-        assert_eq!(batcher.place(1), None);
     }
 
     #[test]

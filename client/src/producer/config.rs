@@ -26,7 +26,7 @@ pub struct ProducerConfig {
     /// batches still form while earlier ones are on their way.
     pub linger: Duration,
     /// Most bytes of a batch before compression, where the topic does not allow less. A record
-    /// that is greater is a batch of its own. Default: 256 KiB. At most 8 MiB.
+    /// that is greater is a batch of its own. Default: 256 KiB. At most 32 MiB.
     pub batch_bytes: usize,
     /// Batches of one partition that may be unanswered at once, 1 to 32. Default: 5.
     pub in_flight: u32,

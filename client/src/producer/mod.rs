@@ -168,7 +168,7 @@ impl Producer {
         let entering = Entering {
             topic: &record.topic,
             partition_count,
-            partition: record.partition.or_else(|| partition_of_id(&record, shape)),
+            partition: record.partition.or_else(|| partition_of(&record, shape)),
             batch_bytes_max,
             record: Record {
                 timestamp_ms,
@@ -266,11 +266,12 @@ impl Drop for Handle {
     }
 }
 
-/// Where an event without a key goes if its topic takes each id once.
-fn partition_of_id(record: &ProduceRecord, shape: Shape) -> Option<u32> {
-    if !shape.ids_unique || record.key.is_some() {
-        return None;
-    }
-    let id = quipu_batch::Envelope::of(record.headers[..].into()).id?;
-    Some(quipu_batch::partition_of_key(id, shape.partition_count))
+/// The partition of the key, or that of the event id if the topic takes each id once.
+fn partition_of(record: &ProduceRecord, shape: Shape) -> Option<u32> {
+    let key = match &record.key {
+        Some(key) => &key[..],
+        None if shape.ids_unique => quipu_batch::Envelope::of(record.headers[..].into()).id?,
+        None => return None,
+    };
+    Some(shape.partition_of(key))
 }

@@ -2,7 +2,7 @@
 
 use quipu_client::{
     AppendError, AppendOptions, AppendRecord, Client, Code, ErrorCode, KeyVersion, Outcome,
-    ReadError, ReadKeyOptions,
+    ProduceRecord, ProducerConfig, ReadError, ReadKeyOptions,
 };
 
 use crate::fake::{FakeCluster, Fate, refusal, unknown};
@@ -85,4 +85,18 @@ async fn records_of_a_key_that_are_gone_are_told_and_not_skipped() {
     let left = ReadKeyOptions { after_version: 2, ..ReadKeyOptions::default() };
     let left = client.read_key("t", "a", left).await.unwrap();
     assert_eq!((left.records.len(), left.records[0].version), (1, 3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn producers_and_readers_follow_the_partitioner_of_the_topic() {
+    for (partitioner, partition) in [("murmur2", 0), ("crc32", 1)] {
+        let cluster = FakeCluster::start(4);
+        let setting = ("partitioner".to_owned(), partitioner.to_owned());
+        cluster.state().topics.get_mut("t").unwrap().configs.extend([setting]);
+        let client = cluster.client().await;
+        let producer = client.producer(ProducerConfig::default()).unwrap();
+        let sent = producer.send(ProduceRecord::keyed("t", "acct-23", "v")).await.await.unwrap();
+        let read = client.read_key("t", "acct-23", ReadKeyOptions::default()).await.unwrap();
+        assert_eq!((sent.partition, read.partition, read.version), (partition, partition, 1));
+    }
 }

@@ -315,7 +315,8 @@ async fn a_full_buffer_holds_the_sender_up_until_there_is_room() {
 async fn what_can_never_be_sent_is_refused_at_once() {
     let cluster = FakeCluster::start(2);
     let (_client, producer) = producer(&cluster, small_batches()).await;
-    let large = producer.send(record(&"x".repeat(8 << 20))).await.await.unwrap_err();
+    let large =
+        producer.send(record(&"x".repeat(quipu_batch::BATCH_BYTES_MAX))).await.await.unwrap_err();
     assert!(matches!(large, ProduceError::InvalidRecord(_)), "{large}");
     let nowhere = ProduceRecord { partition: Some(2), ..ProduceRecord::new("t", "v") };
     let nowhere = producer.send(nowhere).await.await.unwrap_err();

@@ -23,8 +23,9 @@ pub const GROUP_MEMBER_NAME_BYTES_MAX: usize = 255;
 /// Batches that one log entry may hold. Apply visits each, so this bounds the work of an entry.
 pub const ENTRY_BATCHES_MAX: usize = 4_096;
 /// Bytes of one encoded log command. The largest batch and its neighbours fit, and one entry
-/// still fits a message between nodes.
-pub const ENTRY_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// still fits a message between nodes. Builds without feature level 5 take 16 MiB; until that
+/// level, batches have at most 8 MiB, so entries stay below.
+pub const ENTRY_BYTES_MAX: usize = 40 * 1024 * 1024;
 /// Records that one batch may claim to hold. Bounds how far one batch can move a sequence.
 pub const BATCH_RECORDS_MAX: u32 = 1_000_000;
 

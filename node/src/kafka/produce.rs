@@ -8,7 +8,9 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::join_all;
 use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
+use kafka_protocol::messages::produce_response::{
+    BatchIndexAndErrorMessage, PartitionProduceResponse, TopicProduceResponse,
+};
 use kafka_protocol::messages::{ProduceRequest, ProduceResponse, TopicName};
 use node_core::zoo::{self, Bug};
 
@@ -16,15 +18,16 @@ use super::api::{Answering, NotARequest, Request};
 use super::errors;
 use crate::limits;
 use crate::service::access::{self, Meter};
-use crate::service::append::{self, Append, Appended, Appending};
+use crate::service::append::{Append, AppendRequest, Appended, Appending};
 use crate::service::names::{self, PartitionName};
-use crate::service::refusal::Refusal;
+use crate::service::refusal::{Detail, Refusal};
 use crate::service::{Asked, Door};
 
 /// A batch on its way into one partition.
 struct Sent {
     number: i32,
-    partition: Asked<PartitionName>,
+    /// `None` where the request is wrong whatever the partition holds.
+    partition: Option<PartitionName>,
     appending: Result<Appending, Failure>,
 }
 
@@ -39,16 +42,20 @@ pub(super) async fn take(door: Arc<Door>, request: Request) -> Result<Answering,
     let refused = check(&produce);
     let least = limits::KAFKA_APPEND_WITHIN_MIN;
     let within = Duration::from_millis(u64::try_from(produce.timeout_ms).unwrap_or(0)).max(least);
+    let appends = AppendRequest::of_kafka();
     // At the same time: one whose leader is looked for holds up no other.
     let topics = produce.topic_data.into_iter().map(async |topic| {
         let sent = topic.partition_data.into_iter().map(async |data| {
             let number = data.index;
             let partition =
                 names::partition(&topic.name, u32::try_from(number).unwrap_or(u32::MAX));
+            let mut batches = quipu_batch::split(data.records.clone().unwrap_or_default());
+            let is_one_batch = matches!((batches.next(), batches.next()), (Some(Ok(_)), None));
             let appending = match refused {
                 Some(error) => Err(Failure { error, refusal: None }),
-                None => append(&door, partition.clone(), data.records, within).await,
+                None => append(&door, &appends, partition.clone(), data.records, within).await,
             };
+            let partition = partition.ok().filter(|_| is_one_batch && refused.is_none());
             Sent { number, partition, appending }
         });
         let sent = join_all(sent).await;
@@ -86,6 +93,7 @@ fn check(produce: &ProduceRequest) -> Option<ResponseError> {
 
 async fn append(
     door: &Door,
+    appends: &AppendRequest,
     partition: Asked<PartitionName>,
     records: Option<Bytes>,
     within: Duration,
@@ -99,7 +107,7 @@ async fn append(
         expect_versions,
         within,
     });
-    append::take(door, asked).await.map_err(Failure::from)
+    appends.take(door, asked).await.map_err(Failure::from)
 }
 
 async fn answer_topic(door: &Door, (name, sent): (TopicName, Vec<Sent>)) -> TopicProduceResponse {
@@ -112,7 +120,8 @@ async fn answer(door: &Door, sent: Sent) -> PartitionProduceResponse {
         .with_index(sent.number)
         .with_base_offset(-1)
         .with_log_append_time_ms(-1)
-        .with_log_start_offset(sent.partition.ok().map_or(-1, |it| log_start(door, &it)));
+        .with_log_start_offset(sent.partition.map_or(-1, |it| log_start(door, &it)));
+    let is_stamped = sent.appending.as_ref().is_ok_and(|it| it.log_append_time);
     let appended = match sent.appending {
         Ok(appending) => match appending.answer().await {
             Ok(appended) if appended.duplicate && zoo::is(Bug::DuplicateOutOfOrder) => {
@@ -123,6 +132,9 @@ async fn answer(door: &Door, sent: Sent) -> PartitionProduceResponse {
         },
         Err(failure) => Err(failure),
     };
+    let stamped = appended.as_ref().ok().filter(|_| is_stamped);
+    let time_ms = stamped.and_then(|it| i64::try_from(it.entry_time_ms).ok());
+    let response = response.with_log_append_time_ms(time_ms.unwrap_or(-1));
     let failure = match appended {
         Ok(Appended { base_offset: Some(base_offset), .. }) => {
             return response.with_base_offset(i64::try_from(base_offset).unwrap_or(i64::MAX));
@@ -135,7 +147,31 @@ async fn answer(door: &Door, sent: Sent) -> PartitionProduceResponse {
         Err(failure) => failure,
     };
     let text = failure.refusal.as_ref().map(errors::text);
-    response.with_error_code(failure.error.code()).with_error_message(text)
+    let response = match failure.error {
+        ResponseError::CorruptMessage | ResponseError::MessageTooLarge => {
+            response.with_log_start_offset(-1)
+        }
+        _ => response,
+    };
+    response
+        .with_error_code(failure.error.code())
+        .with_error_message(text)
+        .with_record_errors(failure.refusal.as_ref().map(record_errors).unwrap_or_default())
+}
+
+/// The records that are at fault. Only the first has the text, so that the answer stays small.
+fn record_errors(refusal: &Refusal) -> Vec<BatchIndexAndErrorMessage> {
+    let (Detail::InvalidRecords(places) | Detail::InvalidTimestamps(places)) = &refusal.detail
+    else {
+        return Vec::new();
+    };
+    let mut text = Some(errors::text(refusal));
+    let error = |place: &u32| {
+        BatchIndexAndErrorMessage::default()
+            .with_batch_index(i32::try_from(*place).unwrap_or(i32::MAX))
+            .with_batch_index_error_message(text.take())
+    };
+    places.iter().map(error).collect()
 }
 
 /// By this a producer that is forgotten can tell whether retention took its records.

@@ -21,6 +21,9 @@ pub(super) async fn init(door: &Door, request: &InitProducerIdRequest) -> InitPr
         tracing::warn!(id, "a producer has a transactional.id, and there are no transactions");
         return refused(ResponseError::TransactionalIdAuthorizationFailed);
     }
+    if (request.producer_id.0 == -1) != (request.producer_epoch == -1) {
+        return refused(ResponseError::InvalidRequest);
+    }
     match append::new_producer(door).await {
         Ok(id) => InitProducerIdResponse::default()
             .with_producer_id(ProducerId(i64::try_from(id).unwrap_or(-1)))

@@ -9,7 +9,7 @@ pub const SCANNED_BYTES_AT_ONCE: usize = 1 << 20;
 pub const SELECT_STEPS_MAX: usize = 2_000_000;
 
 /// One record that is taken out of its batch; it fits a message.
-pub const PICKED_BYTES_MAX: usize = 16 << 20;
+pub const PICKED_BYTES_MAX: usize = 40 << 20;
 
 /// Checked filters that a node keeps. Most take a few kilobytes.
 pub const FILTERS_KEPT_MAX: usize = 128;

@@ -1,6 +1,6 @@
 //! Asking every node what it has, and answering that for this one.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::PoisonError;
 use std::time::Duration;
 
@@ -56,10 +56,14 @@ impl Member {
             replicas.insert(hosted.group, closed);
         }
         let mut tables = Vec::new();
+        let mut misplaced_keys = BTreeSet::new();
         for replica in self.registry.all() {
             let surveyed = look(&replica);
             if surveyed.leads.is_some() {
                 tables.extend(table_usages(&replica).filter(TableUsage::is_nearly_full));
+            }
+            if replica.partition().is_some_and(|partition| partition.has_misplaced_keys()) {
+                misplaced_keys.insert(replica.hosted().group);
             }
             replicas.insert(replica.hosted().group, surveyed);
         }
@@ -71,6 +75,7 @@ impl Member {
             unreachable: self.liveness.found_dead(),
             replicas,
             tables,
+            misplaced_keys,
         }
     }
 }

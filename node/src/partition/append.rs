@@ -41,6 +41,10 @@ pub(crate) struct NewAppend {
     pub(crate) deadline: Instant,
     /// If the partition does not know its producer, it may have any sequence.
     pub(crate) any_sequence: bool,
+    /// The log says that its records were checked.
+    pub(crate) validated: bool,
+    /// Its records get the time of their entry as their timestamp.
+    pub(crate) log_append_time: bool,
 }
 
 #[cfg(test)]
@@ -48,7 +52,17 @@ impl NewAppend {
     /// An append without conditions, keys or ids.
     pub(crate) fn plain(batch: Bytes, deadline: Instant) -> Self {
         let (expect_end_offset, keys, ids) = (None, None, None);
-        Self { batch, expect_end_offset, keys, ids, deadline, any_sequence: false }
+        let (any_sequence, validated, log_append_time) = (false, false, false);
+        Self {
+            batch,
+            expect_end_offset,
+            keys,
+            ids,
+            deadline,
+            any_sequence,
+            validated,
+            log_append_time,
+        }
     }
 }
 
@@ -113,6 +127,7 @@ type Answer = Result<Appended, AppendFailure>;
 
 struct Waiting {
     append: AppendBatch,
+    log_append_time: bool,
     deadline: Instant,
     answer: oneshot::Sender<Answer>,
     /// Given back when the append is answered.
@@ -150,8 +165,18 @@ impl Ticket {
 impl Partition {
     /// Takes a place in line. Appends of one caller keep the order in which this returned.
     pub(crate) async fn enqueue(&self, append: NewAppend) -> Result<Ticket, AppendFailure> {
-        let NewAppend { batch, expect_end_offset, keys, ids, deadline, any_sequence } = append;
-        let append = AppendBatch { expect_end_offset, bytes: batch, keys, ids, any_sequence };
+        let NewAppend {
+            batch,
+            expect_end_offset,
+            keys,
+            ids,
+            deadline,
+            any_sequence,
+            validated,
+            log_append_time,
+        } = append;
+        let append =
+            AppendBatch { expect_end_offset, bytes: batch, keys, ids, any_sequence, validated };
         if self.raft.brief().role != Role::Leader && !self.raft.is_handing_over() {
             return Err(AppendFailure::NotLeader { leader: self.raft.status().leader });
         }
@@ -160,7 +185,10 @@ impl Partition {
         {
             return Err(AppendFailure::DiskFull);
         }
-        let bytes = u32::try_from(append.entry_bytes()).unwrap_or(u32::MAX);
+        // The largest batches fit into the least room that a node may have.
+        let bytes = u64::try_from(append.entry_bytes()).unwrap_or(u64::MAX);
+        let bytes =
+            u32::try_from(bytes.min(limits::APPEND_IN_FLIGHT_BYTES_MIN)).unwrap_or(u32::MAX);
         let room = self.context.append_bytes.clone().acquire_many_owned(bytes);
         let room = match tokio::time::timeout_at(deadline, room).await {
             Ok(Ok(room)) => room,
@@ -168,7 +196,7 @@ impl Partition {
             Err(_) => return Err(AppendFailure::Overloaded),
         };
         let (sender, answer) = oneshot::channel();
-        let waiting = Waiting { append, deadline, answer: sender, _room: room };
+        let waiting = Waiting { append, log_append_time, deadline, answer: sender, _room: room };
         match tokio::time::timeout_at(deadline, self.appender.line.send(waiting)).await {
             Ok(Ok(())) => Ok(Ticket { answer, deadline }),
             Ok(Err(_)) => Err(AppendFailure::Stopped("the replica is closing".to_owned())),
@@ -280,7 +308,7 @@ impl Worker {
     }
 
     /// Proposes one entry. The future answers those who wait for it.
-    async fn propose(&mut self, gathered: Vec<Waiting>) -> Option<BoxFuture<'static, ()>> {
+    async fn propose(&mut self, mut gathered: Vec<Waiting>) -> Option<BoxFuture<'static, ()>> {
         self.pulse.touch();
         let deadline = gathered.iter().map(|waiting| waiting.deadline).min()?;
         if let Err(failure) = self.raft.ensure_writable(deadline).await {
@@ -289,6 +317,7 @@ impl Worker {
         }
         self.clock.observe(self.shared.view.borrow().time_last);
         let time = self.clock.stamp(self.context.clock.now_ms());
+        let is_stamped = stamp(&mut gathered, time);
         let (batches, answers): (Vec<_>, Vec<_>) = gathered
             .into_iter()
             .map(|waiting| (waiting.append, (waiting.answer, waiting._room)))
@@ -317,7 +346,8 @@ impl Worker {
             drop(held);
             match outcome {
                 Ok((Applied::Batches(outcomes), position)) => {
-                    let time_ms = time_in(&shared.index, &outcomes).unwrap_or(time).ms();
+                    let logs_time = time_in(&shared.index, &outcomes).filter(|_| !is_stamped);
+                    let time_ms = logs_time.unwrap_or(time).ms();
                     #[cfg(quipu_zoo)]
                     let outcomes = planted::as_foreseen(outcomes, &foreseen);
                     for ((answer, _), outcome) in answers.into_iter().zip(outcomes) {
@@ -345,6 +375,15 @@ async fn turn(waits_until: Option<Instant>, log: &GroupLog) {
         tokio::time::sleep_until(until).await;
     }
     drop(log.room().await);
+}
+
+/// Gives `time` to the batches that ask for it, and answers whether there were any.
+fn stamp(gathered: &mut [Waiting], time: EntryTime) -> bool {
+    let time_ms = i64::try_from(time.ms()).unwrap_or(i64::MAX);
+    for waiting in gathered.iter_mut().filter(|waiting| waiting.log_append_time) {
+        waiting.append.bytes = quipu_batch::with_log_append_time(&waiting.append.bytes, time_ms);
+    }
+    gathered.iter().any(|waiting| waiting.log_append_time)
 }
 
 fn refuse(gathered: Vec<Waiting>, failure: &AppendFailure) {

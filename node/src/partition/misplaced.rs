@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
-use quipu_batch::{BatchHeader, partition_of_key};
+use node_core::topic_config::Partitioner;
+use quipu_batch::{BatchHeader, partition_of_key, partition_of_key_crc32};
 use tokio::time::{Instant, sleep};
 
 use super::Partition;
@@ -23,6 +24,14 @@ pub(super) struct MisplacedKeys {
 }
 
 impl Partition {
+    /// The number of the partition in which clients look for `key`.
+    pub(crate) fn of_key(partitioner: Option<Partitioner>, key: &[u8], count: u32) -> u32 {
+        match partitioner {
+            None | Some(Partitioner::Murmur2) => partition_of_key(key, count),
+            Some(Partitioner::Crc32) => partition_of_key_crc32(key, count),
+        }
+    }
+
     /// Whether it has such a key, and would take more.
     pub(crate) fn has_misplaced_keys(&self) -> bool {
         self.misplaced.found.load(Ordering::Relaxed) && self.takes_misplaced_keys()
@@ -69,7 +78,7 @@ impl Partition {
 
     fn takes_misplaced_keys(&self) -> bool {
         let config = self.config.borrow();
-        config.keys_indexed
+        config.keys_indexed && config.partitioner.is_none()
     }
 }
 

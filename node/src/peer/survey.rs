@@ -27,6 +27,7 @@ pub(crate) fn write(survey: &NodeSurvey) -> pb::SurveyResponse {
         unreachable: survey.unreachable.iter().map(|node| Bytes::from(*node)).collect(),
         replicas: replicas.collect(),
         tables: survey.tables.iter().map(write_table).collect(),
+        misplaced_keys: survey.misplaced_keys.iter().map(|group| group.0).collect(),
     }
 }
 
@@ -78,6 +79,7 @@ pub(crate) fn read(answer: pb::SurveyResponse) -> Option<NodeSurvey> {
         unreachable: unreachable?,
         replicas,
         tables: answer.tables.iter().filter_map(read_table).collect(),
+        misplaced_keys: answer.misplaced_keys.into_iter().map(GroupId).collect(),
     })
 }
 
@@ -124,6 +126,7 @@ mod tests {
             unreachable: [node].into(),
             replicas: [(GroupId(1_000), replica)].into(),
             tables: vec![TableUsage { table: Table::Groups, group: GroupId(2), used: 8, limit: 9 }],
+            misplaced_keys: [GroupId(1_000)].into(),
         };
         assert_eq!(read(write(&survey)), Some(survey));
         let bad = pb::SurveyResponse {

@@ -9,12 +9,16 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use node_core::features::FeatureLevel;
 use node_core::metadata::MetadataOutcome;
-use quipu_batch::{BATCH_BYTES_MAX, BatchHeader, Compression};
-use tokio::time::Instant;
+use quipu_batch::{BATCH_BYTES_MAX, BatchError, BatchHeader, Compression};
+use quipu_proto::v1::ErrorCode;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout_at};
 
 use super::names::PartitionName;
-use super::refusal::Refusal;
-use super::{Asked, Door, KeyVersion, deadline, ids, keys, route};
+use super::refusal::{Detail, Refusal};
+use super::unacknowledged::{Arrival, Turn};
+use super::validate::{Budget, Protocol, Rules, Validated};
+use super::{Asked, Door, KeyVersion, deadline, route};
 use crate::limits;
 use crate::member::Member;
 use crate::metrics::{InFlight, Metrics};
@@ -36,9 +40,24 @@ pub(crate) struct Append {
     pub(crate) within: Duration,
 }
 
+/// What the appends of one request share.
+pub(crate) struct AppendRequest {
+    protocol: Protocol,
+    budget: Mutex<Budget>,
+}
+
+/// The batch of an idempotent Kafka producer.
+struct Tracked {
+    arrival: Arrival,
+    record_count: u32,
+}
+
 /// An append that has its place in line.
 pub(crate) struct Appending {
     pub(crate) place: Place,
+    /// Its records get the entry time of its answer as their timestamp.
+    pub(crate) log_append_time: bool,
+    tracked: Option<Tracked>,
     ticket: Ticket,
     size: Size,
     arrived: Instant,
@@ -64,54 +83,150 @@ struct Size {
 /// Checks an append and gives it a place in its partition's line. What it waits for then is the
 /// answer.
 pub(crate) async fn take(door: &Door, asked: Asked<Append>) -> Result<Appending, Refusal> {
-    let taken = async {
-        let member = door.member()?;
-        let append = asked?;
-        door.allow(Operation::Write, access::topic(&append.partition.topic))?;
-        if door.window(Meter::BytesIn).is_some() {
-            door.pace(Meter::BytesIn, append.batch.len()).await?;
-            // It may have been revoked while it waited.
-            door.allow(Operation::Write, access::topic(&append.partition.topic))?;
-        }
-        take_in(member, append, Instant::now()).await
-    };
-    let taken = taken.await;
-    if let Err(refusal) = &taken {
-        door.ground.metrics.append.errors.at(refusal.code).inc();
-    }
-    taken
+    AppendRequest::new(Protocol::Native).take(door, asked).await
 }
 
+/// The same for the node's own records.
 pub(super) async fn take_in(
     member: Arc<Member>,
     append: Append,
     arrived: Instant,
 ) -> Result<Appending, Refusal> {
-    let Append { partition: name, batch, expect_end_offset, expect_versions, within } = append;
-    let deadline = deadline(arrived, within);
-    let in_flight = member.metrics().append.in_flight_bytes.hold(batch.len());
-    let routed_by = deadline.min(arrived + limits::CALL_WITHIN);
-    let partition = route::partition_to_append_to(&member, &name, routed_by).await?;
-    let header = check(&batch, partition.config().max_batch_bytes)?;
-    check_codec(&member, header.compression)?;
-    let size = Size { records: header.record_count, bytes: batch.len() };
-    let keys = keys::of_batch(&partition, &batch, &expect_versions)?;
-    let ids = ids::of_batch(&member, &partition, &name, &batch)?;
-    let place = Place { member, partition, name, expect_versions };
-    let append = NewAppend { batch, expect_end_offset, keys, ids, deadline, any_sequence: false };
-    let ticket = place.partition.enqueue(append).await;
-    let ticket = ticket.map_err(|failure| place.refused(failure))?;
-    Ok(Appending { ticket, place, size, arrived, _in_flight: in_flight })
+    AppendRequest::new(Protocol::Native).take_in(member, append, arrived, None).await
 }
 
-/// Checks that the bytes are one whole batch, undamaged, acceptable and no larger than the topic
-/// allows.
+impl AppendRequest {
+    pub(crate) fn of_kafka() -> Self {
+        Self::new(Protocol::Kafka)
+    }
+
+    fn new(protocol: Protocol) -> Self {
+        Self { protocol, budget: Mutex::default() }
+    }
+
+    /// As [`take`], for one of the request's batches.
+    pub(crate) async fn take(
+        &self,
+        door: &Door,
+        asked: Asked<Append>,
+    ) -> Result<Appending, Refusal> {
+        let mut tracked = None;
+        let taken = async {
+            let member = door.member()?;
+            let append = asked?;
+            door.allow(Operation::Write, access::topic(&append.partition.topic))?;
+            if self.protocol == Protocol::Kafka
+                && member.metadata().level() >= FeatureLevel::FORGOTTEN_PRODUCERS
+            {
+                tracked = Tracked::of(door, &append);
+            }
+            if door.window(Meter::BytesIn).is_some() {
+                door.pace(Meter::BytesIn, append.batch.len()).await?;
+                // It may have been revoked while it waited.
+                door.allow(Operation::Write, access::topic(&append.partition.topic))?;
+            }
+            let turn = tracked.as_ref().map(|it| it.arrival.turn);
+            self.take_in(member, append, Instant::now(), turn).await
+        };
+        match taken.await {
+            Ok(appending) => Ok(Appending { tracked, ..appending }),
+            Err(refusal) => {
+                door.ground.metrics.append.errors.at(refusal.code).inc();
+                Err(refused(tracked.as_ref(), refusal))
+            }
+        }
+    }
+
+    async fn take_in(
+        &self,
+        member: Arc<Member>,
+        append: Append,
+        arrived: Instant,
+        turn: Option<Turn>,
+    ) -> Result<Appending, Refusal> {
+        let Append { partition: name, batch, expect_end_offset, expect_versions, within } = append;
+        let deadline = deadline(arrived, within);
+        let in_flight = member.metrics().append.in_flight_bytes.hold(batch.len());
+        let routed_by = deadline.min(arrived + limits::CALL_WITHIN);
+        let partition = route::partition_to_append_to(&member, &name, routed_by).await?;
+        let place = Place { member, partition, name, expect_versions };
+        let rules = place.rules(self.protocol)?;
+        let header = check(&batch, rules.config.max_batch_bytes)?;
+        check_codec(&place.member, header.compression)?;
+        let size = Size { records: header.record_count, bytes: batch.len() };
+        let log_append_time = rules.config.timestamps.log_append_time;
+        let validated = rules.level >= FeatureLevel::FORGOTTEN_PRODUCERS;
+        let busy = |_| Refusal::overloaded("too many batches wait to be validated on this node");
+        // Held until the batch is in line, so a request has one batch at a time in the queue of the
+        // decoding threads, and the key hashes of one at a time outside the limit of appends.
+        let mut budget = timeout_at(deadline, self.budget.lock()).await.map_err(busy)?;
+        let checked = timeout_at(deadline, budget.validate(batch, &header, rules).boxed()).await;
+        let Validated { batch, keys, ids } = checked.map_err(busy)??;
+        let any_sequence = turn.is_some_and(|turn| place.takes_any_sequence(turn));
+        let append = NewAppend {
+            batch,
+            expect_end_offset,
+            keys,
+            ids,
+            deadline,
+            any_sequence,
+            validated,
+            log_append_time,
+        };
+        let ticket = place.partition.enqueue(append).await;
+        let ticket = ticket.map_err(|failure| place.refused(failure))?;
+        let tracked = None;
+        Ok(Appending {
+            ticket,
+            place,
+            log_append_time,
+            tracked,
+            size,
+            arrived,
+            _in_flight: in_flight,
+        })
+    }
+}
+
+/// Checks that the bytes are no more than the topic allows, and begin with a producer's header.
 fn check(bytes: &[u8], max_batch_bytes: u32) -> Result<BatchHeader, Refusal> {
     let bytes_max = usize::try_from(max_batch_bytes).unwrap_or(usize::MAX).min(BATCH_BYTES_MAX);
     if bytes.len() > bytes_max {
         return Err(Refusal::batch_too_large(bytes.len(), max_batch_bytes));
     }
-    quipu_batch::verify(bytes).map_err(|error| Refusal::of_batch(&error))
+    match BatchHeader::parse(bytes) {
+        Ok(header) if header.log_append_time => Err(Refusal::of_batch(&BatchError::LogAppendTime)),
+        parsed => parsed.map_err(|error| Refusal::of_batch(&error)),
+    }
+}
+
+impl Tracked {
+    fn of(door: &Door, append: &Append) -> Option<Self> {
+        let header = BatchHeader::parse(&append.batch).ok()?;
+        let arrival = door.unacknowledged.arrive(&append.partition, header.producer()?);
+        Some(Self { arrival, record_count: header.record_count })
+    }
+}
+
+/// What the sender of a refused batch is told.
+fn refused(tracked: Option<&Tracked>, refusal: Refusal) -> Refusal {
+    let Some(Tracked { arrival, record_count }) = tracked else { return refusal };
+    let comes_again = match refusal.code {
+        ErrorCode::UnknownProducer => {
+            let message =
+                "an earlier batch of this producer may be missing; send them again in order";
+            return Refusal::new(ErrorCode::TimedOut, message);
+        }
+        ErrorCode::UnknownTopic | ErrorCode::UnknownPartition => true,
+        ErrorCode::BatchCorrupt => refusal.detail == Detail::None,
+        // In parts.
+        ErrorCode::BatchTooLarge => *record_count > 1,
+        _ => refusal.retriable(),
+    };
+    if !comes_again {
+        arrival.failed();
+    }
+    refusal
 }
 
 /// Nodes of an earlier level can't read what some codecs make, so that it must not be stored.
@@ -135,11 +250,43 @@ impl Appending {
             Err(failure) => Err(place.refused(failure)),
         };
         count(place.member.metrics(), &answer, self.size, self.arrived);
-        answer
+        if let (Ok(_), Some(tracked)) = (&answer, &self.tracked) {
+            tracked.arrival.acknowledged();
+        }
+        answer.map_err(|refusal| refused(self.tracked.as_ref(), refusal))
     }
 }
 
 impl Place {
+    fn rules(&self, protocol: Protocol) -> Result<Rules, Refusal> {
+        let (metadata, topic) = (self.member.metadata(), &self.name.topic);
+        let count = metadata.topics().get(topic).map(|topic| topic.partitions.len());
+        let count = count.and_then(|count| u32::try_from(count).ok());
+        Ok(Rules {
+            partition: self.partition.clone(),
+            name: self.name.clone(),
+            partition_count: count.ok_or_else(|| Refusal::unknown_topic(topic.as_str()))?,
+            config: self.partition.config(),
+            protocol,
+            level: metadata.level(),
+            now_ms: self.member.clock().now_ms(),
+            expect_versions: self.expect_versions.clone(),
+        })
+    }
+
+    /// Whether no earlier batch of the producer can still be on its way.
+    fn takes_any_sequence(&self, turn: Turn) -> bool {
+        match turn {
+            Turn::Retry => true,
+            // One may have gone to an earlier leader. Then that one is sent again before this.
+            Turn::First => {
+                let raft = self.partition.raft().brief();
+                raft.sole_voter || raft.term <= 1
+            }
+            Turn::Later => false,
+        }
+    }
+
     fn refused(&self, failure: AppendFailure) -> Refusal {
         let leader = match &failure {
             AppendFailure::VersionConflict { place, version } => {
@@ -180,7 +327,7 @@ fn count(metrics: &Metrics, answer: &Result<Appended, Refusal>, size: Size, arri
 pub(crate) async fn new_producer(door: &Door) -> Result<u64, Refusal> {
     let member = door.member()?;
     let deadline = Instant::now() + limits::CALL_WITHIN;
-    let given = tokio::time::timeout_at(deadline, member.new_producer(deadline).boxed()).await;
+    let given = timeout_at(deadline, member.new_producer(deadline).boxed()).await;
     match given {
         Ok(Ok(producer_id)) => Ok(producer_id),
         Ok(Err(failure)) => Err(Refusal::of_proposal(
@@ -195,8 +342,6 @@ pub(crate) async fn new_producer(door: &Door) -> Result<u64, Refusal> {
 
 #[cfg(test)]
 mod tests {
-    use quipu_proto::v1::ErrorCode;
-
     use super::*;
 
     #[test]

@@ -9,9 +9,10 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use node_core::limits::EXPECTED_VERSIONS_MAX;
 use node_core::partition::{BatchKeys, ExpectedVersion, KeyHash};
+use quipu_batch::Records;
 
 use super::refusal::Refusal;
-use crate::partition::Partition;
+use super::validate::Rules;
 
 /// A key and how many records it ever had in its partition; 0: it was never written.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,34 +21,25 @@ pub(crate) struct KeyVersion {
     pub(crate) version: u64,
 }
 
-/// What goes into the log beside a batch that was checked. `None` where the topic does not index
-/// its keys.
-pub(super) fn of_batch(
-    partition: &Partition,
-    batch: &Bytes,
-    expected: &[KeyVersion],
-) -> Result<Option<BatchKeys>, Refusal> {
-    if partition.config().keys_indexed {
-        return read_keys(batch, expected).map(Some);
+/// What goes into the log beside validated records. `None` where the topic does not index its keys.
+pub(super) fn of_batch(rules: &Rules, records: &Records) -> Result<Option<BatchKeys>, Refusal> {
+    if rules.config.keys_indexed {
+        return read_keys(records, &rules.expect_versions).map(Some);
     }
-    match expected {
+    match rules.expect_versions[..] {
         [] => Ok(None),
-        [..] => Err(Refusal::keys_not_indexed(partition.topic.as_str())),
+        [..] => Err(Refusal::keys_not_indexed(rules.name.topic.as_str())),
     }
 }
 
-fn read_keys(batch: &Bytes, expected: &[KeyVersion]) -> Result<BatchKeys, Refusal> {
+fn read_keys(records: &Records, expected: &[KeyVersion]) -> Result<BatchKeys, Refusal> {
     if expected.len() > EXPECTED_VERSIONS_MAX {
         let count = expected.len();
         return Err(Refusal::invalid(format!(
             "expect_versions: an append has at most {EXPECTED_VERSIONS_MAX}, this one has {count}"
         )));
     }
-    let mut records = Vec::new();
-    for record in quipu_batch::records(batch.clone()).map_err(|error| Refusal::of_batch(&error))? {
-        let record = record.map_err(|error| Refusal::of_batch(&error))?.record;
-        records.push(record.key.as_deref().map(KeyHash::of));
-    }
+    let records = Vec::from_iter(records.views().flatten().map(|it| it.key.map(KeyHash::of)));
     let own: BTreeSet<KeyHash> = match expected {
         [] => BTreeSet::new(),
         [..] => records.iter().copied().flatten().collect(),
@@ -73,14 +65,14 @@ mod tests {
 
     use super::*;
 
-    fn batch(compression: Compression, keys: &[Option<&'static str>]) -> Bytes {
+    fn batch(compression: Compression, keys: &[Option<&'static str>]) -> Records {
         let mut builder = BatchBuilder::new(compression, 1 << 20);
         for key in keys {
             let value = Some(Bytes::from(vec![b'x'; 1_000]));
             let record = Record { key: key.map(Bytes::from), value, ..Record::default() };
             builder.push(&record).expect("it fits");
         }
-        builder.build(None).expect("a batch")
+        quipu_batch::records(builder.build(None).expect("a batch")).expect("it is whole")
     }
 
     fn expect(key: &'static str, version: u64) -> KeyVersion {

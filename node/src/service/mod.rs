@@ -43,6 +43,7 @@ mod ids;
 mod keys;
 mod room;
 mod unacknowledged;
+mod validate;
 
 use std::time::Duration;
 

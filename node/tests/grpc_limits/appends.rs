@@ -44,7 +44,7 @@ async fn a_batch_over_the_limit_of_its_topic_or_of_the_format_is_too_large() {
     refused(topic, ErrorCode::BatchTooLarge, "max.batch.bytes is 5242880");
     let beyond = Bytes::from(vec![0; BATCH_BYTES_MAX + 1]);
     let format = node.log().append(append(TOPIC, 0, beyond)).await;
-    refused(format, ErrorCode::BatchTooLarge, "8388609 bytes");
+    refused(format, ErrorCode::BatchTooLarge, "33554433 bytes");
     node.must_work().await;
     node.stop().await;
 }

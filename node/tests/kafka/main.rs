@@ -15,3 +15,4 @@ mod reads;
 mod running;
 mod sharers;
 mod too_much;
+mod validation;

@@ -167,7 +167,7 @@ impl BatchBuilder {
         let size_bytes = batch.len();
         assert!(size_bytes <= BATCH_BYTES_MAX, "built {size_bytes} bytes, over the limit");
         let length =
-            i32::try_from(size_bytes - LENGTH_PREFIX_BYTES).expect("a batch is within 8 MiB");
+            i32::try_from(size_bytes - LENGTH_PREFIX_BYTES).expect("a batch is within 32 MiB");
         let count = i32::try_from(self.record_count).expect("the record limit is below 2^31");
         batch[BASE_OFFSET].copy_from_slice(&0_i64.to_be_bytes());
         batch[LENGTH].copy_from_slice(&length.to_be_bytes());

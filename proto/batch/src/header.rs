@@ -368,7 +368,7 @@ mod tests {
 
     #[test]
     fn a_length_outside_the_limits_is_refused_before_anything_is_allocated() {
-        for length in [-1, 0, 48, 8 * 1024 * 1024 - 11, i32::MAX] {
+        for length in [-1, 0, 48, 32 * 1024 * 1024 - 11, i32::MAX] {
             let error = parse_with(LENGTH.start, &length.to_be_bytes()).unwrap_err();
             assert!(matches!(error, BatchError::Length { length: l, .. } if l == length));
         }

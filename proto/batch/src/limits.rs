@@ -3,21 +3,21 @@
 //! They belong to the format and not to a node's configuration: a node may allow less, never more,
 //! because a reader refuses what lies beyond them.
 
-/// Greatest size of a whole batch as stored and sent, in bytes (8 MiB).
+/// Greatest size of a whole batch as stored and sent, in bytes (32 MiB).
 ///
-/// Chosen: one batch fits in one Raft entry and one gRPC message with room to spare, and a node
-/// can hold dozens in flight. Kafka's default is 1 MiB.
-pub const BATCH_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Chosen: one batch fits in one Raft entry and one gRPC message with room to spare.
+/// Kafka's default is 1 MiB. Below feature level 5 no topic takes more than 8 MiB.
+pub const BATCH_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// Greatest size of the records of one batch after decompression, in bytes (64 MiB).
 ///
-/// Chosen: eight times the greatest batch. What expands further is refused while it is being
+/// Chosen: twice the greatest batch. What expands further is refused while it is being
 /// expanded, so that a few kilobytes cannot take a reader's memory.
 pub const DECOMPRESSED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Greatest number of records in one batch.
 ///
-/// Chosen: a full batch of records of 32 bytes. A reader that collects them all spends about
+/// Chosen: 8 MiB of records of 32 bytes. A reader that collects them all spends about
 /// 27 MiB on the records themselves.
 pub const RECORDS_MAX: u32 = 262_144;
 

@@ -18,8 +18,8 @@ use crate::limits::{ENTRY_BATCHES_MAX, ENTRY_BYTES_MAX, EXPECTED_VERSIONS_MAX, K
 use crate::time::EntryTime;
 
 const VERSION: u8 = 1;
-/// An append in which a batch has [`FLAG_ANY_SEQUENCE`].
-const VERSION_ANY_SEQUENCE: u8 = 2;
+/// An append in which a batch has [`FLAG_ANY_SEQUENCE`] or [`FLAG_VALIDATED`].
+const VERSION_FLAGS: u8 = 2;
 const KIND_APPEND: u8 = 1;
 const KIND_ADVANCE_START: u8 = 2;
 /// An append to a topic that indexes its keys.
@@ -31,6 +31,7 @@ const KIND_APPEND_UNIQUE_KEYED: u8 = 6;
 
 const FLAG_CONDITIONAL: u8 = 1;
 const FLAG_ANY_SEQUENCE: u8 = 2;
+const FLAG_VALIDATED: u8 = 4;
 
 /// Version, kind, time and count of batches.
 const APPEND_HEADER_BYTES: usize = 1 + 1 + 8 + 4;
@@ -73,6 +74,9 @@ pub struct AppendBatch {
     /// If the partition does not know its producer, the batch may have any sequence. Known since
     /// [`FORGOTTEN_PRODUCERS`](crate::features::FeatureLevel::FORGOTTEN_PRODUCERS).
     pub any_sequence: bool,
+    /// The leader has checked its records, so its greatest timestamp is right. Apply ignores this.
+    /// Known since the same level.
+    pub validated: bool,
 }
 
 /// Moves the log start to a rung.
@@ -113,7 +117,7 @@ impl LogCommand {
     /// [needs a newer build](DecodeError::needs_newer_build), the replica must stop, not skip.
     pub fn decode(payload: Bytes) -> Result<LogCommand, DecodeError> {
         let version = match payload.first() {
-            Some(&VERSION_ANY_SEQUENCE) => VERSION_ANY_SEQUENCE,
+            Some(&VERSION_FLAGS) => VERSION_FLAGS,
             _ => VERSION,
         };
         let mut reader = Reader::new("log command", payload);
@@ -184,8 +188,7 @@ impl Append {
         writer.u64(self.time.0);
         writer.count(self.batches.len());
         for batch in &self.batches {
-            let conditional = batch.expect_end_offset.map_or(0, |_| FLAG_CONDITIONAL);
-            writer.u8(conditional | if batch.any_sequence { FLAG_ANY_SEQUENCE } else { 0 });
+            writer.u8(batch.flags());
             writer.u64(batch.expect_end_offset.unwrap_or(0));
             writer.count(batch.bytes.len());
         }
@@ -216,8 +219,8 @@ impl Append {
     }
 
     fn version(&self) -> u8 {
-        match self.batches.iter().any(|batch| batch.any_sequence) {
-            true => VERSION_ANY_SEQUENCE,
+        match self.batches.iter().any(|batch| batch.flags() > FLAG_CONDITIONAL) {
+            true => VERSION_FLAGS,
             false => VERSION,
         }
     }
@@ -245,7 +248,7 @@ impl Append {
         let mut rows = Vec::with_capacity(count);
         for _ in 0..count {
             let flags = reader.u8()?;
-            if flags > FLAG_CONDITIONAL | FLAG_ANY_SEQUENCE {
+            if flags > FLAG_CONDITIONAL | FLAG_ANY_SEQUENCE | FLAG_VALIDATED {
                 return Err(reader.invalid("a batch has unknown flags"));
             }
             let conditional = flags & FLAG_CONDITIONAL != 0;
@@ -254,17 +257,15 @@ impl Append {
                 return Err(reader.invalid("an expected end offset without its flag"));
             }
             let length = usize::try_from(reader.u32()?).unwrap_or(usize::MAX);
-            rows.push((conditional.then_some(end_offset), flags & FLAG_ANY_SEQUENCE != 0, length));
+            rows.push((conditional.then_some(end_offset), flags, length));
         }
         let mut batches = Vec::with_capacity(count);
-        for (expect_end_offset, any_sequence, length) in rows {
-            let bytes = reader.raw(length)?;
+        for (expect_end_offset, flags, length) in rows {
             batches.push(AppendBatch {
                 expect_end_offset,
-                bytes,
-                keys: None,
-                ids: None,
-                any_sequence,
+                any_sequence: flags & FLAG_ANY_SEQUENCE != 0,
+                validated: flags & FLAG_VALIDATED != 0,
+                ..AppendBatch::plain(reader.raw(length)?)
             });
         }
         Ok(Append { time, batches })
@@ -300,13 +301,26 @@ impl AppendBatch {
     /// A batch without conditions, keys or ids.
     #[must_use]
     pub fn plain(bytes: Bytes) -> AppendBatch {
-        AppendBatch { expect_end_offset: None, bytes, keys: None, ids: None, any_sequence: false }
+        AppendBatch {
+            expect_end_offset: None,
+            bytes,
+            keys: None,
+            ids: None,
+            any_sequence: false,
+            validated: false,
+        }
     }
 
     /// Bytes that it takes in an entry, beside what every batch takes.
     #[must_use]
     pub fn entry_bytes(&self) -> usize {
         self.bytes.len() + self.hash_bytes()
+    }
+
+    fn flags(&self) -> u8 {
+        (u8::from(self.expect_end_offset.is_some()) * FLAG_CONDITIONAL)
+            | (u8::from(self.any_sequence) * FLAG_ANY_SEQUENCE)
+            | (u8::from(self.validated) * FLAG_VALIDATED)
     }
 
     fn hash_bytes(&self) -> usize {
@@ -360,10 +374,10 @@ mod tests {
             expect_end_offset in any::<Option<u64>>(),
             bytes in proptest::collection::vec(any::<u8>(), 0..80),
             keys in any_keys(),
-            any_sequence in any::<bool>(),
+            (any_sequence, validated) in any::<(bool, bool)>(),
         ) -> AppendBatch {
             let (bytes, keys) = (bytes.into(), Some(keys));
-            AppendBatch { expect_end_offset, bytes, keys, ids: None, any_sequence }
+            AppendBatch { expect_end_offset, bytes, keys, ids: None, any_sequence, validated }
         }
     }
 

@@ -6,9 +6,11 @@
 //! - here: disks, clocks, versions;
 //! - `nodes`: nodes that don't answer;
 //! - `groups`: Raft groups that can't serve, lack a replica, or are led by too few nodes;
+//! - `keys`: topics with keys in the wrong partition;
 //! - `tables`: replicated tables that are nearly full.
 
 mod groups;
+mod keys;
 mod nodes;
 mod tables;
 
@@ -77,6 +79,8 @@ pub enum Trouble {
     LeadersUneven,
     /// A replicated table that is full, or will soon be.
     TableFull,
+    /// A topic has keys in other partitions than those where clients look for them.
+    MisplacedKeys,
 }
 
 /// One thing that is wrong, or could be better.
@@ -105,6 +109,7 @@ pub fn findings(metadata: &MetadataState, survey: &Survey) -> Vec<Finding> {
     look.at_leaders(&mut found);
     look.at_disks(&mut found);
     look.at_tables(&mut found);
+    look.at_keys(&mut found);
     look.at_clocks(&mut found);
     found.extend(look.time_ahead());
     found.extend(mixed_versions(metadata));
@@ -135,6 +140,7 @@ impl Trouble {
             Trouble::NotActive => "not_active",
             Trouble::LeadersUneven => "leaders_uneven",
             Trouble::TableFull => "table_full",
+            Trouble::MisplacedKeys => "misplaced_keys",
         }
     }
 }

@@ -62,6 +62,8 @@ pub struct NodeSurvey {
     pub replicas: BTreeMap<GroupId, ReplicaSurvey>,
     /// Tables of the groups it leads that are nearly full.
     pub tables: Vec<TableUsage>,
+    /// Partitions with keys that belong to another one, in topics without a partitioner.
+    pub misplaced_keys: BTreeSet<GroupId>,
 }
 
 /// What a node said of one of its replicas.

@@ -94,7 +94,7 @@ fn append_keyed() -> Append {
 #[test]
 fn an_append_with_any_sequence_has_version_2() {
     let mut append = append();
-    append.batches[0].any_sequence = true;
+    (append.batches[0].any_sequence, append.batches[0].validated) = (true, true);
     let bytes = golden("append-any-sequence");
     assert_eq!(append.encode(), bytes);
     assert!(LogCommand::decode([&[1], &bytes[1..]].concat().into()).is_err());

@@ -27,6 +27,7 @@ fn batch(ids: &[usize], sequence: Option<u32>) -> AppendBatch {
         keys: Some(keys),
         ids: Some(BatchIds { window_ms: WINDOW_MS, records }),
         any_sequence: false,
+        validated: false,
     }
 }
 
