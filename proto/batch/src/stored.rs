@@ -1,4 +1,4 @@
-//! What a node does with a batch that it never opens: check it, find its end, give it its place.
+//! What a node does with a batch without opening it: check it, find its end, give it its place.
 //!
 //! Base offset and leader epoch lie before the part which the checksum covers, so the producer's
 //! checksum still holds when the consumer looks. Only a new greatest timestamp needs a new one.
