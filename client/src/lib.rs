@@ -108,8 +108,8 @@ mod status;
 
 pub use admin::{
     Admin, Cluster, Features, Finding, Health, LeaderMove, LedGroup, NewTopic, Node, NodeLevels,
-    NodeReport, NodeStatus, Partition, PlannedChange, RebalancePlan, Removal, Replica, ReplicaMove,
-    ReplicaRole, Severity, Standing, Topic, TopicSummary, VoterLag,
+    NodeReport, NodeStatus, Partition, PartitionMove, PlannedChange, RebalancePlan, Removal,
+    Replica, ReplicaMove, ReplicaRole, Severity, Standing, Topic, TopicSummary, VoterLag,
 };
 pub use aggregate::{Aggregate, Loaded, Moment, Repository, RepositoryError, Snapshots};
 pub use append::{AppendOptions, Appended};

@@ -1,5 +1,5 @@
 """Kafka's own command-line tools make, use, change and delete a topic and a consumer group on three
-nodes. Each has to print what it prints on Kafka.
+nodes, set a quota, and move a leader. Each has to print what it prints on Kafka.
 
     python3 scripts/clients/tools.py target/release
 
@@ -54,9 +54,13 @@ CLASSES = {
     "kafka-consumer-groups": "consumer.group.ConsumerGroupCommand",
     "kafka-delete-records": "DeleteRecordsCommand",
     "kafka-get-offsets": "GetOffsetShell",
+    "kafka-leader-election": "LeaderElectionCommand",
     "kafka-log-dirs": "LogDirsCommand",
+    "kafka-metadata-quorum": "MetadataQuorumCommand",
     "kafka-producer-perf-test": "ProducerPerformance",
+    "kafka-reassign-partitions": "reassign.ReassignPartitionsCommand",
     "kafka-topics": "TopicCommand",
+    "kafka-transactions": "TransactionsCommand",
 }
 
 # The hash of the key chooses the partition: 0, 1, 2, 0 and 2.
@@ -64,6 +68,9 @@ RECORDS = ["bob:1", "a:2", "ada:3", "dan:4", "ada:5"]
 
 # Keeps the second record of partition 0.
 DELETION = '{"version": 1, "partitions": [{"topic": "orders", "partition": 0, "offset": 1}]}'
+
+# Makes node 3 the preferred leader of partition 0.
+MOVE = '{"version": 1, "partitions": [{"topic": "orders", "partition": 0, "replicas": [3, 2, 1]}]}'
 
 
 class Step(NamedTuple):
@@ -169,6 +176,38 @@ STEPS = [
         ],
     ),
     Step(
+        "kafka-transactions describe-producers --topic orders --partition 1",
+        ["ProducerId ProducerEpoch .*", r"\d+ 0 -1 0 \d+ None", "..."],
+    ),
+    Step(
+        "kafka-reassign-partitions --execute --reassignment-json-file move.json",
+        ["Successfully started partition reassignment for orders-0", "..."],
+    ),
+    Step(
+        "kafka-reassign-partitions --verify --reassignment-json-file move.json",
+        [r"Reassignment of partition orders-0 is completed\.", "..."],
+    ),
+    Step(
+        "kafka-leader-election --election-type preferred --topic orders --partition 0",
+        ["(Successfully completed|Valid replica already elected) .*orders-0"],
+    ),
+    Step(
+        "kafka-topics --describe --topic orders",
+        ["Topic: orders Partition: 0 Leader: 3 Replicas: 3,2,1 Isr: 3,2,1 .*", "..."],
+    ),
+    Step(
+        "kafka-metadata-quorum describe --replication",
+        ["NodeId .*", "[123] .* Leader", "[123] .* Follower", "[123] .* Follower"],
+    ),
+    Step(
+        "kafka-configs --alter --user ann --add-config producer_byte_rate=1000000",
+        [r"Completed updating config for user ann\."],
+    ),
+    Step(
+        "kafka-configs --describe --entity-type users",
+        [r"Quota configs for user-principal 'ann' are producer_byte_rate=1000000\.0"],
+    ),
+    Step(
         "kafka-consumer-groups --delete --group billing",
         [r"Deletion of requested consumer groups \('billing'\) was successful\."],
     ),
@@ -195,6 +234,7 @@ def main() -> int:
         command = [java, *JVM_FLAGS, "-cp", f"{jars}/*"]
         with tempfile.TemporaryDirectory(prefix="quipu-tools-") as folder:
             (Path(folder) / "deletion.json").write_text(DELETION)
+            (Path(folder) / "move.json").write_text(MOVE)
             with Cluster(Path(sys.argv[1]), Path(folder)) as cluster:
                 for step in STEPS:
                     take(step, command, cluster.kafka, folder)

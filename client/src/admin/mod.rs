@@ -5,6 +5,7 @@
 //! whoever asks a certain node wants to know about it, dead or alive.
 
 mod description;
+mod moves;
 mod nodes;
 mod rebalance;
 mod settings;
@@ -23,6 +24,7 @@ pub use description::{
     Cluster, Features, Finding, Health, LedGroup, NewTopic, Node, NodeLevels, NodeReport,
     Partition, Replica, ReplicaRole, Severity, Topic, TopicSummary, VoterLag,
 };
+pub use moves::PartitionMove;
 pub use nodes::{NodeStatus, Removal, ReplicaMove, Standing};
 pub use rebalance::{LeaderMove, PlannedChange, RebalancePlan};
 

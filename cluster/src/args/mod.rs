@@ -37,7 +37,7 @@ pub(crate) use demo::DemoArgs;
 pub(crate) use events::{FoldArgs, GetArgs, SearchArgs, SpanArgs, StateArgs, TraceArgs};
 pub(crate) use group::{CommitArgs, GroupCommand, LagArgs, SeekArgs};
 pub(crate) use node::{NodeCommand, WaitArgs};
-pub(crate) use partition::{Before, PartitionCommand};
+pub(crate) use partition::{Before, MoveArgs, PartitionCommand};
 pub(crate) use read::{DEFAULT_FORMAT, KEY_FORMAT, LevelArg, OnGap, ReadArgs};
 pub(crate) use rebalance::{ApplyArgs, RebalanceCommand};
 pub(crate) use topic::{CreateArgs, TopicCommand};
@@ -140,7 +140,7 @@ pub(crate) enum Command {
     /// Show and change consumer groups
     #[command(subcommand)]
     Group(GroupCommand),
-    /// Show a partition's replicas, move its leader, or delete its first records
+    /// Show or move a partition's replicas and leader, or delete its first records
     #[command(subcommand)]
     Partition(PartitionCommand),
     /// List, drain and remove nodes

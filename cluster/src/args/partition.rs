@@ -39,6 +39,10 @@ pub(crate) enum PartitionCommand {
         #[arg(long)]
         yes: bool,
     },
+    /// Move a partition's replicas to other nodes
+    Move(MoveArgs),
+    /// List the partitions whose replicas are being moved
+    Moves,
     /// Make another replica the leader
     MoveLeader {
         /// Name of the topic
@@ -49,4 +53,23 @@ pub(crate) enum PartitionCommand {
         #[arg(long, value_name = "NODE")]
         to: u64,
     },
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct MoveArgs {
+    /// Name of the topic
+    pub(crate) topic: String,
+    /// Number of the partition
+    pub(crate) partition: u32,
+    /// Numbers of the nodes that will have its replicas, the preferred leader first: as many as
+    /// now, or 3 or 5 if that is more
+    #[arg(long, value_name = "NODE,...", value_delimiter = ',', required = true)]
+    pub(crate) to: Vec<u64>,
+    /// Don't wait until it is done
+    #[arg(long)]
+    pub(crate) no_wait: bool,
+    /// How long to wait, in seconds; the move continues after that
+    #[arg(long, value_name = "SECONDS", default_value = "3600",
+        value_parser = clap::value_parser!(u64).range(1..=604_800))]
+    pub(crate) within: u64,
 }

@@ -1,5 +1,7 @@
 //! `quipu partition …`.
 
+mod moves;
+
 use anyhow::Context as _;
 use quipu_client::{Admin, AdminError, Replica};
 use serde_json::json;
@@ -33,6 +35,8 @@ pub(super) async fn run(global: &GlobalArgs, command: PartitionCommand) -> anyho
             }
             print_line(&format!("{place} starts at offset {log_start_offset}"))
         }
+        PartitionCommand::Move(args) => moves::begin(global, args).await,
+        PartitionCommand::Moves => moves::list(global).await,
         PartitionCommand::MoveLeader { topic, partition, to } => {
             connect(global).await?.admin().move_leader(&topic, partition, to).await?;
             if is_json(global) {

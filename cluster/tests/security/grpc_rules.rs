@@ -29,6 +29,8 @@ const TABLE: &[(&str, &str, &str)] = &[
     ("DeleteGroup", "1=g", "delete group:g"),
     ("Health InspectNode DescribeFeatures DescribeNodes", "", "describe cluster"),
     ("PlanRebalance DescribeReplica DescribeAccess", "", "describe cluster"),
+    ("ListMoves", "", "describe cluster"),
+    ("MoveReplicas", "1=t", "cluster-action cluster"),
     ("Explain", "1{ 1=bob 2=all 3=cluster }", "describe cluster"),
     ("InitCluster FinalizeLevel PlaceReplicas MoveLeader", "", "cluster-action cluster"),
     ("DrainNode ResumeNode RemoveNode CancelRemoval", "1=99", "cluster-action cluster"),

@@ -159,6 +159,23 @@ impl Table {
         let (describe, alter) = ("describe cluster", "alter cluster");
         self.row::<DescribeClusterRequest>(1, "", |_| {}).await;
         self.row::<DescribeLogDirsRequest>(4, describe, |_| {}).await;
+        self.row::<DescribeClientQuotasRequest>(1, describe, |_| {}).await;
+        self.row::<AlterClientQuotasRequest>(1, alter, |it| _ = one(&mut it.entries)).await;
+        self.row::<ElectLeadersRequest>(2, alter, |_| {}).await;
+        self.row::<AlterPartitionReassignmentsRequest>(1, alter, |_| {}).await;
+        self.row::<ListPartitionReassignmentsRequest>(0, describe, |_| {}).await;
+        self.row::<DescribeQuorumRequest>(2, describe, |_| {}).await;
+        self.row::<ListTransactionsRequest>(2, "", |_| {}).await;
+        self.row::<DescribeProducersRequest>(0, "read topic:orders", |it| {
+            let of = one(&mut it.topics);
+            (of.name, of.partition_indexes) = (topic(), vec![0]);
+        })
+        .await;
+        self.row::<DescribeTopicPartitionsRequest>(0, "describe topic:orders", |it| {
+            one(&mut it.topics).name = topic();
+        })
+        .await;
+        self.row::<ListConfigResourcesRequest>(1, "describe-configs cluster", |_| {}).await;
         self.row::<DescribeAclsRequest>(3, describe, |_| {}).await;
         self.row::<CreateAclsRequest>(3, alter, |it| _ = one(&mut it.creations)).await;
         self.row::<DeleteAclsRequest>(3, alter, |it| _ = one(&mut it.filters)).await;

@@ -76,7 +76,7 @@ mod kafka {
         };
         // The check and the decoder must agree on where the request ends.
         if let Some(bytes) = bytes {
-            assert_eq!(lengths::check(key, version, &body[..bytes]), Ok(()));
+            assert_eq!(lengths::check(key, version, &body[..bytes]).map(drop), Ok(()));
             assert!(bytes == 0 || lengths::check(key, version, &body[..bytes - 1]).is_err());
         }
     }

@@ -1,17 +1,22 @@
 //! Room for calls of clients, taken before their messages are read. A stream keeps it until it has
-//! begun, and has room among the streams from then on.
+//! begun, and has room among the streams from then on. Large messages are decoded off the runtime.
 
 use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
 use futures::future::BoxFuture;
+use futures::{FutureExt as _, StreamExt as _};
 use http::{Request, Response};
 use tonic::body::Body;
 use tonic::server::NamedService;
 use tower::Service;
 use tracing::Instrument as _;
 
+use crate::limits;
 use crate::service::Rooms;
+use crate::service::large::off_runtime;
 
 /// Room for calls, shared by all services.
 #[derive(Debug, Clone)]
@@ -56,13 +61,37 @@ where
             }
         };
         let span = tracing::debug_span!("call", method = request.uri().path());
-        let call = self.inner.call(request);
+        // The bytes of an append are records, which are not decoded here.
+        let call = if request.uri().path().starts_with("/quipu.v1.Log/Append") {
+            self.inner.call(request).boxed()
+        } else {
+            let arrived = Arc::new(AtomicUsize::new(0));
+            let call = self.inner.call(request.map(|body| counted(body, arrived.clone())));
+            let is_large = move || arrived.load(Ordering::Relaxed) > limits::LARGE_REQUEST_BYTES;
+            off_runtime(call.boxed(), is_large).boxed()
+        };
         let call = async move {
             let _room = room;
             call.await.map(super::delivery::watched)
         };
         Box::pin(call.instrument(span))
     }
+}
+
+/// Counts a body's bytes. When it becomes large it yields, BEFORE its message can be decoded.
+fn counted(body: Body, arrived: Arc<AtomicUsize>) -> Body {
+    let frames = axum::body::Body::new(body).into_data_stream().then(move |frame| {
+        let bytes = frame.as_ref().map_or(0, bytes::Bytes::len);
+        let before = arrived.fetch_add(bytes, Ordering::Relaxed);
+        let becomes_large = (before..before + bytes).contains(&limits::LARGE_REQUEST_BYTES);
+        async move {
+            if becomes_large {
+                tokio::task::yield_now().await;
+            }
+            frame
+        }
+    });
+    Body::new(axum::body::Body::from_stream(frames))
 }
 
 #[cfg(test)]

@@ -80,11 +80,14 @@ pub(super) fn services(door: Arc<Door>) -> Routes {
         .max_decoding_message_size(limits::EVENTS_REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let groups = GroupsServer::new(GroupsService)
-        .max_decoding_message_size(limits::GROUPS_REQUEST_BYTES_MAX);
-    let admin =
-        AdminServer::new(AdminService).max_decoding_message_size(limits::ADMIN_REQUEST_BYTES_MAX);
+        .max_decoding_message_size(limits::GROUPS_REQUEST_BYTES_MAX)
+        .max_encoding_message_size(limits::ANSWER_BYTES_MAX);
+    let admin = AdminServer::new(AdminService)
+        .max_decoding_message_size(limits::ADMIN_REQUEST_BYTES_MAX)
+        .max_encoding_message_size(limits::ANSWER_BYTES_MAX);
     let access = AccessServer::new(AccessService)
-        .max_decoding_message_size(limits::GROUPS_REQUEST_BYTES_MAX);
+        .max_decoding_message_size(limits::GROUPS_REQUEST_BYTES_MAX)
+        .max_encoding_message_size(limits::ANSWER_BYTES_MAX);
     let routes = Routes::new(for_clients(&door, admission.over(log)))
         .add_service(for_clients(&door, admission.over(events)))
         .add_service(for_clients(&door, admission.over(groups)))

@@ -12,8 +12,10 @@ use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion};
 
 use super::connection::Peer;
 use super::lengths::{self, CLIENT_START, Malformed};
-use super::{admin, fetch, groups, metadata, offsets, partitions, produce, producers, topics};
+use super::{admin, fetch, metadata, offsets, partitions, produce, producers, topics};
+use crate::limits;
 use crate::service::Door;
+use crate::service::large::off_runtime;
 use crate::service::refusal::Refusal;
 
 /// A whole frame; `None` where the client wants no answer.
@@ -60,10 +62,20 @@ pub(super) const APIS: &[Api] = &[
     api(ApiKey::DescribeConfigs, 1, 4),
     api(ApiKey::IncrementalAlterConfigs, 0, 1),
     api(ApiKey::AlterConfigs, 0, 2),
+    api(ApiKey::ListConfigResources, 0, 1),
     api(ApiKey::DescribeLogDirs, 1, 4),
     api(ApiKey::DescribeCluster, 0, 1),
     api(ApiKey::ConsumerGroupHeartbeat, 0, 1),
     api(ApiKey::ConsumerGroupDescribe, 0, 1),
+    api(ApiKey::DescribeClientQuotas, 0, 1),
+    api(ApiKey::AlterClientQuotas, 0, 1),
+    api(ApiKey::ElectLeaders, 0, 2),
+    api(ApiKey::AlterPartitionReassignments, 0, 1),
+    api(ApiKey::ListPartitionReassignments, 0, 0),
+    api(ApiKey::DescribeQuorum, 0, 2),
+    api(ApiKey::DescribeProducers, 0, 0),
+    api(ApiKey::ListTransactions, 0, 2),
+    api(ApiKey::DescribeTopicPartitions, 0, 0),
     api(ApiKey::SaslHandshake, 0, 1),
     api(ApiKey::SaslAuthenticate, 0, 2),
     api(ApiKey::DescribeAcls, 1, 3),
@@ -90,10 +102,14 @@ pub(super) enum NotARequest {
     Undecodable { what: String, reason: String },
     #[error("records with acks=0 were refused: {error:?}")]
     Unheard { error: ResponseError },
-    #[error("a request that is not supported: key {key}, version {version}; see docs/kafka.md")]
+    #[error("a request that is not supported: {} version {version}; see docs/kafka.md", name(*key))]
     Unsupported { key: i16, version: i16 },
     #[error("{0}")]
     Refused(String),
+}
+
+fn name(key: i16) -> String {
+    ApiKey::try_from(key).map_or_else(|_| format!("key {key}"), |api| format!("{api:?}"))
 }
 
 impl From<Refusal> for NotARequest {
@@ -119,6 +135,8 @@ pub(super) struct Request {
     /// Where it comes from, as Kafka writes addresses.
     pub(super) host: Arc<str>,
     body: Bytes,
+    /// It is handled off the runtime.
+    is_large: bool,
 }
 
 /// The answer to a request depends on what other members of a group do.
@@ -144,9 +162,11 @@ pub(super) fn read(host: Arc<str>, message: Bytes) -> Result<Read, NotARequest> 
     let client = message.slice(CLIENT_START..CLIENT_START + header.client_bytes);
     let mut body = message;
     body.advance(header.bytes);
-    lengths::check(what.key, version, &body)?;
+    let elements = lengths::check(what.key, version, &body)?;
+    let is_large = elements > limits::LARGE_REQUEST_ELEMENTS
+        || what.key != ApiKey::Produce && body.len() > limits::LARGE_REQUEST_BYTES;
     let correlation_id = header.correlation_id;
-    let request = Request { version, correlation_id, what, client, host, body };
+    let request = Request { version, correlation_id, what, client, host, body, is_large };
     Ok(match what.key {
         ApiKey::ApiVersions => Read::Answered(request.answer(&api_versions(0))),
         _ => Read::Request(request),
@@ -156,6 +176,18 @@ pub(super) fn read(host: Arc<str>, message: Bytes) -> Result<Read, NotARequest> 
 /// Takes a request in. What it waits for then is the answer; appends have their place in line when
 /// this returns.
 pub(super) async fn take(
+    door: Arc<Door>,
+    peer: &Arc<Peer>,
+    request: Request,
+) -> Result<Answering, NotARequest> {
+    if !request.is_large {
+        return dispatch(door, peer, request).await;
+    }
+    let answering = off_runtime(dispatch(door, peer, request).boxed(), || true).await?;
+    Ok(off_runtime(answering, || true).boxed())
+}
+
+async fn dispatch(
     door: Arc<Door>,
     peer: &Arc<Peer>,
     request: Request,
@@ -197,17 +229,7 @@ pub(super) async fn take(
             let init = request.decode()?;
             async move { request.answer(&producers::init(&door, &init).await) }.boxed()
         }
-        ApiKey::DescribeConfigs
-        | ApiKey::IncrementalAlterConfigs
-        | ApiKey::AlterConfigs
-        | ApiKey::DescribeLogDirs
-        | ApiKey::DescribeAcls
-        | ApiKey::CreateAcls
-        | ApiKey::DeleteAcls
-        | ApiKey::DescribeUserScramCredentials
-        | ApiKey::AlterUserScramCredentials
-        | ApiKey::DescribeCluster => return admin::take(door, request),
-        _ => return groups::take(door, request),
+        _ => return admin::take(door, request),
     })
 }
 
@@ -228,7 +250,13 @@ pub(super) fn ready(answer: Option<BytesMut>) -> Answering {
     futures::future::ready(answer).boxed()
 }
 
-/// The frame of an answer.
+/// In place of an answer that can't be given: the empty frame ends the connection. Without any
+/// frame the client would wait until its time is over.
+pub(super) fn hang_up() -> BytesMut {
+    BytesMut::new()
+}
+
+/// The frame of an answer, or [`hang_up`].
 fn encode<T: Encodable + HeaderVersion>(
     correlation_id: i32,
     version: i16,
@@ -238,13 +266,21 @@ fn encode<T: Encodable + HeaderVersion>(
     let header_version = T::header_version(version);
     let encoded = (|| {
         let bytes = header.compute_size(header_version)? + answer.compute_size(version)?;
+        if bytes > limits::ANSWER_BYTES_MAX {
+            let most = limits::ANSWER_BYTES_MAX;
+            return Err(format!("it has {bytes} bytes, and the most is {most}").into());
+        }
         let mut frame = BytesMut::with_capacity(4 + bytes);
         frame.extend_from_slice(&u32::try_from(bytes)?.to_be_bytes());
         header.encode(&mut frame, header_version)?;
         answer.encode(&mut frame, version)?;
         Ok::<_, Box<dyn std::error::Error + Send + Sync>>(frame)
     })();
-    encoded.inspect_err(|error| tracing::error!(%error, version, "an answer can't be encoded")).ok()
+    Some(encoded.unwrap_or_else(|error| {
+        let answer = std::any::type_name::<T>().rsplit("::").next();
+        tracing::error!(%error, answer, version, "an answer can't be sent; its connection ends");
+        hang_up()
+    }))
 }
 
 fn api_versions(error_code: i16) -> ApiVersionsResponse {

@@ -58,7 +58,8 @@ pub(super) async fn serve(socket: Socket, door: Arc<Door>) {
             // Those who hang up in the middle are not worth a line.
             Ok(()) | Err(Ending::Frame(FrameError::Io(_))) => {}
             Err(ending) => {
-                tracing::warn!(reason = %ending, "the connection of a Kafka client is closed");
+                let from = peer.host.trim_start_matches('/');
+                tracing::warn!(reason = %ending, from, "the connection of a Kafka client is closed");
             }
         }
         // What was taken is answered all the same.
@@ -130,6 +131,10 @@ async fn write(
             room.clear();
         }
         if let Some(answer) = answering.await {
+            // See `api::hang_up`.
+            if answer.is_empty() {
+                break;
+            }
             // TLS keeps what the socket does not take at once.
             let written = async {
                 peer.fetches.write(&mut writer, &answer).await?;

@@ -6,6 +6,7 @@
 
 mod access;
 mod admin;
+mod tools;
 
 use kafka_protocol::messages::ApiKey;
 
@@ -18,6 +19,8 @@ pub(super) enum Malformed {
     CutShort,
     #[error("it has more than {} elements", limits::KAFKA_REQUEST_ELEMENTS_MAX)]
     TooMany,
+    #[error("it changes more than {} partitions", limits::KAFKA_REQUEST_WRITES_MAX)]
+    TooManyWrites,
     #[error("a length is out of range")]
     Length,
 }
@@ -60,10 +63,18 @@ pub(super) fn header(message: &[u8]) -> Result<Header, Malformed> {
     Ok(Header { key, version, correlation_id, client_bytes, bytes })
 }
 
-/// Checks the body of a request in a version that is answered.
-pub(super) fn check(key: ApiKey, version: i16, body: &[u8]) -> Walked {
-    let flexible = key.request_header_version(version) >= 2;
-    let walk = &mut Walk::new(body, flexible);
+/// Checks the body of a request in a version that is answered, and counts its elements.
+pub(super) fn check(key: ApiKey, version: i16, body: &[u8]) -> Result<usize, Malformed> {
+    use ApiKey::{DeleteRecords, Produce};
+    let mut walk = Walk::new(body, key.request_header_version(version) >= 2);
+    request(&mut walk, key, version)?;
+    if matches!(key, Produce | DeleteRecords) && walk.elements > limits::KAFKA_REQUEST_WRITES_MAX {
+        return Err(Malformed::TooManyWrites);
+    }
+    Ok(walk.elements)
+}
+
+fn request(walk: &mut Walk<'_>, key: ApiKey, version: i16) -> Walked {
     match key {
         ApiKey::ApiVersions if version < 3 => return Ok(()),
         ApiKey::ApiVersions => {

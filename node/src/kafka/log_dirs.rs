@@ -1,7 +1,5 @@
 //! DescribeLogDirs: how much of which partition this node keeps. Tools ask every node.
 
-use std::collections::BTreeSet;
-
 use kafka_protocol::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
 };
@@ -9,12 +7,13 @@ use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse, 
 use kafka_protocol::protocol::StrBytes;
 use node_core::metadata::TopicRecord;
 
+use super::admin::distinct_partitions;
 use super::errors;
 use crate::member::Member;
 use crate::service::Door;
 use crate::service::access::{self, Operation, Resource};
 
-pub(super) fn describe(door: &Door, request: &DescribeLogDirsRequest) -> DescribeLogDirsResponse {
+pub(super) fn describe(door: &Door, request: DescribeLogDirsRequest) -> DescribeLogDirsResponse {
     let response = DescribeLogDirsResponse::default();
     let allowed = door.allow(Operation::Describe, Resource::CLUSTER);
     let (member, sees) = match allowed.and_then(|()| Ok((door.member()?, door.sight()?))) {
@@ -22,19 +21,18 @@ pub(super) fn describe(door: &Door, request: &DescribeLogDirsRequest) -> Describ
         Err(refusal) => return response.with_error_code(errors::of(&refusal).code()),
     };
     let metadata = member.metadata();
+    let wanted = request
+        .topics
+        .map(|topics| distinct_partitions(topics.into_iter().map(|it| (it.topic, it.partitions))));
     let mut topics = Vec::new();
-    for (name, topic) in metadata.topics() {
-        let partitions = match &request.topics {
+    for (valid, topic) in metadata.topics() {
+        let name = TopicName(StrBytes::from_string(valid.to_string()));
+        let partitions = match wanted.as_ref().map(|wanted| wanted.get(&name)) {
             None => here(&member, topic, |_| true),
-            Some(wanted) => {
-                let named = wanted.iter().filter(|it| *it.topic.0 == *name.as_str());
-                let numbers: BTreeSet<i32> =
-                    named.flat_map(|it| it.partitions.iter().copied()).collect();
-                here(&member, topic, |number| numbers.contains(&number))
-            }
+            Some(Some(numbers)) => here(&member, topic, |number| numbers.contains(&number)),
+            Some(None) => continue,
         };
-        if !partitions.is_empty() && sees(access::topic(name)) {
-            let name = TopicName(StrBytes::from_string(name.to_string()));
+        if !partitions.is_empty() && sees(access::topic(valid)) {
             let topic = DescribeLogDirsTopic::default().with_name(name);
             topics.push(topic.with_partitions(partitions));
         }

@@ -11,6 +11,7 @@
 //!   and `group_admin`;
 //! - `admin`: requests of tools, answered in `configs` (with `broker_settings`), `log_dirs` and
 //!   `nodes`; `authorized`: the operations that a caller may do;
+//!   also in `quotas`, `reassignments`, `quorum` and `producer_admin`;
 //! - `ahead`: reads what a consumer will ask for next;
 //! - `led`: partitions that this node leads; `near`: replicas in a consumer's rack;
 //!   `epochs`: leader epochs that never fall for a topic's name.
@@ -47,7 +48,11 @@ mod nodes;
 mod offsets;
 mod partitions;
 mod produce;
+mod producer_admin;
 mod producers;
+mod quorum;
+mod quotas;
+mod reassignments;
 mod session;
 mod settings;
 mod sharers;

@@ -14,6 +14,7 @@ use kafka_protocol::messages::{
     DescribeUserScramCredentialsResponse as DescribeResponse,
 };
 use node_core::access::{Access, AccessChange, Hidden, Mechanism, Verifier};
+use node_core::limits::ACCESS_CHANGES_MAX;
 
 use super::errors::told;
 use crate::service::access::login::hash_of;
@@ -27,11 +28,19 @@ pub(super) async fn describe(door: &Door, request: DescribeRequest) -> DescribeR
     let response = DescribeResponse::default().with_error_code(code).with_error_message(message);
     let Ok(metadata) = metadata else { return response };
     let users = &metadata.access().users;
-    let mut names = Vec::from_iter(request.users.iter().flatten().map(|it| it.name.to_string()));
-    if names.is_empty() {
-        names.extend(users.iter().filter(|it| !it.1.is_empty()).map(|it| it.0.clone()));
+    // Each name once, with whether the request repeats it.
+    let mut names = BTreeMap::new();
+    for user in request.users.iter().flatten() {
+        names.entry(user.name.to_string()).and_modify(|repeats| *repeats = true).or_insert(false);
     }
-    let results = names.into_iter().map(|name| {
+    if names.is_empty() {
+        names.extend(users.iter().filter(|it| !it.1.is_empty()).map(|it| (it.0.clone(), false)));
+    }
+    let results = names.into_iter().map(|(name, is_repeated)| {
+        if is_repeated {
+            let code = ResponseError::DuplicateResource.code();
+            return Described::default().with_user(name.into()).with_error_code(code);
+        }
         let passwords = users.get(&name).into_iter().flatten();
         let infos = Vec::from_iter(passwords.map(|(mechanism, verifier)| {
             let info = CredentialInfo::default().with_mechanism(mechanism.number().cast_signed());
@@ -46,23 +55,43 @@ pub(super) async fn describe(door: &Door, request: DescribeRequest) -> DescribeR
     response.with_results(results.collect())
 }
 
-/// All of them or none.
-pub(super) async fn alter(door: &Door, request: AlterRequest) -> AlterResponse {
+/// Changes all users or none, but for those with a credential to delete that does not exist.
+pub(super) async fn alter(door: &Door, mut request: AlterRequest) -> AlterResponse {
+    let deleted = request.deletions.iter().map(|it| it.name.clone());
+    let names =
+        BTreeSet::from_iter(deleted.chain(request.upsertions.iter().map(|it| it.name.clone())));
+    let mut missing = BTreeSet::new();
     let altered = async {
         tables::check_admin(door)?;
+        // BEFORE any key is derived.
+        if request.deletions.len() + request.upsertions.len() > ACCESS_CHANGES_MAX {
+            let most = format!("one request makes at most {ACCESS_CHANGES_MAX} changes");
+            return Err(Refusal::invalid(most));
+        }
+        let metadata = tables::fresh(door).await?;
+        for old in &request.deletions {
+            let passwords = metadata.access().users.get(old.name.as_str());
+            let mechanism = Mechanism::of_number(old.mechanism.cast_unsigned());
+            if mechanism.is_some_and(|it| passwords.is_none_or(|all| !all.contains_key(&it))) {
+                missing.insert(old.name.clone());
+            }
+        }
+        request.deletions.retain(|it| !missing.contains(&it.name));
+        request.upsertions.retain(|it| !missing.contains(&it.name));
         let mut changes = changes(door, &request)?;
-        changes.extend(outdated(tables::fresh(door).await?.access(), &changes));
-        tables::change(door, Ok(changes)).await
+        changes.extend(outdated(metadata.access(), &changes));
+        if changes.is_empty() { Ok(()) } else { tables::change(door, Ok(changes)).await }
     };
-    let (code, message) = told(&altered.await);
-    let result = altered::AlterUserScramCredentialsResult::default()
-        .with_error_code(code)
-        .with_error_message(message);
-    let deleted = request.deletions.into_iter().map(|it| it.name);
-    let names =
-        BTreeSet::from_iter(deleted.chain(request.upsertions.into_iter().map(|it| it.name)));
-    AlterResponse::default()
-        .with_results(names.into_iter().map(|it| result.clone().with_user(it)).collect())
+    let ended = told(&altered.await);
+    let results = names.into_iter().map(|name| {
+        let (code, message) = match missing.contains(&name) {
+            true => (ResponseError::ResourceNotFound.code(), Some("no such credential".into())),
+            false => ended.clone(),
+        };
+        let result = altered::AlterUserScramCredentialsResult::default().with_user(name);
+        result.with_error_code(code).with_error_message(message)
+    });
+    AlterResponse::default().with_results(results.collect())
 }
 
 fn changes(door: &Door, request: &AlterRequest) -> Asked<Vec<AccessChange>> {

@@ -10,6 +10,7 @@
 //! - `scan`: many batches of a read on those threads; `time_search`: records by their timestamps.
 //! - `memory`: the budget that all reads share.
 //! - `machine`: what applying an entry changes, in memory and in the store.
+//! - `producers`: the remembered producers, for tools.
 //! - `retention`: the leader's proposals to let old records go; `trim`: deleting the first ones.
 
 mod append;
@@ -23,6 +24,7 @@ mod key_heads;
 mod machine;
 mod memory;
 mod misplaced;
+mod producers;
 mod read;
 mod read_key;
 mod retention;

@@ -19,6 +19,7 @@
 //!   records of a partition; `cluster`: the nodes.
 //! - `groups`: `hear` and `leave` are their members' words; `commit`, `fetch_offsets`, `describe`,
 //!   `list` and `delete`.
+//! - `replicas`: moving replicas and leaderships; `large`: threads for large requests.
 //! - `route`: which replica is asked, and who leads it instead of this node.
 //! - `refusal`: why a call is not answered, with the codes of docs/errors.md.
 //!
@@ -29,10 +30,12 @@ pub(crate) mod access;
 pub(crate) mod append;
 pub(crate) mod cluster;
 pub(crate) mod groups;
+pub(crate) mod large;
 pub(crate) mod listeners;
 pub(crate) mod names;
 pub(crate) mod read;
 pub(crate) mod refusal;
+pub(crate) mod replicas;
 pub(crate) mod route;
 pub(crate) mod topics;
 pub(crate) mod trim;

@@ -22,11 +22,20 @@ pub(crate) async fn ask(client: &mut Client, key: ApiKey, version: i16) {
         ApiKey::DescribeUserScramCredentials => {
             let told = client.call(version, &DescribeUserScramCredentialsRequest::default()).await;
             assert_eq!((told.error_code, told.results.len()), (0, 0));
+            let twice = DescribeUserScramCredentialsRequest::default()
+                .with_users(Some(vec![Default::default(); 2]));
+            let results = client.call(version, &twice).await.results;
+            let codes = Vec::from_iter(results.iter().map(|it| it.error_code));
+            assert_eq!(codes, [ResponseError::DuplicateResource.code()]);
         }
         ApiKey::AlterUserScramCredentials => {
             let of_nobody = AlterUserScramCredentialsRequest::default()
                 .with_deletions(vec![Default::default()]);
             assert_ne!(client.call(version, &of_nobody).await.results[0].error_code, 0);
+            let mut missing = of_nobody;
+            (missing.deletions[0].name, missing.deletions[0].mechanism) = ("ann".into(), 1);
+            let code = client.call(version, &missing).await.results[0].error_code;
+            assert_eq!(code, ResponseError::ResourceNotFound.code());
         }
         other => panic!("{other:?} is told and not asked for here"),
     }
@@ -58,6 +67,9 @@ async fn an_acl_comes_and_goes(client: &mut Client, version: i16) {
     assert_eq!(client.call(version, &any!(DescribeAclsRequest)).await.resources.len(), 1);
     let delete = DeleteAclsRequest::default()
         .with_filters(vec![any!(delete_acls_request::DeleteAclsFilter)]);
+    let too_many = delete.clone().with_filters(vec![delete.filters[0].clone(); 501]);
+    let refused = client.call(version, &too_many).await.filter_results;
+    assert!(refused.iter().all(|it| it.error_code == ResponseError::InvalidRequest.code()));
     assert_eq!(client.call(version, &delete).await.filter_results[0].matching_acls.len(), 1);
     assert_eq!(client.call(version, &any!(DescribeAclsRequest)).await.resources.len(), 0);
 }

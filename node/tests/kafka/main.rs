@@ -15,4 +15,5 @@ mod reads;
 mod running;
 mod sharers;
 mod too_much;
+mod tools;
 mod validation;

@@ -119,6 +119,7 @@ async fn ask(client: &mut Client, api: i16, version: i16) {
         key @ (ApiKey::CreatePartitions | ApiKey::DeleteRecords | ApiKey::OffsetDelete) => {
             crate::partitions::ask(client, key, version).await;
         }
+        key if crate::tools::ASKED.contains(&key) => crate::tools::ask(client, key, version).await,
         key if crate::admin::ASKED.contains(&key) => crate::admin::ask(client, key, version).await,
         key => crate::groups::ask(client, key, version).await,
     }

@@ -219,6 +219,23 @@ impl Admin for AdminService {
             .await
     }
 
+    async fn move_replicas(
+        &self,
+        request: Request<v1::MoveReplicasRequest>,
+    ) -> Result<Response<v1::MoveReplicasResponse>, Status> {
+        let door = door_of(&request);
+        let moved = rebalance::move_replicas(&door, request.get_ref());
+        operate(&request, door.unless_stopped(moved).boxed()).await
+    }
+
+    async fn list_moves(
+        &self,
+        request: Request<v1::ListMovesRequest>,
+    ) -> Result<Response<v1::ListMovesResponse>, Status> {
+        let door = door_of(&request);
+        answer(door.unless_stopped(rebalance::list_moves(&door)).await)
+    }
+
     async fn describe_replica(
         &self,
         request: Request<v1::DescribeReplicaRequest>,

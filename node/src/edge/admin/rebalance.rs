@@ -3,10 +3,8 @@
 use std::collections::BTreeSet;
 
 use futures::FutureExt as _;
-use node_core::ids::{GroupId, NodeLabel, NodeUuid};
-use node_core::metadata::{
-    Change, MetadataCommand, MetadataOutcome, MetadataState, PlaceFault, PlaceGroup, rebalance,
-};
+use node_core::ids::{GroupId, NodeUuid};
+use node_core::metadata::{Change, MetadataState, PlaceGroup, rebalance};
 use node_core::survey::{Survey, name_of};
 use quipu_proto::v1;
 use tokio::time::Instant;
@@ -14,7 +12,8 @@ use tokio::time::Instant;
 use crate::limits;
 use crate::service::Door;
 use crate::service::refusal::Refusal;
-use crate::service::route;
+use crate::service::replicas::{self, Reassignment, is_moving, label, nodes};
+use crate::service::{names, route};
 
 pub(super) async fn plan(
     door: &Door,
@@ -34,7 +33,7 @@ pub(super) async fn plan(
     let serves = |node| survey.nodes.contains_key(&node);
     let changes = rebalance(&metadata, replication, serves, |group| survey.bytes_of(group));
     let leaders = leader_moves(&metadata, &survey, &changes);
-    let under_way = metadata.groups().iter().filter(|(id, _)| is_moving(&metadata, &survey, **id));
+    let under_way = metadata.groups().iter().filter(|(id, group)| is_moving(&survey, **id, group));
     Ok(v1::PlanRebalanceResponse {
         changes: changes.iter().map(|change| told(&metadata, change)).collect(),
         leaders,
@@ -65,7 +64,7 @@ fn leader_moves(
         **id != GroupId::METADATA
             && !group.is_deleted()
             && !changed.contains(*id)
-            && !is_moving(metadata, survey, **id)
+            && !is_moving(survey, **id, group)
     });
     let moves = stay.filter_map(|(id, group)| {
         let wanted = group.preferred_leader()?.node;
@@ -79,19 +78,6 @@ fn leader_moves(
         })
     });
     moves.collect()
-}
-
-/// Its voters are not those that it should have.
-fn is_moving(metadata: &MetadataState, survey: &Survey, id: GroupId) -> bool {
-    let Some(group) = metadata.groups().get(&id).filter(|group| !group.is_deleted()) else {
-        return false;
-    };
-    let behind = survey.lead(id).is_some_and(|(_, lead)| {
-        group.replicas.iter().any(|replica| {
-            lead.members.get(&replica.id).is_none_or(|member| member.voter != replica.voter)
-        })
-    });
-    behind || !group.retiring.is_empty()
 }
 
 pub(super) async fn place(
@@ -108,44 +94,28 @@ pub(super) async fn place(
         nodes: nodes(&metadata, &request.nodes)?,
         removal_of: None,
     };
-    let proposed = member.propose(MetadataCommand::PlaceGroup(place), deadline).boxed().await;
-    let in_time = Instant::now() < deadline;
-    let what = "the new places of the replicas";
-    let outcome = proposed.map_err(|failure| Refusal::of_proposal(failure, what, in_time))?;
-    let name = name(&metadata, group);
-    match outcome {
-        MetadataOutcome::Placed => Ok(v1::PlaceReplicasResponse {}),
-        MetadataOutcome::NotPlaced { fault } => Err(match fault {
-            PlaceFault::Changed => Refusal::stale(format!(
-                "the replicas of {name} are not where the request says any more; plan again"
-            )),
-            PlaceFault::Busy => {
-                Refusal::stale(format!("replicas of {name} are being moved; plan again later"))
-            }
-            PlaceFault::Metadata => {
-                Refusal::invalid("group: the metadata are on every node, and are not placed")
-            }
-            PlaceFault::Node => Refusal::invalid(
-                "nodes: one stands there twice, or takes no replicas; see `quipu node ls`",
-            ),
-            PlaceFault::Count => Refusal::invalid(
-                "nodes: a group keeps its number of replicas, or gets 3 or 5 if that is more",
-            ),
-        }),
-        other => Err(Refusal::of_outcome(other, "")),
-    }
+    replicas::place(&member, place, &name(&metadata, group), deadline).await?;
+    Ok(v1::PlaceReplicasResponse {})
 }
 
-fn nodes(metadata: &MetadataState, labels: &[u64]) -> Result<Vec<NodeUuid>, Refusal> {
-    let found = |label: &u64| {
-        let found = metadata.node_by_label(NodeLabel(*label)).map(|(node, _)| node);
-        found.ok_or_else(|| Refusal::invalid(format!("nodes: there is no node {label}")))
-    };
-    labels.iter().take(limits::PLACES_MAX).map(found).collect()
+pub(super) async fn move_replicas(
+    door: &Door,
+    request: &v1::MoveReplicasRequest,
+) -> Result<v1::MoveReplicasResponse, Refusal> {
+    let member = door.member()?;
+    let name = names::partition(&request.topic, request.partition)?;
+    let deadline = Instant::now() + limits::CALL_WITHIN;
+    replicas::reassign(&member, &name, &request.nodes, deadline).await?;
+    Ok(v1::MoveReplicasResponse {})
 }
 
-fn label(metadata: &MetadataState, node: NodeUuid) -> u64 {
-    metadata.nodes().get(&node).map_or(0, |node| node.label.0)
+pub(super) async fn list_moves(door: &Door) -> Result<v1::ListMovesResponse, Refusal> {
+    let moves = replicas::reassignments(door).await?.into_iter().map(|moved| {
+        let Reassignment { partition, nodes, adding, removing } = moved;
+        let (topic, partition) = (partition.topic.to_string(), partition.number);
+        v1::PartitionMove { topic, partition, nodes, adding, removing }
+    });
+    Ok(v1::ListMovesResponse { moves: moves.collect() })
 }
 
 fn name(metadata: &MetadataState, id: GroupId) -> String {

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use futures::FutureExt as _;
 use node_core::ids::{GroupId, NodeLabel, NodeUuid};
 use node_core::metadata::MetadataState;
 use node_core::survey::name_of;
@@ -14,11 +13,11 @@ use super::super::convert;
 use crate::limits;
 use crate::member::Member;
 use crate::partition::{Partition, PartitionView};
-use crate::raft::{RaftFailure, Role};
+use crate::raft::Role;
 use crate::service::Door;
 use crate::service::names::{self, PartitionName};
 use crate::service::refusal::Refusal;
-use crate::service::route;
+use crate::service::{replicas, route};
 
 pub(super) async fn describe(
     door: &Door,
@@ -85,37 +84,8 @@ pub(super) async fn move_leader(
              `quipu node status {label}`"
         )));
     }
-    loop {
-        let leader = member.leader_of(group).map(|(place, _)| place);
-        if leader.is_some_and(|place| place.node == to) && to != member.me() {
-            return Ok(v1::MoveLeaderResponse {});
-        }
-        let failure = match member.move_leader(group, to, deadline).boxed().await {
-            Ok(()) => return Ok(v1::MoveLeaderResponse {}),
-            Err(failure) => failure,
-        };
-        let in_time = Instant::now() + limits::READ_INDEX_RETRY < deadline;
-        match failure {
-            // Under load the target is always a little behind, until it is not.
-            RaftFailure::NoQuorum if in_time => {}
-            RaftFailure::NoQuorum => {
-                let label = request.to_node;
-                return Err(Refusal::stale(format!(
-                    "node {label} is behind in {name}, or can't be reached; try again later or \
-                     choose another"
-                )));
-            }
-            RaftFailure::NotLeader { leader } => {
-                let address = route::leader_address(&member, group, leader);
-                return Err(Refusal::not_leader(&name, address));
-            }
-            failure => {
-                let what = format!("moving the leader of {name}");
-                return Err(Refusal::of_proposal(failure, &what, in_time));
-            }
-        }
-        tokio::time::sleep(limits::READ_INDEX_RETRY).await;
-    }
+    replicas::move_leader(&member, (group, &name), to, deadline).await?;
+    Ok(v1::MoveLeaderResponse {})
 }
 
 /// The group of a request to move a leader, what people call it, and the metadata that say so.

@@ -51,6 +51,20 @@ pub(in crate::kafka) fn decode(key: ApiKey, version: i16, body: Bytes) {
             one::<DescribeUserScramCredentialsRequest>(version, body)
         }
         ApiKey::AlterUserScramCredentials => one::<AlterUserScramCredentialsRequest>(version, body),
+        ApiKey::DescribeClientQuotas => one::<DescribeClientQuotasRequest>(version, body),
+        ApiKey::AlterClientQuotas => one::<AlterClientQuotasRequest>(version, body),
+        ApiKey::ElectLeaders => one::<ElectLeadersRequest>(version, body),
+        ApiKey::AlterPartitionReassignments => {
+            one::<AlterPartitionReassignmentsRequest>(version, body)
+        }
+        ApiKey::ListPartitionReassignments => {
+            one::<ListPartitionReassignmentsRequest>(version, body)
+        }
+        ApiKey::DescribeQuorum => one::<DescribeQuorumRequest>(version, body),
+        ApiKey::DescribeProducers => one::<DescribeProducersRequest>(version, body),
+        ApiKey::ListTransactions => one::<ListTransactionsRequest>(version, body),
+        ApiKey::DescribeTopicPartitions => one::<DescribeTopicPartitionsRequest>(version, body),
+        ApiKey::ListConfigResources => one::<ListConfigResourcesRequest>(version, body),
         other => panic!("{other:?} is answered and not decoded here"),
     }
 }
@@ -87,4 +101,14 @@ fn a_client_with_a_newer_apiversions_is_answered_in_the_first_version_with_the_l
     let answer = ApiVersionsResponse::decode(&mut body, 0).unwrap();
     let produce = answer.api_keys.iter().find(|api| api.api_key == 0).unwrap();
     assert_eq!((produce.min_version, produce.max_version), (0, 9));
+}
+
+#[test]
+fn an_answer_over_the_limit_is_not_encoded() {
+    let megabyte = SaslAuthenticateResponse::default().with_auth_bytes(vec![0; 1 << 20].into());
+    assert!(encode(7, 1, &megabyte).unwrap().len() > 1 << 20);
+    let member = join_group_response::JoinGroupResponseMember::default();
+    let members = vec![member.with_metadata(megabyte.auth_bytes); limits::ANSWER_BYTES_MAX >> 20];
+    let answer = JoinGroupResponse::default().with_members(members);
+    assert_eq!(encode(7, 1, &answer), Some(hang_up()));
 }

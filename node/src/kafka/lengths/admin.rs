@@ -29,6 +29,8 @@ pub(super) fn check(walk: &mut Walk<'_>, key: ApiKey, version: i16) -> Walked {
             })?;
             walk.fixed(1)
         }
+        ApiKey::ListConfigResources if version < 1 => Ok(()),
+        ApiKey::ListConfigResources => walk.array(|kind| kind.fixed(1)),
         ApiKey::DescribeLogDirs => walk.array(|topic| {
             topic.string()?;
             topic.array(|partition| partition.fixed(4))?;
@@ -36,7 +38,7 @@ pub(super) fn check(walk: &mut Walk<'_>, key: ApiKey, version: i16) -> Walked {
         }),
         // Whether rights are asked for, and those of whom.
         ApiKey::DescribeCluster => walk.fixed(if version >= 1 { 1 + 1 } else { 1 }),
-        _ => super::access::check(walk, key),
+        _ => super::tools::check(walk, key, version),
     }
 }
 

@@ -3,6 +3,7 @@
 
 mod access;
 mod admin;
+mod tools;
 
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages::consumer_group_heartbeat_request::TopicPartitions;
@@ -294,7 +295,7 @@ fn examples() -> Vec<(ApiKey, i16, Bytes)> {
 fn every_request_is_walked_to_its_end_and_no_further() {
     for (key, version, body) in examples() {
         let what = format!("{key:?} version {version}");
-        assert_eq!(check(key, version, &body), Ok(()), "{what}");
+        assert_eq!(check(key, version, &body).map(drop), Ok(()), "{what}");
         for end in 0..body.len() {
             assert_eq!(check(key, version, &body[..end]), Err(Malformed::CutShort), "{what}");
         }

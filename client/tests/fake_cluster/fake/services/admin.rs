@@ -225,6 +225,17 @@ impl Admin for Node {
         Err(not_faked())
     }
 
+    async fn move_replicas(
+        &self,
+        _: Request<v1::MoveReplicasRequest>,
+    ) -> Answer<v1::MoveReplicasResponse> {
+        Err(not_faked())
+    }
+
+    async fn list_moves(&self, _: Request<v1::ListMovesRequest>) -> Answer<v1::ListMovesResponse> {
+        Err(not_faked())
+    }
+
     async fn place_replicas(
         &self,
         _: Request<v1::PlaceReplicasRequest>,

@@ -10,7 +10,7 @@ use kafka_protocol::messages::incremental_alter_configs_request::{
 };
 use kafka_protocol::messages::{
     AlterConfigsRequest, DescribeClusterRequest, DescribeConfigsRequest, DescribeLogDirsRequest,
-    IncrementalAlterConfigsRequest,
+    IncrementalAlterConfigsRequest, ListConfigResourcesRequest,
 };
 
 use super::*;
@@ -36,12 +36,16 @@ pub(super) fn example(key: ApiKey, version: i16) -> Bytes {
             let resources = vec![resource.with_configs(vec![config; 2]), Default::default()];
             encoded(&AlterConfigsRequest::default().with_resources(resources), version)
         }
+        ApiKey::ListConfigResources => {
+            let kinds = if version >= 1 { vec![2, 4] } else { Vec::new() };
+            encoded(&ListConfigResourcesRequest::default().with_resource_types(kinds), version)
+        }
         ApiKey::DescribeLogDirs => {
             let topic = DescribableLogDirTopic::default().with_topic(name());
             let topics = Some(vec![topic.with_partitions(vec![0, 1]); 2]);
             encoded(&DescribeLogDirsRequest::default().with_topics(topics), version)
         }
         ApiKey::DescribeCluster => encoded(&DescribeClusterRequest::default(), version),
-        other => access::example(other, version),
+        other => tools::example(other, version),
     }
 }

@@ -1,0 +1,64 @@
+//! Moving the replicas of one partition to chosen nodes.
+
+use quipu_proto::v1;
+
+use super::{Admin, Repeated, about_topic};
+use crate::calls::Target;
+use crate::error::AdminError;
+
+/// A partition whose replicas are being moved. Nodes are given by their labels.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PartitionMove {
+    /// Its topic.
+    pub topic: String,
+    /// Its number.
+    pub partition: u32,
+    /// Where its replicas will be; the first is the preferred leader.
+    pub nodes: Vec<u64>,
+    /// Those of them whose replica does not vote yet.
+    pub adding: Vec<u64>,
+    /// Nodes that will lose their replica.
+    pub removing: Vec<u64>,
+}
+
+impl Admin {
+    /// Begins to move a partition's replicas to `nodes`, of which the first becomes the preferred
+    /// leader. The move is done when [`Admin::list_moves`] no longer has the partition.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` if a node is unknown, down or named twice, or if the number of nodes is
+    /// neither that of the replicas nor a greater one of 3 and 5. `STALE_REPLICA` while an earlier
+    /// move of the partition is in progress.
+    pub async fn move_replicas(
+        &self,
+        topic: &str,
+        partition: u32,
+        nodes: &[u64],
+    ) -> Result<(), AdminError> {
+        self.call(Target::Any, Repeated::Harmless, |mut admin| {
+            let (topic, nodes) = (topic.to_owned(), nodes.to_vec());
+            async move { admin.move_replicas(v1::MoveReplicasRequest { topic, partition, nodes }).await }
+        })
+        .await
+        .map_err(|error| about_topic(topic, error))?;
+        Ok(())
+    }
+
+    /// The partitions whose replicas are being moved, whoever began the move.
+    ///
+    /// # Errors
+    /// If no node answers.
+    pub async fn list_moves(&self) -> Result<Vec<PartitionMove>, AdminError> {
+        let answer = self
+            .call(Target::Any, Repeated::Harmless, |mut admin| async move {
+                admin.list_moves(v1::ListMovesRequest {}).await
+            })
+            .await?;
+        let moves = answer.moves.into_iter().map(|moved| {
+            let v1::PartitionMove { topic, partition, nodes, adding, removing } = moved;
+            PartitionMove { topic, partition, nodes, adding, removing }
+        });
+        Ok(moves.collect())
+    }
+}

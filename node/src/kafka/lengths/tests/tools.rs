@@ -1,0 +1,72 @@
+//! Examples of the requests about quotas, leaders, replicas and producers.
+
+use kafka_protocol::messages as m;
+
+use super::*;
+
+/// Two equal elements, each the default after `fill`.
+fn two<T: Default + Clone>(fill: impl FnOnce(&mut T)) -> Vec<T> {
+    let mut element = T::default();
+    fill(&mut element);
+    vec![element; 2]
+}
+
+pub(super) fn example(key: ApiKey, version: i16) -> Bytes {
+    macro_rules! example {
+        ($request:ident, $list:ident: $element:ty, |$it:ident| $fill:expr) => {{
+            let mut request = m::$request::default();
+            request.$list = two(|$it: &mut $element| $fill).into();
+            encoded(&request, version)
+        }};
+    }
+    match key {
+        ApiKey::DescribeClientQuotas => example!(
+            DescribeClientQuotasRequest,
+            components: m::describe_client_quotas_request::ComponentData,
+            |it| it.entity_type = text("user")
+        ),
+        ApiKey::AlterClientQuotas => example!(
+            AlterClientQuotasRequest,
+            entries: m::alter_client_quotas_request::EntryData,
+            |it| (it.entity, it.ops) = (two(|_| {}), two(|_| {}))
+        ),
+        ApiKey::ElectLeaders => example!(
+            ElectLeadersRequest,
+            topic_partitions: m::elect_leaders_request::TopicPartitions,
+            |it| (it.topic, it.partitions) = (name(), vec![0, 1])
+        ),
+        ApiKey::AlterPartitionReassignments => example!(
+            AlterPartitionReassignmentsRequest,
+            topics: m::alter_partition_reassignments_request::ReassignableTopic,
+            |it| {
+                it.partitions = two(|_| {});
+                it.partitions[0].replicas = Some(vec![BrokerId(1); 2]);
+            }
+        ),
+        ApiKey::ListPartitionReassignments => example!(
+            ListPartitionReassignmentsRequest,
+            topics: m::list_partition_reassignments_request::ListPartitionReassignmentsTopics,
+            |it| (it.name, it.partition_indexes) = (name(), vec![0, 1])
+        ),
+        ApiKey::DescribeQuorum => example!(
+            DescribeQuorumRequest,
+            topics: m::describe_quorum_request::TopicData,
+            |it| (it.topic_name, it.partitions) = (name(), two(|_| {}))
+        ),
+        ApiKey::DescribeProducers => example!(
+            DescribeProducersRequest,
+            topics: m::describe_producers_request::TopicRequest,
+            |it| (it.name, it.partition_indexes) = (name(), vec![0, 1])
+        ),
+        ApiKey::ListTransactions => {
+            let request = m::ListTransactionsRequest::default();
+            let request = request.with_state_filters(vec![text("Ongoing"); 2]);
+            encoded(&request.with_producer_id_filters(two(|_| {})), version)
+        }
+        ApiKey::DescribeTopicPartitions => {
+            let request = m::DescribeTopicPartitionsRequest::default().with_topics(two(|_| {}));
+            encoded(&request.with_cursor(Some(Default::default())), version)
+        }
+        other => access::example(other, version),
+    }
+}

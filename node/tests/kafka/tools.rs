@@ -1,0 +1,332 @@
+//! The requests of Kafka's tools about quotas, leaders, replicas, the quorum and producers.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::create_topics_request::CreatableTopic;
+use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
+use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
+use kafka_protocol::messages::*;
+use kafka_protocol::protocol::StrBytes;
+use node::config::NodeConfig;
+use quipu_batch::{BatchBuilder, Compression, ProducerIdentity, Record};
+use quipu_proto::v1;
+use tokio::time::{sleep, timeout};
+
+use crate::running::{Client, Running, TOPIC, produce, topic_name};
+
+/// The requests that are tried here.
+pub(crate) const ASKED: [ApiKey; 10] = [
+    ApiKey::ListConfigResources,
+    ApiKey::DescribeClientQuotas,
+    ApiKey::AlterClientQuotas,
+    ApiKey::ElectLeaders,
+    ApiKey::AlterPartitionReassignments,
+    ApiKey::ListPartitionReassignments,
+    ApiKey::DescribeQuorum,
+    ApiKey::DescribeProducers,
+    ApiKey::ListTransactions,
+    ApiKey::DescribeTopicPartitions,
+];
+
+const IN: &str = "producer_byte_rate";
+const OUT: &str = "consumer_byte_rate";
+
+/// Asks one of them in one version, on one node.
+pub(crate) async fn ask(client: &mut Client, key: ApiKey, version: i16) {
+    match key {
+        ApiKey::DescribeClientQuotas | ApiKey::AlterClientQuotas => {
+            let ann = [("user", Some("ann"))];
+            assert_eq!(set_quota(client, version, &ann, (IN, Some(1e9))).await, 0);
+            assert_eq!(quotas(client, version, None).await, [format!("user ann {IN}=1000000000")]);
+            assert_eq!(set_quota(client, version, &ann, (IN, None)).await, 0);
+            assert_eq!(quotas(client, version, None).await, [""; 0]);
+        }
+        ApiKey::ElectLeaders => {
+            assert_eq!(elect(client, version, 0).await, ResponseError::ElectionNotNeeded.code());
+            let unknown = ResponseError::UnknownTopicOrPartition.code();
+            assert_eq!(elect(client, version, 99).await, unknown);
+            let all = ElectLeadersRequest::default().with_topic_partitions(None);
+            let results = client.call(version, &all).await.replica_election_results;
+            assert!(results.iter().all(|topic| topic.partition_result.is_empty()), "{results:?}");
+        }
+        ApiKey::AlterPartitionReassignments => {
+            assert_eq!(reassign(client, version, Some(&[1])).await, 0);
+            for wrong in [&[][..], &[2], &[1, 1], &[-1]] {
+                let invalid = ResponseError::InvalidReplicaAssignment.code();
+                assert_eq!(reassign(client, version, Some(wrong)).await, invalid, "{wrong:?}");
+            }
+            let none = ResponseError::NoReassignmentInProgress.code();
+            assert_eq!(reassign(client, version, None).await, none);
+        }
+        ApiKey::ListPartitionReassignments => {
+            let answer = client.call(version, &ListPartitionReassignmentsRequest::default()).await;
+            assert_eq!((answer.error_code, answer.topics.len()), (0, 0));
+        }
+        ApiKey::DescribeQuorum => {
+            let answer = client.call(version, &quorum()).await;
+            let log = &answer.topics[0].partitions[0];
+            assert_eq!((log.leader_id, log.current_voters.len()), (BrokerId(1), 1));
+            assert!(log.high_watermark > 0, "{log:?}");
+            assert_eq!(answer.nodes.len(), usize::from(version >= 2));
+            let other = client.call(version, &DescribeQuorumRequest::default()).await;
+            assert_eq!(other.error_code, ResponseError::UnknownTopicOrPartition.code());
+        }
+        ApiKey::DescribeProducers => a_producer_is_described_after_its_append(client).await,
+        ApiKey::ListTransactions => {
+            let states = vec!["Ongoing".into(), "Odd".into()];
+            let request = ListTransactionsRequest::default().with_state_filters(states);
+            let answer = client.call(version, &request).await;
+            assert_eq!((answer.error_code, answer.transaction_states.len()), (0, 0));
+            assert_eq!(answer.unknown_state_filters, [StrBytes::from("Odd")]);
+        }
+        ApiKey::DescribeTopicPartitions => {
+            let answer = client.call(version, &DescribeTopicPartitionsRequest::default()).await;
+            assert_eq!(answer.topics[0].partitions[0].isr_nodes, [BrokerId(1)]);
+        }
+        ApiKey::ListConfigResources => {
+            let answer = client.call(version, &ListConfigResourcesRequest::default()).await;
+            let has_topic = answer.config_resources.iter().any(|it| *it.resource_name == *TOPIC);
+            assert_eq!((answer.error_code, has_topic), (0, version >= 1));
+        }
+        other => panic!("{other:?} is answered and not tested"),
+    }
+}
+
+async fn a_producer_is_described_after_its_append(client: &mut Client) {
+    let init = InitProducerIdRequest::default().with_transactional_id(None);
+    let id = client.call(4, &init).await.producer_id;
+    let mut batch = BatchBuilder::new(Compression::None, 1 << 20);
+    (0..3).for_each(|_| batch.push(&Record::default()).unwrap());
+    let producer = ProducerIdentity { id: id.0.try_into().unwrap(), epoch: 0, sequence_first: 0 };
+    let batch = batch.build(Some(producer)).unwrap();
+    assert_eq!(client.produce(batch).await.error_code, 0);
+    let topic = describe_producers_request::TopicRequest::default().with_name(topic_name());
+    let topics = vec![topic.with_partition_indexes(vec![0, 0, 99]); 2];
+    let answer = client.call(0, &DescribeProducersRequest::default().with_topics(topics)).await;
+    let [known, unknown] = &answer.topics[0].partitions[..] else { panic!("{answer:?}") };
+    let producer = known.active_producers.iter().find(|it| it.producer_id == id).unwrap();
+    assert_eq!((producer.producer_epoch, producer.last_sequence), (0, 2));
+    assert_eq!(unknown.error_code, ResponseError::UnknownTopicOrPartition.code());
+}
+
+/// Sets or removes one quota of an entity, and returns the error code.
+async fn set_quota(
+    client: &mut Client,
+    version: i16,
+    entity: &[(&'static str, Option<&'static str>)],
+    (key, value): (&'static str, Option<f64>),
+) -> i16 {
+    use alter_client_quotas_request::{EntityData, EntryData, OpData};
+    let entity = entity.iter().map(|&(kind, name)| {
+        EntityData::default().with_entity_type(kind.into()).with_entity_name(name.map(Into::into))
+    });
+    let change = OpData::default().with_key(key.into()).with_value(value.unwrap_or(0.0));
+    let entry = EntryData::default().with_entity(entity.collect());
+    let entry = entry.with_ops(vec![change.with_remove(value.is_none())]);
+    let request = AlterClientQuotasRequest::default().with_entries(vec![entry]);
+    client.call(version, &request).await.entries[0].error_code
+}
+
+/// A line for each quota: all of them, or those of a type of entity and a type of match.
+async fn quotas(client: &mut Client, version: i16, of: Option<(&'static str, i8)>) -> Vec<String> {
+    let filter = of.map(|(kind, match_type)| {
+        let component = describe_client_quotas_request::ComponentData::default().with_match(None);
+        component.with_entity_type(kind.into()).with_match_type(match_type)
+    });
+    let request = DescribeClientQuotasRequest::default().with_components(Vec::from_iter(filter));
+    let mut lines = Vec::new();
+    for entry in client.call(version, &request).await.entries.unwrap() {
+        let kind = entry.entity[0].entity_type.as_str();
+        let name = entry.entity[0].entity_name.as_ref().map_or("default", StrBytes::as_str);
+        let values = entry.values.iter();
+        lines.extend(values.map(|it| format!("{kind} {name} {}={}", it.key.as_str(), it.value)));
+    }
+    lines
+}
+
+async fn elect(client: &mut Client, version: i16, partition: i32) -> i16 {
+    let topic = elect_leaders_request::TopicPartitions::default().with_topic(topic_name());
+    let topics = Some(vec![topic.with_partitions(vec![partition])]);
+    let request = ElectLeadersRequest::default().with_topic_partitions(topics);
+    client.call(version, &request).await.replica_election_results[0].partition_result[0].error_code
+}
+
+/// Moves partition 0, or cancels its move, and returns the error code.
+async fn reassign(client: &mut Client, version: i16, to: Option<&[i32]>) -> i16 {
+    use alter_partition_reassignments_request::{ReassignablePartition, ReassignableTopic};
+    let brokers = to.map(|to| to.iter().copied().map(BrokerId).collect());
+    let partitions = vec![ReassignablePartition::default().with_replicas(brokers)];
+    let topic = ReassignableTopic::default().with_name(topic_name()).with_partitions(partitions);
+    let request = AlterPartitionReassignmentsRequest::default().with_topics(vec![topic]);
+    client.call(version, &request).await.responses[0].partitions[0].error_code
+}
+
+fn quorum() -> DescribeQuorumRequest {
+    let topic = describe_quorum_request::TopicData::default();
+    let topic = topic.with_topic_name(TopicName("__cluster_metadata".into()));
+    let topics = vec![topic.with_partitions(vec![Default::default()])];
+    DescribeQuorumRequest::default().with_topics(topics)
+}
+
+async fn create(client: &mut Client, name: TopicName, partitions: i32) {
+    let topic = CreatableTopic::default().with_name(name).with_num_partitions(partitions);
+    let topics = vec![topic.with_replication_factor(1)];
+    let created = client.call(7, &CreateTopicsRequest::default().with_topics(topics)).await;
+    assert_eq!(created.topics[0].error_code, 0, "{created:?}");
+}
+
+fn metadata(topics: Vec<MetadataRequestTopic>) -> MetadataRequest {
+    MetadataRequest::default().with_topics(Some(topics)).with_allow_auto_topic_creation(false)
+}
+
+fn named() -> MetadataRequestTopic {
+    MetadataRequestTopic::default().with_name(Some(topic_name()))
+}
+
+/// Waits until a node says something of partition 0.
+async fn until(
+    client: &mut Client,
+    is_so: impl Fn(&MetadataResponsePartition) -> bool,
+) -> MetadataResponsePartition {
+    let mut last = None;
+    let told = timeout(Duration::from_secs(60), async {
+        loop {
+            last = client.call(12, &metadata(vec![named()])).await.topics[0].partitions.pop();
+            if last.as_ref().is_some_and(&is_so) {
+                return;
+            }
+            sleep(Duration::from_millis(20)).await;
+        }
+    });
+    assert!(told.await.is_ok(), "{last:?}");
+    last.unwrap()
+}
+
+#[tokio::test]
+async fn quotas_are_changed_one_at_a_time_and_what_has_no_effect_is_refused() {
+    let (node, mut client) = Running::with_topic().await;
+    let (app, default) = ([("client-id", Some("app"))], [("user", None)]);
+    for (entity, key) in [(app, IN), (app, OUT), (default, OUT)] {
+        assert_eq!(set_quota(&mut client, 1, &entity, (key, Some(1e9))).await, 0);
+    }
+    assert_eq!(set_quota(&mut client, 1, &app, ("request_percentage", None)).await, 0);
+    let invalid = ResponseError::InvalidRequest.code();
+    for wrong in [("request_percentage", 5.0), (IN, 0.0), (IN, -1.0), (IN, 1.5), (IN, f64::NAN)] {
+        assert_eq!(set_quota(&mut client, 1, &app, (wrong.0, Some(wrong.1))).await, invalid);
+    }
+    for entity in [&[("ip", None)][..], &[app[0], default[0]], &[("user", Some(""))]] {
+        assert_eq!(set_quota(&mut client, 1, entity, (IN, Some(5.0))).await, invalid);
+    }
+    let line = |entity, key| format!("{entity} {key}=1000000000");
+    let clients =
+        [line("client-id default", OUT), line("client-id app", IN), line("client-id app", OUT)];
+    assert_eq!(quotas(&mut client, 1, Some(("client-id", 2))).await, clients);
+    assert_eq!(quotas(&mut client, 1, Some(("client-id", 1))).await, clients[..1]);
+    assert_eq!(quotas(&mut client, 1, Some(("user", 2))).await, [line("user default", OUT)]);
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn metadata_describes_a_topic_once_and_tells_what_the_client_may_do() {
+    let (node, mut client) = Running::with_topic().await;
+    let once = client.call(8, &metadata(vec![named(); 20_000])).await;
+    assert_eq!(once.topics.len(), 1);
+    assert_eq!(once.topics[0].topic_authorized_operations, i32::MIN);
+    let request = metadata(vec![named()]).with_include_topic_authorized_operations(true);
+    let told = client.call(8, &request.with_include_cluster_authorized_operations(true)).await;
+    // What Kafka 4 answers without an authorizer.
+    assert_eq!(told.topics[0].topic_authorized_operations, 0b1101_1111_1000);
+    assert_eq!(told.cluster_authorized_operations, 0b1_1111_1010_0000);
+    let request =
+        DescribeClusterRequest::default().with_include_cluster_authorized_operations(true);
+    let cluster = client.call(1, &request).await;
+    assert_eq!(cluster.cluster_authorized_operations, told.cluster_authorized_operations);
+
+    // Java's admin client sends an empty name beside an id.
+    let id = client.call(12, &metadata(vec![named()])).await.topics[0].topic_id;
+    let by_id = MetadataRequestTopic::default().with_topic_id(id);
+    let by_id = vec![by_id.clone().with_name(Some(TopicName::default())), by_id.with_name(None)];
+    let topics = client.call(12, &metadata(by_id)).await.topics;
+    assert_eq!(Vec::from_iter(topics.into_iter().map(|it| it.name)), [Some(topic_name())]);
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn pages_of_partitions_have_each_partition_once() {
+    let (node, mut client) = Running::with_topic().await;
+    create(&mut client, TopicName("a".into()), 4).await;
+    for (limit, expected) in [(2, "a0 a1 | a2 a3 | orders0 |"), (3, "a0 a1 a2 | a3 orders0 |")] {
+        let mut request = DescribeTopicPartitionsRequest::default();
+        request.response_partition_limit = limit;
+        let mut seen = Vec::new();
+        for _ in 0..5 {
+            let page = client.call(0, &request).await;
+            for topic in page.topics {
+                let name = topic.name.unwrap();
+                let numbers = topic.partitions.iter().map(|it| it.partition_index);
+                seen.extend(numbers.map(|number| format!("{}{number}", name.as_str())));
+            }
+            seen.push("|".to_owned());
+            let Some(next) = page.next_cursor else { break };
+            let cursor = request.cursor.insert(Default::default());
+            (cursor.topic_name, cursor.partition_index) = (next.topic_name, next.partition_index);
+        }
+        assert_eq!(seen.join(" "), expected);
+    }
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn a_request_that_writes_to_too_many_partitions_ends_its_connection() {
+    let (node, mut client) = Running::with_topic().await;
+    let mut request = produce(crate::protocol::batch());
+    request.topic_data[0].partition_data.resize(20_000, Default::default());
+    assert!(client.try_call(9, &request).await.is_none());
+    assert_eq!(node.client().await.fetch(0).await.high_watermark, 0);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replicas_and_leaders_are_moved_through_any_node() {
+    let like = |node_id| NodeConfig { node_id, ..NodeConfig::default() };
+    let mut nodes = join_all([1, 2, 3].map(|id| Running::boot(like(id)))).await;
+    let addresses = nodes.iter().map(|node| node.listen.clone()).collect();
+    nodes[0].admin().init_cluster(v1::InitClusterRequest { addresses }).await.unwrap();
+    let mut clients = join_all(nodes.iter().map(Running::client)).await;
+    create(&mut clients[0], topic_name(), 1).await;
+    let first = until(&mut clients[0], |it| it.leader_id.0 > 0).await.leader_id.0;
+    let (second, third) = (first % 3 + 1, (first + 1) % 3 + 1);
+    let at = |broker: i32| usize::try_from(broker - 1).unwrap();
+    assert_eq!(clients[at(first)].produce(crate::protocol::batch()).await.error_code, 0);
+    let voters = clients[1].call(2, &quorum()).await.topics[0].partitions[0].current_voters.len();
+    assert_eq!(voters, 3);
+
+    // The only replica moves, by gRPC.
+    let to = vec![u64::try_from(second).unwrap()];
+    let request = v1::MoveReplicasRequest { topic: TOPIC.to_owned(), partition: 0, nodes: to };
+    nodes[at(third)].admin().move_replicas(request).await.unwrap();
+    let is_moved = |it: &MetadataResponsePartition| {
+        it.replica_nodes == [BrokerId(second)] && it.leader_id.0 == second
+    };
+    until(&mut clients[at(third)], is_moved).await;
+    let moves = nodes[0].admin().list_moves(v1::ListMovesRequest {}).await.unwrap();
+    assert_eq!(moves.into_inner().moves, []);
+
+    // It gets three replicas, and a node that neither leads nor shall lead has the leader changed.
+    assert_eq!(reassign(&mut clients[0], 1, Some(&[first, second, third])).await, 0);
+    until(&mut clients[at(third)], |it| it.isr_nodes.len() == 3).await;
+    assert_eq!(elect(&mut clients[at(third)], 2, 0).await, 0);
+    until(&mut clients[at(first)], |it| it.leader_id.0 == first).await;
+    assert_eq!(clients[at(first)].fetch(0).await.high_watermark, 1);
+
+    // A preferred leader that is down is neither in sync nor elected.
+    assert_eq!(reassign(&mut clients[0], 1, Some(&[third, first, second])).await, 0);
+    nodes.remove(at(third)).stop().await;
+    let client = &mut clients[at(second)];
+    let told = until(client, |it| it.offline_replicas == [BrokerId(third)]).await;
+    assert!(!told.isr_nodes.contains(&BrokerId(third)), "{told:?}");
+    assert_eq!(elect(client, 2, 0).await, ResponseError::PreferredLeaderNotAvailable.code());
+    join_all(nodes.into_iter().map(Running::stop)).await;
+}
