@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 
+use super::values::Setting;
+
 /// Nodes of one local cluster at most; more would only fight for the same disk.
 const NODES_MAX: i64 = 15;
 
@@ -45,6 +47,14 @@ pub(crate) enum ClusterCommand {
         /// Repeat every 2 seconds until interrupted
         #[arg(long)]
         watch: bool,
+    },
+    /// Show the settings that all nodes share
+    Settings,
+    /// Change such settings; an empty value restores the default
+    Set {
+        /// Settings to change, such as auto.create.topics.enable=false
+        #[arg(required = true, value_name = "NAME=VALUE")]
+        settings: Vec<Setting>,
     },
     /// Show the finalized feature level, and the levels that each node supports
     Features,

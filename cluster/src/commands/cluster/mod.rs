@@ -1,10 +1,12 @@
 //! `quipu cluster …`: local clusters, and forming and checking any cluster.
 //!
 //! `up` starts what is down, `signals` ends, stops and restarts nodes, `status` shows them,
-//! `health` has all nodes asked what is wrong, `features` shows the feature levels.
+//! `health` has all nodes asked what is wrong, `features` shows the feature levels, `settings`
+//! shows and changes the settings of the cluster.
 
 mod features;
 mod health;
+mod settings;
 mod signals;
 mod status;
 mod up;
@@ -35,6 +37,8 @@ pub(super) async fn run(global: &GlobalArgs, command: ClusterCommand) -> anyhow:
         ClusterCommand::Down(args) => signals::down(global, &args).await,
         ClusterCommand::Init => init(global).await,
         ClusterCommand::Health { watch } => health::run(global, watch).await,
+        ClusterCommand::Settings => settings::show(global).await,
+        ClusterCommand::Set { settings } => settings::set(global, settings).await,
         ClusterCommand::Features => features::run(global).await,
     }
 }

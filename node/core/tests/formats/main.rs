@@ -11,6 +11,7 @@ mod access;
 mod events;
 mod files;
 mod groups;
+mod settings;
 
 use std::fs;
 use std::path::{Path, PathBuf};

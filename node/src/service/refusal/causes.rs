@@ -176,7 +176,7 @@ impl Refusal {
             )),
             MetadataOutcome::SettingFixed => Self::new(
                 ErrorCode::InvalidConfig,
-                "checkpoint.bytes, checkpoint.ms and keys are fixed when the topic is made",
+                "this setting is fixed when the topic is made, or once it is set",
             ),
             MetadataOutcome::UnknownUser => {
                 Self::invalid("there is no such user; see `quipu user ls`")
