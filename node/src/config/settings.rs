@@ -56,7 +56,7 @@ pub const SETTINGS: &[Setting] = &[
     Setting {
         key: "advertise",
         placeholder: "HOST:PORT,…",
-        help: "What clients and nodes connect to, for each listener; unless set, the value of listen",
+        help: "What others connect to, for each listener; unless set, the value of listen",
         required: false,
         set: |config, text| {
             listeners(text, parsed)

@@ -68,8 +68,8 @@ fn ready(door: &Door) -> Result<(), String> {
     match level >= needed {
         true => Ok(()),
         false => Err(format!(
-            "they need feature level {needed}, which is not finalized yet: when every node runs a build \
-             that speaks it, run `quipu upgrade finalize`"
+            "they need feature level {needed}, which is not finalized yet: when every node runs a \
+             build that speaks it, run `quipu upgrade finalize`"
         )),
     }
 }

@@ -13,7 +13,7 @@ use node_core::ids::{GroupId, NodeUuid, ReplicaId};
 use node_core::metadata::{
     Bootstrap, GroupKind, GroupRecord, MetadataCommand, MetadataState, MoreAddresses,
 };
-use node_core::metadata::{MoreAddresses, RegisterNode, Replica as Placed};
+use node_core::metadata::{RegisterNode, Replica as Placed};
 use node_core::survey::CAUGHT_UP_ENTRIES;
 use node_core::zoo::{self, Bug};
 use tokio::time::Instant;

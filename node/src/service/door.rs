@@ -76,7 +76,8 @@ impl Door {
 
     /// For the callers of one listener.
     pub(crate) fn on_listener(&self, listener: usize) -> Arc<Door> {
-        Arc::new(Door { hall: self.hall.clone(), caller: Caller::default(), listener })
+        let (hall, read_memory) = (self.hall.clone(), self.read_memory.clone());
+        Arc::new(Door { hall, caller: Caller::default(), listener, read_memory })
     }
 
     pub(super) fn for_caller(&self, caller: Caller) -> Arc<Door> {

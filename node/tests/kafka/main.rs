@@ -5,6 +5,7 @@
 mod access;
 mod admin;
 mod groups;
+mod listeners;
 mod near;
 mod partitions;
 #[path = "../common/ports.rs"]

@@ -31,8 +31,8 @@ const NO_KEY: &str = "it has no private key in PEM; name the key's file, or conv
 const ENCRYPTED_KEY: &str =
     "the key has a password; remove it with `openssl pkey -in FILE -out NEW_FILE`";
 
-const UNSUPPORTED_KEY: &str = "this kind of key is not supported; make one of RSA with 2048 to 4096 \
-    bits, of the named curve P-256 or P-384, or of Ed25519";
+const UNSUPPORTED_KEY: &str = "this kind of key is not supported; make one of RSA with 2048 to \
+    4096 bits, of the named curve P-256 or P-384, or of Ed25519";
 
 /// The files of one side, in PEM.
 #[derive(Debug, Clone, PartialEq, Eq)]
