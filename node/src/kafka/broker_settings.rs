@@ -1,7 +1,7 @@
 //! The settings of this node under Kafka's names, for tools that show them. They are read when the
 //! node starts, so nobody changes them here.
 
-use crate::config::NodeConfig;
+use crate::config::{ListenerConfig, NodeConfig};
 
 /// A setting with its value.
 pub(super) struct BrokerSetting {
@@ -26,17 +26,22 @@ pub(super) fn of_node(config: &NodeConfig) -> Vec<BrokerSetting> {
         is_set: false,
         documentation,
     };
-    let listen = config.kafka_listen.map(|address| address.to_string());
-    let advertised = config.kafka_advertise.as_ref().map(ToString::to_string);
-    let url = |address: Option<String>| format!("PLAINTEXT://{}", address.unwrap_or_default());
+    // Kafka needs a name of its own for each listener.
+    let urls = |address: fn(&ListenerConfig) -> String| {
+        let all = (1..).zip(config.kafka_listeners()).map(|(number, listener)| match number {
+            1 => format!("PLAINTEXT://{}", address(&listener)),
+            _ => format!("LISTENER{number}://{}", address(&listener)),
+        });
+        Vec::from_iter(all).join(",")
+    };
     let id = config.node_id.to_string();
     let mut settings = vec![
         set("node.id", id.clone(), "node-id of the configuration."),
         set("broker.id", id, "node-id of the configuration."),
-        set("listeners", url(listen.clone()), "kafka-listen of the configuration."),
+        set("listeners", urls(|it| it.listen.to_string()), "kafka-listen of the configuration."),
         set(
             "advertised.listeners",
-            url(advertised.or(listen)),
+            urls(|it| it.advertise.to_string()),
             "kafka-advertise of the configuration.",
         ),
         set("log.dirs", config.data_dir.display().to_string(), "data-dir of the configuration."),
@@ -67,5 +72,8 @@ mod tests {
         assert_eq!(advertised(&config).as_deref(), Some("PLAINTEXT://node-1.example:9092"));
         config.kafka_advertise = None;
         assert_eq!(advertised(&config).as_deref(), Some("PLAINTEXT://0.0.0.0:9092"));
+        config.more_listeners.kafka_listen.push("127.0.0.1:9093".parse().unwrap());
+        let both = "PLAINTEXT://0.0.0.0:9092,LISTENER2://127.0.0.1:9093";
+        assert_eq!(advertised(&config).as_deref(), Some(both));
     }
 }

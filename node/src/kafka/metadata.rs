@@ -67,7 +67,7 @@ pub(super) async fn answer(
             Ok((name, topic)) => {
                 let is_requested = request.include_topic_authorized_operations;
                 let operations = authorized::operations(door, is_requested, access::topic(name));
-                describe(&member, &metadata, name, topic)
+                describe(&member, &metadata, name, topic, door.listener)
                     .with_topic_authorized_operations(operations)
             }
             Err((asked, error)) => MetadataResponseTopic::default()
@@ -231,11 +231,12 @@ fn describe(
     metadata: &MetadataState,
     name: &node_core::ids::TopicName,
     topic: &TopicRecord,
+    listener: usize,
 ) -> MetadataResponseTopic {
     let epochs = Epochs::of(topic);
     let partitions = (0..).zip(&topic.partitions);
-    let partitions =
-        partitions.map(|(index, group)| partition(member, metadata, epochs, *group, index));
+    let partitions = partitions
+        .map(|(index, group)| partition(member, metadata, epochs, *group, index, listener));
     MetadataResponseTopic::default()
         .with_name(Some(TopicName(StrBytes::from_string(name.to_string()))))
         .with_is_internal(topic.id == AUDIT_ID)
@@ -249,6 +250,7 @@ fn partition(
     epochs: Epochs,
     group: GroupId,
     index: i32,
+    listener: usize,
 ) -> MetadataResponsePartition {
     let mut response = MetadataResponsePartition::default()
         .with_partition_index(index)
@@ -274,7 +276,8 @@ fn partition(
     let Some((leader, term)) = leader else {
         return response.with_error_code(ResponseError::LeaderNotAvailable.code());
     };
-    match metadata.nodes().get(&leader.node).filter(|node| node.kafka_address.is_some()) {
+    let node = metadata.nodes().get(&leader.node);
+    match node.filter(|node| listeners::kafka_address(node, listener).is_some()) {
         Some(node) => {
             response.with_leader_id(broker_id(node.label.0)).with_leader_epoch(epochs.epoch(term))
         }

@@ -12,7 +12,7 @@
 //! - `command`, `topic_commands`, `outcome`: what is replicated, and the answers;
 //! - `nodes`, `topics`, `settings`: applying the commands about each; `membership`: a node's life;
 //! - `moves`: which replicas leave a node next, and where they go;
-//! - `levels`: the finalized feature level; `rebalance`: evening out;
+//! - `levels`: the finalized feature level; `rebalance`: evening out; `listeners`: more addresses;
 //! - `placement`: who holds what; `snapshot`: the state's bytes.
 
 mod command;
