@@ -8,6 +8,7 @@ mod cold_disk;
 mod copies;
 mod damage;
 mod elections;
+mod empty_directories;
 mod events;
 mod groups;
 mod growth;
@@ -112,6 +113,7 @@ fn config_of(label: u64, port: u16, join: &[&str]) -> NodeConfig {
         listen: address.parse().expect("an address"),
         advertise: address.parse().expect("an address"),
         join: join.iter().map(|it| it.parse().expect("an address")).collect(),
+        replace_after: Duration::ZERO,
         ..NodeConfig::default()
     }
 }

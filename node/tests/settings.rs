@@ -24,7 +24,10 @@ use self::ports::free_port;
 const SOON: Duration = Duration::from_secs(60);
 
 /// Settings whose effect other tests look at.
-const ELSEWHERE: [&str; 5] = [
+const ELSEWHERE: [&str; 7] = [
+    // node/src/cluster_tests/empty_directories.rs
+    "replace-after-ms",
+    "replaces",
     // grpc_limits: a_full_node_says_overloaded_and_waits_no_longer_than_it_was_given
     "max-append-in-flight-bytes",
     // node/src/raft/open.rs: the_times_that_are_set_are_those_of_openraft

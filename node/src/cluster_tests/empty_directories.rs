@@ -1,0 +1,194 @@
+//! Nodes that start on an empty data directory although their old one exists.
+
+use node_core::ids::{ClusterId, GroupId, NodeLabel, NodeUuid};
+use quipu_proto::peer::v1 as pb;
+
+use super::*;
+use crate::formation::FormationFailure;
+
+const NEVER: Duration = Duration::from_secs(86_400);
+
+/// A host with its volume.
+struct Host {
+    label: u64,
+    port: u16,
+    volume: Arc<MemoryEngine>,
+}
+
+impl Host {
+    fn address(&self) -> String {
+        format!("127.0.0.1:{}", self.port)
+    }
+
+    async fn start_on(&self, engine: Arc<MemoryEngine>, config: NodeConfig) -> Running {
+        let disk = Disk::Simulated { engine, sync: Duration::from_millis(1) };
+        start_with(config, Env { disk, ..Env::real(PathBuf::new()) }).await.expect("it starts")
+    }
+
+    async fn start(&self) -> Running {
+        self.start_on(self.volume.clone(), config_of(self.label, self.port, &[])).await
+    }
+
+    async fn start_empty(
+        &self,
+        join: &Host,
+        replace_after: Duration,
+        replaces: Option<NodeUuid>,
+    ) -> Running {
+        let config = config_of(self.label, self.port, &[&join.address()]);
+        self.start_on(Arc::default(), NodeConfig { replace_after, replaces, ..config }).await
+    }
+}
+
+async fn three_hosts() -> ([Host; 3], Vec<Running>) {
+    let hosts = [1, 2, 3].map(|label| Host { label, port: free_port(), volume: Arc::default() });
+    let nodes = futures::future::join_all(hosts.iter().map(Host::start)).await;
+    (hosts, nodes)
+}
+
+async fn stop(node: Running) {
+    node.node.stop().await;
+    node.node.close().await;
+}
+
+/// The `Adopt` that an older release sends for these nodes, once it has chosen `cluster`.
+async fn adopt_request(cluster: ClusterId, nodes: &[Running]) -> pb::AdoptRequest {
+    let mut members = Vec::new();
+    for node in nodes {
+        let pb::HelloResponse { node_uuid, node_id, address, .. } =
+            node.node.formation().hello().await;
+        members.push(pb::Member { node_uuid, node_id, address });
+    }
+    pb::AdoptRequest { cluster_id: cluster.into(), members }
+}
+
+async fn waits_because(node: &Running, why: &str) -> String {
+    until(why, async || {
+        assert!(node.node.formation().member().is_none(), "it has joined");
+        node.node.formation().not_ready().filter(|waits| waits.contains(why))
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repeated_init_gives_no_empty_directory_the_vote_of_a_founder() {
+    let (hosts, mut nodes) = three_hosts().await;
+    form(&nodes).await;
+    create_topic(&nodes[0], "t", 1, TopicConfig::default()).await;
+    append(&nodes, "t", 0, "before").await;
+    let cluster = nodes[2].member().cluster_id();
+    for (place, host) in hosts[..2].iter().enumerate() {
+        stop(nodes.remove(place)).await;
+        nodes.insert(place, host.start_empty(&hosts[2], NEVER, None).await);
+    }
+
+    let addresses: Vec<String> = hosts.iter().map(Host::address).collect();
+    let request = adopt_request(cluster, &nodes).await;
+    for empty in &nodes[..2] {
+        let formation = empty.node.formation();
+        // With the third node among the addresses, and with it in `--join` only.
+        for named in [&addresses[..], &addresses[..2]] {
+            let refused = formation.init_cluster(named.to_vec()).await.expect_err("it is formed");
+            assert!(refused.to_string().contains("mount the volume"), "{refused}");
+        }
+        let refused = formation.adopt(&request).await;
+        assert!(matches!(refused, Err(FormationFailure::NotFounder { .. })), "{refused:?}");
+    }
+    let repeated = nodes[2].node.formation().init_cluster(addresses).await;
+    assert_eq!(repeated.expect("it changes nothing"), cluster);
+    assert!(nodes[..2].iter().all(|node| node.node.formation().member().is_none()));
+
+    for (place, host) in hosts[..2].iter().enumerate() {
+        stop(nodes.remove(place)).await;
+        nodes.insert(place, host.start().await);
+    }
+    assert_eq!(append(&nodes, "t", 0, "after").await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_interrupted_init_is_completed_with_the_same_nodes_and_no_others() {
+    let (hosts, nodes) = three_hosts().await;
+    // Every release derives the id in this way; nodes of two releases depend on it.
+    let mut mixed = 0;
+    for node in &nodes {
+        let hello = node.node.formation().hello().await;
+        mixed ^= uuid::Uuid::from_slice(&hello.node_uuid).expect("a UUID").as_u128();
+    }
+    let cluster = ClusterId(uuid::Builder::from_random_bytes(mixed.to_be_bytes()).into_uuid());
+    let request = adopt_request(cluster, &nodes).await;
+    nodes[2].node.formation().adopt(&request).await.expect("it is a founder");
+
+    let fewer = vec![hosts[0].address(), hosts[2].address()];
+    let refused = nodes[0].node.formation().init_cluster(fewer).await;
+    assert!(matches!(refused, Err(FormationFailure::OtherFounders { .. })), "{refused:?}");
+
+    form(&nodes).await;
+    assert_eq!(nodes[0].member().cluster_id(), cluster);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_directory_waits_before_it_replaces_and_the_replaced_one_is_told() {
+    let (hosts, mut nodes) = three_hosts().await;
+    form(&nodes).await;
+    let third = nodes.pop().expect("three nodes");
+    let old = third.member().me();
+    stop(third).await;
+
+    let empty = hosts[2].start_empty(&hosts[0], NEVER, None).await;
+    waits_because(&empty, "replace-after-ms").await;
+    until("health to see it", async || {
+        let occupant = nodes[0].member().survey().await.occupants.remove(&old);
+        (occupant == Some(node_core::survey::Occupant::EmptyNode)).then_some(())
+    })
+    .await;
+    stop(empty).await;
+    let back = hosts[2].start().await;
+    until("it to serve", async || back.node.formation().not_ready().is_none().then_some(())).await;
+    assert!(back.member().metadata().nodes()[&old].is_member());
+    stop(back).await;
+
+    let new = hosts[2].start_empty(&hosts[0], Duration::ZERO, None).await;
+    until("every node to drop the old record", async || {
+        nodes.iter().all(|node| !node.member().metadata().nodes().contains_key(&old)).then_some(())
+    })
+    .await;
+    let replica = new.member().registry_ref().hosted(GroupId::METADATA).map(|it| it.replica);
+    let new_uuid = new.member().me();
+    stop(new).await;
+    let replaced = hosts[2].start().await;
+    let ended = tokio::time::timeout(Duration::from_secs(30), replaced.node.failed()).await;
+    assert!(ended.expect("it ends by itself").contains("this data directory was replaced"));
+    // Metadata from before the new node joined must not declare that node replaced.
+    assert!(!replaced.member().metadata().was_replaced(new_uuid, replica));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_only_replica_of_a_partition_is_replaced_only_on_request() {
+    let (hosts, mut nodes) = three_hosts().await;
+    form(&nodes).await;
+    let create = MetadataCommand::CreateTopic(CreateTopic {
+        name: topic("single"),
+        id: node_core::ids::TopicId(crate::env::random_uuid()),
+        partitions: 3,
+        replication_factor: 1,
+        config: TopicConfig::default(),
+        time: EntryTime::from_ms(1),
+    });
+    assert_eq!(
+        nodes[0].member().propose(create, soon(10)).await,
+        Ok(MetadataOutcome::TopicCreated)
+    );
+    let third = nodes.pop().expect("three nodes");
+    let old = third.member().me();
+    stop(third).await;
+
+    let empty = hosts[2].start_empty(&hosts[0], Duration::ZERO, None).await;
+    let why = waits_because(&empty, "single/").await;
+    assert!(why.contains(&format!("--replaces {old}")), "{why}");
+    stop(empty).await;
+
+    let forced = hosts[2].start_empty(&hosts[0], NEVER, Some(old)).await;
+    let new = until("it to join", async || Some(forced.node.formation().member()?.me())).await;
+    let metadata = nodes[0].member().metadata();
+    assert_eq!(metadata.node_by_label(NodeLabel(3)).map(|(holder, _)| holder), Some(new));
+}
