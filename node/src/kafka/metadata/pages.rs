@@ -57,7 +57,14 @@ pub(in crate::kafka) async fn describe(
         let first = if name == cursor.topic_name { cursor_number } else { 0 };
         let mut rest = (0..).zip(&topic.partitions).skip(first);
         let partitions = Vec::from_iter(rest.by_ref().take(room).map(|(number, group)| {
-            described(partition(&member, &metadata, Epochs::of(topic), *group, number))
+            described(partition(
+                &member,
+                &metadata,
+                Epochs::of(topic),
+                *group,
+                number,
+                door.listener,
+            ))
         }));
         room -= partitions.len();
         let described = Topic::default()
