@@ -86,7 +86,7 @@ pub(super) async fn alter(
 ) -> IncrementalAlterConfigsResponse {
     let mut responses = Vec::new();
     let resources = once_each(request.resources, |it| (it.resource_type, it.resource_name.clone()));
-    for (resource, is_once) in resources {
+    for (resource, is_once) in limited(resources) {
         let (kind, name) = (resource.resource_type, resource.resource_name);
         let asked = is_once.and_then(|()| {
             let edits = resource.configs.iter().map(edit).collect::<Asked<Vec<Edit>>>()?;
@@ -105,7 +105,7 @@ pub(super) async fn alter(
 pub(super) async fn replace(door: &Door, request: AlterConfigsRequest) -> AlterConfigsResponse {
     let mut responses = Vec::new();
     let resources = once_each(request.resources, |it| (it.resource_type, it.resource_name.clone()));
-    for (resource, is_once) in resources {
+    for (resource, is_once) in limited(resources) {
         let (kind, name) = (resource.resource_type, resource.resource_name);
         let asked = is_once.and_then(|()| owner(kind, &name)).map(|owner| {
             let is_named = |name: &str| resource.configs.iter().any(|it| *it.name == *name);
@@ -156,8 +156,15 @@ pub(super) fn of_new_topic<'a>(
     known(catalog::TOPIC, given.map(|(name, value)| set(name, value)).collect())
 }
 
-/// Of the topics or groups beyond those that one request may have.
-pub(super) fn too_many() -> Refusal {
+/// Refuses the items beyond those that one request may have.
+pub(super) fn limited<T>(mut items: Vec<(T, Asked<()>)>) -> Vec<(T, Asked<()>)> {
+    for (_, is_taken) in items.iter_mut().skip(limits::KAFKA_CONFIG_RESOURCES_MAX) {
+        *is_taken = Err(too_many());
+    }
+    items
+}
+
+fn too_many() -> Refusal {
     let most = limits::KAFKA_CONFIG_RESOURCES_MAX;
     Refusal::invalid(format!("one request can name {most} of these; send the others in another"))
 }

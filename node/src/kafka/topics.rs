@@ -18,7 +18,6 @@ use uuid::Uuid;
 
 use super::settings::{self, Entry};
 use super::{configs, errors};
-use crate::limits;
 use crate::service::access::{self, Operation};
 use crate::service::refusal::Refusal;
 use crate::service::topics::{self, NewTopic, Planned};
@@ -29,12 +28,9 @@ const DEFAULT: i32 = -1;
 
 pub(super) async fn create(door: &Door, request: CreateTopicsRequest) -> CreateTopicsResponse {
     let mut results = Vec::new();
-    for (topic, is_once) in once_each(request.topics, |topic| topic.name.clone()) {
-        // The answer has all settings of each, also where nothing is created.
-        let asked = match results.len() < limits::KAFKA_CONFIG_RESOURCES_MAX {
-            true => is_once.and_then(|()| new_topic(door, &topic)),
-            false => Err(configs::too_many()),
-        };
+    let topics = configs::limited(once_each(request.topics, |topic| topic.name.clone()));
+    for (topic, is_taken) in topics {
+        let asked = is_taken.and_then(|()| new_topic(door, &topic));
         let created = match request.validate_only {
             true => topics::check_creation(door, asked).await,
             // It is answered when leaders serve: producers go on at once.

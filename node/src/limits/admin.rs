@@ -33,6 +33,6 @@ pub const KAFKA_ADMIN_PARTITIONS_AT_ONCE: usize = 8;
 /// because a change of its in-sync replicas is a write to its metadata.
 pub const IN_SYNC_LAG_MAX: Duration = Duration::from_secs(10);
 
-/// Topics that one Kafka request creates, and groups whose settings it asks for. The answer has all
-/// settings of each, so this keeps it below 30 MB.
+/// Topics that one Kafka request creates, resources that it changes, and groups that it describes.
+/// Each costs a proposal, or all its settings in the answer.
 pub const KAFKA_CONFIG_RESOURCES_MAX: usize = 10_000;

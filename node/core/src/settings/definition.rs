@@ -174,7 +174,8 @@ impl Definition {
             Values::Words(words) => list(&|item| words.contains(&item)),
             Values::Replicas if text == "*" => Some(text.to_owned()),
             Values::Replicas => list(&|item| {
-                let is_number = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
+                let is_number =
+                    |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
                 item.split_once(':').is_some_and(|(a, b)| is_number(a) && is_number(b))
             }),
         }
@@ -254,6 +255,7 @@ mod tests {
             ("leader.replication.throttled.replicas", "0:1, 1:2", Some("0:1,1:2")),
             ("leader.replication.throttled.replicas", "*", Some("*")),
             ("leader.replication.throttled.replicas", "0:1,*", None),
+            ("leader.replication.throttled.replicas", "0:", None),
         ] {
             assert_eq!(edited("", name, value).as_deref(), expected, "{name}={value}");
         }

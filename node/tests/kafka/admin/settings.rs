@@ -223,6 +223,10 @@ async fn a_repeated_name_is_answered_once() {
     let (node, mut client) = Running::with_topic().await;
     let request = DescribeConfigsRequest::default().with_resources(vec![named(OF_TOPIC); 1_000]);
     assert_eq!(client.call(4, &request).await.results.len(), 1);
+    let group = |number: u32| named((32, "")).with_resource_name(number.to_string().into());
+    let request = request.with_resources((0..10_001).map(group).collect());
+    let results = client.call(4, &request).await.results;
+    assert_eq!([results[9_999].error_code, results[10_000].error_code], [0, InvalidRequest.code()]);
     let request = CreateTopicsRequest::default().with_topics(vec![new_topic(&[]); 1_000]);
     let codes: Vec<_> =
         client.call(7, &request).await.topics.iter().map(|it| it.error_code).collect();
