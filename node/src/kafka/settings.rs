@@ -27,6 +27,10 @@ const LONG: i8 = 5;
 const DOUBLE: i8 = 6;
 const LIST: i8 = 7;
 
+/// Kafka has no default under these names, so it reports none among the synonyms.
+const WITHOUT_DEFAULT: [&str; 4] =
+    ["log.retention.ms", "log.roll.ms", "log.roll.jitter.ms", "log.flush.interval.ms"];
+
 const WITHOUT_EFFECT: &str = "Stored for Kafka's tools; it has no effect here.";
 
 /// One setting with its value.
@@ -102,14 +106,21 @@ impl Entry {
         let BrokerSetting { name, value, is_set, documentation } = setting;
         let source = if is_set { SOURCE_STATIC } else { SOURCE_DEFAULT };
         let inherited = vec![(name, value.clone(), source)];
-        Entry { name, value, source, read_only: true, kind: STRING, documentation, inherited }
+        let kind = match name {
+            "node.id" | "broker.id" => INT,
+            "delete.topic.enable" => BOOLEAN,
+            _ => STRING,
+        };
+        Entry { name, value, source, read_only: true, kind, documentation, inherited }
     }
 
     fn inherit(&mut self, name: &'static str, of_cluster: (&str, Source), default: String) {
         if let (value, Source::Cluster) = of_cluster {
             self.inherited.push((name, value.to_owned(), SOURCE_BROKER_DEFAULT));
         }
-        self.inherited.push((name, default, SOURCE_DEFAULT));
+        if !WITHOUT_DEFAULT.contains(&name) {
+            self.inherited.push((name, default, SOURCE_DEFAULT));
+        }
     }
 
     /// As DescribeConfigs has it.
