@@ -114,10 +114,21 @@ impl LiveCluster {
     /// # Errors
     /// If one of them is not running.
     pub(super) fn kill(&mut self, ids: &[u64]) -> anyhow::Result<()> {
+        self.kill_and(ids, || Ok(()))
+    }
+
+    /// The same, and calls `meanwhile` when the nodes run no more code, but may still be in a
+    /// system call.
+    pub(super) fn kill_and(
+        &mut self,
+        ids: &[u64],
+        meanwhile: impl FnOnce() -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
         self.take_note_of_ends();
         for id in ids.iter().filter(|id| self.node(**id).is_up()).copied().collect::<Vec<_>>() {
             self.node_mut(id).kill()?;
         }
+        meanwhile()?;
         for id in ids {
             self.node_mut(*id).reap()?;
         }

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use clap::Args;
 use quipu_client::{Client, NewTopic};
-use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 
 use crate::history::{FaultResult, History, What};
@@ -48,7 +47,7 @@ const SECOND_KILL_ONE_IN: u32 = 4;
 /// What is appended.
 #[derive(Debug, Args)]
 pub(super) struct Appends {
-    /// Records per second, at least
+    /// Records per second; without power cuts, fewer count as a miss
     #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
     /// Bytes of a record's value
@@ -315,12 +314,8 @@ impl<'a> Scene<'a> {
     async fn kill(&mut self, ids: &[u64], detail: &str) -> anyhow::Result<()> {
         self.recorder.fault("kill", FaultResult::Installed, detail.to_owned());
         let Some(disks) = &mut self.disks else { return self.cluster.kill(ids) };
-        // Stopped first, or a node would see its disk fail and end by itself.
-        for node in ids.iter().map(|id| self.cluster.node(*id)).filter(|node| node.is_up()) {
-            node.signal(Signal::STOP)?;
-        }
-        disks.shut_down()?;
-        self.cluster.kill(ids)?;
+        // The signal comes first, or a node would see its disk fail and end by itself.
+        self.cluster.kill_and(ids, || disks.shut_down())?;
         disks.remount()
     }
 
@@ -370,7 +365,8 @@ impl<'a> Scene<'a> {
         let line = counts.line(self.measured.pause.last().copied());
         let errors_logged = self.cluster.errors_logged();
         let mut report = Report { line, violations, history, errors_logged, ..Report::default() };
-        report.demand(rate >= u64::from(appends.rate), || {
+        // Loop devices say nothing about speed.
+        report.demand(self.disks.is_some() || rate >= u64::from(appends.rate), || {
             format!("{rate} records/s were reached while up, not {}", appends.rate)
         });
         let agree = judgement.counts.replicas_agree;
