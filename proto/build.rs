@@ -21,6 +21,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     tonic_prost_build::configure()
         .bytes(".")
         .btree_map(".")
+        .codec_path("crate::codec::Codec")
         .skip_debug(with_secrets)
         .compile_fds(descriptors)?;
     Ok(())

@@ -3,6 +3,7 @@
 //! Definitions only, and the one way in which an [`v1::Error`] travels inside a gRPC status.
 //! Fields are never renumbered. What is inside a record set is the crate `quipu-batch`.
 
+mod codec;
 mod status;
 
 pub use status::{error_of_status, status_of_error};

@@ -1,0 +1,116 @@
+//! Protobuf for gRPC, with a limit on the fields of an append.
+//!
+//! An append may have 48 MiB, for its batch. Filled with empty `expect_versions` instead, it would
+//! take a second and a gigabyte to decode, so its fields are counted first.
+
+use std::any::TypeId;
+
+use bytes::Buf as _;
+use prost::Message;
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+use tonic::Status;
+use tonic::codec::{self, DecodeBuf};
+use tonic_prost::{ProstCodec, ProstDecoder, ProstEncoder};
+
+use crate::v1::{AppendRequest, AppendStreamRequest};
+
+/// Fields of an append at all depths: ten times what the most expected versions need.
+const APPEND_FIELDS_MAX: usize = 30_000;
+
+/// Numbers of the fields that are messages: `append`, and in that `expect_versions`.
+const NESTED: [u32; 2] = [2, 6];
+
+#[derive(Debug)]
+pub(crate) struct Codec<T, U>(ProstCodec<T, U>);
+
+#[derive(Debug)]
+pub(crate) struct Decoder<U>(ProstDecoder<U>);
+
+impl<T, U> Default for Codec<T, U> {
+    fn default() -> Self {
+        Self(ProstCodec::default())
+    }
+}
+
+impl<T, U> codec::Codec for Codec<T, U>
+where
+    T: Message + Send + 'static,
+    U: Message + Default + Send + 'static,
+{
+    type Encode = T;
+    type Decode = U;
+    type Encoder = ProstEncoder<T>;
+    type Decoder = Decoder<U>;
+
+    fn encoder(&mut self) -> Self::Encoder {
+        self.0.encoder()
+    }
+
+    fn decoder(&mut self) -> Self::Decoder {
+        Decoder(self.0.decoder())
+    }
+}
+
+impl<U: Message + Default + 'static> codec::Decoder for Decoder<U> {
+    type Item = U;
+    type Error = Status;
+
+    fn decode(&mut self, message: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
+        if has_too_many_fields::<U>(message.chunk()) {
+            let text = format!("an append has more than {APPEND_FIELDS_MAX} protobuf fields");
+            return Err(Status::out_of_range(text));
+        }
+        self.0.decode(message)
+    }
+}
+
+fn has_too_many_fields<U: 'static>(message: &[u8]) -> bool {
+    let nested = match TypeId::of::<U>() {
+        id if id == TypeId::of::<AppendStreamRequest>() => &NESTED[..],
+        id if id == TypeId::of::<AppendRequest>() => &NESTED[1..],
+        _ => return false,
+    };
+    let mut count = 0;
+    count_fields(message, nested, &mut count);
+    count > APPEND_FIELDS_MAX
+}
+
+/// Stops past the limit, and at malformed bytes, where decoding stops too.
+fn count_fields(mut message: &[u8], nested: &[u32], count: &mut usize) -> Option<()> {
+    while !message.is_empty() && *count <= APPEND_FIELDS_MAX {
+        *count += 1;
+        match decode_key(&mut message).ok()? {
+            (number, WireType::LengthDelimited) if nested.first() == Some(&number) => {
+                let length = usize::try_from(decode_varint(&mut message).ok()?).ok()?;
+                count_fields(message.split_off(..length)?, &nested[1..], count)?;
+            }
+            // Counted as the fields that they hold.
+            (_, WireType::StartGroup | WireType::EndGroup) => {}
+            (number, kind) => {
+                skip_field(kind, number, &mut message, DecodeContext::default()).ok()?
+            }
+        }
+    }
+    Some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::v1::KeyVersion;
+
+    #[test]
+    fn the_fields_of_an_append_are_limited_alone_and_in_a_stream() {
+        for (versions, is_refused) in [(1_000, false), (APPEND_FIELDS_MAX / 2, true)] {
+            let append = AppendRequest {
+                batch: vec![0x30; 1 << 20].into(),
+                expect_versions: vec![KeyVersion { key: "a".into(), version: 1 }; versions],
+                ..AppendRequest::default()
+            };
+            assert_eq!(has_too_many_fields::<AppendRequest>(&append.encode_to_vec()), is_refused);
+            let streamed = AppendStreamRequest { request_id: 1, append: Some(append) };
+            let bytes = streamed.encode_to_vec();
+            assert_eq!(has_too_many_fields::<AppendStreamRequest>(&bytes), is_refused);
+        }
+    }
+}
