@@ -277,6 +277,9 @@ pub(crate) enum DiskReader {
     Consensus,
     /// Whoever reads records.
     Client,
+    /// The same while many read. Reading in place would hand the tasks from thread to thread, and
+    /// the allocator would keep the freed answers of each.
+    ManyClients,
     /// The filters of clients, which take a processor instead of the disk.
     Filter,
     /// Event indexes, which are made in the background.
@@ -295,6 +298,7 @@ impl DiskReader {
     fn places(self) -> &'static Semaphore {
         static CONSENSUS: Semaphore = Semaphore::const_new(limits::DISK_READS_MAX);
         static CLIENT: Semaphore = Semaphore::const_new(limits::DISK_READS_MAX);
+        static MANY_CLIENTS: Semaphore = Semaphore::const_new(limits::BUSY_DISK_READS_MAX);
         static FILTER: Semaphore = Semaphore::const_new(limits::FILTERS_AT_WORK_MAX);
         static INDEX: Semaphore = Semaphore::const_new(limits::INDEXERS_AT_WORK_MAX);
         static PASSWORD: Semaphore = Semaphore::const_new(limits::PASSWORDS_AT_WORK_MAX);
@@ -305,6 +309,7 @@ impl DiskReader {
             Self::LargeRequest => &LARGE_REQUEST,
             Self::Consensus => &CONSENSUS,
             Self::Client => &CLIENT,
+            Self::ManyClients => &MANY_CLIENTS,
             Self::Filter => &FILTER,
             Self::Index => &INDEX,
             Self::Password => &PASSWORD,
@@ -320,9 +325,11 @@ impl DiskReader {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> T {
         match self {
-            Self::Consensus | Self::Index | Self::SmallBatch | Self::LargeBatch => {
-                elsewhere(self, work).await
-            }
+            Self::Consensus
+            | Self::ManyClients
+            | Self::Index
+            | Self::SmallBatch
+            | Self::LargeBatch => elsewhere(self, work).await,
             Self::Client | Self::Filter | Self::Password | Self::LargeRequest => {
                 beside_tasks(self, work).await
             }

@@ -13,7 +13,7 @@ use kafka_protocol::messages::metadata_response::{
 use kafka_protocol::messages::{BrokerId, MetadataRequest, MetadataResponse, TopicName};
 use kafka_protocol::protocol::StrBytes;
 use node_core::access::AUDIT_ID;
-use node_core::ids::{GroupId, NodeUuid, TopicId};
+use node_core::ids::{GroupId, NodeUuid};
 use node_core::metadata::{MetadataState, NodeRecord, TopicRecord};
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -204,14 +204,6 @@ fn find_all<'a>(metadata: &'a MetadataState, topics: &[MetadataRequestTopic]) ->
 fn by_name<'a>(metadata: &'a MetadataState, name: &TopicName) -> Found<'a> {
     let name = names::topic(name).map_err(|_| ResponseError::InvalidTopicException)?;
     metadata.topics().get_key_value(&name).ok_or(ResponseError::UnknownTopicOrPartition)
-}
-
-/// The topic that has an id.
-pub(super) fn by_id(
-    metadata: &MetadataState,
-    id: Uuid,
-) -> Option<(&node_core::ids::TopicName, &TopicRecord)> {
-    metadata.topics().iter().find(|(_, topic)| topic.id == TopicId(id))
 }
 
 /// What was found under a name, if the caller may describe it.

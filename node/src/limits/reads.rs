@@ -12,6 +12,10 @@ pub const READ_MEMORY_SMALL_BYTES: usize = 16 << 20;
 pub const SMALL_ANSWER_BYTES_MAX: usize = 256 << 10;
 /// Larger answers of one connection at once, so that one client can't fill the queue.
 pub const LARGE_ANSWERS_PER_CONNECTION_MAX: usize = 8;
+/// With more bytes than this in other answers, the node is busy, and reads on threads of a pool.
+pub const READ_MEMORY_BUSY_BYTES: usize = 4 << 20;
+/// Threads of that pool. Each keeps the memory of its last reads for a while.
+pub const BUSY_DISK_READS_MAX: usize = 16;
 /// How long a Kafka fetch or a stream waits for memory, and a Kafka client's search by time runs.
 /// Kafka clients give up after 30 s.
 pub const READ_WAIT_MAX: Duration = Duration::from_secs(20);

@@ -102,7 +102,8 @@ impl Partition {
             let view = changes.borrow_and_update().clone();
             self.check_offset(query.offset, query.level, &view)?;
             let bytes_max = query.bytes_max.min(memory.allowance());
-            let plan = self.reader.plan(query.offset..view.high_watermark, bytes_max).await;
+            let plan =
+                self.reader.under(memory).plan(query.offset..view.high_watermark, bytes_max).await;
             let plan = plan.map_err(failure)?;
             // What is cut by `bytes_max` will not grow by waiting.
             let cut = plan.next_offset < view.high_watermark;

@@ -101,6 +101,12 @@ impl Reservation {
         (self.memory.node.large.free.available_permits() / 4).max(limits::FETCH_BYTES_DEFAULT)
     }
 
+    /// Whether other answers hold much memory.
+    pub(super) fn is_busy(&self) -> bool {
+        let free = self.memory.node.large.free.available_permits();
+        free + self.large_bytes + limits::READ_MEMORY_BUSY_BYTES < limits::READ_MEMORY_BYTES
+    }
+
     /// Reserves `bytes` more, if that needs no waiting.
     pub(super) fn try_add(&mut self, bytes: usize) -> bool {
         if self.try_add_small(bytes) {

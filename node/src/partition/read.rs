@@ -95,6 +95,12 @@ impl Plan {
 }
 
 impl BatchReader {
+    /// This reader, on the threads that suit the load that `memory` shows.
+    pub(super) fn under(&self, memory: &Reservation) -> Self {
+        let disk = if memory.is_busy() { DiskReader::ManyClients } else { self.disk };
+        Self { disk, ..self.clone() }
+    }
+
     /// Plans a read of whole batches from the one that holds the first offset: at least one if
     /// there is one, then while they fit `bytes_max`.
     pub(super) async fn plan(
@@ -150,7 +156,8 @@ impl BatchReader {
         bytes_max: usize,
         memory: &mut Reservation,
     ) -> Result<BatchRun, ReadFault> {
-        self.load_within(self.plan(offsets, bytes_max).await?, memory).await
+        let plan = self.under(memory).plan(offsets, bytes_max).await?;
+        self.load_within(plan, memory).await
     }
 
     /// Reads what was planned, and adds it to `memory`. Where memory is short, an empty reservation
@@ -169,9 +176,10 @@ impl BatchReader {
             // The index records of many small entries are large themselves.
             drop(plan);
             memory.wait_for(needed).await?;
-            plan = self.plan(offset..end, bytes_max).await.inspect_err(|_| memory.resize(0))?;
+            let again = self.under(memory).plan(offset..end, bytes_max).await;
+            plan = again.inspect_err(|_| memory.resize(0))?;
         }
-        let run = self.load(plan).await;
+        let run = self.under(memory).load(plan).await;
         memory.resize(before + run.as_ref().map_or(0, |run| run.bytes.len()));
         run
     }
