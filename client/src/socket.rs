@@ -7,8 +7,8 @@
 use std::io;
 use std::io::IoSlice;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
 use http::Uri;
@@ -22,17 +22,28 @@ use crate::config::{BoxSocket, Connector, Socket};
 #[derive(Debug)]
 pub(crate) struct Ended {
     is_ended: AtomicBool,
+    /// The error of TLS that ended it. HTTP/2 drops it if no call has been sent yet.
+    cause: OnceLock<String>,
     /// For who looks for nodes that moved.
     trouble: Arc<Notify>,
 }
 
 impl Ended {
     pub(crate) fn new(trouble: Arc<Notify>) -> Ended {
-        Ended { is_ended: AtomicBool::new(false), trouble }
+        Ended { is_ended: AtomicBool::new(false), cause: OnceLock::new(), trouble }
     }
 
     pub(crate) fn is_ended(&self) -> bool {
         self.is_ended.load(Ordering::Acquire)
+    }
+
+    fn note<T>(&self, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        if let Poll::Ready(Err(error)) = &polled
+            && error.kind() == io::ErrorKind::InvalidData
+        {
+            self.cause.get_or_init(|| error.to_string());
+        }
+        polled
     }
 }
 
@@ -54,7 +65,8 @@ impl Once {
         let opening = self.connector.take().map(|connector| connector.connect(uri));
         let ended = Arc::clone(&self.ended);
         async move {
-            let ending = || io::Error::new(io::ErrorKind::NotConnected, "the connection has ended");
+            let cause = ended.cause.get().map_or("the connection has ended", String::as_str);
+            let ending = || io::Error::new(io::ErrorKind::NotConnected, cause.to_owned());
             let socket = opening.ok_or_else(ending)?.await?.into_inner();
             let watched: Box<dyn Socket> = Box::new(Watched { socket, ended });
             Ok(TokioIo::new(watched))
@@ -81,7 +93,8 @@ impl AsyncRead for Watched {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_read(cx, buf)
+        let polled = Pin::new(&mut self.socket).poll_read(cx, buf);
+        self.ended.note(polled)
     }
 }
 
@@ -91,7 +104,8 @@ impl AsyncWrite for Watched {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.socket).poll_write(cx, buf)
+        let polled = Pin::new(&mut self.socket).poll_write(cx, buf);
+        self.ended.note(polled)
     }
 
     fn poll_write_vectored(
@@ -99,7 +113,8 @@ impl AsyncWrite for Watched {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.socket).poll_write_vectored(cx, bufs)
+        let polled = Pin::new(&mut self.socket).poll_write_vectored(cx, bufs);
+        self.ended.note(polled)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -107,7 +122,8 @@ impl AsyncWrite for Watched {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_flush(cx)
+        let polled = Pin::new(&mut self.socket).poll_flush(cx);
+        self.ended.note(polled)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

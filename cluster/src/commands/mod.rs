@@ -92,9 +92,15 @@ async fn connect(global: &GlobalArgs) -> anyhow::Result<Client> {
     let nodes = nodes(global)?;
     let connected =
         Client::connect_with(ClientConfig::new(nodes), crate::login::options(global).await?).await;
+    if matches!(connected, Err(ConnectError::InvalidConfig(_))) {
+        return Ok(connected?);
+    }
     if let Err(ConnectError::Unreachable { tried }) = &connected {
         if let Some((_, error)) = tried.iter().find(|(_, it)| it.is(ErrorCode::Unauthenticated)) {
             return Err(error.clone().into());
+        }
+        if tried.iter().any(|(_, it)| it.message.contains("certificate")) {
+            return connected.context("can't use TLS with the cluster");
         }
         let hung_up = |it: &quipu_client::CallError| {
             it.code == quipu_client::Code::ConnectionLost || it.message.ends_with("has ended")

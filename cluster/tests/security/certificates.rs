@@ -154,6 +154,10 @@ async fn health_says_why_a_renewal_is_not_in_use() {
     until("a finding", async || said().await.contains("not valid for 127.0.0.1").then_some(()))
         .await;
 
+    let (code, said) = cluster
+        .quipu("topic ls --tls-authority tls/authority.pem --tls-certificate tls/node-1.pem");
+    assert!(code != 0 && said.contains("node-1.pem") && said.contains("clientAuth"), "{said}");
+
     cluster.authority.issue("Doe, Jane", &[], 1).unwrap();
     let log_in = || admin_with(&cluster.nodes[0].grpc, cluster.authority.login_of("Doe, Jane"));
     let refusal = format!("{:#}", log_in().await.unwrap_err());

@@ -63,7 +63,7 @@ fn refused(keys: &Keys) -> String {
         "have it signed by an authority in the node's tls-authority; the node's log has the cause"
             .to_owned()
     });
-    format!("it refused {}: {why}", file.display())
+    format!("it refused the certificate in {}: {why}", file.display())
 }
 
 impl<S: Stream> Explained<S> {
