@@ -269,7 +269,7 @@ fn described_member(
         .with_client_id(member.profile.client.clone().into())
         .with_client_host(kafka.map_or_else(String::new, |kafka| kafka.host.clone()).into())
         .with_subscribed_topic_names(topics.collect())
-        .with_subscribed_topic_regex(pattern.map(|pattern| pattern.text.clone().into()))
+        .with_subscribed_topic_regex(Some(pattern.map(|it| text(&it.text)).unwrap_or_default()))
         .with_assignment(described_assignment(led, &has))
         .with_target_assignment(described_assignment(led, &gets))
         .with_member_type(MEMBER_TYPE)

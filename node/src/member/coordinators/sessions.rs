@@ -375,7 +375,7 @@ impl Member {
         for outcome in futures::future::join_all(proposals).await {
             match outcome {
                 Ok((Applied::Group(GroupOutcome::OffsetsExpired { groups }), _)) if groups > 0 => {
-                    tracing::info!(%coordinator, groups, "the offsets of unused groups have expired");
+                    tracing::info!(%coordinator, groups, "offsets of unused groups have expired");
                 }
                 Ok(_) => {}
                 Err(failure) => {
