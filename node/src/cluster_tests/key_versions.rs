@@ -188,3 +188,26 @@ async fn a_long_key_is_read_from_any_version_while_it_grows() {
         assert_eq!(read, (expected, 2_000), "after {after}");
     }
 }
+
+/// These appends pass no validation, like those of an earlier release.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stored_key_in_the_wrong_partition_is_reported_until_the_topic_has_a_partitioner() {
+    let root = tempfile::tempdir().expect("a directory");
+    let nodes = [start(1, free_port(), root.path(), &[]).await];
+    form(&nodes).await;
+    create_topic(&nodes[0], "t", 2, indexed()).await;
+    let mut groups = Vec::new();
+    for number in 0..2 {
+        let partition = hosted(leader(&nodes, "t", number).await, "t", number).await;
+        let ticket = partition.enqueue(event("21", None, "v")).await.expect("it leads");
+        ticket.answer().await.expect("it is appended");
+        groups.push(partition.group());
+    }
+    let reported = || Vec::from_iter(nodes[0].member().own_survey().misplaced_keys);
+    // Murmur2 puts this key into partition 0.
+    until("the report", async || (reported() == groups[1..]).then_some(())).await;
+    let changes = node_core::topic_config::parse_changes([("partitioner", "murmur2")]);
+    let alter = MetadataCommand::AlterTopic { name: topic("t"), changes: changes.expect("valid") };
+    nodes[0].member().propose(alter, soon(10)).await.expect("it is set");
+    until("its end", async || reported().is_empty().then_some(())).await;
+}

@@ -201,9 +201,11 @@ async fn before_level_5_keys_and_forgotten_producers_are_treated_as_released() {
     let batch = plain(&[record(1, None), record(1, Some(KEY))]);
     for (partition, is_reported) in [(0, false), (1, true)] {
         assert_eq!(produce_to(&mut client, partition, batch.clone()).await.error_code, 0);
-        let health = node.admin().health(v1::HealthRequest::default()).await.unwrap().into_inner();
+        let health =
+            node.admin().health(v1::HealthRequest { all_nodes: true }).await.unwrap().into_inner();
         let found = health.findings.iter().find(|it| it.trouble == "misplaced_keys");
         assert_eq!(found.is_some_and(|it| it.what.contains(TOPIC)), is_reported);
+        assert!(health.problems.iter().all(|it| !it.contains("wrong partition")));
     }
     let forgotten = Some(ProducerIdentity { id: 1, epoch: 0, sequence_first: 40 });
     let refused = client.produce(build(Compression::None, &[record(1, None)], forgotten)).await;
