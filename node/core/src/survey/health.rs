@@ -673,6 +673,9 @@ mod tests {
         let first = findings(&metadata, &survey).remove(0);
         assert_eq!(first.trouble, Trouble::MajorityLost);
         assert!(first.what.contains("were replaced") && first.what.contains("t/0"), "{first:?}");
+        survey.nodes.remove(&uuid(9));
+        let down = findings(&metadata, &survey).into_iter().find(|it| it.node == Some(old.label));
+        assert!(down.expect("it is told").advice.contains("an empty one and --join"));
     }
 
     #[test]

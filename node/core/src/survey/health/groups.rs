@@ -92,7 +92,9 @@ impl Look<'_> {
     /// A group can't go on without what this node has.
     pub(super) fn is_needed(&self, node: NodeUuid) -> bool {
         self.metadata.groups().iter().any(|(id, group)| {
-            self.voters(*id, group).contains(&node) && !self.has_majority(*id, group)
+            self.voters(*id, group).contains(&node)
+                && !self.has_majority(*id, group)
+                && !self.majority_was_replaced(group)
         })
     }
 
@@ -177,8 +179,8 @@ impl Look<'_> {
                 self.names(lost)
             ),
             advice: format!(
-                "start nodes {}, or mend the network to them; the groups go on by themselves when \
-                 a majority of their replicas answers",
+                "start nodes {}, with the data that they had, or mend the network to them; the \
+                 groups go on by themselves when a majority of their replicas answers",
                 named(&silent)
             ),
         });
