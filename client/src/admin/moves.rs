@@ -38,7 +38,8 @@ impl Admin {
     ) -> Result<(), AdminError> {
         self.call(Target::Any, Repeated::Harmless, |mut admin| {
             let (topic, nodes) = (topic.to_owned(), nodes.to_vec());
-            async move { admin.move_replicas(v1::MoveReplicasRequest { topic, partition, nodes }).await }
+            let request = v1::MoveReplicasRequest { topic, partition, nodes };
+            async move { admin.move_replicas(request).await }
         })
         .await
         .map_err(|error| about_topic(topic, error))?;

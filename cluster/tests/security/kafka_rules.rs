@@ -52,7 +52,7 @@ impl Table {
         let is_denied = async || {
             let answer = format!("{:?}", ask(Some("ann")).await.unwrap());
             // The authorization of a topic, a group or the cluster failed.
-            (29..=31).any(|code| answer.contains(&format!("error_code: {code}")))
+            (29..=31).any(|code| answer.contains(&format!(" error_code: {code}")))
         };
         Box::pin(check_needs(&self.owner, name, needs, is_denied)).await;
         self.decided.insert(R::KEY);

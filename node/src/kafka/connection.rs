@@ -59,7 +59,7 @@ pub(super) async fn serve(socket: Socket, door: Arc<Door>) {
             Ok(()) | Err(Ending::Frame(FrameError::Io(_))) => {}
             Err(ending) => {
                 let from = peer.host.trim_start_matches('/');
-                tracing::warn!(reason = %ending, from, "the connection of a Kafka client is closed");
+                tracing::warn!(reason = %ending, from, "a Kafka client's connection is closed");
             }
         }
         // What was taken is answered all the same.

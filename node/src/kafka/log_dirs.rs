@@ -42,6 +42,7 @@ pub(super) fn describe(door: &Door, request: DescribeLogDirsRequest) -> Describe
     let result = DescribeLogDirsResult::default()
         .with_log_dir(directory.into())
         .with_topics(topics)
+        .with_total_bytes(door.ground.engine.space_total().map_or(-1, signed))
         .with_usable_bytes(free_bytes.map_or(-1, signed));
     response.with_results(vec![result])
 }

@@ -127,6 +127,11 @@ pub trait Engine: Send + Sync {
 
     /// Bytes the disk has left for this store; `None` where nothing limits it.
     fn space_left(&self) -> Result<Option<u64>, StorageError>;
+
+    /// Bytes of the store's file system, for tools; `None` where that can't be told.
+    fn space_total(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// A sorted store that can do without a write-ahead log, because another log has its writes.

@@ -330,3 +330,15 @@ async fn replicas_and_leaders_are_moved_through_any_node() {
     assert_eq!(elect(client, 2, 0).await, ResponseError::PreferredLeaderNotAvailable.code());
     join_all(nodes.into_iter().map(Running::stop)).await;
 }
+
+#[tokio::test]
+async fn log_dirs_tell_the_size_of_the_disk_and_each_partition_once() {
+    let (node, mut client) = Running::with_topic().await;
+    let topic = describe_log_dirs_request::DescribableLogDirTopic::default();
+    let topics = vec![topic.with_topic(topic_name()).with_partitions(vec![0, 0, 7]); 2];
+    let request = DescribeLogDirsRequest::default().with_topics(Some(topics));
+    let directory = client.call(4, &request).await.results.remove(0);
+    assert_eq!(Vec::from_iter(directory.topics.iter().map(|it| it.partitions.len())), [1]);
+    assert!((1..=directory.total_bytes).contains(&directory.usable_bytes), "{directory:?}");
+    node.stop().await;
+}

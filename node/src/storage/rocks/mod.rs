@@ -274,6 +274,11 @@ impl Engine for RocksEngine {
         let coming = spent::bytes_coming(&self.store.path, wanted);
         Ok(Some(self.store.space_left()?.saturating_add(coming)))
     }
+
+    fn space_total(&self) -> Option<u64> {
+        let disk = rustix::fs::statvfs(&self.store.path).ok()?;
+        Some(disk.f_blocks.saturating_mul(disk.f_frsize))
+    }
 }
 
 impl Rows for RocksEngine {

@@ -203,6 +203,10 @@ impl Engine for SegmentEngine {
     fn space_left(&self) -> Result<Option<u64>, StorageError> {
         self.store.rows.space_left()
     }
+
+    fn space_total(&self) -> Option<u64> {
+        self.store.rows.space_total()
+    }
 }
 
 impl Store {
