@@ -109,6 +109,9 @@ impl FeatureLevel {
     /// A partition takes any sequence from a Kafka producer that it has forgotten.
     pub const FORGOTTEN_PRODUCERS: FeatureLevel = FeatureLevel(5);
 
+    /// A replica stores what searches by time have learned of its log.
+    pub const TIME_RANGES: FeatureLevel = FeatureLevel(5);
+
     /// Each sync of a segment also writes a copy of its last block.
     pub const DOUBLEWRITE: FeatureLevel = FeatureLevel(5);
 

@@ -11,6 +11,7 @@
 //! - [`limits`]: every bound, with its unit and reason.
 //! - [`features`]: which levels a build speaks, and what each adds.
 //! - [`partition`]: one partition's log: offsets, idempotence, conditions, index, checkpoints.
+//! - [`time_ranges`]: what searches by time have learned of a partition.
 //! - [`groups`]: what consumer groups have consumed.
 //! - [`metadata`]: nodes, topics and which node holds which replica.
 //! - [`access`]: users, tokens, permissions and quotas, which are part of the metadata.
@@ -34,5 +35,6 @@ pub mod position;
 pub mod settings;
 pub mod survey;
 pub mod time;
+pub mod time_ranges;
 pub mod topic_config;
 pub mod zoo;

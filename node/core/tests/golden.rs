@@ -16,11 +16,12 @@ use node_core::event_index::{Catalog, Page};
 use node_core::groups::{GroupCommand, GroupTable};
 use node_core::metadata::{MetadataCommand, MetadataOutcome, MetadataState};
 use node_core::partition::{IdRow, IndexRecord, KeyTable, LogCommand, PartitionState};
+use node_core::time_ranges::TimeRanges;
 
 /// Reads bytes and writes them again.
 type Again = fn(Bytes) -> Result<Bytes, DecodeError>;
 
-const AGAIN: [(&str, Again); 11] = [
+const AGAIN: [(&str, Again); 12] = [
     ("log-command", |bytes| LogCommand::decode(bytes).map(|it| it.encode())),
     ("group-command", |bytes| GroupCommand::decode(bytes).map(|it| it.encode())),
     ("metadata-command", |bytes| MetadataCommand::decode(bytes).map(|it| it.encode())),
@@ -29,6 +30,7 @@ const AGAIN: [(&str, Again); 11] = [
     ("id-row", |bytes| IdRow::decode(bytes).map(|it| it.encode())),
     ("event-page", |bytes| Page::decode(bytes).map(|it| it.encode())),
     ("event-catalog", |bytes| Catalog::decode(bytes).map(|it| it.encode())),
+    ("time-ranges", |bytes| TimeRanges::decode(bytes).map(|it| it.encode())),
     ("key-table", |bytes| KeyTable::decode(bytes).map(|it| it.encode())),
     ("group-snapshot", |bytes| GroupTable::decode_snapshot(bytes).map(|it| it.encode_snapshot())),
     ("metadata-snapshot", |bytes| {

@@ -113,7 +113,8 @@ async fn while_a_cold_disk_is_read_the_group_votes_and_takes_appends() {
         let partition = partition.clone();
         let position = OffsetPosition::EntryTime(1);
         let (level, deadline) = (Level::Committed, soon(60));
-        let query = OffsetQuery { position, level, deadline, search_until: deadline };
+        let query =
+            OffsetQuery { position, level, deadline, search_until: deadline, may_store: true };
         async move { partition.find_offset(query, &mut Reservation::unshared()).await }
     });
     let hash = tokio::spawn({

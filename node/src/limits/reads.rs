@@ -38,5 +38,5 @@ pub const THINNED_BATCHES_PER_READ_MAX: usize = 16;
 pub const DECODED_BYTES_PER_ANSWER_MAX: usize = 64 << 20;
 /// Partitions of one Kafka request whose offsets are looked up at once.
 pub const OFFSET_LOOKUPS_AT_ONCE: usize = 256;
-/// Ranges of offsets whose greatest timestamp a replica remembers: 64 KiB.
-pub const TIME_RANGES_MAX: usize = 2_048;
+/// Bytes that searches by time read before the replica stores what they have found.
+pub const TIME_RANGES_UNSTORED_BYTES_MAX: u64 = 1 << 20;

@@ -60,6 +60,8 @@ pub(crate) struct OffsetQuery {
     pub(crate) deadline: Instant,
     /// Until when a search by time may read the log.
     pub(crate) search_until: Instant,
+    /// The feature level allows it to store what it learns.
+    pub(crate) may_store: bool,
 }
 
 /// Where the records of a Raft term, and of those before it, end.
@@ -226,6 +228,9 @@ impl Partition {
             // Retention may have taken a part between the look and the read.
             let is_trimmed = found.is_err() && self.view().log_start != view.log_start;
             if !is_trimmed || Instant::now() >= query.search_until {
+                if query.may_store {
+                    self.store_time_ranges().await;
+                }
                 return Ok(found?);
             }
         }

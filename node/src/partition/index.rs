@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use node_core::ids::GroupId;
 use node_core::partition::IndexRecord;
+use node_core::time_ranges::TimeRanges;
 
 use crate::env::DiskReader;
 use crate::limits;
@@ -154,6 +155,11 @@ impl OffsetIndex {
     /// As [`at`](Self::at); may wait for the disk.
     pub(crate) fn read_at(&self, offset: u64) -> Result<Option<Arc<IndexRecord>>, IndexError> {
         Ok(self.read_run_from(offset, 1)?.into_iter().next())
+    }
+
+    /// What searches by time have stored, if it can be read. May wait for the disk.
+    pub(super) fn read_time_ranges(&self) -> Option<TimeRanges> {
+        TimeRanges::decode(row::get(&*self.engine, &keys::time_ranges(self.group)).ok()??).ok()
     }
 
     fn recent_run(&self, offset: u64, payload_bytes_max: usize) -> Option<Vec<Arc<IndexRecord>>> {

@@ -3,7 +3,7 @@
 //! The index has the greatest timestamp that any header has claimed so far. That is a true upper
 //! bound only for validated entries, and it says nothing after a record from the future. So a
 //! search bisects the index where it may, and reads the log where it must. It remembers the true
-//! greatest timestamp of what it has read, in memory, so the next search skips that.
+//! greatest timestamp of what it has read, so the next search skips that.
 //!
 //! The unreadable records of a malformed batch count as one record with the header's time. A reader
 //! that starts there is told of them.
@@ -12,13 +12,17 @@ use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use node_core::partition::IndexRecord;
+use node_core::time_ranges::{TimeRange, TimeRanges};
 use quipu_batch::{BatchError, BatchHeader, Records};
 use tokio::time::Instant;
 
+use super::Partition;
 use super::memory::Reservation;
 use super::read::{BatchReader, ReadFault};
 use super::scan::{self, Visitor};
+use crate::env::DiskReader;
 use crate::limits;
+use crate::storage::{WriteBatch, keys, row};
 
 /// Bytes of a search's first read, which mostly has the answer. Later reads grow.
 const FIRST_READ_BYTES: usize = 16 << 10;
@@ -34,19 +38,13 @@ pub(crate) struct TimedRecord {
 /// What searches have learned of one replica's log.
 #[derive(Debug, Default)]
 pub(super) struct KnownTimes {
-    /// Ascending and disjoint, at most [`limits::TIME_RANGES_MAX`].
-    ranges: Vec<TimeRange>,
+    ranges: TimeRanges,
+    /// The store was asked for its ranges.
+    is_loaded: bool,
+    /// Of the ranges that the store does not have.
+    unstored_bytes: u64,
     /// All entries from this offset on are validated.
     validated_from: Option<u64>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct TimeRange {
-    start: u64,
-    end: u64,
-    greatest_ms: i64,
-    /// What it costs to read again.
-    bytes: usize,
 }
 
 /// A search in `offsets`.
@@ -72,6 +70,23 @@ struct Step {
     /// As far as it has looked without finding.
     seen: TimeRange,
     found: Option<TimedRecord>,
+}
+
+impl Partition {
+    /// Stores what searches have learned, if it is much.
+    pub(super) async fn store_time_ranges(&self) {
+        let mut rows = WriteBatch::new();
+        {
+            let mut known = self.known_times.lock().unwrap_or_else(PoisonError::into_inner);
+            if known.unstored_bytes < limits::TIME_RANGES_UNSTORED_BYTES_MAX {
+                return;
+            }
+            known.unstored_bytes = 0;
+            row::put(&mut rows, keys::time_ranges(self.group()), &known.ranges.encode());
+        }
+        // It fails only if the replica is closing.
+        drop(self.reader.log.write_unsynced(rows).await);
+    }
 }
 
 impl TimeSearch<'_> {
@@ -109,7 +124,8 @@ impl TimeSearch<'_> {
         mut index: Index,
     ) -> Result<(Option<TimedRecord>, i64), ReadFault> {
         let Range { start: mut offset, end } = self.offsets;
-        self.known().ranges.retain(|range| range.start >= offset);
+        self.load().await;
+        self.known().ranges.trim(offset);
         let (mut greatest_ms, mut read_bytes) = (i64::MIN, FIRST_READ_BYTES);
         while offset < end {
             if index == Index::Used && self.known().validated_from.is_some_and(|it| it <= offset) {
@@ -118,7 +134,7 @@ impl TimeSearch<'_> {
                 index = Index::Ignored;
                 continue;
             }
-            let (known, stop) = self.known().at(offset, &self.offsets);
+            let (known, stop) = self.known().ranges.at(offset, &self.offsets);
             let seen = match known.filter(|range| range.greatest_ms < target_ms) {
                 Some(range) => range,
                 None if read_bytes > FIRST_READ_BYTES && Instant::now() >= self.until => {
@@ -130,7 +146,8 @@ impl TimeSearch<'_> {
                         return Ok((step.found, greatest_ms));
                     }
                     read_bytes = limits::SCANNED_BYTES_AT_ONCE.min(read_bytes * 4);
-                    self.known().insert(step.seen);
+                    self.known().ranges.insert(step.seen);
+                    self.known().unstored_bytes += step.seen.bytes;
                     step.seen
                 }
             };
@@ -161,45 +178,21 @@ impl TimeSearch<'_> {
         Ok(step)
     }
 
+    /// Reads the stored ranges before a replica's first search.
+    async fn load(&self) {
+        if self.known().is_loaded {
+            return;
+        }
+        let index = self.reader.index.clone();
+        let stored = DiskReader::Client.read(move || index.read_time_ranges()).await;
+        let mut known = self.known();
+        if !std::mem::replace(&mut known.is_loaded, true) {
+            known.ranges = stored.unwrap_or_default();
+        }
+    }
+
     fn known(&self) -> MutexGuard<'_, KnownTimes> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl KnownTimes {
-    /// The range that has `offset` if it lies `within`, and where a read from `offset` must end.
-    fn at(&self, offset: u64, within: &Range<u64>) -> (Option<TimeRange>, u64) {
-        match self.ranges.get(self.ranges.partition_point(|range| range.end <= offset)) {
-            Some(range) if range.start <= offset => {
-                let is_within = within.start <= range.start && range.end <= within.end;
-                (is_within.then_some(*range), range.end.min(within.end))
-            }
-            Some(next) => (None, next.start.min(within.end)),
-            None => (None, within.end),
-        }
-    }
-
-    /// Over the limit, the two cheapest adjacent ranges become one.
-    fn insert(&mut self, new: TimeRange) {
-        let ranges = &mut self.ranges;
-        let place = ranges.partition_point(|range| range.end <= new.start);
-        if ranges.get(place).is_some_and(|next| next.start < new.end) {
-            return;
-        }
-        ranges.insert(place, new);
-        if ranges.len() <= limits::TIME_RANGES_MAX {
-            return;
-        }
-        let adjacent = (1..ranges.len()).filter(|at| ranges[at - 1].end == ranges[*at].start);
-        let Some(at) = adjacent.min_by_key(|at| ranges[at - 1].bytes + ranges[*at].bytes) else {
-            ranges.pop();
-            return;
-        };
-        let second = ranges.remove(at);
-        let first = &mut ranges[at - 1];
-        first.end = second.end;
-        first.greatest_ms = first.greatest_ms.max(second.greatest_ms);
-        first.bytes += second.bytes;
     }
 }
 
@@ -224,7 +217,7 @@ impl Visitor for Step {
         }
         self.seen.greatest_ms = self.seen.greatest_ms.max(header.max_timestamp_ms);
         self.seen.end = header.last_offset() + 1;
-        self.seen.bytes += header.size_bytes();
+        self.seen.bytes += u64::from(header.batch_length);
         false
     }
 
@@ -244,33 +237,8 @@ impl Visitor for Step {
         }
         let bytes_max = limits::SMALL_BATCH_PLAIN_BYTES_MAX;
         self.seen.end = header.last_offset() + 1;
-        self.seen.bytes += records.map_or(bytes_max, |records| records.plain_bytes());
-        self.seen.bytes < bytes_max
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ranges_stay_few_and_even_and_keep_their_greatest_time() {
-        let mut known = KnownTimes::default();
-        let time_of = |offset: u64| i64::try_from(offset * 7_919 % 1_000).unwrap();
-        for start in (0..5_000).chain(0..10) {
-            known.insert(TimeRange {
-                start,
-                end: start + 1,
-                greatest_ms: time_of(start),
-                bytes: 1,
-            });
-        }
-        assert_eq!(known.ranges.len(), limits::TIME_RANGES_MAX);
-        for offset in 0..5_000 {
-            let range = known.at(offset, &(0..5_000)).0.unwrap();
-            assert_eq!(Some(range.greatest_ms), (range.start..range.end).map(time_of).max());
-            assert!(range.bytes <= 4, "{range:?}");
-        }
-        assert_eq!(known.at(1, &(1..5_000)).0, None, "it has a deleted record");
+        let bytes = records.map_or(bytes_max, |records| records.plain_bytes());
+        self.seen.bytes += u64::try_from(bytes).unwrap_or(0);
+        usize::try_from(self.seen.bytes).is_ok_and(|bytes| bytes < bytes_max)
     }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt as _;
+use node_core::features::FeatureLevel;
 use node_core::ids::TopicId;
 use tokio::time::Instant;
 
@@ -101,7 +102,8 @@ pub(crate) async fn find_offset(
         let FindOffset { partition, position, level } = asked?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
         let source = Source::open_to(door, Operation::Describe, partition, deadline).await?;
-        let query = OffsetQuery { position, level, deadline, search_until };
+        let may_store = source.member.metadata().level() >= FeatureLevel::TIME_RANGES;
+        let query = OffsetQuery { position, level, deadline, search_until, may_store };
         let wait_max = search_until.saturating_duration_since(Instant::now());
         let mut memory = door.read_memory.reservation(wait_max);
         let found = source.partition.find_offset(query, &mut memory).boxed().await;

@@ -69,6 +69,8 @@ pub enum KeyKind {
     EventCatalog = 16,
     /// Per log group, run and greatest posting, which stand in the place of a hash: a page.
     EventPage = 17,
+    /// Per log group: the greatest timestamps that searches have found.
+    TimeRanges = 18,
     /// Once per node: its uuid, its label, its cluster.
     NodeIdentity = 128,
     /// Once per node: the format of this store.
@@ -86,7 +88,7 @@ enum Shape {
 
 impl KeyKind {
     /// All kinds, in the order of their keys.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 20] = [
         Self::Vote,
         Self::LastPurged,
         Self::Head,
@@ -104,6 +106,7 @@ impl KeyKind {
         Self::EventIds,
         Self::EventCatalog,
         Self::EventPage,
+        Self::TimeRanges,
         Self::NodeIdentity,
         Self::StoreFormat,
     ];
@@ -127,6 +130,7 @@ impl KeyKind {
             Self::EventIds => 15,
             Self::EventCatalog => 16,
             Self::EventPage => 17,
+            Self::TimeRanges => 18,
             Self::NodeIdentity => 128,
             Self::StoreFormat => 129,
         }
@@ -147,7 +151,8 @@ impl KeyKind {
             | Self::Ladder
             | Self::StartKeys
             | Self::NewestTerm
-            | Self::EventCatalog => Shape::Group,
+            | Self::EventCatalog
+            | Self::TimeRanges => Shape::Group,
             Self::Producer | Self::Rung | Self::Index | Self::RungKeys | Self::EventIds => {
                 Shape::GroupAndNumber
             }
@@ -355,6 +360,11 @@ pub fn event_pages_from(group: GroupId, run: u64, bound: u64) -> KeyRange {
 /// All pages of these runs.
 pub fn event_runs(group: GroupId, runs: Range<u64>) -> KeyRange {
     KeyRange { start: event_page(group, runs.start, 0), end: event_page(group, runs.end, 0) }
+}
+
+/// Key of [`KeyKind::TimeRanges`].
+pub fn time_ranges(group: GroupId) -> Bytes {
+    of_group(KeyKind::TimeRanges, group)
 }
 
 /// Key of [`KeyKind::Snapshot`].

@@ -4,10 +4,15 @@ use quipu_cel::Filter;
 
 use super::super::*;
 use crate::partition::{OffsetPosition, OffsetQuery, ReadFailure, ReadFault, Reservation};
+use crate::storage::{Durability, Engine as _, WriteBatch};
 
 /// One node, and its replica of a new topic.
 async fn alone() -> ([Running; 1], Arc<Partition>) {
-    let nodes = [start_on(1, free_port(), Disk::Given(Arc::new(MemoryEngine::new())), &[]).await];
+    alone_on(Arc::new(MemoryEngine::new())).await
+}
+
+async fn alone_on(engine: Arc<MemoryEngine>) -> ([Running; 1], Arc<Partition>) {
+    let nodes = [start_on(1, free_port(), Disk::Given(engine), &[]).await];
     form(&nodes).await;
     let (id, time) = (node_core::ids::TopicId(crate::env::random_uuid()), EntryTime::from_ms(1));
     let config = TopicConfig::default();
@@ -41,7 +46,7 @@ fn claiming(max_ms: i64) -> impl FnOnce(&mut [u8]) {
 async fn search(partition: &Partition, position: OffsetPosition) -> Option<(u64, i64)> {
     for _ in 0..100 {
         let (level, deadline, search_until) = (Level::Committed, soon(9), Instant::now());
-        let query = OffsetQuery { position, level, deadline, search_until };
+        let query = OffsetQuery { position, level, deadline, search_until, may_store: true };
         match partition.find_offset(query, &mut Reservation::unshared()).await {
             Err(ReadFailure::Fault(ReadFault::SearchUnfinished { .. })) => {}
             found => return found.unwrap().record.map(|it| (it.offset, it.timestamp_ms)),
@@ -90,6 +95,33 @@ async fn searches_and_filters_go_by_the_times_of_records_whatever_headers_claim(
     }
     store(&partition, &[1_000, 3_000], claiming(1_000)).await;
     assert_eq!(select(&partition, 100, "time > timestamp(2)").await.unwrap(), (vec![121], 122));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_a_search_has_read_is_stored_if_the_level_allows_it_and_is_not_read_again() {
+    let engines = [(); 2].map(|()| Arc::new(MemoryEngine::new()));
+    let (_nodes, first) = alone_on(engines[0].clone()).await;
+    let (_nodes, second) = alone_on(engines[1].clone()).await;
+    for ms in 0..4 {
+        store(&first, &[ms; 100], claiming(-1)).await;
+        store(&second, &[ms; 100], claiming(-1)).await;
+    }
+    let finds_nothing = async |partition: &Partition, search_until, may_store| {
+        let (position, level, deadline) = (OffsetPosition::EventTime(9), Level::Committed, soon(9));
+        let query = OffsetQuery { position, level, deadline, search_until, may_store };
+        let found = partition.find_offset(query, &mut Reservation::unshared()).await;
+        assert_eq!(found.unwrap().record, None);
+    };
+    let key = keys::time_ranges(first.group());
+    finds_nothing(&first, soon(30), false).await;
+    assert_eq!(engines[0].get(Space::State, &key).unwrap(), None);
+    finds_nothing(&first, soon(30), true).await;
+
+    // The second stands for the first after a restart. It has no time to read the log.
+    let mut rows = WriteBatch::new();
+    rows.put(Space::State, key.clone(), engines[0].get(Space::State, &key).unwrap().unwrap());
+    engines[1].write(rows, Durability::Buffered).unwrap();
+    finds_nothing(&second, Instant::now(), true).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

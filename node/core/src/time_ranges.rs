@@ -1,0 +1,136 @@
+//! The greatest record timestamp in ranges of a partition's offsets, as searches by time have found
+//! it. A later search skips a range whose records are all too early.
+//!
+//! It is not replicated, and what is lost of it is found again. The layout is in
+//! `docs/formats/storage-keys.md`.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use crate::codec::{DecodeError, Reader, Writer};
+
+const VERSION: u8 = 1;
+/// Ranges of one replica: 64 KiB.
+const RANGES_MAX: usize = 2_048;
+
+/// Ascending and disjoint ranges.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct TimeRanges(Vec<TimeRange>);
+
+/// Committed records that were read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TimeRange {
+    /// The first offset.
+    pub start: u64,
+    /// The offset after the last.
+    pub end: u64,
+    /// Milliseconds since 1970, by the producers' clocks.
+    pub greatest_ms: i64,
+    /// What it costs to read them again.
+    pub bytes: u64,
+}
+
+impl TimeRanges {
+    /// The range that has `offset` if it lies `within`, and where a read from `offset` must end.
+    #[must_use]
+    pub fn at(&self, offset: u64, within: &Range<u64>) -> (Option<TimeRange>, u64) {
+        match self.0.get(self.0.partition_point(|range| range.end <= offset)) {
+            Some(range) if range.start <= offset => {
+                let is_within = within.start <= range.start && range.end <= within.end;
+                (is_within.then_some(*range), range.end.min(within.end))
+            }
+            Some(next) => (None, next.start.min(within.end)),
+            None => (None, within.end),
+        }
+    }
+
+    /// Ignores a range that overlaps another. Over the limit, the two cheapest adjacent ranges become one.
+    pub fn insert(&mut self, new: TimeRange) {
+        let ranges = &mut self.0;
+        let place = ranges.partition_point(|range| range.end <= new.start);
+        if ranges.get(place).is_some_and(|next| next.start < new.end) {
+            return;
+        }
+        ranges.insert(place, new);
+        if ranges.len() <= RANGES_MAX {
+            return;
+        }
+        let adjacent = (1..ranges.len()).filter(|at| ranges[at - 1].end == ranges[*at].start);
+        let Some(at) =
+            adjacent.min_by_key(|at| ranges[at - 1].bytes.saturating_add(ranges[*at].bytes))
+        else {
+            ranges.pop();
+            return;
+        };
+        let second = ranges.remove(at);
+        let first = &mut ranges[at - 1];
+        first.end = second.end;
+        first.greatest_ms = first.greatest_ms.max(second.greatest_ms);
+        first.bytes = first.bytes.saturating_add(second.bytes);
+    }
+
+    /// Forgets the ranges that have deleted records, whose times count no more.
+    pub fn trim(&mut self, log_start: u64) {
+        self.0.retain(|range| range.start >= log_start);
+    }
+
+    /// The bytes to keep.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        let mut writer = Writer::default();
+        writer.u8(VERSION);
+        writer.list(&self.0, RANGES_MAX, |writer, range| {
+            writer.u64(range.start);
+            writer.u64(range.end);
+            writer.i64(range.greatest_ms);
+            writer.u64(range.bytes);
+        });
+        writer.finish()
+    }
+
+    /// Reads what [`TimeRanges::encode`] wrote.
+    pub fn decode(bytes: Bytes) -> Result<TimeRanges, DecodeError> {
+        let mut reader = Reader::new("time ranges", bytes);
+        reader.version(VERSION)?;
+        let ranges = reader.list(RANGES_MAX, 32, |it| {
+            Ok(TimeRange {
+                start: it.u64()?,
+                end: it.u64()?,
+                greatest_ms: it.i64()?,
+                bytes: it.u64()?,
+            })
+        })?;
+        if !ranges.iter().flat_map(|range| [range.start, range.end]).is_sorted() {
+            return Err(reader.invalid("ranges are not in order"));
+        }
+        reader.finish().map(|()| TimeRanges(ranges))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranges_stay_few_and_even_and_keep_their_greatest_time() {
+        let mut known = TimeRanges::default();
+        let time_of = |offset: u64| i64::try_from(offset * 7_919 % 1_000).unwrap();
+        for start in (0..5_000).chain(0..10) {
+            known.insert(TimeRange {
+                start,
+                end: start + 1,
+                greatest_ms: time_of(start),
+                bytes: 1,
+            });
+        }
+        assert_eq!(known.0.len(), RANGES_MAX);
+        assert_eq!(TimeRanges::decode(known.encode()).as_ref(), Ok(&known));
+        for offset in 0..5_000 {
+            let range = known.at(offset, &(0..5_000)).0.unwrap();
+            assert_eq!(Some(range.greatest_ms), (range.start..range.end).map(time_of).max());
+            assert!(range.bytes <= 4, "{range:?}");
+        }
+        assert_eq!(known.at(1, &(1..5_000)).0, None, "it has a deleted record");
+    }
+}
