@@ -17,7 +17,8 @@
 //! | `recorder`, `load`, `payload`, `survey` | the history: how it comes about |
 //! | `pump`, `agreement` | appends in bulk, counted and compared |
 //! | `judge`, `promptness`, `stage` | the verdict and how it is told |
-//! | `kills`, `power_cuts`, `linearizable`, `pause`, `catch_up`, `saturate`, `idle`, `upgrade` | the checks |
+//! | `kills`, `power_cuts` | the checks that end nodes under appends |
+//! | `linearizable`, `pause`, `catch_up`, `saturate`, `idle`, `upgrade` | the other checks |
 
 mod agreement;
 mod catch_up;

@@ -26,8 +26,8 @@ pub(super) enum StoreFiles {
     ///
     /// - Its very first opening was interrupted, so it was never written to.
     /// - It has segments, so its log was empty.
-    /// - RocksDB had just flushed the old log and moved it to the archive. On btrfs it does not sync
-    ///   the directory for the new log, so a power cut may keep the move and lose the new file.
+    /// - RocksDB had just flushed the old log and moved it to the archive. On btrfs it does not
+    ///   sync the directory for the new log, so a power cut may keep the move and lose that file.
     NeedsEmptyLog,
 }
 

@@ -119,7 +119,7 @@ impl TailCopy {
             bytes[from(block)].copy_from_slice(copied);
             files.write_blocks(segment, block, &bytes)?;
             files.sync(segment)?;
-            tracing::warn!(%segment, position = block, "restored a block from its doublewrite copy");
+            tracing::warn!(%segment, at = block, "restored a block from its doublewrite copy");
         }
         Ok(())
     }
