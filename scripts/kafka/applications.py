@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
+from functools import cache
 from threading import Event
 from typing import Any, NamedTuple
 
@@ -28,6 +29,7 @@ class Record(NamedTuple):
     value: bytes
 
 
+@cache
 def confluent_kafka() -> Any:
     """The client's module; installs it once."""
     installed = packages.python("confluent.py", "confluent-kafka")(CONFLUENT_VERSION)
@@ -42,6 +44,8 @@ class Application:
     def __init__(self, servers: str) -> None:
         self._kafka = confluent_kafka()
         self._config = {"bootstrap.servers": servers, "message.max.bytes": RECORD_BYTES_MAX}
+        # Only critical lines: the clients outlive the brokers, and would report that.
+        self._config["log_level"] = 2
         self._admin = self._kafka.admin.AdminClient(self._config)
         self._producer = self._kafka.Producer(
             self._config | {"compression.type": "lz4", "enable.idempotence": True}
@@ -97,19 +101,22 @@ class Application:
                     break
         return values
 
-    def has_offsets(self, group: str, topic: str) -> bool:
-        """Whether the group has read something of each partition."""
-        partitions = self._partitions(topic)
-        with closing(self._consumer(group)) as consumer:
-            committed = consumer.committed(partitions, CALL_SECONDS) if partitions else []
-        return bool(committed) and all(partition.offset > 0 for partition in committed)
+    def has_offsets(self, group: str, partition_count: int) -> bool:
+        """Whether the group has read something of so many partitions."""
+        asked = self._admin.list_consumer_group_offsets(
+            [self._kafka.ConsumerGroupTopicPartitions(group)]
+        )
+        committed = asked[group].result(CALL_SECONDS).topic_partitions
+        return sum(partition.offset > 0 for partition in committed) == partition_count
 
     def ends(self, topic: str) -> list[int]:
-        with closing(self._consumer("ends")) as consumer:
-            ranges = [
-                consumer.get_watermark_offsets(p, CALL_SECONDS) for p in self._partitions(topic)
-            ]
-        return [end for _, end in ranges]
+        partitions = self._partitions(topic)
+        latest = dict.fromkeys(partitions, self._kafka.admin.OffsetSpec.latest())
+        asked = self._admin.list_offsets(latest) if latest else {}
+        return [asked[partition].result(CALL_SECONDS).offset for partition in partitions]
+
+    def has_caught_up(self, source: Application, topics: Iterable[str]) -> bool:
+        return all(self.ends(topic) == source.ends(topic) for topic in topics)
 
     def records(self, topic: str) -> list[Record]:
         count = sum(self.ends(topic))

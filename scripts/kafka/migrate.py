@@ -7,10 +7,11 @@ import random
 import re
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 import apache
-from applications import Application, Record
+from applications import Application, Record, confluent_kafka
 from cluster import Cluster
 from processes import Failed, last_lines, running
 from software import fetch_jars, installed
@@ -62,8 +63,8 @@ def migrate(kafka: str, binaries: Path, folder: Path) -> str:
         java = apache.java(mirror_maker_jars())
         with running([*java, "org.apache.kafka.connect.mirror.MirrorMaker", config], log):
             with source.producing("orders"):
-                wait("the group's offsets", lambda: target.has_offsets(GROUP, "orders"), log)
-            wait("the records", lambda: all(target.ends(t) == source.ends(t) for t in TOPICS), log)
+                wait("the group's offsets", lambda: target.has_offsets(GROUP, PARTITIONS), log)
+            wait("the records", lambda: target.has_caught_up(source, TOPICS), log)
         for topic, settings in TOPICS.items():
             expect_equal(f"the settings of {topic}", target.settings(topic, settings), settings)
             expect_equal(f"the records of {topic}", target.records(topic), source.records(topic))
@@ -89,10 +90,13 @@ def properties(kafka: str, quipu: str) -> str:
 
 def wait(what: str, has_arrived: Callable[[], bool], log: Path) -> None:
     deadline = time.monotonic() + WAIT_SECONDS
-    while not has_arrived():
-        if time.monotonic() > deadline:
-            raise Failed(f"{what} did not arrive\n{last_lines(log.read_text(errors='replace'))}")
-        time.sleep(1)
+    while time.monotonic() < deadline:
+        # The admin client does not retry while a leader changes.
+        with suppress(confluent_kafka().KafkaException):
+            if has_arrived():
+                return
+        time.sleep(2)
+    raise Failed(f"{what} did not arrive\n{last_lines(log.read_text(errors='replace'))}")
 
 
 def expect_equal(what: str, actual: object, expected: object) -> None:
