@@ -262,12 +262,16 @@ impl Shared {
     /// # Errors
     /// It is that of another cluster; this client's is the one told.
     pub(crate) fn learn_nodes(&self, cluster: &v1::DescribeClusterResponse) -> Result<(), String> {
+        // A node that hears no majority may be the one that is cut off. Believing it would make
+        // it the first choice for every call.
+        let alive = cluster.nodes.iter().filter(|node| node.alive).count();
+        let hears_majority = 2 * alive > cluster.nodes.len();
         let nodes = cluster.nodes.iter().filter(|node| !node.address.is_empty());
         let nodes = nodes.map(|node| KnownNode {
             label: node.node_id,
             address: node.address.clone(),
             // What an older node has to say about it.
-            is_silent: node.silent.unwrap_or(!node.alive),
+            is_silent: node.silent.unwrap_or(hears_majority && !node.alive),
         });
         self.routing().learn_nodes(&cluster.cluster_id, nodes)
     }

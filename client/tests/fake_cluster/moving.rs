@@ -149,6 +149,19 @@ async fn a_name_that_led_to_another_node_is_resolved_again() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_that_is_cut_off_does_not_keep_a_client_from_the_others() {
+    let cluster = FakeCluster::start(1);
+    cluster.state().cut_off = Some(2);
+    let client = Client::connect(ClientConfig { nodes: vec![address(2)], ..cluster.config() });
+    let admin = client.await.unwrap().admin();
+    let mut asked = Vec::new();
+    for _ in 0..3 {
+        asked.push(admin.describe_cluster().await.unwrap().asked_node);
+    }
+    assert_ne!(asked, [2; 3]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_that_hangs_costs_a_new_client_less_than_a_second() {
     let cluster = FakeCluster::start(1);
     cluster.elect(Some(2));

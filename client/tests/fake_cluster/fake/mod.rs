@@ -58,6 +58,8 @@ pub(crate) struct State {
     pub(crate) ignorant: BTreeSet<u64>,
     /// Nodes that the others call silent. `None`: they say nothing about that.
     pub(crate) silent: Option<BTreeSet<u64>>,
+    /// A node that hears no other one.
+    pub(crate) cut_off: Option<u64>,
     /// Nodes that belong to no cluster.
     pub(crate) strangers: BTreeSet<u64>,
     /// Nodes answer so many requests of a read stream, then end it. `None`: they know of no such

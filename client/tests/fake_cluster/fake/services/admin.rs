@@ -22,10 +22,11 @@ impl Admin for Node {
     ) -> Answer<v1::DescribeClusterResponse> {
         self.note("describe_cluster");
         let formed = self.cluster.state().formed;
+        let is_cut_off = self.cluster.state().cut_off == Some(self.id);
         let nodes = [3, 1, 2].into_iter().filter(|_| formed).map(|node_id| v1::NodeInfo {
             node_id,
             address: self.cluster.address(node_id),
-            alive: true,
+            alive: !is_cut_off || node_id == self.id,
             silent: self.cluster.state().silent.as_ref().map(|silent| silent.contains(&node_id)),
             ..v1::NodeInfo::default()
         });
