@@ -193,15 +193,16 @@ async fn a_long_key_is_read_from_any_version_while_it_grows() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stored_key_in_the_wrong_partition_is_reported_until_the_topic_has_a_partitioner() {
     let root = tempfile::tempdir().expect("a directory");
-    let nodes = [start(1, free_port(), root.path(), &[]).await];
-    form(&nodes).await;
+    let nodes = three(root.path()).await;
     create_topic(&nodes[0], "t", 2, indexed()).await;
     let mut groups = Vec::new();
     for number in 0..2 {
-        let partition = hosted(leader(&nodes, "t", number).await, "t", number).await;
-        let ticket = partition.enqueue(event("21", None, "v")).await.expect("it leads");
-        ticket.answer().await.expect("it is appended");
-        groups.push(partition.group());
+        let appended = async || {
+            let partition = partition_of(leader(&nodes, "t", number).await, "t", number)?;
+            partition.enqueue(event("21", None, "v")).await.ok()?.answer().await.ok()?;
+            Some(partition.group())
+        };
+        groups.push(until("an append", appended).await);
     }
     let reported = || Vec::from_iter(nodes[0].member().own_survey().misplaced_keys);
     // Murmur2 puts this key into partition 0.
