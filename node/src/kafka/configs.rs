@@ -21,7 +21,7 @@ use quipu_proto::v1::ErrorCode;
 
 use super::broker_settings;
 use super::settings::{self, Entry};
-use super::topics::{once_each, told};
+use super::topics::{concurrently, once_each, told};
 use crate::limits;
 use crate::service::refusal::Refusal;
 use crate::service::topics::settings::{self as service, Owner, View};
@@ -84,28 +84,28 @@ pub(super) async fn alter(
     door: &Door,
     request: IncrementalAlterConfigsRequest,
 ) -> IncrementalAlterConfigsResponse {
-    let mut responses = Vec::new();
+    let validate_only = request.validate_only;
     let resources = once_each(request.resources, |it| (it.resource_type, it.resource_name.clone()));
-    for (resource, is_once) in limited(resources) {
+    let responses = concurrently(limited(resources), |(resource, is_once)| async move {
         let (kind, name) = (resource.resource_type, resource.resource_name);
         let asked = is_once.and_then(|()| {
             let edits = resource.configs.iter().map(edit).collect::<Asked<Vec<Edit>>>()?;
             Ok((owner(kind, &name)?, edits))
         });
-        let (code, message) = told(&change(door, asked, request.validate_only).await);
+        let (code, message) = told(&change(door, asked, validate_only).await);
         let response = AlterConfigsResourceResponse::default()
             .with_resource_type(kind)
             .with_resource_name(name);
-        responses.push(response.with_error_code(code).with_error_message(message));
-    }
-    IncrementalAlterConfigsResponse::default().with_responses(responses)
+        response.with_error_code(code).with_error_message(message)
+    });
+    IncrementalAlterConfigsResponse::default().with_responses(responses.await)
 }
 
 /// The older form: what is not named has its default again.
 pub(super) async fn replace(door: &Door, request: AlterConfigsRequest) -> AlterConfigsResponse {
-    let mut responses = Vec::new();
+    let validate_only = request.validate_only;
     let resources = once_each(request.resources, |it| (it.resource_type, it.resource_name.clone()));
-    for (resource, is_once) in limited(resources) {
+    let responses = concurrently(limited(resources), |(resource, is_once)| async move {
         let (kind, name) = (resource.resource_type, resource.resource_name);
         let asked = is_once.and_then(|()| owner(kind, &name)).map(|owner| {
             let is_named = |name: &str| resource.configs.iter().any(|it| *it.name == *name);
@@ -114,11 +114,11 @@ pub(super) async fn replace(door: &Door, request: AlterConfigsRequest) -> AlterC
             let edits: Vec<Edit> = named.chain(others.map(|it| set(it.name, None))).collect();
             (owner, edits)
         });
-        let (code, message) = told(&change(door, asked, request.validate_only).await);
+        let (code, message) = told(&change(door, asked, validate_only).await);
         let response = Replaced::default().with_resource_type(kind).with_resource_name(name);
-        responses.push(response.with_error_code(code).with_error_message(message));
-    }
-    AlterConfigsResponse::default().with_responses(responses)
+        response.with_error_code(code).with_error_message(message)
+    });
+    AlterConfigsResponse::default().with_responses(responses.await)
 }
 
 /// What has settings. Version 0 asks only for subscriptions to client metrics, and there are none.

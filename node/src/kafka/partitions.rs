@@ -28,17 +28,18 @@ pub(super) async fn create(
     door: &Door,
     request: CreatePartitionsRequest,
 ) -> CreatePartitionsResponse {
-    let mut results = Vec::new();
-    for (topic, is_once) in topics::once_each(request.topics, |topic| topic.name.clone()) {
+    let validate_only = request.validate_only;
+    let asked = topics::once_each(request.topics, |topic| topic.name.clone());
+    let results = topics::concurrently(asked, |(topic, is_once)| async move {
         let grown = match is_once {
-            Ok(()) => create_in(door, &topic, request.validate_only).await,
+            Ok(()) => create_in(door, &topic, validate_only).await,
             refused => refused,
         };
         let (code, message) = topics::told(&grown);
         let result = CreatePartitionsTopicResult::default().with_name(topic.name);
-        results.push(result.with_error_code(code).with_error_message(message));
-    }
-    CreatePartitionsResponse::default().with_results(results)
+        result.with_error_code(code).with_error_message(message)
+    });
+    CreatePartitionsResponse::default().with_results(results.await)
 }
 
 async fn create_in(

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use futures::StreamExt as _;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
@@ -18,6 +19,7 @@ use uuid::Uuid;
 
 use super::settings::{self, Entry};
 use super::{configs, errors};
+use crate::limits;
 use crate::service::access::{self, Operation};
 use crate::service::refusal::Refusal;
 use crate::service::topics::{self, NewTopic, Planned};
@@ -27,11 +29,11 @@ use crate::service::{Asked, Door, names};
 const DEFAULT: i32 = -1;
 
 pub(super) async fn create(door: &Door, request: CreateTopicsRequest) -> CreateTopicsResponse {
-    let mut results = Vec::new();
+    let validate_only = request.validate_only;
     let topics = configs::limited(once_each(request.topics, |topic| topic.name.clone()));
-    for (topic, is_taken) in topics {
+    let results = concurrently(topics, |(topic, is_taken)| async move {
         let asked = is_taken.and_then(|()| new_topic(door, &topic));
-        let created = match request.validate_only {
+        let created = match validate_only {
             true => topics::check_creation(door, asked).await,
             // It is answered when leaders serve: producers go on at once.
             false => topics::create(door, asked).await.map(|topic| {
@@ -43,12 +45,20 @@ pub(super) async fn create(door: &Door, request: CreateTopicsRequest) -> CreateT
         let (code, message) = told(&created);
         let result = CreatableTopicResult::default().with_name(topic.name);
         let result = result.with_error_code(code).with_error_message(message);
-        results.push(match created {
+        match created {
             Ok(planned) => with_settings(door, result.with_topic_id(planned.id.0), &planned),
             Err(_) => result,
-        });
-    }
-    CreateTopicsResponse::default().with_topics(results)
+        }
+    });
+    CreateTopicsResponse::default().with_topics(results.await)
+}
+
+/// The answers for all items in their order, with a bounded number under way.
+pub(super) async fn concurrently<T, F: Future>(
+    items: Vec<T>,
+    answer: impl FnMut(T) -> F,
+) -> Vec<F::Output> {
+    futures::stream::iter(items).map(answer).buffered(limits::KAFKA_TOPICS_AT_ONCE).collect().await
 }
 
 /// Each item once, in the request's order. One that is there several times comes with a refusal.
@@ -186,8 +196,8 @@ pub(super) async fn delete(door: &Door, request: DeleteTopicsRequest) -> DeleteT
         true => names_by_id(door),
         false => BTreeMap::new(),
     };
-    let mut responses = Vec::new();
-    for ((name, id), is_once) in asked {
+    let by_id = &by_id;
+    let responses = concurrently(asked, |((name, id), is_once)| async move {
         let is_clear = match name.is_some() == id.is_nil() {
             true => is_once,
             false => Err(Refusal::invalid("name a topic by either its name or its id")),
@@ -202,9 +212,9 @@ pub(super) async fn delete(door: &Door, request: DeleteTopicsRequest) -> DeleteT
             (Ok(()), None) => (ResponseError::UnknownTopicId.code(), None),
             (refused, _) => told(&refused),
         };
-        responses.push(result.with_name(name).with_error_code(code).with_error_message(message));
-    }
-    DeleteTopicsResponse::default().with_responses(responses)
+        result.with_name(name).with_error_code(code).with_error_message(message)
+    });
+    DeleteTopicsResponse::default().with_responses(responses.await)
 }
 
 /// The topics that the caller sees.

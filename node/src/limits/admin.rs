@@ -36,3 +36,7 @@ pub const IN_SYNC_LAG_MAX: Duration = Duration::from_secs(10);
 /// Topics that one Kafka request creates, resources that it changes, and groups that it describes.
 /// Each costs a proposal, or all its settings in the answer.
 pub const KAFKA_CONFIG_RESOURCES_MAX: usize = 10_000;
+
+/// Topics of one Kafka request that are created, changed or deleted concurrently. Each mostly waits
+/// for commits and elections.
+pub const KAFKA_TOPICS_AT_ONCE: usize = 64;
