@@ -4,10 +4,11 @@
 
 use std::cell::Cell;
 use std::ffi::c_long;
+use std::time::Duration;
 
 use libmimalloc_sys::{mi_collect, mi_option_set_default, mi_option_t};
-use node::limits::FREED_MEMORY_KEPT;
-use tokio::time::Instant;
+use node::limits::{self, FREED_MEMORY_KEPT};
+use tokio::time::{Instant, sleep};
 
 /// Of RocksDB too.
 #[global_allocator]
@@ -27,7 +28,7 @@ pub(crate) fn configure() {
     let _ = rustix::thread::disable_transparent_huge_pages(true);
     // The buffer that is needed next is as large as the last. Making its pages anew would take a
     // third of all processor time.
-    set(PURGE_DELAY, c_long::try_from(FREED_MEMORY_KEPT.as_millis()).unwrap_or(c_long::MAX));
+    set_purge_delay(FREED_MEMORY_KEPT);
     // Each freed buffer would add a millisecond, so under load the delay would never end.
     set(PURGE_EXTEND_DELAY, 0);
     // A start reads whole segments. mimalloc would reuse those buffers for small objects, and then
@@ -38,6 +39,31 @@ pub(crate) fn configure() {
 /// From now on the largest blocks are kept for a while too.
 pub(crate) fn end_start() {
     set(ARENA_PURGE_MULT, ARENA_PURGE_MULT_DEFAULT);
+}
+
+/// Keeps no freed memory while large answers hold many bytes. Each thread would keep its own,
+/// and together they would take several times the budget of reads. Runs for ever.
+pub(crate) async fn follow_reads(reserved_bytes: impl Fn() -> u64) {
+    follow(reserved_bytes, set_purge_delay).await;
+}
+
+async fn follow(reserved_bytes: impl Fn() -> u64, mut set_delay: impl FnMut(Duration)) {
+    let mut heavy_until = None;
+    loop {
+        sleep(limits::READ_MEMORY_POLL).await;
+        let now = Instant::now();
+        if reserved_bytes() > limits::READ_MEMORY_HEAVY_BYTES {
+            if heavy_until.replace(now + limits::READ_MEMORY_HEAVY_LASTS).is_none() {
+                set_delay(Duration::ZERO);
+            }
+        } else if heavy_until.take_if(|until| *until <= now).is_some() {
+            set_delay(FREED_MEMORY_KEPT);
+        }
+    }
+}
+
+fn set_purge_delay(delay: Duration) {
+    set(PURGE_DELAY, c_long::try_from(delay.as_millis()).unwrap_or(c_long::MAX));
 }
 
 fn set(option: mi_option_t, value: c_long) {
@@ -74,6 +100,21 @@ mod tests {
         let get = |option| unsafe { libmimalloc_sys::mi_option_get(option) };
         assert_eq!([PURGE_DELAY, PURGE_EXTEND_DELAY].map(get), [10, 1]);
         assert_eq!(get(ARENA_PURGE_MULT), ARENA_PURGE_MULT_DEFAULT);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn freed_memory_is_not_kept_during_heavy_reads_and_a_while_after() {
+        let (reserved, (sender, delays)) =
+            (node::metrics::Now::default(), std::sync::mpsc::channel());
+        let gauge = reserved.clone();
+        tokio::spawn(follow(move || gauge.get(), move |delay| sender.send(delay).unwrap()));
+        let changes =
+            [(8, None), (17, Some(Duration::ZERO)), (0, None), (0, Some(FREED_MEMORY_KEPT))];
+        for (mib, change) in changes {
+            reserved.set(mib << 20);
+            sleep(limits::READ_MEMORY_HEAVY_LASTS * 3 / 4).await;
+            assert_eq!(delays.try_recv().ok(), change, "at {mib} MiB");
+        }
     }
 
     #[test]

@@ -188,6 +188,9 @@ async fn run_on(config: NodeConfig, store: &mut Store) -> anyhow::Result<Ending>
     let exposition = Arc::new(Exposition::new(metrics.clone(), config.data_dir.clone()));
     let http = serve_http(&config, Sources { exposition, readiness: watched }).await?;
 
+    let reserved = metrics.fetch.reserved_bytes.clone();
+    tokio::spawn(allocator::follow_reads(move || reserved.get()));
+
     let env = Env::real(config.data_dir.clone());
     let running = async {
         *store = Store::MayBeOpen;

@@ -16,6 +16,12 @@ pub const LARGE_ANSWERS_PER_CONNECTION_MAX: usize = 8;
 pub const READ_MEMORY_BUSY_BYTES: usize = 4 << 20;
 /// Threads of that pool. Each keeps the memory of its last reads for a while.
 pub const BUSY_DISK_READS_MAX: usize = 16;
+/// With more bytes than this in large answers, freed memory returns to the system at once.
+pub const READ_MEMORY_HEAVY_BYTES: u64 = 16 << 20;
+/// Between two checks of that.
+pub const READ_MEMORY_POLL: Duration = Duration::from_millis(100);
+/// For so long after the last check that found it so.
+pub const READ_MEMORY_HEAVY_LASTS: Duration = Duration::from_secs(2);
 /// How long a Kafka fetch or a stream waits for memory, and a Kafka client's search by time runs.
 /// Kafka clients give up after 30 s.
 pub const READ_WAIT_MAX: Duration = Duration::from_secs(20);

@@ -80,6 +80,8 @@ pub struct FetchMetrics {
     pub errors: ByCode,
     /// Fetches that wait for data.
     pub waiting: Now,
+    /// Memory that large answers hold until they are written.
+    pub reserved_bytes: Now,
 }
 
 /// Consensus, over all groups of this node.
@@ -224,6 +226,7 @@ impl FetchMetrics {
             ),
             errors: to.by_code("fetch_errors", "Reads refused or failed, by error code"),
             waiting: to.now("fetch_waiting", "Reads that wait for data"),
+            reserved_bytes: to.now_in("fetch_reserved", "Memory of large answers", Unit::Bytes),
         }
     }
 }

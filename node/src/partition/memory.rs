@@ -13,6 +13,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{sleep, timeout};
 
 use crate::limits;
+use crate::metrics::{InFlight, Now};
 
 /// One connection's access to the node's budget.
 #[derive(Debug, Clone)]
@@ -30,6 +31,8 @@ pub(crate) struct Reservation {
     small_bytes: usize,
     large_bytes: usize,
     has_slot: bool,
+    /// The large bytes in the metric.
+    counted: Option<InFlight>,
 }
 
 /// No memory became free in time.
@@ -44,6 +47,7 @@ struct Budget {
     large: Pool,
     /// Bytes in use beyond the budget, by answers that grew when they were decompressed.
     debt: Mutex<usize>,
+    reserved: Now,
 }
 
 #[derive(Debug)]
@@ -55,15 +59,14 @@ struct Pool {
 /// Counts a waiter until it is dropped.
 struct Waiter<'a>(&'a AtomicUsize);
 
-impl Default for ReadMemory {
-    fn default() -> Self {
+impl ReadMemory {
+    /// The budget of a node. `reserved` shows what large answers hold.
+    pub(crate) fn new(reserved: Now) -> Self {
         let small = Pool::new(limits::READ_MEMORY_SMALL_BYTES);
         let large = Pool::new(limits::READ_MEMORY_BYTES);
-        Self::of(Arc::new(Budget { small, large, debt: Mutex::new(0) }))
+        Self::of(Arc::new(Budget { small, large, debt: Mutex::new(0), reserved }))
     }
-}
 
-impl ReadMemory {
     fn of(node: Arc<Budget>) -> Self {
         Self { node, slots: Arc::new(Pool::new(limits::LARGE_ANSWERS_PER_CONNECTION_MAX)) }
     }
@@ -76,7 +79,14 @@ impl ReadMemory {
     /// An empty reservation, which waits for at most `wait_max` at a time.
     pub(crate) fn reservation(&self, wait_max: Duration) -> Reservation {
         let memory = self.clone();
-        Reservation { memory, wait_max, small_bytes: 0, large_bytes: 0, has_slot: false }
+        Reservation {
+            memory,
+            wait_max,
+            small_bytes: 0,
+            large_bytes: 0,
+            has_slot: false,
+            counted: None,
+        }
     }
 
     /// Whether a read waits for something that this connection's answers may hold.
@@ -131,7 +141,8 @@ impl Reservation {
         };
         slot.forget();
         permits.forget();
-        (self.has_slot, self.large_bytes) = (true, bytes);
+        self.has_slot = true;
+        self.set_large(bytes);
         Ok(())
     }
 
@@ -141,7 +152,7 @@ impl Reservation {
             let more = bytes - self.bytes();
             if !self.try_add(more) {
                 self.memory.node.overdraw(more);
-                self.large_bytes += more;
+                self.set_large(self.large_bytes + more);
             }
             return;
         }
@@ -170,6 +181,7 @@ impl Reservation {
 
     fn set_large(&mut self, bytes: usize) {
         self.large_bytes = bytes;
+        self.counted = (bytes > 0).then(|| self.memory.node.reserved.hold(bytes));
         if bytes == 0 && std::mem::take(&mut self.has_slot) {
             self.memory.slots.free.add_permits(1);
         }
@@ -226,7 +238,7 @@ impl Drop for Waiter<'_> {
 impl Reservation {
     /// Of a budget of its own.
     pub(crate) fn unshared() -> Self {
-        ReadMemory::default().reservation(Duration::ZERO)
+        ReadMemory::new(Now::default()).reservation(Duration::ZERO)
     }
 }
 
@@ -253,7 +265,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_large_read_is_not_overtaken_and_small_ones_do_not_queue() {
-        let node = ReadMemory::default();
+        let node = ReadMemory::new(Now::default());
         let mut first = holding(&node, READ_MEMORY_BYTES - 2 * MIB);
         assert_eq!(first.allowance(), MIB);
         let mut large = empty(&node);
@@ -269,10 +281,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_answer_that_grew_is_paid_for_by_later_reads_and_nothing_leaks() {
-        let node = ReadMemory::default();
+        let node = ReadMemory::new(Now::default());
         let (mut grown, other) = (holding(&node, 100), holding(&node, 8 * MIB));
         grown.resize(2 * READ_MEMORY_BYTES);
         drop(other);
+        assert_eq!(usize::try_from(node.node.reserved.get()), Ok(2 * READ_MEMORY_BYTES - 100));
         assert_eq!(empty(&node).wait_for(MIB).await, Err(NoMemory));
         drop(grown);
         let Budget { small, large, .. } = &*node.node;
@@ -282,7 +295,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn one_connection_has_few_large_answers_and_only_it_waits_for_them() {
-        let node = ReadMemory::default();
+        let node = ReadMemory::new(Now::default());
         let greedy = node.for_connection();
         let mut all = Vec::from_iter((0..20).map(|_| greedy.reservation(READ_WAIT_MAX)));
         all.retain_mut(|it| it.try_add(MIB));

@@ -55,6 +55,7 @@ impl Door {
     pub(crate) fn new(ground: Ground, formation: Arc<Formation>, gate: Arc<Gate>) -> Self {
         let calls = "too many calls wait on this node; try again later or ask another one";
         let streams = "too many streams are open on this node; ask another one";
+        let read_memory = ReadMemory::new(ground.metrics.fetch.reserved_bytes.clone());
         let hall = Hall {
             gate,
             warden: Warden::default(),
@@ -66,12 +67,7 @@ impl Door {
             filters: Filters::default(),
             unacknowledged: Unacknowledged::default(),
         };
-        Self {
-            hall: Arc::new(hall),
-            caller: Caller::default(),
-            listener: 0,
-            read_memory: ReadMemory::default(),
-        }
+        Self { hall: Arc::new(hall), caller: Caller::default(), listener: 0, read_memory }
     }
 
     /// For the callers of one listener.
