@@ -228,7 +228,7 @@ fn describe(
     let epochs = Epochs::of(topic);
     let partitions = (0..).zip(&topic.partitions);
     let partitions = partitions
-        .map(|(index, group)| partition(member, metadata, epochs, *group, index, listener));
+        .map(|(index, group)| partition(member, metadata, epochs, (index, *group), listener));
     MetadataResponseTopic::default()
         .with_name(Some(TopicName(StrBytes::from_string(name.to_string()))))
         .with_is_internal(topic.id == AUDIT_ID)
@@ -240,8 +240,7 @@ fn partition(
     member: &Member,
     metadata: &MetadataState,
     epochs: Epochs,
-    group: GroupId,
-    index: i32,
+    (index, group): (i32, GroupId),
     listener: usize,
 ) -> MetadataResponsePartition {
     let mut response = MetadataResponsePartition::default()

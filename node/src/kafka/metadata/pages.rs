@@ -61,8 +61,7 @@ pub(in crate::kafka) async fn describe(
                 &member,
                 &metadata,
                 Epochs::of(topic),
-                *group,
-                number,
+                (number, *group),
                 door.listener,
             ))
         }));

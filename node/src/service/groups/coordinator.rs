@@ -116,14 +116,7 @@ pub(super) fn of_outcome(group: &GroupName, outcome: &GroupOutcome) -> Refusal {
             );
             Refusal::regression(message, *committed)
         }
-        GroupOutcome::TableFull { limit_bytes } => {
-            let message = format!(
-                "the table of consumer groups that holds group {group} is full ({} MiB); delete \
-                 unused groups with `quipu group rm`, or set offsets.retention.minutes",
-                limit_bytes >> 20
-            );
-            Refusal::new(ErrorCode::GroupFull, message)
-        }
+        GroupOutcome::TableFull { limit_bytes } => table_full(group, *limit_bytes >> 20),
         GroupOutcome::Committed
         | GroupOutcome::Deleted
         | GroupOutcome::OffsetsDeleted { .. }
@@ -138,4 +131,12 @@ pub(super) fn of_outcome(group: &GroupName, outcome: &GroupOutcome) -> Refusal {
             Refusal::internal(&format!("the coordinator answered {outcome:?}"))
         }
     }
+}
+
+fn table_full(group: &GroupName, limit_mib: usize) -> Refusal {
+    let message = format!(
+        "the table of consumer groups that holds group {group} is full ({limit_mib} MiB); delete \
+         unused groups with `quipu group rm`, or set offsets.retention.minutes"
+    );
+    Refusal::new(ErrorCode::GroupFull, message)
 }
