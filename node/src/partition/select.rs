@@ -75,7 +75,7 @@ impl Picking {
 }
 
 impl Partition {
-    /// Reads as [`fetch_within`](Self::fetch_within) does, until the answer is full or has cost enough.
+    /// Reads as a fetch does, until the answer is full or has cost enough.
     pub(crate) async fn select(
         &self,
         query: FetchQuery,

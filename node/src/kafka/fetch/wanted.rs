@@ -79,10 +79,10 @@ impl Wanted {
         answers: Vec<PartitionData>,
         isolation_level: i8,
     ) -> Vec<FetchableTopicResponse> {
-        for ((topic, ..), data) in self.partitions.iter().zip(answers) {
-            // As in Kafka, only a consumer that reads committed records gets the list.
-            let aborted =
-                (isolation_level == READ_COMMITTED && data.error_code == 0).then(Vec::new);
+        for ((topic, _, name), data) in self.partitions.iter().zip(answers) {
+            // As in Kafka, a partition that was read has the list only for committed reads.
+            let is_read_committed = isolation_level == READ_COMMITTED && data.error_code == 0;
+            let aborted = (is_read_committed || name.is_err()).then(Vec::new);
             self.topics[*topic].partitions.push(data.with_aborted_transactions(aborted));
         }
         self.topics
