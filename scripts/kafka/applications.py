@@ -107,7 +107,7 @@ class Application:
             [self._kafka.ConsumerGroupTopicPartitions(group)]
         )
         committed = asked[group].result(CALL_SECONDS).topic_partitions
-        return sum(partition.offset > 0 for partition in committed) == partition_count
+        return len([one for one in committed if one.offset > 0]) == partition_count
 
     def ends(self, topic: str) -> list[int]:
         partitions = self._partitions(topic)

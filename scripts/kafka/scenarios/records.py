@@ -9,6 +9,8 @@ from session import Session
 from .setup import EARLIEST, LATEST, MAX_TIMESTAMP, TIMEOUT_MS, create, list_offsets, produce
 
 PLAIN = batch(record(0), record(1, 10), max_time_ms=TIME_MS + 10)
+# Quipu's epochs begin with the time at which the topic was created.
+FUTURE_EPOCH = 2**31 - 1
 
 
 def fetch(topic: str, topic_id: str, offset: int = 0, **fields: int) -> Message:
@@ -98,14 +100,14 @@ def fetches(session: Session) -> None:
         "committed": fetch("fetched", topic_id) | {"IsolationLevel": 1},
         "an unknown partition": fetch("fetched", topic_id, Partition=1),
         "an unknown topic": fetch("unknown", "12" * 16),
-        "a future epoch": fetch("fetched", topic_id, CurrentLeaderEpoch=1000),
+        "a future epoch": fetch("fetched", topic_id, CurrentLeaderEpoch=FUTURE_EPOCH),
         "an unknown session": fetch("fetched", topic_id) | {"SessionId": 9, "SessionEpoch": 1},
     }
     for label, request in cases.items():
         session.compare(label, "Fetch", **request)
     session.compare("an unknown name", "Fetch", 12, **fetch("unknown", topic_id))
     for label, partition in ("an unknown partition", 1), ("a future epoch", 0):
-        partitions = [{"Partition": partition, "LeaderEpoch": 1000}]
+        partitions = [{"Partition": partition, "LeaderEpoch": FUTURE_EPOCH}]
         topics = [{"Topic": "fetched", "Partitions": partitions}]
         session.compare(label, "OffsetForLeaderEpoch", Topics=topics)
     for partition, offset in (0, 1), (0, 0), (0, 4), (0, -2), (1, 0), (0, -1):
