@@ -243,6 +243,13 @@ impl TopicConfig {
         if let Some(change) = self.changes_to(next).iter().find(|it| it.setting.is_fixed()) {
             return Err(ConfigError::Fixed { setting: change.setting });
         }
+        let is_new_crc32 =
+            self.partitioner.is_none() && next.partitioner == Some(Partitioner::Crc32);
+        if is_new_crc32 && self.events.ids_unique {
+            let reason = "a topic with ids=unique can't change to partitioner=crc32: its events \
+                          are placed by murmur2, and another partition would append their repeats";
+            return Err(ConfigError::Conflict { reason });
+        }
         match self.partitioner.is_none() || self.partitioner == next.partitioner {
             true => Ok(()),
             false => Err(ConfigError::PartitionerFixed),

@@ -147,6 +147,17 @@ mod tests {
     }
 
     #[test]
+    fn unique_ids_stay_in_the_partitions_that_remember_them() {
+        let (cluster, unique) = (Settings::default(), ("ids", "unique"));
+        let set =
+            |config: TopicConfig, value| config.edited(&edits(&[("partitioner", value)]), &cluster);
+        let refused = set(created(&[unique], &cluster), "crc32");
+        assert!(matches!(refused, Err(ConfigError::Conflict { .. })), "{refused:?}");
+        assert!(set(created(&[unique], &cluster), "murmur2").is_ok());
+        assert!(set(created(&[unique, ("partitioner", "crc32")], &cluster), "crc32").is_ok());
+    }
+
+    #[test]
     fn a_default_of_the_cluster_never_shortens_the_retention_of_an_existing_topic() {
         let mut cluster = Settings::default();
         let existing = created(&[], &cluster);
