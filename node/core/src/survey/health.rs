@@ -19,6 +19,7 @@ use std::collections::BTreeMap;
 pub use self::groups::{groups_needing, not_served};
 pub use self::tables::{Table, TableUsage};
 use super::Survey;
+use crate::features::FeatureLevel;
 use crate::ids::{GroupId, NodeLabel, NodeUuid};
 use crate::metadata::{GroupKind, GroupRecord, MetadataState, Standing};
 
@@ -79,6 +80,8 @@ pub enum Trouble {
     LeadersUneven,
     /// A replicated table that is full, or will soon be.
     TableFull,
+    /// The same for a table that then evicts its oldest rows, and refuses nothing.
+    TableEvicts,
     /// A topic has keys in other partitions than those where clients look for them.
     MisplacedKeys,
 }
@@ -119,6 +122,22 @@ pub fn findings(metadata: &MetadataState, survey: &Survey) -> Vec<Finding> {
     found
 }
 
+impl Finding {
+    /// Whether a cluster at `level` is not healthy because of it. Rolling restarts wait for health.
+    #[must_use]
+    pub fn is_unhealthy(&self, level: FeatureLevel) -> bool {
+        match (self.severity, self.trouble) {
+            (Severity::Advice, _) | (_, Trouble::TableEvicts) => false,
+            // Earlier releases don't report these, so they would appear in the middle of an
+            // upgrade. Their remedies (offset expiry, a partitioner) need it to be finalized.
+            (Severity::Warning, Trouble::TableFull | Trouble::MisplacedKeys) => {
+                level >= FeatureLevel::SETTINGS
+            }
+            _ => true,
+        }
+    }
+}
+
 impl Trouble {
     /// As scripts get it.
     #[must_use]
@@ -140,6 +159,7 @@ impl Trouble {
             Trouble::NotActive => "not_active",
             Trouble::LeadersUneven => "leaders_uneven",
             Trouble::TableFull => "table_full",
+            Trouble::TableEvicts => "table_evicts",
             Trouble::MisplacedKeys => "misplaced_keys",
         }
     }
@@ -747,6 +767,25 @@ mod tests {
         assert_eq!(severity, Severity::Warning);
         assert!(what.contains("groups is nearly full in coordinator 2 (80 %)"), "{what}");
         assert_eq!(at(99).expect("a finding").0, Severity::Critical);
+    }
+
+    #[test]
+    fn a_table_that_evicts_stays_healthy_and_a_nearly_full_one_stops_no_upgrade() {
+        let metadata = cluster(|_| "0.2.0", 3);
+        let mut survey = well(&metadata);
+        for (table, used, trouble, unhealthy) in [
+            (Table::Producers, 100, Trouble::TableEvicts, [false, false]),
+            (Table::EventIds, 100, Trouble::TableEvicts, [false, false]),
+            (Table::Keys, 80, Trouble::TableFull, [false, true]),
+            (Table::Keys, 100, Trouble::TableFull, [true, true]),
+        ] {
+            let usage = TableUsage { table, group: GroupId(1_000), used, limit: 100 };
+            survey.nodes.get_mut(&uuid(1)).expect("it answers").tables = vec![usage];
+            let found = findings(&metadata, &survey).pop().expect("a finding");
+            let levels = [FeatureLevel::EVENTS, FeatureLevel::SETTINGS];
+            assert_eq!(found.trouble, trouble);
+            assert_eq!(levels.map(|level| found.is_unhealthy(level)), unhealthy, "{found:?}");
+        }
     }
 
     #[test]

@@ -6,9 +6,7 @@ use futures::FutureExt as _;
 use node_core::features::FeatureLevel;
 use node_core::ids::{GroupId, NodeUuid};
 use node_core::metadata::{GroupKind, MetadataState, NodeRecord, Standing};
-use node_core::survey::{
-    Finding, Severity, Survey, Trouble, findings, mixed_versions, name_of, not_served,
-};
+use node_core::survey::{Finding, Severity, Survey, findings, mixed_versions, name_of, not_served};
 use quipu_proto::peer::v1::Concern;
 use quipu_proto::v1;
 
@@ -210,11 +208,7 @@ fn response_of(metadata: &MetadataState, survey: &Survey, found: &[Finding]) -> 
         leaderless_groups: not_served(metadata, survey),
         dead_nodes: silent.count(),
     };
-    // The cure for misplaced keys needs level 5, and a rolling upgrade may wait for health.
-    let has_cure = |finding: &Finding| {
-        finding.trouble != Trouble::MisplacedKeys || metadata.level() >= FeatureLevel::SETTINGS
-    };
-    let bad = found.iter().filter(|it| it.severity > Severity::Advice && has_cure(it));
+    let bad = found.iter().filter(|finding| finding.is_unhealthy(metadata.level()));
     let problems = bad.map(|finding| format!("{}: {}", finding.what, finding.advice)).collect();
     let findings = found.iter().map(told).collect();
     v1::HealthResponse { findings, ..response(problems, figures) }

@@ -161,7 +161,7 @@ impl Table {
                 when_full: Severity::Warning,
                 effect: "forgets ids before ids.window.ms has passed, and then appends their \
                          repeats",
-                advice: "lower the topic's ids.window.ms, or use a topic with more partitions",
+                advice: "if repeats can come that late, use a topic with more partitions",
             },
         }
     }
@@ -213,7 +213,10 @@ impl Look<'_> {
                 false => (Severity::Warning, "nearly full"),
             };
             found.push(Finding {
-                trouble: Trouble::TableFull,
+                trouble: match table {
+                    Table::Producers | Table::EventIds => Trouble::TableEvicts,
+                    _ => Trouble::TableFull,
+                },
                 severity,
                 node: None,
                 what: format!(
