@@ -5,6 +5,8 @@ use node_core::partition::{BatchKeys, ExpectedVersion, KeyHash};
 
 use super::*;
 use crate::partition::{AppendFailure, KeyQuery, ReadFailure};
+use crate::service::append::{Append, take_in};
+use crate::service::names;
 
 /// Small enough that retention takes most of what a test appends.
 fn indexed() -> TopicConfig {
@@ -211,4 +213,30 @@ async fn a_stored_key_in_the_wrong_partition_is_reported_until_the_topic_has_a_p
     let alter = MetadataCommand::AlterTopic { name: topic("t"), changes: changes.expect("valid") };
     nodes[0].member().propose(alter, soon(10)).await.expect("it is set");
     until("its end", async || reported().is_empty().then_some(())).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_that_has_not_heard_of_the_partitioner_refuses_a_misplaced_key() {
+    let root = tempfile::tempdir().expect("a directory");
+    let nodes = three(root.path()).await;
+    let partitioner = Some(node_core::topic_config::Partitioner::Crc32);
+    create_topic(&nodes[0], "t", 2, TopicConfig { partitioner, ..indexed() }).await;
+    let wrong = 1 - Partition::of_key(partitioner, b"21", 2);
+    let refusal = async || {
+        let node = leader(&nodes, "t", wrong).await;
+        // As after a restart, if the partitioner was set later than the replica was created.
+        partition_of(node, "t", wrong)?.set_config(indexed());
+        let append = Append {
+            partition: names::partition("t", wrong).expect("a name"),
+            batch: event("21", None, "v").batch,
+            expect_end_offset: None,
+            expect_versions: Vec::new(),
+            within: Duration::from_secs(5),
+        };
+        let taken = Box::pin(take_in(node.member(), append, Instant::now())).await;
+        let refusal = taken.err().expect("it is refused");
+        (!refusal.retriable()).then_some(refusal)
+    };
+    let refusal = until("a final refusal", refusal).await;
+    assert!(refusal.message.contains("partitioner=crc32"), "{refusal:?}");
 }

@@ -87,7 +87,7 @@ pub(crate) async fn take(door: &Door, asked: Asked<Append>) -> Result<Appending,
 }
 
 /// The same for the node's own records.
-pub(super) async fn take_in(
+pub(crate) async fn take_in(
     member: Arc<Member>,
     append: Append,
     arrived: Instant,
@@ -260,13 +260,17 @@ impl Appending {
 impl Place {
     fn rules(&self, protocol: Protocol) -> Result<Rules, Refusal> {
         let (metadata, topic) = (self.member.metadata(), &self.name.topic);
-        let count = metadata.topics().get(topic).map(|topic| topic.partitions.len());
-        let count = count.and_then(|count| u32::try_from(count).ok());
+        let record = metadata.topics().get(topic);
+        let count = record.and_then(|record| u32::try_from(record.partitions.len()).ok());
+        // A replica opens with the settings that it was created with, and hears of changes later.
+        let is_own =
+            metadata.partition_group(topic, self.name.number) == Some(self.partition.group());
+        let config = record.filter(|_| is_own).map(|record| record.config.clone());
         Ok(Rules {
             partition: self.partition.clone(),
             name: self.name.clone(),
             partition_count: count.ok_or_else(|| Refusal::unknown_topic(topic.as_str()))?,
-            config: self.partition.config(),
+            config: config.unwrap_or_else(|| self.partition.config()),
             protocol,
             level: metadata.level(),
             now_ms: self.member.clock().now_ms(),
