@@ -101,13 +101,13 @@ class Application:
                     break
         return values
 
-    def has_offsets(self, group: str, partition_count: int) -> bool:
-        """Whether the group has read something of so many partitions."""
+    def committed(self, group: str) -> int:
+        """The sum of the group's offsets."""
         asked = self._admin.list_consumer_group_offsets(
             [self._kafka.ConsumerGroupTopicPartitions(group)]
         )
         committed = asked[group].result(CALL_SECONDS).topic_partitions
-        return len([one for one in committed if one.offset > 0]) == partition_count
+        return sum(max(int(partition.offset), 0) for partition in committed)
 
     def ends(self, topic: str) -> list[int]:
         partitions = self._partitions(topic)

@@ -35,6 +35,8 @@ TOPICS = {
 }
 PARTITIONS = 3
 GROUP = "billing"
+# Records of a topic before MirrorMaker starts.
+OLD = 3000
 
 # MirrorMaker copies offsets once a minute, and starts slowly on a busy machine.
 WAIT_SECONDS = 480
@@ -53,8 +55,8 @@ def migrate(kafka: str, binaries: Path, folder: Path) -> str:
     source.create(TOPICS, PARTITIONS)
     source.produce("images", [random.Random(seed).randbytes(10 << 20) for seed in range(3)])
     for topic in "orders", "prices", "audit":
-        source.produce(topic, [b"old %d" % number for number in range(3000)])
-    consumed = source.consume(GROUP, "orders", lambda values: len(values) >= 3000)
+        source.produce(topic, [b"old %d" % number for number in range(OLD)])
+    consumed = source.consume(GROUP, "orders", lambda values: len(values) >= OLD)
 
     with Cluster(binaries, folder) as cluster:
         target = Application(cluster.kafka)
@@ -63,7 +65,9 @@ def migrate(kafka: str, binaries: Path, folder: Path) -> str:
         java = apache.java(mirror_maker_jars())
         with running([*java, "org.apache.kafka.connect.mirror.MirrorMaker", config], log):
             with source.producing("orders"):
-                wait("the group's offsets", lambda: target.has_offsets(GROUP, PARTITIONS), log)
+                wait("new records", lambda: sum(target.ends("orders")) > OLD + 1500, log)
+                consumed += source.consume(GROUP, "orders", lambda values: len(values) >= 1500)
+                wait("the group's offsets", lambda: target.committed(GROUP) > OLD, log)
             wait("the records", lambda: target.has_caught_up(source, TOPICS), log)
         for topic, settings in TOPICS.items():
             expect_equal(f"the settings of {topic}", target.settings(topic, settings), settings)
@@ -74,8 +78,8 @@ def migrate(kafka: str, binaries: Path, folder: Path) -> str:
         missing = everything - set(consumed)
         continued = target.consume(GROUP, "orders", lambda values: missing <= set(values))
     repeated = len(consumed) + len(continued) - len(everything)
-    if repeated >= len(consumed):
-        raise Failed("the group started again at the beginning")
+    if repeated > len(consumed) - OLD:
+        raise Failed(f"the group did not continue at its copied offsets: it repeated {repeated}")
     return (
         f"{len(TOPICS)} topics arrived with their settings and records; the group read all "
         f"{len(everything)} orders, {repeated} of them twice"
