@@ -47,8 +47,7 @@ DIFFERENCES = [
     ),
     Difference(
         "Fields without a meaning may differ",
-        r"Produce a retry: .*LogAppendTimeMs: .*Quipu -1"
-        r"|Fetch an unknown .*AbortedTransactions: Kafka \[\], Quipu null",
+        r"Produce a retry: .*LogAppendTimeMs: .*Quipu -1",
     ),
     Difference("and not `GROUP_ID_NOT_FOUND`", r"an unknown group: .*Kafka 69, Quipu 25"),
     Difference("A group id has 1 to 255 bytes", r"OffsetCommit an empty group id: .*Quipu 24"),
