@@ -45,7 +45,8 @@ impl TimeRanges {
         }
     }
 
-    /// Ignores a range that overlaps another. Over the limit, the two cheapest adjacent ranges become one.
+    /// Ignores a range that overlaps another. Over the limit, the two cheapest adjacent ranges
+    /// become one.
     pub fn insert(&mut self, new: TimeRange) {
         let ranges = &mut self.0;
         let place = ranges.partition_point(|range| range.end <= new.start);
