@@ -2,7 +2,8 @@
 //! all from that address. Nobody elsewhere is slowed, so no stranger can lock a user out.
 //!
 //! A login waits for its turn BEFORE it is checked. Else a guesser would hang up when the answer is
-//! late, or guess on many connections at once.
+//! late, or guess on many connections at once. So the right password is refused too while the queue
+//! is full. An old password can't be spared either: its SCRAM proof looks like any other guess.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,6 +15,12 @@ use tokio::time::{Instant, sleep_until};
 use super::locked;
 use crate::limits;
 use crate::service::refusal::Refusal;
+
+const OWN_FULL: &str = "too many logins of this user or token have failed from this address, so \
+    this one was not checked; stop the clients there that use an old password or token";
+
+const SHARED_FULL: &str = "too many logins have failed from this address, so this one was not \
+    checked; stop the clients there whose logins fail, and try again";
 
 /// An address, and a user or all users.
 type Key = (Option<IpAddr>, Option<KeyHash>);
@@ -67,7 +74,7 @@ impl Brake {
             (_, None) => return Ok(None),
         };
         if failures.turn > now + limits::LOGIN_WITHIN / 2 {
-            return Err(Refusal::overloaded("too many logins have failed; try again later"));
+            return Err(Refusal::overloaded(if key.1.is_some() { OWN_FULL } else { SHARED_FULL }));
         }
         failures.turn = now.max(failures.turn + pause);
         Ok(Some(failures.turn))
@@ -101,5 +108,21 @@ mod tests {
             let expected = if user < limits::LOGIN_FAILURES_FREE { 0 } else { 50 };
             assert_eq!(guess(3, &user.to_string()).await, Some(expected));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_full_queue_says_why_and_opens_when_the_failures_stop() {
+        let (brake, host) = (Brake::default(), Some(IpAddr::from([127, 0, 0, 1])));
+        for _ in 0..limits::LOGIN_FAILURES_FREE {
+            brake.note(host, "app", false);
+        }
+        let [own, shared] = keys(host, "app");
+        let fill = |key: Key| (0..1_000).find_map(|_| brake.turn(key).err()).unwrap();
+        assert!(fill(own).message.contains("old password"));
+        assert!(brake.wait(host, "app").await.is_err());
+        assert!(brake.wait(host, "bob").await.is_ok());
+        assert_eq!(fill(shared).message, SHARED_FULL);
+        tokio::time::advance(limits::LOGIN_WITHIN / 2).await;
+        assert!(brake.wait(host, "app").await.is_ok());
     }
 }
