@@ -23,6 +23,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use node_core::features::FeatureLevel;
 use node_core::ids::{ClusterId, GroupId, NodeUuid, ReplicaId};
+use node_core::metadata::MetadataState;
 use node_core::zoo::{self, Bug};
 use quipu_proto::peer::v1 as pb;
 use tokio::sync::{Mutex, watch};
@@ -183,12 +184,14 @@ impl Formation {
             let known = |address: &&String| {
                 metadata.members().any(|(_, node)| node.address.as_str() == address.as_str())
             };
-            return match addresses.iter().find(|address| !known(address)) {
-                None => Ok(member.cluster_id()),
-                Some(address) => Err(FormationFailure::AlreadyFormed {
-                    cluster: member.cluster_id(),
-                    address: address.clone(),
-                }),
+            let cluster = member.cluster_id();
+            if let Some(address) = addresses.iter().find(|address| !known(address)) {
+                return Err(FormationFailure::AlreadyFormed { cluster, address: address.clone() });
+            }
+            let empty = self.empty_members(&metadata).await;
+            return match empty.is_empty() {
+                true => Ok(cluster),
+                false => Err(FormationFailure::EmptyMembers { cluster, empty }),
             };
         }
         let Answers { founders, cluster: found, fresh, is_running } =
@@ -220,6 +223,23 @@ impl Formation {
         // AFTER the others, so that a repeat finds their cluster and goes on with it.
         self.adopt(&request).await?;
         Ok(cluster)
+    }
+
+    /// The addresses of members at which a node on an empty data directory answers instead.
+    async fn empty_members(&self, metadata: &MetadataState) -> Vec<String> {
+        let mut asked = Vec::new();
+        for (uuid, node) in metadata.members().filter(|(uuid, _)| *uuid != self.ground.me) {
+            let address = node.address.to_string();
+            asked.push(async move {
+                let link = self.ground.peers.link_to(&address);
+                let hello = link.hello(limits::HELLO_MAX).await.ok()?;
+                let is_other = uuid_of(&hello.node_uuid) != Some(uuid.0);
+                (is_other && hello.cluster_id.is_empty()).then_some(address)
+            });
+        }
+        let mut empty: Vec<String> = join_all(asked).await.into_iter().flatten().collect();
+        empty.sort();
+        empty
     }
 
     /// The cluster of a node in `--join` that is not among `asked`, and that node's address.

@@ -82,6 +82,12 @@ impl Progress {
         }
     }
 
+    /// Why the old binary can't run in a cluster that has finalized `level`, if it can't.
+    pub(crate) fn why_no_rollback(&self, level: u32) -> Option<String> {
+        let old = &self.from.as_ref().filter(|old| !old.speaks(level))?.version;
+        Some(format!("feature level {level} is finalized, and {old} does not support it"))
+    }
+
     /// A node is about to be exchanged.
     pub(crate) fn begin(&mut self, node_id: u64) {
         self.halted = None;

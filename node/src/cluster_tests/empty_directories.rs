@@ -94,8 +94,13 @@ async fn a_repeated_init_gives_no_empty_directory_the_vote_of_a_founder() {
         let refused = formation.adopt(&request).await;
         assert!(matches!(refused, Err(FormationFailure::NotFounder { .. })), "{refused:?}");
     }
-    let repeated = nodes[2].node.formation().init_cluster(addresses).await;
-    assert_eq!(repeated.expect("it changes nothing"), cluster);
+    for named in [&addresses[..], &addresses[2..]] {
+        let refused = nodes[2].node.formation().init_cluster(named.to_vec()).await;
+        let refused = refused.expect_err("two directories are empty").to_string();
+        assert!(refused.contains(&format!("cluster {cluster} exists already")), "{refused}");
+        assert!(addresses[..2].iter().all(|it| refused.contains(it)), "{refused}");
+    }
+    waits_because(&nodes[0], "until the metadata have a leader").await;
     assert!(nodes[..2].iter().all(|node| node.node.formation().member().is_none()));
 
     for (place, host) in hosts[..2].iter().enumerate() {
@@ -103,6 +108,8 @@ async fn a_repeated_init_gives_no_empty_directory_the_vote_of_a_founder() {
         nodes.insert(place, host.start().await);
     }
     assert_eq!(append(&nodes, "t", 0, "after").await, 1);
+    let repeated = nodes[2].node.formation().init_cluster(addresses).await;
+    assert_eq!(repeated.expect("it changes nothing"), cluster);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -40,6 +40,13 @@ pub(crate) enum FormationFailure {
         advice_for(.fresh)
     )]
     OtherFounders { address: String, cluster: ClusterId, fresh: Vec<String> },
+    #[error("cluster {cluster} exists already; nothing was changed. {}", advice_for(.empty))]
+    EmptyMembers { cluster: ClusterId, empty: Vec<String> },
+    #[error(
+        "no node can join or replace another, even with --replaces, until the metadata have a \
+         leader: {why}"
+    )]
+    NoMetadataLeader { why: String },
     #[error(
         "cluster {cluster} was formed by other data directories: mount this node's volume if it \
          has one, or start the node with --join"

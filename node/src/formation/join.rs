@@ -4,6 +4,7 @@
 //! not serve yet waits for, in its log, at `/readyz` and in its health.
 
 use std::sync::PoisonError;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -24,6 +25,9 @@ use crate::storage::{Durability, WriteBatch, manifest};
 
 /// Nodes named in the reason for which a node waits; there may be 64.
 const NAMED_MAX: usize = 5;
+
+/// A member gives up this much earlier than the joining node, so that its reason arrives.
+const ANSWER_MARGIN: Duration = Duration::from_secs(1);
 
 /// The result of asking one node to take this one in.
 enum Asked {
@@ -248,7 +252,9 @@ impl Formation {
         let node = node.ok_or(FormationFailure::Malformed("address or version"))?;
         let deadline = Instant::now() + limits::PROPOSAL_MAX;
         self.check_address(uuid, label, asked.address.clone()).await?;
-        let metadata = member.fresh_metadata(deadline).await?;
+        let metadata = member.fresh_metadata(deadline - ANSWER_MARGIN).await;
+        let metadata = metadata
+            .map_err(|_| FormationFailure::NoMetadataLeader { why: member.lacks_metadata() })?;
         let holder = metadata.node_by_label(node.label).map(|(holder, _)| holder);
         let dead = holder.filter(|it| *it != uuid && member.liveness().was_found_dead(*it));
         if let Some(dead) = dead {

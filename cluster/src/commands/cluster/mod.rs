@@ -48,9 +48,35 @@ async fn init(global: &GlobalArgs) -> anyhow::Result<()> {
         return usage("name all nodes of the new cluster with --nodes");
     }
     let admin = connect(global).await?.admin().at_address(&global.nodes[0]);
+    // If the node can't be asked, the next call reports it.
+    let members = admin.describe_cluster().await.map_or(0, |cluster| cluster.nodes.len());
     let cluster_id = admin.init_cluster(&global.nodes).await?;
     if is_json(global) {
-        return print_json(&json!({ "cluster_id": cluster_id, "nodes": global.nodes }));
+        return print_json(&json!({
+            "cluster_id": cluster_id, "nodes": global.nodes, "existed": members > 0,
+        }));
     }
-    print_line(&format!("formed cluster {cluster_id} of {} nodes", global.nodes.len()))
+    print_line(&init_text(&cluster_id, global.nodes.len(), members))
+}
+
+/// `members`: how many nodes the cluster had before the command.
+fn init_text(cluster_id: &str, named: usize, members: usize) -> String {
+    match members {
+        0 => format!("formed cluster {cluster_id} of {named} nodes"),
+        _ => format!("cluster {cluster_id} of {members} nodes exists already; nothing was changed"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::init_text;
+
+    #[test]
+    fn a_repeated_init_counts_the_members_and_not_the_named_nodes() {
+        assert_eq!(init_text("c", 3, 0), "formed cluster c of 3 nodes");
+        assert_eq!(
+            init_text("c", 1, 3),
+            "cluster c of 3 nodes exists already; nothing was changed"
+        );
+    }
 }

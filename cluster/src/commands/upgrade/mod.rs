@@ -25,7 +25,7 @@ pub(super) async fn run(global: &GlobalArgs, command: UpgradeCommand) -> anyhow:
         UpgradeCommand::Plan { to } => plan(global, to).await,
         UpgradeCommand::Check => check(global).await,
         UpgradeCommand::Run(args) => forward(global, args).await,
-        UpgradeCommand::Status => status(global),
+        UpgradeCommand::Status => status(global).await,
         UpgradeCommand::Rollback(args) => back(global, args).await,
         UpgradeCommand::Finalize { level } => finalize(global, level).await,
     }
@@ -83,7 +83,7 @@ async fn forward(global: &GlobalArgs, args: RunArgs) -> anyhow::Result<()> {
     progress.save(&folder)?;
     let driver = driver(global, &args.pace, args.count).await?;
     driver.run(&mut progress).await?;
-    over(global, &progress)
+    report(global, &progress).await
 }
 
 async fn back(global: &GlobalArgs, args: RollbackArgs) -> anyhow::Result<()> {
@@ -93,16 +93,19 @@ async fn back(global: &GlobalArgs, args: RollbackArgs) -> anyhow::Result<()> {
     if let Some(from) = &args.from {
         progress.from = Some(Binary::ask(from).await?);
     }
+    if let Some(why) = finalized_level(global).await.and_then(|it| progress.why_no_rollback(it)) {
+        bail!("can't roll back: {why}; nothing was changed");
+    }
     progress.turn(Direction::Back);
     progress.save(&folder)?;
     let driver = driver(global, &args.pace, usize::MAX).await?;
     driver.run(&mut progress).await?;
-    over(global, &progress)
+    report(global, &progress).await
 }
 
-fn status(global: &GlobalArgs) -> anyhow::Result<()> {
+async fn status(global: &GlobalArgs) -> anyhow::Result<()> {
     match Progress::load(cluster_dir(global).path())? {
-        Some(progress) => show::progress(global, &progress),
+        Some(progress) => report(global, &progress).await,
         None if is_json(global) => print_json(&json!({ "upgrade": null })),
         None => print_line("there is no upgrade in progress"),
     }
@@ -113,8 +116,16 @@ fn under_way(progress: &Progress) -> bool {
     first == NodeState::Changing || progress.nodes.iter().any(|node| node.state != first)
 }
 
-fn over(global: &GlobalArgs, progress: &Progress) -> anyhow::Result<()> {
-    show::progress(global, progress)
+async fn report(global: &GlobalArgs, progress: &Progress) -> anyhow::Result<()> {
+    let is_complete = progress.done() == progress.nodes.len();
+    let level = if is_complete && !is_json(global) { finalized_level(global).await } else { None };
+    show::progress(global, progress, level)
+}
+
+/// `None` if the cluster can't be asked now. The driver checks the level before each node anyway.
+async fn finalized_level(global: &GlobalArgs) -> Option<u32> {
+    let (nodes, login) = (nodes(global).ok()?, login::options(global).await.ok()?);
+    Some(Look::at(&nodes, &login).await.ok()?.features.level)
 }
 
 async fn driver(global: &GlobalArgs, pace: &PaceArgs, nodes_max: usize) -> anyhow::Result<Driver> {

@@ -86,8 +86,12 @@ pub(super) fn check(
     Ok(all)
 }
 
-/// How far it is, and what can be done next.
-pub(super) fn progress(global: &GlobalArgs, progress: &Progress) -> anyhow::Result<()> {
+/// How far it is, and what can be done next. `level`: the finalized one, if it is known.
+pub(super) fn progress(
+    global: &GlobalArgs,
+    progress: &Progress,
+    level: Option<u32>,
+) -> anyhow::Result<()> {
     if is_json(global) {
         return print_json(&json!({
             "from": progress.from.as_ref().map(|binary| &binary.version),
@@ -98,10 +102,10 @@ pub(super) fn progress(global: &GlobalArgs, progress: &Progress) -> anyhow::Resu
             "halted": progress.halted,
         }));
     }
-    print(text(progress).as_bytes())
+    print(text(progress, level).as_bytes())
 }
 
-fn text(progress: &Progress) -> String {
+fn text(progress: &Progress, level: Option<u32>) -> String {
     let old = progress.from.as_ref().map_or("the old version", |binary| &binary.version);
     let columns = [Column::Number("node"), Column::Text("address"), Column::Text("runs")];
     let rows = progress.nodes.iter().map(|node| {
@@ -119,6 +123,9 @@ fn text(progress: &Progress) -> String {
         Direction::Back => format!("rollback from {new} to {old}"),
     };
     let head = format!("{way}: {} of {} nodes run {new}", progress.done(), progress.nodes.len());
+    if let Some(why) = level.and_then(|level| progress.why_no_rollback(level)) {
+        return format!("{head}\n\n{rows}\nno rollback is possible: {why}\n");
+    }
     let next = match (&progress.halted, progress.next(), progress.direction) {
         (Some(reason), _, _) => format!(
             "halted: {reason}\nfix this and run `quipu upgrade run` again, or go back with `quipu \
@@ -167,6 +174,13 @@ mod tests {
             halted: node 2 does not answer
             fix this and run `quipu upgrade run` again, or go back with `quipu upgrade rollback`
         "#]]
-        .assert_eq(&text(&progress));
+        .assert_eq(&text(&progress, None));
+
+        progress.finish(1);
+        progress.halted = None;
+        assert!(text(&progress, Some(2)).ends_with("still goes back\n"));
+        let why = "feature level 3 is finalized, and 0.1.0 does not support it";
+        assert_eq!(progress.why_no_rollback(3).as_deref(), Some(why));
+        assert!(text(&progress, Some(3)).ends_with(&format!("no rollback is possible: {why}\n")));
     }
 }

@@ -6,12 +6,14 @@
 //! - here: disks, clocks, versions;
 //! - `nodes`: nodes that don't answer;
 //! - `groups`: Raft groups that can't serve, lack a replica, or are led by too few nodes;
+//! - `rescue`: how to save what is left of groups that do not recover;
 //! - `keys`: topics with keys in the wrong partition;
 //! - `tables`: replicated tables that are nearly full.
 
 mod groups;
 mod keys;
 mod nodes;
+mod rescue;
 mod tables;
 
 use std::collections::BTreeMap;
@@ -696,6 +698,85 @@ mod tests {
         survey.nodes.remove(&uuid(9));
         let down = findings(&metadata, &survey).into_iter().find(|it| it.node == Some(old.label));
         assert!(down.expect("it is told").advice.contains("an empty one and --join"));
+    }
+
+    fn advice_on(metadata: &MetadataState, survey: &Survey, trouble: Trouble) -> String {
+        let mut found = findings(metadata, survey).into_iter();
+        found.find(|it| it.trouble == trouble).expect("it is told").advice
+    }
+
+    #[test]
+    fn a_pending_move_does_not_hide_that_the_only_replica_is_down() {
+        // To another node, and to all three.
+        for (skip, count) in [(1, 1), (0, 3)] {
+            let mut metadata = cluster(|_| "0.2.0", 1);
+            let group = GroupId(1_000);
+            let only = metadata.groups()[&group].replicas[0].node;
+            let mut survey = well(&metadata);
+            survey.nodes.remove(&only);
+            survey.occupants.insert(only, crate::survey::Occupant::EmptyNode);
+            let all = std::iter::once(only).chain(survey.nodes.keys().copied());
+            let nodes = all.skip(skip).take(count).collect();
+            let place = crate::metadata::PlaceGroup {
+                group,
+                expected: vec![only],
+                nodes,
+                removal_of: None,
+            };
+            let at = RaftPosition { term: 1, index: 2 };
+            let outcome = metadata.apply(at, &MetadataCommand::PlaceGroup(place));
+            assert_eq!(outcome, crate::metadata::MetadataOutcome::Placed);
+            let first = findings(&metadata, &survey).remove(0);
+            assert_eq!(first.trouble, Trouble::MajorityLost);
+            assert!(first.what.contains("(t/0"), "{first:?}");
+            let start = format!("start nodes {}, with", metadata.nodes()[&only].label);
+            assert!(first.advice.starts_with(&start), "{first:?}");
+            let down = advice_on(&metadata, &survey, Trouble::NodeDown);
+            assert!(down.contains("--replaces") && !down.contains("replace-after-ms"), "{down}");
+        }
+    }
+
+    #[test]
+    fn no_replacement_is_advised_while_the_metadata_have_no_majority() {
+        let metadata = cluster(|_| "0.2.0", 3);
+        let mut survey = well(&metadata);
+        for node in [uuid(2), uuid(3)] {
+            survey.nodes.remove(&node);
+            survey.occupants.insert(node, crate::survey::Occupant::EmptyNode);
+        }
+        let down = advice_on(&metadata, &survey, Trouble::NodeDown);
+        assert!(down.starts_with("mount its volume") && down.contains("a new cluster"), "{down}");
+        assert!(!down.contains("--replaces"), "{down}");
+    }
+
+    /// The advice after these nodes were replaced, when t/0 has no leader.
+    fn rescue_after(mut metadata: MetadataState, replaced: &[NodeUuid]) -> String {
+        for (index, old) in (2..).zip(replaced) {
+            let old = metadata.nodes()[old].clone();
+            let (label, address, version) = (old.label, old.address, old.version);
+            let node = NodeSpec { uuid: uuid(10 + index), label, address, version };
+            let register = crate::metadata::RegisterNode { node, replaces_dead: true };
+            metadata
+                .apply(RaftPosition { term: 1, index }, &MetadataCommand::RegisterNode(register));
+        }
+        let mut survey = well(&metadata);
+        for own in survey.nodes.values_mut() {
+            own.replicas.entry(GroupId(1_000)).and_modify(|replica| replica.leads = None);
+        }
+        advice_on(&metadata, &survey, Trouble::MajorityLost)
+    }
+
+    #[test]
+    fn the_rescue_commands_name_the_partitions_and_nodes_that_can_be_read() {
+        let single = cluster_of(|_| "0.2.0", 1, 3);
+        let only = single.groups()[&GroupId(1_000)].replicas[0].node;
+        let advice = rescue_after(single, &[only]);
+        assert!(advice.contains("No other replica has records of t/0."), "{advice}");
+        assert!(advice.contains("`quipu read t -p 1 -p 2 -o json`"), "{advice}");
+        assert!(!advice.contains("--node"), "{advice}");
+        let advice = rescue_after(cluster(|_| "0.2.0", 3), &[uuid(1), uuid(3)]);
+        let command = "`quipu read t -p 0 --level committed --node 2 -o json`";
+        assert!(advice.contains(command), "{advice}");
     }
 
     #[test]

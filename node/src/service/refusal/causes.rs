@@ -230,11 +230,12 @@ impl Refusal {
             | FormationFailure::NotThere { .. }
             | FormationFailure::Malformed(_) => Self::invalid(message),
             // Some of the nodes may have adopted the cluster; a repeat goes on with it.
-            FormationFailure::Unreachable { .. } | FormationFailure::Refused { .. } => {
-                Self::open(ErrorCode::TimedOut, message)
-            }
+            FormationFailure::Unreachable { .. }
+            | FormationFailure::Refused { .. }
+            | FormationFailure::NoMetadataLeader { .. } => Self::open(ErrorCode::TimedOut, message),
             FormationFailure::OtherCluster { .. }
             | FormationFailure::OtherFounders { .. }
+            | FormationFailure::EmptyMembers { .. }
             | FormationFailure::NotFounder { .. }
             | FormationFailure::AlreadyFormed { .. } => {
                 Self::new(ErrorCode::AlreadyInitialized, message)

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Finding, Look, Severity, Trouble, name_of, named};
-use crate::ids::{GroupId, NodeUuid};
-use crate::metadata::{GroupRecord, MetadataState};
+use crate::ids::{GroupId, NodeLabel, NodeUuid};
+use crate::metadata::{GroupRecord, MetadataState, NodeRecord};
 use crate::survey::{CAUGHT_UP_ENTRIES, Survey};
 
 /// Names in one finding, where partitions in a row are one; the rest are counted.
@@ -74,42 +74,64 @@ impl Look<'_> {
 
     /// A majority of the voters are on nodes that answer. A leader that lost the others goes on
     /// believing that it leads, so its word is not enough.
-    fn has_majority(&self, id: GroupId, group: &GroupRecord) -> bool {
-        let voters = self.voters(id, group);
-        let answering = voters.iter().filter(|node| self.answers(**node)).count();
-        answering > voters.len() / 2
+    pub(super) fn has_majority(&self, id: GroupId, group: &GroupRecord) -> bool {
+        self.voter_sets(id, group).iter().all(|voters| self.is_majority_answering(voters))
+    }
+
+    fn is_majority_answering(&self, voters: &[NodeUuid]) -> bool {
+        voters.iter().filter(|node| self.answers(**node)).count() > voters.len() / 2
+    }
+
+    /// The members that don't answer, among the voters of a group that has no majority.
+    fn missing_voters(&self, id: GroupId, group: &GroupRecord) -> Vec<NodeUuid> {
+        let sets = self.voter_sets(id, group).into_iter();
+        let voters = sets.filter(|voters| !self.is_majority_answering(voters)).flatten();
+        let is_member = |node| self.metadata.nodes().get(&node).is_some_and(NodeRecord::is_member);
+        voters.filter(|node| !self.answers(*node) && is_member(*node)).collect()
     }
 
     /// So many of its voters were in replaced data directories that the rest are no majority.
     fn majority_was_replaced(&self, group: &GroupRecord) -> bool {
+        let voters = group.replicas.iter().filter(|replica| replica.voter).count();
+        2 * self.replaced_voters(group).len() >= voters
+    }
+
+    /// The labels of the nodes whose replaced data directories had a voter of the group.
+    pub(super) fn replaced_voters(&self, group: &GroupRecord) -> BTreeSet<NodeLabel> {
         let retiring = group.retiring.iter().filter(|replica| replica.voter);
         let nodes = retiring.filter_map(|replica| self.metadata.nodes().get(&replica.node));
-        let replaced: BTreeSet<_> =
-            nodes.filter(|node| node.replaced_by.is_some()).map(|node| node.label).collect();
-        2 * replaced.len() >= group.replicas.iter().filter(|replica| replica.voter).count()
+        nodes.filter(|node| node.replaced_by.is_some()).map(|node| node.label).collect()
     }
 
     /// A group can't go on without what this node has.
     pub(super) fn is_needed(&self, node: NodeUuid) -> bool {
         self.metadata.groups().iter().any(|(id, group)| {
-            self.voters(*id, group).contains(&node)
-                && !self.has_majority(*id, group)
-                && !self.majority_was_replaced(group)
+            self.missing_voters(*id, group).contains(&node) && !self.majority_was_replaced(group)
         })
     }
 
-    /// As the group's leader knows them, else as the metadata have them.
-    fn voters(&self, id: GroupId, group: &GroupRecord) -> Vec<NodeUuid> {
-        match self.survey.lead(id) {
-            Some((_, lead)) => {
-                let voters = lead.members.values().filter(|member| member.voter);
-                voters.map(|member| member.node).collect()
-            }
-            None => {
-                let voters = group.replicas.iter().filter(|replica| replica.voter);
-                voters.map(|replica| replica.node).collect()
-            }
+    /// The sets of voters of which a group needs a majority. Its leader knows the one in force.
+    /// Without a leader a pending move may not have begun, so the voters before it count too.
+    fn voter_sets(&self, id: GroupId, group: &GroupRecord) -> Vec<Vec<NodeUuid>> {
+        if let Some((_, lead)) = self.survey.lead(id) {
+            let voters = lead.members.values().filter(|member| member.voter);
+            return vec![voters.map(|member| member.node).collect()];
         }
+        let mut placed: Vec<_> = group.replicas.iter().filter(|replica| replica.voter).collect();
+        // Ids only grow, so the replicas that a move adds come last.
+        placed.sort_by_key(|replica| replica.id);
+        let mut sets = vec![placed.iter().map(|replica| replica.node).collect()];
+        if id != GroupId::METADATA {
+            let retiring = group.retiring.iter().filter(|replica| replica.voter);
+            let before = retiring.chain(placed.iter().copied()).map(|replica| replica.node);
+            // A group that has grown may still have its first size, if no data has arrived.
+            let size = match self.survey.bytes_of(id) {
+                0 => group.founders.len().clamp(1, placed.len().max(1)),
+                _ => placed.len(),
+            };
+            sets.push(before.take(size).collect());
+        }
+        sets
     }
 
     fn look_at_replicas(&self, id: GroupId, group: &GroupRecord, seen: &mut Replicas) {
@@ -153,9 +175,7 @@ impl Look<'_> {
                 groups.len(),
                 self.names(groups)
             ),
-            advice: "they do not recover: save what another replica has with `quipu read --level \
-                     committed --node N`, then delete these topics and create them again"
-                .to_owned(),
+            advice: self.rescue_advice(groups),
         });
     }
 
@@ -164,9 +184,8 @@ impl Look<'_> {
             return;
         }
         let groups = self.metadata.groups();
-        let voters = lost.iter().flat_map(|id| self.voters(*id, &groups[id]));
-        let silent: BTreeSet<_> =
-            voters.filter(|node| !self.answers(*node)).map(|node| self.label(node)).collect();
+        let voters = lost.iter().flat_map(|id| self.missing_voters(*id, &groups[id]));
+        let silent: BTreeSet<_> = voters.map(|node| self.label(node)).collect();
         let silent: Vec<String> = silent.iter().map(ToString::to_string).collect();
         let all = groups.values().filter(|group| !group.is_deleted()).count();
         found.push(Finding {
@@ -290,7 +309,7 @@ impl Look<'_> {
     }
 
     /// Groups as people call them, those in a row as one: `flights/0-5, coordinator 2-5`.
-    fn names(&self, groups: &[GroupId]) -> String {
+    pub(super) fn names(&self, groups: &[GroupId]) -> String {
         let known = self.metadata.groups();
         let name = |id: &GroupId| Some(name_of(self.metadata, *id, known.get(id)?));
         let mut numbers: BTreeMap<(bool, String), BTreeSet<u32>> = BTreeMap::new();

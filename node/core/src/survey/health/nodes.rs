@@ -1,11 +1,18 @@
 //! Members that don't answer: what is at their address, and what brings them back.
 
 use super::{Finding, Look, Severity, Trouble};
-use crate::ids::{NodeLabel, NodeUuid};
+use crate::ids::{GroupId, NodeLabel, NodeUuid};
 use crate::survey::Occupant;
+
+const MOUNT: &str = "mount its volume or correct its --data-dir, and restart it";
+const NO_METADATA: &str = "No node can be replaced while the metadata have no majority. If that \
+    majority is lost for good, so is the cluster: save each partition from a node that has it, \
+    with `quipu read T -p P --level committed --node N -o json`, and append it to a new cluster";
 
 impl Look<'_> {
     pub(super) fn at_nodes(&self, found: &mut Vec<Finding>) {
+        let metadata = self.metadata.groups().get(&GroupId::METADATA);
+        let can_replace = metadata.is_some_and(|it| self.has_majority(GroupId::METADATA, it));
         for (uuid, node) in self.metadata.members().filter(|(uuid, _)| !self.answers(*uuid)) {
             let (label, address) = (node.label, &node.address);
             let held = self.metadata.replicas_on(uuid).count();
@@ -22,7 +29,10 @@ impl Look<'_> {
                 what: format!(
                     "node {label} ({address}) {state}: {held} groups have one live replica less"
                 ),
-                advice: advice(uuid, label, occupant, self.is_needed(uuid)),
+                advice: match occupant {
+                    Some(Occupant::EmptyNode) if !can_replace => format!("{MOUNT}. {NO_METADATA}"),
+                    _ => advice(uuid, label, occupant, self.is_needed(uuid)),
+                },
             });
         }
     }
@@ -30,7 +40,6 @@ impl Look<'_> {
 
 /// `is_needed`: some group has no majority without the node.
 fn advice(uuid: NodeUuid, label: NodeLabel, occupant: Option<Occupant>, is_needed: bool) -> String {
-    const MOUNT: &str = "mount its volume or correct its --data-dir, and restart it";
     match (occupant, is_needed) {
         (Some(Occupant::EmptyNode), true) => format!(
             "{MOUNT}: the groups without a majority need its data. If the disk is lost for good, \
