@@ -7,7 +7,7 @@ use std::time::Duration;
 use local_nodes::authority::Authority;
 use local_nodes::health::admin_with;
 use quipu_secure::{Keyring, NodeKeyring, NodeTls, Protocol, TlsFiles};
-use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, KeyPair};
+use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair};
 use tempfile::TempDir;
 use tokio::io::AsyncReadExt as _;
 
@@ -51,6 +51,23 @@ fn self_signed(authority: &Authority, name: &str, end_year: i32) -> Files {
     fs::write(&files.0, params.self_signed(&key).unwrap().pem()).unwrap();
     fs::write(&files.1, key.serialize_pem()).unwrap();
     files
+}
+
+/// A certificate of `name` in PEM, and what signs in that name.
+fn issued(
+    name: &str,
+    end_year: i32,
+    by: Option<&Issuer<'static, KeyPair>>,
+) -> (String, Issuer<'static, KeyPair>) {
+    let mut params = CertificateParams::new(HOSTS.map(String::from)).unwrap();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.not_after = rcgen::date_time_ymd(end_year, 1, 1);
+    let key = KeyPair::generate().unwrap();
+    let signed = match by {
+        Some(issuer) => params.signed_by(&key, issuer),
+        None => params.self_signed(&key),
+    };
+    (signed.unwrap().pem(), Issuer::new(params, key))
 }
 
 /// The subject that a client sees, or its error.
@@ -106,6 +123,56 @@ async fn a_renewal_is_used_only_if_it_keeps_every_host() {
         assert!(fault.zip(missing).is_none_or(|(fault, it)| fault.contains(HOSTS[it])));
         assert_eq!(node.in_use() == before, missing.is_some());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_renewal_for_clients_is_refused_if_its_chain_is_broken() {
+    let (_folder, authority) = authority();
+    let files = self_signed(&authority, "public", 2100);
+    let node = open(&authority, files.clone(), Some(authority.files_of("node"))).unwrap();
+    let (root, other) = (issued("root", 2100, None), issued("other", 2100, None));
+    let (good, namesake) = (issued("good", 2100, Some(&root.1)), issued("good", 2020, None));
+    let ended = issued("ended", 2020, Some(&root.1));
+    let lower = issued("lower", 2100, Some(&ended.1));
+    for (issuer, chain, said) in [
+        (&ended, vec![&ended], Some("CN=ended, and it ended at 2020-01-01")),
+        (&lower, vec![&lower, &ended], Some("CN=ended, and it ended at 2020-01-01")),
+        (&good, vec![&other], Some("chain of its issuer CN=good")),
+        (&good, vec![&namesake], Some("chain of its issuer CN=good")),
+        (&good, vec![&good], None),
+        (&good, vec![&namesake, &ended, &root, &good], None),
+        (&root, vec![], None),
+    ] {
+        let (before, (mut text, own)) = (node.in_use(), issued("web", 2100, Some(&issuer.1)));
+        text.extend(chain.iter().map(|it| it.0.as_str()));
+        fs::write(&files.0, text).unwrap();
+        fs::write(&files.1, own.key().serialize_pem()).unwrap();
+        tokio::time::advance(Duration::from_secs(1)).await;
+        let fault = node.faults().pop().map(|it| it.to_string());
+        assert_eq!(fault.is_some(), said.is_some(), "{said:?}: {fault:?}");
+        assert_eq!(node.in_use() == before, said.is_some());
+        if let Some((fault, said)) = fault.zip(said) {
+            assert!(fault.contains("public.pem: ") && fault.contains(said), "{fault}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn health_names_a_node_whose_new_certificate_another_does_not_trust() {
+    let ((cluster, owner), (_folder, new)) = (Cluster::start(2, "closed", &[]).await, authority());
+    let said = async || format!("{:?}", owner.admin().cluster_health().await.map(|it| it.findings));
+    let [ours, theirs] =
+        [cluster.authority.file(), new.file()].map(|it| fs::read_to_string(it).unwrap());
+    fs::write(cluster.authority.file(), format!("{ours}{theirs}")).unwrap();
+    new.issue("node-2", &["127.0.0.1".to_owned()], 9).unwrap();
+    let (from, to) = (new.files_of("node-2"), cluster.authority.files_of("node-2"));
+    fs::copy(from.0, to.0).unwrap();
+    fs::copy(from.1, to.1).unwrap();
+    until("the renewal", async || said().await.contains("ends within").then_some(())).await;
+
+    // Node 2 refuses this file and keeps what it has; node 1 takes it.
+    fs::write(cluster.authority.file(), ours).unwrap();
+    until("a finding", async || said().await.contains("no TLS to node 2").then_some(())).await;
 }
 
 #[test]

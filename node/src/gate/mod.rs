@@ -11,12 +11,12 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use futures::future::{BoxFuture, ready};
+use futures::future::{BoxFuture, join_all, ready};
 use futures::{FutureExt as _, StreamExt as _};
 pub(crate) use quipu_secure::Protocol;
 use quipu_secure::{Accepted, Certificate, NodeKeyring};
 use regex::Regex;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use self::guarded::{Guarded, Seats};
 use crate::config::{NodeConfig, Security, SecurityConfig};
@@ -35,6 +35,7 @@ pub(crate) struct Gate {
     seats: Seats,
     /// By the address of another node: why the last handshake with it failed.
     troubles: Mutex<BTreeMap<String, String>>,
+    probed_at: Mutex<Option<Instant>>,
 }
 
 impl Gate {
@@ -55,6 +56,7 @@ impl Gate {
             user_rule: security.user_rule().map_err(|error| error.to_string())?,
             seats: Seats::new(security.connections_per_address_max),
             troubles: Mutex::default(),
+            probed_at: Mutex::default(),
             config: security.clone(),
         };
         Ok(Arc::new(gate))
@@ -63,6 +65,25 @@ impl Gate {
     /// Why there is no TLS to the node at an address.
     pub(crate) fn trouble_with(&self, address: &str) -> Option<String> {
         self.troubles().get(address).cloned()
+    }
+
+    /// Updates [`Self::trouble_with`] by a new handshake with each of these nodes. An open
+    /// connection outlives a change of certificates, so it says nothing about the next one.
+    pub(crate) async fn probe(self: &Arc<Self>, addresses: Vec<String>) {
+        if self.keyring.is_some() && self.begin_probe() {
+            let all = join_all(addresses.into_iter().map(|it| self.clone().connect_to(it).boxed()));
+            drop(timeout(limits::ACCESS_CALL_WITHIN / 2, all).await);
+        }
+    }
+
+    /// Limits probes to one a second, as each change of users or rules asks for one too.
+    fn begin_probe(&self) -> bool {
+        let mut probed_at = self.probed_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_due = probed_at.is_none_or(|it| it.elapsed() >= limits::ACCESS_CALL_WITHIN);
+        if is_due {
+            *probed_at = Some(Instant::now());
+        }
+        is_due
     }
 
     /// The connections of a port that may go on.

@@ -4,8 +4,8 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls::client::Resumption;
 use rustls::client::danger::HandshakeSignatureValid;
+use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
@@ -130,6 +130,22 @@ impl Keys {
     pub(crate) fn verified(&self) -> Result<Certificate, String> {
         let (own, above) = self.chain.split_first().ok_or("there is no certificate")?;
         verified(&*self.trust, own, above)
+    }
+
+    /// Whether its file has more certificates, of which none has signed its own. An algorithm that
+    /// only others support does not count as a wrong signature.
+    pub(crate) fn has_unrelated_chain(&self) -> bool {
+        let Some((own, above @ [_, ..])) = self.chain.split_first() else { return false };
+        let Ok(own) = ParsedCertificate::try_from(own) else { return false };
+        let mut issuers = RootCertStore::empty();
+        issuers.add_parsable_certificates(above.iter().cloned());
+        let (now, algorithms) = (UnixTime::now(), provider().signature_verification_algorithms.all);
+        matches!(
+            verify_server_cert_signed_by_trust_anchor(&own, &issuers, &[], now, algorithms),
+            Err(rustls::Error::InvalidCertificate(
+                CertificateError::UnknownIssuer | CertificateError::BadSignature
+            ))
+        )
     }
 
     /// Whether its own certificate is valid for a host.

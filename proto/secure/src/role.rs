@@ -55,17 +55,48 @@ impl Role {
         };
         let kept = hosts.iter().filter(|host| before.is_some_and(|it| it.has_host(host)));
         let missing = needed.into_iter().chain(kept).find(|host| !keys.has_host(host));
-        let (now, begins, ends) =
-            (UnixTime::now().as_secs(), own.begins_ms / 1_000, own.ends_ms / 1_000);
-        let cause = match missing {
-            _ if now < begins => causes::not_begun(begins),
-            _ if now > ends => causes::ended(ends),
-            _ if !own.is_for_servers => causes::NOT_FOR_SERVERS.to_owned(),
-            Some(host) => causes::lacks_host(host),
-            None => return Ok(()),
-        };
-        Err(format!("the certificate of {own} can't be used: {cause}"))
+        let cause = invalid_now(&own)
+            .or_else(|| (!own.is_for_servers).then(|| causes::NOT_FOR_SERVERS.to_owned()))
+            .or_else(|| missing.map(|host| causes::lacks_host(host)))
+            .or_else(|| match self {
+                Role::Server { .. } => broken_chain(keys, &own),
+                Role::Client | Role::Node { .. } => None,
+            });
+        cause.map_or(Ok(()), |it| Err(format!("the certificate of {own} can't be used: {it}")))
     }
+}
+
+/// Why a certificate is outside its period of validity.
+fn invalid_now(certificate: &Certificate) -> Option<String> {
+    let (begins, ends) = (certificate.begins_ms / 1_000, certificate.ends_ms / 1_000);
+    match UnixTime::now().as_secs() {
+        now if now < begins => Some(causes::not_begun(begins)),
+        now if now > ends => Some(causes::ended(ends)),
+        _ => None,
+    }
+}
+
+/// Checks the chain of `own` as far as its file goes: only clients know the root.
+fn broken_chain(keys: &Keys, own: &Certificate) -> Option<String> {
+    if keys.has_unrelated_chain() {
+        return Some(format!(
+            "none of the certificates after it has signed it; replace them with the chain of its \
+             issuer {:.200}",
+            own.issuer
+        ));
+    }
+    let above = Vec::from_iter(keys.chain.iter().skip(1).filter_map(|it| Certificate::parse(it)));
+    let mut name = &own.issuer;
+    for _ in 0..above.len() {
+        // Of several with that name, a client takes a valid one.
+        let named = above.iter().filter(|it| it.distinguished_name == *name);
+        let issuer = named.min_by_key(|it| invalid_now(it).is_some())?;
+        if let Some(cause) = invalid_now(issuer) {
+            return Some(format!("its chain has the certificate of {issuer}, and {cause}"));
+        }
+        name = &issuer.issuer;
+    }
+    None
 }
 
 /// Whether a certificate is a node's.

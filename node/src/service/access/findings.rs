@@ -22,6 +22,9 @@ const RULES_NAMED_MAX: usize = 5;
 const REFUSED_FILES: &str =
     "the certificates from before stay in use; correct the files before the node restarts";
 
+const NO_TLS: &str = "give that node a certificate that every node's tls-authority trusts, before \
+    open connections end; restart it only if it runs without TLS";
+
 /// Those of all nodes that answer, each with the nodes that say it. Asking also makes each bring
 /// its tables up to date.
 pub(crate) async fn of_all(door: &Door, member: &Member) -> Vec<(pb::Concern, Vec<u64>)> {
@@ -42,7 +45,7 @@ pub(crate) async fn of_all(door: &Door, member: &Member) -> Vec<(pb::Concern, Ve
 
 /// Those of this node, after it has brought its tables up to date.
 pub(crate) async fn of_node(door: &Door, member: &Member) -> pb::InspectAccessResponse {
-    upkeep::confirm(door, member).await;
+    futures::join!(upkeep::confirm(door, member), door.gate.probe(live_addresses(member)));
     let mut concerns = Vec::new();
     let mut add = |trouble: &str, what: &str, advice: &str| {
         let (what, advice, is_warning) = (what.into(), advice.into(), trouble != "open");
@@ -80,7 +83,7 @@ pub(crate) async fn of_node(door: &Door, member: &Member) -> pb::InspectAccessRe
     for (_, node) in metadata.members() {
         if let Some(why) = door.gate.trouble_with(node.address.as_ref()) {
             let what = format!("there is no TLS to node {}: {why}", node.label);
-            add("no_tls", &what, "give that node a trusted certificate and restart it");
+            add("no_tls", &what, NO_TLS);
         }
     }
     if door.step() > Security::Off {
@@ -92,6 +95,14 @@ pub(crate) async fn of_node(door: &Door, member: &Member) -> pb::InspectAccessRe
         }
     }
     pb::InspectAccessResponse { node_id: member.label().0, concerns }
+}
+
+/// Of the other nodes that answer.
+fn live_addresses(member: &Member) -> Vec<String> {
+    let metadata = member.metadata();
+    let others =
+        metadata.members().filter(|(id, _)| *id != member.me() && member.liveness().is_alive(*id));
+    others.map(|(_, node)| String::from(AsRef::<str>::as_ref(&node.address))).collect()
 }
 
 /// `None`: it is valid for long enough.
