@@ -170,6 +170,8 @@ fn data_on_pages_is_what_it_says() {
             "toml" => settings_fault(&block.text),
             "rust" if !rust::is_tested(&block) => Some("no test runs this".to_owned()),
             "rust" | "sh" | "console" | "text" | "hex" => None,
+            // `scripts/kafka/migrate.py` gives this one to MirrorMaker.
+            "properties" if block.place.starts_with("docs/migrating.md") => None,
             other => Some(format!("what is `{other}`?")),
         };
         wrong.extend(fault.map(|fault| format!("{}: {fault}", block.place)));
