@@ -709,7 +709,7 @@ mod tests {
     fn a_pending_move_does_not_hide_that_the_only_replica_is_down() {
         // To another node, and to all three.
         for (skip, count) in [(1, 1), (0, 3)] {
-            let mut metadata = cluster(|_| "0.2.0", 1);
+            let mut metadata = cluster(|_| "0.2.0+levels.1-2", 1);
             let group = GroupId(1_000);
             let only = metadata.groups()[&group].replicas[0].node;
             let mut survey = well(&metadata);
