@@ -1,6 +1,7 @@
 //! Any bytes as a certificate. Its owner's name goes into logs, so it must be one short line.
 #![no_main]
 
+#[expect(dead_code, reason = "the node uses more of it than is parsed here")]
 #[path = "../../../proto/secure/src/certificate.rs"]
 mod certificate;
 

@@ -1,6 +1,7 @@
 //! Any bytes as the metadata value `authorization`, as SASL PLAIN or OAUTHBEARER, and as a token.
 #![no_main]
 
+#[expect(dead_code, reason = "the node uses more of it than is parsed here")]
 #[path = "../../../proto/secure/src/credentials.rs"]
 mod credentials;
 
