@@ -153,7 +153,7 @@ specimens! {
     OlderLogUnverified: "durable", [CUTS], Cuts, true;
     SyncCoversLater: "durable", ["acked_appends_survive", "raft_safety"],
         Seeds("power-cut-all,overload"), true;
-    WipedKeepsId: "consensus", ["raft_safety"], Seeds("lost-disk"), true;
+    WipedKeepsId: "recovers", ["serves_after_healing"], Seeds("lost-disk"), true;
     LaggardForsaken: "recovers", ["serves_after_healing"],
         Seeds("retention,crash,isolate-leader"), true;
     ConflictCounted: "consensus", ["raft_safety"], Seeds("isolate-leader,power-cut"), true;

@@ -8,7 +8,6 @@ use futures::{Stream, StreamExt};
 use node_core::ids::{GroupId, NodeUuid, ReplicaId};
 use node_core::limits::GROUPS_MAX;
 use node_core::metadata::MetadataCommand;
-use node_core::zoo::{self, Bug};
 use quipu_proto::peer::v1 as pb;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -98,9 +97,7 @@ impl pb::peer_server::Peer for PeerServer {
         let mut answer = member.liveness().answer(request);
         if let Ok(from) = Uuid::from_slice(&request.from_node).map(NodeUuid) {
             answer.removed = member.has_left(from);
-            // The planted bug reuses an old replica id, which would look like a replaced node's.
-            let replica = request.metadata_replica.filter(|_| !zoo::is(Bug::WipedKeepsId));
-            let replica = replica.map(ReplicaId);
+            let replica = request.metadata_replica.map(ReplicaId);
             answer.replaced = member.metadata().was_replaced(from, replica);
         }
         Ok(Response::new(answer))
