@@ -282,10 +282,11 @@ impl Place {
     fn takes_any_sequence(&self, turn: Turn) -> bool {
         match turn {
             Turn::Retry => true,
-            // One may have gone to an earlier leader. Then that one is sent again before this.
+            // An earlier batch may have gone to an earlier leader; even a partition with a single
+            // replica has one after a move. The producer then sends that batch again first.
             Turn::First => {
-                let raft = self.partition.raft().brief();
-                raft.sole_voter || raft.term <= 1
+                let is_only_node = self.member.metadata().members().count() == 1;
+                is_only_node || self.partition.raft().brief().term <= 1
             }
             Turn::Later => false,
         }

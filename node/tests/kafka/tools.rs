@@ -314,6 +314,12 @@ async fn replicas_and_leaders_are_moved_through_any_node() {
     let moves = nodes[0].admin().list_moves(v1::ListMovesRequest {}).await.unwrap();
     assert_eq!(moves.into_inner().moves, []);
 
+    // A new producer's first batch may have gone to the old leader, so its second is not taken.
+    let producer = Some(ProducerIdentity { id: 7, epoch: 0, sequence_first: 1 });
+    let overtaking = crate::validation::build(Compression::None, &[Record::default()], producer);
+    let refused = clients[at(second)].produce(overtaking).await;
+    assert_eq!(refused.error_code, ResponseError::RequestTimedOut.code());
+
     // It gets three replicas, and a node that neither leads nor shall lead has the leader changed.
     assert_eq!(reassign(&mut clients[0], 1, Some(&[first, second, third])).await, 0);
     until(&mut clients[at(third)], |it| it.isr_nodes.len() == 3).await;

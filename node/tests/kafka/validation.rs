@@ -42,7 +42,11 @@ fn record(timestamp_ms: i64, key: Option<&'static str>) -> Record {
     }
 }
 
-fn build(codec: Compression, records: &[Record], producer: Option<ProducerIdentity>) -> Bytes {
+pub(crate) fn build(
+    codec: Compression,
+    records: &[Record],
+    producer: Option<ProducerIdentity>,
+) -> Bytes {
     let mut builder = BatchBuilder::new(codec, BATCH_BYTES_MAX);
     records.iter().for_each(|record| builder.push(record).unwrap());
     builder.build(producer).unwrap()
