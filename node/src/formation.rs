@@ -23,6 +23,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use node_core::features::FeatureLevel;
 use node_core::ids::{ClusterId, GroupId, NodeUuid, ReplicaId};
+use node_core::limits::METADATA_VOTERS_MAX;
 use node_core::metadata::MetadataState;
 use node_core::zoo::{self, Bug};
 use quipu_proto::peer::v1 as pb;
@@ -38,9 +39,6 @@ use crate::raft::ReplicaNode;
 use crate::storage::identity::NodeIdentity;
 use crate::storage::{Durability, WriteBatch, manifest};
 use crate::version::Release;
-
-/// Voters of the metadata group; further nodes learn.
-const METADATA_VOTERS_MAX: usize = 5;
 
 /// A node's way into a cluster, and the member it then is.
 pub(crate) struct Formation {
@@ -202,6 +200,9 @@ impl Formation {
             Some(found) => Some(found),
             None => self.cluster_to_join(&addresses).await,
         };
+        if found.is_none() && founders.len() > METADATA_VOTERS_MAX {
+            return Err(FormationFailure::TooManyFounders { count: founders.len() });
+        }
         let cluster = match found {
             Some((cluster, _)) if zoo::is(Bug::EmptyDiskFounds) => cluster,
             Some((cluster, address)) if cluster != derived => {

@@ -132,7 +132,9 @@ impl LocalCluster {
         if self.layout.formed {
             return Ok(());
         }
-        let addresses = self.layout.addresses();
+        let mut addresses = self.layout.addresses();
+        // Further nodes join by themselves: each was started with all addresses in `--join`.
+        addresses.truncate(node_core::limits::METADATA_VOTERS_MAX);
         let first = addresses.first().context("a cluster has at least one node")?;
         let admin = admin_with(first, self.dir.login()).await?;
         let deadline = Instant::now() + HEALTHY_TIMEOUT;

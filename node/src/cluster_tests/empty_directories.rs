@@ -134,6 +134,23 @@ async fn an_interrupted_init_is_completed_with_the_same_nodes_and_no_others() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn init_refuses_six_founders_and_the_sixth_node_joins_the_other_five() {
+    let hosts =
+        [1, 2, 3, 4, 5, 6].map(|label| Host { label, port: free_port(), volume: Arc::default() });
+    let addresses: Vec<String> = hosts.iter().map(Host::address).collect();
+    let nodes = futures::future::join_all(hosts.iter().map(|host| {
+        host.start_on(host.volume.clone(), config_of(host.label, host.port, &[&addresses[0]]))
+    }))
+    .await;
+
+    let refused = nodes[0].node.formation().init_cluster(addresses.clone()).await;
+    assert!(matches!(refused, Err(FormationFailure::TooManyFounders { count: 6 })), "{refused:?}");
+
+    form(&nodes[..5]).await;
+    until("the sixth node to join", async || nodes[5].node.formation().member()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_empty_directory_waits_before_it_replaces_and_the_replaced_one_is_told() {
     let (hosts, mut nodes) = three_hosts().await;
     form(&nodes).await;

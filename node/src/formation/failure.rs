@@ -2,6 +2,7 @@
 
 use node_core::features::{FeatureLevel, FeatureRange};
 use node_core::ids::{ClusterId, NodeUuid};
+use node_core::limits::METADATA_VOTERS_MAX;
 
 use crate::member::OpenFailure;
 use crate::raft::RaftFailure;
@@ -13,6 +14,11 @@ use crate::storage::identity::IdentityError;
 pub(crate) enum FormationFailure {
     #[error("no address was given; name every node that shall form the cluster")]
     NoAddresses,
+    #[error(
+        "{count} nodes were named, but at most {METADATA_VOTERS_MAX} form a cluster; start the \
+         others with --join"
+    )]
+    TooManyFounders { count: usize },
     #[error("can't reach {address}: {reason}; start that node, or leave it out")]
     Unreachable { address: String, reason: String },
     #[error("{address} refused: {reason}")]

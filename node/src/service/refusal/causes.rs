@@ -219,6 +219,7 @@ impl Refusal {
         let message = failure.to_string();
         match failure {
             FormationFailure::NoAddresses
+            | FormationFailure::TooManyFounders { .. }
             | FormationFailure::SameLabel { .. }
             | FormationFailure::SameNode { .. }
             | FormationFailure::NotIncluded { .. }
