@@ -231,6 +231,9 @@ impl pb::raft_server::Raft for RaftServer {
     async fn vote(&self, request: Request<pb::VoteRequest>) -> Answer<pb::VoteResponse> {
         let request = request.into_inner();
         let replica = self.replica(request.target.as_ref())?;
+        // BEFORE the vote: openraft initializes no replica that has voted. If the candidate then
+        // died before its first append, no other replica would know the members and could stand.
+        replica.initialize().await;
         let response = replica.raft().serve_vote(request).await;
         Ok(Response::new(response.map_err(|failure| not_served(&failure))?))
     }

@@ -1,7 +1,55 @@
 //! Who leads after a leader dies, whatever the survivors have of its log.
 
+use quipu_proto::peer::v1 as pb;
+
 use super::wires::{Lines, on_wires};
 use super::*;
+use crate::peer::Peers;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_group_elects_a_leader_if_its_first_candidate_dies_after_the_votes() {
+    let root = tempfile::tempdir().expect("a directory");
+    let lines = watch::Sender::new(Lines::default());
+    let nodes = on_wires(root.path(), &lines, 3).await;
+    let dead = nodes[2].member().me();
+    lines.send_if_modified(|lines| lines.cut.insert(nodes[2].address.clone()));
+    until("the other two to have a leader of the metadata", async || {
+        nodes[0].member().fresh_metadata(soon(2)).await.ok()
+    })
+    .await;
+    create_topic(&nodes[0], "t", 3, TopicConfig::default()).await;
+
+    let mut candidacies = 0;
+    for number in 0..3 {
+        for node in &nodes[..2] {
+            let group = hosted(node, "t", number).await.group();
+            let member = node.member();
+            let replica = member.registry_ref().hosted(group).expect("it is open");
+            let (candidate, host) = &replica.founders[0];
+            if host.uuid != dead.0 {
+                continue;
+            }
+            let request = pb::VoteRequest {
+                target: Some(pb::Target {
+                    cluster_id: member.cluster_id().into(),
+                    group: group.0,
+                    replica: replica.replica.0,
+                }),
+                vote: Some(pb::Vote { term: 1, replica: candidate.0, committed: false }),
+                last: Some(pb::LogId { term: 0, index: 0 }),
+                ..Default::default()
+            };
+            let link = Peers::new(Env::real(PathBuf::new()).network).link_to(&node.address);
+            link.vote(request, Duration::from_secs(10)).await.expect("it answers");
+            candidacies += 1;
+        }
+    }
+    assert_eq!(candidacies, 2, "the dead node is the first founder of one partition");
+
+    for number in 0..3 {
+        assert_eq!(append(&nodes[..2], "t", number, "first").await, 0);
+    }
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_survivor_with_the_shorter_log_does_not_keep_the_other_one_from_leading() {

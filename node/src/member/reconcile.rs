@@ -132,24 +132,10 @@ impl Member {
     /// at once; the others only if it has not by then.
     async fn found_groups(&self) {
         for replica in self.registry.all() {
-            let founders = &replica.hosted().founders;
-            let place = founders.iter().position(|(id, _)| *id == replica.raft().replica());
-            let Some(place) = place else { continue };
-            let patient = place > 0 && replica.pulse().age() < limits::FOUNDER_PATIENCE;
-            if patient || replica.raft().is_initialized().await {
-                continue;
-            }
-            let members = founders.iter().cloned().collect();
-            match replica.raft().initialize(members).await {
-                Ok(()) => {
-                    replica.pulse().touch();
-                    if place == 0 {
-                        replica.raft().elect().await;
-                    }
-                }
-                Err(failure) => {
-                    tracing::warn!(group = %replica.hosted().group, %failure, "not founded");
-                }
+            let is_first = replica.founder_index() == Some(0);
+            let is_due = is_first || replica.pulse().age() >= limits::FOUNDER_PATIENCE;
+            if is_due && replica.initialize().await && is_first {
+                replica.raft().elect().await;
             }
         }
     }

@@ -79,6 +79,26 @@ impl Replica {
         &self.raft
     }
 
+    /// This replica's index among the founders of its group; `None` if it was added later.
+    pub(super) fn founder_index(&self) -> Option<usize> {
+        self.hosted().founders.iter().position(|(id, _)| *id == self.raft().replica())
+    }
+
+    /// Gives the group its first members if this replica is a founder and has none yet.
+    /// Returns whether it did.
+    pub(crate) async fn initialize(&self) -> bool {
+        if self.founder_index().is_none() || self.raft().is_initialized().await {
+            return false;
+        }
+        let members = self.hosted().founders.iter().cloned().collect();
+        let result = self.raft().initialize(members).await;
+        match &result {
+            Ok(()) => self.pulse().touch(),
+            Err(failure) => tracing::warn!(group = %self.hosted().group, %failure, "not founded"),
+        }
+        result.is_ok()
+    }
+
     pub(crate) fn pulse(&self) -> &Arc<Pulse> {
         &self.pulse
     }
