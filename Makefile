@@ -7,7 +7,7 @@ SHELL := bash
 
 TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 
-.PHONY: help deps build package demo test test-package test-upgrade test-clients test-kafka sim \
+.PHONY: help deps build dist package demo test test-package test-upgrade test-clients test-kafka sim \
   zoo bench bench-peers microbench fmt lint verify
 
 help: ## show this list
@@ -20,8 +20,11 @@ deps: ## check and install what a build needs, build RocksDB once
 build: deps ## release binaries: quipud (node) and quipu (command line)
 	cargo build --locked --release --package quipud --package quipu --bins
 
-package: build ## target/package: a .deb and a .tar.gz with both programs
-	bash scripts/package/build.sh $(TARGET_DIR)/release
+dist: deps ## the same with full link-time optimisation, for packages and benchmarks
+	cargo build --locked --profile dist --package quipud --package quipu --bins
+
+package: dist ## target/package: a .deb and a .tar.gz with both programs
+	bash scripts/package/build.sh $(TARGET_DIR)/dist
 
 demo: build ## start a local cluster, append, kill a node, read all back
 	$(TARGET_DIR)/release/quipu demo $(ARGS)
@@ -61,23 +64,18 @@ test-kafka: deps ## compare answers with a real Kafka broker, and migrate from i
 sim: deps ## simulate a cluster under faults; ARGS go to quipu-sim
 	cargo sim $(ARGS)
 
-# Only our own crates are compiled anew, by a wrapper whose work cargo keeps apart in the build
-# directory that all share. The binaries have a directory of their own: nothing that has a bug on
-# purpose ever lies where quipud is looked for. The quick half leaves real processes out.
-ZOO_BIN = target-zoo/debug
-zoo: export RUSTC_WORKSPACE_WRAPPER := $(CURDIR)/scripts/zoo-rustc.sh
-zoo: export CARGO_BUILD_BUILD_DIR := $(abspath $(TARGET_DIR))
-zoo: export CARGO_TARGET_DIR := target-zoo
+# The quick half leaves real processes out.
+ZOO_BIN = target/zoo/debug
 zoo: deps ## plant bugs in nodes and see that the simulator catches each
 	cargo sim zoo run $(ARGS)
 ifeq ($(findstring --quick,$(ARGS)),)
-	cargo build --locked --package quipud --package quipu --bins
+	cargo sim-build --bin quipud --bin quipu
 	! QUIPU_ZOO=ack-before-quorum $(ZOO_BIN)/quipu demo --quipud $(ZOO_BIN)/quipud
 endif
 
 # Each bench starts its own nodes and takes them away. What the figures mean: docs/benchmarks.md.
-QUIPU_BENCH = $(TARGET_DIR)/release/quipu bench
-bench: build ## measure a local cluster and its disk, about five minutes
+QUIPU_BENCH = $(TARGET_DIR)/dist/quipu bench
+bench: dist ## measure a local cluster and its disk, about five minutes
 	$(QUIPU_BENCH) disk $(ARGS)
 	$(QUIPU_BENCH) append --seconds 40 --warmup 5 $(ARGS)
 	$(QUIPU_BENCH) append --record-bytes 100 --seconds 20 --warmup 5 $(ARGS)
@@ -90,7 +88,7 @@ bench: build ## measure a local cluster and its disk, about five minutes
 	$(QUIPU_BENCH) idle --partitions 300 --seconds 10 $(ARGS)
 
 # The peers' software comes by the package managers that are there, into the user's cache directory.
-bench-peers: build ## the same load on Quipu, NATS JetStream and Kafka, about half an hour
+bench-peers: dist ## the same load on Quipu, NATS JetStream and Kafka, about half an hour
 	python3 scripts/peers $(ARGS)
 
 microbench: deps ## micro-benchmarks of single functions

@@ -1,6 +1,6 @@
 """Compares builds in turns, and prints the table "More figures" of docs/benchmarks.md.
 
-    python3 scripts/bench-builds.py target/release OTHER/target/release
+    python3 scripts/bench-builds.py target/dist OTHER/target/dist
 
 Each folder has quipu and quipud. A round takes about five minutes for each build.
 """

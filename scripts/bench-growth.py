@@ -1,6 +1,6 @@
 """A log that grows under full load, while one node after the other is killed and started again.
 
-    python3 scripts/bench-growth.py target/release [GB [BASE_PORT]]
+    python3 scripts/bench-growth.py target/dist [GB [BASE_PORT]]
 
 The first argument is the folder of quipud and quipu. Each of three nodes stores GB gigabytes
 (default 10) among the temporary files. At the end the topic is deleted.

@@ -1,6 +1,6 @@
 """What TLS and permissions cost, and how well quotas hold. Takes about three minutes.
 
-    python3 scripts/bench-security.py target/release [BASE_PORT]
+    python3 scripts/bench-security.py target/dist [BASE_PORT]
 
 The argument is the folder of quipud and quipu. A plain and a closed cluster take turns; each figure
 is a median, with its range. A node's certificate passes without any rule, and a user does not.

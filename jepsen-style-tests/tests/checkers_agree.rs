@@ -1,7 +1,7 @@
 //! The fast checkers against the exhaustive one, on more histories than a unit test has time for.
 //!
 //! `QUIPU_CHECKER_HISTORIES` and `QUIPU_CHECKER_SEED` ask for another run; a million histories
-//! take about half a minute when optimised (`cargo test --profile sim`).
+//! take about half a minute when optimised (`cargo sim check-checkers`).
 
 use jepsen_style_tests::checkers::differential::Comparison;
 

@@ -104,7 +104,7 @@ def parse() -> argparse.Namespace:
     add("--markdown", type=Path, metavar="FILE", help="write the page into this file too")
     add("--json", type=Path, metavar="FILE", help="write the figures of each round")
     target = Path(os.environ.get("CARGO_TARGET_DIR") or "target")
-    add("--quipu", type=Path, default=target / "release/quipu", help="the binary [%(default)s]")
+    add("--quipu", type=Path, default=target / "dist/quipu", help="the binary [%(default)s]")
     return parser.parse_args()
 
 
