@@ -2,7 +2,8 @@
 //!
 //! A group survives the loss of a minority. A replica whose disk was harmed, and of which the
 //! others have let go what was harmed, is such a loss until a new one votes in its place; with a
-//! dead one beside it a group of three has lost two.
+//! dead one beside it a group of three has lost two. That holds while the replica is still open,
+//! too: it closes when it first reads the harmed entry, as a leader does for a follower.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,11 +21,9 @@ pub(super) fn can_do_without(dead: &BTreeSet<u64>, nodes: &[NodeHost]) -> bool {
     let (mut with_the_dead, mut whole) = (BTreeSet::new(), BTreeSet::new());
     for host in nodes.iter().filter(|host| !host.is_away()) {
         for held in probe::replicas(host.disk()).unwrap_or_default() {
-            let is_open =
-                live.iter().any(|it| it.replica == held.replica && it.group == held.group);
             if dead.contains(&host.label()) {
                 with_the_dead.insert((held.group, held.replica));
-            } else if is_open || !atlas.is_lost(host.label(), GroupId(held.group)) {
+            } else if !atlas.is_lost(host.label(), GroupId(held.group)) {
                 whole.insert((held.group, held.replica));
             }
         }
