@@ -102,7 +102,7 @@ lint: deps ## clippy on everything, warnings are errors
 
 verify: lint ## the quick checks, nothing is written: format, clippy, tidy, shell syntax
 	cargo fmt --all --check
-	cargo test --locked --package quipu --test tidy
+	cargo tidy
 	for script in scripts/*.sh scripts/package/*.sh .ci/run; do bash -n "$$script"; done
 	! command -v python3 >/dev/null || python3 -B scripts/peers/tests.py
 	! command -v python3 >/dev/null || python3 -B scripts/clients/tests.py

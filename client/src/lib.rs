@@ -74,6 +74,8 @@
 //! `producer/sender`, `consumer/fetcher`, `group/heart`) only sequences, on tokio's clock, so that
 //! a simulation can replay it.
 
+#![warn(missing_docs)]
+
 pub mod access;
 
 mod admin;

@@ -9,7 +9,7 @@
 //!   run, but our programs must take the commands.
 //!
 //! `text` is for the eye. Blocks of `hex` are tested beside their formats (`node/core`,
-//! `proto/batch`, `node/src/storage/keys.rs`).
+//! `proto/batch`, `node/storage/src/keys.rs`).
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
 

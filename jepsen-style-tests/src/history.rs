@@ -170,7 +170,7 @@ pub enum Call {
         version: Option<u64>,
     },
     /// Read the whole log that a node serves, and its chain hash. Done at the end.
-    Survey {
+    FinalLog {
         /// Which.
         partition: u32,
         /// Label of the node that is asked.
@@ -465,7 +465,7 @@ impl Call {
             Self::Poll { .. } => "poll",
             Self::GroupPoll { .. } => "group_poll",
             Self::MemberCommit { .. } => "member_commit",
-            Self::Survey { .. } => "survey",
+            Self::FinalLog { .. } => "survey",
             Self::SurveyBatches { .. } => "survey_batches",
             Self::Commit { .. } => "commit",
             Self::CommitVersion { reset: true, .. } => "reset",

@@ -137,7 +137,7 @@ fn wanted(metadata: &Metadata<'_>) -> bool {
 
 fn is_ours(metadata: &Metadata<'_>) -> bool {
     let krate = metadata.target().split("::").next().unwrap_or_default();
-    OURS.contains(&krate)
+    OURS.iter().any(|prefix| krate.starts_with(prefix))
 }
 
 /// openraft logs as errors what it also answers to the node, which acts on it: that a message was

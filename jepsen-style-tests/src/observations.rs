@@ -57,7 +57,7 @@ pub struct PartitionObservations {
     /// Those at a level that may lag, and the polls of consumers, in the order of invocation.
     pub lagging_reads: Vec<LaggingRead>,
     /// Those that were answered, in the order of invocation.
-    pub surveys: Vec<Survey>,
+    pub surveys: Vec<FinalLog>,
     /// Those that were answered, in the order of invocation.
     pub batch_surveys: Vec<BatchSurvey>,
     /// Reads and surveys that failed, in the order of invocation.
@@ -165,7 +165,7 @@ pub struct LaggingRead {
 
 /// The whole log as one node serves it at the end.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Survey {
+pub struct FinalLog {
     /// The operation.
     pub op: u64,
     /// Label of the node.
@@ -314,7 +314,7 @@ impl Read {
     }
 }
 
-impl Survey {
+impl FinalLog {
     /// Offset and record of what was returned.
     pub fn offsets(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
         (self.start..).zip(self.values.iter().copied())

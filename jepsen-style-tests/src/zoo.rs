@@ -173,7 +173,7 @@ specimens! {
     GenerationForgotten: "one owner", ["group_partitions_have_one_owner"],
         Kafka("client-crash"), true;
     FrameOfEarlierLife: "durable", [CUTS], Cuts, true;
-    LivingSegmentReused: "durable", [CUTS], Cuts, true;
+    LiveSegmentReused: "durable", [CUTS], Cuts, true;
     PlacesBeforeValues: "durable", [CUTS], Cuts, true;
     MergeKeepsPlaces: "found", ["events_are_found"], Events("none"), true;
     IdsNotStored: "once", ["events_are_found"], Events("power-cut-all"), true;

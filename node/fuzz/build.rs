@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::{env, fs, io};
 
-const LIMITS: &str = "../src/limits.rs";
+const LIMITS: &str = "../runtime/src/limits.rs";
 
 fn main() -> io::Result<()> {
     println!("cargo::rerun-if-changed={LIMITS}");

@@ -43,17 +43,17 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::ports::free_port;
-use crate::config::NodeConfig;
-use crate::env::{Disk, Env};
-use crate::http::Readiness;
-use crate::member::Member;
-use crate::metrics::Metrics;
 use crate::node::{Node, StartError};
-use crate::partition::{FetchQuery, Level, NewAppend, Partition};
-use crate::raft::Role;
-use crate::storage::memory::{Damage, MemoryEngine};
-use crate::storage::{Space, StorageError, keys};
-use crate::version::Release;
+use node_raft::Role;
+use node_replica::member::Member;
+use node_replica::partition::{FetchQuery, Level, NewAppend, Partition};
+use node_runtime::config::NodeConfig;
+use node_runtime::env::{Disk, Env};
+use node_runtime::http::Readiness;
+use node_runtime::metrics::Metrics;
+use node_runtime::version::Release;
+use node_storage::memory::{Damage, MemoryEngine};
+use node_storage::{Space, StorageError, keys};
 
 struct Running {
     node: Node,
@@ -63,7 +63,7 @@ struct Running {
 
 impl Running {
     fn member(&self) -> Arc<Member> {
-        self.node.formation().member().expect("it belongs to a cluster")
+        self.node.bootstrap().member().expect("it belongs to a cluster")
     }
 
     fn port(&self) -> u16 {
@@ -152,7 +152,7 @@ async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
 
 async fn form(nodes: &[Running]) {
     let addresses = nodes.iter().map(|node| node.address.clone()).collect();
-    nodes[0].node.formation().init_cluster(addresses).await.expect("a cluster is formed");
+    nodes[0].node.bootstrap().init_cluster(addresses).await.expect("a cluster is formed");
     for node in nodes {
         until("the metadata", async || {
             node.member().metadata().cluster_id().is_some().then_some(())
@@ -164,7 +164,7 @@ async fn form(nodes: &[Running]) {
 async fn create_topic(node: &Running, name: &str, partitions: u32, config: TopicConfig) {
     let create = CreateTopic {
         name: topic(name),
-        id: node_core::ids::TopicId(crate::env::random_uuid()),
+        id: node_core::ids::TopicId(node_runtime::env::random_uuid()),
         partitions,
         replication_factor: 3,
         config,
@@ -199,7 +199,7 @@ fn partition_of(node: &Running, name: &str, number: u32) -> Option<Arc<Partition
 }
 
 /// Waits for the replica. A majority elects and commits, so the last node may open its own later.
-async fn hosted(node: &Running, name: &str, number: u32) -> Arc<Partition> {
+async fn local_replica(node: &Running, name: &str, number: u32) -> Arc<Partition> {
     until("the replica to open", async || partition_of(node, name, number)).await
 }
 
@@ -207,7 +207,7 @@ async fn leader<'a>(nodes: &'a [Running], name: &str, number: u32) -> &'a Runnin
     until("a leader", async || {
         nodes.iter().find(|node| {
             partition_of(node, name, number)
-                .is_some_and(|partition| partition.raft().brief().role == Role::Leader)
+                .is_some_and(|partition| partition.raft().summary().role == Role::Leader)
         })
     })
     .await
@@ -235,7 +235,7 @@ async fn read_all_at(
     number: u32,
     from: u64,
 ) -> Vec<String> {
-    let partition = hosted(node, name, number).await;
+    let partition = local_replica(node, name, number).await;
     let mut values = Vec::new();
     let mut offset = from;
     loop {
@@ -318,7 +318,7 @@ async fn a_new_replica_gets_one_checkpoint_and_then_the_log() {
     let root = tempfile::tempdir().expect("a directory");
     let mut nodes = three(root.path()).await;
     let mut config = TopicConfig::default();
-    config.ladder.bytes = 2_000;
+    config.checkpoint_list.bytes = 2_000;
     config.retention.bytes = Some(6_000);
     create_topic(&nodes[0], "t", 1, config).await;
     for number in 0..200 {
@@ -341,7 +341,7 @@ async fn a_new_replica_gets_one_checkpoint_and_then_the_log() {
     let port = free_port();
     let again = start(3, port, &fresh, &join).await;
     let caught_up = |node: &Running, end: u64| {
-        node.node.formation().member().is_some_and(|member| {
+        node.node.bootstrap().member().is_some_and(|member| {
             let partition = member.partition(&topic("t"), 0);
             partition.is_ok_and(|partition| partition.view().high_watermark >= end)
         })
@@ -358,13 +358,13 @@ async fn a_new_replica_gets_one_checkpoint_and_then_the_log() {
     let value = append(&nodes, "t", 0, "after the restart").await;
     until("the append", async || caught_up(&again, value + 1).then_some(())).await;
     assert_eq!(again.metrics.raft.snapshots_installed.get(), 0);
-    let view = hosted(&again, "t", 0).await.view();
+    let view = local_replica(&again, "t", 0).await.view();
     assert!(view.log_start >= start_offset);
     let own = read_all(&again, "t", 0, view.log_start).await;
     nodes.push(again);
     let leading = leader(&nodes, "t", 0).await;
     assert_eq!(own, read_all(leading, "t", 0, view.log_start).await);
-    let hash = async |node: &Running| hosted(node, "t", 0).await.chain_hash_at(200).await;
+    let hash = async |node: &Running| local_replica(node, "t", 0).await.chain_hash_at(200).await;
     assert_eq!(hash(leading).await, hash(&nodes[2]).await);
 }
 
@@ -407,22 +407,22 @@ async fn a_group_in_which_nothing_happens_is_parked_and_wakes_for_an_append() {
     let nodes = three(root.path()).await;
     create_topic(&nodes[0], "t", 1, TopicConfig::default()).await;
     append(&nodes, "t", 0, "before").await;
-    let group = hosted(&nodes[0], "t", 0).await.group();
+    let group = local_replica(&nodes[0], "t", 0).await.group();
     let parked = |node: &Running| {
         // The third may be late.
         let replica = node.member().registry_ref().replica(group);
-        replica.is_some_and(|replica| replica.pulse().is_parked())
+        replica.is_some_and(|replica| replica.activity().is_parked())
     };
     until("parking", async || nodes.iter().any(parked).then_some(())).await;
     let leading = leader(&nodes, "t", 0).await;
-    let epoch = hosted(leading, "t", 0).await.raft().brief().term;
+    let epoch = local_replica(leading, "t", 0).await.raft().summary().term;
 
     assert_eq!(append(&nodes, "t", 0, "after").await, 1);
 
     assert!(!nodes.iter().any(parked));
     for node in &nodes {
         assert_eq!(read_all(node, "t", 0, 0).await, ["before", "after"]);
-        let term = hosted(node, "t", 0).await.raft().brief().term;
+        let term = local_replica(node, "t", 0).await.raft().summary().term;
         assert_eq!(term, epoch, "waking needs no election");
     }
 }
@@ -444,7 +444,7 @@ async fn a_damaged_entry_is_repaired_from_another_replica_before_it_is_read() {
     for value in &expected {
         append(&nodes, "t", 0, value).await;
     }
-    let third = hosted(&nodes[2], "t", 0).await;
+    let third = local_replica(&nodes[2], "t", 0).await;
     until("the third node", async || (third.view().high_watermark == 10).then_some(())).await;
     let group = third.group();
     drop(third);

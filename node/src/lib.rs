@@ -5,36 +5,12 @@
 //! `node_core` (apply).
 //! docs/ARCHITECTURE.md leads along it, file by file.
 
-pub mod config;
-pub mod env;
-pub mod http;
-pub mod limits;
-pub mod metrics;
-pub mod probe;
-pub mod rig;
-pub mod signals;
-pub mod storage;
-pub mod telemetry;
-pub mod version;
-
-mod date_header;
-mod edge;
-mod formation;
-mod gate;
-mod kafka;
-mod levels;
-mod linearize;
-mod liveness;
-mod member;
 mod node;
-mod partition;
-mod peer;
-mod peer_server;
-mod raft;
-mod service;
-mod tables;
 
 pub use node::{Node, StartError};
+pub use node_replica::{harness, probe};
+pub use node_runtime::{config, env, http, limits, metrics, signals, telemetry, version};
+pub use node_storage as storage;
 
 #[cfg(test)]
 mod cluster_tests;

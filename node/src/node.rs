@@ -9,25 +9,25 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::config::{ListenerConfig, NodeConfig};
-use crate::edge;
-use crate::env::{Disk, Env, Listener};
-use crate::formation::Formation;
-use crate::gate::{Gate, Protocol, Refused};
-use crate::http::Readiness;
-use crate::kafka;
-use crate::limits;
-use crate::liveness::Departure;
-use crate::member::Ground;
-use crate::metrics::Metrics;
-use crate::peer::Peers;
-use crate::service::Door;
-use crate::service::access::upkeep;
-use crate::storage::identity::{ExpectedIdentity, IdentityError, NodeIdentity};
-use crate::storage::log_writer::{LogWriter, SyncDelay};
-use crate::storage::rocks::{RocksEngine, RocksOptions};
-use crate::storage::segments::{Directory, SegmentEngine, SegmentOptions};
-use crate::storage::{Engine, StorageError};
+use node_grpc as edge;
+use node_kafka as kafka;
+use node_raft::peer::Peers;
+use node_replica::bootstrap::ClusterBootstrap;
+use node_replica::liveness::Departure;
+use node_replica::member::NodeContext;
+use node_runtime::config::{ListenerConfig, NodeConfig};
+use node_runtime::env::{Disk, Env, Listener};
+use node_runtime::http::Readiness;
+use node_runtime::limits;
+use node_runtime::metrics::Metrics;
+use node_service::RequestContext;
+use node_service::acceptor::{Acceptor, PeerNetwork, Protocol, Refused};
+use node_service::access::upkeep;
+use node_storage::identity::{ExpectedIdentity, IdentityError, NodeIdentity};
+use node_storage::log_writer::{LogWriter, SyncDelay};
+use node_storage::rocks::{RocksEngine, RocksOptions};
+use node_storage::segments::{Directory, SegmentEngine, SegmentOptions};
+use node_storage::{Engine, StorageError};
 
 /// Why a node did not start.
 #[derive(Debug, thiserror::Error)]
@@ -56,8 +56,8 @@ pub enum StartError {
 
 /// A running node.
 pub struct Node {
-    door: Arc<Door>,
-    formation: Arc<Formation>,
+    ctx: Arc<RequestContext>,
+    bootstrap: Arc<ClusterBootstrap>,
     writer: LogWriter,
     /// Gone when the last task of the node is.
     store: Weak<()>,
@@ -79,63 +79,63 @@ impl Node {
         metrics: Metrics,
         readiness: watch::Sender<Readiness>,
     ) -> Result<Self, StartError> {
-        let gate = Gate::open(&config, env.network.clone()).map_err(StartError::Tls)?;
+        let acceptor = Acceptor::open(&config, env.network.clone()).map_err(StartError::Tls)?;
         let Opened { engine, writer, store } = open_disk(&config, &env)?;
         let identity = NodeIdentity::open(
             &*engine,
             ExpectedIdentity {
                 label: NodeLabel(config.node_id),
                 cluster: None,
-                uuid_if_new: NodeUuid(crate::env::random_uuid()),
+                uuid_if_new: NodeUuid(node_runtime::env::random_uuid()),
                 levels: config.release.levels,
             },
         )?;
         let grpc = listen(&env, config.grpc_listeners()).await?;
         let kafka = listen(&env, config.kafka_listeners()).await?;
         let stop = CancellationToken::new();
-        let ground = Ground {
+        let node_ctx = NodeContext {
             me: identity.node,
             label: identity.label,
             clock: env.clock.clone(),
             engine,
             writer: writer.clone(),
-            peers: Arc::new(Peers::new(Arc::new(gate.clone()))),
+            peers: Arc::new(Peers::new(Arc::new(PeerNetwork(acceptor.clone())))),
             metrics: Arc::new(metrics),
             stop: stop.clone(),
             config: Arc::new(config),
         };
-        tracing::info!(node = %ground.me, label = %ground.label, "the store is open");
-        let formation = Formation::new(ground.clone(), identity, readiness.clone());
-        let door = Arc::new(Door::new(ground, formation.clone(), gate));
-        serve(&door, grpc, kafka);
+        tracing::info!(node = %node_ctx.me, label = %node_ctx.label, "the store is open");
+        let bootstrap = ClusterBootstrap::new(node_ctx.clone(), identity, readiness.clone());
+        let ctx = Arc::new(RequestContext::new(node_ctx, bootstrap.clone(), acceptor));
+        serve(&ctx, grpc, kafka);
         let fatal = watch::Sender::new(None);
         let node = Self {
-            door,
-            formation: formation.clone(),
+            ctx,
+            bootstrap: bootstrap.clone(),
             writer,
             store,
             fatal,
             stop: stop.clone(),
             readiness,
         };
-        node.readiness.send_replace(Readiness::NotReady(formation.waits_for(None).into()));
-        if let Err(failure) = formation.resume().await {
+        node.readiness.send_replace(Readiness::NotReady(bootstrap.waits_for(None).into()));
+        if let Err(failure) = bootstrap.resume().await {
             node.close().await;
             return Err(StartError::Resume(failure.to_string()));
         }
-        let announcing = formation.clone();
+        let announcing = bootstrap.clone();
         spawn_until(stop.clone(), async move { announcing.announce_readiness().await });
         node.end_when_removed();
-        let levels = crate::levels::follow(formation.clone(), node.fatal.clone());
+        let levels = node_replica::levels::follow(bootstrap.clone(), node.fatal.clone());
         spawn_until(stop.clone(), levels);
-        spawn_until(stop, join(formation, node.fatal.clone()));
+        spawn_until(stop, join(bootstrap, node.fatal.clone()));
         Ok(node)
     }
 
     /// How it comes to belong to a cluster, for tests of this crate.
     #[cfg(test)]
-    pub(crate) fn formation(&self) -> &Arc<Formation> {
-        &self.formation
+    pub(crate) fn bootstrap(&self) -> &Arc<ClusterBootstrap> {
+        &self.bootstrap
     }
 
     /// Bytes that wait for the disk, for tests of this crate.
@@ -146,19 +146,19 @@ impl Node {
 
     /// What each replica that is open here says of itself. For simulations, which hold it against
     /// what the disks hold.
-    pub fn probe(&self) -> Vec<crate::probe::LiveReplica> {
-        self.formation.member().map(|member| member.probe()).unwrap_or_default()
+    pub fn probe(&self) -> Vec<node_replica::probe::LiveReplica> {
+        self.bootstrap.member().map(|member| member.probe()).unwrap_or_default()
     }
 
     /// The cluster's metadata as applied here; `None` while the node belongs to no cluster. For
     /// simulations, which hold the nodes' against each other.
     pub fn metadata(&self) -> Option<Arc<MetadataState>> {
-        self.formation.member().map(|member| member.metadata())
+        self.bootstrap.member().map(|member| member.metadata())
     }
 
     /// A node that was removed or replaced must not go on: the others have forgotten it.
     fn end_when_removed(&self) {
-        let (mut member, fatal) = (self.formation.watch(), self.fatal.clone());
+        let (mut member, fatal) = (self.bootstrap.watch(), self.fatal.clone());
         spawn_until(self.stop.clone(), async move {
             let Ok(member) = member.wait_for(Option::is_some).await.map(|it| it.clone()) else {
                 return;
@@ -184,7 +184,7 @@ impl Node {
 
     /// It was removed from its cluster, as another node said: why it ends, if it does.
     pub fn was_removed(&self) -> bool {
-        self.formation.member().is_some_and(|member| member.liveness().is_removed())
+        self.bootstrap.member().is_some_and(|member| member.liveness().is_removed())
     }
 
     /// Resolves when the node can't go on: a write or sync of its disk failed, or the nodes it was
@@ -203,8 +203,8 @@ impl Node {
     /// [`limits::STOP_WITHIN`] for the first part.
     pub async fn stop(&self) {
         self.readiness.send_replace(Readiness::NotReady("it is stopping".into()));
-        if let Some(member) = self.formation.member() {
-            upkeep::finish(&self.door).await;
+        if let Some(member) = self.bootstrap.member() {
+            upkeep::finish(&self.ctx).await;
             member.hand_over(Instant::now() + limits::STOP_WITHIN / 2).await;
         }
         self.end().await;
@@ -213,7 +213,7 @@ impl Node {
     /// Ends every task and every replica, and writes what was queued. Safe to repeat.
     async fn end(&self) {
         self.stop.cancel();
-        if let Some(member) = self.formation.member() {
+        if let Some(member) = self.bootstrap.member() {
             member.close().await;
         }
         self.writer.clone().close().await;
@@ -238,18 +238,18 @@ impl Node {
     }
 }
 
-fn serve(door: &Arc<Door>, grpc: Vec<Listener>, kafka: Vec<Listener>) {
-    let (stop, recorder) = (door.ground.stop.clone(), door.clone());
+fn serve(ctx: &Arc<RequestContext>, grpc: Vec<Listener>, kafka: Vec<Listener>) {
+    let (stop, recorder) = (ctx.node_ctx.stop.clone(), ctx.clone());
     let refused: Refused = Arc::new(move |line, why| recorder.turned_away(line, why));
     if !kafka.is_empty() {
-        let guard = |listener| door.gate.guard(listener, Protocol::Other, refused.clone());
-        kafka::serve(kafka.into_iter().map(guard).collect(), door.clone());
+        let guard = |listener| ctx.acceptor.guard(listener, Protocol::Other, refused.clone());
+        kafka::serve(kafka.into_iter().map(guard).collect(), ctx.clone());
     }
     for (index, listener) in grpc.into_iter().enumerate() {
-        let listener = door.gate.guard(listener, Protocol::Grpc, refused.clone());
-        edge::serve(listener, door.on_listener(index), &door.formation, stop.clone());
+        let listener = ctx.acceptor.guard(listener, Protocol::Grpc, refused.clone());
+        edge::serve(listener, ctx.on_listener(index), &ctx.bootstrap, stop.clone());
     }
-    spawn_until(stop, Box::pin(upkeep::run(door.clone())));
+    spawn_until(stop, Box::pin(upkeep::run(ctx.clone())));
 }
 
 async fn listen(env: &Env, all: Vec<ListenerConfig>) -> Result<Vec<Listener>, StartError> {
@@ -262,7 +262,7 @@ async fn listen(env: &Env, all: Vec<ListenerConfig>) -> Result<Vec<Listener>, St
 }
 
 fn spawn_until(stop: CancellationToken, task: impl Future<Output = ()> + Send + 'static) {
-    crate::env::spawn(async move {
+    node_runtime::env::spawn(async move {
         tokio::select! {
             biased;
             () = stop.cancelled() => {}
@@ -271,8 +271,8 @@ fn spawn_until(stop: CancellationToken, task: impl Future<Output = ()> + Send + 
     });
 }
 
-async fn join(formation: Arc<Formation>, fatal: watch::Sender<Option<String>>) {
-    if let Err(failure) = formation.join().await {
+async fn join(bootstrap: Arc<ClusterBootstrap>, fatal: watch::Sender<Option<String>>) {
+    if let Err(failure) = bootstrap.join().await {
         tracing::error!(%failure, "this node could not join");
         fatal.send_replace(Some(failure.to_string()));
     }
@@ -294,7 +294,7 @@ fn open_disk(config: &NodeConfig, env: &Env) -> Result<Opened, StorageError> {
             let free_bytes_wanted = config.disk_reserve_bytes.saturating_mul(2);
             rows.keep_free(free_bytes_wanted);
             let store = rows.until_closed();
-            let options = SegmentOptions::new(crate::env::random_u64());
+            let options = SegmentOptions::new(node_runtime::env::random_u64());
             let options = SegmentOptions { free_bytes_wanted, ..options };
             let files = Arc::new(Directory::of_store(path));
             let engine = Arc::new(SegmentEngine::open(Arc::new(rows), files, options)?);
@@ -313,7 +313,6 @@ fn open_disk(config: &NodeConfig, env: &Env) -> Result<Opened, StorageError> {
             let writer = LogWriter::on_task(engine.clone(), SyncDelay::drawn(move || sync()));
             Ok(Opened { engine: engine.clone(), writer, store: Weak::new() })
         }
-        #[cfg(test)]
         Disk::Given(engine) => {
             let writer = LogWriter::on_thread(engine.clone())?;
             Ok(Opened { engine: engine.clone(), writer, store: Weak::new() })

@@ -30,7 +30,7 @@ const ELSEWHERE: [&str; 7] = [
     "replaces",
     // grpc_limits: a_full_node_says_overloaded_and_waits_no_longer_than_it_was_given
     "max-append-in-flight-bytes",
-    // node/src/raft/open.rs: the_times_that_are_set_are_those_of_openraft
+    // node/raft/src/open.rs: the_times_that_are_set_are_those_of_openraft
     "election-timeout-ms",
     "heartbeat-ms",
     // kafka: every_request_is_answered_in_every_version_that_clients_are_told

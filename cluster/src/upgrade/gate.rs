@@ -2,13 +2,13 @@
 //!
 //! A node may go when every group keeps a majority that is caught up, no other node is missing, and
 //! its disk has room for what it will write while it catches up. The nodes themselves say which
-//! groups would lose their majority (`node/core/src/survey/status.rs`); nodes of quipu 0.1 can't,
+//! groups would lose their majority (`node/core/src/cluster_report/status.rs`); nodes of quipu 0.1 can't,
 //! and for them it is counted here. A topic with one replica can't be kept up by anybody: it is
 //! named, and no reason to halt.
 
 use std::collections::BTreeMap;
 
-use node_core::survey::CAUGHT_UP_ENTRIES;
+use node_core::cluster_report::CAUGHT_UP_ENTRIES;
 use quipu_client::{LedGroup, NodeReport, NodeStatus};
 
 /// Free space on a node's disk must be so many times the reserve below which it refuses appends.

@@ -59,7 +59,7 @@ pub enum Source {
     /// A reader was given the record.
     Read,
     /// A survey at the end found it.
-    Survey,
+    FinalLog,
 }
 
 /// A record at an offset, as one operation put or saw it.
@@ -249,7 +249,7 @@ pub fn for_each_sighting(observed: &PartitionObservations, mut each: impl FnMut(
     for survey in &observed.surveys {
         for (offset, value) in survey.offsets() {
             let (operation, returned) = (survey.op, survey.returned);
-            each(Source::Survey, Sighting { offset, value, operation, returned });
+            each(Source::FinalLog, Sighting { offset, value, operation, returned });
         }
     }
 }

@@ -17,7 +17,7 @@
 //! What is not there to be looked at is given the benefit of the doubt, so a lost disk raises no
 //! false alarm; but it must be told ([`RaftSafety::disk_lost`]).
 
-mod ladder;
+mod checkpoint_list;
 mod ledger;
 mod probe;
 #[cfg(test)]
@@ -27,8 +27,8 @@ mod watch;
 
 use std::collections::BTreeMap;
 
-pub use ladder::Ladder;
-pub use probe::{LiveReplica, LogId, RaftProbe, RaftRole, Rung, Vote, Voters};
+pub use checkpoint_list::CheckpointList;
+pub use probe::{Checkpoint, LiveReplica, LogId, RaftProbe, RaftRole, Vote, Voters};
 pub use violation::RaftViolation;
 pub use watch::{NodeLook, RaftWatch};
 
@@ -56,7 +56,7 @@ struct Replica {
     node: u64,
     /// Its disk has it no longer: it was deleted, with its topic or when it was moved away.
     deleted: bool,
-    log: BTreeMap<u64, Rung>,
+    log: BTreeMap<u64, Checkpoint>,
     log_start: u64,
     log_end: u64,
     vote: Option<Vote>,
@@ -112,18 +112,23 @@ impl Group {
         replica.log_end = probe.log_end;
         replica.log_start = probe.log_start;
         // Looked at first: splitting a map counts what is in it, and mostly there is nothing to do.
-        if replica.log.last_key_value().is_some_and(|(last, _)| *last >= probe.ladder_start) {
-            drop(replica.log.split_off(&probe.ladder_start));
+        if replica
+            .log
+            .last_key_value()
+            .is_some_and(|(last, _)| *last >= probe.checkpoint_list_start)
+        {
+            drop(replica.log.split_off(&probe.checkpoint_list_start));
         }
         if replica.log.first_key_value().is_some_and(|(first, _)| *first < probe.log_start) {
             replica.log = replica.log.split_off(&probe.log_start);
         }
-        let first = replica.log.last_key_value().map(|(_, rung)| *rung);
-        let mut before = first.filter(|rung| rung.id.index + 1 == probe.ladder_start);
-        for rung in &probe.ladder {
-            self.ledger.take_in(group, probe.replica, before.map(|it| it.id), *rung)?;
-            before = Some(*rung);
-            replica.log.insert(rung.id.index, *rung);
+        let first = replica.log.last_key_value().map(|(_, checkpoint)| *checkpoint);
+        let mut before =
+            first.filter(|checkpoint| checkpoint.id.index + 1 == probe.checkpoint_list_start);
+        for checkpoint in &probe.checkpoint_list {
+            self.ledger.take_in(group, probe.replica, before.map(|it| it.id), *checkpoint)?;
+            before = Some(*checkpoint);
+            replica.log.insert(checkpoint.id.index, *checkpoint);
         }
         Ok(())
     }
@@ -197,7 +202,7 @@ impl Group {
             Some(replica) if replica.deleted => true,
             Some(replica) if committed.index < replica.log_start => true,
             Some(replica) => match replica.log.get(&committed.index) {
-                Some(rung) => rung.id == committed,
+                Some(checkpoint) => checkpoint.id == committed,
                 // It is there and can't be read.
                 None => committed.index < replica.log_end,
             },

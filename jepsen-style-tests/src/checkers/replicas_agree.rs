@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use crate::history::BatchSum;
-use crate::observations::{PartitionObservations, Survey};
+use crate::observations::{FinalLog, PartitionObservations};
 use crate::violation::{Place, Violation};
 
 /// Checks one partition.
@@ -18,7 +18,7 @@ pub fn check(partition: u32, observed: &PartitionObservations) -> Result<(), Vio
 }
 
 fn chain_hashes_agree(partition: u32, observed: &PartitionObservations) -> Result<(), Violation> {
-    let mut first_at: BTreeMap<u64, (&Survey, &str)> = BTreeMap::new();
+    let mut first_at: BTreeMap<u64, (&FinalLog, &str)> = BTreeMap::new();
     for survey in &observed.surveys {
         let Some(hash) = &survey.chain_hash else { continue };
         let (first, first_hash) = *first_at.entry(survey.end()).or_insert((survey, hash.as_str()));

@@ -116,7 +116,7 @@ impl Demand {
             Call::Append { partition, .. } | Call::AppendWith { partition, .. } => {
                 Self::Append { partition: *partition }
             }
-            Call::Read { partition, node, .. } | Call::Survey { partition, node } => {
+            Call::Read { partition, node, .. } | Call::FinalLog { partition, node } => {
                 Self::Read { node: *node, partition: *partition }
             }
             Call::Commit { group, .. } | Call::CommitVersion { group, .. } => {

@@ -143,7 +143,7 @@ impl Story {
 
     /// The log of a node at the end.
     pub(crate) fn survey(&self, node: u64, values: &[u64], chain_hash: &str) -> u64 {
-        let op = self.invoke(Call::Survey { partition: 0, node });
+        let op = self.invoke(Call::FinalLog { partition: 0, node });
         let chain_hash = Some(chain_hash.to_owned());
         self.ok(op, Answer::Log { start: 0, values: values.to_vec(), chain_hash });
         op

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use node::rig::{ReplicaRig, RigEntry};
+use node::harness::{HarnessEntry, ReplicaHarness};
 use node::storage::log_writer::{LogWriter, SyncDelay};
 use node::storage::{Engine, keys, row};
 use node_core::partition::{IndexRecord, PartitionState};
@@ -31,7 +31,7 @@ struct Found {
     purged: Option<u64>,
     last: Option<RaftPosition>,
     applied: Option<RaftPosition>,
-    entries: BTreeMap<u64, RigEntry>,
+    entries: BTreeMap<u64, HarnessEntry>,
 }
 
 /// Opens the replica of `story` and checks it. What `facts` say was acknowledged when the engine
@@ -48,17 +48,17 @@ pub(super) async fn check(
     let writer = LogWriter::on_task(engine.clone(), SyncDelay::fixed(Duration::ZERO));
     let of = |what: &str| format!("group {}: {what}", story.group);
     let failed = |doing: &str, error: std::io::Error| of(&format!("{doing}: {error}"));
-    let rig = ReplicaRig::open(engine.clone(), writer, story.group, story.kind()).await;
-    let mut rig = rig.map_err(|error| failed("it does not open", error))?;
-    let found = look(&mut rig).await.map_err(|error| failed("it can't be read", error))?;
+    let harness = node::harness::open(engine.clone(), writer, story.group, story.kind()).await;
+    let mut harness = harness.map_err(|error| failed("it does not open", error))?;
+    let found = look(&mut harness).await.map_err(|error| failed("it can't be read", error))?;
     votes_stand(&found, facts, writes).map_err(|what| of(&what))?;
     entries_stand(&found, facts, writes).map_err(|what| of(&what))?;
     state_is_that_of(&found, story, facts, writes).map_err(|what| of(&what))?;
-    rig.settle().await.map_err(|error| failed("it can't write", error))?;
+    harness.settle().await.map_err(|error| failed("it can't write", error))?;
     let began = began_with(&found, facts);
     rows_are_whole(&**engine, story, &found, began).map_err(|what| of(&what))?;
-    go_on(&mut rig, story, &found).await.map_err(|error| failed("it can't go on", error))?;
-    let applied = rig.applied().await.map_err(|error| failed("it can't be read", error))?;
+    go_on(&mut harness, story, &found).await.map_err(|error| failed("it can't go on", error))?;
+    let applied = harness.applied().await.map_err(|error| failed("it can't be read", error))?;
     if applied.map(|at| at.index) != Some(goal(&found, story)) {
         return Err(of(&format!("it went on to {applied:?}, not to {}", goal(&found, story))));
     }
@@ -66,15 +66,15 @@ pub(super) async fn check(
     rows_are_whole(&**engine, story, &found, began).map_err(|what| of(&what))
 }
 
-async fn look(rig: &mut ReplicaRig) -> std::io::Result<Found> {
-    let vote = rig.vote().await?.map_or(0, |(term, _)| term);
-    let purged = rig.purged().await?.map(|at| at.index);
-    let last = rig.last().await?;
-    let applied = rig.applied().await?;
+async fn look(harness: &mut ReplicaHarness) -> std::io::Result<Found> {
+    let vote = harness.vote().await?.map_or(0, |(term, _)| term);
+    let purged = harness.purged().await?.map(|at| at.index);
+    let last = harness.last().await?;
+    let applied = harness.applied().await?;
     let (mut next, end) = (purged.map_or(0, |at| at + 1), last.map_or(0, |at| at.index + 1));
     let mut entries = BTreeMap::new();
     while next < end {
-        let read = rig.entries(next, end).await?;
+        let read = harness.entries(next, end).await?;
         let Some(last) = read.last() else {
             return Err(std::io::Error::other(format!("entry {next} is missing")));
         };
@@ -104,7 +104,7 @@ fn votes_stand(found: &Found, facts: &[Fact], writes: u64) -> Result<(), String>
 #[derive(Default)]
 struct Place {
     /// Oldest first.
-    candidates: Vec<RigEntry>,
+    candidates: Vec<HarnessEntry>,
     /// The last of them was acknowledged and nothing later may have taken it.
     must: bool,
 }
@@ -227,18 +227,19 @@ fn rows_are_whole(
         let nothing = applied.is_none();
         return if nothing { Ok(()) } else { Err("its head row is missing".to_owned()) };
     };
-    let ladder = row::get(engine, &keys::ladder(group)).map_err(text)?;
-    let ladder = ladder.ok_or("its ladder row is missing")?;
+    let checkpoint_list = row::get(engine, &keys::checkpoint_list(group)).map_err(text)?;
+    let checkpoint_list = checkpoint_list.ok_or("its ladder row is missing")?;
     let producers = row::list(engine, &keys::producers(group)).map_err(text)?;
-    let state = PartitionState::restore(head, ladder, producers).map_err(|it| it.to_string())?;
+    let state =
+        PartitionState::restore(head, checkpoint_list, producers).map_err(|it| it.to_string())?;
     if state.checkpoint() != expected.state {
         return Err(format!("its state at {applied:?} is not what the log makes of it"));
     }
-    for rung in state.rungs() {
-        let index = rung.position.index;
-        let stored = row::get(engine, &keys::rung(group, index)).map_err(text)?;
-        if stored.is_none() || stored.as_ref() != expected.rungs.get(&index) {
-            return Err(format!("the checkpoint at {} is not whole", rung.position));
+    for checkpoint in state.checkpoints() {
+        let index = checkpoint.position.index;
+        let stored = row::get(engine, &keys::checkpoint(group, index)).map_err(text)?;
+        if stored.is_none() || stored.as_ref() != expected.checkpoints.get(&index) {
+            return Err(format!("the checkpoint at {} is not whole", checkpoint.position));
         }
     }
     index_is_dense(engine, story, found, &state)
@@ -289,7 +290,7 @@ fn snapshot_is_whole(engine: &dyn Engine, story: &Story, found: &Found) -> Resul
 
 /// The last entry, purged ones included, up to which this is the true log.
 fn parted_after(found: &Found, story: &Story) -> Option<u64> {
-    let is_true = |(index, entry): &(&u64, &RigEntry)| story.entry(**index) == Some(*entry);
+    let is_true = |(index, entry): &(&u64, &HarnessEntry)| story.entry(**index) == Some(*entry);
     let last = found.entries.iter().rev().find(is_true).map(|(index, _)| *index);
     last.max(found.purged)
 }
@@ -302,21 +303,21 @@ fn goal(found: &Found, story: &Story) -> u64 {
 }
 
 /// Gives the replica the true log from where it parted from it, and applies that.
-async fn go_on(rig: &mut ReplicaRig, story: &Story, found: &Found) -> std::io::Result<()> {
+async fn go_on(harness: &mut ReplicaHarness, story: &Story, found: &Found) -> std::io::Result<()> {
     let kept = parted_after(found, story).and_then(|index| story.entry(index));
     let kept = kept.map(|entry| entry.at);
     if found.last.map(|at| at.index) > kept.map(|at| at.index) {
-        rig.truncate_after(kept).await?;
+        harness.truncate_after(kept).await?;
     }
     let next = kept.map_or(0, |at| at.index + 1);
     let goal = goal(found, story);
-    let entries: Vec<RigEntry> =
+    let entries: Vec<HarnessEntry> =
         (next..=goal).filter_map(|index| story.entry(index).cloned()).collect();
-    if !entries.is_empty() && !rig.append(&entries).await?.is_durable().await {
+    if !entries.is_empty() && !harness.append(&entries).await?.is_durable().await {
         return Err(std::io::Error::other("an append failed"));
     }
     if let Some(entry) = story.entry(goal) {
-        rig.commit(entry.at).await?;
+        harness.commit(entry.at).await?;
     }
-    rig.settle().await
+    harness.settle().await
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use node::storage::Engine as _;
 use node::storage::segments::simulated::{Kept, SegmentDisk};
-use node::storage::segments::{SegmentOptions, Tended};
+use node::storage::segments::{GcOutcome, SegmentOptions};
 use node_core::features::FeatureLevel;
 
 use super::workload::Fact;
@@ -92,11 +92,11 @@ impl Format {
 }
 
 /// Begins the segments and runs the workload, as far as the disk lets it.
-fn run(workload: &Workload, format: &Format, disk: &SegmentDisk) -> (Vec<Vec<Fact>>, Tended) {
+fn run(workload: &Workload, format: &Format, disk: &SegmentDisk) -> (Vec<Vec<Fact>>, GcOutcome) {
     let engine =
         Arc::new(disk.open(format.options).expect("an empty disk is opened without a write"));
     if engine.reach_level(format.level).is_err() {
-        return (workload.replicas.iter().map(|_| Vec::new()).collect(), Tended::default());
+        return (workload.replicas.iter().map(|_| Vec::new()).collect(), GcOutcome::default());
     }
     (workload.run_on_store(engine.clone()), engine.tended())
 }

@@ -4,18 +4,18 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use node::rig::{RigEntry, RigKind};
+use node::harness::{HarnessEntry, HarnessKind};
 use node_core::groups::{GroupCommand, GroupTable};
 use node_core::ids::GroupId;
 use node_core::partition::{
-    AdvanceStart, Append, AppendBatch, LadderLimits, LogCommand, PartitionState, Trim,
+    AdvanceStart, Append, AppendBatch, CheckpointLimits, LogCommand, PartitionState, Trim,
 };
 use node_core::position::RaftPosition;
 use node_core::time::EntryTime;
 use quipu_batch::{BatchBuilder, Compression, ProducerIdentity, Record};
 
 /// A rung every few entries, so that a short story has several.
-const LADDER: LadderLimits = LadderLimits { bytes: 600, ms: u64::MAX };
+const CHECKPOINT_LIST: CheckpointLimits = CheckpointLimits { bytes: 600, ms: u64::MAX };
 
 /// One group's true log.
 #[derive(Debug, Clone)]
@@ -23,7 +23,7 @@ pub(super) struct Story {
     pub(super) group: GroupId,
     is_partition: bool,
     /// By index, from 0.
-    pub(super) entries: Vec<RigEntry>,
+    pub(super) entries: Vec<HarnessEntry>,
     /// Snapshots that a leader could have sent, by the position they are of.
     pub(super) snapshots: BTreeMap<u64, (RaftPosition, Bytes)>,
 }
@@ -33,7 +33,7 @@ pub(super) struct Expected {
     /// In one buffer.
     pub(super) state: Bytes,
     /// Checkpoints by the index of their entry.
-    pub(super) rungs: BTreeMap<u64, Bytes>,
+    pub(super) checkpoints: BTreeMap<u64, Bytes>,
 }
 
 impl Story {
@@ -46,7 +46,7 @@ impl Story {
     ) -> Self {
         let mut story =
             Self { group, is_partition, entries: Vec::new(), snapshots: BTreeMap::new() };
-        let mut state = PartitionState::new(LADDER);
+        let mut state = PartitionState::new(CHECKPOINT_LIST);
         let mut table = GroupTable::default();
         let (mut term, mut sequence) = (1, 0);
         for index in 0..length {
@@ -59,10 +59,10 @@ impl Story {
                 (false, true) => partition_command(&state, index, &mut sequence, rng),
                 (false, false) => table_command(index),
             };
-            let entry = RigEntry { at, command };
+            let entry = HarnessEntry { at, command };
             if is_partition {
-                apply(&mut state, &entry, |position, rung| {
-                    story.snapshots.insert(position.index, (position, rung));
+                apply(&mut state, &entry, |position, checkpoint| {
+                    story.snapshots.insert(position.index, (position, checkpoint));
                 });
             } else {
                 apply_to_table(&mut table, &entry);
@@ -73,8 +73,12 @@ impl Story {
         story
     }
 
-    pub(super) fn kind(&self) -> RigKind {
-        if self.is_partition { RigKind::Partition(LADDER) } else { RigKind::Coordinator }
+    pub(super) fn kind(&self) -> HarnessKind {
+        if self.is_partition {
+            HarnessKind::Partition(CHECKPOINT_LIST)
+        } else {
+            HarnessKind::Coordinator
+        }
     }
 
     pub(super) fn is_partition(&self) -> bool {
@@ -87,19 +91,19 @@ impl Story {
     }
 
     /// The entry at `index`.
-    pub(super) fn entry(&self, index: u64) -> Option<&RigEntry> {
+    pub(super) fn entry(&self, index: u64) -> Option<&HarnessEntry> {
         self.entries.get(usize::try_from(index).ok()?)
     }
 
     /// The entry that a leader overruled at `index` would have had there: of the term before.
-    pub(super) fn stale_entry(&self, first: u64, index: u64) -> Option<RigEntry> {
+    pub(super) fn stale_entry(&self, first: u64, index: u64) -> Option<HarnessEntry> {
         let term = self.entry(first.checked_sub(1)?)?.at.term;
         let at = RaftPosition { term, index };
         let command = match self.is_partition {
             true => append_of(index, &format!("overruled {index}"), None),
             false => table_command(index),
         };
-        Some(RigEntry { at, command })
+        Some(HarnessEntry { at, command })
     }
 
     /// The state of a replica that applied everything up to and with `applied`, and began with the
@@ -107,26 +111,26 @@ impl Story {
     pub(super) fn expected(&self, applied: Option<u64>, began: Option<u64>) -> Option<Expected> {
         let Some(applied) = applied else {
             let state = match self.is_partition {
-                true => PartitionState::new(LADDER).checkpoint(),
+                true => PartitionState::new(CHECKPOINT_LIST).checkpoint(),
                 false => GroupTable::default().encode_snapshot(),
             };
-            return Some(Expected { state, rungs: BTreeMap::new() });
+            return Some(Expected { state, checkpoints: BTreeMap::new() });
         };
         let begins = began.and_then(|at| self.snapshots.get(&at));
         let first = begins.map_or(0, |(at, _)| at.index + 1);
         let entries = || (first..=applied).map(|index| self.entry(index));
-        let mut rungs = BTreeMap::new();
+        let mut checkpoints = BTreeMap::new();
         let state = if self.is_partition {
             let mut state = match begins {
-                None => PartitionState::new(LADDER),
-                Some((at, checkpoint)) => {
-                    rungs.insert(at.index, checkpoint.clone());
-                    PartitionState::from_checkpoint(checkpoint.clone()).ok()?
+                None => PartitionState::new(CHECKPOINT_LIST),
+                Some((at, state_bytes)) => {
+                    checkpoints.insert(at.index, state_bytes.clone());
+                    PartitionState::from_checkpoint(state_bytes.clone()).ok()?
                 }
             };
             for entry in entries() {
-                apply(&mut state, entry?, |at, rung| {
-                    rungs.insert(at.index, rung);
+                apply(&mut state, entry?, |at, checkpoint| {
+                    checkpoints.insert(at.index, checkpoint);
                 });
             }
             state.checkpoint()
@@ -140,11 +144,15 @@ impl Story {
             }
             table.encode_snapshot()
         };
-        Some(Expected { state, rungs })
+        Some(Expected { state, checkpoints })
     }
 }
 
-fn apply(state: &mut PartitionState, entry: &RigEntry, mut rung: impl FnMut(RaftPosition, Bytes)) {
+fn apply(
+    state: &mut PartitionState,
+    entry: &HarnessEntry,
+    mut checkpoint: impl FnMut(RaftPosition, Bytes),
+) {
     if entry.command.is_empty() {
         state.apply_blank(entry.at);
         return;
@@ -154,12 +162,12 @@ fn apply(state: &mut PartitionState, entry: &RigEntry, mut rung: impl FnMut(Raft
         LogCommand::AdvanceStart(advance) => state.apply_advance_start(entry.at, &advance),
         LogCommand::Trim(trim) => state.apply_trim(entry.at, &trim),
     };
-    if let Some(made) = applied.rung {
-        rung(made.summary.position, made.checkpoint);
+    if let Some(made) = applied.checkpoint {
+        checkpoint(made.summary.position, made.state_bytes);
     }
 }
 
-fn apply_to_table(table: &mut GroupTable, entry: &RigEntry) {
+fn apply_to_table(table: &mut GroupTable, entry: &HarnessEntry) {
     if entry.command.is_empty() {
         table.apply_blank(entry.at);
     } else {
@@ -174,15 +182,15 @@ fn partition_command(
     sequence: &mut u32,
     rng: &mut fastrand::Rng,
 ) -> Bytes {
-    let rungs = state.rungs();
+    let checkpoints = state.checkpoints();
     if rng.u8(0..20) == 0 {
         let before = rng.u64(0..=state.next_offset());
         return LogCommand::Trim(Trim { time: EntryTime::from_ms(1_000 + index), before }).encode();
     }
-    if rungs.len() > 2 && rng.u8(0..3) == 0 {
-        let rung_index = rungs[1].position.index;
+    if checkpoints.len() > 2 && rng.u8(0..3) == 0 {
+        let checkpoint_index = checkpoints[1].position.index;
         let time = EntryTime::from_ms(1_000 + index);
-        return LogCommand::AdvanceStart(AdvanceStart { time, rung_index }).encode();
+        return LogCommand::AdvanceStart(AdvanceStart { time, checkpoint_index }).encode();
     }
     let producer = rng.bool().then(|| {
         *sequence += 1;

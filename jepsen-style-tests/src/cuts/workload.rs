@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use node::rig::{ReplicaRig, RigEntry};
+use node::harness::HarnessEntry;
 use node::storage::Engine;
 use node::storage::log_writer::LogWriter;
 use node_core::position::RaftPosition;
@@ -20,7 +20,7 @@ pub(super) enum Step {
     /// Vote in a term, before any of its entries.
     Vote(u64),
     /// Append, without waiting.
-    Append(Vec<RigEntry>),
+    Append(Vec<HarnessEntry>),
     /// Wait for all appends.
     Await,
     /// Everything up to there is committed: apply it.
@@ -179,14 +179,14 @@ pub(super) async fn drive(
     journal: Journal,
     writes: Arc<AtomicU64>,
 ) {
-    let opened = ReplicaRig::open(engine, writer, story.group, story.kind()).await;
-    let Ok(mut rig) = opened else { return };
+    let opened = node::harness::open(engine, writer, story.group, story.kind()).await;
+    let Ok(mut harness) = opened else { return };
     let mut in_flight: Vec<JoinHandle<bool>> = Vec::new();
     for step in steps {
         let number = journal.begin(&step);
         let done = match &step {
-            Step::Vote(term) => rig.save_vote(*term, 1).await,
-            Step::Append(entries) => match rig.append(entries).await {
+            Step::Vote(term) => harness.save_vote(*term, 1).await,
+            Step::Append(entries) => match harness.append(entries).await {
                 Err(error) => Err(error),
                 Ok(appended) => {
                     let (journal, writes) = (journal.clone(), writes.clone());
@@ -201,12 +201,12 @@ pub(super) async fn drive(
                 }
             },
             Step::Await => Ok(()),
-            Step::Commit(at) => rig.commit(*at).await,
-            Step::TruncateAfter(last) => rig.truncate_after(*last).await,
-            Step::Snapshot => rig.snapshot_and_purge().await.map(drop),
+            Step::Commit(at) => harness.commit(*at).await,
+            Step::TruncateAfter(last) => harness.truncate_after(*last).await,
+            Step::Snapshot => harness.snapshot_and_purge().await.map(drop),
             Step::Install(at) => {
                 let (_, data) = &story.snapshots[&at.index];
-                rig.install(*at, data.clone()).await
+                harness.install(*at, data.clone()).await
             }
         };
         if done.is_err() {

@@ -131,7 +131,7 @@ mod tests {
     }
 
     fn surveyed(op: u64, node: u64, values: &[u64], hash: Option<&str>) -> [What; 2] {
-        let call = Call::Survey { partition: 0, node };
+        let call = Call::FinalLog { partition: 0, node };
         let chain_hash = hash.map(str::to_owned);
         let answer = Answer::Log { start: 0, values: values.to_vec(), chain_hash };
         [What::Invoke { op, call }, What::Ok { op, answer }]

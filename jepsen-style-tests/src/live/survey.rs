@@ -43,7 +43,7 @@ pub(super) async fn survey_nodes(
     let mut violations = Vec::new();
     for partition in 0..partitions {
         for node in nodes.iter().copied() {
-            let op = recorder.invoke(PROCESS, Call::Survey { partition, node });
+            let op = recorder.invoke(PROCESS, Call::FinalLog { partition, node });
             match survey_one(client, node, (topic, partition)).await {
                 Ok(log) => recorder.ok(PROCESS, op, log),
                 Err(error) => {

@@ -22,7 +22,7 @@ pub struct FailingDisk {
     /// Who.
     pub target: Target,
     /// What fails.
-    pub trouble: Trouble,
+    pub trouble: DiskFault,
     /// How long, in milliseconds; then the disk is well, and the node is started.
     pub lasts_ms: u64,
     /// The node is started again and again meanwhile, after so many milliseconds; the disk fails
@@ -33,7 +33,7 @@ pub struct FailingDisk {
 /// What fails on a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Trouble {
+pub enum DiskFault {
     /// A write, with EIO.
     Write,
     /// A sync, with EIO; later ones are answered, and nothing becomes durable.
@@ -52,9 +52,9 @@ impl Kind for FailingDisk {
     fn draw(draw: &mut Draw<'_>) -> Self {
         let target = Target::draw(draw);
         let trouble = match draw.rng.u8(0..4) {
-            0 => Trouble::Write,
-            1 | 2 => Trouble::Sync,
-            _ => Trouble::NoSpace { left: draw.log_uniform(1, 65_536) },
+            0 => DiskFault::Write,
+            1 | 2 => DiskFault::Sync,
+            _ => DiskFault::NoSpace { left: draw.log_uniform(1, 65_536) },
         };
         let again = draw.rng.bool();
         let retry_ms = again.then(|| draw.log_uniform(100, 3_000));
@@ -97,7 +97,7 @@ impl Kind for FailingDisk {
     }
 }
 
-impl Trouble {
+impl DiskFault {
     fn befall(self, disk: &MemoryEngine) {
         match self {
             Self::Write => disk.fail_next_write(MemoryFault::Io),
@@ -118,11 +118,11 @@ fn refusals(disk: &MemoryEngine) -> u64 {
 }
 
 /// Starts a node that ended because of its disk.
-fn start_again(world: &mut World, label: u64, trouble: Option<Trouble>) -> String {
+fn start_again(world: &mut World, label: u64, trouble: Option<DiskFault>) -> String {
     if !world.host(label).has_fallen() {
         return format!("node {label} has not ended");
     }
-    if let Some(trouble @ (Trouble::Write | Trouble::Sync)) = trouble {
+    if let Some(trouble @ (DiskFault::Write | DiskFault::Sync)) = trouble {
         trouble.befall(world.host(label).disk());
     }
     world.restart(label);

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use super::{
     Append, AppendOutcome, Attempt, BatchSurvey, Commit, CommittedFetch, Conflict, ConsumerStep,
-    Course, Delivery, FailedRead, GroupObservations, LaggingRead, MemberCommit, Moment,
-    Observations, PartitionObservations, Read, Survey,
+    Course, Delivery, FailedRead, FinalLog, GroupObservations, LaggingRead, MemberCommit, Moment,
+    Observations, PartitionObservations, Read,
 };
 use crate::history::{Answer, Call, Event, Failure, History, Level, ProducerStamp, What};
 
@@ -69,7 +69,7 @@ impl Observations {
             Call::Read { partition, .. }
             | Call::ListOffsets { partition }
             | Call::ReadAt { partition, .. } => self.partition(*partition).add_read(operation),
-            Call::Survey { partition, .. } | Call::SurveyBatches { partition, .. } => {
+            Call::FinalLog { partition, .. } | Call::SurveyBatches { partition, .. } => {
                 self.partition(*partition).add_survey(operation);
             }
             Call::Seek { consumer, partition, offset } => {
@@ -241,12 +241,12 @@ impl PartitionObservations {
         let Operation { op, call, invoked, ending } = *operation;
         match (call, ending) {
             (
-                Call::Survey { node, .. },
+                Call::FinalLog { node, .. },
                 Ending::Ok(Answer::Log { start, values, chain_hash }, returned),
             ) => {
                 let (values, chain_hash) = (values.clone(), chain_hash.clone());
                 let (node, start) = (*node, *start);
-                self.surveys.push(Survey {
+                self.surveys.push(FinalLog {
                     op,
                     node,
                     start,

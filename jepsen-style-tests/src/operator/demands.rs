@@ -97,7 +97,7 @@ impl Operator {
         partition: u32,
     ) -> Result<(), Violation> {
         let what = format!("the log of partition {partition} from node {node}");
-        let op = self.worker.invoke(Call::Survey { partition, node });
+        let op = self.worker.invoke(Call::FinalLog { partition, node });
         let read = demand(&what, SERVES_WITHIN, async || {
             match read_all(client, node, partition).await {
                 // Damage does not go away by asking again.

@@ -14,14 +14,14 @@ use bytes::Bytes;
 use node::env::Disk;
 use node::storage::memory::{Damage, LogEnds, MemoryEngine, MemoryFault};
 use node::storage::segments::simulated::{Kept, SegmentDisk};
-use node::storage::segments::{SegmentEngine, SegmentOptions, Tending};
+use node::storage::segments::{GcMode, SegmentEngine, SegmentOptions};
 use node::storage::{
     Durability, Engine, KeyRange, KeyValue, ScanLimit, Space, StorageError, WriteBatch, keys,
 };
 use node_core::features::FeatureLevel;
 
 const OPTIONS: SegmentOptions =
-    SegmentOptions { tending: Tending::EveryWrites(61), ..SegmentOptions::simulated(64 << 10) };
+    SegmentOptions { gc_mode: GcMode::EveryWrites(61), ..SegmentOptions::simulated(64 << 10) };
 
 /// Clones share it.
 #[derive(Clone)]

@@ -5,7 +5,7 @@
 //! ones, so a search reads one page of a few runs. A row of the store for each posting would cost
 //! several times the disk and the work, and retention could not delete those rows by a range.
 //!
-//! It is not replicated: each replica makes its own (`node/src/partition/events`).
+//! It is not replicated: each replica makes its own (`node/replica/src/partition/events`).
 
 use std::ops::Range;
 

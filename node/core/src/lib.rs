@@ -17,11 +17,12 @@
 //! - [`access`]: users, tokens, permissions and quotas, which are part of the metadata.
 //! - [`topic_config`]: the settings of a topic.
 //! - [`settings`]: settings under Kafka's names, and those of the cluster.
-//! - [`survey`]: what all nodes say at one moment, and what follows from it.
+//! - [`cluster_report`]: what all nodes say at one moment, and what follows from it.
 //! - [`liveness`]: is a peer alive, from what was heard of it.
 //! - [`zoo`]: bugs on purpose, in builds of their own.
 
 pub mod access;
+pub mod cluster_report;
 pub mod codec;
 pub mod event_index;
 pub mod features;
@@ -33,7 +34,6 @@ pub mod metadata;
 pub mod partition;
 pub mod position;
 pub mod settings;
-pub mod survey;
 pub mod time;
 pub mod time_ranges;
 pub mod topic_config;

@@ -59,10 +59,10 @@ pub const PRODUCERS_FORGOTTEN_PER_ENTRY: usize = 100;
 
 /// The newest rungs of a ladder that are all kept; older ones thin out. At one rung in 10 minutes
 /// that is three and a half days.
-pub const RUNGS_FINE: u64 = 512;
+pub const CHECKPOINTS_FINE: u64 = 512;
 /// Rungs a stored ladder may have. Thinning keeps it far below: 2^24 rungs ever made (30 years of
 /// one in a minute) leave about 4,400.
-pub const RUNGS_MAX: usize = 16_384;
+pub const CHECKPOINTS_MAX: usize = 16_384;
 /// Bytes of a Raft membership as stored beside the state.
 pub const MEMBERSHIP_BYTES_MAX: usize = 64 * 1024;
 
@@ -93,7 +93,7 @@ pub const SUBSCRIPTION_TOPICS_MAX: usize = 1_000;
 /// Bytes of a pattern by which a Kafka client chooses topics. It is matched against all names.
 pub const TOPIC_PATTERN_BYTES_MAX: usize = 1_000;
 /// Topics that one command tells a coordinator about.
-pub const TOPIC_NEWS_MAX: usize = 10_000;
+pub const TOPIC_UPDATES_MAX: usize = 10_000;
 /// Silence after which a member is expired: at least a pause of a busy process, at most what a
 /// slow restart of a member with an instance id takes.
 pub const SESSION_MS: RangeInclusive<u32> = 1_000..=30 * 60 * 1_000;

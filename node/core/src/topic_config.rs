@@ -20,7 +20,7 @@ use self::setting::{MAX_BATCH_BYTES_MAX_FIRST, NO_LIMIT};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::features::FeatureLevel;
 use crate::limits::SETTING_VALUE_BYTES_MAX;
-use crate::partition::LadderLimits;
+use crate::partition::CheckpointLimits;
 use crate::partition::retention::Retention;
 use crate::settings::{Definition, Overrides, Scope};
 
@@ -34,7 +34,7 @@ pub struct TopicConfig {
     pub max_batch_bytes: u32,
     /// `checkpoint.bytes`, `checkpoint.ms`: when a rung is due. Fixed when the topic is made,
     /// because every replica must use the same from the first entry on.
-    pub ladder: LadderLimits,
+    pub checkpoint_list: CheckpointLimits,
     /// `keys`: whether the versions of keys are kept, so that an append may expect one and a key's
     /// records are found without reading all others. Fixed when the topic is made: what came
     /// before it was switched on would be missing. Default: no.
@@ -90,7 +90,7 @@ impl Default for TopicConfig {
         TopicConfig {
             retention: Retention::default(),
             max_batch_bytes: 5 * 1024 * 1024,
-            ladder: LadderLimits::default(),
+            checkpoint_list: CheckpointLimits::default(),
             keys_indexed: false,
             cleanup: CleanupPolicy::default(),
             events: EventSettings::default(),
@@ -279,8 +279,8 @@ impl TopicConfig {
             Setting::RetentionMs => optional(self.retention.ms),
             Setting::RetentionBytes => optional(self.retention.bytes),
             Setting::MaxBatchBytes => i64::from(self.max_batch_bytes),
-            Setting::CheckpointBytes => signed(self.ladder.bytes),
-            Setting::CheckpointMs => signed(self.ladder.ms),
+            Setting::CheckpointBytes => signed(self.checkpoint_list.bytes),
+            Setting::CheckpointMs => signed(self.checkpoint_list.ms),
             Setting::Keys => i64::from(self.keys_indexed),
             Setting::CleanupPolicy => i64::from(self.cleanup.number()),
             Setting::Events => i64::from(self.events.indexed),
@@ -317,8 +317,8 @@ impl TopicConfig {
                 let bytes = value.and_then(|bytes| u32::try_from(bytes).ok());
                 self.max_batch_bytes = bytes.expect(in_bounds);
             }
-            Setting::CheckpointBytes => self.ladder.bytes = value.expect(in_bounds),
-            Setting::CheckpointMs => self.ladder.ms = value.expect(in_bounds),
+            Setting::CheckpointBytes => self.checkpoint_list.bytes = value.expect(in_bounds),
+            Setting::CheckpointMs => self.checkpoint_list.ms = value.expect(in_bounds),
             Setting::Keys => self.keys_indexed = value == Some(1),
             Setting::Events => self.events.indexed = value == Some(1),
             Setting::Ids => self.events.ids_unique = value == Some(1),
@@ -517,14 +517,14 @@ mod tests {
             ms in proptest::option::of(0..=i64::MAX as u64),
             bytes in proptest::option::of(0..=i64::MAX as u64),
             max_batch_bytes in 128..8_388_608_u32,
-            ladder in (1..1_u64 << 40, 1..1_000_000_u64),
+            checkpoint_list in (1..1_u64 << 40, 1..1_000_000_u64),
             keys_indexed in any::<bool>(),
             cleanup in (0..4_u8).prop_map(|number| CleanupPolicy::from_number(number).unwrap()),
         ) {
             let config = TopicConfig {
                 retention: Retention { ms, bytes },
                 max_batch_bytes,
-                ladder: LadderLimits { bytes: ladder.0, ms: ladder.1 },
+                checkpoint_list: CheckpointLimits { bytes: checkpoint_list.0, ms: checkpoint_list.1 },
                 keys_indexed,
                 cleanup,
                 ..TopicConfig::default()

@@ -122,7 +122,7 @@ bugs! {
         "the generations of a classic group begin anew when its last member has left";
     FrameOfEarlierLife: "frame-of-earlier-life",
         "a start replays frames that a segment's file has from its earlier life";
-    LivingSegmentReused: "living-segment-reused",
+    LiveSegmentReused: "living-segment-reused",
         "a deletion counts the entries beside it as dead, so a segment is reused while they live";
     PlacesBeforeValues: "places-before-values",
         "the places of entries become rows, and may be flushed, before the entries are synced";

@@ -90,7 +90,7 @@ fn every_golden_file_is_read_and_written_again_to_the_same_bytes() {
 fn golden_rows_of_a_partition_make_it_again() {
     let one = |kind: &str| golden(kind).into_iter().next().unwrap().1;
     let state = PartitionState::restore(one("head"), one("ladder"), [one("producer")]).unwrap();
-    assert_eq!((state.encode_head(), state.encode_ladder()), (one("head"), one("ladder")));
+    assert_eq!((state.encode_head(), state.encode_checkpoint_list()), (one("head"), one("ladder")));
     let producer = state.encode_producer(node_core::ids::ProducerId(7));
     assert_eq!(producer, Some(one("producer")));
     for (name, bytes) in golden("checkpoint") {

@@ -9,8 +9,8 @@ use node_core::ids::{
     TopicId, TopicName,
 };
 use node_core::metadata::{
-    Bootstrap, CreateTopic, MetadataCommand, MetadataOutcome, MetadataState, NodeSpec, PlaceFault,
-    PlaceGroup, RegisterNode, Standing,
+    Bootstrap, CreateTopic, MetadataCommand, MetadataOutcome, MetadataState, NodeSpec, NodeState,
+    PlaceGroup, PlacementError, RegisterNode,
 };
 use node_core::position::RaftPosition;
 use node_core::time::EntryTime;
@@ -72,8 +72,8 @@ fn create(state: &mut MetadataState, name: &str, partitions: u32, factor: u32) -
     apply(state, &MetadataCommand::CreateTopic(create))
 }
 
-fn stand(state: &mut MetadataState, number: u64, standing: Standing) -> MetadataOutcome {
-    apply(state, &MetadataCommand::SetStanding { node: uuid(number), standing })
+fn stand(state: &mut MetadataState, number: u64, node_state: NodeState) -> MetadataOutcome {
+    apply(state, &MetadataCommand::SetNodeState { node: uuid(number), node_state })
 }
 
 fn place(state: &mut MetadataState, group: GroupId, nodes: &[u64]) -> MetadataOutcome {
@@ -121,7 +121,7 @@ const GROUP: GroupId = GroupId(1_000);
 #[test]
 fn a_drained_node_keeps_its_replicas_and_leads_no_new_topic() {
     let mut state = cluster(3, 0, 0);
-    assert_eq!(stand(&mut state, 2, Standing::Drained), MetadataOutcome::StandingSet);
+    assert_eq!(stand(&mut state, 2, NodeState::Drained), MetadataOutcome::NodeStateSet);
     create(&mut state, "t", 6, 3);
     let groups = state.groups();
     for number in 0..6 {
@@ -132,26 +132,26 @@ fn a_drained_node_keeps_its_replicas_and_leads_no_new_topic() {
     let address = NodeAddress::new("127.0.0.1:7").unwrap();
     let register = RegisterNode { node: NodeSpec { address, ..node(2) }, replaces_dead: false };
     apply(&mut state, &MetadataCommand::RegisterNode(register));
-    assert_eq!(state.nodes()[&uuid(2)].standing, Standing::Drained, "also after a restart");
-    assert_eq!(stand(&mut state, 2, Standing::Active), MetadataOutcome::StandingSet);
-    assert_eq!(state.nodes()[&uuid(2)].standing, Standing::Active);
-    assert_eq!(stand(&mut state, 9, Standing::Drained), MetadataOutcome::UnknownNode);
+    assert_eq!(state.nodes()[&uuid(2)].node_state, NodeState::Drained, "also after a restart");
+    assert_eq!(stand(&mut state, 2, NodeState::Active), MetadataOutcome::NodeStateSet);
+    assert_eq!(state.nodes()[&uuid(2)].node_state, NodeState::Active);
+    assert_eq!(stand(&mut state, 9, NodeState::Drained), MetadataOutcome::UnknownNode);
 }
 
 #[test]
 fn a_removal_that_would_cost_replicas_is_refused_and_names_a_group() {
     let mut state = cluster(3, 1, 3);
-    let refused = stand(&mut state, 3, Standing::Removing);
+    let refused = stand(&mut state, 3, NodeState::Removing);
     assert!(matches!(refused, MetadataOutcome::ReplicationNotKept { .. }), "{refused:?}");
-    assert_eq!(state.nodes()[&uuid(3)].standing, Standing::Active);
+    assert_eq!(state.nodes()[&uuid(3)].node_state, NodeState::Active);
     let mut one = cluster(1, 0, 0);
-    let refused = stand(&mut one, 1, Standing::Removing);
+    let refused = stand(&mut one, 1, NodeState::Removing);
     assert_eq!(refused, MetadataOutcome::ReplicationNotKept { group: GroupId::METADATA });
 
     // A second removal counts the first one's node as gone.
     let mut state = cluster(4, 3, 3);
-    assert_eq!(stand(&mut state, 4, Standing::Removing), MetadataOutcome::StandingSet);
-    let refused = stand(&mut state, 3, Standing::Removing);
+    assert_eq!(stand(&mut state, 4, NodeState::Removing), MetadataOutcome::NodeStateSet);
+    let refused = stand(&mut state, 3, NodeState::Removing);
     assert!(matches!(refused, MetadataOutcome::ReplicationNotKept { .. }), "{refused:?}");
 }
 
@@ -163,7 +163,7 @@ fn a_removed_node_has_nothing_left_and_never_comes_back() {
         MetadataOutcome::NodeHoldsReplicas { groups: 0 },
         "nobody asked for it"
     );
-    stand(&mut state, 2, Standing::Removing);
+    stand(&mut state, 2, NodeState::Removing);
     let early = apply(&mut state, &MetadataCommand::RemoveNode { node: uuid(2) });
     assert!(matches!(early, MetadataOutcome::NodeHoldsReplicas { groups: 1.. }), "{early:?}");
     remove_to_the_end(&mut state, 2);
@@ -189,8 +189,8 @@ fn a_removed_node_has_nothing_left_and_never_comes_back() {
 #[test]
 fn a_learner_of_the_metadata_votes_in_the_place_of_a_removed_voter() {
     let mut state = cluster(7, 0, 0);
-    stand(&mut state, 1, Standing::Removing);
-    stand(&mut state, 6, Standing::Removing);
+    stand(&mut state, 1, NodeState::Removing);
+    stand(&mut state, 6, NodeState::Removing);
     remove_to_the_end(&mut state, 1);
     let metadata = &state.groups()[&GroupId::METADATA];
     let voters: Vec<NodeUuid> =
@@ -202,7 +202,7 @@ fn a_learner_of_the_metadata_votes_in_the_place_of_a_removed_voter() {
 fn a_cancelled_removal_puts_back_what_was_on_its_way() {
     let mut state = cluster(4, 8, 3);
     let before = state.groups().clone();
-    stand(&mut state, 1, Standing::Removing);
+    stand(&mut state, 1, NodeState::Removing);
     let moves = state.next_moves(5, |_| true);
     assert_eq!(moves.len(), 5);
     for next in &moves {
@@ -211,7 +211,7 @@ fn a_cancelled_removal_puts_back_what_was_on_its_way() {
     assert_eq!(state.moves_under_way(), 5);
     let settled = moves[0].place.group;
     settle(&mut state, settled);
-    assert_eq!(stand(&mut state, 1, Standing::Active), MetadataOutcome::StandingSet);
+    assert_eq!(stand(&mut state, 1, NodeState::Active), MetadataOutcome::NodeStateSet);
     for next in &moves[1..] {
         let group = &state.groups()[&next.place.group];
         let ids = |replicas: &[node_core::metadata::Replica]| {
@@ -238,20 +238,20 @@ fn a_move_goes_by_the_newest_placement_and_keeps_the_number_of_replicas() {
         removal_of: None,
     };
     let outcome = apply(&mut state, &MetadataCommand::PlaceGroup(stale));
-    assert_eq!(outcome, refused(PlaceFault::Changed));
-    assert_eq!(place(&mut state, GROUP, &now[..1]), refused(PlaceFault::Count));
+    assert_eq!(outcome, refused(PlacementError::Changed));
+    assert_eq!(place(&mut state, GROUP, &now[..1]), refused(PlacementError::Count));
     let four = [&now[..], &free[..1]].concat();
-    assert_eq!(place(&mut state, GROUP, &four), refused(PlaceFault::Count));
-    assert_eq!(place(&mut state, GROUP, &[now[0], now[0], now[1]]), refused(PlaceFault::Node));
-    assert_eq!(place(&mut state, GROUP, &[now[0], now[1], 77]), refused(PlaceFault::Node));
-    assert_eq!(place(&mut state, GroupId::METADATA, &now), refused(PlaceFault::Metadata));
+    assert_eq!(place(&mut state, GROUP, &four), refused(PlacementError::Count));
+    assert_eq!(place(&mut state, GROUP, &[now[0], now[0], now[1]]), refused(PlacementError::Node));
+    assert_eq!(place(&mut state, GROUP, &[now[0], now[1], 77]), refused(PlacementError::Node));
+    assert_eq!(place(&mut state, GroupId::METADATA, &now), refused(PlacementError::Metadata));
 
     let to = [now[0], free[0], now[2]];
     assert_eq!(place(&mut state, GROUP, &to), MetadataOutcome::Placed);
     assert_eq!(nodes_of(&state, GROUP), to.map(uuid));
     assert_eq!(state.groups()[&GROUP].retiring[0].node, uuid(now[1]));
     let next = [now[0], free[1], now[2]];
-    assert_eq!(place(&mut state, GROUP, &next), refused(PlaceFault::Busy));
+    assert_eq!(place(&mut state, GROUP, &next), refused(PlacementError::Busy));
     settle(&mut state, GROUP);
     let all = [now[0], now[1], now[2], free[0], free[1]];
     assert_eq!(place(&mut state, GROUP, &all), MetadataOutcome::Placed, "more replicas");
@@ -262,14 +262,14 @@ fn a_move_goes_by_the_newest_placement_and_keeps_the_number_of_replicas() {
 fn a_move_that_arrives_after_its_removal_was_cancelled_is_refused() {
     let mut state = cluster(5, 1, 3);
     let leaves = state.groups()[&GROUP].replicas[0].node;
-    let standing = |node, standing| MetadataCommand::SetStanding { node, standing };
-    apply(&mut state, &standing(leaves, Standing::Removing));
+    let node_state = |node, node_state| MetadataCommand::SetNodeState { node, node_state };
+    apply(&mut state, &node_state(leaves, NodeState::Removing));
     let moves = state.next_moves(99, |_| true);
     let late = moves.iter().find(|it| it.place.group == GROUP).expect("it has a replica there");
     let before = nodes_of(&state, GROUP);
-    apply(&mut state, &standing(leaves, Standing::Active));
+    apply(&mut state, &node_state(leaves, NodeState::Active));
     let outcome = apply(&mut state, &MetadataCommand::PlaceGroup(late.place.clone()));
-    assert_eq!(outcome, MetadataOutcome::NotPlaced { fault: PlaceFault::Changed });
+    assert_eq!(outcome, MetadataOutcome::NotPlaced { fault: PlacementError::Changed });
     assert_eq!(nodes_of(&state, GROUP), before);
 }
 
@@ -284,7 +284,7 @@ fn a_replica_goes_to_a_rack_that_its_group_is_not_in() {
     create(&mut state, "t", 1, 3);
     place(&mut state, GROUP, &[1, 2, 3]);
     settle(&mut state, GROUP);
-    stand(&mut state, 3, Standing::Removing);
+    stand(&mut state, 3, NodeState::Removing);
     let moves = state.next_moves(99, |_| true);
     let next = moves.iter().find(|next| next.place.group == GROUP).unwrap();
     assert_eq!((next.from, next.to), (uuid(3), uuid(5)), "racks a and b are taken");
@@ -297,8 +297,8 @@ fn a_replica_goes_to_a_rack_that_its_group_is_not_in() {
 fn a_cluster_without_any_of_this_is_stored_as_before() {
     let mut state = cluster(3, 1, 3);
     let first = state.encode_snapshot()[0];
-    stand(&mut state, 1, Standing::Drained);
-    stand(&mut state, 1, Standing::Active);
+    stand(&mut state, 1, NodeState::Drained);
+    stand(&mut state, 1, NodeState::Active);
     assert_eq!(state.encode_snapshot()[0], first);
 }
 
@@ -314,9 +314,9 @@ proptest! {
             state.groups().iter().map(|(id, group)| (*id, group.replicas.len())).collect();
         for (step, number, pick) in steps {
             match step {
-                0 => drop(stand(&mut state, number, Standing::Removing)),
-                1 => drop(stand(&mut state, number, Standing::Active)),
-                2 => drop(stand(&mut state, number, Standing::Drained)),
+                0 => drop(stand(&mut state, number, NodeState::Removing)),
+                1 => drop(stand(&mut state, number, NodeState::Active)),
+                2 => drop(stand(&mut state, number, NodeState::Drained)),
                 3 => {
                     let moves = state.next_moves(2, |_| true);
                     for next in moves {

@@ -9,8 +9,8 @@ use node_core::ids::{
     TopicId, TopicName,
 };
 use node_core::metadata::{
-    Bootstrap, BootstrapFault, CreateTopic, MetadataCommand, MetadataOutcome, MetadataState,
-    MoreAddresses, NodeSpec, PlaceGroup, RegisterNode, Standing,
+    Bootstrap, BootstrapProblem, CreateTopic, MetadataCommand, MetadataOutcome, MetadataState,
+    MoreAddresses, NodeSpec, NodeState, PlaceGroup, RegisterNode,
 };
 use node_core::position::RaftPosition;
 use node_core::time::EntryTime;
@@ -71,7 +71,7 @@ fn a_level_is_finalized_only_when_the_last_member_speaks_it_and_never_goes_back(
 fn a_node_that_does_not_speak_the_finalized_level_is_not_taken_in() {
     let mut state = MetadataState::default();
     bootstrap(&mut state, vec![node(1, 1, 2)]);
-    let refused = MetadataOutcome::LevelNotSpoken { level: FeatureLevel(2) };
+    let refused = MetadataOutcome::LevelNotSupported { level: FeatureLevel(2) };
     for stranger in [node(2, 1, 1), node(2, 3, 4), node(1, 1, 1)] {
         assert_eq!(register(&mut state, stranger), refused);
     }
@@ -91,7 +91,7 @@ fn a_new_cluster_begins_with_what_its_members_have_in_common() {
         assert_eq!(state.level(), FeatureLevel(level));
     }
     let mut state = MetadataState::default();
-    let refused = MetadataOutcome::InvalidBootstrap { fault: BootstrapFault::Levels };
+    let refused = MetadataOutcome::InvalidBootstrap { fault: BootstrapProblem::Levels };
     assert_eq!(bootstrap(&mut state, vec![node(1, 1, 1), node(2, 2, 2)]), refused);
     assert_eq!(state.cluster_id(), None);
 }
@@ -119,7 +119,7 @@ fn life(first: NodeUuid) -> [MetadataCommand; 4] {
         removal_of: None,
     };
     [
-        MetadataCommand::SetStanding { node: first, standing: Standing::Removing },
+        MetadataCommand::SetNodeState { node: first, node_state: NodeState::Removing },
         MetadataCommand::PlaceGroup(place),
         MetadataCommand::RemoveNode { node: first },
         MetadataCommand::SetRack { node: first, rack: Some(RackName::new("a").unwrap()) },
@@ -246,24 +246,24 @@ fn a_snapshot_of_level_two_has_the_standings_racks_and_removed_nodes() {
     drop(others);
     for (command, outcome) in [
         (
-            MetadataCommand::SetStanding { node: drained, standing: Standing::Drained },
-            MetadataOutcome::StandingSet,
+            MetadataCommand::SetNodeState { node: drained, node_state: NodeState::Drained },
+            MetadataOutcome::NodeStateSet,
         ),
         (
             MetadataCommand::SetRack { node: racked, rack: Some(RackName::new("a").unwrap()) },
             MetadataOutcome::NodeUpdated,
         ),
         (
-            MetadataCommand::SetStanding { node: leaves, standing: Standing::Removing },
-            MetadataOutcome::StandingSet,
+            MetadataCommand::SetNodeState { node: leaves, node_state: NodeState::Removing },
+            MetadataOutcome::NodeStateSet,
         ),
         (MetadataCommand::RemoveNode { node: leaves }, MetadataOutcome::NodeRemoved),
     ] {
         assert_eq!(apply(&mut state, &command), outcome);
         assert_eq!(MetadataState::decode_snapshot(state.encode_snapshot()), Ok(state.clone()));
     }
-    let standing = |node| state.nodes()[&node].standing;
-    assert_eq!([drained, leaves].map(standing), [Standing::Drained, Standing::Removed]);
+    let node_state = |node| state.nodes()[&node].node_state;
+    assert_eq!([drained, leaves].map(node_state), [NodeState::Drained, NodeState::Removed]);
     assert_eq!(state.removed_nodes(), [leaves]);
 }
 

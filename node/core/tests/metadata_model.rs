@@ -9,7 +9,7 @@ use node_core::ids::{
     TopicName,
 };
 use node_core::metadata::{
-    Bootstrap, BootstrapFault, CreateTopic, GroupKind, GroupRecord, MetadataCommand,
+    Bootstrap, BootstrapProblem, CreateTopic, GroupKind, GroupRecord, MetadataCommand,
     MetadataOutcome, MetadataState, NodeSpec, RegisterNode, Replica,
 };
 use node_core::position::RaftPosition;
@@ -128,15 +128,15 @@ fn a_bootstrap_of_nodes_that_do_not_fit_together_is_refused() {
         apply(&mut MetadataState::default(), &MetadataCommand::Bootstrap(bootstrap))
     };
     let refused = |fault| MetadataOutcome::InvalidBootstrap { fault };
-    assert_eq!(outcome(vec![], 4), refused(BootstrapFault::NoMembers));
+    assert_eq!(outcome(vec![], 4), refused(BootstrapProblem::NoMembers));
     let label = NodeLabel(1);
     let twice = outcome(vec![node(1, 1), node(2, 1)], 4);
-    assert_eq!(twice, refused(BootstrapFault::LabelTwice { label }));
+    assert_eq!(twice, refused(BootstrapProblem::LabelTwice { label }));
     let twice = outcome(vec![node(1, 1), node(1, 2)], 4);
-    assert_eq!(twice, refused(BootstrapFault::NodeTwice { node: uuid(1) }));
-    assert_eq!(outcome(vec![node(1, 1)], 0), refused(BootstrapFault::Coordinators));
+    assert_eq!(twice, refused(BootstrapProblem::NodeTwice { node: uuid(1) }));
+    assert_eq!(outcome(vec![node(1, 1)], 0), refused(BootstrapProblem::Coordinators));
     let many = (1..=257).map(|number| node(number, number)).collect();
-    assert_eq!(outcome(many, 4), refused(BootstrapFault::TooManyMembers));
+    assert_eq!(outcome(many, 4), refused(BootstrapProblem::TooManyMembers));
 }
 
 #[test]

@@ -12,7 +12,7 @@ use node_core::ids::{
 use node_core::limits::TOPIC_PARTITIONS_MAX;
 use node_core::metadata::{
     AddPartitions, Bootstrap, CreateTopic, GroupKind, MetadataCommand, MetadataOutcome,
-    MetadataState, NodeSpec, RegisterNode, Standing, rebalance,
+    MetadataState, NodeSpec, NodeState, RegisterNode, rebalance,
 };
 use node_core::position::RaftPosition;
 use node_core::time::EntryTime;
@@ -148,8 +148,8 @@ fn a_node_that_leaves_gets_none_and_one_that_is_drained_leads_none() {
     let mut state = cluster_of(5, 3);
     apply(&mut state, &create("orders", 1, 1, &[]));
     let nodes: Vec<NodeUuid> = state.nodes().keys().copied().collect();
-    for (node, standing) in [(nodes[0], Standing::Removing), (nodes[1], Standing::Drained)] {
-        apply(&mut state, &MetadataCommand::SetStanding { node, standing });
+    for (node, node_state) in [(nodes[0], NodeState::Removing), (nodes[1], NodeState::Drained)] {
+        apply(&mut state, &MetadataCommand::SetNodeState { node, node_state });
     }
     assert_eq!(apply(&mut state, &add("orders", 1, 21)), MetadataOutcome::PartitionsAdded);
     for group in &state.topics()["orders"].partitions[1..] {

@@ -4,7 +4,7 @@
 
 use node_core::features::FeatureLevel;
 use node_core::ids::{NodeLabel, NodeUuid};
-use node_core::metadata::Standing;
+use node_core::metadata::NodeState;
 use node_core::metadata::placement::{InvalidReplication, NodeLoad, Placement, replication_factor};
 use proptest::prelude::*;
 use uuid::Uuid;
@@ -15,7 +15,7 @@ fn idle_nodes(count: u64) -> Vec<NodeLoad> {
         label: NodeLabel(number),
         replicas: 0,
         leaders: 0,
-        standing: Standing::Active,
+        node_state: NodeState::Active,
     };
     (1..=count).map(idle).collect()
 }

@@ -11,7 +11,7 @@ use node_core::ids::{
 };
 use node_core::metadata::{
     Bootstrap, Change, CreateTopic, MetadataCommand, MetadataOutcome, MetadataState, NodeSpec,
-    PlaceGroup, RegisterNode, Standing, rebalance,
+    NodeState, PlaceGroup, RegisterNode, rebalance,
 };
 use node_core::position::RaftPosition;
 use node_core::time::EntryTime;
@@ -149,7 +149,10 @@ fn more_replicas_are_placed_where_they_are_asked_for_and_possible() {
 #[test]
 fn a_drained_node_keeps_replicas_and_is_preferred_by_no_group() {
     let mut state = grown(0, 9, 3);
-    apply(&mut state, &MetadataCommand::SetStanding { node: uuid(1), standing: Standing::Drained });
+    apply(
+        &mut state,
+        &MetadataCommand::SetNodeState { node: uuid(1), node_state: NodeState::Drained },
+    );
     let changes = plan(&state, 0);
     assert_eq!(changes.iter().map(Change::replicas_made).sum::<usize>(), 0);
     carry_out(&mut state, &changes);

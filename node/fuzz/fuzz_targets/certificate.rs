@@ -2,7 +2,7 @@
 #![no_main]
 
 #[expect(dead_code, reason = "the node uses more of it than is parsed here")]
-#[path = "../../../proto/secure/src/certificate.rs"]
+#[path = "../../../lib/tls/src/certificate.rs"]
 mod certificate;
 
 use certificate::Certificate;

@@ -2,7 +2,7 @@
 #![no_main]
 
 #[expect(dead_code, reason = "the node uses more of it than is parsed here")]
-#[path = "../../../proto/secure/src/credentials.rs"]
+#[path = "../../../lib/tls/src/credentials.rs"]
 mod credentials;
 
 use credentials::{Credentials, Secret, Token};

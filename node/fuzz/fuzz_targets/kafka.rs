@@ -17,11 +17,11 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     // Also without its frame, whose size most mutations make wrong.
     kafka::request(input.get(4..).unwrap_or_default());
     let largest = LARGEST.load(Relaxed);
-    assert!(largest <= limits::KAFKA_REQUEST_ROOM_BYTES + 16 * input.len(), "{largest} bytes");
+    assert!(largest <= limits::KAFKA_REQUEST_PREALLOCATED_BYTES + 16 * input.len(), "{largest} bytes");
 });
 
 /// The parsers are visible only to their parent module, so this takes its place.
-#[path = "../../src/kafka"]
+#[path = "../../kafka/src"]
 mod kafka {
     mod frame;
     mod lengths;

@@ -4,10 +4,10 @@
 #![no_main]
 
 #[expect(dead_code, reason = "only `Secret` is needed")]
-#[path = "../../../proto/secure/src/credentials.rs"]
+#[path = "../../../lib/tls/src/credentials.rs"]
 mod credentials;
 #[expect(dead_code, reason = "salting a password parses nothing")]
-#[path = "../../../proto/secure/src/scram.rs"]
+#[path = "../../../lib/tls/src/scram.rs"]
 mod scram;
 
 use base64::Engine as _;

@@ -22,7 +22,7 @@ fn with_checksum(input: &[u8]) -> Vec<u8> {
 
 /// The parser's parent modules need RocksDB, so these take their place.
 #[expect(dead_code, reason = "only frames are parsed")]
-#[path = "../../src/storage"]
+#[path = "../../storage/src"]
 mod storage {
     mod batch;
     mod error;

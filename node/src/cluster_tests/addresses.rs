@@ -3,15 +3,15 @@
 use std::sync::Mutex;
 
 use futures::future::BoxFuture;
+use node_core::cluster_report::Occupant;
 use node_core::ids::NodeUuid;
-use node_core::survey::Occupant;
 use quipu_proto::peer::v1 as pb;
 
 use super::membership::keep_metadata_from;
 use super::wires::{Lines, on_wires};
 use super::*;
-use crate::env::{Listener, Network, Socket};
-use crate::peer::Peers;
+use node_raft::peer::Peers;
+use node_runtime::env::{Listener, Network, Socket};
 
 /// Resolves every name to one address, which the test changes.
 struct Resolver(Mutex<String>);
@@ -40,13 +40,14 @@ async fn a_call_that_reaches_another_node_is_refused_and_the_name_is_resolved_ag
     let resolver = Arc::new(Resolver(Mutex::new(nodes[1].address.clone())));
     let link = Peers::new(resolver.clone()).link(nodes[0].member().me(), "first.invalid:9400");
     let request = pb::SurveyRequest { cluster_id: nodes[0].member().cluster_id().into() };
-    let survey = async || link.survey(request.clone(), Duration::from_secs(10)).await;
+    let cluster_report =
+        async || link.cluster_report(request.clone(), Duration::from_secs(10)).await;
 
-    let refused = survey().await.expect_err("the second node is not the first");
+    let refused = cluster_report().await.expect_err("the second node is not the first");
     assert_eq!(refused.occupant(), Some(Occupant::OtherNode), "{refused}");
 
     resolver.0.lock().expect("whole").clone_from(&nodes[0].address);
-    until("the first node to answer", async || survey().await.ok()).await;
+    until("the first node to answer", async || cluster_report().await.ok()).await;
 }
 
 /// Each gets the address that another one had, and only the first is named to the others.
@@ -98,7 +99,7 @@ async fn a_node_is_taken_in_only_where_it_can_be_reached() {
     for (wrong, why) in [(&nobody, "refused"), (&first.address, "another node answers there")] {
         let second = start_as(wrong).await;
         until("it to say why it can't join", async || {
-            let waits = second.node.formation().not_ready()?;
+            let waits = second.node.bootstrap().not_ready()?;
             (waits.contains("correct its setting `advertise`") && waits.contains(why)).then_some(())
         })
         .await;
@@ -107,7 +108,7 @@ async fn a_node_is_taken_in_only_where_it_can_be_reached() {
     }
 
     let second = start_as(&format!("127.0.0.1:{port}")).await;
-    until("it to join", async || second.node.formation().not_ready().is_none().then_some(())).await;
+    until("it to join", async || second.node.bootstrap().not_ready().is_none().then_some(())).await;
     assert_eq!(addresses(&first).len(), 2);
 }
 
@@ -120,13 +121,13 @@ async fn a_member_that_nobody_has_reached_yet_is_found_after_it_has_moved() {
     let (port, directory) = (free_port(), root.path().join("4"));
     keep_metadata_from(&format!("127.0.0.1:{port}"), &nodes, &lines).await;
     let fourth = start(4, port, &directory, &[&nodes[0].address]).await;
-    until("it to join", async || fourth.node.formation().member().map(drop)).await;
+    until("it to join", async || fourth.node.bootstrap().member().map(drop)).await;
     fourth.node.stop().await;
     assert!(fourth.member().metadata().cluster_id().is_none());
     drop(fourth);
 
     let fourth = start(4, free_port(), &directory, &[&nodes[0].address]).await;
-    until("it to serve", async || fourth.node.formation().not_ready().is_none().then_some(()))
+    until("it to serve", async || fourth.node.bootstrap().not_ready().is_none().then_some(()))
         .await;
     let me = fourth.member().me();
     until("word of the move", async || (addresses(&nodes[1])[&me] == fourth.address).then_some(()))

@@ -3,14 +3,14 @@
 
 use bytes::Bytes;
 use node_core::features::FeatureLevel;
-use node_core::groups::classic::meetings::{
-    Caller, Join, Joined, Leaver, MeetingError, Reply, Request, Sync, Synced,
+use node_core::groups::classic::join_rounds::{
+    Caller, Join, JoinRoundError, Joined, Leaver, Reply, Request, Sync, Synced,
 };
 use node_core::groups::classic::{ClassicGeneration, ClassicMember, ClassicProtocol};
 use node_core::ids::MemberId;
 
 use super::*;
-use crate::member::CoordinatorFailure;
+use node_replica::member::CoordinatorError;
 
 fn group() -> GroupName {
     GroupName::new("billing").expect("a name")
@@ -73,7 +73,7 @@ impl Client {
         }
     }
 
-    async fn beat(&self, nodes: &[Running]) -> Result<(), MeetingError> {
+    async fn beat(&self, nodes: &[Running]) -> Result<(), JoinRoundError> {
         on_leader(nodes, async |member| {
             member.hear_classic(&group(), &self.caller(), soon(5)).await
         })
@@ -104,7 +104,7 @@ impl Client {
 
 async fn on_leader<T>(
     nodes: &[Running],
-    mut ask: impl AsyncFnMut(Arc<Member>) -> Result<T, CoordinatorFailure>,
+    mut ask: impl AsyncFnMut(Arc<Member>) -> Result<T, CoordinatorError>,
 ) -> T {
     until("a coordinator's leader", async || {
         for node in nodes {
@@ -138,7 +138,7 @@ async fn members_of_a_classic_group_meet_and_go_on_when_the_coordinators_leader_
     let coordinator = nodes[0].member().coordinator_of(&group()).expect("a cluster");
     let leads = |node: &Running| {
         let replica = node.member().registry_ref().replica(coordinator);
-        replica.is_some_and(|replica| replica.raft().brief().role == Role::Leader)
+        replica.is_some_and(|replica| replica.raft().summary().role == Role::Leader)
     };
     let place = nodes.iter().position(leads).expect("one of them leads");
     let waits = b.caller();
@@ -152,7 +152,7 @@ async fn members_of_a_classic_group_meet_and_go_on_when_the_coordinators_leader_
     // One leaves, the other learns of it and has all by the next generation.
     let leaver = Leaver { member: Some(a.id.clone()), instance: None };
     assert_eq!(ask(&nodes, Request::Leave(vec![leaver])).await, Reply::Left(vec![Ok(())]));
-    assert_eq!(b.beat(&nodes).await, Err(MeetingError::Rebalancing));
+    assert_eq!(b.beat(&nodes).await, Err(JoinRoundError::Rebalancing));
     assert_eq!(a.commit(&nodes, 10).await, GroupOutcome::UnknownMember);
     let joined = b.join(&nodes).await;
     assert!(joined.generation > of_b.generation);
@@ -169,5 +169,5 @@ async fn below_its_feature_level_nobody_joins_a_classic_group() {
     form(&nodes).await;
     let leave = Request::Leave(vec![Leaver { member: None, instance: None }]);
     let asked = nodes[0].member().ask_classic(&group(), leave, soon(5)).await;
-    assert_eq!(asked, Err(CoordinatorFailure::Level { needed: FeatureLevel::KAFKA }));
+    assert_eq!(asked, Err(CoordinatorError::Level { needed: FeatureLevel::KAFKA }));
 }

@@ -2,12 +2,12 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use node_core::partition::LadderLimits;
+use node_core::cluster_report::{HealthIssueKind, findings};
+use node_core::partition::CheckpointLimits;
 use node_core::partition::retention::Retention;
-use node_core::survey::{Trouble, findings};
 
 use super::*;
-use crate::env::Clock;
+use node_runtime::env::Clock;
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -34,12 +34,12 @@ async fn after_a_clock_that_was_an_hour_ahead_is_set_right_records_still_grow_ol
     form(&nodes).await;
     let config = TopicConfig {
         retention: Retention { ms: Some(1), bytes: None },
-        ladder: LadderLimits { ms: 1, ..LadderLimits::default() },
+        checkpoint_list: CheckpointLimits { ms: 1, ..CheckpointLimits::default() },
         ..TopicConfig::default()
     };
     let create = MetadataCommand::CreateTopic(CreateTopic {
         name: topic("t"),
-        id: node_core::ids::TopicId(crate::env::random_uuid()),
+        id: node_core::ids::TopicId(node_runtime::env::random_uuid()),
         partitions: 1,
         replication_factor: 1,
         config,
@@ -53,9 +53,9 @@ async fn after_a_clock_that_was_an_hour_ahead_is_set_right_records_still_grow_ol
     let end = append(&nodes, "t", 0, "by the right one").await + 1;
 
     let member = nodes[0].member();
-    let found = findings(&member.metadata(), &member.survey().await);
-    assert!(found.iter().any(|it| it.trouble == Trouble::TimeAhead), "{found:?}");
-    let partition = hosted(&nodes[0], "t", 0).await;
+    let found = findings(&member.metadata(), &member.cluster_report().await);
+    assert!(found.iter().any(|it| it.trouble == HealthIssueKind::TimeAhead), "{found:?}");
+    let partition = local_replica(&nodes[0], "t", 0).await;
     until("both records to go", async || {
         partition.retain().await;
         (partition.view().log_start == end).then_some(())

@@ -4,9 +4,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex};
 
 use super::*;
-use crate::env::DiskReader;
-use crate::partition::{OffsetPosition, OffsetQuery, Reservation};
-use crate::storage::{Durability, Engine, KeyRange, KeyValue, ScanLimit, WriteBatch};
+use node_replica::partition::{OffsetPosition, OffsetQuery, Reservation};
+use node_runtime::env::DiskReader;
+use node_storage::{Durability, Engine, KeyRange, KeyValue, ScanLimit, WriteBatch};
 
 /// Reads wait while it is cold.
 #[derive(Default)]
@@ -94,7 +94,7 @@ async fn while_a_cold_disk_is_read_the_group_votes_and_takes_appends() {
     // Nothing of the old records is in memory after a restart.
     let nodes = [start_on(1, port, Disk::Given(disk.clone()), &[]).await];
     append(&nodes, "t", 0, "four").await;
-    let partition = hosted(&nodes[0], "t", 0).await;
+    let partition = local_replica(&nodes[0], "t", 0).await;
     disk.set_cold(true);
     let fetch = |offset| {
         let partition = partition.clone();
@@ -144,7 +144,7 @@ async fn while_a_cold_disk_is_read_the_group_votes_and_takes_appends() {
 async fn create_with_one_replica(node: &Running, name: &str) {
     let create = MetadataCommand::CreateTopic(CreateTopic {
         name: topic(name),
-        id: node_core::ids::TopicId(crate::env::random_uuid()),
+        id: node_core::ids::TopicId(node_runtime::env::random_uuid()),
         partitions: 1,
         replication_factor: 1,
         config: TopicConfig::default(),

@@ -4,9 +4,9 @@ use node_core::ids::{GroupId, GroupName};
 use quipu_proto::peer::v1 as pb;
 
 use super::*;
-use crate::config::TableLogs;
-use crate::raft::RaftGroup;
-use crate::storage::{Durability, Engine, WriteBatch};
+use node_raft::RaftGroup;
+use node_runtime::config::TableLogs;
+use node_storage::{Durability, Engine, WriteBatch};
 
 fn disk_of(engine: &Arc<MemoryEngine>) -> Disk {
     Disk::Simulated { engine: engine.clone(), sync: Duration::from_millis(1) }
@@ -31,7 +31,7 @@ async fn three_with(engines: &[Arc<MemoryEngine>], values: &[&str]) -> (Vec<Runn
         })
         .await;
     }
-    let group = hosted(&nodes[0], "t", 0).await.group();
+    let group = local_replica(&nodes[0], "t", 0).await.group();
     (nodes, group)
 }
 
@@ -54,7 +54,7 @@ fn engines() -> Vec<Arc<MemoryEngine>> {
 }
 
 fn entries_of(engine: &MemoryEngine, group: GroupId) -> usize {
-    let limit = crate::storage::ScanLimit::items(100);
+    let limit = node_storage::ScanLimit::items(100);
     engine.scan(Space::Log, &keys::log(group), limit).expect("it is read").len()
 }
 
@@ -63,7 +63,7 @@ async fn a_replica_that_cannot_be_trusted_stays_closed_alone_and_is_replaced_wit
     let engines = engines();
     let (mut nodes, group) = three_with(&engines, &["value"]).await;
     let ports: Vec<u16> = nodes.iter().map(port_of).collect();
-    let replica = hosted(&nodes[2], "t", 0).await.replica();
+    let replica = local_replica(&nodes[2], "t", 0).await.replica();
     for node in nodes.drain(..) {
         stop(node).await;
     }
@@ -89,7 +89,7 @@ async fn a_replica_that_cannot_be_trusted_stays_closed_alone_and_is_replaced_wit
         nodes.push(start_on(label, ports[place], disk_of(&engines[place]), &[]).await);
     }
     nodes.push(third);
-    let new = hosted(&nodes[2], "t", 0).await;
+    let new = local_replica(&nodes[2], "t", 0).await;
     assert!(new.replica() > replica);
     append(&nodes, "t", 0, "after").await;
     assert_eq!(read_all(&nodes[2], "t", 0, 0).await, ["value", "after"]);
@@ -117,7 +117,7 @@ async fn damaged_metadata_of_one_node_is_had_again_from_the_others() {
     create_topic(&nodes[0], "u", 1, TopicConfig::default()).await;
     nodes.push(third);
 
-    hosted(&nodes[2], "u", 0).await;
+    local_replica(&nodes[2], "u", 0).await;
     let replica = nodes[2].member().registry_ref().replica(metadata).expect("it is open");
     let record = nodes[2].member().metadata().groups()[&metadata].clone();
     assert!(record.replica(replica.raft().replica()).is_some());
@@ -158,11 +158,11 @@ async fn damaged_metadata_are_had_again_from_a_node_that_they_do_not_know() {
     until("the snapshot", async || engines[2].get(Space::State, &snapshot).expect("it is read"))
         .await;
     create_topic(&nodes[0], "t", 1, TopicConfig::default()).await;
-    hosted(&nodes[2], "t", 0).await;
-    let damaged = metadata_of(&nodes[2]).brief().last_index.expect("not empty");
+    local_replica(&nodes[2], "t", 0).await;
+    let damaged = metadata_of(&nodes[2]).summary().last_index.expect("not empty");
     // The last entry is whole, so that the replica gets as far as its snapshot.
     create_topic(&nodes[0], "u", 1, TopicConfig::default()).await;
-    hosted(&nodes[2], "u", 0).await;
+    local_replica(&nodes[2], "u", 0).await;
     let third = nodes.pop().expect("three nodes");
     let port = port_of(&third);
     stop(third).await;
@@ -171,11 +171,11 @@ async fn damaged_metadata_are_had_again_from_a_node_that_they_do_not_know() {
     let known = nodes[0].address.clone();
     nodes.push(start_forgetful(4, free_port(), &engines[3], &[&known]).await);
     let fourth = until("the fourth node", async || {
-        nodes[2].node.formation().member().map(|member| member.me())
+        nodes[2].node.bootstrap().member().map(|member| member.me())
     })
     .await;
     until("it to lead the metadata", async || {
-        let leads = |node: &&Running| metadata_of(node).brief().role == Role::Leader;
+        let leads = |node: &&Running| metadata_of(node).summary().role == Role::Leader;
         let leading = nodes[..2].iter().find(leads)?;
         leading.member().move_leader(GroupId::METADATA, fourth, soon(5)).await.ok()
     })
@@ -295,7 +295,7 @@ async fn a_deleted_topic_leaves_nothing_of_a_replica_that_did_not_open() {
     form(std::slice::from_ref(&node)).await;
     let create = MetadataCommand::CreateTopic(CreateTopic {
         name: topic("t"),
-        id: node_core::ids::TopicId(crate::env::random_uuid()),
+        id: node_core::ids::TopicId(node_runtime::env::random_uuid()),
         partitions: 1,
         replication_factor: 1,
         config: TopicConfig::default(),
@@ -304,7 +304,7 @@ async fn a_deleted_topic_leaves_nothing_of_a_replica_that_did_not_open() {
     let outcome = node.member().propose(create, soon(10)).await;
     assert_eq!(outcome, Ok(MetadataOutcome::TopicCreated));
     append(std::slice::from_ref(&node), "t", 0, "value").await;
-    let group = hosted(&node, "t", 0).await.group();
+    let group = local_replica(&node, "t", 0).await.group();
     node.node.stop().await;
     drop(node);
     damage(&engine, Space::State, &keys::head(group));
@@ -323,7 +323,7 @@ async fn a_deleted_topic_leaves_nothing_of_a_replica_that_did_not_open() {
     })
     .await;
     for (space, range) in keys::ranges_of_group(group) {
-        let limit = crate::storage::ScanLimit::items(1);
+        let limit = node_storage::ScanLimit::items(1);
         assert!(engine.scan(space, &range, limit).expect("it is read").is_empty());
     }
 }

@@ -4,7 +4,7 @@ use quipu_proto::peer::v1 as pb;
 
 use super::wires::{Lines, on_wires};
 use super::*;
-use crate::peer::Peers;
+use node_raft::peer::Peers;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_group_elects_a_leader_if_its_first_candidate_dies_after_the_votes() {
@@ -22,9 +22,9 @@ async fn a_new_group_elects_a_leader_if_its_first_candidate_dies_after_the_votes
     let mut candidacies = 0;
     for number in 0..3 {
         for node in &nodes[..2] {
-            let group = hosted(node, "t", number).await.group();
+            let group = local_replica(node, "t", number).await.group();
             let member = node.member();
-            let replica = member.registry_ref().hosted(group).expect("it is open");
+            let replica = member.registry_ref().local_replica(group).expect("it is open");
             let (candidate, host) = &replica.founders[0];
             if host.uuid != dead.0 {
                 continue;
@@ -82,7 +82,7 @@ async fn the_survivor_with_the_shorter_log_does_not_keep_the_other_one_from_lead
     let appends = (0..PARTITIONS).map(|number| append(&nodes, "t", number, "last"));
     futures::future::join_all(appends).await;
     for number in 0..PARTITIONS {
-        assert_eq!(hosted(&nodes[1], "t", number).await.view().high_watermark, 1);
+        assert_eq!(local_replica(&nodes[1], "t", number).await.view().high_watermark, 1);
     }
     lines.send_if_modified(|lines| lines.cut.insert(dead));
 
@@ -103,7 +103,7 @@ async fn who_waits_for_records_at_a_leader_that_is_deposed_is_answered_to_ask_an
     append(&nodes, "t", 0, "first").await;
     let leading = leader(&nodes, "t", 0).await;
     let other = nodes.iter().find(|node| node.address != leading.address).expect("three");
-    let partition = hosted(leading, "t", 0).await;
+    let partition = local_replica(leading, "t", 0).await;
     let group = partition.group();
     let query = FetchQuery {
         offset: 1,
@@ -132,9 +132,9 @@ async fn an_append_during_a_hand_over_is_sent_on_only_when_the_next_leader_is_el
     append(&nodes, "t", 0, "first").await;
     let leading = leader(&nodes, "t", 0).await;
     let other = nodes.iter().find(|node| node.address != leading.address).expect("three");
-    let old = hosted(leading, "t", 0).await;
-    let next = hosted(other, "t", 0).await;
-    let term = old.raft().brief().term;
+    let old = local_replica(leading, "t", 0).await;
+    let next = local_replica(other, "t", 0).await;
+    let term = old.raft().summary().term;
     let refused = async {
         let (batch, deadline) = (batch("second"), soon(60));
         let new = NewAppend::plain(batch, deadline);
@@ -147,5 +147,8 @@ async fn an_append_during_a_hand_over_is_sent_on_only_when_the_next_leader_is_el
 
     assert_eq!(handed, Ok(()));
     assert!(status.term > term && status.vote_committed, "{status:?}");
-    assert_eq!(answer, Err(crate::partition::AppendFailure::NotLeader { leader: status.leader }));
+    assert_eq!(
+        answer,
+        Err(node_replica::partition::AppendError::NotLeader { leader: status.leader })
+    );
 }

@@ -4,7 +4,7 @@ use node_core::ids::{ClusterId, GroupId, NodeLabel, NodeUuid};
 use quipu_proto::peer::v1 as pb;
 
 use super::*;
-use crate::formation::FormationFailure;
+use node_replica::bootstrap::BootstrapError;
 
 const NEVER: Duration = Duration::from_secs(86_400);
 
@@ -56,7 +56,7 @@ async fn adopt_request(cluster: ClusterId, nodes: &[Running]) -> pb::AdoptReques
     let mut members = Vec::new();
     for node in nodes {
         let pb::HelloResponse { node_uuid, node_id, address, .. } =
-            node.node.formation().hello().await;
+            node.node.bootstrap().hello().await;
         members.push(pb::Member { node_uuid, node_id, address });
     }
     pb::AdoptRequest { cluster_id: cluster.into(), members }
@@ -64,8 +64,8 @@ async fn adopt_request(cluster: ClusterId, nodes: &[Running]) -> pb::AdoptReques
 
 async fn waits_because(node: &Running, why: &str) -> String {
     until(why, async || {
-        assert!(node.node.formation().member().is_none(), "it has joined");
-        node.node.formation().not_ready().filter(|waits| waits.contains(why))
+        assert!(node.node.bootstrap().member().is_none(), "it has joined");
+        node.node.bootstrap().not_ready().filter(|waits| waits.contains(why))
     })
     .await
 }
@@ -85,30 +85,30 @@ async fn a_repeated_init_gives_no_empty_directory_the_vote_of_a_founder() {
     let addresses: Vec<String> = hosts.iter().map(Host::address).collect();
     let request = adopt_request(cluster, &nodes).await;
     for empty in &nodes[..2] {
-        let formation = empty.node.formation();
+        let bootstrap = empty.node.bootstrap();
         // With the third node among the addresses, and with it in `--join` only.
         for named in [&addresses[..], &addresses[..2]] {
-            let refused = formation.init_cluster(named.to_vec()).await.expect_err("it is formed");
+            let refused = bootstrap.init_cluster(named.to_vec()).await.expect_err("it is formed");
             assert!(refused.to_string().contains("mount the volume"), "{refused}");
         }
-        let refused = formation.adopt(&request).await;
-        assert!(matches!(refused, Err(FormationFailure::NotFounder { .. })), "{refused:?}");
+        let refused = bootstrap.adopt(&request).await;
+        assert!(matches!(refused, Err(BootstrapError::NotFounder { .. })), "{refused:?}");
     }
     for named in [&addresses[..], &addresses[2..]] {
-        let refused = nodes[2].node.formation().init_cluster(named.to_vec()).await;
+        let refused = nodes[2].node.bootstrap().init_cluster(named.to_vec()).await;
         let refused = refused.expect_err("two directories are empty").to_string();
         assert!(refused.contains(&format!("cluster {cluster} exists already")), "{refused}");
         assert!(addresses[..2].iter().all(|it| refused.contains(it)), "{refused}");
     }
     waits_because(&nodes[0], "until the metadata have a leader").await;
-    assert!(nodes[..2].iter().all(|node| node.node.formation().member().is_none()));
+    assert!(nodes[..2].iter().all(|node| node.node.bootstrap().member().is_none()));
 
     for (place, host) in hosts[..2].iter().enumerate() {
         stop(nodes.remove(place)).await;
         nodes.insert(place, host.start().await);
     }
     assert_eq!(append(&nodes, "t", 0, "after").await, 1);
-    let repeated = nodes[2].node.formation().init_cluster(addresses).await;
+    let repeated = nodes[2].node.bootstrap().init_cluster(addresses).await;
     assert_eq!(repeated.expect("it changes nothing"), cluster);
 }
 
@@ -118,16 +118,16 @@ async fn an_interrupted_init_is_completed_with_the_same_nodes_and_no_others() {
     // Every release derives the id in this way; nodes of two releases depend on it.
     let mut mixed = 0;
     for node in &nodes {
-        let hello = node.node.formation().hello().await;
+        let hello = node.node.bootstrap().hello().await;
         mixed ^= uuid::Uuid::from_slice(&hello.node_uuid).expect("a UUID").as_u128();
     }
     let cluster = ClusterId(uuid::Builder::from_random_bytes(mixed.to_be_bytes()).into_uuid());
     let request = adopt_request(cluster, &nodes).await;
-    nodes[2].node.formation().adopt(&request).await.expect("it is a founder");
+    nodes[2].node.bootstrap().adopt(&request).await.expect("it is a founder");
 
     let fewer = vec![hosts[0].address(), hosts[2].address()];
-    let refused = nodes[0].node.formation().init_cluster(fewer).await;
-    assert!(matches!(refused, Err(FormationFailure::OtherFounders { .. })), "{refused:?}");
+    let refused = nodes[0].node.bootstrap().init_cluster(fewer).await;
+    assert!(matches!(refused, Err(BootstrapError::OtherFounders { .. })), "{refused:?}");
 
     form(&nodes).await;
     assert_eq!(nodes[0].member().cluster_id(), cluster);
@@ -143,11 +143,11 @@ async fn init_refuses_six_founders_and_the_sixth_node_joins_the_other_five() {
     }))
     .await;
 
-    let refused = nodes[0].node.formation().init_cluster(addresses.clone()).await;
-    assert!(matches!(refused, Err(FormationFailure::TooManyFounders { count: 6 })), "{refused:?}");
+    let refused = nodes[0].node.bootstrap().init_cluster(addresses.clone()).await;
+    assert!(matches!(refused, Err(BootstrapError::TooManyFounders { count: 6 })), "{refused:?}");
 
     form(&nodes[..5]).await;
-    until("the sixth node to join", async || nodes[5].node.formation().member()).await;
+    until("the sixth node to join", async || nodes[5].node.bootstrap().member()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -161,13 +161,13 @@ async fn an_empty_directory_waits_before_it_replaces_and_the_replaced_one_is_tol
     let empty = hosts[2].start_empty(&hosts[0], NEVER, None).await;
     waits_because(&empty, "replace-after-ms").await;
     until("health to see it", async || {
-        let occupant = nodes[0].member().survey().await.occupants.remove(&old);
-        (occupant == Some(node_core::survey::Occupant::EmptyNode)).then_some(())
+        let occupant = nodes[0].member().cluster_report().await.occupants.remove(&old);
+        (occupant == Some(node_core::cluster_report::Occupant::EmptyNode)).then_some(())
     })
     .await;
     stop(empty).await;
     let back = hosts[2].start().await;
-    until("it to serve", async || back.node.formation().not_ready().is_none().then_some(())).await;
+    until("it to serve", async || back.node.bootstrap().not_ready().is_none().then_some(())).await;
     assert!(back.member().metadata().nodes()[&old].is_member());
     stop(back).await;
 
@@ -176,7 +176,7 @@ async fn an_empty_directory_waits_before_it_replaces_and_the_replaced_one_is_tol
         nodes.iter().all(|node| !node.member().metadata().nodes().contains_key(&old)).then_some(())
     })
     .await;
-    let replica = new.member().registry_ref().hosted(GroupId::METADATA).map(|it| it.replica);
+    let replica = new.member().registry_ref().local_replica(GroupId::METADATA).map(|it| it.replica);
     let new_uuid = new.member().me();
     stop(new).await;
     let replaced = hosts[2].start().await;
@@ -192,7 +192,7 @@ async fn the_only_replica_of_a_partition_is_replaced_only_on_request() {
     form(&nodes).await;
     let create = MetadataCommand::CreateTopic(CreateTopic {
         name: topic("single"),
-        id: node_core::ids::TopicId(crate::env::random_uuid()),
+        id: node_core::ids::TopicId(node_runtime::env::random_uuid()),
         partitions: 3,
         replication_factor: 1,
         config: TopicConfig::default(),
@@ -212,7 +212,7 @@ async fn the_only_replica_of_a_partition_is_replaced_only_on_request() {
     stop(empty).await;
 
     let forced = hosts[2].start_empty(&hosts[0], NEVER, Some(old)).await;
-    let new = until("it to join", async || Some(forced.node.formation().member()?.me())).await;
+    let new = until("it to join", async || Some(forced.node.bootstrap().member()?.me())).await;
     let metadata = nodes[0].member().metadata();
     assert_eq!(metadata.node_by_label(NodeLabel(3)).map(|(holder, _)| holder), Some(new));
 }

@@ -5,9 +5,9 @@ use node_core::topic_config::parse_changes;
 use quipu_batch::{Header, names};
 
 use super::*;
-use crate::partition::{FindQuery, Reservation};
-use crate::service::append::Appended;
-use crate::storage::{Durability, Engine, ScanLimit, WriteBatch};
+use node_replica::partition::{FindQuery, Reservation};
+use node_service::append::Appended;
+use node_storage::{Durability, Engine, ScanLimit, WriteBatch};
 
 const BATCHES: u64 = 20;
 const BATCH_EVENTS: u64 = 300;
@@ -51,11 +51,12 @@ async fn an_index_is_made_again_when_pages_are_lost_and_shrinks_with_retention()
     form(&nodes).await;
     let config =
         TopicConfig::from_pairs([("events", "indexed"), ("checkpoint.bytes", "1")]).unwrap();
-    let (id, time) = (node_core::ids::TopicId(crate::env::random_uuid()), EntryTime::from_ms(1));
+    let (id, time) =
+        (node_core::ids::TopicId(node_runtime::env::random_uuid()), EntryTime::from_ms(1));
     let create =
         CreateTopic { name: topic("t"), id, partitions: 1, replication_factor: 1, config, time };
     nodes[0].member().propose(MetadataCommand::CreateTopic(create), soon(10)).await.unwrap();
-    let partition = hosted(leader(&nodes, "t", 0).await, "t", 0).await;
+    let partition = local_replica(leader(&nodes, "t", 0).await, "t", 0).await;
     for first in (0..BATCHES).map(|batch| batch * BATCH_EVENTS) {
         assert_eq!(append_events(&partition, first).await.base_offset, Some(first));
         assert_eq!(offsets_of(&partition, Link::Id, first / 2).await, [first / 2]);

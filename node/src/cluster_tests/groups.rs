@@ -8,7 +8,7 @@ use quipu_proto::v1::ErrorCode;
 use quipu_proto::v1::groups_client::GroupsClient;
 
 use super::*;
-use crate::env::random_uuid;
+use node_runtime::env::random_uuid;
 
 const GROUP: &str = "billing";
 
@@ -234,7 +234,7 @@ async fn a_heartbeat_that_waits_is_answered_when_something_changes_and_costs_no_
     let entries = || {
         let replica = |node: &Running| {
             let group = node_core::ids::GroupId(coordinator);
-            node.member().registry_ref().replica(group)?.raft().brief().last_index
+            node.member().registry_ref().replica(group)?.raft().summary().last_index
         };
         nodes.iter().filter_map(replica).max()
     };

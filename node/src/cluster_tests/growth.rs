@@ -1,11 +1,11 @@
 //! Topics that get more partitions, and partitions that lose their first records.
 
 use node_core::groups::GroupTable;
-use node_core::partition::LadderLimits;
+use node_core::partition::CheckpointLimits;
 use quipu_proto::v1::admin_client::AdminClient;
 
 use super::*;
-use crate::partition::{ReadFailure, TrimFailure};
+use node_replica::partition::{ReadError, TrimError};
 
 async fn add_partitions(node: &Running, partitions: u32) -> Result<v1::TopicInfo, v1::Error> {
     let admin = AdminClient::connect(format!("http://{}", node.address)).await;
@@ -56,17 +56,17 @@ async fn new_partitions_have_leaders_at_once_and_a_group_that_was_away_begins_at
     stopped.node.stop().await;
     drop(stopped);
     nodes.push(start(label, port, &root.path().join(label.to_string()), &[]).await);
-    hosted(&nodes[2], "t", 4).await;
+    local_replica(&nodes[2], "t", 4).await;
     assert_eq!(read_all(&nodes[2], "t", 4, 0).await, ["first"]);
 }
 
-async fn trim(nodes: &[Running], before: u64) -> Result<u64, TrimFailure> {
+async fn trim(nodes: &[Running], before: u64) -> Result<u64, TrimError> {
     let leading = leader(nodes, "t", 0).await;
-    hosted(leading, "t", 0).await.trim(Some(before), soon(10)).await
+    local_replica(leading, "t", 0).await.trim(Some(before), soon(10)).await
 }
 
 async fn refuses(node: &Running, offset: u64, log_start: u64) {
-    let partition = hosted(node, "t", 0).await;
+    let partition = local_replica(node, "t", 0).await;
     let query = FetchQuery {
         offset,
         bytes_max: 1 << 20,
@@ -77,7 +77,7 @@ async fn refuses(node: &Running, offset: u64, log_start: u64) {
     };
     let refused = partition.fetch(query).await.expect_err("it is deleted");
     let start = match refused {
-        ReadFailure::OutOfRange { log_start, .. } => log_start,
+        ReadError::OutOfRange { log_start, .. } => log_start,
         other => panic!("{other}"),
     };
     assert_eq!(start, log_start);
@@ -87,8 +87,8 @@ async fn refuses(node: &Running, offset: u64, log_start: u64) {
 async fn deleted_records_are_gone_on_every_replica_and_their_space_with_the_next_checkpoint() {
     let root = tempfile::tempdir().expect("a directory");
     let mut nodes = three(root.path()).await;
-    let ladder = LadderLimits { bytes: 2_000, ms: 1_000 };
-    let config = TopicConfig { ladder, ..TopicConfig::default() };
+    let checkpoint_list = CheckpointLimits { bytes: 2_000, ms: 1_000 };
+    let config = TopicConfig { checkpoint_list, ..TopicConfig::default() };
     create_topic(&nodes[0], "t", 1, config).await;
     for number in 0..10 {
         append(&nodes, "t", 0, &format!("value {number}")).await;
@@ -107,7 +107,7 @@ async fn deleted_records_are_gone_on_every_replica_and_their_space_with_the_next
     stopped.node.stop().await;
     drop(stopped);
     nodes.push(start(label, port, &root.path().join(label.to_string()), &[]).await);
-    hosted(&nodes[2], "t", 0).await;
+    local_replica(&nodes[2], "t", 0).await;
     refuses(&nodes[2], 6, 7).await;
 
     // No retention is set, so what goes from the disks is only what was deleted.

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeSet;
 
+use node_core::cluster_report::{Finding, HealthIssueKind, Severity, findings, node_status};
 use node_core::ids::{GroupId, NodeLabel, NodeUuid};
 use node_core::metadata::rebalance;
-use node_core::survey::{Finding, Severity, Trouble, findings, node_status};
 use quipu_proto::v1::admin_client::AdminClient;
 
 use super::wires::{Lines, on_wires};
 use super::*;
 
 async fn look(node: &Running) -> Vec<Finding> {
-    let survey = node.member().survey().await;
-    findings(&node.member().metadata(), &survey)
+    let cluster_report = node.member().cluster_report().await;
+    findings(&node.member().metadata(), &cluster_report)
 }
 
 async fn is_well(node: &Running) -> Option<()> {
@@ -20,7 +20,7 @@ async fn is_well(node: &Running) -> Option<()> {
     found.iter().all(|it| it.severity == Severity::Advice).then_some(())
 }
 
-fn tells(found: &[Finding], trouble: Trouble, node: u64) -> bool {
+fn tells(found: &[Finding], trouble: HealthIssueKind, node: u64) -> bool {
     found.iter().any(|it| it.trouble == trouble && it.node == Some(NodeLabel(node)))
 }
 
@@ -32,32 +32,32 @@ async fn a_link_that_is_broken_and_a_node_that_is_down_are_told_and_so_is_their_
     create_topic(&nodes[0], "t", 2, TopicConfig::default()).await;
     append(&nodes, "t", 0, "value").await;
     until("a healthy cluster", async || is_well(&nodes[0]).await).await;
-    let survey = nodes[0].member().survey().await;
+    let cluster_report = nodes[0].member().cluster_report().await;
     for node in &nodes {
         let metadata = nodes[0].member().metadata();
-        let status = node_status(&metadata, &survey, node.member().me());
+        let status = node_status(&metadata, &cluster_report, node.member().me());
         assert!(status.may_stop(), "{status:?}");
     }
 
     let (second, third) = (nodes[1].address.clone(), nodes[2].address.clone());
     lines.send_if_modified(|lines| lines.held.insert((second.clone(), third.clone())));
     until("word of the link", async || {
-        tells(&look(&nodes[0]).await, Trouble::CutOff, 2).then_some(())
+        tells(&look(&nodes[0]).await, HealthIssueKind::CutOff, 2).then_some(())
     })
     .await;
     lines.send_if_modified(|lines| lines.cut.insert(third.clone()));
     until("word of the node", async || {
-        tells(&look(&nodes[0]).await, Trouble::NodeDown, 3).then_some(())
+        tells(&look(&nodes[0]).await, HealthIssueKind::NodeDown, 3).then_some(())
     })
     .await;
-    let survey = nodes[0].member().survey().await;
+    let cluster_report = nodes[0].member().cluster_report().await;
     let metadata = nodes[0].member().metadata();
-    assert!(!node_status(&metadata, &survey, nodes[1].member().me()).may_stop());
+    assert!(!node_status(&metadata, &cluster_report, nodes[1].member().me()).may_stop());
 
     lines.send_if_modified(|lines| lines.cut.insert(second.clone()));
     until("word of the lost majority", async || {
         let found = look(&nodes[0]).await;
-        found.iter().find(|it| it.trouble == Trouble::MajorityLost).map(|it| {
+        found.iter().find(|it| it.trouble == HealthIssueKind::MajorityLost).map(|it| {
             assert!(it.what.contains("t/0-1"), "{}", it.what);
         })
     })
@@ -112,7 +112,7 @@ async fn a_node_that_joined_gets_its_share_and_more_replicas_are_made_where_aske
     form(&nodes).await;
     let create = CreateTopic {
         name: topic("t"),
-        id: node_core::ids::TopicId(crate::env::random_uuid()),
+        id: node_core::ids::TopicId(node_runtime::env::random_uuid()),
         partitions: 2,
         replication_factor: 1,
         config: TopicConfig::default(),
@@ -128,16 +128,16 @@ async fn a_node_that_joined_gets_its_share_and_more_replicas_are_made_where_aske
     }
     let replicated = async || {
         let member = nodes[0].member();
-        let survey = member.survey().await;
+        let cluster_report = member.cluster_report().await;
         let metadata = member.metadata();
-        let serves = |node: NodeUuid| survey.nodes.contains_key(&node);
-        let changes = rebalance(&metadata, 3, serves, |group| survey.bytes_of(group));
+        let serves = |node: NodeUuid| cluster_report.nodes.contains_key(&node);
+        let changes = rebalance(&metadata, 3, serves, |group| cluster_report.bytes_of(group));
         for change in changes {
             drop(member.propose(MetadataCommand::PlaceGroup(change.place), soon(5)).await);
         }
         let groups = metadata.groups().iter().filter(|(id, _)| **id != GroupId::METADATA);
         let whole = groups.clone().all(|(id, group)| {
-            let voters = survey
+            let voters = cluster_report
                 .lead(*id)
                 .map_or(0, |(_, lead)| lead.members.values().filter(|member| member.voter).count());
             voters == 3 && group.retiring.is_empty()

@@ -4,14 +4,14 @@
 use node_core::partition::{BatchKeys, ExpectedVersion, KeyHash};
 
 use super::*;
-use crate::partition::{AppendFailure, KeyQuery, ReadFailure};
-use crate::service::append::{Append, take_in};
-use crate::service::names;
+use node_replica::partition::{AppendError, KeyQuery, ReadError};
+use node_service::append::{Append, take_in};
+use node_service::names;
 
 /// Small enough that retention takes most of what a test appends.
 fn indexed() -> TopicConfig {
     let mut config = TopicConfig { keys_indexed: true, ..TopicConfig::default() };
-    config.ladder.bytes = 4_000;
+    config.checkpoint_list.bytes = 4_000;
     config.retention.bytes = Some(12_000);
     config
 }
@@ -37,7 +37,7 @@ async fn append_at(nodes: &[Running], key: &str, version: u64, value: &str) -> R
         let ticket = partition.enqueue(event(key, Some(version), value)).await.ok()?;
         match ticket.answer().await {
             Ok(appended) => appended.base_offset.map(Ok),
-            Err(AppendFailure::VersionConflict { place: 0, version }) => Some(Err(version)),
+            Err(AppendError::VersionConflict { place: 0, version }) => Some(Err(version)),
             Err(_) => None,
         }
     })
@@ -50,8 +50,8 @@ async fn read_key(
     level: Level,
     key: &str,
     after_version: u64,
-) -> Result<(Vec<String>, u64), ReadFailure> {
-    let partition = hosted(node, "t", 0).await;
+) -> Result<(Vec<String>, u64), ReadError> {
+    let partition = local_replica(node, "t", 0).await;
     let (mut values, mut after_version) = (Vec::new(), after_version);
     loop {
         let query = KeyQuery {
@@ -61,8 +61,9 @@ async fn read_key(
             level,
             deadline: soon(10),
         };
-        let read =
-            partition.read_key(query, &mut crate::partition::Reservation::unshared()).await?;
+        let read = partition
+            .read_key(query, &mut node_replica::partition::Reservation::unshared())
+            .await?;
         let batch = (!read.record_set.is_empty()).then(|| quipu_batch::decode(read.record_set));
         for record in batch.into_iter().flat_map(|it| it.expect("well-formed")) {
             let value = record.record.value.expect("a value");
@@ -75,10 +76,10 @@ async fn read_key(
     }
 }
 
-fn gone_up_to(read: Result<(Vec<String>, u64), ReadFailure>) -> u64 {
+fn gone_up_to(read: Result<(Vec<String>, u64), ReadError>) -> u64 {
     match read {
         Ok(_) => 0,
-        Err(ReadFailure::KeyGone { version }) => version,
+        Err(ReadError::KeyGone { version }) => version,
         Err(other) => panic!("{other}"),
     }
 }
@@ -111,7 +112,7 @@ async fn versions_and_records_of_keys_are_the_same_on_every_replica_whatever_it_
     let (fresh, port) = (root.path().join("3-new"), free_port());
     let again = start(3, port, &fresh, &join).await;
     until("the new replica", async || {
-        let partition = again.node.formation().member()?.partition(&topic("t"), 0).ok()?;
+        let partition = again.node.bootstrap().member()?.partition(&topic("t"), 0).ok()?;
         (partition.view().high_watermark == 601).then_some(())
     })
     .await;
@@ -121,7 +122,7 @@ async fn versions_and_records_of_keys_are_the_same_on_every_replica_whatever_it_
     for node in &nodes {
         // Versions never fall, and what is gone is said to be.
         let old = read_key(node, Level::Linearizable, "old", 0).await;
-        assert!(matches!(old, Err(ReadFailure::KeyGone { version: 1 })), "{old:?}");
+        assert!(matches!(old, Err(ReadError::KeyGone { version: 1 })), "{old:?}");
         let old = read_key(node, Level::Linearizable, "old", 1).await.expect("nothing is left");
         assert_eq!(old, (Vec::new(), 1));
         let gone = gone_up_to(read_key(node, Level::Linearizable, "a", 0).await);
@@ -159,7 +160,7 @@ async fn a_long_key_is_read_from_any_version_while_it_grows() {
     let config = TopicConfig { keys_indexed: true, ..TopicConfig::default() };
     let create = CreateTopic {
         name: topic("t"),
-        id: node_core::ids::TopicId(crate::env::random_uuid()),
+        id: node_core::ids::TopicId(node_runtime::env::random_uuid()),
         partitions: 1,
         replication_factor: 1,
         config,
@@ -167,7 +168,7 @@ async fn a_long_key_is_read_from_any_version_while_it_grows() {
     };
     let outcome = nodes[0].member().propose(MetadataCommand::CreateTopic(create), soon(10)).await;
     assert_eq!(outcome, Ok(MetadataOutcome::TopicCreated));
-    let partition = hosted(leader(&nodes, "t", 0).await, "t", 0).await;
+    let partition = local_replica(leader(&nodes, "t", 0).await, "t", 0).await;
 
     let mut tickets = Vec::new();
     for number in 0..3_000 {
@@ -206,7 +207,7 @@ async fn a_stored_key_in_the_wrong_partition_is_reported_until_the_topic_has_a_p
         };
         groups.push(until("an append", appended).await);
     }
-    let reported = || Vec::from_iter(nodes[0].member().own_survey().misplaced_keys);
+    let reported = || Vec::from_iter(nodes[0].member().own_report().misplaced_keys);
     // Murmur2 puts this key into partition 0.
     until("the report", async || (reported() == groups[1..]).then_some(())).await;
     let changes = node_core::topic_config::parse_changes([("partitioner", "murmur2")]);
@@ -222,7 +223,7 @@ async fn a_replica_that_has_not_heard_of_the_partitioner_refuses_a_misplaced_key
     let partitioner = Some(node_core::topic_config::Partitioner::Crc32);
     create_topic(&nodes[0], "t", 2, TopicConfig { partitioner, ..indexed() }).await;
     let wrong = 1 - Partition::of_key(partitioner, b"21", 2);
-    let refusal = async || {
+    let api_error = async || {
         let node = leader(&nodes, "t", wrong).await;
         // As after a restart, if the partitioner was set later than the replica was created.
         partition_of(node, "t", wrong)?.set_config(indexed());
@@ -234,9 +235,9 @@ async fn a_replica_that_has_not_heard_of_the_partitioner_refuses_a_misplaced_key
             within: Duration::from_secs(5),
         };
         let taken = Box::pin(take_in(node.member(), append, Instant::now())).await;
-        let refusal = taken.err().expect("it is refused");
-        (!refusal.retriable()).then_some(refusal)
+        let api_error = taken.err().expect("it is refused");
+        (!api_error.retriable()).then_some(api_error)
     };
-    let refusal = until("a final refusal", refusal).await;
-    assert!(refusal.message.contains("partitioner=crc32"), "{refusal:?}");
+    let api_error = until("a final refusal", api_error).await;
+    assert!(api_error.message.contains("partitioner=crc32"), "{api_error:?}");
 }

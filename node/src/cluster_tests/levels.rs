@@ -1,11 +1,11 @@
 //! Feature levels: finalized when every member speaks them, and kept to by all that come after.
 
 use node_core::features::FeatureLevel;
-use node_core::metadata::Standing;
+use node_core::metadata::NodeState;
 
 use super::*;
-use crate::levels::LevelFailure;
-use crate::storage::identity::IdentityError;
+use node_replica::levels::LevelError;
+use node_storage::identity::IdentityError;
 
 fn old() -> Release {
     Release::acting_as("0.1").expect("the first release")
@@ -40,7 +40,7 @@ async fn registered(node: &Running, release: &Release) {
 
 async fn drain(node: &Running) -> MetadataOutcome {
     let me = node.member().me();
-    let drained = MetadataCommand::SetStanding { node: me, standing: Standing::Drained };
+    let drained = MetadataCommand::SetNodeState { node: me, node_state: NodeState::Drained };
     node.member().propose(drained, soon(30)).await.expect("an outcome")
 }
 
@@ -52,8 +52,8 @@ async fn a_level_is_finalized_once_all_speak_it_and_older_builds_are_refused_fro
     form(std::slice::from_ref(&first)).await;
     assert_eq!(first.member().metadata().level(), FeatureLevel(1));
     let two = Some(FeatureLevel(2));
-    let refused = crate::levels::finalize(&first.member(), two, soon(30)).await;
-    assert!(matches!(refused, Err(LevelFailure::NotSpoken { .. })), "{refused:?}");
+    let refused = node_replica::levels::finalize(&first.member(), two, soon(30)).await;
+    assert!(matches!(refused, Err(LevelError::NotSupported { .. })), "{refused:?}");
     // Had it got into the log, the replica would have stopped here, and after the way back again.
     let too_low = MetadataOutcome::LevelTooLow { needed: FeatureLevel(2) };
     assert_eq!(drain(&first).await, too_low);
@@ -74,12 +74,12 @@ async fn a_level_is_finalized_once_all_speak_it_and_older_builds_are_refused_fro
 
     let again = start_release(Release::default(), 1, &disk, &[]).await;
     registered(&again, &Release::default()).await;
-    let finalized = crate::levels::finalize(&again.member(), None, soon(30)).await;
+    let finalized = node_replica::levels::finalize(&again.member(), None, soon(30)).await;
     let newest = node_core::features::SUPPORTED.max;
     assert_eq!(finalized, Ok(newest));
-    assert_eq!(drain(&again).await, MetadataOutcome::StandingSet);
-    let formation = again.node.formation();
-    let on_disk = async || (formation.hello().await.level == u32::from(newest.0)).then_some(());
+    assert_eq!(drain(&again).await, MetadataOutcome::NodeStateSet);
+    let bootstrap = again.node.bootstrap();
+    let on_disk = async || (bootstrap.hello().await.level == u32::from(newest.0)).then_some(());
     until("the level on its disk", on_disk).await;
 
     let late = start_release(old(), 2, &root.path().join("2"), &[&again.address]).await;
@@ -92,7 +92,8 @@ async fn a_level_is_finalized_once_all_speak_it_and_older_builds_are_refused_fro
 
     let env = Env { disk: Disk::Directory(disk), ..Env::real(PathBuf::new()) };
     let refused = start_as(old(), 1, free_port(), env, &[]).await;
-    let Err(StartError::Identity(IdentityError::LevelNotSpoken { finalized, .. })) = refused else {
+    let Err(StartError::Identity(IdentityError::LevelNotSupported { finalized, .. })) = refused
+    else {
         panic!("it started");
     };
     assert_eq!(finalized, newest);
@@ -147,15 +148,16 @@ async fn nothing_is_refused_for_its_level_while_a_cluster_is_being_formed() {
     let root = tempfile::tempdir().expect("a directory");
     let alone = start_release(Release::default(), 1, root.path(), &[]).await;
     let address = vec![alone.address.clone()];
-    alone.node.formation().init_cluster(address).await.expect("a cluster is formed");
+    alone.node.bootstrap().init_cluster(address).await.expect("a cluster is formed");
     let member = alone.member();
-    let drained = MetadataCommand::SetStanding { node: member.me(), standing: Standing::Drained };
+    let drained =
+        MetadataCommand::SetNodeState { node: member.me(), node_state: NodeState::Drained };
     let outcome = until("the bootstrap", async || {
         let outcome = member.propose(drained.clone(), soon(10)).await.ok();
         outcome.filter(|outcome| *outcome != MetadataOutcome::NotBootstrapped)
     })
     .await;
-    assert_eq!(outcome, MetadataOutcome::StandingSet);
+    assert_eq!(outcome, MetadataOutcome::NodeStateSet);
 }
 
 /// Its replica of the metadata would stop at the first entry that an older build does not know.
@@ -166,15 +168,15 @@ async fn a_node_that_joined_a_moment_ago_knows_the_level_on_its_disk() {
     form(std::slice::from_ref(&first)).await;
     let newest = u32::from(node_core::features::SUPPORTED.max.0);
     until("the level on the disk", async || {
-        (first.node.formation().hello().await.level == newest).then_some(())
+        (first.node.bootstrap().hello().await.level == newest).then_some(())
     })
     .await;
     let disk = root.path().join("2");
     let second = start_release(Release::default(), 2, &disk, &[&first.address]).await;
     let joined = until("the second's membership", async || {
-        let formation = second.node.formation();
-        formation.member()?;
-        Some(formation.hello().await.level)
+        let bootstrap = second.node.bootstrap();
+        bootstrap.member()?;
+        Some(bootstrap.hello().await.level)
     });
     assert_eq!(joined.await, newest);
 }

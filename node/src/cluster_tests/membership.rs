@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use node_core::ids::{GroupId, NodeUuid};
-use node_core::metadata::{PlaceGroup, Standing};
+use node_core::metadata::{NodeState, PlaceGroup};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::wires::{Lines, on_wires};
 use super::*;
-use crate::storage::rocks::{RocksEngine, RocksOptions};
+use node_storage::rocks::{RocksEngine, RocksOptions};
 
 /// Appends to every partition of `t` until it is stopped.
 struct Load {
@@ -61,8 +61,8 @@ async fn append_once(members: &[Arc<Member>], number: u32, value: &str) -> Optio
     None
 }
 
-async fn stand(node: &Running, of: NodeUuid, standing: Standing) -> MetadataOutcome {
-    let command = MetadataCommand::SetStanding { node: of, standing };
+async fn stand(node: &Running, of: NodeUuid, node_state: NodeState) -> MetadataOutcome {
+    let command = MetadataCommand::SetNodeState { node: of, node_state };
     node.member().propose(command, soon(30)).await.expect("an outcome")
 }
 
@@ -82,7 +82,7 @@ async fn check(nodes: &[Running], acked: &[Vec<String>]) {
             let mut read = read.await.into_iter();
             // An append whose outcome was not known is made again, and may be there twice.
             assert!(acked.iter().all(|value| read.any(|it| it == *value)), "t/{number}: lost");
-            let partition = hosted(node, "t", number).await;
+            let partition = local_replica(node, "t", number).await;
             let view = partition.view();
             seen.insert((view.high_watermark, view.chain_hash.0));
         }
@@ -109,7 +109,7 @@ async fn settled(node: &Running) {
 fn leads_anything(node: &Running) -> bool {
     let member = node.member();
     let replicas = member.registry_ref().all();
-    replicas.iter().any(|replica| replica.raft().brief().role == Role::Leader)
+    replicas.iter().any(|replica| replica.raft().summary().role == Role::Leader)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -120,7 +120,7 @@ async fn a_node_comes_and_another_goes_under_appends_and_nothing_is_lost() {
     let join = nodes[0].address.clone();
     let fourth = start(4, free_port(), &root.path().join("4"), &[&join]).await;
     until("the fourth node", async || {
-        fourth.node.formation().member()?.metadata().cluster_id().map(drop)
+        fourth.node.bootstrap().member()?.metadata().cluster_id().map(drop)
     })
     .await;
     nodes.push(fourth);
@@ -129,7 +129,7 @@ async fn a_node_comes_and_another_goes_under_appends_and_nothing_is_lost() {
 
     let goes = nodes.remove(0);
     let me = goes.member().me();
-    assert_eq!(stand(&nodes[0], me, Standing::Removing).await, MetadataOutcome::StandingSet);
+    assert_eq!(stand(&nodes[0], me, NodeState::Removing).await, MetadataOutcome::NodeStateSet);
     until("the removal", async || {
         nodes[0].member().metadata().removed_nodes().contains(&me).then_some(())
     })
@@ -161,7 +161,7 @@ async fn a_drained_node_leads_nothing_and_no_append_fails() {
     progress(&nodes[1], 0).await;
     let me = nodes[0].member().me();
 
-    assert_eq!(stand(&nodes[1], me, Standing::Drained).await, MetadataOutcome::StandingSet);
+    assert_eq!(stand(&nodes[1], me, NodeState::Drained).await, MetadataOutcome::NodeStateSet);
     until("the drain", async || (!leads_anything(&nodes[0])).then_some(())).await;
     for number in 0..6 {
         progress(&nodes[1], number).await;
@@ -172,8 +172,8 @@ async fn a_drained_node_leads_nothing_and_no_append_fails() {
         assert_ne!(leader(&nodes, "later", number).await.address, nodes[0].address);
     }
 
-    assert_eq!(stand(&nodes[1], me, Standing::Active).await, MetadataOutcome::StandingSet);
-    let group = hosted(&nodes[1], "t", 0).await.group();
+    assert_eq!(stand(&nodes[1], me, NodeState::Active).await, MetadataOutcome::NodeStateSet);
+    let group = local_replica(&nodes[1], "t", 0).await.group();
     until("the node to lead again", async || {
         let leading = leader(&nodes, "t", 0).await;
         leading.member().move_leader(group, me, soon(5)).await.ok()
@@ -199,7 +199,7 @@ async fn a_removal_goes_on_when_the_leader_of_the_metadata_dies_in_the_middle() 
     .await;
     let goes = (leads + 1) % 4;
     let (me, stays) = (nodes[goes].member().me(), &nodes[(leads + 2) % 4]);
-    assert_eq!(stand(stays, me, Standing::Removing).await, MetadataOutcome::StandingSet);
+    assert_eq!(stand(stays, me, NodeState::Removing).await, MetadataOutcome::NodeStateSet);
     until("a move", async || {
         let metadata = stays.member().metadata();
         let begun = metadata.moves_under_way() > 0 || metadata.removed_nodes().contains(&me);
@@ -244,7 +244,7 @@ async fn a_cancelled_removal_puts_the_replicas_back_that_were_on_their_way() {
     let expected: Vec<NodeUuid> = before.iter().map(|replica| replica.node).collect();
     let mut wanted = expected.clone();
     wanted[0] = nodes[to].member().me();
-    assert_eq!(stand(asks, me, Standing::Removing).await, MetadataOutcome::StandingSet);
+    assert_eq!(stand(asks, me, NodeState::Removing).await, MetadataOutcome::NodeStateSet);
     // The leader of the metadata may know already that nobody is there, and begins no move then.
     let place = MetadataCommand::PlaceGroup(PlaceGroup {
         group,
@@ -258,7 +258,7 @@ async fn a_cancelled_removal_puts_the_replicas_back_that_were_on_their_way() {
         .await;
     append(&nodes, "t", 0, "meanwhile").await;
 
-    assert_eq!(stand(asks, me, Standing::Active).await, MetadataOutcome::StandingSet);
+    assert_eq!(stand(asks, me, NodeState::Active).await, MetadataOutcome::NodeStateSet);
     lines.send_if_modified(|lines| lines.cut.remove(&nodes[to].address));
     settled(asks).await;
     let after = asks.member().metadata().groups()[&group].replicas.clone();
@@ -285,7 +285,7 @@ async fn a_dead_node_is_removed_though_it_can_not_drop_what_was_deleted() {
     assert_eq!(deleted, Ok(MetadataOutcome::TopicDeleted));
 
     let me = dead.member().me();
-    assert_eq!(stand(stays, me, Standing::Removing).await, MetadataOutcome::StandingSet);
+    assert_eq!(stand(stays, me, NodeState::Removing).await, MetadataOutcome::NodeStateSet);
 
     until("the removal", async || {
         stays.member().metadata().removed_nodes().contains(&me).then_some(())
@@ -325,9 +325,9 @@ async fn a_node_that_is_removed_before_it_has_any_metadata_ends_too() {
     let port = free_port();
     keep_metadata_from(&format!("127.0.0.1:{port}"), &nodes, &lines).await;
     let fourth = start(4, port, &root.path().join("4"), &[&nodes[0].address]).await;
-    let me = until("it to join", async || Some(fourth.node.formation().member()?.me())).await;
+    let me = until("it to join", async || Some(fourth.node.bootstrap().member()?.me())).await;
 
-    assert_eq!(stand(&nodes[0], me, Standing::Removing).await, MetadataOutcome::StandingSet);
+    assert_eq!(stand(&nodes[0], me, NodeState::Removing).await, MetadataOutcome::NodeStateSet);
     let ended = tokio::time::timeout(Duration::from_secs(30), fourth.node.failed()).await;
     assert!(ended.expect("it ends by itself").contains("removed from the cluster"));
     assert!(fourth.member().metadata().cluster_id().is_none());
@@ -343,19 +343,19 @@ async fn a_node_that_was_removed_goes_on_asking_those_it_was_told_to_join() {
     keep_metadata_from(&format!("127.0.0.1:{port}"), &nodes, &lines).await;
     let directory = root.path().join("4");
     let fourth = start(4, port, &directory, &[&nodes[0].address]).await;
-    let me = until("it to join", async || Some(fourth.node.formation().member()?.me())).await;
+    let me = until("it to join", async || Some(fourth.node.bootstrap().member()?.me())).await;
     fourth.node.stop().await;
     drop(fourth);
-    assert_eq!(stand(&nodes[0], me, Standing::Removing).await, MetadataOutcome::StandingSet);
+    assert_eq!(stand(&nodes[0], me, NodeState::Removing).await, MetadataOutcome::NodeStateSet);
 
-    let door = format!("127.0.0.1:{}", free_port());
-    let again = start(4, port, &directory, &[&door]).await;
+    let ctx = format!("127.0.0.1:{}", free_port());
+    let again = start(4, port, &directory, &[&ctx]).await;
     until("it to find nobody", async || {
-        let asked = tokio::net::TcpListener::bind(&door).await.ok()?.accept().await;
+        let asked = tokio::net::TcpListener::bind(&ctx).await.ok()?.accept().await;
         asked.ok().map(drop)
     })
     .await;
-    let listener = tokio::net::TcpListener::bind(&door).await.expect("the port is free");
+    let listener = tokio::net::TcpListener::bind(&ctx).await.expect("the port is free");
     let first = nodes[0].address.clone();
     tokio::spawn(async move {
         while let Ok((mut asking, _)) = listener.accept().await {
@@ -378,15 +378,15 @@ async fn a_node_that_ends_by_itself_lets_go_of_its_store() {
     form(std::slice::from_ref(&first)).await;
     let directory = root.path().join("2");
     let second = start(2, free_port(), &directory, &[&first.address]).await;
-    let me = until("it to join", async || Some(second.node.formation().member()?.me())).await;
-    assert_eq!(stand(&first, me, Standing::Removing).await, MetadataOutcome::StandingSet);
+    let me = until("it to join", async || Some(second.node.bootstrap().member()?.me())).await;
+    assert_eq!(stand(&first, me, NodeState::Removing).await, MetadataOutcome::NodeStateSet);
     let ended = tokio::time::timeout(Duration::from_secs(30), second.node.failed()).await;
     assert!(ended.expect("it ends by itself").contains("removed from the cluster"));
 
     second.node.close().await;
     assert!(first.member().has_left(me));
     let alone = first.member().me();
-    assert_eq!(stand(&first, alone, Standing::Active).await, MetadataOutcome::StandingSet);
+    assert_eq!(stand(&first, alone, NodeState::Active).await, MetadataOutcome::NodeStateSet);
     until("the store to be free", async || {
         match RocksEngine::open(&directory, RocksOptions::default()) {
             Err(StorageError::InUse { .. }) => None,

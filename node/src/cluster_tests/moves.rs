@@ -3,8 +3,8 @@
 use quipu_proto::peer::v1 as pb;
 
 use super::*;
-use crate::peer::{PeerError, Peers};
-use crate::raft::{RaftFailure, ReplicaNode};
+use node_raft::peer::{PeerError, Peers};
+use node_raft::{RaftGroupError, ReplicaNode};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_comes_back_at_another_address_is_caught_up_by_the_same_leader() {
@@ -29,8 +29,8 @@ async fn the_leader_catches_up_a_node_that_moved() -> bool {
     let label = moved.member().label().0;
     moved.node.stop().await;
     drop(moved);
-    let term = hosted(leader(&nodes, "t", 0).await, "t", 0).await;
-    let term = term.raft().brief().term;
+    let term = local_replica(leader(&nodes, "t", 0).await, "t", 0).await;
+    let term = term.raft().summary().term;
 
     let again = start(label, free_port(), &root.path().join(label.to_string()), &[]).await;
     append(&nodes, "t", 0, "after").await;
@@ -40,7 +40,7 @@ async fn the_leader_catches_up_a_node_that_moved() -> bool {
         (partition.view().high_watermark == 2).then_some(())
     })
     .await;
-    hosted(&again, "t", 0).await.raft().brief().term == term
+    local_replica(&again, "t", 0).await.raft().summary().term == term
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -52,14 +52,15 @@ async fn a_change_of_members_without_a_majority_is_given_up() {
     let leading = leader(&nodes, "t", 0).await.member().me();
     let place = nodes.iter().position(|node| node.member().me() == leading).expect("the leader");
     let leading = nodes.remove(place);
-    let raft = hosted(&leading, "t", 0).await.raft().clone();
+    let raft = local_replica(&leading, "t", 0).await.raft().clone();
     tokio::join!(nodes[0].node.stop(), nodes[1].node.stop());
 
-    let node = ReplicaNode { uuid: crate::env::random_uuid(), address: leading.address.clone() };
+    let node =
+        ReplicaNode { uuid: node_runtime::env::random_uuid(), address: leading.address.clone() };
     let change = raft.add_learner(node_core::ids::ReplicaId(1_000_000), node);
     let change = tokio::time::timeout(Duration::from_secs(20), change).await;
 
-    assert!(matches!(change, Ok(Err(RaftFailure::OutcomeUnknown | RaftFailure::Stopped(_)))));
+    assert!(matches!(change, Ok(Err(RaftGroupError::OutcomeUnknown | RaftGroupError::Stopped(_)))));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

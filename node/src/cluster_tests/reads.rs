@@ -6,7 +6,7 @@ use quipu_proto::peer::v1::ConfirmLeaderRequest;
 
 use super::wires::{Lines, on_wires};
 use super::*;
-use crate::limits;
+use node_runtime::limits;
 
 /// Whether the replica on `node` stands by the one that led on `leading` in `term`.
 fn stands_by(node: &Running, leading: &Running, term: u64) -> bool {
@@ -24,7 +24,7 @@ async fn a_majority_stands_by_the_leader_until_it_has_voted_for_the_next() {
     create_topic(&nodes[0], "t", 1, TopicConfig::default()).await;
     append(&nodes, "t", 0, "first").await;
     let old = leader(&nodes, "t", 0).await;
-    let term = hosted(old, "t", 0).await.raft().brief().term;
+    let term = local_replica(old, "t", 0).await.raft().summary().term;
     assert!(nodes.iter().filter(|node| stands_by(node, old, term)).count() >= 2);
     assert!(!stands_by(old, old, term + 1), "of a term that nobody has heard of");
 
@@ -32,8 +32,8 @@ async fn a_majority_stands_by_the_leader_until_it_has_voted_for_the_next() {
     let others: Vec<&Running> = nodes.iter().filter(|node| node.address != old.address).collect();
     until("the next leader", async || {
         let leads = |node: &&Running| {
-            let brief = partition_of(node, "t", 0).map(|replica| replica.raft().brief());
-            brief.is_some_and(|brief| brief.role == Role::Leader && brief.term > term)
+            let summary = partition_of(node, "t", 0).map(|replica| replica.raft().summary());
+            summary.is_some_and(|summary| summary.role == Role::Leader && summary.term > term)
         };
         others.iter().any(leads).then_some(())
     })
@@ -51,7 +51,7 @@ async fn a_follower_that_does_not_answer_keeps_no_read_waiting() {
     create_topic(&nodes[0], "t", 1, TopicConfig::default()).await;
     append(&nodes, "t", 0, "first").await;
     let leading = leader(&nodes, "t", 0).await;
-    let raft = hosted(leading, "t", 0).await;
+    let raft = local_replica(leading, "t", 0).await;
     // One after the other, so that each of them is the one that is asked first.
     for silent in nodes.iter().filter(|node| node.address != leading.address) {
         let line = (leading.address.clone(), silent.address.clone());

@@ -1,7 +1,7 @@
 //! A disk that does not keep up holds back appends, and nothing else.
 
 use super::*;
-use crate::storage::limits::WRITER_QUEUE_BYTES_MAX;
+use node_storage::limits::WRITER_QUEUE_BYTES_MAX;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_whose_disk_does_not_keep_up_still_votes_and_beats_and_its_queue_is_bounded() {
@@ -12,7 +12,7 @@ async fn a_group_whose_disk_does_not_keep_up_still_votes_and_beats_and_its_queue
     form(&nodes).await;
     let create = MetadataCommand::CreateTopic(CreateTopic {
         name: topic("t"),
-        id: node_core::ids::TopicId(crate::env::random_uuid()),
+        id: node_core::ids::TopicId(node_runtime::env::random_uuid()),
         partitions: PARTITIONS,
         replication_factor: 1,
         config: TopicConfig::default(),
@@ -29,7 +29,7 @@ async fn a_group_whose_disk_does_not_keep_up_still_votes_and_beats_and_its_queue
     let value = "x".repeat(1_000_000);
     let mut tickets = Vec::new();
     for number in (0..PARTITIONS).cycle().take(56) {
-        let partition = hosted(&nodes[0], "t", number).await;
+        let partition = local_replica(&nodes[0], "t", number).await;
         let (batch, deadline) = (batch(&value), soon(60));
         let new = NewAppend::plain(batch, deadline);
         tickets.push(partition.enqueue(new).await.expect("it waits in line"));
@@ -39,7 +39,7 @@ async fn a_group_whose_disk_does_not_keep_up_still_votes_and_beats_and_its_queue
 
     // Had the cores taken the rest, they would all be waiting now, and answer nobody.
     for number in 0..PARTITIONS {
-        let raft = hosted(&nodes[0], "t", number).await.raft().clone();
+        let raft = local_replica(&nodes[0], "t", number).await.raft().clone();
         let answer = tokio::time::timeout(Duration::from_secs(10), raft.read_index()).await;
         assert!(answer.is_ok_and(|position| position.is_ok()), "partition {number}");
     }
@@ -65,7 +65,7 @@ async fn every_node_says_that_a_live_replica_which_is_far_behind_is_not_in_sync(
     append(&nodes, "t", 0, "first").await;
     let leading = leader(&nodes, "t", 0).await.member().me();
     let slow = nodes.iter().position(|node| node.member().me() != leading).expect("a follower");
-    let partition = hosted(&nodes[slow], "t", 0).await;
+    let partition = local_replica(&nodes[slow], "t", 0).await;
     let (group, replica, host) =
         (partition.group(), partition.replica(), nodes[slow].member().me());
     let all_say = |is_in_sync: bool| {
@@ -78,7 +78,7 @@ async fn every_node_says_that_a_live_replica_which_is_far_behind_is_not_in_sync(
     until("a replica in sync", async || all_say(true)).await;
 
     engines[slow].set_sync_delay(Duration::from_secs(86_400));
-    for _ in 0..node_core::survey::CAUGHT_UP_ENTRIES + 10 {
+    for _ in 0..node_core::cluster_report::CAUGHT_UP_ENTRIES + 10 {
         append(&nodes, "t", 0, "more").await;
     }
 

@@ -4,8 +4,8 @@ use futures::StreamExt;
 use quipu_proto::peer::v1 as pb;
 
 use super::*;
-use crate::peer::{PeerLink, Peers};
-use crate::raft::RaftGroup;
+use node_raft::RaftGroup;
+use node_raft::peer::{PeerLink, Peers};
 
 /// A leader that the test plays towards one replica.
 struct Played {
@@ -55,7 +55,7 @@ async fn a_snapshot_of_what_the_log_has_already_takes_nothing_from_it() {
     let leading = leader(&nodes, "t", 0).await.member().me();
     let place = nodes.iter().position(|node| node.member().me() != leading).expect("a follower");
     let alone = nodes.swap_remove(place);
-    let partition = hosted(&alone, "t", 0).await;
+    let partition = local_replica(&alone, "t", 0).await;
     until("the record", async || (partition.view().high_watermark > 0).then_some(())).await;
     let raft = partition.raft();
     tokio::join!(nodes[0].node.stop(), nodes[1].node.stop());
@@ -67,14 +67,15 @@ async fn a_snapshot_of_what_the_log_has_already_takes_nothing_from_it() {
     let played = Played {
         link: Peers::new(Env::real(PathBuf::new()).network).link_to(&alone.address),
         target: RaftGroup::target(cluster_id, raft.group(), raft.replica()),
-        vote: pb::Vote { term: raft.brief().term + 10, replica: other.0, committed: true },
+        vote: pb::Vote { term: raft.summary().term + 10, replica: other.0, committed: true },
     };
     // An entry of the real leader may still be on its way, and no leader may overwrite one that is
     // committed. So the end of the log counts only in the new term.
     played.take_over().await;
-    let in_new_term = async || Some(raft.brief()).filter(|brief| brief.term == played.vote.term);
-    let brief = until("the new term", in_new_term).await;
-    let last = raft.log().read_one(brief.last_index.expect("not empty")).await.expect("whole");
+    let in_new_term =
+        async || Some(raft.summary()).filter(|summary| summary.term == played.vote.term);
+    let summary = until("the new term", in_new_term).await;
+    let last = raft.log().read_one(summary.last_index.expect("not empty")).await.expect("whole");
     let last = pb::LogId { term: **last.log_id.committed_leader_id(), index: last.log_id.index() };
     let first = played.append(last).await;
     let second = played.append(first).await;
@@ -89,6 +90,6 @@ async fn a_snapshot_of_what_the_log_has_already_takes_nothing_from_it() {
 
     assert_eq!(answer.expect("it is answered").vote, Some(played.vote));
     let third = played.append(second).await;
-    let ends_with_it = async || (raft.brief().last_index == Some(third.index)).then_some(());
+    let ends_with_it = async || (raft.summary().last_index == Some(third.index)).then_some(());
     until("the log to end with the third entry", ends_with_it).await;
 }

@@ -81,10 +81,11 @@ async fn a_replica_that_was_deleted_is_not_made_again_by_what_a_node_knew_before
         MetadataCommand::DeleteTopic { name: topic("t"), id: before.topics()[&topic("t")].id };
     let outcome = nodes[0].member().propose(delete, soon(10)).await;
     assert_eq!(outcome, Ok(MetadataOutcome::TopicDeleted));
-    until("its end", async || member.registry_ref().hosted(group).is_none().then_some(())).await;
+    until("its end", async || member.registry_ref().local_replica(group).is_none().then_some(()))
+        .await;
 
     assert!(member.host_what_is_placed(&before, &mut None).await, "the newest can be had");
-    assert_eq!(member.registry_ref().hosted(group), None);
+    assert_eq!(member.registry_ref().local_replica(group), None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

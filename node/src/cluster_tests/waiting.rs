@@ -23,7 +23,7 @@ async fn who_waits_for_what_does_not_come_is_woken_for_the_answer_and_not_to_loo
     let nodes = three(root.path()).await;
     create_topic(&nodes[0], "t", 1, TopicConfig::default()).await;
     append(&nodes, "t", 0, "first").await;
-    let partition = hosted(leader(&nodes, "t", 0).await, "t", 0).await;
+    let partition = local_replica(leader(&nodes, "t", 0).await, "t", 0).await;
     let query = FetchQuery {
         offset: 1,
         bytes_max: 1 << 20,

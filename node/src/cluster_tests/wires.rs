@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::*;
-use crate::env::{Listener, Network, Socket};
+use node_runtime::env::{Listener, Network, Socket};
 
 /// What becomes of the bytes between two nodes, known by their addresses.
 #[derive(Debug, Clone, Default)]
@@ -50,7 +50,7 @@ impl Network for Wires {
             let (mut read, mut write) = tokio::io::split(connecting.await?);
             let (near, far) = tokio::io::duplex(1 << 16);
             let (mut far_read, mut far_write) = tokio::io::split(far);
-            let line = Line { from: own, to: address, lines };
+            let line = Wire { from: own, to: address, lines };
             tokio::spawn(async move {
                 tokio::select! {
                     () = line.clone().until_cut() => {}
@@ -65,13 +65,13 @@ impl Network for Wires {
 
 /// What goes from one node to another.
 #[derive(Clone)]
-struct Line {
+struct Wire {
     from: String,
     to: String,
     lines: watch::Receiver<Lines>,
 }
 
-impl Line {
+impl Wire {
     async fn until_cut(mut self) {
         let (from, to) = (self.from, self.to);
         drop(self.lines.wait_for(|lines| lines.is_cut(&from, &to)).await);
@@ -87,7 +87,7 @@ impl Line {
 async fn carry(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
-    mut line: Option<Line>,
+    mut line: Option<Wire>,
 ) {
     let mut piece = vec![0; 1 << 14];
     loop {

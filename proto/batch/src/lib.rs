@@ -15,6 +15,8 @@
 //! Everything here is a pure function of its arguments. No input, however made, makes a reader
 //! panic or allocate beyond the limits.
 
+#![warn(missing_docs)]
+
 mod builder;
 mod codec;
 mod envelope;

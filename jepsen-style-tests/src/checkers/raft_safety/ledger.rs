@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::probe::{LogId, Rung};
+use super::probe::{Checkpoint, LogId};
 use super::violation::RaftViolation;
 
 /// An entry that some disk has held.
@@ -36,15 +36,15 @@ impl Ledger {
         group: u32,
         replica: u64,
         before: Option<LogId>,
-        rung: Rung,
+        checkpoint: Checkpoint,
     ) -> Result<(), RaftViolation> {
-        let new = Written { hash: rung.hash, before, replica };
-        let known = self.written.entry((rung.id.index, rung.id.term)).or_insert(new);
+        let new = Written { hash: checkpoint.hash, before, replica };
+        let known = self.written.entry((checkpoint.id.index, checkpoint.id.term)).or_insert(new);
         known.before = known.before.or(before);
         let other_before = before.is_some() && known.before != before;
-        if known.hash != rung.hash || other_before {
+        if known.hash != checkpoint.hash || other_before {
             let replicas = [known.replica, replica];
-            return Err(RaftViolation::LogsDiffer { group, id: rung.id, replicas });
+            return Err(RaftViolation::LogsDiffer { group, id: checkpoint.id, replicas });
         }
         Ok(())
     }
@@ -56,7 +56,7 @@ impl Ledger {
         group: u32,
         (told_by, told_in_term): (u64, u64),
         committed: LogId,
-        mut logs: impl Iterator<Item = &'a BTreeMap<u64, Rung>>,
+        mut logs: impl Iterator<Item = &'a BTreeMap<u64, Checkpoint>>,
     ) -> Result<(), RaftViolation> {
         let changed = |known: &Committed, other: LogId| RaftViolation::CommittedChanged {
             group,
@@ -68,17 +68,17 @@ impl Ledger {
             return if known.id == committed { Ok(()) } else { Err(changed(known, committed)) };
         }
         self.committed.insert(committed.index, Committed { id: committed, told_in_term, told_by });
-        let holds = |log: &&BTreeMap<u64, Rung>| {
-            log.get(&committed.index).is_some_and(|rung| rung.id == committed)
+        let holds = |log: &&BTreeMap<u64, Checkpoint>| {
+            log.get(&committed.index).is_some_and(|checkpoint| checkpoint.id == committed)
         };
         let Some(log) = logs.find(holds) else { return Ok(()) };
-        for (index, rung) in log.range(..committed.index).rev() {
+        for (index, checkpoint) in log.range(..committed.index).rev() {
             match self.committed.get(index) {
                 // Everything before it was looked at when that was told.
-                Some(known) if known.id == rung.id => break,
-                Some(known) => return Err(changed(known, rung.id)),
+                Some(known) if known.id == checkpoint.id => break,
+                Some(known) => return Err(changed(known, checkpoint.id)),
                 None => {
-                    let id = rung.id;
+                    let id = checkpoint.id;
                     self.committed.insert(*index, Committed { id, told_in_term, told_by });
                 }
             }
@@ -94,16 +94,16 @@ impl Ledger {
         &self,
         group: u32,
         (replica, disk_is_behind): (u64, bool),
-        log: &BTreeMap<u64, Rung>,
+        log: &BTreeMap<u64, Checkpoint>,
         end: u64,
     ) -> Result<(), RaftViolation> {
-        let Some((index, rung)) = log.range(..=end).next_back() else { return Ok(()) };
+        let Some((index, checkpoint)) = log.range(..=end).next_back() else { return Ok(()) };
         match self.committed.get(index) {
-            Some(known) if disk_is_behind && rung.id.term < known.id.term => Ok(()),
-            Some(known) if known.id != rung.id => Err(RaftViolation::CommittedChanged {
+            Some(known) if disk_is_behind && checkpoint.id.term < known.id.term => Ok(()),
+            Some(known) if known.id != checkpoint.id => Err(RaftViolation::CommittedChanged {
                 group,
                 committed: known.id,
-                other: rung.id,
+                other: checkpoint.id,
                 replicas: [known.told_by, replica],
             }),
             _ => Ok(()),
@@ -116,15 +116,15 @@ impl Ledger {
         &self,
         group: u32,
         replica: u64,
-        log: &BTreeMap<u64, Rung>,
+        log: &BTreeMap<u64, Checkpoint>,
         end: u64,
     ) -> Result<(), RaftViolation> {
-        let is_committed = |(index, rung): &(&u64, &Rung)| {
-            self.committed.get(index).is_some_and(|known| known.id == rung.id)
+        let is_committed = |(index, checkpoint): &(&u64, &Checkpoint)| {
+            self.committed.get(index).is_some_and(|known| known.id == checkpoint.id)
         };
         match log.range(end..).find(is_committed) {
-            Some((_, rung)) => {
-                Err(RaftViolation::CommittedCutOff { group, replica, committed: rung.id })
+            Some((_, checkpoint)) => {
+                Err(RaftViolation::CommittedCutOff { group, replica, committed: checkpoint.id })
             }
             None => Ok(()),
         }

@@ -17,11 +17,11 @@ pub struct RaftProbe {
     pub vote_damaged: bool,
     /// Of the disk: the first index that is not purged. What is purged was committed.
     pub log_start: u64,
-    /// Of the disk: where `ladder` begins. The entries before it are the same as in the probe
-    /// before; those from here on are exactly `ladder`.
-    pub ladder_start: u64,
-    /// Of the disk: entries in order, without gaps. [`super::Ladder`] finds the new ones.
-    pub ladder: Vec<Rung>,
+    /// Of the disk: where `checkpoint_list` begins. The entries before it are the same as in the probe
+    /// before; those from here on are exactly `checkpoint_list`.
+    pub checkpoint_list_start: u64,
+    /// Of the disk: entries in order, without gaps. [`super::CheckpointList`] finds the new ones.
+    pub checkpoint_list: Vec<Checkpoint>,
     /// Of the disk: the index after the last entry. Entries between the end of the ladder and here
     /// can't be read, so nothing is known of them.
     pub log_end: u64,
@@ -110,7 +110,7 @@ impl Vote {
 
 /// An entry, as a hash of everything stored of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Rung {
+pub struct Checkpoint {
     /// Its place.
     pub id: LogId,
     /// The hash.

@@ -20,8 +20,8 @@ impl Told {
     /// Replica 1 leads in term 1; its first two entries are on all disks and committed.
     fn new() -> Self {
         let vote = Vote { term: 1, replica: 1, committed: true };
-        let ladder: Vec<Rung> =
-            (0..2).map(|index| Rung { id: id(1, index), hash: 10 + index }).collect();
+        let checkpoint_list: Vec<Checkpoint> =
+            (0..2).map(|index| Checkpoint { id: id(1, index), hash: 10 + index }).collect();
         let voters = Voters { sets: vec![BTreeSet::from([1, 2, 3])], since: 0 };
         let probe = |replica| RaftProbe {
             replica,
@@ -37,8 +37,8 @@ impl Told {
             }),
             vote: Some(vote),
             log_start: 0,
-            ladder_start: 0,
-            ladder: ladder.clone(),
+            checkpoint_list_start: 0,
+            checkpoint_list: checkpoint_list.clone(),
             log_end: 2,
             vote_damaged: false,
         };
@@ -58,9 +58,9 @@ impl Told {
     /// A new entry comes to the log and to the disk of a replica.
     fn write(&mut self, replica: usize, id: LogId, hash: u64) {
         let probe = self.probe(replica);
-        probe.ladder.retain(|rung| rung.id.index < id.index);
-        probe.ladder_start = probe.ladder_start.min(id.index);
-        probe.ladder.push(Rung { id, hash });
+        probe.checkpoint_list.retain(|checkpoint| checkpoint.id.index < id.index);
+        probe.checkpoint_list_start = probe.checkpoint_list_start.min(id.index);
+        probe.checkpoint_list.push(Checkpoint { id, hash });
         probe.log_end = id.index + 1;
         self.live(replica).last_index = Some(id.index);
     }
@@ -80,9 +80,10 @@ impl Told {
     fn look(&mut self) -> Result<(), RaftViolation> {
         let looked = self.safety.observe(GROUP, &self.probes);
         for probe in &mut self.probes {
-            probe.ladder_start = probe.ladder.last().map_or(0, |last| last.id.index + 1);
-            probe.ladder_start = probe.ladder_start.max(probe.log_start);
-            probe.ladder.clear();
+            probe.checkpoint_list_start =
+                probe.checkpoint_list.last().map_or(0, |last| last.id.index + 1);
+            probe.checkpoint_list_start = probe.checkpoint_list_start.max(probe.log_start);
+            probe.checkpoint_list.clear();
         }
         looked
     }
@@ -184,8 +185,10 @@ fn one_entry_behind_two_different_ones_is_a_violation() {
     told.write(2, id(2, 2), 22);
     told.write(2, id(3, 3), 13);
     // The later call has replaced nothing before it.
-    told.probes[0].ladder = vec![Rung { id: id(1, 2), hash: 12 }, Rung { id: id(3, 3), hash: 13 }];
-    told.probes[1].ladder = vec![Rung { id: id(2, 2), hash: 22 }, Rung { id: id(3, 3), hash: 13 }];
+    told.probes[0].checkpoint_list =
+        vec![Checkpoint { id: id(1, 2), hash: 12 }, Checkpoint { id: id(3, 3), hash: 13 }];
+    told.probes[1].checkpoint_list =
+        vec![Checkpoint { id: id(2, 2), hash: 22 }, Checkpoint { id: id(3, 3), hash: 13 }];
     assert_eq!(told.kind(), "logs-differ");
 }
 
@@ -281,8 +284,8 @@ fn a_log_that_ends_before_a_committed_entry_that_it_had_is_a_violation() {
     assert_eq!(told.look(), Ok(()));
     let cut = |told: &mut Told, end: u64| {
         let probe = told.probe(3);
-        (probe.ladder_start, probe.log_end) = (end, end);
-        probe.ladder.clear();
+        (probe.checkpoint_list_start, probe.log_end) = (end, end);
+        probe.checkpoint_list.clear();
     };
     // Nobody knows yet that the last one is committed.
     cut(&mut told, 2);
@@ -344,7 +347,7 @@ fn what_is_on_a_disk_and_can_not_be_read_raises_no_alarm() {
     let mut told = Told::new();
     told.write(1, id(1, 2), 12);
     told.write(2, id(1, 2), 12);
-    told.probe(2).ladder.clear();
+    told.probe(2).checkpoint_list.clear();
     told.live(1).committed = Some(id(1, 2));
     told.probe(3).vote = None;
     told.probe(3).vote_damaged = true;

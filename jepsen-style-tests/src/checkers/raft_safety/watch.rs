@@ -10,7 +10,8 @@ use node::storage::memory::MemoryEngine;
 use node::storage::{Engine, StorageError};
 
 use super::{
-    Ladder, LiveReplica, LogId, RaftProbe, RaftRole, RaftSafety, RaftViolation, Rung, Vote, Voters,
+    Checkpoint, CheckpointList, LiveReplica, LogId, RaftProbe, RaftRole, RaftSafety, RaftViolation,
+    Vote, Voters,
 };
 
 /// One node at one moment.
@@ -30,7 +31,7 @@ pub struct NodeLook<'a> {
 pub struct RaftWatch {
     safety: RaftSafety,
     /// By node, group and replica.
-    ladders: BTreeMap<(u64, u32, u64), Ladder>,
+    ladders: BTreeMap<(u64, u32, u64), CheckpointList>,
 }
 
 impl RaftWatch {
@@ -64,9 +65,9 @@ impl RaftWatch {
         let disk = node.disk.durable();
         for held in probe::replicas(&disk)? {
             let (group, replica) = (held.group, held.replica);
-            let ladder = self.ladders.entry((node.node, group, replica)).or_default();
-            let (ladder_start, ladder) =
-                ladder.follow((held.log_start, held.log_end), |index| rung(&disk, group, index));
+            let checkpoint_list = self.ladders.entry((node.node, group, replica)).or_default();
+            let (checkpoint_list_start, checkpoint_list) = checkpoint_list
+                .follow((held.log_start, held.log_end), |index| checkpoint(&disk, group, index));
             let open = node.live.iter().find(|it| (it.group, it.replica) == (group, replica));
             let vote_damaged = held.vote.is_err();
             let vote = held.vote.ok().flatten().map(|vote| Vote {
@@ -81,8 +82,8 @@ impl RaftWatch {
                 vote,
                 vote_damaged,
                 log_start: held.log_start,
-                ladder_start,
-                ladder,
+                checkpoint_list_start,
+                checkpoint_list,
                 log_end: held.log_end,
             });
         }
@@ -90,9 +91,9 @@ impl RaftWatch {
     }
 }
 
-fn rung(disk: &dyn Engine, group: u32, index: u64) -> Option<Rung> {
+fn checkpoint(disk: &dyn Engine, group: u32, index: u64) -> Option<Checkpoint> {
     let entry = probe::entry(disk, group, index).ok()??;
-    Some(Rung { id: LogId { term: entry.term, index }, hash: entry.hash })
+    Some(Checkpoint { id: LogId { term: entry.term, index }, hash: entry.hash })
 }
 
 fn live(open: &probe::LiveReplica, run: u64) -> LiveReplica {

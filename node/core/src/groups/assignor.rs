@@ -78,7 +78,7 @@ struct Class<'a> {
 
 /// Where a partition lies while it is decided on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum Location {
     Nowhere,
     /// With a class, for any of its members.
     Class(usize),
@@ -95,7 +95,7 @@ struct Topic<'a> {
     name: &'a TopicName,
     /// Classes that subscribe to it.
     classes: Vec<usize>,
-    places: Vec<Place>,
+    places: Vec<Location>,
 }
 
 struct Desk<'a> {
@@ -122,7 +122,7 @@ impl<'a> Desk<'a> {
         let topics = now.iter().map(|(name, seats)| {
             let subscribes = |class: &usize| classes[*class].topics.contains(name);
             let classes = (0..classes.len()).filter(subscribes).collect();
-            Topic { name, classes, places: vec![Place::Nowhere; seats.len()] }
+            Topic { name, classes, places: vec![Location::Nowhere; seats.len()] }
         });
         let topics = topics.collect();
         Desk { classes, members: all, topics }
@@ -136,7 +136,7 @@ impl<'a> Desk<'a> {
                 let Some(number) = holder.and_then(|holder| numbers.get(&holder)) else { continue };
                 let class = self.members[*number].class;
                 if topic.classes.contains(&class) {
-                    *place = Place::Member(*number);
+                    *place = Location::Member(*number);
                     self.classes[class].count += 1;
                 }
             }
@@ -153,14 +153,14 @@ impl<'a> Desk<'a> {
         });
         for topic in order {
             let topic = &mut self.topics[topic];
-            for place in topic.places.iter_mut().filter(|place| **place == Place::Nowhere) {
+            for place in topic.places.iter_mut().filter(|place| **place == Location::Nowhere) {
                 let poorest = topic.classes.iter().copied().reduce(|best, other| {
                     let (a, b) = (&self.classes[best], &self.classes[other]);
                     let better = (b.count + 1) * a.members.len() < (a.count + 1) * b.members.len();
                     if better { other } else { best }
                 });
                 let Some(class) = poorest else { continue };
-                *place = Place::Class(class);
+                *place = Location::Class(class);
                 self.classes[class].count += 1;
             }
         }
@@ -208,16 +208,16 @@ impl<'a> Desk<'a> {
             let shared = topic.classes.contains(&to);
             for (partition, place) in topic.places.iter().enumerate() {
                 match *place {
-                    Place::Class(class) if class == from && shared => {
+                    Location::Class(class) if class == from && shared => {
                         free.push((topic_number, partition));
                     }
-                    Place::Member(member) if self.members[member].class == from => {
+                    Location::Member(member) if self.members[member].class == from => {
                         *loads.entry(member).or_default() += 1;
                         if shared {
                             held.entry(member).or_default().push((topic_number, partition));
                         }
                     }
-                    Place::Nowhere | Place::Class(_) | Place::Member(_) => {}
+                    Location::Nowhere | Location::Class(_) | Location::Member(_) => {}
                 }
             }
         }
@@ -234,7 +234,7 @@ impl<'a> Desk<'a> {
                     seat
                 }
             };
-            self.topics[seat.0].places[seat.1] = Place::Class(to);
+            self.topics[seat.0].places[seat.1] = Location::Class(to);
             moved += 1;
         }
         self.classes[from].count -= moved;
@@ -255,13 +255,15 @@ impl<'a> Desk<'a> {
         for (topic_number, topic) in self.topics.iter().enumerate() {
             for (partition, place) in topic.places.iter().enumerate() {
                 match place {
-                    Place::Class(owner) if *owner == class => free.push((topic_number, partition)),
-                    Place::Member(member) => {
+                    Location::Class(owner) if *owner == class => {
+                        free.push((topic_number, partition))
+                    }
+                    Location::Member(member) => {
                         if let Some(held) = held.get_mut(member) {
                             held.push((topic_number, partition));
                         }
                     }
-                    Place::Nowhere | Place::Class(_) => {}
+                    Location::Nowhere | Location::Class(_) => {}
                 }
             }
         }
@@ -293,7 +295,7 @@ impl<'a> Desk<'a> {
                     break next;
                 }
             };
-            self.topics[topic].places[partition] = Place::Member(member);
+            self.topics[topic].places[partition] = Location::Member(member);
             turn.push_back((member, wants - 1));
         }
     }
@@ -301,9 +303,9 @@ impl<'a> Desk<'a> {
     fn plan(&self, now: &Plan) -> Plan {
         let mut plan = now.clone();
         for topic in &self.topics {
-            let holder = |place: &Place| match place {
-                Place::Member(member) => Some(self.members[*member].joined),
-                Place::Nowhere | Place::Class(_) => None,
+            let holder = |place: &Location| match place {
+                Location::Member(member) => Some(self.members[*member].joined),
+                Location::Nowhere | Location::Class(_) => None,
             };
             plan.insert(topic.name.clone(), topic.places.iter().map(holder).collect());
         }

@@ -7,7 +7,7 @@ use super::classic::{ClassicCommand, CommitAsClassic};
 use super::commit::KafkaFields;
 use super::deletion::DeleteOffsets;
 use super::expiry::ExpireOffsets;
-use super::heartbeat::{Heartbeat, TopicNews};
+use super::heartbeat::{Heartbeat, TopicUpdate};
 use super::kafka::KafkaHeartbeat;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::features::FeatureLevel;
@@ -70,7 +70,7 @@ pub enum GroupCommand {
     /// Topics came, went or grew.
     TopicsChanged {
         /// What is known of them.
-        news: TopicNews,
+        news: TopicUpdate,
         /// When the leader proposed it.
         time: EntryTime,
     },
@@ -78,7 +78,7 @@ pub enum GroupCommand {
     /// that groups have only offsets of, so that such a group misses nothing of new partitions.
     TopicsRead {
         /// What is known of them.
-        news: TopicNews,
+        news: TopicUpdate,
         /// When the leader proposed it.
         time: EntryTime,
     },
@@ -288,12 +288,12 @@ impl GroupCommand {
             KIND_EXPIRE => GroupCommand::Expire(ExpireMembers::read(reader)?),
             KIND_TOPICS_CHANGED => GroupCommand::TopicsChanged {
                 time: EntryTime(reader.u64()?),
-                news: TopicNews::read(reader)?,
+                news: TopicUpdate::read(reader)?,
             },
             KIND_DELETE_OFFSETS => GroupCommand::DeleteOffsets(DeleteOffsets::read(reader)?),
             KIND_TOPICS_READ => GroupCommand::TopicsRead {
                 time: EntryTime(reader.u64()?),
-                news: TopicNews::read(reader)?,
+                news: TopicUpdate::read(reader)?,
             },
             kind => match ClassicCommand::read(kind, reader)? {
                 Some(classic) => GroupCommand::Classic(classic),

@@ -154,7 +154,7 @@ impl GroupTable {
 
     /// Who commits: the owner of each partition, or anybody while the group has no members.
     fn may_commit(&self, commit: &CommitOffsets) -> Result<(), GroupOutcome> {
-        let roster = self.roster(&commit.group);
+        let consumer_group = self.consumer_group(&commit.group);
         let Some(committer) = &commit.committer else {
             return match self.member_count(&commit.group) {
                 0 => Ok(()),
@@ -162,8 +162,8 @@ impl GroupTable {
             };
         };
         let unknown = || self.unknown_member(&commit.group);
-        let roster = roster.ok_or_else(unknown)?;
-        let (joined, member) = roster.member(&committer.member).ok_or_else(unknown)?;
+        let consumer_group = consumer_group.ok_or_else(unknown)?;
+        let (joined, member) = consumer_group.member(&committer.member).ok_or_else(unknown)?;
         let current = member.generation;
         if zoo::is(Bug::OldGenerationCommits) {
             return Ok(());
@@ -173,7 +173,7 @@ impl GroupTable {
         }
         for offset in &commit.offsets {
             // One that got the partition later than it knew of is not the one that has it now.
-            let owns = roster
+            let owns = consumer_group
                 .owner(&offset.topic, offset.partition)
                 .is_some_and(|owner| owner.member == joined && owner.since <= committer.generation);
             if !owns && !zoo::is(Bug::TwoOwners) {

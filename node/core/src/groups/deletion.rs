@@ -63,7 +63,10 @@ impl GroupTable {
     #[must_use]
     pub fn members_seen(&self, group: &GroupName) -> MembersSeen {
         MembersSeen {
-            generation: self.roster(group).map(|roster| roster.generation()).unwrap_or_default(),
+            generation: self
+                .consumer_group(group)
+                .map(|consumer_group| consumer_group.generation())
+                .unwrap_or_default(),
             classic: self.classic(group).map(|classic| classic.generation).unwrap_or_default(),
         }
     }

@@ -129,7 +129,11 @@ impl GroupTable {
 impl Group {
     /// Invariant: a group with members has this type and no `empty_since`, so it can't expire.
     pub(super) fn type_by_members(&self) -> GroupType {
-        if self.roster.members.is_empty() { GroupType::Classic } else { GroupType::Consumer }
+        if self.consumer_group.members.is_empty() {
+            GroupType::Classic
+        } else {
+            GroupType::Consumer
+        }
     }
 
     fn has_become_empty(&self) -> bool {

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use super::roster::{MemberProfile, TopicPartitions};
+use super::consumer_group::{MemberProfile, TopicPartitions};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::ids::{Generation, GroupName, InstanceId, MemberId, TopicId, TopicName};
 use crate::limits::{
     GROUP_MEMBER_NAME_BYTES_MAX, GROUPS_MAX, REBALANCE_MS, SESSION_MS, SUBSCRIPTION_TOPICS_MAX,
-    TOPIC_NEWS_MAX, TOPIC_PARTITIONS_MAX, TOPIC_PATTERN_BYTES_MAX,
+    TOPIC_PARTITIONS_MAX, TOPIC_PATTERN_BYTES_MAX, TOPIC_UPDATES_MAX,
 };
 use crate::time::EntryTime;
 
@@ -31,17 +31,17 @@ pub struct Heartbeat {
     /// Every partition that it was assigned and has not given up.
     pub owned: TopicPartitions,
     /// The topics of its subscription, as the coordinator's leader knows them.
-    pub topics: TopicNews,
+    pub topics: TopicUpdate,
     /// When the leader proposed it.
     pub time: EntryTime,
 }
 
 /// What the metadata says of some topics.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct TopicNews {
+pub struct TopicUpdate {
     /// The metadata's Raft index. A table that has later news does not listen.
     pub metadata_index: u64,
-    /// At most [`TOPIC_NEWS_MAX`]. `None`: there is no such topic.
+    /// At most [`TOPIC_UPDATES_MAX`]. `None`: there is no such topic.
     pub topics: BTreeMap<TopicName, Option<TopicFact>>,
 }
 
@@ -180,7 +180,7 @@ impl Heartbeat {
             generation: Generation::read(reader)?,
             profile: MemberProfile::read(reader)?,
             owned: read_owned(reader)?,
-            topics: TopicNews::read(reader)?,
+            topics: TopicUpdate::read(reader)?,
         };
         match heartbeat.profile.topics.is_empty() {
             true => Err(reader.invalid("a member without a subscription")),
@@ -238,12 +238,12 @@ pub(super) fn ascending<T: Ord>(
     }
 }
 
-impl TopicNews {
+impl TopicUpdate {
     /// # Panics
-    /// Over [`TOPIC_NEWS_MAX`] topics, or for a topic with more than [`TOPIC_PARTITIONS_MAX`]
+    /// Over [`TOPIC_UPDATES_MAX`] topics, or for a topic with more than [`TOPIC_PARTITIONS_MAX`]
     /// partitions: they could not be read again.
     pub(super) fn write(&self, writer: &mut Writer) {
-        assert!(self.topics.len() <= TOPIC_NEWS_MAX, "news of {} topics", self.topics.len());
+        assert!(self.topics.len() <= TOPIC_UPDATES_MAX, "news of {} topics", self.topics.len());
         writer.u64(self.metadata_index);
         writer.count(self.topics.len());
         for (topic, fact) in &self.topics {
@@ -252,17 +252,17 @@ impl TopicNews {
         }
     }
 
-    pub(super) fn read(reader: &mut Reader) -> Result<TopicNews, DecodeError> {
+    pub(super) fn read(reader: &mut Reader) -> Result<TopicUpdate, DecodeError> {
         let metadata_index = reader.u64()?;
         let mut topics = BTreeMap::new();
-        for _ in 0..reader.count(TOPIC_NEWS_MAX, NAME_BYTES_MIN + 1)? {
+        for _ in 0..reader.count(TOPIC_UPDATES_MAX, NAME_BYTES_MIN + 1)? {
             let topic = TopicName::read(reader)?;
             if topics.last_key_value().is_some_and(|(last, _)| *last >= topic) {
                 return Err(reader.invalid("topics are not in ascending order"));
             }
             topics.insert(topic, reader.option(TopicFact::read)?);
         }
-        Ok(TopicNews { metadata_index, topics })
+        Ok(TopicUpdate { metadata_index, topics })
     }
 }
 

@@ -11,9 +11,11 @@
 use std::collections::BTreeSet;
 
 use super::assignor::Assignor;
+use super::consumer_group::{ConsumerGroup, GroupMember, MemberProfile, TopicPartitions};
 use super::heartbeat::{ascending, check_owned, read_owned, write_owned};
-use super::roster::{GroupMember, MemberProfile, Roster, TopicPartitions};
-use super::{GroupOutcome, GroupTable, Hearing, HeartbeatChange, InvalidHeartbeat, TopicNews};
+use super::{
+    GroupOutcome, GroupTable, HeartbeatChange, HeartbeatResult, InvalidHeartbeat, TopicUpdate,
+};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::ids::{Generation, GroupName, MemberId, TopicName};
 use crate::limits::{
@@ -68,7 +70,7 @@ pub struct KafkaHeartbeat {
     /// Every partition that it was assigned and has not given up; `None`: as it said before.
     pub owned: Option<TopicPartitions>,
     /// The topics of its subscription, as the coordinator's leader knows them.
-    pub topics: TopicNews,
+    pub topics: TopicUpdate,
     /// When the leader proposed it.
     pub time: EntryTime,
 }
@@ -114,11 +116,11 @@ impl KafkaHeartbeat {
 
     /// What the member may still be at work on, of all that it is to give up: it was told that it
     /// has it, and has not said since it was asked for it that it has it no more.
-    fn not_given_up(&self, roster: &Roster, joined: Generation) -> TopicPartitions {
-        let mut kept = roster.giving_up(joined);
+    fn not_given_up(&self, consumer_group: &ConsumerGroup, joined: Generation) -> TopicPartitions {
+        let mut kept = consumer_group.giving_up(joined);
         kept.retain(|topic, partitions| {
             partitions.retain(|partition| {
-                let Some(owner) = roster.owner(topic, *partition) else { return false };
+                let Some(owner) = consumer_group.owner(topic, *partition) else { return false };
                 let has = |owned: &TopicPartitions| {
                     owned.get(topic).is_some_and(|owned| owned.contains(partition))
                 };
@@ -177,7 +179,7 @@ impl KafkaHeartbeat {
             pattern: reader.option(TopicPattern::read)?,
             assignor,
             owned: reader.option(read_owned)?,
-            topics: TopicNews::read(reader)?,
+            topics: TopicUpdate::read(reader)?,
         })
     }
 }
@@ -185,29 +187,35 @@ impl KafkaHeartbeat {
 impl GroupTable {
     /// What a Kafka client's heartbeat would do.
     #[must_use]
-    pub fn hear_kafka(&self, heartbeat: &KafkaHeartbeat) -> Hearing {
+    pub fn check_kafka_heartbeat(&self, heartbeat: &KafkaHeartbeat) -> HeartbeatResult {
         if self.classic(&heartbeat.group).is_some() {
             let members = self.member_count(&heartbeat.group);
-            return Hearing::Refused(GroupOutcome::NotEmpty { members });
+            return HeartbeatResult::Refused(GroupOutcome::NotEmpty { members });
         }
-        let roster = self.roster(&heartbeat.group);
+        let consumer_group = self.consumer_group(&heartbeat.group);
         let instance = heartbeat.profile.instance.as_ref();
         let joins = heartbeat.generation == Generation(0);
-        let other = roster.zip(instance).and_then(|(roster, instance)| {
-            roster.with_instance(instance).filter(|(_, member)| member.id != heartbeat.member)
+        let other = consumer_group.zip(instance).and_then(|(consumer_group, instance)| {
+            consumer_group
+                .with_instance(instance)
+                .filter(|(_, member)| member.id != heartbeat.member)
         });
-        let known = roster.and_then(|roster| Some((roster, roster.member(&heartbeat.member)?)));
-        let Some((roster, (joined, member))) = known else {
+        let known = consumer_group.and_then(|consumer_group| {
+            Some((consumer_group, consumer_group.member(&heartbeat.member)?))
+        });
+        let Some((consumer_group, (joined, member))) = known else {
             return match (joins, other) {
                 (true, Some((old, member))) if member.away => {
-                    Hearing::Changes(HeartbeatChange::TakeOver(old))
+                    HeartbeatResult::Changes(HeartbeatChange::TakeOver(old))
                 }
-                (_, Some(_)) => Hearing::Refused(GroupOutcome::InstanceFenced),
-                (true, None) if roster.is_some_and(|it| it.members.len() >= GROUP_MEMBERS_MAX) => {
-                    Hearing::Refused(GroupOutcome::GroupFull { limit: GROUP_MEMBERS_MAX })
+                (_, Some(_)) => HeartbeatResult::Refused(GroupOutcome::InstanceFenced),
+                (true, None)
+                    if consumer_group.is_some_and(|it| it.members.len() >= GROUP_MEMBERS_MAX) =>
+                {
+                    HeartbeatResult::Refused(GroupOutcome::GroupFull { limit: GROUP_MEMBERS_MAX })
                 }
-                (true, None) => Hearing::Changes(HeartbeatChange::Join),
-                (false, None) => Hearing::Refused(self.unknown_member(&heartbeat.group)),
+                (true, None) => HeartbeatResult::Changes(HeartbeatChange::Join),
+                (false, None) => HeartbeatResult::Refused(self.unknown_member(&heartbeat.group)),
             };
         };
         let current = member.generation;
@@ -217,43 +225,52 @@ impl GroupTable {
         let is_late = said_in.is_none_or(|said_in| is_news && heartbeat.generation < said_in);
         let had = joined..=current;
         if !joins && (is_late || !had.contains(&heartbeat.generation)) {
-            return Hearing::Refused(GroupOutcome::MemberFenced { current });
+            return HeartbeatResult::Refused(GroupOutcome::MemberFenced { current });
         }
         if other.is_some() || (!joins && member.profile.instance.as_ref() != instance) {
-            return Hearing::Refused(GroupOutcome::InstanceFenced);
+            return HeartbeatResult::Refused(GroupOutcome::InstanceFenced);
         }
-        let is_settled = || !member.away && roster.giving_up(joined).is_empty();
+        let is_settled = || !member.away && consumer_group.giving_up(joined).is_empty();
         if joins && (is_news || said_in.is_none() || !is_settled()) {
             // It begins anew under its old id. All that it was told before is void.
-            return Hearing::Changes(HeartbeatChange::TakeOver(joined));
+            return HeartbeatResult::Changes(HeartbeatChange::TakeOver(joined));
         }
-        let gave_up = || roster.gave_up(joined, &heartbeat.not_given_up(roster, joined));
+        let gave_up =
+            || consumer_group.gave_up(joined, &heartbeat.not_given_up(consumer_group, joined));
         match member.away || is_news || gave_up() {
-            true => Hearing::Changes(HeartbeatChange::Update(joined)),
-            false => Hearing::AsBefore { joined, generation: current },
+            true => HeartbeatResult::Changes(HeartbeatChange::Update(joined)),
+            false => HeartbeatResult::AsBefore { joined, generation: current },
         }
     }
 
     pub(super) fn kafka_heartbeat(&mut self, heartbeat: &KafkaHeartbeat) -> GroupOutcome {
         let about = (&heartbeat.group, &heartbeat.topics);
-        let hearing = self.hear_kafka(heartbeat);
-        self.carry_out(hearing, about, heartbeat.newcomer(), |roster, joined, generation| {
-            let kept = heartbeat.not_given_up(roster, joined);
-            roster.release(joined, &kept);
-            roster.free_untold(joined, heartbeat.generation);
-            let member = roster.members.get_mut(&joined).expect("it was judged to be there");
-            member.away = false;
-            if heartbeat.is_news_of(member) {
-                member.profile = heartbeat.profile.clone();
-                member.kafka = Some(heartbeat.said(generation));
-                member.generation = generation;
-            }
-        })
+        let heartbeat_result = self.check_kafka_heartbeat(heartbeat);
+        self.carry_out(
+            heartbeat_result,
+            about,
+            heartbeat.newcomer(),
+            |consumer_group, joined, generation| {
+                let kept = heartbeat.not_given_up(consumer_group, joined);
+                consumer_group.release(joined, &kept);
+                consumer_group.free_untold(joined, heartbeat.generation);
+                let member =
+                    consumer_group.members.get_mut(&joined).expect("it was judged to be there");
+                member.away = false;
+                if heartbeat.is_news_of(member) {
+                    member.profile = heartbeat.profile.clone();
+                    member.kafka = Some(heartbeat.said(generation));
+                    member.generation = generation;
+                }
+            },
+        )
     }
 
     /// Some member is a Kafka client: only newer builds can read of it.
     pub(super) fn has_kafka_members(&self) -> bool {
-        let mut members = self.rosters().flat_map(|(_, roster)| roster.members().values());
+        let mut members = self
+            .consumer_groups()
+            .flat_map(|(_, consumer_group)| consumer_group.members().values());
         members.any(|member| member.kafka.is_some())
     }
 }

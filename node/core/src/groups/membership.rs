@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use super::roster::{GroupMember, Roster, TopicPartitions};
+use super::consumer_group::{ConsumerGroup, GroupMember, TopicPartitions};
 use super::{
     ExpireMembers, Group, GroupOffset, GroupOutcome, GroupTable, Heartbeat, KafkaFields,
-    LeaveGroup, TopicFact, TopicNews, account,
+    LeaveGroup, TopicFact, TopicUpdate, account,
 };
 use crate::ids::{Generation, GroupName, InstanceId, TopicName};
 use crate::limits::{GROUP_MEMBERS_MAX, GROUP_TABLE_BYTES_MAX};
@@ -21,7 +21,7 @@ const TOPIC_FACT_BYTES: usize = 64;
 
 /// What a heartbeat means for the table as it is.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Hearing {
+pub enum HeartbeatResult {
     /// It is refused; nothing changes.
     Refused(GroupOutcome),
     /// It changes nothing. The member joined in `joined`, and is in `generation`.
@@ -54,57 +54,62 @@ struct Draft {
     metadata_index: u64,
     /// News of topics; `None`: there is no such topic.
     topics: BTreeMap<TopicName, Option<TopicFact>>,
-    rosters: BTreeMap<GroupName, Roster>,
+    consumer_groups: BTreeMap<GroupName, ConsumerGroup>,
 }
 
 impl GroupTable {
     /// What a heartbeat would do.
     #[must_use]
-    pub fn hear(&self, heartbeat: &Heartbeat) -> Hearing {
+    pub fn hear(&self, heartbeat: &Heartbeat) -> HeartbeatResult {
         let instance = heartbeat.profile.instance.as_ref();
         if self.classic(&heartbeat.group).is_some() {
             let members = self.member_count(&heartbeat.group);
-            return Hearing::Refused(GroupOutcome::NotEmpty { members });
+            return HeartbeatResult::Refused(GroupOutcome::NotEmpty { members });
         }
-        let roster = self.roster(&heartbeat.group);
+        let consumer_group = self.consumer_group(&heartbeat.group);
         let joins = heartbeat.generation == Generation(0);
-        let other = roster.zip(instance).and_then(|(roster, instance)| {
-            let (joined, member) = roster.with_instance(instance)?;
+        let other = consumer_group.zip(instance).and_then(|(consumer_group, instance)| {
+            let (joined, member) = consumer_group.with_instance(instance)?;
             (member.id != heartbeat.member).then_some(joined)
         });
-        let Some((joined, member)) = roster.and_then(|it| it.member(&heartbeat.member)) else {
+        let Some((joined, member)) = consumer_group.and_then(|it| it.member(&heartbeat.member))
+        else {
             return match (joins, other) {
-                (true, Some(old)) => Hearing::Changes(HeartbeatChange::TakeOver(old)),
-                (true, None) if roster.is_some_and(|it| it.members.len() >= GROUP_MEMBERS_MAX) => {
-                    Hearing::Refused(GroupOutcome::GroupFull { limit: GROUP_MEMBERS_MAX })
+                (true, Some(old)) => HeartbeatResult::Changes(HeartbeatChange::TakeOver(old)),
+                (true, None)
+                    if consumer_group.is_some_and(|it| it.members.len() >= GROUP_MEMBERS_MAX) =>
+                {
+                    HeartbeatResult::Refused(GroupOutcome::GroupFull { limit: GROUP_MEMBERS_MAX })
                 }
-                (true, None) => Hearing::Changes(HeartbeatChange::Join),
-                (false, Some(_)) => Hearing::Refused(GroupOutcome::InstanceFenced),
-                (false, None) => Hearing::Refused(self.unknown_member(&heartbeat.group)),
+                (true, None) => HeartbeatResult::Changes(HeartbeatChange::Join),
+                (false, Some(_)) => HeartbeatResult::Refused(GroupOutcome::InstanceFenced),
+                (false, None) => HeartbeatResult::Refused(self.unknown_member(&heartbeat.group)),
             };
         };
         let current = member.generation;
         if !joins && (heartbeat.generation < joined || heartbeat.generation > current) {
-            return Hearing::Refused(GroupOutcome::MemberFenced { current });
+            return HeartbeatResult::Refused(GroupOutcome::MemberFenced { current });
         }
         if other.is_some() || (!joins && member.profile.instance.as_ref() != instance) {
             // A member keeps the instance id it joined with.
-            return Hearing::Refused(GroupOutcome::InstanceFenced);
+            return HeartbeatResult::Refused(GroupOutcome::InstanceFenced);
         }
-        let gave_up = || roster.is_some_and(|it| it.gave_up(joined, &heartbeat.owned));
+        let gave_up = || consumer_group.is_some_and(|it| it.gave_up(joined, &heartbeat.owned));
         let is_current = heartbeat.generation == current;
         if member.away || (is_current && (member.profile != heartbeat.profile || gave_up())) {
-            return Hearing::Changes(HeartbeatChange::Update(joined));
+            return HeartbeatResult::Changes(HeartbeatChange::Update(joined));
         }
-        Hearing::AsBefore { joined, generation: current }
+        HeartbeatResult::AsBefore { joined, generation: current }
     }
 
     /// Why a process that was a member a moment ago is none now. One that another process has
     /// replaced must be fenced: after `UnknownMember` it would join again and take over in turn.
     #[must_use]
     pub fn why_removed(&self, group: &GroupName, instance: Option<&InstanceId>) -> GroupOutcome {
-        let roster = self.roster(group).zip(instance);
-        match roster.and_then(|(roster, instance)| roster.with_instance(instance)) {
+        let consumer_group = self.consumer_group(group).zip(instance);
+        match consumer_group
+            .and_then(|(consumer_group, instance)| consumer_group.with_instance(instance))
+        {
             Some(_) => GroupOutcome::InstanceFenced,
             None => GroupOutcome::UnknownMember,
         }
@@ -127,9 +132,9 @@ impl GroupTable {
             away: false,
         };
         let about = (&heartbeat.group, &heartbeat.topics);
-        let hearing = self.hear(heartbeat);
-        self.carry_out(hearing, about, newcomer, |roster, joined, generation| {
-            update(roster, joined, generation, heartbeat);
+        let heartbeat_result = self.hear(heartbeat);
+        self.carry_out(heartbeat_result, about, newcomer, |consumer_group, joined, generation| {
+            update(consumer_group, joined, generation, heartbeat);
         })
     }
 
@@ -137,56 +142,62 @@ impl GroupTable {
     /// `update` changes a member that joined in one generation, in another.
     pub(super) fn carry_out(
         &mut self,
-        hearing: Hearing,
-        (group, news): (&GroupName, &TopicNews),
+        heartbeat_result: HeartbeatResult,
+        (group, news): (&GroupName, &TopicUpdate),
         newcomer: GroupMember,
-        update: impl FnOnce(&mut Roster, Generation, Generation),
+        update: impl FnOnce(&mut ConsumerGroup, Generation, Generation),
     ) -> GroupOutcome {
-        let change = match hearing {
-            Hearing::Refused(outcome) => return outcome,
-            Hearing::AsBefore { generation, .. } => return GroupOutcome::Heard { generation },
-            Hearing::Changes(change) => change,
+        let change = match heartbeat_result {
+            HeartbeatResult::Refused(outcome) => return outcome,
+            HeartbeatResult::AsBefore { generation, .. } => {
+                return GroupOutcome::Heard { generation };
+            }
+            HeartbeatResult::Changes(change) => change,
         };
         let mut draft = self.draft();
         let generation = draft.generation;
         draft.learn(self, news);
         let id = newcomer.id.clone();
         let newcomer = GroupMember { generation, joined_at: self.time_last, ..newcomer };
-        let roster = draft.roster(self, group);
+        let consumer_group = draft.consumer_group(self, group);
         match change {
-            HeartbeatChange::Join => roster.add(generation, newcomer),
-            HeartbeatChange::TakeOver(old) => roster.replace(old, generation, newcomer),
-            HeartbeatChange::Update(joined) => update(roster, joined, generation),
+            HeartbeatChange::Join => consumer_group.add(generation, newcomer),
+            HeartbeatChange::TakeOver(old) => consumer_group.replace(old, generation, newcomer),
+            HeartbeatChange::Update(joined) => update(consumer_group, joined, generation),
         }
         draft.retarget(self, group);
         if let Err(refused) = self.install(draft) {
             return refused;
         }
-        let member = self.roster(group).and_then(|it| it.member(&id));
+        let member = self.consumer_group(group).and_then(|it| it.member(&id));
         let (_, member) = member.expect("it joined or was there before");
         GroupOutcome::Heard { generation: member.generation }
     }
 
     pub(super) fn leave(&mut self, leave: &LeaveGroup) -> GroupOutcome {
-        let member = self.roster(&leave.group).and_then(|roster| roster.member(&leave.member));
+        let member = self
+            .consumer_group(&leave.group)
+            .and_then(|consumer_group| consumer_group.member(&leave.member));
         let Some((joined, member)) = member else { return self.unknown_member(&leave.group) };
         let stays = leave.stays && member.profile.instance.is_some();
         let mut draft = self.draft();
-        let roster = draft.roster(self, &leave.group);
+        let consumer_group = draft.consumer_group(self, &leave.group);
         if stays {
-            roster.release(joined, &TopicPartitions::new());
-            roster.members.get_mut(&joined).expect("found above").away = true;
+            consumer_group.release(joined, &TopicPartitions::new());
+            consumer_group.members.get_mut(&joined).expect("found above").away = true;
         } else {
-            roster.remove(joined);
+            consumer_group.remove(joined);
             draft.retarget(self, &leave.group);
         }
         self.install(draft).map_or_else(|refused| refused, |()| GroupOutcome::Left)
     }
 
     pub(super) fn expire(&mut self, expire: &ExpireMembers) -> GroupOutcome {
-        let Some(roster) = self.roster(&expire.group) else { return GroupOutcome::UnknownGroup };
+        let Some(consumer_group) = self.consumer_group(&expire.group) else {
+            return GroupOutcome::UnknownGroup;
+        };
         let same = |(id, joined): &&(_, Generation)| {
-            roster.member(id).is_some_and(|(since, _)| since == *joined)
+            consumer_group.member(id).is_some_and(|(since, _)| since == *joined)
         };
         let gone: Vec<Generation> =
             expire.members.iter().filter(same).map(|(_, joined)| *joined).collect();
@@ -194,9 +205,9 @@ impl GroupTable {
             return GroupOutcome::Expired { members: 0 };
         }
         let mut draft = self.draft();
-        let roster = draft.roster(self, &expire.group);
+        let consumer_group = draft.consumer_group(self, &expire.group);
         for joined in &gone {
-            roster.remove(*joined);
+            consumer_group.remove(*joined);
         }
         draft.retarget(self, &expire.group);
         let members = gone.len();
@@ -205,19 +216,23 @@ impl GroupTable {
 
     /// `with_offsets`: of topics that groups only have offsets of, it is known how many partitions
     /// they have, too.
-    pub(super) fn topics_changed(&mut self, news: &TopicNews, with_offsets: bool) -> GroupOutcome {
+    pub(super) fn topics_changed(
+        &mut self,
+        news: &TopicUpdate,
+        with_offsets: bool,
+    ) -> GroupOutcome {
         let mut draft = self.draft();
         draft.learn(self, news);
-        let groups = draft.rosters.len();
+        let groups = draft.consumer_groups.len();
         if let Err(refused) = self.install(draft) {
             return refused;
         }
         // Invariant: what somebody has partitions of stays known, or one made again under its name
         // would be taken for it.
-        let rosters = self.groups.values().map(|group| &group.roster);
-        let used = rosters.flat_map(|roster| {
-            let members = roster.members.values();
-            members.flat_map(|member| &member.profile.topics).chain(roster.seats.keys())
+        let consumer_groups = self.groups.values().map(|group| &group.consumer_group);
+        let used = consumer_groups.flat_map(|consumer_group| {
+            let members = consumer_group.members.values();
+            members.flat_map(|member| &member.profile.topics).chain(consumer_group.seats.keys())
         });
         let read = self.groups.values().filter(|_| with_offsets);
         let read = read.flat_map(Group::topics_with_offsets);
@@ -241,22 +256,22 @@ impl GroupTable {
             generation: Generation(self.generation_last.0 + 1),
             metadata_index: self.metadata_index,
             topics: BTreeMap::new(),
-            rosters: BTreeMap::new(),
+            consumer_groups: BTreeMap::new(),
         }
     }
 
     /// Puts a change in force, if the table has room for it.
     fn install(&mut self, mut draft: Draft) -> Result<(), GroupOutcome> {
         let (mut freed, mut added) = (0, 0);
-        for (name, roster) in &mut draft.rosters {
+        for (name, consumer_group) in &mut draft.consumer_groups {
             let group = self.groups.get(name);
-            if roster.members.is_empty() {
-                *roster = Roster::default();
+            if consumer_group.members.is_empty() {
+                *consumer_group = ConsumerGroup::default();
             } else {
-                roster.settle(draft.generation, group.map(|group| &group.roster));
+                consumer_group.settle(draft.generation, group.map(|group| &group.consumer_group));
             }
-            added += roster.bytes() + if group.is_none() { name.as_str().len() } else { 0 };
-            freed += group.map_or(0, |group| group.roster.bytes());
+            added += consumer_group.bytes() + if group.is_none() { name.as_str().len() } else { 0 };
+            freed += group.map_or(0, |group| group.consumer_group.bytes());
         }
         for (topic, fact) in &draft.topics {
             added += if fact.is_some() { topic_account(topic) } else { 0 };
@@ -267,7 +282,7 @@ impl GroupTable {
         }
         self.bytes = self.bytes + added - freed;
         self.metadata_index = draft.metadata_index;
-        if !draft.rosters.is_empty() {
+        if !draft.consumer_groups.is_empty() {
             self.generation_last = draft.generation;
         }
         let mut grown: Vec<(TopicName, Range<u32>)> = Vec::new();
@@ -284,8 +299,8 @@ impl GroupTable {
                 _ => {}
             }
         }
-        for (name, roster) in draft.rosters {
-            self.groups.entry(name.clone()).or_default().roster = roster;
+        for (name, consumer_group) in draft.consumer_groups {
+            self.groups.entry(name.clone()).or_default().consumer_group = consumer_group;
             self.note_members(&name);
             self.drop_if_empty(&name);
         }
@@ -307,7 +322,7 @@ impl GroupTable {
         };
         for group in self.groups.values_mut() {
             let mut known = group.offsets.range((topic.clone(), 0)..(topic.clone(), u32::MAX));
-            if known.next().is_none() && !group.roster.subscribes(topic) {
+            if known.next().is_none() && !group.consumer_group.subscribes(topic) {
                 continue;
             }
             let places = partitions.clone().map(|partition| (topic.clone(), partition));
@@ -324,7 +339,8 @@ impl GroupTable {
     /// A topic was made again under its name: forgets the offsets that groups with members have
     /// for the one before.
     fn forget_shared(&mut self, topic: &TopicName) {
-        for group in self.groups.values_mut().filter(|group| group.roster.seats.contains_key(topic))
+        for group in
+            self.groups.values_mut().filter(|group| group.consumer_group.seats.contains_key(topic))
         {
             group.offsets.retain(|place, offset| {
                 let keep = place.0 != *topic;
@@ -337,9 +353,9 @@ impl GroupTable {
 
 impl Draft {
     /// A group's roster, to be changed.
-    fn roster(&mut self, table: &GroupTable, group: &GroupName) -> &mut Roster {
-        let now = || table.roster(group).cloned().unwrap_or_default();
-        self.rosters.entry(group.clone()).or_insert_with(now)
+    fn consumer_group(&mut self, table: &GroupTable, group: &GroupName) -> &mut ConsumerGroup {
+        let now = || table.consumer_group(group).cloned().unwrap_or_default();
+        self.consumer_groups.entry(group.clone()).or_insert_with(now)
     }
 
     /// Decides anew who should have what in a group.
@@ -349,13 +365,13 @@ impl Draft {
             let known = || table.topics.get(topic).copied();
             Some(news.get(topic).copied().unwrap_or_else(known)?.partitions)
         };
-        if let Some(roster) = self.rosters.get_mut(group) {
-            roster.retarget(partitions);
+        if let Some(consumer_group) = self.consumer_groups.get_mut(group) {
+            consumer_group.retarget(partitions);
         }
     }
 
     /// Takes news of topics in, unless the table has newer ones.
-    fn learn(&mut self, table: &GroupTable, news: &TopicNews) {
+    fn learn(&mut self, table: &GroupTable, news: &TopicUpdate) {
         if news.metadata_index < table.metadata_index {
             return;
         }
@@ -380,14 +396,15 @@ impl Draft {
         }
         for (name, group) in &table.groups {
             let shares = |topic: &TopicName| {
-                group.roster.seats.contains_key(topic) || group.roster.subscribes(topic)
+                group.consumer_group.seats.contains_key(topic)
+                    || group.consumer_group.subscribes(topic)
             };
             if !changed.iter().any(|(topic, _)| shares(topic)) {
                 continue;
             }
-            let roster = self.roster(table, name);
+            let consumer_group = self.consumer_group(table, name);
             for (topic, _) in changed.iter().filter(|(_, goes_on)| !goes_on) {
-                roster.withdraw(topic);
+                consumer_group.withdraw(topic);
             }
             self.retarget(table, name);
         }
@@ -395,8 +412,13 @@ impl Draft {
 }
 
 /// Applies a heartbeat to the member that joined in `joined`.
-fn update(roster: &mut Roster, joined: Generation, generation: Generation, said: &Heartbeat) {
-    let member = roster.members.get_mut(&joined).expect("it was judged to be there");
+fn update(
+    consumer_group: &mut ConsumerGroup,
+    joined: Generation,
+    generation: Generation,
+    said: &Heartbeat,
+) {
+    let member = consumer_group.members.get_mut(&joined).expect("it was judged to be there");
     member.away = false;
     if member.generation != said.generation {
         return;
@@ -406,7 +428,7 @@ fn update(roster: &mut Roster, joined: Generation, generation: Generation, said:
         // The next heartbeat must know of it, or an older subscription could come late and win.
         member.generation = generation;
     }
-    roster.release(joined, &said.owned);
+    consumer_group.release(joined, &said.owned);
 }
 
 /// What a topic that is known counts for in the table's size.

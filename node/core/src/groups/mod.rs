@@ -12,7 +12,7 @@
 //! - here: the table, what is asked of it, deleting;
 //! - `commit`: group offsets; `deletion`: deleting some of them; `expiry`: unused groups;
 //! - `membership`: joining, heartbeats, leaving, expiry, topics;
-//! - `heartbeat`: what members say; `roster`: one group's members and partitions;
+//! - `heartbeat`: what members say; `consumer_group`: one group's members and partitions;
 //! - [`kafka`]: members that are Kafka clients of the newer kind, which follow the same rules;
 //! - [`assignor`]: who should have what;
 //! - [`classic`]: groups whose members are Kafka's clients and share partitions by themselves;
@@ -22,13 +22,13 @@ pub mod assignor;
 pub mod classic;
 mod command;
 mod commit;
+mod consumer_group;
 mod deletion;
 mod expiry;
 mod heartbeat;
 pub mod kafka;
 mod membership;
 mod outcome;
-mod roster;
 pub mod sessions;
 mod snapshot;
 
@@ -44,15 +44,16 @@ pub use self::command::{
 };
 use self::commit::account;
 pub use self::commit::{GroupOffset, InvalidCommit, KafkaFields};
+pub use self::consumer_group::{
+    ConsumerGroup, GroupMember, Hold, MemberPartitions, MemberProfile, PartitionAssignment,
+    TopicPartitions,
+};
 pub use self::deletion::{DeleteOffsets, MembersSeen};
 pub use self::expiry::{ExpireOffsets, GroupType};
-pub use self::heartbeat::{Heartbeat, InvalidHeartbeat, TopicFact, TopicNews};
+pub use self::heartbeat::{Heartbeat, InvalidHeartbeat, TopicFact, TopicUpdate};
 use self::membership::topic_account;
-pub use self::membership::{Hearing, HeartbeatChange};
+pub use self::membership::{HeartbeatChange, HeartbeatResult};
 pub use self::outcome::GroupOutcome;
-pub use self::roster::{
-    GroupMember, Hold, MemberPartitions, MemberProfile, Roster, Seat, TopicPartitions,
-};
 use crate::features::FeatureLevel;
 use crate::ids::{Generation, GroupId, GroupName, TopicName};
 use crate::limits::{GROUP_TABLE_BYTES_MAX, MEMBERSHIP_BYTES_MAX};
@@ -103,8 +104,8 @@ pub struct GroupTable {
 struct Group {
     offsets: BTreeMap<(TopicName, u32), GroupOffset>,
     /// Empty, as by default, where there are no members.
-    roster: Roster,
-    /// Members by Kafka's classic protocol. Invariant: then `roster` has none.
+    consumer_group: ConsumerGroup,
+    /// Members by Kafka's classic protocol. Invariant: then `consumer_group` has none.
     classic: Option<ClassicGroup>,
     /// The protocol of its latest members.
     last_type: GroupType,
@@ -206,7 +207,7 @@ impl GroupTable {
         let Some(group) = self.groups.get(group) else { return false };
         let first = (topic.clone(), 0);
         let committed = group.offsets.range(first..).next().is_some_and(|((it, _), _)| it == topic);
-        let mut members = group.roster.members().values();
+        let mut members = group.consumer_group.members().values();
         let classic = group.classic.as_ref();
         committed
             || members.any(|member| member.profile.topics.contains(topic))
@@ -233,15 +234,15 @@ impl GroupTable {
 
     /// The members of a group and their partitions; `None` where it has no members.
     #[must_use]
-    pub fn roster(&self, group: &GroupName) -> Option<&Roster> {
-        let roster = &self.groups.get(group)?.roster;
-        (!roster.members().is_empty()).then_some(roster)
+    pub fn consumer_group(&self, group: &GroupName) -> Option<&ConsumerGroup> {
+        let consumer_group = &self.groups.get(group)?.consumer_group;
+        (!consumer_group.members().is_empty()).then_some(consumer_group)
     }
 
     /// All groups that have members.
-    pub fn rosters(&self) -> impl Iterator<Item = (&GroupName, &Roster)> {
-        let rosters = self.groups.iter().map(|(name, group)| (name, &group.roster));
-        rosters.filter(|(_, roster)| !roster.members().is_empty())
+    pub fn consumer_groups(&self) -> impl Iterator<Item = (&GroupName, &ConsumerGroup)> {
+        let consumer_groups = self.groups.iter().map(|(name, group)| (name, &group.consumer_group));
+        consumer_groups.filter(|(_, consumer_group)| !consumer_group.members().is_empty())
     }
 
     /// How many members a group has, by whichever protocol.
@@ -338,13 +339,13 @@ impl Group {
     }
 
     fn member_count(&self) -> usize {
-        self.roster.members.len() + self.classic.as_ref().map_or(0, |it| it.members.len())
+        self.consumer_group.members.len() + self.classic.as_ref().map_or(0, |it| it.members.len())
     }
 
     /// Size in the table's account, without the name.
     fn bytes(&self) -> usize {
         let offsets = self.offsets.iter().map(|(place, offset)| account(place, offset));
         let classic_bytes = self.classic.as_ref().map_or(0, ClassicGroup::bytes);
-        offsets.sum::<usize>() + self.roster.bytes() + classic_bytes
+        offsets.sum::<usize>() + self.consumer_group.bytes() + classic_bytes
     }
 }

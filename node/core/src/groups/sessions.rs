@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::GroupTable;
-use super::roster::Roster;
+use super::consumer_group::ConsumerGroup;
 use crate::ids::{Generation, GroupName, MemberId};
 
 /// Time between two looks that counts as silence of the members. What is more is time in which
@@ -100,11 +100,11 @@ impl Sessions {
         }
         self.seen = Some(table.generation_last());
         self.first_end_ms = u64::MAX;
-        self.groups.retain(|group, _| table.roster(group).is_some());
-        for (group, roster) in table.rosters() {
+        self.groups.retain(|group, _| table.consumer_group(group).is_some());
+        for (group, consumer_group) in table.consumer_groups() {
             let sessions = self.groups.entry(group.clone()).or_default();
-            sessions.retain(|joined, _| roster.members().contains_key(joined));
-            let (ended, first_end_ms) = look_at(roster, sessions, self.time.awake_ms);
+            sessions.retain(|joined, _| consumer_group.members().contains_key(joined));
+            let (ended, first_end_ms) = look_at(consumer_group, sessions, self.time.awake_ms);
             self.first_end_ms = self.first_end_ms.min(first_end_ms);
             if !ended.is_empty() {
                 due.insert(group.clone(), ended);
@@ -126,18 +126,18 @@ impl AwakeTime {
 
 /// Who is to be expired, and when the first time of any member is over.
 fn look_at(
-    roster: &Roster,
+    consumer_group: &ConsumerGroup,
     sessions: &mut BTreeMap<Generation, Session>,
     awake_ms: u64,
 ) -> (Vec<(MemberId, Generation)>, u64) {
     let mut to_give_up: BTreeMap<Generation, usize> = BTreeMap::new();
-    for seat in roster.seats().values().flatten() {
+    for seat in consumer_group.seats().values().flatten() {
         if let Some(owner) = seat.owner.filter(|owner| seat.target != Some(owner.member)) {
             *to_give_up.entry(owner.member).or_default() += 1;
         }
     }
     let (mut ended, mut first_end_ms) = (Vec::new(), u64::MAX);
-    for (joined, member) in roster.members() {
+    for (joined, member) in consumer_group.members() {
         let new = || Session { heard_ms: awake_ms, told: Generation(0), giving_up: None };
         let session = sessions.entry(*joined).or_insert_with(new);
         session.giving_up = match (to_give_up.get(joined), session.giving_up) {

@@ -10,9 +10,9 @@ use bytes::Bytes;
 
 use super::assignor::Assignor;
 use super::classic::{ClassicGeneration, ClassicGroup};
+use super::consumer_group::{ConsumerGroup, GroupMember, Hold, MemberProfile, PartitionAssignment};
 use super::heartbeat::TopicFact;
 use super::kafka::KafkaMember;
-use super::roster::{GroupMember, Hold, MemberProfile, Roster, Seat};
 use super::{Group, GroupOffset, GroupTable, GroupType, KafkaFields};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::features::FeatureLevel;
@@ -66,7 +66,7 @@ impl GroupTable {
             name.write(&mut writer);
             write_offsets(&group.offsets, &mut writer, version);
             if version >= MEMBERS_VERSION {
-                group.roster.write(&mut writer, version);
+                group.consumer_group.write(&mut writer, version);
             }
             if version >= KAFKA_VERSION {
                 writer.option(group.classic.as_ref(), |writer, classic| classic.write(writer));
@@ -107,20 +107,20 @@ impl GroupTable {
         for _ in 0..reader.count(GROUP_TABLE_ROWS_MAX, 4 + 1 + 4)? {
             let name = GroupName::read(&mut reader)?;
             let offsets = read_offsets(&mut reader, version)?;
-            let roster = match version {
-                OFFSETS_VERSION => Roster::default(),
-                _ => Roster::read(&mut reader, version, table.generation_last)?,
+            let consumer_group = match version {
+                OFFSETS_VERSION => ConsumerGroup::default(),
+                _ => ConsumerGroup::read(&mut reader, version, table.generation_last)?,
             };
             let classic = match version {
                 KAFKA_VERSION.. => reader.option(ClassicGroup::read)?,
                 _ => None,
             };
             if classic.as_ref().is_some_and(|classic| {
-                classic.generation > table.classic_last || !roster.members.is_empty()
+                classic.generation > table.classic_last || !consumer_group.members.is_empty()
             }) {
                 return Err(reader.invalid("a classic group ahead of its table, or another too"));
             }
-            let mut group = Group { offsets, roster, classic, ..Group::default() };
+            let mut group = Group { offsets, consumer_group, classic, ..Group::default() };
             if version >= VERSION {
                 read_usage(&mut reader, &mut group)?;
             }
@@ -161,7 +161,7 @@ impl GroupTable {
     }
 }
 
-impl Roster {
+impl ConsumerGroup {
     fn write(&self, writer: &mut Writer, version: u8) {
         self.generation.write(writer);
         writer.count(self.members.len());
@@ -197,41 +197,47 @@ impl Roster {
         }
     }
 
-    fn read(reader: &mut Reader, version: u8, last: Generation) -> Result<Roster, DecodeError> {
-        let mut roster = Roster { generation: Generation::read(reader)?, ..Roster::default() };
-        if roster.generation > last {
+    fn read(
+        reader: &mut Reader,
+        version: u8,
+        last: Generation,
+    ) -> Result<ConsumerGroup, DecodeError> {
+        let mut consumer_group =
+            ConsumerGroup { generation: Generation::read(reader)?, ..ConsumerGroup::default() };
+        if consumer_group.generation > last {
             return Err(reader.invalid("a group is ahead of its table"));
         }
         for _ in 0..reader.count(GROUP_MEMBERS_MAX, 8 + 4 + 1)? {
             let joined = Generation::read(reader)?;
             let member = read_member(reader, version)?;
             let instance = member.profile.instance.as_ref();
-            if instance.is_some_and(|instance| roster.with_instance(instance).is_some()) {
+            if instance.is_some_and(|instance| consumer_group.with_instance(instance).is_some()) {
                 return Err(reader.invalid("two members with one instance id"));
             }
-            let in_order = joined <= member.generation && member.generation <= roster.generation;
-            let is_new = !roster.ids.contains_key(&member.id);
-            if !in_order || !is_new || roster.members.contains_key(&joined) {
+            let in_order =
+                joined <= member.generation && member.generation <= consumer_group.generation;
+            let is_new = !consumer_group.ids.contains_key(&member.id);
+            if !in_order || !is_new || consumer_group.members.contains_key(&joined) {
                 return Err(reader.invalid("generations out of order, or a member twice"));
             }
-            roster.add(joined, member);
+            consumer_group.add(joined, member);
         }
         for _ in 0..reader.count(GROUP_TABLE_ROWS_MAX, 4 + 1 + 4)? {
             let topic = TopicName::read(reader)?;
             let limit = usize::try_from(TOPIC_PARTITIONS_MAX).unwrap_or(usize::MAX);
             let seats = reader.list(limit, 1 + 1, |reader| read_seat(reader, version))?;
-            let strangers = |seat: &Seat| {
+            let strangers = |seat: &PartitionAssignment| {
                 let holders = [seat.target, seat.owner.map(|owner| owner.member)];
-                holders.into_iter().flatten().any(|it| !roster.members.contains_key(&it))
+                holders.into_iter().flatten().any(|it| !consumer_group.members.contains_key(&it))
             };
-            if seats.iter().any(strangers) || roster.seats.insert(topic, seats).is_some() {
+            if seats.iter().any(strangers) || consumer_group.seats.insert(topic, seats).is_some() {
                 return Err(reader.invalid("a partition of nobody's, or a topic twice"));
             }
         }
-        if roster.members.is_empty() && roster != Roster::default() {
+        if consumer_group.members.is_empty() && consumer_group != ConsumerGroup::default() {
             return Err(reader.invalid("a group without members that has more than offsets"));
         }
-        Ok(roster)
+        Ok(consumer_group)
     }
 }
 
@@ -271,7 +277,7 @@ fn read_member(reader: &mut Reader, version: u8) -> Result<GroupMember, DecodeEr
     Ok(member)
 }
 
-fn read_seat(reader: &mut Reader, version: u8) -> Result<Seat, DecodeError> {
+fn read_seat(reader: &mut Reader, version: u8) -> Result<PartitionAssignment, DecodeError> {
     let target = reader.option(Generation::read)?;
     let owner = reader.option(|reader| {
         Ok(Hold {
@@ -283,7 +289,7 @@ fn read_seat(reader: &mut Reader, version: u8) -> Result<Seat, DecodeError> {
             },
         })
     })?;
-    Ok(Seat { target, owner })
+    Ok(PartitionAssignment { target, owner })
 }
 
 fn write_offsets(

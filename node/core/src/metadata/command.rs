@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use super::{
-    AddPartitions, Assignment, Configure, ConfigureTopic, CreateTopic, MoreAddresses, PlaceGroup,
-    Standing,
+    AddPartitions, Assignment, Configure, ConfigureTopic, CreateTopic, MoreAddresses, NodeState,
+    PlaceGroup,
 };
 use crate::access::AccessChanges;
 use crate::codec::{DecodeError, Reader, Writer};
@@ -27,7 +27,7 @@ const KIND_REPLICAS_SETTLED: u8 = 7;
 const KIND_REPLACE_REPLICA: u8 = 8;
 const KIND_FINALIZE_LEVEL: u8 = 9;
 // What moves nodes and replicas is together; 10 to 15 were never given out.
-const KIND_SET_STANDING: u8 = 16;
+const KIND_SET_NODE_STATE: u8 = 16;
 const KIND_PLACE_GROUP: u8 = 17;
 const KIND_REMOVE_NODE: u8 = 18;
 const KIND_SET_RACK: u8 = 19;
@@ -106,11 +106,11 @@ pub enum MetadataCommand {
         node: NodeUuid,
     },
     /// Drains a node, has it removed, or takes either back.
-    SetStanding {
+    SetNodeState {
         /// Which.
         node: NodeUuid,
-        /// Not [`Standing::Removed`]: that is the end of a removal.
-        standing: Standing,
+        /// Not [`NodeState::Removed`]: that is the end of a removal.
+        node_state: NodeState,
     },
     /// Moves replicas of a group.
     PlaceGroup(PlaceGroup),
@@ -198,7 +198,7 @@ impl MetadataCommand {
             | MetadataCommand::AllocateProducerIds { .. }
             | MetadataCommand::ReplicasSettled { .. }
             | MetadataCommand::ReplaceReplica { .. } => FeatureLevel::FIRST,
-            MetadataCommand::SetStanding { .. }
+            MetadataCommand::SetNodeState { .. }
             | MetadataCommand::PlaceGroup(_)
             | MetadataCommand::RemoveNode { .. }
             | MetadataCommand::SetRack { .. }
@@ -251,7 +251,7 @@ impl MetadataCommand {
             MetadataCommand::AllocateProducerIds { .. } => KIND_ALLOCATE_PRODUCER_IDS,
             MetadataCommand::ReplicasSettled { .. } => KIND_REPLICAS_SETTLED,
             MetadataCommand::ReplaceReplica { .. } => KIND_REPLACE_REPLICA,
-            MetadataCommand::SetStanding { .. } => KIND_SET_STANDING,
+            MetadataCommand::SetNodeState { .. } => KIND_SET_NODE_STATE,
             MetadataCommand::PlaceGroup(_) => KIND_PLACE_GROUP,
             MetadataCommand::RemoveNode { .. } => KIND_REMOVE_NODE,
             MetadataCommand::SetRack { .. } => KIND_SET_RACK,
@@ -299,9 +299,9 @@ impl MetadataCommand {
                 lost.write(writer);
                 node.write(writer);
             }
-            MetadataCommand::SetStanding { node, standing } => {
+            MetadataCommand::SetNodeState { node, node_state } => {
                 node.write(writer);
-                standing.write(writer);
+                node_state.write(writer);
             }
             MetadataCommand::PlaceGroup(place) => place.write(writer),
             MetadataCommand::RemoveNode { node } => node.write(writer),
@@ -378,9 +378,9 @@ impl MetadataCommand {
                 lost: ReplicaId::read(reader)?,
                 node: NodeUuid::read(reader)?,
             },
-            KIND_SET_STANDING => MetadataCommand::SetStanding {
+            KIND_SET_NODE_STATE => MetadataCommand::SetNodeState {
                 node: NodeUuid::read(reader)?,
-                standing: Standing::read(reader)?,
+                node_state: NodeState::read(reader)?,
             },
             KIND_PLACE_GROUP => MetadataCommand::PlaceGroup(PlaceGroup::read(reader)?),
             KIND_REMOVE_NODE => MetadataCommand::RemoveNode { node: NodeUuid::read(reader)? },

@@ -14,7 +14,7 @@ use crate::limits::{METADATA_VOTERS_MAX, REMOVED_NODES_MAX};
 
 /// What a node is for, in the operator's words.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub enum Standing {
+pub enum NodeState {
     /// It holds replicas and leads groups.
     #[default]
     Active,
@@ -42,7 +42,7 @@ pub struct PlaceGroup {
 
 /// Why a group's replicas are not moved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PlaceFault {
+pub enum PlacementError {
     /// They are not where the proposer thought, or the removal that moved them was cancelled.
     Changed,
     /// The last move is not over.
@@ -56,34 +56,38 @@ pub enum PlaceFault {
 }
 
 impl MetadataState {
-    pub(super) fn set_standing(&mut self, node: NodeUuid, standing: Standing) -> MetadataOutcome {
+    pub(super) fn set_node_state(
+        &mut self,
+        node: NodeUuid,
+        node_state: NodeState,
+    ) -> MetadataOutcome {
         let Some(record) = self.nodes.get(&node).filter(|record| record.is_member()) else {
             return MetadataOutcome::UnknownNode;
         };
-        let now = record.standing;
-        match (now, standing) {
+        let now = record.node_state;
+        match (now, node_state) {
             // Only the last step of a removal makes a node a removed one.
-            (_, Standing::Removed) => return MetadataOutcome::UnknownNode,
-            (Standing::Removing, Standing::Drained) => return MetadataOutcome::NodeIsRemoving,
-            (Standing::Active | Standing::Drained, Standing::Removing) => {
+            (_, NodeState::Removed) => return MetadataOutcome::UnknownNode,
+            (NodeState::Removing, NodeState::Drained) => return MetadataOutcome::NodeIsRemoving,
+            (NodeState::Active | NodeState::Drained, NodeState::Removing) => {
                 if let Some(group) = self.would_lack_a_node(node) {
                     return MetadataOutcome::ReplicationNotKept { group };
                 }
             }
-            (Standing::Removing, Standing::Active) => self.take_back(node),
+            (NodeState::Removing, NodeState::Active) => self.take_back(node),
             _ => {}
         }
         if let Some(record) = self.nodes.get_mut(&node) {
-            record.standing = standing;
+            record.node_state = node_state;
         }
-        MetadataOutcome::StandingSet
+        MetadataOutcome::NodeStateSet
     }
 
     /// A group that could not keep its number of replicas without `node`; the one of most replicas.
     #[must_use]
     pub fn would_lack_a_node(&self, node: NodeUuid) -> Option<GroupId> {
         let others = self.members().filter(|(uuid, record)| {
-            *uuid != node && matches!(record.standing, Standing::Active | Standing::Drained)
+            *uuid != node && matches!(record.node_state, NodeState::Active | NodeState::Drained)
         });
         let others = others.count();
         let on_it = |group: &GroupRecord| group.replicas.iter().any(|it| it.node == node);
@@ -156,41 +160,41 @@ impl MetadataState {
     }
 
     /// Whether the replicas are there already.
-    fn check_place(&self, place: &PlaceGroup) -> Result<bool, PlaceFault> {
+    fn check_place(&self, place: &PlaceGroup) -> Result<bool, PlacementError> {
         if place.group == GroupId::METADATA {
-            return Err(PlaceFault::Metadata);
+            return Err(PlacementError::Metadata);
         }
         let group = self.groups.get(&place.group).filter(|group| !group.is_deleted());
-        let group = group.ok_or(PlaceFault::Changed)?;
+        let group = group.ok_or(PlacementError::Changed)?;
         let now: Vec<NodeUuid> = group.replicas.iter().map(|replica| replica.node).collect();
         if now == place.nodes {
             return Ok(true);
         }
         if now != place.expected {
-            return Err(PlaceFault::Changed);
+            return Err(PlacementError::Changed);
         }
         if !group.retiring.is_empty() {
-            return Err(PlaceFault::Busy);
+            return Err(PlacementError::Busy);
         }
         let is_leaving = |node: &NodeUuid| {
-            self.nodes.get(node).is_some_and(|record| record.standing == Standing::Removing)
+            self.nodes.get(node).is_some_and(|record| record.node_state == NodeState::Removing)
         };
         if place.removal_of.is_some_and(|node| !is_leaving(&node)) {
-            return Err(PlaceFault::Changed);
+            return Err(PlacementError::Changed);
         }
         let distinct: BTreeSet<&NodeUuid> = place.nodes.iter().collect();
         let takes = |node: &NodeUuid| {
             now.contains(node)
                 || self.nodes.get(node).is_some_and(|record| {
-                    record.is_member() && record.standing != Standing::Removing
+                    record.is_member() && record.node_state != NodeState::Removing
                 })
         };
         if distinct.len() != place.nodes.len() || !place.nodes.iter().all(takes) {
-            return Err(PlaceFault::Node);
+            return Err(PlacementError::Node);
         }
         let more = matches!(place.nodes.len(), 3 | 5) && place.nodes.len() > now.len();
         if place.nodes.len() != now.len() && !more {
-            return Err(PlaceFault::Count);
+            return Err(PlacementError::Count);
         }
         Ok(false)
     }
@@ -203,7 +207,7 @@ impl MetadataState {
         let Some(record) = self.nodes.get(&node).filter(|record| record.is_member()) else {
             return MetadataOutcome::UnknownNode;
         };
-        if record.standing != Standing::Removing {
+        if record.node_state != NodeState::Removing {
             return MetadataOutcome::NodeHoldsReplicas { groups: 0 };
         }
         let holds = self.groups.iter().filter(|(id, group)| {
@@ -216,7 +220,7 @@ impl MetadataState {
         }
         self.leave_metadata(node);
         if let Some(record) = self.nodes.get_mut(&node) {
-            record.standing = Standing::Removed;
+            record.node_state = NodeState::Removed;
         }
         if self.removed.len() >= REMOVED_NODES_MAX {
             self.removed.remove(0);
@@ -230,7 +234,7 @@ impl MetadataState {
         let leaving: BTreeSet<NodeUuid> = self
             .nodes
             .iter()
-            .filter(|(_, record)| record.standing == Standing::Removing)
+            .filter(|(_, record)| record.node_state == NodeState::Removing)
             .map(|(uuid, _)| *uuid)
             .collect();
         let group = self.metadata_group();
@@ -281,51 +285,51 @@ impl MetadataState {
     }
 }
 
-impl Standing {
+impl NodeState {
     /// Replicas and leaderships may be given to it.
     #[must_use]
     pub fn takes_leaderships(self) -> bool {
-        self == Standing::Active
+        self == NodeState::Active
     }
 
     pub(super) fn write(self, writer: &mut Writer) {
         writer.u8(match self {
-            Standing::Active => 0,
-            Standing::Drained => 1,
-            Standing::Removing => 2,
-            Standing::Removed => 3,
+            NodeState::Active => 0,
+            NodeState::Drained => 1,
+            NodeState::Removing => 2,
+            NodeState::Removed => 3,
         });
     }
 
-    pub(super) fn read(reader: &mut Reader) -> Result<Standing, DecodeError> {
+    pub(super) fn read(reader: &mut Reader) -> Result<NodeState, DecodeError> {
         Ok(match reader.u8()? {
-            0 => Standing::Active,
-            1 => Standing::Drained,
-            2 => Standing::Removing,
-            3 => Standing::Removed,
+            0 => NodeState::Active,
+            1 => NodeState::Drained,
+            2 => NodeState::Removing,
+            3 => NodeState::Removed,
             kind => return Err(reader.unknown_kind(kind)),
         })
     }
 }
 
-impl PlaceFault {
+impl PlacementError {
     pub(super) fn write(self, writer: &mut Writer) {
         writer.u8(match self {
-            PlaceFault::Changed => 1,
-            PlaceFault::Busy => 2,
-            PlaceFault::Metadata => 3,
-            PlaceFault::Node => 4,
-            PlaceFault::Count => 5,
+            PlacementError::Changed => 1,
+            PlacementError::Busy => 2,
+            PlacementError::Metadata => 3,
+            PlacementError::Node => 4,
+            PlacementError::Count => 5,
         });
     }
 
-    pub(super) fn read(reader: &mut Reader) -> Result<PlaceFault, DecodeError> {
+    pub(super) fn read(reader: &mut Reader) -> Result<PlacementError, DecodeError> {
         Ok(match reader.u8()? {
-            1 => PlaceFault::Changed,
-            2 => PlaceFault::Busy,
-            3 => PlaceFault::Metadata,
-            4 => PlaceFault::Node,
-            5 => PlaceFault::Count,
+            1 => PlacementError::Changed,
+            2 => PlacementError::Busy,
+            3 => PlacementError::Metadata,
+            4 => PlacementError::Node,
+            5 => PlacementError::Count,
             kind => return Err(reader.unknown_kind(kind)),
         })
     }

@@ -36,9 +36,9 @@ use bytes::Bytes;
 
 pub use self::command::{Bootstrap, MetadataCommand, NodeSpec, RegisterNode};
 pub use self::listeners::MoreAddresses;
-pub use self::membership::{PlaceFault, PlaceGroup, Standing};
+pub use self::membership::{NodeState, PlaceGroup, PlacementError};
 pub use self::moves::Move;
-pub use self::outcome::{BootstrapFault, MetadataOutcome};
+pub use self::outcome::{BootstrapProblem, MetadataOutcome};
 pub use self::rebalance::{Change, rebalance};
 pub use self::topic_commands::{AddPartitions, Assignment, Configure, ConfigureTopic, CreateTopic};
 use crate::access::{Access, AccessChanges};
@@ -91,7 +91,7 @@ pub struct NodeRecord {
     /// replicas retires any more.
     pub replaced_by: Option<NodeUuid>,
     /// What it is for.
-    pub standing: Standing,
+    pub node_state: NodeState,
     /// What may fail with it at once: its rack, room or zone.
     pub rack: Option<RackName>,
     /// Where Kafka clients reach it; `None`: nowhere.
@@ -213,7 +213,9 @@ impl MetadataState {
             MetadataCommand::ReplaceReplica { group, lost, node } => {
                 self.replace_replica(*group, *lost, *node)
             }
-            MetadataCommand::SetStanding { node, standing } => self.set_standing(*node, *standing),
+            MetadataCommand::SetNodeState { node, node_state } => {
+                self.set_node_state(*node, *node_state)
+            }
             MetadataCommand::PlaceGroup(place) => self.place_group(place),
             MetadataCommand::RemoveNode { node } => self.remove_node(*node),
             MetadataCommand::SetRack { node, rack } => self.set_rack(*node, rack.as_ref()),
@@ -366,7 +368,7 @@ impl NodeRecord {
     /// It was neither replaced nor removed.
     #[must_use]
     pub fn is_member(&self) -> bool {
-        self.replaced_by.is_none() && self.standing != Standing::Removed
+        self.replaced_by.is_none() && self.node_state != NodeState::Removed
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{GroupRecord, MetadataState, NodeRecord, PlaceGroup, Standing};
+use super::{GroupRecord, MetadataState, NodeRecord, NodeState, PlaceGroup};
 use crate::ids::{GroupId, NodeUuid, RackName};
 
 /// A replica's way from one node to another.
@@ -37,14 +37,14 @@ impl MetadataState {
 
     /// Members that are being removed.
     pub fn leaving(&self) -> impl Iterator<Item = (NodeUuid, &NodeRecord)> {
-        self.members().filter(|(_, node)| node.standing == Standing::Removing)
+        self.members().filter(|(_, node)| node.node_state == NodeState::Removing)
     }
 
     /// Groups of which a replica is on its way from a node that is being removed.
     #[must_use]
     pub fn moves_under_way(&self) -> usize {
         let leaves = |node: NodeUuid| {
-            self.nodes.get(&node).is_some_and(|node| node.standing == Standing::Removing)
+            self.nodes.get(&node).is_some_and(|node| node.node_state == NodeState::Removing)
         };
         let moving = |group: &&GroupRecord| group.retiring.iter().any(|old| leaves(old.node));
         self.groups.values().filter(moving).count()
@@ -90,13 +90,13 @@ impl MetadataState {
         let racks: Vec<&RackName> =
             others.filter_map(|replica| self.nodes.get(&replica.node)?.rack.as_ref()).collect();
         let free = self.members().filter(|(node, record)| {
-            record.standing != Standing::Removing
+            record.node_state != NodeState::Removing
                 && !group.replicas.iter().any(|replica| replica.node == *node)
                 && may(*node)
         });
         let rank = |(node, record): &(NodeUuid, &NodeRecord)| {
             let shared = racks.iter().filter(|rack| record.rack.as_ref() == Some(**rack)).count();
-            let drained = record.standing == Standing::Drained;
+            let drained = record.node_state == NodeState::Drained;
             (shared, drained, held.get(node).copied().unwrap_or(0), record.label)
         };
         free.min_by_key(rank).map(|(node, _)| node)

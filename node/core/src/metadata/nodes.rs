@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use super::placement::{NodeLoad, Placement, replication_factor};
 use super::{
-    Bootstrap, BootstrapFault, GroupKind, GroupRecord, MetadataOutcome, MetadataState,
-    MoreAddresses, NodeRecord, NodeSpec, RegisterNode, Replica, Standing,
+    Bootstrap, BootstrapProblem, GroupKind, GroupRecord, MetadataOutcome, MetadataState,
+    MoreAddresses, NodeRecord, NodeSpec, NodeState, RegisterNode, Replica,
 };
 use crate::features::{FeatureLevel, FeatureRange};
 use crate::ids::{GroupId, NodeUuid, ReplicaId};
@@ -54,7 +54,7 @@ impl MetadataState {
             return MetadataOutcome::NodeWasRemoved;
         }
         if !node.version.levels().contains(self.level) {
-            return MetadataOutcome::LevelNotSpoken { level: self.level };
+            return MetadataOutcome::LevelNotSupported { level: self.level };
         }
         let holder = self.node_by_label(node.label).map(|(uuid, _)| uuid);
         let holder = holder.filter(|holder| *holder != node.uuid);
@@ -65,11 +65,11 @@ impl MetadataState {
                 // and a node can't be in two places.
                 (None, Some(by)) => MetadataOutcome::LabelTaken { by },
                 (None, None) => {
-                    let (standing, rack) = (known.standing, known.rack.take());
+                    let (node_state, rack) = (known.node_state, known.rack.take());
                     let kafka_address = known.kafka_address.take();
                     let more_addresses = std::mem::take(&mut known.more_addresses);
                     *known = NodeRecord {
-                        standing,
+                        node_state,
                         rack,
                         kafka_address,
                         more_addresses,
@@ -156,7 +156,7 @@ impl MetadataState {
                 label: record.label,
                 replicas: 0,
                 leaders: 0,
-                standing: record.standing,
+                node_state: record.node_state,
             })
             .collect();
         // Sorted by uuid, as the members are.
@@ -227,28 +227,28 @@ impl MetadataState {
     }
 }
 
-fn check_bootstrap(bootstrap: &Bootstrap) -> Result<(), BootstrapFault> {
+fn check_bootstrap(bootstrap: &Bootstrap) -> Result<(), BootstrapProblem> {
     if bootstrap.members.is_empty() {
-        return Err(BootstrapFault::NoMembers);
+        return Err(BootstrapProblem::NoMembers);
     }
     if bootstrap.members.len() > NODES_MAX {
-        return Err(BootstrapFault::TooManyMembers);
+        return Err(BootstrapProblem::TooManyMembers);
     }
     if !(1..=COORDINATORS_MAX).contains(&bootstrap.coordinators) {
-        return Err(BootstrapFault::Coordinators);
+        return Err(BootstrapProblem::Coordinators);
     }
     let (mut labels, mut nodes) = (BTreeSet::new(), BTreeSet::new());
     for member in &bootstrap.members {
         if !labels.insert(member.label) {
-            return Err(BootstrapFault::LabelTwice { label: member.label });
+            return Err(BootstrapProblem::LabelTwice { label: member.label });
         }
         if !nodes.insert(member.uuid) {
-            return Err(BootstrapFault::NodeTwice { node: member.uuid });
+            return Err(BootstrapProblem::NodeTwice { node: member.uuid });
         }
     }
     match founding_level(bootstrap) {
         Some(_) => Ok(()),
-        None => Err(BootstrapFault::Levels),
+        None => Err(BootstrapProblem::Levels),
     }
 }
 
@@ -263,7 +263,7 @@ fn record_of(node: &NodeSpec) -> NodeRecord {
         address: node.address.clone(),
         version: node.version.clone(),
         replaced_by: None,
-        standing: Standing::Active,
+        node_state: NodeState::Active,
         rack: None,
         kafka_address: None,
         more_addresses: MoreAddresses::default(),

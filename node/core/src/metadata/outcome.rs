@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use super::PlaceFault;
+use super::PlacementError;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::features::FeatureLevel;
 use crate::ids::{ClusterId, GroupId, NodeLabel, NodeUuid, ReplicaId, TopicId};
@@ -23,7 +23,7 @@ pub enum MetadataOutcome {
     /// The cluster can't be made like this.
     InvalidBootstrap {
         /// Why.
-        fault: BootstrapFault,
+        fault: BootstrapProblem,
     },
     /// There is no cluster yet; everything but a bootstrap is refused.
     NotBootstrapped,
@@ -143,7 +143,7 @@ pub enum MetadataOutcome {
         node: NodeUuid,
     },
     /// The cluster's feature level is one that the node does not speak.
-    LevelNotSpoken {
+    LevelNotSupported {
         /// The cluster's.
         level: FeatureLevel,
     },
@@ -155,7 +155,7 @@ pub enum MetadataOutcome {
     /// There is no such node, or none any more.
     UnknownNode,
     /// The node's standing is as wanted.
-    StandingSet,
+    NodeStateSet,
     /// Without the node this group could not keep its number of replicas; that of the metadata
     /// stands for all: there is no other node.
     ReplicationNotKept {
@@ -169,7 +169,7 @@ pub enum MetadataOutcome {
     /// The group's replicas stay.
     NotPlaced {
         /// Why.
-        fault: PlaceFault,
+        fault: PlacementError,
     },
     /// The node belongs to the cluster no more.
     NodeRemoved,
@@ -187,7 +187,7 @@ pub enum MetadataOutcome {
 
 /// Why a cluster can't be made of some nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BootstrapFault {
+pub enum BootstrapProblem {
     /// No node.
     NoMembers,
     /// More than the limit.
@@ -227,7 +227,7 @@ impl MetadataOutcome {
             | MetadataOutcome::UnknownTopic
             | MetadataOutcome::ReplicaNotReplaced
             | MetadataOutcome::UnknownNode
-            | MetadataOutcome::StandingSet
+            | MetadataOutcome::NodeStateSet
             | MetadataOutcome::NodeIsRemoving
             | MetadataOutcome::Placed
             | MetadataOutcome::NodeRemoved
@@ -272,7 +272,7 @@ impl MetadataOutcome {
             MetadataOutcome::ReplicaReplaced { new } => new.write(&mut writer),
             MetadataOutcome::LevelRefused { node } => node.write(&mut writer),
             MetadataOutcome::LevelFinalized { level }
-            | MetadataOutcome::LevelNotSpoken { level }
+            | MetadataOutcome::LevelNotSupported { level }
             | MetadataOutcome::LevelTooLow { needed: level } => level.write(&mut writer),
         }
         writer.finish()
@@ -316,10 +316,10 @@ impl MetadataOutcome {
             MetadataOutcome::ReplicaNotReplaced => 24,
             MetadataOutcome::LevelFinalized { .. } => 25,
             MetadataOutcome::LevelRefused { .. } => 26,
-            MetadataOutcome::LevelNotSpoken { .. } => 27,
+            MetadataOutcome::LevelNotSupported { .. } => 27,
             MetadataOutcome::LevelTooLow { .. } => 28,
             MetadataOutcome::UnknownNode => 32,
-            MetadataOutcome::StandingSet => 33,
+            MetadataOutcome::NodeStateSet => 33,
             MetadataOutcome::ReplicationNotKept { .. } => 34,
             MetadataOutcome::NodeIsRemoving => 35,
             MetadataOutcome::Placed => 36,
@@ -344,7 +344,7 @@ impl MetadataOutcome {
         Ok(match kind {
             1 => MetadataOutcome::Bootstrapped,
             2 => MetadataOutcome::AlreadyBootstrapped { cluster_id: ClusterId::read(reader)? },
-            3 => MetadataOutcome::InvalidBootstrap { fault: BootstrapFault::read(reader)? },
+            3 => MetadataOutcome::InvalidBootstrap { fault: BootstrapProblem::read(reader)? },
             4 => MetadataOutcome::NotBootstrapped,
             5 => MetadataOutcome::NodeAdded,
             6 => MetadataOutcome::NodeUpdated,
@@ -375,14 +375,14 @@ impl MetadataOutcome {
             24 => MetadataOutcome::ReplicaNotReplaced,
             25 => MetadataOutcome::LevelFinalized { level: FeatureLevel::read(reader)? },
             26 => MetadataOutcome::LevelRefused { node: NodeUuid::read(reader)? },
-            27 => MetadataOutcome::LevelNotSpoken { level: FeatureLevel::read(reader)? },
+            27 => MetadataOutcome::LevelNotSupported { level: FeatureLevel::read(reader)? },
             28 => MetadataOutcome::LevelTooLow { needed: FeatureLevel::read(reader)? },
             32 => MetadataOutcome::UnknownNode,
-            33 => MetadataOutcome::StandingSet,
+            33 => MetadataOutcome::NodeStateSet,
             34 => MetadataOutcome::ReplicationNotKept { group: GroupId::read(reader)? },
             35 => MetadataOutcome::NodeIsRemoving,
             36 => MetadataOutcome::Placed,
-            37 => MetadataOutcome::NotPlaced { fault: PlaceFault::read(reader)? },
+            37 => MetadataOutcome::NotPlaced { fault: PlacementError::read(reader)? },
             38 => MetadataOutcome::NodeRemoved,
             39 => MetadataOutcome::NodeHoldsReplicas { groups: reader.u32()? },
             40 => MetadataOutcome::NodeWasRemoved,
@@ -401,32 +401,32 @@ impl MetadataOutcome {
     }
 }
 
-impl BootstrapFault {
+impl BootstrapProblem {
     fn write(self, writer: &mut Writer) {
         match self {
-            BootstrapFault::NoMembers => writer.u8(1),
-            BootstrapFault::TooManyMembers => writer.u8(2),
-            BootstrapFault::LabelTwice { label } => {
+            BootstrapProblem::NoMembers => writer.u8(1),
+            BootstrapProblem::TooManyMembers => writer.u8(2),
+            BootstrapProblem::LabelTwice { label } => {
                 writer.u8(3);
                 label.write(writer);
             }
-            BootstrapFault::NodeTwice { node } => {
+            BootstrapProblem::NodeTwice { node } => {
                 writer.u8(4);
                 node.write(writer);
             }
-            BootstrapFault::Coordinators => writer.u8(5),
-            BootstrapFault::Levels => writer.u8(6),
+            BootstrapProblem::Coordinators => writer.u8(5),
+            BootstrapProblem::Levels => writer.u8(6),
         }
     }
 
-    fn read(reader: &mut Reader) -> Result<BootstrapFault, DecodeError> {
+    fn read(reader: &mut Reader) -> Result<BootstrapProblem, DecodeError> {
         Ok(match reader.u8()? {
-            1 => BootstrapFault::NoMembers,
-            2 => BootstrapFault::TooManyMembers,
-            3 => BootstrapFault::LabelTwice { label: NodeLabel::read(reader)? },
-            4 => BootstrapFault::NodeTwice { node: NodeUuid::read(reader)? },
-            5 => BootstrapFault::Coordinators,
-            6 => BootstrapFault::Levels,
+            1 => BootstrapProblem::NoMembers,
+            2 => BootstrapProblem::TooManyMembers,
+            3 => BootstrapProblem::LabelTwice { label: NodeLabel::read(reader)? },
+            4 => BootstrapProblem::NodeTwice { node: NodeUuid::read(reader)? },
+            5 => BootstrapProblem::Coordinators,
+            6 => BootstrapProblem::Levels,
             kind => return Err(reader.unknown_kind(kind)),
         })
     }

@@ -6,7 +6,7 @@
 //!
 //! Pure and deterministic: every replica of the metadata group places alike.
 
-use super::Standing;
+use super::NodeState;
 use crate::features::FeatureLevel;
 use crate::ids::{NodeLabel, NodeUuid};
 
@@ -26,7 +26,7 @@ pub struct NodeLoad {
     pub leaders: u32,
     /// A node that is being removed gets nothing, a drained one leads nothing, as far as there are
     /// others.
-    pub standing: Standing,
+    pub node_state: NodeState,
 }
 
 /// A number of replicas that the nodes can't hold.
@@ -88,7 +88,7 @@ impl Placement {
         let mut chosen: Vec<usize> = Vec::new();
         for _ in 0..replication_factor {
             let mut free = (0..self.nodes.len()).filter(|place| {
-                !chosen.contains(place) && self.nodes[*place].load.standing != Standing::Removing
+                !chosen.contains(place) && self.nodes[*place].load.node_state != NodeState::Removing
             });
             let next = if let Some(node) = first.get(chosen.len()) {
                 free.find(|place| self.nodes[*place].load.node == *node)
@@ -112,7 +112,7 @@ impl Candidate {
     fn leader_rank(&self) -> impl Ord + use<> {
         let leaders = self.load.leaders + self.leaders_placed;
         let replicas = self.load.replicas + self.replicas_placed;
-        let shuns = !self.load.standing.takes_leaderships();
+        let shuns = !self.load.node_state.takes_leaderships();
         (shuns, self.leaders_placed, leaders, self.replicas_placed, replicas, self.load.label)
     }
 

@@ -12,7 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::{MetadataState, PlaceGroup, Standing};
+use super::{MetadataState, NodeState, PlaceGroup};
 use crate::ids::{GroupId, NodeLabel, NodeUuid, RackName};
 
 /// Where the replicas of one group are, and where they shall be.
@@ -34,7 +34,7 @@ impl Change {
 
 /// What a plan knows of a node.
 #[derive(Debug)]
-struct Seat<'a> {
+struct PlannedNode<'a> {
     label: NodeLabel,
     rack: Option<&'a RackName>,
     leads: bool,
@@ -43,7 +43,7 @@ struct Seat<'a> {
 }
 
 struct Planner<'a> {
-    seats: BTreeMap<NodeUuid, Seat<'a>>,
+    seats: BTreeMap<NodeUuid, PlannedNode<'a>>,
     /// Only groups that may be changed now.
     groups: BTreeMap<GroupId, Vec<NodeUuid>>,
     bytes: BTreeMap<GroupId, u64>,
@@ -80,11 +80,11 @@ impl<'a> Planner<'a> {
         serves: impl Fn(NodeUuid) -> bool,
         bytes: impl Fn(GroupId) -> u64,
     ) -> Planner<'a> {
-        let stays = |standing| matches!(standing, Standing::Active | Standing::Drained);
-        let seats = metadata.members().filter(|(node, it)| stays(it.standing) && serves(*node));
+        let stays = |node_state| matches!(node_state, NodeState::Active | NodeState::Drained);
+        let seats = metadata.members().filter(|(node, it)| stays(it.node_state) && serves(*node));
         let seat = |(node, it): (NodeUuid, &'a super::NodeRecord)| {
-            let (rack, leads) = (it.rack.as_ref(), it.standing.takes_leaderships());
-            (node, Seat { label: it.label, rack, leads, replicas: 0, bytes: 0 })
+            let (rack, leads) = (it.rack.as_ref(), it.node_state.takes_leaderships());
+            (node, PlannedNode { label: it.label, rack, leads, replicas: 0, bytes: 0 })
         };
         let mut planner = Planner {
             seats: seats.map(seat).collect(),
@@ -148,7 +148,7 @@ impl<'a> Planner<'a> {
         let stay: Vec<NodeUuid> =
             nodes.iter().copied().filter(|node| Some(*node) != without).collect();
         let free = self.seats.iter().filter(|(node, _)| !nodes.contains(node));
-        let rank = |(node, seat): &(&NodeUuid, &Seat<'_>)| {
+        let rank = |(node, seat): &(&NodeUuid, &PlannedNode<'_>)| {
             let more = [&stay[..], &[**node]].concat();
             (std::cmp::Reverse(self.spread(&more)), seat.replicas, seat.bytes, seat.label)
         };
@@ -221,7 +221,7 @@ impl<'a> Planner<'a> {
     /// From the fullest node to the emptiest, as far as racks allow. Each swap brings two nodes
     /// nearer, so there is an end.
     fn next_swap(&self) -> Option<(GroupId, NodeUuid, NodeUuid)> {
-        let mut order: Vec<(&NodeUuid, &Seat<'_>)> = self.seats.iter().collect();
+        let mut order: Vec<(&NodeUuid, &PlannedNode<'_>)> = self.seats.iter().collect();
         order.sort_by_key(|(_, seat)| (seat.replicas, seat.bytes, seat.label));
         for (from, full) in order.iter().rev() {
             for (to, empty) in &order {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::topic_commands::partitions_max;
 use super::{
-    GroupKind, GroupRecord, MetadataState, MoreAddresses, NodeRecord, Replica, Standing,
+    GroupKind, GroupRecord, MetadataState, MoreAddresses, NodeRecord, NodeState, Replica,
     TopicRecord,
 };
 use crate::access::AccessChanges;
@@ -219,7 +219,7 @@ impl MetadataState {
 
     fn write_membership(&self, writer: &mut Writer) {
         for node in self.nodes.values() {
-            node.standing.write(writer);
+            node.node_state.write(writer);
             writer.option(node.rack.as_ref(), |writer, rack| rack.write(writer));
         }
         writer.list(&self.removed, REMOVED_NODES_MAX, |writer, node| node.write(writer));
@@ -233,7 +233,7 @@ impl MetadataState {
 
     fn read_membership(&mut self, reader: &mut Reader) -> Result<(), DecodeError> {
         for node in self.nodes.values_mut() {
-            node.standing = Standing::read(reader)?;
+            node.node_state = NodeState::read(reader)?;
             node.rack = reader.option(RackName::read)?;
         }
         self.removed = reader.list(REMOVED_NODES_MAX, 16, NodeUuid::read)?;
@@ -314,7 +314,7 @@ impl NodeRecord {
             address: NodeAddress::read(reader)?,
             version: NodeVersion::read(reader)?,
             replaced_by: reader.option(NodeUuid::read)?,
-            standing: Standing::Active,
+            node_state: NodeState::Active,
             rack: None,
             kafka_address: None,
             more_addresses: MoreAddresses::default(),

@@ -8,7 +8,7 @@ use super::TopicRecord;
 use super::placement::{Placement, replication_factor};
 use super::{
     AddPartitions, Assignment, CreateTopic, GroupKind, MetadataOutcome, MetadataState, NodeRecord,
-    PlaceFault, Standing,
+    NodeState, PlacementError,
 };
 use crate::features::FeatureLevel;
 use crate::ids::{GroupId, NodeUuid, ReplicaId, TopicId, TopicName};
@@ -179,7 +179,7 @@ impl MetadataState {
 
     /// Nodes that may get replicas of a new partition.
     fn nodes_for_new(&self) -> u32 {
-        let takes = |(_, node): &(_, &NodeRecord)| node.standing != Standing::Removing;
+        let takes = |(_, node): &(_, &NodeRecord)| node.node_state != NodeState::Removing;
         let nodes = self.members().filter(takes).count();
         u32::try_from(nodes).expect("at most NODES_MAX nodes")
     }
@@ -216,19 +216,19 @@ impl MetadataState {
             u32::try_from(nodes.len()).is_ok_and(|count| (1..=replicas).contains(&count))
         };
         if u32::try_from(lists.len()) != Ok(partitions) || !lists.iter().all(fits) {
-            return Err(MetadataOutcome::NotPlaced { fault: PlaceFault::Count });
+            return Err(MetadataOutcome::NotPlaced { fault: PlacementError::Count });
         }
         let takes = |node: &NodeUuid| {
             self.nodes
                 .get(node)
-                .is_some_and(|it| it.is_member() && it.standing != Standing::Removing)
+                .is_some_and(|it| it.is_member() && it.node_state != NodeState::Removing)
         };
         let is_valid = |nodes: &Vec<NodeUuid>| {
             nodes.iter().all(takes) && nodes.iter().collect::<BTreeSet<_>>().len() == nodes.len()
         };
         match lists.iter().all(is_valid) {
             true => Ok(()),
-            false => Err(MetadataOutcome::NotPlaced { fault: PlaceFault::Node }),
+            false => Err(MetadataOutcome::NotPlaced { fault: PlacementError::Node }),
         }
     }
 

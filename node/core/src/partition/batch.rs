@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::batch_facts::{BatchFacts, batch_facts};
 use super::ids::{IdRow, IdWindow, Repeats};
 use super::producers::Verdict;
-use super::{AppendBatch, BatchOutcome, KeyHash, PartitionState, WayBack, small};
+use super::{AppendBatch, BackPointer, BatchOutcome, KeyHash, PartitionState, small};
 use crate::ids::ProducerId;
 use crate::time::EntryTime;
 use crate::zoo::{self, Bug};
@@ -15,7 +15,7 @@ use crate::zoo::{self, Bug};
 pub(super) struct Trail {
     pub(super) producers: BTreeSet<ProducerId>,
     pub(super) keys: BTreeSet<KeyHash>,
-    pub(super) way_back: WayBack,
+    pub(super) back_pointer: BackPointer,
     pub(super) id_rows: Vec<IdRow>,
 }
 
@@ -111,7 +111,7 @@ impl PartitionState {
         let Some(keys) = &batch.keys else { return };
         for (offset, key) in (self.next_offset..).zip(repeats.new_of(&keys.records)) {
             trail.keys.extend(*key);
-            trail.way_back.push(key.map(|key| self.keys.count(key, offset)));
+            trail.back_pointer.push(key.map(|key| self.keys.count(key, offset)));
         }
     }
 }

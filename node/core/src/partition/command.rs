@@ -86,7 +86,7 @@ pub struct AdvanceStart {
     pub time: EntryTime,
     /// Raft index of the rung. 0, or any other index that is not a rung above the log start,
     /// moves nothing; the entry's time may still make a rung due.
-    pub rung_index: u64,
+    pub checkpoint_index: u64,
 }
 
 /// Deletes all records before an offset.
@@ -337,12 +337,12 @@ impl AdvanceStart {
         writer.u8(VERSION);
         writer.u8(KIND_ADVANCE_START);
         writer.u64(self.time.0);
-        writer.u64(self.rung_index);
+        writer.u64(self.checkpoint_index);
         writer.finish()
     }
 
     fn read(reader: &mut Reader) -> Result<AdvanceStart, DecodeError> {
-        Ok(AdvanceStart { time: EntryTime(reader.u64()?), rung_index: reader.u64()? })
+        Ok(AdvanceStart { time: EntryTime(reader.u64()?), checkpoint_index: reader.u64()? })
     }
 }
 
@@ -400,8 +400,8 @@ mod tests {
             };
             LogCommand::Append(Append { time: EntryTime(time), batches })
         });
-        let advance = (any::<u64>(), any::<u64>()).prop_map(|(time, rung_index)| {
-            LogCommand::AdvanceStart(AdvanceStart { time: EntryTime(time), rung_index })
+        let advance = (any::<u64>(), any::<u64>()).prop_map(|(time, checkpoint_index)| {
+            LogCommand::AdvanceStart(AdvanceStart { time: EntryTime(time), checkpoint_index })
         });
         let trim = (any::<u64>(), any::<u64>())
             .prop_map(|(time, before)| LogCommand::Trim(Trim { time: EntryTime(time), before }));

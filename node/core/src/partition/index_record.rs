@@ -10,8 +10,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::back_pointer::BackPointer;
 use super::chain_hash::ChainHash;
-use super::way_back::WayBack;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::limits::{
     BATCH_RECORDS_MAX, ENTRY_BATCHES_MAX, ENTRY_BYTES_MAX, KEYED_RECORDS_MAX, OFFSET_MAX,
@@ -46,7 +46,7 @@ pub struct IndexRecord {
     /// In the order of their offsets, at least one.
     pub batches: Vec<IndexedBatch>,
     /// From each of their records to those of its key before it.
-    pub way_back: WayBack,
+    pub back_pointer: BackPointer,
     /// By a batch's place in the entry: the places of its records whose event ids were taken
     /// before. They have no offsets, and are not counted in `records`.
     pub left_out: Vec<(u32, Vec<u32>)>,
@@ -76,13 +76,13 @@ impl IndexRecord {
     /// Offset of the record before the one at `offset` that has the same key.
     #[must_use]
     pub fn previous_of_key(&self, offset: u64) -> Option<u64> {
-        self.way_back.record_before(self.place_of(offset)?)
+        self.back_pointer.record_before(self.place_of(offset)?)
     }
 
     /// Offset of the milestone before the one at `offset`, of the same key.
     #[must_use]
-    pub fn previous_milestone(&self, offset: u64) -> Option<u64> {
-        self.way_back.milestone_before(self.place_of(offset)?)
+    pub fn previous_skip_point(&self, offset: u64) -> Option<u64> {
+        self.back_pointer.skip_point_before(self.place_of(offset)?)
     }
 
     fn place_of(&self, offset: u64) -> Option<usize> {
@@ -109,9 +109,9 @@ impl IndexRecord {
     /// The bytes to keep.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let bytes = 67 + self.batches.len() * ROW_BYTES + self.way_back.encoded_bytes();
+        let bytes = 67 + self.batches.len() * ROW_BYTES + self.back_pointer.encoded_bytes();
         let mut writer = Writer::with_capacity(bytes);
-        writer.u8(match (self.left_out.is_empty(), self.way_back.is_empty()) {
+        writer.u8(match (self.left_out.is_empty(), self.back_pointer.is_empty()) {
             (true, true) => VERSION,
             (true, false) => VERSION_KEYED,
             (false, _) => VERSION_THINNED,
@@ -135,10 +135,10 @@ impl IndexRecord {
                 writer.u32(*batch);
                 writer.list(places, KEYED_RECORDS_MAX, |writer, place| writer.u32(*place));
             });
-            writer.bool(!self.way_back.is_empty());
+            writer.bool(!self.back_pointer.is_empty());
         }
-        if !self.way_back.is_empty() {
-            self.way_back.write(&mut writer);
+        if !self.back_pointer.is_empty() {
+            self.back_pointer.write(&mut writer);
         }
         writer.finish()
     }
@@ -160,7 +160,7 @@ impl IndexRecord {
             chain_hash: ChainHash::read(&mut reader)?,
             payload_bytes: reader.u32()?,
             batches: Vec::new(),
-            way_back: WayBack::default(),
+            back_pointer: BackPointer::default(),
             left_out: Vec::new(),
         };
         let count = reader.count(ENTRY_BATCHES_MAX, ROW_BYTES)?;
@@ -182,7 +182,7 @@ impl IndexRecord {
         if version == VERSION_KEYED || version == VERSION_THINNED && reader.bool()? {
             let count = record.next_offset() - record.base_offset;
             let count = usize::try_from(count).unwrap_or(usize::MAX);
-            record.way_back = WayBack::read(&mut reader, record.base_offset, count)?;
+            record.back_pointer = BackPointer::read(&mut reader, record.base_offset, count)?;
         }
         reader.finish()?;
         Ok(record)
@@ -256,12 +256,12 @@ mod tests {
                 end = start + bytes;
             }
             let records: u64 = batches.iter().map(|batch| u64::from(batch.records)).sum();
-            let mut way_back = WayBack::default();
+            let mut back_pointer = BackPointer::default();
             for offset in base_offset..base_offset + if keyed { records } else { 0 } {
                 let record = offset.checked_sub(2);
-                let milestone = offset.is_multiple_of(3).then_some(offset.checked_sub(9));
+                let skip_point = offset.is_multiple_of(3).then_some(offset.checked_sub(9));
                 let has_key = !offset.is_multiple_of(5);
-                way_back.push(has_key.then_some(Before { record, milestone }));
+                back_pointer.push(has_key.then_some(Before { record, skip_point }));
             }
             IndexRecord {
                 base_offset,
@@ -271,7 +271,7 @@ mod tests {
                 chain_hash: ChainHash(chain_hash),
                 payload_bytes: end + rest,
                 batches,
-                way_back,
+                back_pointer,
                 left_out: Vec::new(),
             }
         }
@@ -322,9 +322,9 @@ mod tests {
             start: 20,
             bytes: 0,
         };
-        let mut way_back = WayBack::default();
+        let mut back_pointer = BackPointer::default();
         for record in [None, Some(99), Some(101), None, Some(7)] {
-            way_back.push(Some(Before { record, milestone: record.map(|_| Some(3)) }));
+            back_pointer.push(Some(Before { record, skip_point: record.map(|_| Some(3)) }));
         }
         let record = IndexRecord {
             base_offset: 100,
@@ -334,7 +334,7 @@ mod tests {
             chain_hash: ChainHash::default(),
             payload_bytes: 20,
             batches: vec![batch(0, 3), batch(2, 5)],
-            way_back,
+            back_pointer,
             left_out: Vec::new(),
         };
         let offsets: Vec<u64> = record.batches_with_offsets().map(|(offset, _)| offset).collect();
@@ -342,6 +342,6 @@ mod tests {
         assert_eq!(record.next_offset(), 108);
         let previous = [99, 100, 101, 102, 104, 108].map(|offset| record.previous_of_key(offset));
         assert_eq!(previous, [None, None, Some(99), Some(101), Some(7), None]);
-        assert_eq!([103, 104].map(|at| record.previous_milestone(at)), [None, Some(3)]);
+        assert_eq!([103, 104].map(|at| record.previous_skip_point(at)), [None, Some(3)]);
     }
 }

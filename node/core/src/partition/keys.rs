@@ -9,7 +9,7 @@
 //! replicas differ. Among a million keys two of one hash are less likely than 1 in 10^26. Who
 //! makes such keys on purpose gets one version for both; whoever reads by key compares the key.
 //!
-//! Not here: where the way back from a record of a key to the one before is kept (`way_back`).
+//! Not here: where the way back from a record of a key to the one before is kept (`back_pointer`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +27,7 @@ pub(super) const KEY_ROW_BYTES: usize = KeyHash::BYTES + 8 + 8 + 8;
 
 /// Each record whose version is a multiple of it is a milestone: it also leads to the milestone
 /// before. So a reader gets to any version of a long key in few steps.
-pub const MILESTONE_VERSIONS: u64 = 256;
+pub const SKIP_POINT_VERSIONS: u64 = 256;
 
 /// A record's key, as apply knows it: XXH3-128 (seed 0). Never zero, which stands for no key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -41,7 +41,7 @@ pub struct KeyHead {
     /// Offset of the newest; retention may have taken it.
     pub offset_last: u64,
     /// Offset of the newest milestone.
-    pub milestone_last: Option<u64>,
+    pub skip_point_last: Option<u64>,
 }
 
 /// Where records lie that a new record of a key follows.
@@ -50,7 +50,7 @@ pub(super) struct Before {
     /// The one before it; `None` for the first.
     pub(super) record: Option<u64>,
     /// If the new one is a milestone, that before it; the inner `None` for the first.
-    pub(super) milestone: Option<Option<u64>>,
+    pub(super) skip_point: Option<Option<u64>>,
 }
 
 /// Keys with their heads: all of a partition, or those that changed between two places of its log.
@@ -156,15 +156,15 @@ impl KeyTable {
 
     /// Counts one more record of a key, at `offset`.
     pub(super) fn count(&mut self, key: KeyHash, offset: u64) -> Before {
-        let first = KeyHead { version: 0, offset_last: offset, milestone_last: None };
+        let first = KeyHead { version: 0, offset_last: offset, skip_point_last: None };
         let head = self.heads.entry(key).or_insert(first);
         let record = (head.version > 0).then_some(head.offset_last);
         assert!(record.is_none_or(|before| before < offset), "{offset} follows {record:?}");
         head.version += 1;
         head.offset_last = offset;
-        let is_milestone = head.version.is_multiple_of(MILESTONE_VERSIONS);
-        let milestone = is_milestone.then(|| head.milestone_last.replace(offset));
-        Before { record, milestone }
+        let is_skip_point = head.version.is_multiple_of(SKIP_POINT_VERSIONS);
+        let skip_point = is_skip_point.then(|| head.skip_point_last.replace(offset));
+        Before { record, skip_point }
     }
 
     /// The keys that had a record at or after an offset.
@@ -176,9 +176,10 @@ impl KeyTable {
     /// Whether each key lies in a log that ends at `next_offset`, as often as it says.
     pub(super) fn fits(&self, next_offset: u64) -> bool {
         let fits = |head: &KeyHead| {
-            let milestones = head.milestone_last.is_some() == (head.version >= MILESTONE_VERSIONS);
+            let skip_points =
+                head.skip_point_last.is_some() == (head.version >= SKIP_POINT_VERSIONS);
             let in_log = head.offset_last < next_offset && head.version <= head.offset_last + 1;
-            in_log && milestones && head.milestone_last <= Some(head.offset_last)
+            in_log && skip_points && head.skip_point_last <= Some(head.offset_last)
         };
         self.len() <= KEYS_MAX && self.heads.values().all(fits)
     }
@@ -193,7 +194,7 @@ impl KeyTable {
             writer.raw(&key.to_bytes());
             writer.u64(head.version);
             writer.u64(head.offset_last);
-            writer.u64(offset_or_none(head.milestone_last));
+            writer.u64(offset_or_none(head.skip_point_last));
         }
         writer.finish()
     }
@@ -209,7 +210,7 @@ impl KeyTable {
             let head = KeyHead {
                 version: reader.u64()?,
                 offset_last: reader.u64()?,
-                milestone_last: reader.u64()?.checked_sub(1),
+                skip_point_last: reader.u64()?.checked_sub(1),
             };
             if head.version == 0 || head.offset_last > OFFSET_MAX {
                 return Err(reader.invalid("a version or an offset is out of range"));
@@ -299,8 +300,8 @@ mod tests {
         let mut table = KeyTable::default();
         let key = KeyHash::of(b"a");
         let before = (0..=1_023).map(|number| table.count(key, number * 10));
-        let milestones: Vec<_> = before.filter_map(|before| before.milestone).collect();
-        assert_eq!(milestones, [None, Some(2_550), Some(5_110), Some(7_670)]);
+        let skip_points: Vec<_> = before.filter_map(|before| before.skip_point).collect();
+        assert_eq!(skip_points, [None, Some(2_550), Some(5_110), Some(7_670)]);
         assert!(table.fits(10_231));
     }
 

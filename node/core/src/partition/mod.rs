@@ -10,45 +10,45 @@
 //!
 //! - `command`: what is replicated; `outcome`: what applying it did;
 //! - `batch`, `batch_facts`, `producers`, `chain_hash`, `index_record`: the parts of an append;
-//! - `keys`, `way_back`: the same of keys, where the topic indexes them;
+//! - `keys`, `back_pointer`: the same of keys, where the topic indexes them;
 //! - `ids`: the same of event ids, where it takes each once;
-//! - `ladder`, `retention`: checkpoints, and which prefix may go;
+//! - `checkpoint_list`, `retention`: checkpoints, and which prefix may go;
 //! - `persist`: the state's own bytes.
 
+mod back_pointer;
 mod batch;
 mod batch_facts;
 mod chain_hash;
+mod checkpoint_list;
 mod command;
 mod ids;
 mod index_record;
 mod keys;
-mod ladder;
 mod outcome;
 mod persist;
 mod producers;
 pub mod retention;
-mod way_back;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub use self::back_pointer::BackPointer;
 use self::batch::Trail;
 pub use self::chain_hash::ChainHash;
+pub use self::checkpoint_list::CheckpointLimits;
+use self::checkpoint_list::{CheckpointList, LogEnd};
 pub use self::command::{AdvanceStart, Append, AppendBatch, LogCommand, Trim};
 use self::ids::IdWindow;
 pub use self::ids::{BatchIds, IdRow, Repeats};
 pub use self::index_record::{IndexRecord, IndexedBatch};
-pub use self::keys::{BatchKeys, ExpectedVersion, KeyHash, KeyHead, KeyTable, MILESTONE_VERSIONS};
-pub use self::ladder::LadderLimits;
-use self::ladder::{Ladder, LogEnd};
-pub use self::outcome::{Applied, BatchOutcome, LogStartMoved, Rung, RungSummary};
+pub use self::keys::{BatchKeys, ExpectedVersion, KeyHash, KeyHead, KeyTable, SKIP_POINT_VERSIONS};
+pub use self::outcome::{Applied, BatchOutcome, Checkpoint, CheckpointSummary, LogStartMoved};
 pub use self::persist::{
     CHECKPOINT_BYTES_MAX, ProducerSummary, checkpoint_with_ids, checkpoint_with_keys,
     checkpoint_without_keys,
 };
 use self::producers::Producers;
-pub use self::way_back::WayBack;
 use crate::ids::ProducerId;
 use crate::limits::{MEMBERSHIP_BYTES_MAX, OFFSET_MAX};
 use crate::position::RaftPosition;
@@ -77,7 +77,7 @@ pub struct PartitionState {
     keys: KeyTable,
     /// `None` where the topic takes any event id, and before its first batch.
     ids: Option<IdWindow>,
-    ladder: Ladder,
+    checkpoint_list: CheckpointList,
 }
 
 /// The members of the Raft group, as last applied. What the bytes mean is the Raft layer's.
@@ -92,7 +92,7 @@ pub struct Membership {
 impl PartitionState {
     /// The state before the first entry. `limits` must be the same on every replica.
     #[must_use]
-    pub fn new(limits: LadderLimits) -> PartitionState {
+    pub fn new(limits: CheckpointLimits) -> PartitionState {
         PartitionState {
             next_offset: 0,
             log_start: 0,
@@ -107,7 +107,7 @@ impl PartitionState {
             producers: Producers::default(),
             keys: KeyTable::default(),
             ids: None,
-            ladder: Ladder::new(limits),
+            checkpoint_list: CheckpointList::new(limits),
         }
     }
 
@@ -154,10 +154,10 @@ impl PartitionState {
             chain_hash: self.chain_hash,
             payload_bytes,
             batches: indexed,
-            way_back: trail.way_back,
+            back_pointer: trail.back_pointer,
             left_out,
         });
-        let (rung, rungs_removed) = self.make_rung_if_due(at);
+        let (checkpoint, checkpoints_removed) = self.make_checkpoint_if_due(at);
         Applied {
             outcomes,
             time,
@@ -166,8 +166,8 @@ impl PartitionState {
             producers_removed,
             id_rows: trail.id_rows,
             keys_changed: trail.keys.into_iter().collect(),
-            rung,
-            rungs_removed,
+            checkpoint,
+            checkpoints_removed,
             log_start_moved: None,
         }
     }
@@ -185,18 +185,22 @@ impl PartitionState {
         self.advance_to(at);
         let time = self.advance_time(advance.time);
         let mut applied = Applied { time, ..Applied::default() };
-        let target = self.ladder.find(advance.rung_index);
-        if let Some(rung) = target.filter(|rung| rung.next_offset > self.log_start) {
-            assert!(rung.position < at, "rung {} is not before {at}", rung.position);
-            let moved = LogStartMoved { rung, from: self.log_start, to: rung.next_offset };
-            self.log_start = rung.next_offset;
+        let target = self.checkpoint_list.find(advance.checkpoint_index);
+        if let Some(checkpoint) =
+            target.filter(|checkpoint| checkpoint.next_offset > self.log_start)
+        {
+            assert!(checkpoint.position < at, "rung {} is not before {at}", checkpoint.position);
+            let moved =
+                LogStartMoved { checkpoint, from: self.log_start, to: checkpoint.next_offset };
+            self.log_start = checkpoint.next_offset;
             self.trimmed = if self.trimmed > self.log_start { self.trimmed } else { 0 };
-            applied.rungs_removed = self.ladder.remove_below(rung.position.index);
+            applied.checkpoints_removed =
+                self.checkpoint_list.remove_below(checkpoint.position.index);
             applied.log_start_moved = Some(moved);
         }
-        let (rung, thinned_out) = self.make_rung_if_due(at);
-        applied.rung = rung;
-        applied.rungs_removed.extend(thinned_out);
+        let (checkpoint, thinned_out) = self.make_checkpoint_if_due(at);
+        applied.checkpoint = checkpoint;
+        applied.checkpoints_removed.extend(thinned_out);
         applied
     }
 
@@ -212,8 +216,8 @@ impl PartitionState {
         if trim.before > self.log_start() && trim.before <= self.next_offset {
             self.trimmed = trim.before;
         }
-        let (rung, rungs_removed) = self.make_rung_if_due(at);
-        Applied { time, rung, rungs_removed, ..Applied::default() }
+        let (checkpoint, checkpoints_removed) = self.make_checkpoint_if_due(at);
+        Applied { time, checkpoint, checkpoints_removed, ..Applied::default() }
     }
 
     /// Applies an entry without content (a new leader's first).
@@ -273,8 +277,12 @@ impl PartitionState {
     /// Payload bytes of the appends that retention has not taken.
     #[must_use]
     pub fn bytes_kept(&self) -> u64 {
-        let start = self.ladder.rungs.first().filter(|rung| rung.next_offset == self.log_start);
-        self.bytes_total - start.map_or(0, |rung| rung.bytes_total)
+        let start = self
+            .checkpoint_list
+            .checkpoints
+            .first()
+            .filter(|checkpoint| checkpoint.next_offset == self.log_start);
+        self.bytes_total - start.map_or(0, |checkpoint| checkpoint.bytes_total)
     }
 
     /// The log's time at the last entry that had one.
@@ -291,27 +299,27 @@ impl PartitionState {
 
     /// When rungs are due.
     #[must_use]
-    pub fn ladder_limits(&self) -> LadderLimits {
-        self.ladder.limits
+    pub fn checkpoint_limits(&self) -> CheckpointLimits {
+        self.checkpoint_list.limits
     }
 
     /// Rungs from the log start on, oldest first.
     #[must_use]
-    pub fn rungs(&self) -> &[RungSummary] {
-        &self.ladder.rungs
+    pub fn checkpoints(&self) -> &[CheckpointSummary] {
+        &self.checkpoint_list.checkpoints
     }
 
     /// The same, for readers beside the one who applies; costs nothing.
     #[must_use]
-    pub fn rungs_shared(&self) -> Arc<Vec<RungSummary>> {
-        Arc::clone(&self.ladder.rungs)
+    pub fn checkpoints_shared(&self) -> Arc<Vec<CheckpointSummary>> {
+        Arc::clone(&self.checkpoint_list.checkpoints)
     }
 
     /// The rung at the log start: what a new replica begins with. `None` while the log still
     /// starts with its first entry.
     #[must_use]
-    pub fn start_rung(&self) -> Option<RungSummary> {
-        let first = self.ladder.rungs.first()?;
+    pub fn start_checkpoint(&self) -> Option<CheckpointSummary> {
+        let first = self.checkpoint_list.checkpoints.first()?;
         (first.next_offset == self.log_start).then_some(*first)
     }
 
@@ -353,21 +361,22 @@ impl PartitionState {
         self.time_last
     }
 
-    fn make_rung_if_due(&mut self, at: RaftPosition) -> (Option<Rung>, Vec<u64>) {
+    fn make_checkpoint_if_due(&mut self, at: RaftPosition) -> (Option<Checkpoint>, Vec<u64>) {
         let time = self.time_last;
         let time_first = *self.time_first.get_or_insert(time);
         let (next_offset, bytes_total) = (self.next_offset, self.bytes_total);
-        if !self.ladder.is_due(LogEnd { next_offset, bytes_total, time, time_first }) {
+        if !self.checkpoint_list.is_due(LogEnd { next_offset, bytes_total, time, time_first }) {
             return (None, Vec::new());
         }
-        let number = self.ladder.number_next();
-        let summary = RungSummary { number, position: at, next_offset, bytes_total, time };
-        let checkpoint = self.encode_as_starting_at(summary);
+        let number = self.checkpoint_list.number_next();
+        let summary = CheckpointSummary { number, position: at, next_offset, bytes_total, time };
+        let state_bytes = self.encode_as_starting_at(summary);
         // The newest rung is never thinned out, so every replica has the same one.
-        let changed_since = self.ladder.rungs.last().map_or(0, |last| last.next_offset);
+        let changed_since =
+            self.checkpoint_list.checkpoints.last().map_or(0, |last| last.next_offset);
         let keys_changed = self.keys.changed_since(changed_since);
-        let removed = self.ladder.push(summary, self.log_start);
-        (Some(Rung { summary, checkpoint, keys_changed }), removed)
+        let removed = self.checkpoint_list.push(summary, self.log_start);
+        (Some(Checkpoint { summary, state_bytes, keys_changed }), removed)
     }
 }
 

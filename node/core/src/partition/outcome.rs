@@ -71,10 +71,10 @@ pub struct Applied {
     /// Keys whose rows are to be written.
     pub keys_changed: Vec<KeyHash>,
     /// A rung made at this entry: its checkpoint is to be kept, and the ladder row written.
-    pub rung: Option<Rung>,
+    pub checkpoint: Option<Checkpoint>,
     /// Raft indices of rungs whose checkpoints are to be deleted; the ladder row is to be
     /// written. These were made before this entry.
-    pub rungs_removed: Vec<u64>,
+    pub checkpoints_removed: Vec<u64>,
     /// The log start moved: entries up to the rung, and index records below the offset, may go.
     pub log_start_moved: Option<LogStartMoved>,
 }
@@ -82,8 +82,8 @@ pub struct Applied {
 impl Applied {
     /// Whether the ladder row has to be written again.
     #[must_use]
-    pub fn ladder_changed(&self) -> bool {
-        self.rung.is_some() || !self.rungs_removed.is_empty()
+    pub fn checkpoint_list_changed(&self) -> bool {
+        self.checkpoint.is_some() || !self.checkpoints_removed.is_empty()
     }
 }
 
@@ -92,7 +92,7 @@ impl Applied {
 pub struct LogStartMoved {
     /// The rung at the new log start: the checkpoint a new replica begins with. Entries up to
     /// and with its index are not needed any more.
-    pub rung: RungSummary,
+    pub checkpoint: CheckpointSummary,
     /// The log start before.
     pub from: u64,
     /// First offset still to be read.
@@ -101,7 +101,7 @@ pub struct LogStartMoved {
 
 /// A rung without its checkpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RungSummary {
+pub struct CheckpointSummary {
     /// Counts the partition's rungs from 1.
     pub number: u64,
     /// The entry after which the checkpoint was made.
@@ -116,13 +116,13 @@ pub struct RungSummary {
 
 /// A checkpoint at a position of the log that is the same on every replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Rung {
+pub struct Checkpoint {
     /// Where.
-    pub summary: RungSummary,
+    pub summary: CheckpointSummary,
     /// The state there, as if the log started there, for
     /// [`from_checkpoint`](super::PartitionState::from_checkpoint). The same bytes on every
     /// replica. Without keys: those at the rung are all that ever changed up to it.
-    pub checkpoint: bytes::Bytes,
+    pub state_bytes: bytes::Bytes,
     /// The keys that changed since the rung before; also of rungs that were thinned out since.
     pub keys_changed: KeyTable,
 }

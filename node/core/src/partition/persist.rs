@@ -18,16 +18,16 @@ pub use self::ids::checkpoint_with_ids;
 pub use self::producer::ProducerSummary;
 use self::producer::{decode_producer, encode_producer};
 use super::chain_hash::ChainHash;
+use super::checkpoint_list::{CheckpointLimits, CheckpointList};
 use super::ids::{ID_ROWS_BYTES_MAX, IdRow, IdWindow};
 use super::keys::{KEY_ROW_BYTES, KeyHash, KeyTable};
-use super::ladder::{Ladder, LadderLimits};
 use super::producers::{AcceptedBatch, Producers};
-use super::{Membership, PartitionState, RungSummary};
+use super::{CheckpointSummary, Membership, PartitionState};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::ids::ProducerId;
 use crate::limits::{
-    KEYS_MAX, MEMBERSHIP_BYTES_MAX, OFFSET_MAX, PRODUCER_BATCHES_REMEMBERED, PRODUCERS_MAX,
-    RUNGS_MAX,
+    CHECKPOINTS_MAX, KEYS_MAX, MEMBERSHIP_BYTES_MAX, OFFSET_MAX, PRODUCER_BATCHES_REMEMBERED,
+    PRODUCERS_MAX,
 };
 use crate::position::RaftPosition;
 use crate::time::EntryTime;
@@ -38,20 +38,20 @@ const HEAD_VERSION: u8 = 1;
 const HEAD_TRIMMED_VERSION: u8 = 2;
 /// With those, and the first offset whose event id is remembered.
 const HEAD_UNIQUE_VERSION: u8 = 3;
-const LADDER_VERSION: u8 = 1;
+const CHECKPOINT_LIST_VERSION: u8 = 1;
 const CHECKPOINT_VERSION: u8 = 1;
 /// A checkpoint of the first version, and the keys beside it.
 const CHECKPOINT_KEYED_VERSION: u8 = 2;
 
-const RUNG_BYTES: usize = 8 + 16 + 8 + 8 + 8;
+const CHECKPOINT_BYTES: usize = 8 + 16 + 8 + 8 + 8;
 const HEAD_BYTES_MAX: usize = 256 + MEMBERSHIP_BYTES_MAX;
-const LADDER_BYTES_MAX: usize = 16 + RUNGS_MAX * RUNG_BYTES;
+const CHECKPOINT_LIST_BYTES_MAX: usize = 16 + CHECKPOINTS_MAX * CHECKPOINT_BYTES;
 const PRODUCER_BYTES_MAX: usize = 64 + PRODUCER_BATCHES_REMEMBERED * 16;
 const KEYS_BYTES_MAX: usize = 64 + KEYS_MAX * KEY_ROW_BYTES;
 
 /// Bytes of the largest checkpoint: it travels in one message.
 pub const CHECKPOINT_BYTES_MAX: usize = HEAD_BYTES_MAX
-    + LADDER_BYTES_MAX
+    + CHECKPOINT_LIST_BYTES_MAX
     + PRODUCERS_MAX * (4 + PRODUCER_BYTES_MAX)
     + KEYS_BYTES_MAX
     + ID_ROWS_BYTES_MAX
@@ -66,8 +66,8 @@ impl PartitionState {
 
     /// The ladder row: what is known of each rung but its checkpoint.
     #[must_use]
-    pub fn encode_ladder(&self) -> Bytes {
-        encode_rungs(&self.ladder.rungs)
+    pub fn encode_checkpoint_list(&self) -> Bytes {
+        encode_checkpoints(&self.checkpoint_list.checkpoints)
     }
 
     /// One producer's row; `None` where it is not remembered.
@@ -86,11 +86,11 @@ impl PartitionState {
     /// [`restore_keys`](Self::restore_keys) is to follow.
     pub fn restore(
         head: Bytes,
-        ladder: Bytes,
+        checkpoint_list: Bytes,
         producers: impl IntoIterator<Item = Bytes>,
     ) -> Result<PartitionState, DecodeError> {
         let mut state = decode_head(head)?;
-        state.ladder.rungs = Arc::new(decode_rungs(ladder)?);
+        state.checkpoint_list.checkpoints = Arc::new(decode_checkpoints(checkpoint_list)?);
         for row in producers {
             let (id, producer) = decode_producer(row)?;
             if !state.producers.restore(id, producer) {
@@ -118,7 +118,8 @@ impl PartitionState {
     /// The whole state in one buffer.
     #[must_use]
     pub fn checkpoint(&self) -> Bytes {
-        let bytes = encode_checkpoint(&self.encode_head(), &self.encode_ladder(), &self.producers);
+        let bytes =
+            encode_checkpoint(&self.encode_head(), &self.encode_checkpoint_list(), &self.producers);
         let ids = Vec::from_iter(self.id_rows().map(IdRow::encode));
         checkpoint_with_ids(checkpoint_with_keys(bytes, &self.keys), &ids)
     }
@@ -139,25 +140,29 @@ impl PartitionState {
     fn from_first_version(bytes: Bytes) -> Result<PartitionState, DecodeError> {
         let mut reader = Reader::with_checksum("checkpoint", CHECKPOINT_VERSION, bytes)?;
         let head = reader.bytes(HEAD_BYTES_MAX)?;
-        let ladder = reader.bytes(LADDER_BYTES_MAX)?;
+        let checkpoint_list = reader.bytes(CHECKPOINT_LIST_BYTES_MAX)?;
         let count = reader.count(PRODUCERS_MAX, 4)?;
         let mut producers = Vec::with_capacity(count);
         for _ in 0..count {
             producers.push(reader.bytes(PRODUCER_BYTES_MAX)?);
         }
         reader.finish()?;
-        PartitionState::restore(head, ladder, producers)
+        PartitionState::restore(head, checkpoint_list, producers)
     }
 
     /// The checkpoint of a rung made at the present state: with the log starting here and no
     /// other rung, as a replica that begins with it will see the log. So it is small, and the
     /// same also on replicas that began with different rungs themselves.
-    pub(super) fn encode_as_starting_at(&self, rung: RungSummary) -> Bytes {
-        let head = self.encode_head_starting_at(rung.next_offset);
+    pub(super) fn encode_as_starting_at(&self, checkpoint: CheckpointSummary) -> Bytes {
+        let head = self.encode_head_starting_at(checkpoint.next_offset);
         if zoo::is(Bug::CheckpointWithoutProducers) {
-            return encode_checkpoint(&head, &encode_rungs(&[rung]), &Producers::default());
+            return encode_checkpoint(
+                &head,
+                &encode_checkpoints(&[checkpoint]),
+                &Producers::default(),
+            );
         }
-        encode_checkpoint(&head, &encode_rungs(&[rung]), &self.producers)
+        encode_checkpoint(&head, &encode_checkpoints(&[checkpoint]), &self.producers)
     }
 
     fn encode_head_starting_at(&self, log_start: u64) -> Bytes {
@@ -170,8 +175,8 @@ impl PartitionState {
             None if is_trimmed => HEAD_TRIMMED_VERSION,
             None => HEAD_VERSION,
         });
-        writer.u64(self.ladder.limits.bytes);
-        writer.u64(self.ladder.limits.ms);
+        writer.u64(self.checkpoint_list.limits.bytes);
+        writer.u64(self.checkpoint_list.limits.ms);
         writer.u64(self.next_offset);
         writer.u64(log_start);
         self.chain_hash.write(&mut writer);
@@ -200,29 +205,29 @@ impl PartitionState {
         if self.log_start().max(self.ids_missing().start) > self.next_offset {
             return Err(invalid("the log starts after its end"));
         }
-        let end = RungSummary {
+        let end = CheckpointSummary {
             number: u64::MAX,
             position: self.applied.unwrap_or(RaftPosition { term: 0, index: 0 }),
             next_offset: self.next_offset,
             bytes_total: self.bytes_total,
             time: self.time_last,
         };
-        let rungs = &self.ladder.rungs;
-        let above = rungs.iter().skip(1).chain(std::iter::once(&end));
-        for (rung, next) in rungs.iter().zip(above) {
-            let in_order = rung.number < next.number
-                && rung.position <= next.position
-                && rung.next_offset <= next.next_offset
-                && rung.bytes_total <= next.bytes_total
-                && rung.time <= next.time;
+        let checkpoints = &self.checkpoint_list.checkpoints;
+        let above = checkpoints.iter().skip(1).chain(std::iter::once(&end));
+        for (checkpoint, next) in checkpoints.iter().zip(above) {
+            let in_order = checkpoint.number < next.number
+                && checkpoint.position <= next.position
+                && checkpoint.next_offset <= next.next_offset
+                && checkpoint.bytes_total <= next.bytes_total
+                && checkpoint.time <= next.time;
             if !in_order {
                 return Err(invalid("rungs are not in order"));
             }
         }
-        if rungs.windows(2).any(|pair| pair[0].position.index >= pair[1].position.index) {
+        if checkpoints.windows(2).any(|pair| pair[0].position.index >= pair[1].position.index) {
             return Err(invalid("two rungs at one entry"));
         }
-        if rungs.first().is_some_and(|rung| rung.next_offset < self.log_start) {
+        if checkpoints.first().is_some_and(|checkpoint| checkpoint.next_offset < self.log_start) {
             return Err(invalid("a rung lies before the log start"));
         }
         let in_log = |batch: &AcceptedBatch| {
@@ -294,7 +299,7 @@ fn decode_head(head: Bytes) -> Result<PartitionState, DecodeError> {
     };
     let mut reader = Reader::new("partition head", head);
     reader.version(version)?;
-    let limits = LadderLimits { bytes: reader.u64()?, ms: reader.u64()? };
+    let limits = CheckpointLimits { bytes: reader.u64()?, ms: reader.u64()? };
     let mut state = PartitionState {
         next_offset: reader.u64()?,
         log_start: reader.u64()?,
@@ -309,7 +314,7 @@ fn decode_head(head: Bytes) -> Result<PartitionState, DecodeError> {
         producers: Producers::default(),
         keys: KeyTable::default(),
         ids: None,
-        ladder: Ladder::new(limits),
+        checkpoint_list: CheckpointList::new(limits),
     };
     if version == HEAD_UNIQUE_VERSION {
         state.ids = Some(IdWindow::starting_at(reader.u64()?));
@@ -324,27 +329,27 @@ fn decode_head(head: Bytes) -> Result<PartitionState, DecodeError> {
     Ok(state)
 }
 
-fn encode_rungs(rungs: &[RungSummary]) -> Bytes {
-    let mut writer = Writer::with_capacity(5 + rungs.len() * RUNG_BYTES);
-    writer.u8(LADDER_VERSION);
-    writer.count(rungs.len());
-    for rung in rungs {
-        writer.u64(rung.number);
-        rung.position.write(&mut writer);
-        writer.u64(rung.next_offset);
-        writer.u64(rung.bytes_total);
-        writer.u64(rung.time.0);
+fn encode_checkpoints(checkpoints: &[CheckpointSummary]) -> Bytes {
+    let mut writer = Writer::with_capacity(5 + checkpoints.len() * CHECKPOINT_BYTES);
+    writer.u8(CHECKPOINT_LIST_VERSION);
+    writer.count(checkpoints.len());
+    for checkpoint in checkpoints {
+        writer.u64(checkpoint.number);
+        checkpoint.position.write(&mut writer);
+        writer.u64(checkpoint.next_offset);
+        writer.u64(checkpoint.bytes_total);
+        writer.u64(checkpoint.time.0);
     }
     writer.finish()
 }
 
-fn decode_rungs(row: Bytes) -> Result<Vec<RungSummary>, DecodeError> {
+fn decode_checkpoints(row: Bytes) -> Result<Vec<CheckpointSummary>, DecodeError> {
     let mut reader = Reader::new("partition ladder", row);
-    reader.version(LADDER_VERSION)?;
-    let count = reader.count(RUNGS_MAX, RUNG_BYTES)?;
-    let mut rungs = Vec::with_capacity(count);
+    reader.version(CHECKPOINT_LIST_VERSION)?;
+    let count = reader.count(CHECKPOINTS_MAX, CHECKPOINT_BYTES)?;
+    let mut checkpoints = Vec::with_capacity(count);
     for _ in 0..count {
-        rungs.push(RungSummary {
+        checkpoints.push(CheckpointSummary {
             number: reader.u64()?,
             position: RaftPosition::read(&mut reader)?,
             next_offset: reader.u64()?,
@@ -353,14 +358,15 @@ fn decode_rungs(row: Bytes) -> Result<Vec<RungSummary>, DecodeError> {
         });
     }
     reader.finish()?;
-    Ok(rungs)
+    Ok(checkpoints)
 }
 
-fn encode_checkpoint(head: &[u8], ladder: &[u8], producers: &Producers) -> Bytes {
-    let mut writer = Writer::with_capacity(head.len() + ladder.len() + producers.len() * 128 + 32);
+fn encode_checkpoint(head: &[u8], checkpoint_list: &[u8], producers: &Producers) -> Bytes {
+    let mut writer =
+        Writer::with_capacity(head.len() + checkpoint_list.len() + producers.len() * 128 + 32);
     writer.u8(CHECKPOINT_VERSION);
     writer.bytes(head);
-    writer.bytes(ladder);
+    writer.bytes(checkpoint_list);
     writer.count(producers.len());
     for (id, producer) in producers.iter() {
         writer.bytes(&encode_producer(id, producer));
@@ -406,7 +412,7 @@ mod tests {
 
     /// A state with some of everything.
     fn state() -> PartitionState {
-        let mut state = PartitionState::new(LadderLimits { bytes: 400, ms: 1 << 40 });
+        let mut state = PartitionState::new(CheckpointLimits { bytes: 400, ms: 1 << 40 });
         for round in 0..6 {
             append(&mut state, vec![batch(1, round, 1), batch(2, round * 7, 7)]);
         }
@@ -417,7 +423,7 @@ mod tests {
 
     #[test]
     fn a_row_of_a_full_window_of_small_batches_is_small() {
-        let mut state = PartitionState::new(LadderLimits::default());
+        let mut state = PartitionState::new(CheckpointLimits::default());
         for sequence in 0..100 {
             append(&mut state, vec![batch(1, sequence, 1)]);
         }
@@ -449,7 +455,7 @@ mod tests {
 
     #[test]
     fn a_producer_evicted_by_the_entry_it_appears_in_is_removed_and_not_changed() {
-        let mut state = PartitionState::new(LadderLimits::default());
+        let mut state = PartitionState::new(CheckpointLimits::default());
         let mut append = |index, ids: std::ops::Range<u64>| {
             // All at one time, so that ids decide who was idle for longest.
             let batches = ids.map(|id| batch(id, 0, 1)).collect();
@@ -469,19 +475,23 @@ mod tests {
     fn rows_that_do_not_belong_together_are_refused() {
         let state = state();
         let rows = || state.producer_ids().map(|id| state.encode_producer(id).expect("known"));
-        let (head, ladder) = (state.encode_head(), state.encode_ladder());
+        let (head, checkpoint_list) = (state.encode_head(), state.encode_checkpoint_list());
         assert_eq!(
-            PartitionState::restore(head.clone(), ladder.clone(), rows()),
+            PartitionState::restore(head.clone(), checkpoint_list.clone(), rows()),
             Ok(state.clone())
         );
 
-        let empty = PartitionState::new(LadderLimits::default());
-        let old_head = PartitionState::restore(empty.encode_head(), ladder.clone(), rows());
+        let empty = PartitionState::new(CheckpointLimits::default());
+        let old_head =
+            PartitionState::restore(empty.encode_head(), checkpoint_list.clone(), rows());
         assert_eq!(old_head, Err(invalid("rungs are not in order")));
-        let old_ladder =
-            PartitionState::restore(empty.encode_head(), empty.encode_ladder(), rows());
-        assert_eq!(old_ladder, Err(invalid("a producer's batch lies after the log's end")));
-        let twice = PartitionState::restore(head, ladder, rows().chain(rows()));
+        let old_checkpoint_list =
+            PartitionState::restore(empty.encode_head(), empty.encode_checkpoint_list(), rows());
+        assert_eq!(
+            old_checkpoint_list,
+            Err(invalid("a producer's batch lies after the log's end"))
+        );
+        let twice = PartitionState::restore(head, checkpoint_list, rows().chain(rows()));
         assert_eq!(twice, Err(invalid("two rows of one producer")));
     }
 
@@ -493,7 +503,7 @@ mod tests {
             value in any::<u8>(),
         ) {
             let state = state();
-            let mut rows = vec![state.encode_head(), state.encode_ladder()];
+            let mut rows = vec![state.encode_head(), state.encode_checkpoint_list()];
             rows.extend(state.producer_ids().map(|id| state.encode_producer(id).expect("known")));
             let mut changed = rows[row].to_vec();
             let place = place.index(changed.len());
@@ -513,7 +523,7 @@ mod tests {
         fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..120)) {
             let versioned = Bytes::from([&[1], &bytes[..]].concat());
             let _ = decode_head(versioned.clone());
-            let _ = decode_rungs(versioned.clone());
+            let _ = decode_checkpoints(versioned.clone());
             let _ = decode_producer(versioned.clone());
             let _ = PartitionState::from_checkpoint(versioned);
             let _ = PartitionState::from_checkpoint(bytes.into());

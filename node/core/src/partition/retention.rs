@@ -5,13 +5,13 @@
 //!
 //! A log's time never goes back. After a leader's clock was ahead and was set right, all that is
 //! appended has the time of that leader until the clocks get there, and would not grow old until
-//! then. So a replica also notes since when it has had the rungs that are ahead ([`RungsAhead`]):
+//! then. So a replica also notes since when it has had the rungs that are ahead ([`CheckpointsAhead`]):
 //! what it has had for longer than the limit is older than the limit, whatever any clock says.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{PartitionState, RungSummary};
+use super::{CheckpointSummary, PartitionState};
 use crate::time::EntryTime;
 
 /// How long records are kept. Either limit alone lets a record go, as in Kafka.
@@ -27,7 +27,7 @@ pub struct Retention {
 #[derive(Debug, Clone, Copy)]
 pub struct RetainedLog<'a> {
     /// Oldest first.
-    pub rungs: &'a [RungSummary],
+    pub checkpoints: &'a [CheckpointSummary],
     /// First offset that is stored.
     pub stored_from: u64,
     /// First offset still to be read: records before it were deleted.
@@ -38,32 +38,32 @@ pub struct RetainedLog<'a> {
 
 /// What decides whether a rung would be made by time alone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RungClock {
+pub struct CheckpointClock {
     /// Next offset at the last rung; 0 before the first.
-    pub rung_next_offset: u64,
+    pub checkpoint_next_offset: u64,
     /// The log's time at the last rung, or at the first append; `None` before it.
-    pub rung_ms: Option<u64>,
+    pub checkpoint_ms: Option<u64>,
     /// The log's time at its last entry.
     pub last_ms: u64,
     /// Log time after which a rung is due.
-    pub ladder_ms: u64,
+    pub checkpoint_list_ms: u64,
     /// Next offset of the log.
     pub next_offset: u64,
     /// First offset still to be read.
     pub log_start: u64,
 }
 
-impl RungClock {
+impl CheckpointClock {
     /// Whether records would have to go which only a rung not made yet could let go. The leader
     /// then proposes an advance of the start to nowhere (index 0), whose time makes that rung:
     /// needed where nobody appends any more.
     #[must_use]
-    pub fn wants_rung(self, retention: Retention, now_ms: u64) -> bool {
-        let rung_ms = self.rung_ms.unwrap_or(u64::MAX);
-        let due = now_ms.saturating_sub(rung_ms) >= self.ladder_ms;
+    pub fn wants_checkpoint(self, retention: Retention, now_ms: u64) -> bool {
+        let checkpoint_ms = self.checkpoint_ms.unwrap_or(u64::MAX);
+        let due = now_ms.saturating_sub(checkpoint_ms) >= self.checkpoint_list_ms;
         let all_old = retention.ms.is_some_and(|ms| is_older(self.last_ms, ms, now_ms));
-        let deleted = self.log_start > self.rung_next_offset;
-        self.next_offset > self.rung_next_offset && due && (all_old || deleted)
+        let deleted = self.log_start > self.checkpoint_next_offset;
+        self.next_offset > self.checkpoint_next_offset && due && (all_old || deleted)
     }
 }
 
@@ -72,7 +72,7 @@ impl PartitionState {
     #[must_use]
     pub fn retained(&self) -> RetainedLog<'_> {
         RetainedLog {
-            rungs: self.rungs(),
+            checkpoints: self.checkpoints(),
             stored_from: self.log_start,
             log_start: self.log_start(),
             bytes_total: self.bytes_total(),
@@ -81,13 +81,16 @@ impl PartitionState {
 
     /// What decides whether a rung would be made by time alone.
     #[must_use]
-    pub fn rung_clock(&self) -> RungClock {
-        let last = self.rungs().last();
-        RungClock {
-            rung_next_offset: last.map_or(0, |rung| rung.next_offset),
-            rung_ms: last.map(|rung| rung.time).or(self.time_first).map(|time| time.ms()),
+    pub fn checkpoint_clock(&self) -> CheckpointClock {
+        let last = self.checkpoints().last();
+        CheckpointClock {
+            checkpoint_next_offset: last.map_or(0, |checkpoint| checkpoint.next_offset),
+            checkpoint_ms: last
+                .map(|checkpoint| checkpoint.time)
+                .or(self.time_first)
+                .map(|time| time.ms()),
             last_ms: self.time_last().ms(),
-            ladder_ms: self.ladder_limits().ms,
+            checkpoint_list_ms: self.checkpoint_limits().ms,
             next_offset: self.next_offset(),
             log_start: self.log_start(),
         }
@@ -98,18 +101,24 @@ impl PartitionState {
 /// before the rung is older than the limit; by bytes, if what stays is not less than the limit; and
 /// where all records before it were deleted. `None`: nothing may go.
 #[must_use]
-pub fn rung_to_advance_to(log: RetainedLog<'_>, retention: Retention, now_ms: u64) -> Option<u64> {
-    let by_time =
-        |rung: &RungSummary| retention.ms.is_some_and(|ms| is_older(rung.time.ms(), ms, now_ms));
-    let by_bytes = |rung: &RungSummary| {
-        let bytes_left = log.bytes_total.saturating_sub(rung.bytes_total);
+pub fn checkpoint_to_advance_to(
+    log: RetainedLog<'_>,
+    retention: Retention,
+    now_ms: u64,
+) -> Option<u64> {
+    let by_time = |checkpoint: &CheckpointSummary| {
+        retention.ms.is_some_and(|ms| is_older(checkpoint.time.ms(), ms, now_ms))
+    };
+    let by_bytes = |checkpoint: &CheckpointSummary| {
+        let bytes_left = log.bytes_total.saturating_sub(checkpoint.bytes_total);
         retention.bytes.is_some_and(|bytes| bytes_left >= bytes)
     };
-    let removable = |rung: &&RungSummary| {
-        let deleted = rung.next_offset <= log.log_start;
-        rung.next_offset > log.stored_from && (deleted || by_time(rung) || by_bytes(rung))
+    let removable = |checkpoint: &&CheckpointSummary| {
+        let deleted = checkpoint.next_offset <= log.log_start;
+        checkpoint.next_offset > log.stored_from
+            && (deleted || by_time(checkpoint) || by_bytes(checkpoint))
     };
-    log.rungs.iter().rev().find(removable).map(|rung| rung.position.index)
+    log.checkpoints.iter().rev().find(removable).map(|checkpoint| checkpoint.position.index)
 }
 
 /// While a log's time stands still a rung is made after so many times the ladder's interval. More
@@ -119,61 +128,67 @@ const AHEAD_INTERVALS: u32 = 2;
 /// Since when a replica has had the rungs whose time its clock has not reached. Times are those
 /// since the replica was opened, which no setting of a clock changes.
 #[derive(Debug, Clone, Default)]
-pub struct RungsAhead {
+pub struct CheckpointsAhead {
     /// By Raft index.
     had_since: BTreeMap<u64, Duration>,
     /// Raft index of the newest rung, 0 where there is none, and since when it is that.
     newest: Option<(u64, Duration)>,
 }
 
-impl RungsAhead {
+impl CheckpointsAhead {
     /// To be told every now and then what rungs there are.
-    pub fn look(&mut self, rungs: &[RungSummary], now_ms: u64, at: Duration) {
-        let newest = rungs.last().map_or(0, |rung| rung.position.index);
+    pub fn look(&mut self, checkpoints: &[CheckpointSummary], now_ms: u64, at: Duration) {
+        let newest = checkpoints.last().map_or(0, |checkpoint| checkpoint.position.index);
         if self.newest.is_none_or(|(known, _)| known != newest) {
             self.newest = Some((newest, at));
         }
-        let first = rungs.first().map_or(u64::MAX, |rung| rung.position.index);
+        let first = checkpoints.first().map_or(u64::MAX, |checkpoint| checkpoint.position.index);
         self.had_since = self.had_since.split_off(&first);
-        for rung in rungs.iter().rev().take_while(|rung| rung.time.ms() > now_ms) {
-            self.had_since.entry(rung.position.index).or_insert(at);
+        for checkpoint in
+            checkpoints.iter().rev().take_while(|checkpoint| checkpoint.time.ms() > now_ms)
+        {
+            self.had_since.entry(checkpoint.position.index).or_insert(at);
         }
     }
 
     /// Raft index of the highest rung above the log start that this replica has had for longer
     /// than the limit.
     #[must_use]
-    pub fn rung_to_advance_to(
+    pub fn checkpoint_to_advance_to(
         &self,
         log: RetainedLog<'_>,
         retention: Retention,
         at: Duration,
     ) -> Option<u64> {
         let limit = Duration::from_millis(retention.ms?);
-        let removable = |rung: &&RungSummary| {
-            let had_since = self.had_since.get(&rung.position.index);
+        let removable = |checkpoint: &&CheckpointSummary| {
+            let had_since = self.had_since.get(&checkpoint.position.index);
             let is_old = had_since.is_some_and(|since| at.saturating_sub(*since) > limit);
-            rung.next_offset > log.stored_from && is_old
+            checkpoint.next_offset > log.stored_from && is_old
         };
-        log.rungs.iter().rev().find(removable).map(|rung| rung.position.index)
+        log.checkpoints.iter().rev().find(removable).map(|checkpoint| checkpoint.position.index)
     }
 
     /// The time of a command that makes the rung which the log's own time, ahead of the clock and
     /// standing still, does not bring. `None` where none is needed.
     #[must_use]
-    pub fn time_for_rung(
+    pub fn time_for_checkpoint(
         &self,
-        clock: RungClock,
+        clock: CheckpointClock,
         retention: Retention,
         now_ms: u64,
         at: Duration,
     ) -> Option<EntryTime> {
         retention.ms?;
         let (_, since) = self.newest?;
-        let interval = Duration::from_millis(clock.ladder_ms).saturating_mul(AHEAD_INTERVALS);
+        let interval =
+            Duration::from_millis(clock.checkpoint_list_ms).saturating_mul(AHEAD_INTERVALS);
         let due = at.saturating_sub(since) >= interval;
-        let wanted = due && clock.last_ms > now_ms && clock.next_offset > clock.rung_next_offset;
-        wanted.then_some(EntryTime::from_ms(clock.rung_ms?.saturating_add(clock.ladder_ms)))
+        let wanted =
+            due && clock.last_ms > now_ms && clock.next_offset > clock.checkpoint_next_offset;
+        wanted.then_some(EntryTime::from_ms(
+            clock.checkpoint_ms?.saturating_add(clock.checkpoint_list_ms),
+        ))
     }
 }
 
@@ -189,22 +204,26 @@ mod tests {
     use crate::time::EntryTime;
 
     /// Three rungs: 100 bytes and one minute apart, at indices 10, 20, 30; 50 bytes follow.
-    fn rungs() -> Vec<RungSummary> {
-        let rung = |number: u64| RungSummary {
+    fn checkpoints() -> Vec<CheckpointSummary> {
+        let checkpoint = |number: u64| CheckpointSummary {
             number,
             position: RaftPosition { term: 1, index: number * 10 },
             next_offset: number * 5,
             bytes_total: number * 100,
             time: EntryTime::from_ms(number * 60_000),
         };
-        vec![rung(1), rung(2), rung(3)]
+        vec![checkpoint(1), checkpoint(2), checkpoint(3)]
     }
 
     fn plan(log_start: u64, retention: Retention, now_ms: u64) -> Option<u64> {
-        let rungs = rungs();
-        let log =
-            RetainedLog { rungs: &rungs, stored_from: log_start, log_start, bytes_total: 350 };
-        rung_to_advance_to(log, retention, now_ms)
+        let checkpoints = checkpoints();
+        let log = RetainedLog {
+            checkpoints: &checkpoints,
+            stored_from: log_start,
+            log_start,
+            bytes_total: 350,
+        };
+        checkpoint_to_advance_to(log, retention, now_ms)
     }
 
     fn by_ms(ms: u64) -> Retention {
@@ -221,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn by_time_the_log_moves_to_the_last_rung_before_which_all_is_old() {
+    fn by_time_the_log_moves_to_the_last_checkpoint_before_which_all_is_old() {
         assert_eq!(plan(0, by_ms(60_000), 120_000), None, "exactly as old as the limit");
         assert_eq!(plan(0, by_ms(60_000), 120_001), Some(10));
         assert_eq!(plan(0, by_ms(60_000), 239_999), Some(20));
@@ -244,17 +263,22 @@ mod tests {
     }
 
     #[test]
-    fn a_rung_at_or_below_the_log_start_moves_nothing() {
+    fn a_checkpoint_at_or_below_the_log_start_moves_nothing() {
         assert_eq!(plan(5, by_bytes(250), 0), None);
         assert_eq!(plan(10, by_ms(1), 170_000), None);
     }
 
     #[test]
-    fn what_was_deleted_goes_up_to_the_last_rung_before_its_end_whatever_the_limits() {
-        let rungs = rungs();
+    fn what_was_deleted_goes_up_to_the_last_checkpoint_before_its_end_whatever_the_limits() {
+        let checkpoints = checkpoints();
         let plan = |log_start| {
-            let log = RetainedLog { rungs: &rungs, stored_from: 5, log_start, bytes_total: 350 };
-            rung_to_advance_to(log, Retention::default(), 0)
+            let log = RetainedLog {
+                checkpoints: &checkpoints,
+                stored_from: 5,
+                log_start,
+                bytes_total: 350,
+            };
+            checkpoint_to_advance_to(log, Retention::default(), 0)
         };
         let planned = [5, 9, 10, 14, 15, 99].map(plan);
         assert_eq!(planned, [None, None, Some(20), Some(20), Some(30), Some(30)]);
@@ -273,83 +297,96 @@ mod tests {
 
     #[test]
     fn what_a_replica_has_had_for_longer_than_the_limit_goes_though_its_time_is_ahead() {
-        let mut rungs = rungs();
+        let mut checkpoints = checkpoints();
         // The last two were made while the leader's clock was an hour ahead.
-        for rung in &mut rungs[1..] {
-            rung.time = EntryTime::from_ms(rung.time.ms() + HOUR_MS);
+        for checkpoint in &mut checkpoints[1..] {
+            checkpoint.time = EntryTime::from_ms(checkpoint.time.ms() + HOUR_MS);
         }
         let log = |log_start| RetainedLog {
-            rungs: &rungs,
+            checkpoints: &checkpoints,
             stored_from: log_start,
             log_start,
             bytes_total: 350,
         };
-        let mut ahead = RungsAhead::default();
-        ahead.look(&rungs[..2], 120_000, secs(10));
-        ahead.look(&rungs, 180_000, secs(70));
-        let plan = |start, at| ahead.rung_to_advance_to(log(start), by_ms(60_000), secs(at));
+        let mut ahead = CheckpointsAhead::default();
+        ahead.look(&checkpoints[..2], 120_000, secs(10));
+        ahead.look(&checkpoints, 180_000, secs(70));
+        let plan = |start, at| ahead.checkpoint_to_advance_to(log(start), by_ms(60_000), secs(at));
         assert_eq!(plan(0, 70), None, "exactly as long as the limit");
         assert_eq!(plan(0, 71), Some(20));
         assert_eq!(plan(10, 131), Some(30));
         assert_eq!(plan(15, 131), None, "it starts there already");
-        assert_eq!(ahead.rung_to_advance_to(log(0), by_bytes(50), secs(999)), None);
+        assert_eq!(ahead.checkpoint_to_advance_to(log(0), by_bytes(50), secs(999)), None);
         assert_eq!(
-            rung_to_advance_to(log(0), by_ms(60_000), 180_000),
+            checkpoint_to_advance_to(log(0), by_ms(60_000), 180_000),
             Some(10),
             "its time is right"
         );
     }
 
     #[test]
-    fn rungs_that_are_gone_are_forgotten_and_those_that_the_clock_has_reached_never_noted() {
-        let rungs = rungs();
-        let mut ahead = RungsAhead::default();
-        ahead.look(&rungs, 120_000, secs(1));
+    fn checkpoints_that_are_gone_are_forgotten_and_those_that_the_clock_has_reached_never_noted() {
+        let checkpoints = checkpoints();
+        let mut ahead = CheckpointsAhead::default();
+        ahead.look(&checkpoints, 120_000, secs(1));
         assert_eq!(ahead.had_since.keys().copied().collect::<Vec<_>>(), [30]);
         ahead.look(&[], 0, secs(2));
         assert!(ahead.had_since.is_empty());
     }
 
     #[test]
-    fn where_the_time_of_a_log_stands_still_a_rung_is_made_at_half_the_pace() {
-        let clock = RungClock {
-            rung_next_offset: 5,
-            rung_ms: Some(HOUR_MS),
+    fn where_the_time_of_a_log_stands_still_a_checkpoint_is_made_at_half_the_pace() {
+        let clock = CheckpointClock {
+            checkpoint_next_offset: 5,
+            checkpoint_ms: Some(HOUR_MS),
             last_ms: HOUR_MS,
-            ladder_ms: 100_000,
+            checkpoint_list_ms: 100_000,
             next_offset: 6,
             log_start: 0,
         };
-        let mut ahead = RungsAhead::default();
-        ahead.look(&rungs(), 60_000, secs(1_000));
-        let time = |clock, now_ms, at| ahead.time_for_rung(clock, by_ms(1), now_ms, secs(at));
+        let mut ahead = CheckpointsAhead::default();
+        ahead.look(&checkpoints(), 60_000, secs(1_000));
+        let time = |clock, now_ms, at| ahead.time_for_checkpoint(clock, by_ms(1), now_ms, secs(at));
         assert_eq!(time(clock, 60_000, 1_199), None);
         let next = Some(EntryTime::from_ms(HOUR_MS + 100_000));
         assert_eq!(time(clock, 60_000, 1_200), next);
         assert_eq!(time(clock, HOUR_MS, 1_200), None, "the clock got there: it makes the next");
-        assert_eq!(time(RungClock { next_offset: 5, ..clock }, 60_000, 1_200), None, "nothing new");
-        assert_eq!(ahead.time_for_rung(clock, by_bytes(1), 60_000, secs(9_999)), None);
+        assert_eq!(
+            time(CheckpointClock { next_offset: 5, ..clock }, 60_000, 1_200),
+            None,
+            "nothing new"
+        );
+        assert_eq!(ahead.time_for_checkpoint(clock, by_bytes(1), 60_000, secs(9_999)), None);
     }
 
     #[test]
-    fn a_rung_is_wanted_where_all_records_are_old_and_none_was_made_since() {
-        let clock = RungClock {
-            rung_next_offset: 5,
-            rung_ms: Some(60_000),
+    fn a_checkpoint_is_wanted_where_all_records_are_old_and_none_was_made_since() {
+        let clock = CheckpointClock {
+            checkpoint_next_offset: 5,
+            checkpoint_ms: Some(60_000),
             last_ms: 90_000,
-            ladder_ms: 100_000,
+            checkpoint_list_ms: 100_000,
             next_offset: 6,
             log_start: 0,
         };
-        let wants = |clock: RungClock, now_ms| clock.wants_rung(by_ms(50_000), now_ms);
+        let wants = |clock: CheckpointClock, now_ms| clock.wants_checkpoint(by_ms(50_000), now_ms);
         assert!(wants(clock, 160_000));
         assert!(!wants(clock, 159_999), "a rung would not be due");
-        assert!(!wants(RungClock { last_ms: 110_000, ..clock }, 160_000), "not all are old");
-        assert!(!wants(RungClock { next_offset: 5, ..clock }, 160_000), "nothing since the last");
-        assert!(!wants(RungClock { rung_ms: None, ..clock }, 160_000), "nothing at all");
-        assert!(!clock.wants_rung(by_bytes(0), 160_000), "kept by size alone");
-        let deleted = |log_start| RungClock { log_start, ..clock };
-        assert!(deleted(6).wants_rung(Retention::default(), 160_000), "what was deleted may go");
-        assert!(!deleted(5).wants_rung(Retention::default(), 160_000), "it can go already");
+        assert!(!wants(CheckpointClock { last_ms: 110_000, ..clock }, 160_000), "not all are old");
+        assert!(
+            !wants(CheckpointClock { next_offset: 5, ..clock }, 160_000),
+            "nothing since the last"
+        );
+        assert!(
+            !wants(CheckpointClock { checkpoint_ms: None, ..clock }, 160_000),
+            "nothing at all"
+        );
+        assert!(!clock.wants_checkpoint(by_bytes(0), 160_000), "kept by size alone");
+        let deleted = |log_start| CheckpointClock { log_start, ..clock };
+        assert!(
+            deleted(6).wants_checkpoint(Retention::default(), 160_000),
+            "what was deleted may go"
+        );
+        assert!(!deleted(5).wants_checkpoint(Retention::default(), 160_000), "it can go already");
     }
 }

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use node_core::groups::classic::meetings::{
-    Caller, Effects, Join, Joined, MeetingError, MeetingRules, Meetings, Reply, Request, Sync,
-    Ticket,
+use node_core::groups::classic::join_rounds::{
+    Caller, Effects, Join, JoinRoundError, JoinRoundRules, JoinRounds, Joined, Reply, Request,
+    Sync, Ticket,
 };
 use node_core::groups::classic::{
     ClassicCommand, ClassicCommitter, ClassicGeneration, ClassicMember, ClassicProtocol,
@@ -17,7 +17,8 @@ use node_core::ids::{GroupName, InstanceId, MemberId, TopicName};
 use node_core::position::RaftPosition;
 use node_core::time::EntryTime;
 
-pub(crate) const RULES: MeetingRules = MeetingRules { first_delay_ms: 1_000, newcomer_ms: 60_000 };
+pub(crate) const RULES: JoinRoundRules =
+    JoinRoundRules { first_delay_ms: 1_000, newcomer_ms: 60_000 };
 pub(crate) const SESSION_MS: u32 = 10_000;
 pub(crate) const REBALANCE_MS: u32 = 20_000;
 const LOOK_MS: u64 = 250;
@@ -93,7 +94,7 @@ pub(crate) fn commit_of(offset: u64) -> CommitOffsets {
 
 pub(crate) struct Coordinator {
     pub(crate) table: GroupTable,
-    pub(crate) meetings: Meetings,
+    pub(crate) join_rounds: JoinRounds,
     pub(crate) now_ms: u64,
     pub(crate) replies: BTreeMap<Ticket, Reply>,
     /// On their way, each with the time at which it is applied.
@@ -108,7 +109,7 @@ impl Coordinator {
     pub(crate) fn new() -> Coordinator {
         let table = GroupTable::default();
         Coordinator {
-            meetings: Meetings::open(RULES, &table, 0),
+            join_rounds: JoinRounds::open(RULES, &table, 0),
             table,
             now_ms: 0,
             replies: BTreeMap::new(),
@@ -149,14 +150,14 @@ impl Coordinator {
     }
 
     pub(crate) fn settle(&mut self, command: &ClassicCommand, outcome: &GroupOutcome) {
-        let effects = self.meetings.settle(&self.table, command.group(), outcome, self.now_ms);
+        let effects = self.join_rounds.settle(&self.table, command.group(), outcome, self.now_ms);
         self.take(effects);
     }
 
     pub(crate) fn ask(&mut self, request: Request) -> Ticket {
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
-        let effects = self.meetings.ask(&self.table, &group(), (ticket, request), self.now_ms);
+        let effects = self.join_rounds.ask(&self.table, &group(), (ticket, request), self.now_ms);
         self.take(effects);
         ticket
     }
@@ -177,14 +178,14 @@ impl Coordinator {
         &mut self,
         id: &str,
         generation: ClassicGeneration,
-    ) -> Result<(), MeetingError> {
-        self.meetings.hear(&group(), &caller(id, generation), self.now_ms)
+    ) -> Result<(), JoinRoundError> {
+        self.join_rounds.hear(&group(), &caller(id, generation), self.now_ms)
     }
 
     pub(crate) fn look(&mut self) {
         self.now_ms += LOOK_MS;
         self.commit();
-        let effects = self.meetings.look(self.now_ms);
+        let effects = self.join_rounds.look(self.now_ms);
         self.take(effects);
     }
 
@@ -201,7 +202,7 @@ impl Coordinator {
 
     /// Another node leads from now on. Nobody who waits gets an answer.
     pub(crate) fn fail_over(&mut self) {
-        self.meetings = Meetings::open(RULES, &self.table, self.now_ms);
+        self.join_rounds = JoinRounds::open(RULES, &self.table, self.now_ms);
         self.replies.clear();
         self.proposals.clear();
     }
@@ -224,7 +225,7 @@ impl Coordinator {
         }
     }
 
-    pub(crate) fn refusal(&mut self, ticket: Ticket) -> MeetingError {
+    pub(crate) fn refusal(&mut self, ticket: Ticket) -> JoinRoundError {
         match self.reply(ticket) {
             Some(Reply::Refused(error)) => error,
             other => panic!("not refused, but {other:?}"),

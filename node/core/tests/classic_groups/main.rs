@@ -8,11 +8,11 @@ mod schedules;
 
 use bytes::Bytes;
 use node_core::groups::classic::ClassicOutcome;
-use node_core::groups::classic::meetings::{
-    Caller, Leaver, MeetingError, MeetingState, Reply, Request,
+use node_core::groups::classic::join_rounds::{
+    Caller, JoinRoundError, JoinRoundState, Leaver, Reply, Request,
 };
 use node_core::groups::{
-    GroupCommand, GroupOutcome, Heartbeat, MemberProfile, TopicNews, TopicPartitions,
+    GroupCommand, GroupOutcome, Heartbeat, MemberProfile, TopicPartitions, TopicUpdate,
 };
 use node_core::ids::{Generation, InstanceId, TopicName};
 use node_core::time::EntryTime;
@@ -39,7 +39,7 @@ fn a_client_that_can_is_given_an_id_before_it_joins() {
     let mut first = join("a", None);
     first.learns_id_first = true;
     let ticket = it.join(first.clone());
-    assert_eq!(it.refusal(ticket), MeetingError::MemberIdRequired(member("a")));
+    assert_eq!(it.refusal(ticket), JoinRoundError::MemberIdRequired(member("a")));
     first.known_as = Some(member("a"));
     first.member.id = member("never-used");
     let ticket = it.join(first);
@@ -90,11 +90,11 @@ fn members_choose_the_protocol_that_all_know_and_most_prefer() {
     let b = it.join(with("b", &["range", "round-robin", "sticky"]));
     let c = it.join(with("c", &["range", "sticky"]));
     let stranger = it.join(with("d", &["round-robin"]));
-    assert_eq!(it.refusal(stranger), MeetingError::InconsistentProtocol);
+    assert_eq!(it.refusal(stranger), JoinRoundError::InconsistentProtocol);
     let mut worker = with("e", &["range"]);
     worker.protocol_type = "connect".to_owned();
     let worker = it.join(worker);
-    assert_eq!(it.refusal(worker), MeetingError::InconsistentProtocol);
+    assert_eq!(it.refusal(worker), JoinRoundError::InconsistentProtocol);
     it.pass(3_000, &[]);
     for ticket in [a, b, c] {
         assert_eq!(it.joined(ticket).protocol, "range");
@@ -106,8 +106,8 @@ fn a_newcomer_makes_all_meet_again_and_late_members_are_out() {
     let mut it = Coordinator::new();
     let generation = it.stable(&["a", "b", "c"]);
     let newcomer = it.join(join("d", None));
-    assert_eq!(it.meetings.state(&group()), MeetingState::PreparingRebalance);
-    assert_eq!(it.hear("a", generation), Err(MeetingError::Rebalancing));
+    assert_eq!(it.join_rounds.state(&group()), JoinRoundState::PreparingRebalance);
+    assert_eq!(it.hear("a", generation), Err(JoinRoundError::Rebalancing));
     let a = it.join(join("x", Some("a")));
     // `b` is busy: it is heard, and does not come.
     it.pass(rebalance_ms() - 500, &[("b", generation), ("c", generation)]);
@@ -118,13 +118,13 @@ fn a_newcomer_makes_all_meet_again_and_late_members_are_out() {
     assert!(next > generation);
     assert_eq!(it.joined(a).members.len(), 3);
     assert_eq!(it.joined(c).generation, next);
-    assert_eq!(it.hear("b", generation), Err(MeetingError::UnknownMember));
+    assert_eq!(it.hear("b", generation), Err(JoinRoundError::UnknownMember));
     let b = it.join(join("x", Some("b")));
-    assert_eq!(it.refusal(b), MeetingError::UnknownMember);
+    assert_eq!(it.refusal(b), JoinRoundError::UnknownMember);
 }
 
 #[test]
-fn a_member_that_did_not_get_its_answer_asks_again_without_a_new_meeting() {
+fn a_member_that_did_not_get_its_answer_asks_again_without_a_new_join_round() {
     let mut it = Coordinator::new();
     let a = it.join(join("a", None));
     let b = it.join(join("b", None));
@@ -143,7 +143,7 @@ fn a_member_that_did_not_get_its_answer_asks_again_without_a_new_meeting() {
     let b = it.join(join("x", Some("b")));
     assert_eq!(it.joined(b).generation, first.generation);
     let _a = it.join(join("x", Some("a")));
-    assert_eq!(it.meetings.state(&group()), MeetingState::PreparingRebalance);
+    assert_eq!(it.join_rounds.state(&group()), JoinRoundState::PreparingRebalance);
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn a_leader_that_never_says_who_gets_what_is_removed() {
     it.pass(rebalance_ms() - 1_000, &[("a", first.generation)]);
     assert_eq!(it.reply(waiting), None);
     it.pass(2_000, &[("a", first.generation)]);
-    assert_eq!(it.refusal(waiting), MeetingError::Rebalancing);
+    assert_eq!(it.refusal(waiting), JoinRoundError::Rebalancing);
     let b = it.join(join("x", Some("b")));
     let joined = it.joined(b);
     assert_eq!((joined.leader, joined.members.len()), (member("b"), 1));
@@ -172,7 +172,7 @@ fn a_silent_member_is_removed_when_its_session_ends() {
     it.pass(session_ms() - 500, &[("a", generation)]);
     assert_eq!(it.hear("a", generation), Ok(()));
     it.pass(1_000, &[("a", generation)]);
-    assert_eq!(it.hear("a", generation), Err(MeetingError::Rebalancing));
+    assert_eq!(it.hear("a", generation), Err(JoinRoundError::Rebalancing));
     let a = it.join(join("x", Some("a")));
     assert_eq!(it.joined(a).members.len(), 1);
 }
@@ -193,16 +193,16 @@ fn a_restart_with_an_instance_id_keeps_the_share_and_fences_the_old_process() {
     assert_eq!(it.share(ticket), "a");
     assert_eq!(it.hear("b", generation), Ok(()), "nobody else hears of it");
 
-    let fenced = Err(MeetingError::InstanceFenced);
-    assert_eq!(it.meetings.hear(&group(), &old, it.now_ms), fenced);
-    assert_eq!(it.meetings.may_commit(&group(), &old), fenced);
+    let fenced = Err(JoinRoundError::InstanceFenced);
+    assert_eq!(it.join_rounds.hear(&group(), &old, it.now_ms), fenced);
+    assert_eq!(it.join_rounds.may_commit(&group(), &old), fenced);
     assert_eq!(it.commits(&old, 5), GroupOutcome::InstanceFenced);
     assert_eq!(it.commits(&new, 5), GroupOutcome::Committed);
     let late = it.join(fixed("pod-a", join("x", Some("a"))));
-    assert_eq!(it.refusal(late), MeetingError::InstanceFenced);
+    assert_eq!(it.refusal(late), JoinRoundError::InstanceFenced);
     it.fail_over();
-    assert_eq!(it.meetings.hear(&group(), &old, it.now_ms), fenced);
-    assert_eq!(it.meetings.hear(&group(), &new, it.now_ms), Ok(()));
+    assert_eq!(it.join_rounds.hear(&group(), &old, it.now_ms), fenced);
+    assert_eq!(it.join_rounds.hear(&group(), &new, it.now_ms), Ok(()));
 }
 
 #[test]
@@ -217,7 +217,7 @@ fn an_older_client_that_takes_over_from_the_leader_takes_itself_for_a_follower()
 }
 
 #[test]
-fn a_member_with_an_instance_id_belongs_to_meetings_while_it_is_away() {
+fn a_member_with_an_instance_id_belongs_to_join_rounds_while_it_is_away() {
     let mut it = Coordinator::new();
     let mut away = fixed("pod-a", join("a", None));
     away.member.session_ms = 10 * REBALANCE_MS;
@@ -250,13 +250,13 @@ fn an_operator_removes_a_member_by_its_instance_id_alone() {
         Leaver { member: Some(member("b")), instance: instance("pod-c") },
     ];
     let ticket = it.ask(Request::Leave(leavers));
-    let unknown = || Err(MeetingError::UnknownMember);
+    let unknown = || Err(JoinRoundError::UnknownMember);
     assert_eq!(it.reply(ticket), Some(Reply::Left(vec![Ok(()), unknown(), unknown()])));
-    assert_eq!(it.hear("b", generation), Err(MeetingError::Rebalancing));
+    assert_eq!(it.hear("b", generation), Err(JoinRoundError::Rebalancing));
 }
 
 #[test]
-fn commits_are_taken_while_members_come_and_refused_until_the_leader_has_spoken() {
+fn commits_are_taken_while_members_come_and_refused_until_the_leader_has_supported() {
     let mut it = Coordinator::new();
     let generation = it.stable(&["a", "b"]);
     let a = caller("a", generation);
@@ -267,7 +267,7 @@ fn commits_are_taken_while_members_come_and_refused_until_the_leader_has_spoken(
     assert_eq!((stored.offset, stored.metadata.as_deref()), (7, Some("a note")));
 
     let newcomer = it.join(join("c", None));
-    assert_eq!(it.hear("a", generation), Err(MeetingError::Rebalancing));
+    assert_eq!(it.hear("a", generation), Err(JoinRoundError::Rebalancing));
     assert_eq!(it.commits(&a, 11), GroupOutcome::Committed, "it commits what it gives up");
     let (ticket, _b) = (it.join(join("x", Some("a"))), it.join(join("x", Some("b"))));
     let next = it.joined(ticket).generation;
@@ -295,7 +295,7 @@ fn without_members_anybody_commits_and_with_them_nobody_else() {
     assert_eq!(it.reply(ticket), None, "it has left once the group is empty for everybody");
     it.look();
     assert_eq!(it.reply(ticket), Some(Reply::Left(vec![Ok(())])));
-    assert_eq!(it.hear("a", generation), Err(MeetingError::UnknownMember));
+    assert_eq!(it.hear("a", generation), Err(JoinRoundError::UnknownMember));
     assert!(it.table.offsets(&group()).is_some(), "the offsets stay");
     assert_eq!(it.apply(&from_outside), GroupOutcome::Committed);
     assert_eq!(it.apply(&delete), GroupOutcome::Deleted);
@@ -307,7 +307,7 @@ fn the_generation_never_falls_though_the_group_is_emptied_or_deleted() {
     let mut last = it.stable(&["a"]);
     for deleted in [false, true, false] {
         it.pass(2 * session_ms(), &[]);
-        assert_eq!(it.meetings.state(&group()), MeetingState::Empty);
+        assert_eq!(it.join_rounds.state(&group()), JoinRoundState::Empty);
         assert!(it.table.classic(&group()).is_none());
         if deleted {
             let _maybe_there = it.apply(&GroupCommand::Delete { group: group() });
@@ -332,7 +332,7 @@ fn after_a_failover_members_go_on_in_their_generation_with_full_sessions() {
 }
 
 #[test]
-fn a_failover_between_meeting_and_sharing_takes_back_no_generation() {
+fn a_failover_between_join_round_and_sharing_takes_back_no_generation() {
     let mut it = Coordinator::new();
     let (a, b) = (it.join(join("a", None)), it.join(join("b", None)));
     it.pass(2_500, &[]);
@@ -360,7 +360,7 @@ fn one_group_has_members_of_one_protocol_only() {
                 topics,
             },
             owned: TopicPartitions::new(),
-            topics: TopicNews::default(),
+            topics: TopicUpdate::default(),
             time: EntryTime::from_ms(1),
         })
     };
@@ -372,9 +372,9 @@ fn one_group_has_members_of_one_protocol_only() {
     let late = it.join(join("a", None));
     assert!(matches!(it.apply(&own(0)), GroupOutcome::Heard { .. }));
     it.pass(2_000, &[]);
-    assert_eq!(it.refusal(late), MeetingError::InconsistentProtocol);
+    assert_eq!(it.refusal(late), JoinRoundError::InconsistentProtocol);
     let ticket = it.join(join("a", None));
-    assert_eq!(it.refusal(ticket), MeetingError::InconsistentProtocol);
+    assert_eq!(it.refusal(ticket), JoinRoundError::InconsistentProtocol);
 }
 
 #[test]
@@ -402,11 +402,11 @@ fn what_the_log_could_not_take_is_refused_before_it_is_proposed() {
     let mut large = join("a", None);
     large.member.protocols[0].metadata = Bytes::from(vec![0; 9 << 20]);
     let ticket = it.join(large);
-    assert_eq!(it.refusal(ticket), MeetingError::TooLarge);
+    assert_eq!(it.refusal(ticket), JoinRoundError::TooLarge);
     let mut many = join("a", None);
     many.member.protocols = protocols(&["range"; 101]);
     let ticket = it.join(many);
-    assert_eq!(it.refusal(ticket), MeetingError::TooLarge);
+    assert_eq!(it.refusal(ticket), JoinRoundError::TooLarge);
     for long in ["client", "protocol", "type"] {
         let mut join = join("a", None);
         let text = "x".repeat(256);
@@ -416,12 +416,12 @@ fn what_the_log_could_not_take_is_refused_before_it_is_proposed() {
             _ => join.protocol_type = text,
         }
         let ticket = it.join(join);
-        assert_eq!(it.refusal(ticket), MeetingError::TooLarge, "{long}");
+        assert_eq!(it.refusal(ticket), JoinRoundError::TooLarge, "{long}");
     }
     let mut hasty = join("a", None);
     hasty.member.session_ms = 999;
     let ticket = it.join(hasty);
-    assert_eq!(it.refusal(ticket), MeetingError::InvalidSession);
+    assert_eq!(it.refusal(ticket), JoinRoundError::InvalidSession);
 
     let ticket = it.join(join("a", None));
     it.pass(2_000, &[]);
@@ -429,7 +429,7 @@ fn what_the_log_could_not_take_is_refused_before_it_is_proposed() {
     let mut sync = coordinator::sync_of(caller("a", generation));
     sync.assignments = vec![(member("a"), Bytes::from(vec![0; 9 << 20]))];
     let ticket = it.ask(Request::Sync(sync));
-    assert_eq!(it.refusal(ticket), MeetingError::TooLarge);
+    assert_eq!(it.refusal(ticket), JoinRoundError::TooLarge);
 
     let again = it.join(join("x", Some("a")));
     let generation = it.joined(again).generation;
@@ -440,7 +440,7 @@ fn what_the_log_could_not_take_is_refused_before_it_is_proposed() {
 }
 
 /// Members `a` and `b` have met, and the command that says so outlives the memory of the meeting.
-fn forgotten_meeting() -> Coordinator {
+fn forgotten_join_round() -> Coordinator {
     let mut it = Coordinator::new();
     it.stable(&["a"]);
     it.commit_ms = 60_000;
@@ -454,24 +454,24 @@ fn forgotten_meeting() -> Coordinator {
 }
 
 #[test]
-fn a_command_that_outlives_the_memory_of_its_meeting_is_followed() {
-    let mut it = forgotten_meeting();
+fn a_command_that_outlives_the_memory_of_its_join_round_is_followed() {
+    let mut it = forgotten_join_round();
     it.pass(60_000, &[]);
     let generation = it.table.classic(&group()).unwrap().generation;
     assert_eq!(it.hear("b", generation), Ok(()));
 }
 
 #[test]
-fn a_meeting_that_another_one_has_overtaken_begins_again() {
-    let mut it = forgotten_meeting();
+fn a_join_round_that_another_one_has_overtaken_begins_again() {
+    let mut it = forgotten_join_round();
     it.commit_ms = 90_000;
     let newcomer = it.join(join("c", None));
     let before = it.join(join("x", Some("a")));
     assert_eq!(it.proposals.len(), 2);
     it.pass(60_000, &[]);
     let generation = it.table.classic(&group()).unwrap().generation;
-    assert_eq!(it.refusal(newcomer), MeetingError::Rebalancing);
-    assert_eq!(it.refusal(before), MeetingError::Rebalancing);
+    assert_eq!(it.refusal(newcomer), JoinRoundError::Rebalancing);
+    assert_eq!(it.refusal(before), JoinRoundError::Rebalancing);
     assert_eq!(it.hear("b", generation), Ok(()));
-    assert_eq!(it.hear("c", generation), Err(MeetingError::UnknownMember));
+    assert_eq!(it.hear("c", generation), Err(JoinRoundError::UnknownMember));
 }

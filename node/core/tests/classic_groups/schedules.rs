@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use node_core::groups::GroupCommand;
 use node_core::groups::classic::ClassicGeneration;
-use node_core::groups::classic::meetings::{
-    Caller, Join, Joined, Leaver, MeetingError, Reply, Request, Ticket,
+use node_core::groups::classic::join_rounds::{
+    Caller, Join, JoinRoundError, Joined, Leaver, Reply, Request, Ticket,
 };
 use node_core::ids::MemberId;
 
@@ -89,14 +89,14 @@ impl Process {
         join
     }
 
-    fn refused(&mut self, error: MeetingError) {
+    fn refused(&mut self, error: JoinRoundError) {
         self.share.clear();
         self.doing = Doing::Joins(None);
         match error {
-            MeetingError::MemberIdRequired(id) => self.id = Some(id),
-            MeetingError::UnknownMember => self.id = None,
-            MeetingError::InstanceFenced => self.doing = Doing::Ended,
-            MeetingError::IllegalGeneration | MeetingError::Rebalancing => {}
+            JoinRoundError::MemberIdRequired(id) => self.id = Some(id),
+            JoinRoundError::UnknownMember => self.id = None,
+            JoinRoundError::InstanceFenced => self.doing = Doing::Ended,
+            JoinRoundError::IllegalGeneration | JoinRoundError::Rebalancing => {}
             error => panic!("{} was refused: {error}", self.name),
         }
     }
@@ -147,7 +147,7 @@ impl World {
             }
             Doing::Works(heard_ms) if it.now_ms >= heard_ms + HEARTBEAT_MS => {
                 let caller = process.caller();
-                match it.meetings.hear(&group(), &caller, it.now_ms) {
+                match it.join_rounds.hear(&group(), &caller, it.now_ms) {
                     Ok(()) => process.doing = Doing::Works(it.now_ms),
                     Err(error) => process.refused(error),
                 }

@@ -18,7 +18,7 @@ fn unique_ids_have_their_golden_bytes() {
     let twice = AppendBatch { ids, ..AppendBatch::plain(bytes) };
     let mut append = Append { time: TIME, batches: vec![twice] };
     is_golden("append-unique", &append.encode());
-    let mut state = PartitionState::new(LadderLimits::default());
+    let mut state = PartitionState::new(CheckpointLimits::default());
     let applied = state.apply_append(at(1), &append);
     is_golden("id-row", &applied.id_rows[0].encode());
     is_golden("index-record-thinned", &applied.index.unwrap().encode());

@@ -20,24 +20,24 @@ use bytes::Bytes;
 use node_core::features::FeatureLevel;
 use node_core::groups::classic::{
     AssignMembers, ClassicCommand, ClassicCommitter, ClassicGeneration, ClassicMember,
-    ClassicProtocol, CommitAsClassic, DisbandGroup, MeetMembers, ReplaceMember,
+    ClassicProtocol, CommitAsClassic, CompleteJoin, DisbandGroup, ReplaceMember,
 };
 use node_core::groups::kafka::{KafkaHeartbeat, TopicPattern};
 use node_core::groups::{
     CommitOffsets, Committer, DeleteOffsets, ExpireMembers, GroupCommand, GroupTable, Heartbeat,
-    LeaveGroup, MemberProfile, MembersSeen, OffsetCommit, TopicFact, TopicNews,
+    LeaveGroup, MemberProfile, MembersSeen, OffsetCommit, TopicFact, TopicUpdate,
 };
 use node_core::ids::{
     ClusterId, Generation, GroupId, GroupName, InstanceId, MemberId, NodeAddress, NodeLabel,
     NodeUuid, NodeVersion, RackName, ReplicaId, TopicId, TopicName,
 };
 use node_core::metadata::{
-    AddPartitions, Bootstrap, BootstrapFault, CreateTopic, MetadataCommand, MetadataOutcome,
-    MetadataState, NodeSpec, PlaceFault, PlaceGroup, RegisterNode, Standing,
+    AddPartitions, Bootstrap, BootstrapProblem, CreateTopic, MetadataCommand, MetadataOutcome,
+    MetadataState, NodeSpec, NodeState, PlaceGroup, PlacementError, RegisterNode,
 };
 use node_core::partition::{
-    AdvanceStart, Append, AppendBatch, Applied, BatchKeys, ExpectedVersion, IndexRecord, KeyHash,
-    KeyTable, LadderLimits, LogCommand, PartitionState, Trim, checkpoint_with_keys,
+    AdvanceStart, Append, AppendBatch, Applied, BatchKeys, CheckpointLimits, ExpectedVersion,
+    IndexRecord, KeyHash, KeyTable, LogCommand, PartitionState, Trim, checkpoint_with_keys,
 };
 use node_core::position::RaftPosition;
 use node_core::time::EntryTime;
@@ -118,8 +118,8 @@ fn member() -> MemberId {
 }
 
 /// News of the topic; `None`: it is gone.
-fn news(fact: Option<TopicFact>) -> TopicNews {
-    TopicNews { metadata_index: 7, topics: [(topic(), fact)].into() }
+fn news(fact: Option<TopicFact>) -> TopicUpdate {
+    TopicUpdate { metadata_index: 7, topics: [(topic(), fact)].into() }
 }
 
 fn heartbeat(generation: u64) -> Heartbeat {
@@ -176,7 +176,7 @@ fn partition() -> (PartitionState, Applied) {
 }
 
 fn partition_after(append: &Append) -> (PartitionState, Applied) {
-    let mut state = PartitionState::new(LadderLimits { bytes: 64, ms: 600_000 });
+    let mut state = PartitionState::new(CheckpointLimits { bytes: 64, ms: 600_000 });
     state.apply_membership(at(0), Bytes::from_static(b"mmmm"));
     let applied = state.apply_append(at(1), append);
     (state, applied)
@@ -209,7 +209,7 @@ fn check_outcome(name: &str, value: MetadataOutcome) {
 #[test]
 fn log_commands_have_their_golden_bytes() {
     check_log_command("append", &LogCommand::Append(append()));
-    let advance = AdvanceStart { time: TIME, rung_index: 9 };
+    let advance = AdvanceStart { time: TIME, checkpoint_index: 9 };
     check_log_command("advance-start", &LogCommand::AdvanceStart(advance));
     check_log_command("append-keyed", &LogCommand::Append(append_keyed()));
     check_log_command("trim", &LogCommand::Trim(Trim { time: TIME, before: 9 }));
@@ -260,7 +260,7 @@ fn classic_member(id: &str) -> ClassicMember {
 
 /// The members of a classic group meet, in a table where generation 3 was the last.
 fn meet(before: u32) -> ClassicCommand {
-    ClassicCommand::Meet(MeetMembers {
+    ClassicCommand::Meet(CompleteJoin {
         group: GroupName::new("billing").unwrap(),
         before: ClassicGeneration(before),
         protocol_type: "consumer".to_owned(),
@@ -369,15 +369,15 @@ fn metadata_commands_have_their_golden_bytes() {
 #[test]
 fn commands_of_a_nodes_life_have_their_golden_bytes() {
     let (node, other) = (node().uuid, Uuid::from_u128(0x2222_2222_2222_4222_8222_2222_2222_2222));
-    let standing = Standing::Removing;
-    check_metadata_command("set-standing", &MetadataCommand::SetStanding { node, standing });
+    let node_state = NodeState::Removing;
+    check_metadata_command("set-standing", &MetadataCommand::SetNodeState { node, node_state });
     let (expected, nodes) = (vec![node], vec![NodeUuid(other)]);
     let place = PlaceGroup { group: GroupId(1_000), expected, nodes, removal_of: Some(node) };
     check_metadata_command("place-group", &MetadataCommand::PlaceGroup(place));
     check_metadata_command("remove-node", &MetadataCommand::RemoveNode { node });
     let rack = Some(RackName::new("a").unwrap());
     check_metadata_command("set-rack", &MetadataCommand::SetRack { node, rack });
-    let fault = PlaceFault::Busy;
+    let fault = PlacementError::Busy;
     check_outcome("not-placed", MetadataOutcome::NotPlaced { fault });
     let finalize = MetadataCommand::FinalizeLevel { level: FeatureLevel(2) };
     check_metadata_command("finalize-level", &finalize);
@@ -402,7 +402,7 @@ fn where_kafka_clients_are_served_has_its_golden_bytes() {
 fn metadata_outcomes_have_their_golden_bytes() {
     let producer_ids = MetadataOutcome::ProducerIds { first: 1, count: 1_000 };
     check_outcome("producer-ids", producer_ids);
-    let fault = BootstrapFault::LabelTwice { label: NodeLabel(1) };
+    let fault = BootstrapProblem::LabelTwice { label: NodeLabel(1) };
     check_outcome("invalid-bootstrap", MetadataOutcome::InvalidBootstrap { fault });
     let new = ReplicaId(13);
     check_outcome("replica-replaced", MetadataOutcome::ReplicaReplaced { new });
@@ -418,10 +418,10 @@ fn rows_of_a_partition_have_their_golden_bytes() {
 
     let [producer] = applied.producers_changed[..] else { panic!("one producer") };
     assert_eq!(golden("head"), state.encode_head());
-    assert_eq!(golden("ladder"), state.encode_ladder());
+    assert_eq!(golden("ladder"), state.encode_checkpoint_list());
     assert_eq!(golden("producer"), state.encode_producer(producer).unwrap());
-    let (head, ladder) = (golden("head"), golden("ladder"));
-    assert_eq!(PartitionState::restore(head, ladder, [golden("producer")]), Ok(state));
+    let (head, checkpoint_list) = (golden("head"), golden("ladder"));
+    assert_eq!(PartitionState::restore(head, checkpoint_list, [golden("producer")]), Ok(state));
 }
 
 #[test]
@@ -429,15 +429,16 @@ fn the_head_of_a_trimmed_partition_has_its_golden_bytes() {
     let (mut state, _) = partition();
     state.apply_trim(at(2), &Trim { time: TIME, before: 1 });
     assert_eq!(golden("head-trimmed"), state.encode_head());
-    let rows = (state.encode_ladder(), state.encode_producer(node_core::ids::ProducerId(7)));
+    let rows =
+        (state.encode_checkpoint_list(), state.encode_producer(node_core::ids::ProducerId(7)));
     let again = PartitionState::restore(golden("head-trimmed"), rows.0, rows.1);
     assert_eq!((again.as_ref(), state.log_start()), (Ok(&state), 1));
 }
 
 #[test]
-fn a_rungs_checkpoint_has_its_golden_bytes() {
+fn a_checkpoints_checkpoint_has_its_golden_bytes() {
     let (_, applied) = partition();
-    assert_eq!(golden("checkpoint"), applied.rung.unwrap().checkpoint);
+    assert_eq!(golden("checkpoint"), applied.checkpoint.unwrap().state_bytes);
     let state = PartitionState::from_checkpoint(golden("checkpoint")).unwrap();
     assert_eq!((state.log_start(), state.next_offset()), (1, 1));
     assert_eq!(state.applied(), Some(at(1)));
@@ -454,8 +455,8 @@ fn what_is_kept_of_keys_has_its_golden_bytes() {
     assert_eq!(golden("key-table"), state.encode_key(key).unwrap());
     assert_eq!(KeyTable::decode(golden("key-table")).as_ref(), Ok(state.keys()));
 
-    let rung = applied.rung.unwrap();
-    let bytes = checkpoint_with_keys(rung.checkpoint, &rung.keys_changed);
+    let checkpoint = applied.checkpoint.unwrap();
+    let bytes = checkpoint_with_keys(checkpoint.state_bytes, &checkpoint.keys_changed);
     assert_eq!(golden("checkpoint-keyed"), bytes);
     let begun = PartitionState::from_checkpoint(golden("checkpoint-keyed")).unwrap();
     assert_eq!(begun.keys(), state.keys());

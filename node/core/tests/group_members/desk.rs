@@ -7,9 +7,9 @@ use node_core::groups::assignor::Assignor;
 use node_core::groups::kafka::KafkaHeartbeat;
 use node_core::groups::sessions::Sessions;
 use node_core::groups::{
-    CommitOffsets, Committer, ExpireMembers, GroupCommand, GroupOutcome, GroupTable, Hearing,
-    Heartbeat, LeaveGroup, MemberProfile, OffsetCommit, Roster, TopicFact, TopicNews,
-    TopicPartitions,
+    CommitOffsets, Committer, ConsumerGroup, ExpireMembers, GroupCommand, GroupOutcome, GroupTable,
+    Heartbeat, HeartbeatResult, LeaveGroup, MemberProfile, OffsetCommit, TopicFact,
+    TopicPartitions, TopicUpdate,
 };
 use node_core::ids::{Generation, GroupName, InstanceId, MemberId, TopicId, TopicName};
 use node_core::position::RaftPosition;
@@ -96,17 +96,18 @@ impl Desk {
         self.topics.remove(&topic(name));
     }
 
-    pub(crate) fn news(&self, of: impl IntoIterator<Item = TopicName>) -> TopicNews {
+    pub(crate) fn news(&self, of: impl IntoIterator<Item = TopicName>) -> TopicUpdate {
         let fact = |topic: TopicName| (topic.clone(), self.topics.get(&topic).copied());
         let topics = of.into_iter().map(fact).collect();
-        TopicNews { metadata_index: self.metadata_index, topics }
+        TopicUpdate { metadata_index: self.metadata_index, topics }
     }
 
     /// Tells the table of all topics that it knows or that somebody subscribes to.
     pub(crate) fn tell_news(&mut self) -> GroupOutcome {
         let mut topics: BTreeSet<TopicName> = self.table.topics().keys().cloned().collect();
-        for (_, roster) in self.table.rosters() {
-            topics.extend(roster.members().values().flat_map(|it| it.profile.topics.clone()));
+        for (_, consumer_group) in self.table.consumer_groups() {
+            topics
+                .extend(consumer_group.members().values().flat_map(|it| it.profile.topics.clone()));
         }
         let news = self.news(topics);
         self.apply(GroupCommand::TopicsChanged { news, time: EntryTime::default() })
@@ -134,14 +135,14 @@ impl Desk {
     /// As the leader does: only what changes something is logged.
     pub(crate) fn beat(&mut self, heartbeat: &Heartbeat) -> Result<Told, GroupOutcome> {
         match self.table.hear(heartbeat) {
-            Hearing::Refused(outcome) => {
+            HeartbeatResult::Refused(outcome) => {
                 let before = self.table.clone();
                 assert_eq!(self.apply(GroupCommand::Heartbeat(heartbeat.clone())), outcome);
-                assert_eq!(self.table.roster(&group()), before.roster(&group()));
+                assert_eq!(self.table.consumer_group(&group()), before.consumer_group(&group()));
                 return Err(outcome);
             }
-            Hearing::AsBefore { .. } => {}
-            Hearing::Changes(_) => {
+            HeartbeatResult::AsBefore { .. } => {}
+            HeartbeatResult::Changes(_) => {
                 let outcome = self.apply(GroupCommand::Heartbeat(heartbeat.clone()));
                 assert!(matches!(outcome, GroupOutcome::Heard { .. }), "{outcome:?}");
             }
@@ -151,7 +152,7 @@ impl Desk {
 
     /// What the leader makes of a Kafka client's heartbeat.
     pub(crate) fn fill_in(&self, said: &KafkaSaid) -> KafkaHeartbeat {
-        let known = self.table.roster(&group()).and_then(|it| it.member(&member(&said.id)));
+        let known = self.table.consumer_group(&group()).and_then(|it| it.member(&member(&said.id)));
         let known = known.filter(|_| said.generation != Generation(0));
         let known = || known.map(|(_, member)| member.profile.clone());
         let profile = said.profile.clone().or_else(known).unwrap_or_else(|| profile(&[]));
@@ -172,7 +173,7 @@ impl Desk {
     /// As `beat`, for a Kafka client.
     pub(crate) fn beat_kafka(&mut self, said: &KafkaSaid) -> Result<Told, GroupOutcome> {
         let heartbeat = self.fill_in(said);
-        let known = self.table.roster(&group()).and_then(|it| it.member(&member(&said.id)));
+        let known = self.table.consumer_group(&group()).and_then(|it| it.member(&member(&said.id)));
         let had = known.map(|(joined, member)| (joined, joined..=member.generation));
         if let Some((joined, had)) = had
             && had.contains(&said.generation)
@@ -180,10 +181,10 @@ impl Desk {
         {
             return Err(GroupOutcome::MemberFenced { current: *had.end() });
         }
-        match self.table.hear_kafka(&heartbeat) {
-            Hearing::Refused(outcome) => return Err(outcome),
-            Hearing::AsBefore { .. } => {}
-            Hearing::Changes(_) => {
+        match self.table.check_kafka_heartbeat(&heartbeat) {
+            HeartbeatResult::Refused(outcome) => return Err(outcome),
+            HeartbeatResult::AsBefore { .. } => {}
+            HeartbeatResult::Changes(_) => {
                 let outcome = self.apply(GroupCommand::KafkaHeartbeat(heartbeat));
                 assert!(matches!(outcome, GroupOutcome::Heard { .. }), "{outcome:?}");
             }
@@ -197,12 +198,12 @@ impl Desk {
     }
 
     pub(crate) fn told(&self, id: &str) -> Told {
-        let (joined, found) = self.roster().member(&member(id)).expect("a member");
-        (found.generation, self.roster().assigned(joined))
+        let (joined, found) = self.consumer_group().member(&member(id)).expect("a member");
+        (found.generation, self.consumer_group().assigned(joined))
     }
 
-    pub(crate) fn roster(&self) -> &Roster {
-        self.table.roster(&group()).expect("a group with members")
+    pub(crate) fn consumer_group(&self) -> &ConsumerGroup {
+        self.table.consumer_group(&group()).expect("a group with members")
     }
 
     pub(crate) fn leave(&mut self, id: &str, stays: bool) -> GroupOutcome {
@@ -211,7 +212,10 @@ impl Desk {
     }
 
     pub(crate) fn expire(&mut self, id: &str) -> GroupOutcome {
-        let found = self.table.roster(&group()).and_then(|roster| roster.member(&member(id)));
+        let found = self
+            .table
+            .consumer_group(&group())
+            .and_then(|consumer_group| consumer_group.member(&member(id)));
         let joined = found.map_or(Generation(0), |(joined, _)| joined);
         let (members, time) = (vec![(member(id), joined)], EntryTime::default());
         self.apply(GroupCommand::Expire(ExpireMembers { group: group(), members, time }))

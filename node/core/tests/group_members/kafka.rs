@@ -123,9 +123,10 @@ fn who_joins_again_under_its_id_can_not_commit_what_it_did_before() {
 
 /// The instance id of each partition's target, as one text for each topic.
 fn targets(desk: &Desk) -> Vec<String> {
-    let roster = desk.roster();
-    let instance = |joined| roster.members()[&joined].profile.instance.clone().unwrap().to_string();
-    let topics = roster.seats().values();
+    let consumer_group = desk.consumer_group();
+    let instance =
+        |joined| consumer_group.members()[&joined].profile.instance.clone().unwrap().to_string();
+    let topics = consumer_group.seats().values();
     topics.map(|seats| seats.iter().map(|seat| instance(seat.target.unwrap())).collect()).collect()
 }
 
@@ -150,5 +151,5 @@ fn the_range_assignor_gives_a_member_the_same_partitions_of_equally_large_topics
     for id in ["1", "3"] {
         desk.leave(id, false);
     }
-    assert_eq!(desk.roster().assignor(), Assignor::Uniform);
+    assert_eq!(desk.consumer_group().assignor(), Assignor::Uniform);
 }

@@ -13,7 +13,8 @@ mod sessions;
 mod steps;
 
 use node_core::groups::{
-    GroupCommand, GroupOutcome, GroupTable, Hearing, Heartbeat, MemberProfile, TopicPartitions,
+    GroupCommand, GroupOutcome, GroupTable, Heartbeat, HeartbeatResult, MemberProfile,
+    TopicPartitions,
 };
 use node_core::ids::{Generation, GroupName};
 use node_core::limits::GROUP_MEMBERS_MAX;
@@ -28,13 +29,14 @@ fn two_members() -> Desk {
     assert_eq!(all, partitions("orders", &[0, 1, 2, 3]));
     desk.join("b", profile(&["orders"]));
     give_up(&mut desk, "a", first, &["orders"]);
-    assert!(desk.roster().is_settled());
+    assert!(desk.consumer_group().is_settled());
     desk
 }
 
 /// A member learns what it should have, and gives up the rest at once.
 fn give_up(desk: &mut Desk, id: &str, generation: Generation, topics: &[&str]) -> Generation {
-    let owned = desk.roster().assigned(desk.roster().member(&member(id)).unwrap().0);
+    let owned =
+        desk.consumer_group().assigned(desk.consumer_group().member(&member(id)).unwrap().0);
     let told = desk.heartbeat(id, generation, profile(topics), owned);
     let (generation, assigned) = desk.beat(&told).unwrap();
     let reported = desk.heartbeat(id, generation, profile(topics), assigned);
@@ -133,7 +135,7 @@ fn a_late_copy_does_not_bring_an_older_subscription_back() {
     let before = desk.heartbeat("a", first, profile(&["orders"]), none.clone());
     desk.beat(&desk.heartbeat("a", first, profile(&["payments"]), none)).unwrap();
     desk.beat(&before).unwrap();
-    let (_, found) = desk.roster().member(&member("a")).unwrap();
+    let (_, found) = desk.consumer_group().member(&member("a")).unwrap();
     assert_eq!(found.profile, profile(&["payments"]));
 }
 
@@ -190,13 +192,13 @@ fn who_leaves_or_is_expired_leaves_everything_to_the_others_at_once() {
 #[test]
 fn an_expiry_does_not_touch_one_who_joined_anew() {
     let mut desk = two_members();
-    let joined = desk.roster().member(&member("b")).unwrap().0;
+    let joined = desk.consumer_group().member(&member("b")).unwrap().0;
     desk.leave("b", false);
     desk.join("b", profile(&["orders"]));
     let (members, time) = (vec![(member("b"), joined)], EntryTime::default());
     let late = node_core::groups::ExpireMembers { group: group(), members, time };
     assert_eq!(desk.apply(GroupCommand::Expire(late)), GroupOutcome::Expired { members: 0 });
-    assert!(desk.roster().member(&member("b")).is_some());
+    assert!(desk.consumer_group().member(&member("b")).is_some());
 }
 
 #[test]
@@ -207,11 +209,11 @@ fn a_restart_with_an_instance_id_moves_nothing() {
     let before_a = give_up(&mut desk, "a", first, &["orders"]);
     let before = desk.told("b1").1;
     assert_eq!(desk.leave("b1", true), GroupOutcome::Left);
-    assert!(desk.roster().member(&member("b1")).unwrap().1.away);
+    assert!(desk.consumer_group().member(&member("b1")).unwrap().1.away);
     let (_, after) = desk.join("b2", with_instance("b", &["orders"]));
     assert_eq!(after, before);
     assert_eq!(desk.told("a").0, before_a, "the other member has nothing to do with it");
-    assert_eq!(desk.roster().members().len(), 2);
+    assert_eq!(desk.consumer_group().members().len(), 2);
 }
 
 #[test]
@@ -234,7 +236,7 @@ fn what_the_old_process_was_giving_up_is_free_when_the_new_one_takes_over() {
     desk.join("a", profile(&["orders"]));
     assert_eq!(desk.told("a").1, TopicPartitions::new());
     desk.join("b2", with_instance("b", &["orders"]));
-    assert!(desk.roster().is_settled());
+    assert!(desk.consumer_group().is_settled());
     assert_eq!(desk.told("a").1.values().next().unwrap().len(), 2);
 }
 
@@ -251,7 +253,7 @@ fn each_member_gets_of_what_it_subscribes_to() {
         desk.beat(&desk.heartbeat("b", generation, profile(&["later"]), owned)).unwrap();
     assert_eq!(none, TopicPartitions::new());
     desk.beat(&desk.heartbeat("b", generation, profile(&["later"]), none)).unwrap();
-    assert_eq!(desk.roster().seats().keys().collect::<Vec<_>>(), [&topic("orders")]);
+    assert_eq!(desk.consumer_group().seats().keys().collect::<Vec<_>>(), [&topic("orders")]);
 }
 
 #[test]
@@ -386,7 +388,7 @@ fn a_join_that_the_table_has_no_room_for_changes_nothing() {
         let before = desk.table.clone();
         let outcome = desk.apply(GroupCommand::Heartbeat(beat.clone()));
         if !matches!(outcome, GroupOutcome::Heard { .. }) {
-            assert!(desk.table.rosters().eq(before.rosters()));
+            assert!(desk.table.consumer_groups().eq(before.consumer_groups()));
             break outcome;
         }
     };
@@ -427,8 +429,8 @@ fn a_heartbeat_that_says_what_is_known_needs_no_entry() {
     let mut desk = two_members();
     let (generation, owned) = desk.told("a");
     let beat = desk.heartbeat("a", generation, profile(&["orders"]), owned);
-    let joined = desk.roster().member(&member("a")).unwrap().0;
-    assert_eq!(desk.table.hear(&beat), Hearing::AsBefore { joined, generation });
+    let joined = desk.consumer_group().member(&member("a")).unwrap().0;
+    assert_eq!(desk.table.hear(&beat), HeartbeatResult::AsBefore { joined, generation });
     let entries = desk.entries;
     desk.beat(&beat).unwrap();
     assert_eq!(desk.entries, entries);

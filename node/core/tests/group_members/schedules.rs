@@ -301,8 +301,9 @@ impl World {
     /// Whether the table still counts the process as a member: under its id, and since a
     /// generation that it knows. A late copy of its join may have made another of that id.
     fn is_member(&self, process: &Process) -> bool {
-        let roster = self.desk.table.roster(&group());
-        let found = roster.and_then(|roster| roster.member(&member(&process.id)));
+        let consumer_group = self.desk.table.consumer_group(&group());
+        let found =
+            consumer_group.and_then(|consumer_group| consumer_group.member(&member(&process.id)));
         found.is_some_and(|(joined, _)| joined <= process.generation)
     }
 
@@ -349,18 +350,20 @@ impl World {
     }
 
     fn check_generations(&mut self) {
-        let Some(roster) = self.desk.table.roster(&group()) else { return };
-        for (joined, member) in roster.members() {
+        let Some(consumer_group) = self.desk.table.consumer_group(&group()) else { return };
+        for (joined, member) in consumer_group.members() {
             let key = (member.id.to_string(), *joined);
             let before = self.generations.insert(key, member.generation);
             assert!(before.is_none_or(|before| before <= member.generation));
-            assert!(*joined <= member.generation && member.generation <= roster.generation());
+            assert!(
+                *joined <= member.generation && member.generation <= consumer_group.generation()
+            );
         }
     }
 
     /// Expires members without a live process.
     fn expire_the_silent(&mut self) {
-        let members = self.desk.table.roster(&group()).map(|it| it.members().clone());
+        let members = self.desk.table.consumer_group(&group()).map(|it| it.members().clone());
         for gone in members.into_iter().flatten().map(|(_, member)| member.id) {
             let lives = |it: &Process| it.id == gone.as_str() && !it.hangs && !it.ended;
             if !self.processes.iter().any(lives) {
@@ -393,17 +396,18 @@ impl World {
             .filter(|process| !process.ended)
             .map(|process| process.id.as_str())
             .collect();
-        let Some(roster) = self.desk.table.roster(&group()) else {
+        let Some(consumer_group) = self.desk.table.consumer_group(&group()) else {
             assert!(ids.is_empty());
             return;
         };
-        assert!(roster.is_settled(), "{roster:?}");
-        let members: BTreeSet<&str> = roster.members().values().map(|it| it.id.as_str()).collect();
+        assert!(consumer_group.is_settled(), "{consumer_group:?}");
+        let members: BTreeSet<&str> =
+            consumer_group.members().values().map(|it| it.id.as_str()).collect();
         assert_eq!(members, ids);
         let mut classes: BTreeMap<&BTreeSet<TopicName>, Vec<usize>> = BTreeMap::new();
         for process in self.processes.iter().filter(|process| ids.contains(process.id.as_str())) {
-            let (joined, member) = roster.member(&member(&process.id)).unwrap();
-            assert_eq!(process.owned(), roster.assigned(joined));
+            let (joined, member) = consumer_group.member(&member(&process.id)).unwrap();
+            assert_eq!(process.owned(), consumer_group.assigned(joined));
             assert_eq!(
                 (process.generation, &process.profile),
                 (member.generation, &member.profile)
@@ -418,10 +422,11 @@ impl World {
     }
 
     fn check_complete(&self) {
-        let roster = self.desk.roster();
+        let consumer_group = self.desk.consumer_group();
         for (topic, fact) in &self.desk.topics {
-            let wanted = roster.members().values().any(|it| it.profile.topics.contains(topic));
-            let seats = roster.seats().get(topic).map_or(0, Vec::len);
+            let wanted =
+                consumer_group.members().values().any(|it| it.profile.topics.contains(topic));
+            let seats = consumer_group.seats().get(topic).map_or(0, Vec::len);
             let partitions = usize::try_from(fact.partitions).unwrap();
             assert_eq!(seats, if wanted { partitions } else { 0 }, "{topic}");
         }

@@ -8,7 +8,7 @@ use super::two_members;
 #[test]
 fn a_silent_member_is_due_after_its_session_and_others_are_not() {
     let desk = two_members();
-    let joined = |id| desk.roster().member(&member(id)).unwrap().0;
+    let joined = |id| desk.consumer_group().member(&member(id)).unwrap().0;
     let mut sessions = Sessions::default();
     let mut due_at = None;
     for now_ms in (50_000..65_000).step_by(500) {
@@ -42,7 +42,7 @@ fn who_does_not_give_up_in_its_time_is_due_though_it_is_heard() {
     let mut desk = Desk::with_topics(&[("orders", 4)]);
     desk.join("a", profile(&["orders"]));
     desk.join("b", profile(&["orders"]));
-    let joined = |id| desk.roster().member(&member(id)).unwrap().0;
+    let joined = |id| desk.consumer_group().member(&member(id)).unwrap().0;
     let (a, b) = (joined("a"), joined("b"));
     let mut sessions = Sessions::default();
     let mut due_at = None;
@@ -64,7 +64,7 @@ fn members_that_stay_are_looked_through_when_a_session_could_end_and_not_with_ev
     for now_ms in (0..60_000).step_by(250) {
         if now_ms % 3_000 == 0 {
             for id in ["a", "b"] {
-                let joined = desk.roster().member(&member(id)).unwrap().0;
+                let joined = desk.consumer_group().member(&member(id)).unwrap().0;
                 sessions.heard(&group(), joined, now_ms);
             }
         }

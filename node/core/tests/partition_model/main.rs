@@ -16,8 +16,8 @@ use bytes::Bytes;
 use node_core::ids::ProducerId;
 use node_core::limits::BATCH_RECORDS_MAX;
 use node_core::partition::{
-    AdvanceStart, Append, AppendBatch, Applied, BatchOutcome, KeyHash, KeyTable, LadderLimits,
-    LogCommand, PartitionState, Rung, Trim, checkpoint_with_keys,
+    AdvanceStart, Append, AppendBatch, Applied, BatchOutcome, Checkpoint, CheckpointLimits,
+    KeyHash, KeyTable, LogCommand, PartitionState, Trim, checkpoint_with_keys,
 };
 use node_core::position::RaftPosition;
 use node_core::time::EntryTime;
@@ -26,7 +26,7 @@ use proptest::sample::Index;
 
 use model::{CIRCLE, KEYS, Model, ModelProducer, Wanted, key_hash};
 
-const LIMITS: LadderLimits = LadderLimits { bytes: 1_000, ms: 60_000 };
+const LIMITS: CheckpointLimits = CheckpointLimits { bytes: 1_000, ms: 60_000 };
 
 /// What a random batch shall be, seen from what its producer sent before.
 #[derive(Debug, Clone)]
@@ -100,10 +100,10 @@ enum Step {
     },
     AdvanceStart {
         time_step_ms: i64,
-        rung: Index,
+        checkpoint: Index,
     },
     AdvanceToNowhere {
-        rung_index: u64,
+        checkpoint_index: u64,
     },
     /// To a part of the log, or beyond its end.
     Trim {
@@ -158,8 +158,8 @@ fn any_step() -> impl Strategy<Value = Step> {
     prop_oneof![
         20 => append.prop_map(|(time_step_ms, plans)| Step::Append { time_step_ms, plans }),
         2 => (time_step_ms(), any::<Index>())
-            .prop_map(|(time_step_ms, rung)| Step::AdvanceStart { time_step_ms, rung }),
-        1 => any::<u64>().prop_map(|rung_index| Step::AdvanceToNowhere { rung_index }),
+            .prop_map(|(time_step_ms, checkpoint)| Step::AdvanceStart { time_step_ms, checkpoint }),
+        1 => any::<u64>().prop_map(|checkpoint_index| Step::AdvanceToNowhere { checkpoint_index }),
         2 => (time_step_ms(), 0_u64..110)
             .prop_map(|(time_step_ms, percent)| Step::Trim { time_step_ms, percent }),
         1 => Just(Step::Blank),
@@ -198,7 +198,7 @@ fn apply(state: &mut PartitionState, at: RaftPosition, entry: &Entry) -> Option<
 #[derive(Debug, Clone)]
 struct Rows {
     head: Bytes,
-    ladder: Bytes,
+    checkpoint_list: Bytes,
     producers: BTreeMap<ProducerId, Bytes>,
     keys: BTreeMap<KeyHash, Bytes>,
 }
@@ -208,15 +208,15 @@ impl Rows {
         let row = |id| (id, state.encode_producer(id).unwrap());
         Rows {
             head: state.encode_head(),
-            ladder: state.encode_ladder(),
+            checkpoint_list: state.encode_checkpoint_list(),
             producers: state.producer_ids().map(row).collect(),
             keys: BTreeMap::new(),
         }
     }
 
     fn store(&mut self, state: &PartitionState, applied: &Applied) {
-        if applied.ladder_changed() {
-            self.ladder = state.encode_ladder();
+        if applied.checkpoint_list_changed() {
+            self.checkpoint_list = state.encode_checkpoint_list();
         }
         for id in &applied.producers_changed {
             self.producers.insert(*id, state.encode_producer(*id).unwrap());
@@ -231,8 +231,8 @@ impl Rows {
 
     fn restore(&self) -> PartitionState {
         let producers = self.producers.values().cloned();
-        let (head, ladder) = (self.head.clone(), self.ladder.clone());
-        let mut state = PartitionState::restore(head, ladder, producers).unwrap();
+        let (head, checkpoint_list) = (self.head.clone(), self.checkpoint_list.clone());
+        let mut state = PartitionState::restore(head, checkpoint_list, producers).unwrap();
         state.restore_keys(self.keys.values().cloned()).unwrap();
         state
     }
@@ -245,7 +245,7 @@ struct World {
     model: Model,
     rows: Rows,
     entries: Vec<Entry>,
-    rungs: Vec<Rung>,
+    checkpoints: Vec<Checkpoint>,
     stored_from: u64,
 }
 
@@ -260,8 +260,8 @@ impl World {
         let state = PartitionState::new(LIMITS);
         let rows = Rows::of(&state);
         let entries = Vec::new();
-        let (model, rungs) = (Model::default(), Vec::new());
-        World { state, model, rows, entries, rungs, stored_from: 0 }
+        let (model, checkpoints) = (Model::default(), Vec::new());
+        World { state, model, rows, entries, checkpoints, stored_from: 0 }
     }
 
     /// One idempotent producer (id 0) that is about to wrap its sequence.
@@ -304,14 +304,18 @@ impl World {
         let at = World::position(self.entries.len());
         let (entry, expected) = match step {
             Step::Append { time_step_ms, plans } => self.append(*time_step_ms, plans),
-            Step::AdvanceStart { time_step_ms, rung } => {
-                let rungs = self.state.rungs();
-                let rung_index = if rungs.is_empty() { 0 } else { rung.get(rungs).position.index };
+            Step::AdvanceStart { time_step_ms, checkpoint } => {
+                let checkpoints = self.state.checkpoints();
+                let checkpoint_index = if checkpoints.is_empty() {
+                    0
+                } else {
+                    checkpoint.get(checkpoints).position.index
+                };
                 let time = self.time(*time_step_ms);
-                (advance(time, rung_index), Vec::new())
+                (advance(time, checkpoint_index), Vec::new())
             }
-            Step::AdvanceToNowhere { rung_index } => {
-                (advance(self.time(0), *rung_index), Vec::new())
+            Step::AdvanceToNowhere { checkpoint_index } => {
+                (advance(self.time(0), *checkpoint_index), Vec::new())
             }
             Step::Trim { time_step_ms, percent } => {
                 let before = self.model.trim(*percent);
@@ -330,7 +334,7 @@ impl World {
         }
         self.rows.head = self.state.encode_head();
         self.entries.push(entry);
-        self.rungs.extend(applied.and_then(|applied| applied.rung));
+        self.checkpoints.extend(applied.and_then(|applied| applied.checkpoint));
     }
 
     /// The entry, and what the model says of its batches.
@@ -383,12 +387,17 @@ impl World {
         if let Some(moved) = applied.log_start_moved {
             assert_eq!(moved.from, self.stored_from);
             assert!(moved.to > moved.from);
-            assert_eq!(self.state.start_rung(), Some(moved.rung));
+            assert_eq!(self.state.start_checkpoint(), Some(moved.checkpoint));
             self.stored_from = moved.to;
         }
         assert_eq!(self.state.log_start(), self.stored_from.max(self.model.trimmed));
-        for removed in &applied.rungs_removed {
-            assert!(self.state.rungs().iter().all(|rung| rung.position.index != *removed));
+        for removed in &applied.checkpoints_removed {
+            assert!(
+                self.state
+                    .checkpoints()
+                    .iter()
+                    .all(|checkpoint| checkpoint.position.index != *removed)
+            );
         }
     }
 
@@ -406,43 +415,44 @@ impl World {
 
     /// What a replica gets that begins with a rung: the keys that changed up to it are in the
     /// rungs before.
-    fn checkpoint_at(&self, rung: &Rung) -> Bytes {
+    fn checkpoint_at(&self, checkpoint: &Checkpoint) -> Bytes {
         let mut keys = KeyTable::default();
-        let until = self.rungs.iter().take_while(|it| it.summary.number <= rung.summary.number);
-        until.for_each(|rung| keys.absorb(rung.keys_changed.clone()));
-        checkpoint_with_keys(rung.checkpoint.clone(), &keys)
+        let until =
+            self.checkpoints.iter().take_while(|it| it.summary.number <= checkpoint.summary.number);
+        until.for_each(|checkpoint| keys.absorb(checkpoint.keys_changed.clone()));
+        checkpoint_with_keys(checkpoint.state_bytes.clone(), &keys)
     }
 
     /// Whoever begins with a rung and reads on has the same state, once the log start has moved
     /// to that rung everywhere.
-    fn check_replica_that_begins_with(&self, rung: &Rung) {
-        let start = usize::try_from(rung.summary.position.index).unwrap() + 1;
-        let mut late = PartitionState::from_checkpoint(self.checkpoint_at(rung)).unwrap();
-        assert_eq!(late.log_start(), rung.summary.next_offset);
-        assert_eq!(late.start_rung(), Some(rung.summary));
+    fn check_replica_that_begins_with(&self, checkpoint: &Checkpoint) {
+        let start = usize::try_from(checkpoint.summary.position.index).unwrap() + 1;
+        let mut late = PartitionState::from_checkpoint(self.checkpoint_at(checkpoint)).unwrap();
+        assert_eq!(late.log_start(), checkpoint.summary.next_offset);
+        assert_eq!(late.start_checkpoint(), Some(checkpoint.summary));
         for (index, entry) in self.entries.iter().enumerate().skip(start) {
             let applied = apply(&mut late, World::position(index), entry);
-            if let Some(rung) = applied.and_then(|applied| applied.rung) {
-                assert!(self.rungs.contains(&rung), "a rung with other bytes");
+            if let Some(checkpoint) = applied.and_then(|applied| applied.checkpoint) {
+                assert!(self.checkpoints.contains(&checkpoint), "a rung with other bytes");
             }
         }
         assert_eq!(late.chain_hash(), self.state.chain_hash());
 
         let mut early = self.state.clone();
         let at = World::position(self.entries.len());
-        let entry = advance(self.time(0), rung.summary.position.index);
+        let entry = advance(self.time(0), checkpoint.summary.position.index);
         apply(&mut early, at, &entry);
         apply(&mut late, at, &entry);
         // A rung that the log start has passed can't be begun with any more.
-        if rung.summary.next_offset >= self.stored_from {
+        if checkpoint.summary.next_offset >= self.stored_from {
             assert_eq!(early.checkpoint(), late.checkpoint());
             assert_eq!(early, late);
         }
     }
 }
 
-fn advance(time: EntryTime, rung_index: u64) -> Entry {
-    Entry::Command(AdvanceStart { time, rung_index }.encode())
+fn advance(time: EntryTime, checkpoint_index: u64) -> Entry {
+    Entry::Command(AdvanceStart { time, checkpoint_index }.encode())
 }
 
 fn check_run(mut world: World, steps: &[Step]) {
@@ -460,8 +470,8 @@ fn check_run(mut world: World, steps: &[Step]) {
         apply(&mut other, World::position(index), entry);
     }
     assert_eq!(other.checkpoint(), checkpoint, "two replicas of one log");
-    for rung in world.rungs.iter().rev().take(6) {
-        world.check_replica_that_begins_with(rung);
+    for checkpoint in world.checkpoints.iter().rev().take(6) {
+        world.check_replica_that_begins_with(checkpoint);
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use node_core::limits::IDS_MAX;
 use node_core::partition::{
-    Append, AppendBatch, BatchIds, BatchKeys, BatchOutcome, IndexRecord, KeyHash, LadderLimits,
+    Append, AppendBatch, BatchIds, BatchKeys, BatchOutcome, CheckpointLimits, IndexRecord, KeyHash,
     LogCommand, PartitionState,
 };
 use node_core::position::RaftPosition;
@@ -50,7 +50,7 @@ proptest! {
     fn an_id_within_the_window_gets_its_first_offset(
         appends in vec((0..60_u64, vec(0..12_usize, 1..5)), 1..40),
     ) {
-        let mut state = PartitionState::new(LadderLimits::default());
+        let mut state = PartitionState::new(CheckpointLimits::default());
         let (mut taken, mut end, mut now, mut sequence) = (BTreeMap::new(), 0, 0, 0);
         for (pause, ids) in appends {
             now += pause;
@@ -73,7 +73,7 @@ proptest! {
 
 #[test]
 fn a_condition_holds_for_a_repeat_and_not_for_a_new_event_beside_it() {
-    let mut state = PartitionState::new(LadderLimits::default());
+    let mut state = PartitionState::new(CheckpointLimits::default());
     let first = |ids| AppendBatch { expect_end_offset: Some(0), ..batch(ids, None) };
     assert_eq!(apply(&mut state, 0, &first(&[7])), [0]);
     assert_eq!(apply(&mut state, 0, &first(&[7])), [0]);
@@ -84,7 +84,7 @@ fn a_condition_holds_for_a_repeat_and_not_for_a_new_event_beside_it() {
 
 #[test]
 fn the_oldest_ids_are_forgotten_when_there_are_too_many() {
-    let mut state = PartitionState::new(LadderLimits::default());
+    let mut state = PartitionState::new(CheckpointLimits::default());
     apply(&mut state, 0, &batch(&[0], None));
     for ids in Vec::from_iter(1..IDS_MAX).chunks(100_000) {
         apply(&mut state, 0, &batch(ids, None));

@@ -3,8 +3,10 @@
 use quipu_cel::Filter;
 
 use super::super::*;
-use crate::partition::{OffsetPosition, OffsetQuery, ReadFailure, ReadFault, Reservation};
-use crate::storage::{Durability, Engine as _, WriteBatch};
+use node_replica::partition::{
+    BatchReadError, OffsetPosition, OffsetQuery, ReadError, Reservation,
+};
+use node_storage::{Durability, Engine as _, WriteBatch};
 
 /// One node, and its replica of a new topic.
 async fn alone() -> ([Running; 1], Arc<Partition>) {
@@ -14,12 +16,13 @@ async fn alone() -> ([Running; 1], Arc<Partition>) {
 async fn alone_on(engine: Arc<MemoryEngine>) -> ([Running; 1], Arc<Partition>) {
     let nodes = [start_on(1, free_port(), Disk::Given(engine), &[]).await];
     form(&nodes).await;
-    let (id, time) = (node_core::ids::TopicId(crate::env::random_uuid()), EntryTime::from_ms(1));
+    let (id, time) =
+        (node_core::ids::TopicId(node_runtime::env::random_uuid()), EntryTime::from_ms(1));
     let config = TopicConfig::default();
     let create =
         CreateTopic { name: topic("t"), id, partitions: 1, replication_factor: 1, config, time };
     nodes[0].member().propose(MetadataCommand::CreateTopic(create), soon(10)).await.unwrap();
-    let partition = hosted(leader(&nodes, "t", 0).await, "t", 0).await;
+    let partition = local_replica(leader(&nodes, "t", 0).await, "t", 0).await;
     (nodes, partition)
 }
 
@@ -48,7 +51,7 @@ async fn search(partition: &Partition, position: OffsetPosition) -> Option<(u64,
         let (level, deadline, search_until) = (Level::Committed, soon(9), Instant::now());
         let query = OffsetQuery { position, level, deadline, search_until, may_store: true };
         match partition.find_offset(query, &mut Reservation::unshared()).await {
-            Err(ReadFailure::Fault(ReadFault::SearchUnfinished { .. })) => {}
+            Err(ReadError::Fault(BatchReadError::SearchUnfinished { .. })) => {}
             found => return found.unwrap().record.map(|it| (it.offset, it.timestamp_ms)),
         }
     }
@@ -60,7 +63,7 @@ async fn select(
     partition: &Partition,
     offset: u64,
     filter: &str,
-) -> Result<(Vec<u64>, u64), ReadFailure> {
+) -> Result<(Vec<u64>, u64), ReadError> {
     let (level, wait_until, deadline) = (Level::Committed, Instant::now(), soon(9));
     let query =
         FetchQuery { offset, bytes_max: 1 << 20, bytes_min: 0, wait_until, level, deadline };
@@ -134,7 +137,7 @@ async fn a_malformed_batch_stops_a_filter_at_its_fault_and_no_search() {
     store(&partition, &[40], |_| {}).await;
     assert_eq!(select(&partition, 0, "true").await.unwrap(), (vec![0, 1], 2));
     for at in 2..5 {
-        let Err(ReadFailure::Fault(ReadFault::Malformed { offset, .. })) =
+        let Err(ReadError::Fault(BatchReadError::Malformed { offset, .. })) =
             select(&partition, at, "true").await
         else {
             panic!("offset {at} is not told as malformed");

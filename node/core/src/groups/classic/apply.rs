@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{
     AssignMembers, ClassicCommand, ClassicCommitter, ClassicGeneration, ClassicGroup,
-    CommitAsClassic, DisbandGroup, MeetMembers, ReplaceMember,
+    CommitAsClassic, CompleteJoin, DisbandGroup, ReplaceMember,
 };
 use crate::groups::{GroupOutcome, GroupTable};
 use crate::ids::GroupName;
@@ -52,9 +52,9 @@ impl GroupTable {
         }
     }
 
-    fn meet(&mut self, meet: &MeetMembers) -> GroupOutcome {
-        if let Some(roster) = self.roster(&meet.group) {
-            return GroupOutcome::NotEmpty { members: roster.members().len() };
+    fn meet(&mut self, meet: &CompleteJoin) -> GroupOutcome {
+        if let Some(consumer_group) = self.consumer_group(&meet.group) {
+            return GroupOutcome::NotEmpty { members: consumer_group.members().len() };
         }
         let now = self.classic(&meet.group).map(|group| group.generation).unwrap_or_default();
         if now != meet.before {

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::{ClassicGeneration, ClassicMember, bytes_of, is_meeting, read_blob};
+use super::{ClassicGeneration, ClassicMember, bytes_of, is_join_round, read_blob};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::groups::CommitOffsets;
 use crate::ids::{GroupName, InstanceId, MemberId};
@@ -23,7 +23,7 @@ const KIND_COMMIT: u8 = 13;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ClassicCommand {
     /// Members have met: the next generation begins.
-    Meet(MeetMembers),
+    Meet(CompleteJoin),
     /// The leader has said who gets what.
     Assign(AssignMembers),
     /// A member's process was started anew and takes its place.
@@ -36,7 +36,7 @@ pub enum ClassicCommand {
 
 /// The members of a group's next generation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MeetMembers {
+pub struct CompleteJoin {
     /// The group.
     pub group: GroupName,
     /// The generation that ends; 0 where the group has no members.
@@ -126,7 +126,7 @@ impl ClassicCommand {
                     && meet.members.len() <= GROUP_MEMBERS_MAX
                     && meet.protocol_type.len() <= GROUP_MEMBER_NAME_BYTES_MAX;
                 let valid = meet.members.iter().all(ClassicMember::is_valid);
-                fits && valid && is_meeting(&meet.members, &meet.leader)
+                fits && valid && is_join_round(&meet.members, &meet.leader)
             }
             ClassicCommand::Assign(assign) => {
                 let bytes = |(id, share): &(MemberId, Bytes)| 8 + id.as_str().len() + share.len();
@@ -199,7 +199,7 @@ impl ClassicCommand {
         reader: &mut Reader,
     ) -> Result<Option<ClassicCommand>, DecodeError> {
         Ok(Some(match kind {
-            KIND_MEET => ClassicCommand::Meet(MeetMembers::read(reader)?),
+            KIND_MEET => ClassicCommand::Meet(CompleteJoin::read(reader)?),
             KIND_ASSIGN => ClassicCommand::Assign(AssignMembers {
                 group: GroupName::read(reader)?,
                 generation: ClassicGeneration(reader.u32()?),
@@ -231,7 +231,7 @@ impl ClassicCommand {
     }
 }
 
-impl MeetMembers {
+impl CompleteJoin {
     fn write(&self, writer: &mut Writer) {
         self.group.write(writer);
         writer.u32(self.before.0);
@@ -241,8 +241,8 @@ impl MeetMembers {
         writer.list(&self.members, GROUP_MEMBERS_MAX, |writer, member| member.write(writer));
     }
 
-    fn read(reader: &mut Reader) -> Result<MeetMembers, DecodeError> {
-        let meet = MeetMembers {
+    fn read(reader: &mut Reader) -> Result<CompleteJoin, DecodeError> {
+        let meet = CompleteJoin {
             group: GroupName::read(reader)?,
             before: ClassicGeneration(reader.u32()?),
             protocol_type: reader.text(GROUP_MEMBER_NAME_BYTES_MAX)?,
@@ -250,7 +250,7 @@ impl MeetMembers {
             leader: MemberId::read(reader)?,
             members: reader.list(GROUP_MEMBERS_MAX, 4 + 1, ClassicMember::read)?,
         };
-        match is_meeting(&meet.members, &meet.leader) {
+        match is_join_round(&meet.members, &meet.leader) {
             true => Ok(meet),
             false => Err(reader.invalid("a meeting without its leader, or a member twice")),
         }

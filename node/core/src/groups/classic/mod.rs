@@ -8,12 +8,12 @@
 //!
 //! - here: one group as replicated; `apply`: how commands change it; `command`: their bytes;
 //! - [`consumer`]: topics and partitions in what consumers say, for people;
-//! - [`meetings`]: who joins, syncs, leaves or is silent, in memory of the coordinator's leader.
+//! - [`join_rounds`]: who joins, syncs, leaves or is silent, in memory of the coordinator's leader.
 
 mod apply;
 mod command;
 pub mod consumer;
-pub mod meetings;
+pub mod join_rounds;
 
 use std::collections::BTreeSet;
 
@@ -21,7 +21,7 @@ use bytes::Bytes;
 
 pub use self::apply::ClassicOutcome;
 pub use self::command::{
-    AssignMembers, ClassicCommand, ClassicCommitter, CommitAsClassic, DisbandGroup, MeetMembers,
+    AssignMembers, ClassicCommand, ClassicCommitter, CommitAsClassic, CompleteJoin, DisbandGroup,
     ReplaceMember,
 };
 use crate::codec::{DecodeError, Reader, Writer};
@@ -162,7 +162,7 @@ impl ClassicGroup {
         if group.generation == ClassicGeneration(0) || group.generation.0 > CLASSIC_GENERATION_MAX {
             return Err(reader.invalid("a classic group without a generation"));
         }
-        match is_meeting(&group.members, &group.leader) {
+        match is_join_round(&group.members, &group.leader) {
             true => Ok(group),
             false => Err(reader.invalid("a classic group without its leader, or a member twice")),
         }
@@ -235,7 +235,7 @@ fn bytes_of(members: &[ClassicMember]) -> usize {
 }
 
 /// The leader is one of the members, and no two have one id or instance id.
-fn is_meeting(members: &[ClassicMember], leader: &MemberId) -> bool {
+fn is_join_round(members: &[ClassicMember], leader: &MemberId) -> bool {
     let mut ids: Vec<&str> = members.iter().map(|member| member.id.as_str()).collect();
     let instances = members.iter().filter_map(|member| member.instance.as_ref());
     let mut instances: Vec<&str> = instances.map(InstanceId::as_str).collect();

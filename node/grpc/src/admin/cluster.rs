@@ -1,0 +1,337 @@
+//! Forming the cluster, describing its nodes, and saying what is wrong with it.
+
+use std::collections::BTreeMap;
+
+use futures::FutureExt as _;
+use node_core::cluster_report::{
+    ClusterReport, Finding, Severity, findings, mixed_versions, name_of, not_served,
+};
+use node_core::features::FeatureLevel;
+use node_core::ids::{GroupId, NodeUuid};
+use node_core::metadata::{GroupKind, MetadataState, NodeRecord, NodeState};
+use quipu_proto::peer::v1::Concern;
+use quipu_proto::v1;
+
+use super::super::convert;
+use node_raft::Role;
+use node_replica::member::Member;
+use node_service::access::{self, Meter};
+use node_service::error::ApiError;
+use node_service::{RequestContext, cluster};
+
+/// Groups named in one problem; the rest are counted.
+const GROUPS_NAMED_MAX: usize = 5;
+
+pub(super) async fn init(
+    ctx: &RequestContext,
+    request: v1::InitClusterRequest,
+) -> Result<v1::InitClusterResponse, ApiError> {
+    let addresses = convert::addresses(request.addresses)?;
+    let formed = ctx.unless_stopped(async {
+        let formed = ctx.bootstrap.init_cluster(addresses).boxed().await;
+        formed.map_err(|failure| ApiError::of_bootstrap(&failure))
+    });
+    Ok(v1::InitClusterResponse { cluster_id: formed.await?.to_string() })
+}
+
+pub(super) fn describe(ctx: &RequestContext) -> Result<v1::DescribeClusterResponse, ApiError> {
+    let asked_node = ctx.node_ctx.label.0;
+    let member = match ctx.member() {
+        Ok(member) => member,
+        // A node that belongs to no cluster says so, and knows of nobody.
+        Err(_) if !ctx.node_ctx.stop.is_cancelled() => {
+            return Ok(v1::DescribeClusterResponse {
+                asked_node,
+                ..v1::DescribeClusterResponse::default()
+            });
+        }
+        Err(api_error) => return Err(api_error),
+    };
+    let held = held(&member, &member.metadata());
+    let silent = member.liveness().silent();
+    let cluster = cluster::describe(&member);
+    let nodes = cluster.nodes.into_iter().map(|node| {
+        let held = held.get(&node.uuid).copied().unwrap_or_default();
+        v1::NodeInfo {
+            node_id: node.label.0,
+            uuid: node.uuid.to_string(),
+            address: ctx.advertised(node.address),
+            alive: node.alive,
+            leaders: held.leaders,
+            replicas: held.replicas,
+            version: node.version,
+            standing: standing_of(node.node_state).into(),
+            rack: node.rack.unwrap_or_default(),
+            silent: silent.as_ref().map(|silent| silent.contains(&node.uuid)),
+        }
+    });
+    Ok(v1::DescribeClusterResponse {
+        cluster_id: cluster.id.map(|id| id.to_string()).unwrap_or_default(),
+        asked_node,
+        nodes: nodes.collect(),
+        window_bytes: ctx.window(Meter::BytesIn),
+        metadata_leader: cluster.metadata_leader.map_or(0, |label| label.0),
+    })
+}
+
+/// As the metadata have it; how far the node has got there, [`super::nodes`] tells.
+fn standing_of(node_state: NodeState) -> v1::Standing {
+    match node_state {
+        NodeState::Active => v1::Standing::Active,
+        NodeState::Drained => v1::Standing::Drained,
+        NodeState::Removing => v1::Standing::Removing,
+        NodeState::Removed => v1::Standing::Removed,
+    }
+}
+
+/// What a node has of partitions.
+#[derive(Debug, Clone, Copy, Default)]
+struct Held {
+    leaders: u32,
+    replicas: u32,
+}
+
+fn held(member: &Member, metadata: &MetadataState) -> BTreeMap<NodeUuid, Held> {
+    let mut held: BTreeMap<NodeUuid, Held> = BTreeMap::new();
+    for (group, record) in metadata.groups() {
+        if !matches!(record.kind, GroupKind::Partition { .. }) || record.is_deleted() {
+            continue;
+        }
+        for replica in &record.replicas {
+            held.entry(replica.node).or_default().replicas += 1;
+        }
+        if let Some((place, _)) = member.leader_of(*group) {
+            held.entry(place.node).or_default().leaders += 1;
+        }
+    }
+    held
+}
+
+pub(super) async fn health(
+    ctx: &RequestContext,
+    request: &v1::HealthRequest,
+) -> Result<v1::HealthResponse, ApiError> {
+    let member = match ctx.member() {
+        Ok(member) => member,
+        Err(_) if !ctx.node_ctx.stop.is_cancelled() => {
+            return Ok(response(vec![not_ready(ctx)], Figures::default()));
+        }
+        Err(api_error) => return Err(api_error),
+    };
+    let metadata = member.metadata();
+    if metadata.cluster_id().is_none() {
+        return Ok(response(vec![not_ready(ctx)], Figures::default()));
+    }
+    // A node of the first release can't be asked: what it leads would seem to be led by nobody.
+    let answers = |(_, node): (NodeUuid, &NodeRecord)| {
+        node.version.levels().contains(FeatureLevel::MEMBERSHIP)
+    };
+    let all_answer = metadata.members().all(answers);
+    if request.all_nodes && all_answer {
+        let concerns = access::findings::of_all(ctx, &member).boxed();
+        let (cluster_report, concerns) = futures::join!(member.cluster_report().boxed(), concerns);
+        let metadata = member.metadata();
+        let found = findings(&metadata, &cluster_report);
+        return Ok(concerns
+            .into_iter()
+            .fold(response_of(&metadata, &cluster_report, &found), with_concern));
+    }
+    let (mut problems, mut figures) = (Vec::new(), Figures::default());
+    look_at_nodes(&member, &metadata, &mut problems, &mut figures);
+    look_at_groups(&member, &metadata, &mut problems, &mut figures);
+    look_at_own_replicas(&member, &metadata, &mut problems);
+    if !member.liveness().clock_is_trusted() {
+        problems.push(format!(
+            "the clock of node {} is far from those of the others: retention waits; set the clock",
+            member.label()
+        ));
+    }
+    let mut findings = Vec::new();
+    if request.all_nodes {
+        let alone = |problem: &String| v1::Finding {
+            trouble: "seen_by_one".to_owned(),
+            severity: v1::Severity::Warning.into(),
+            node_id: member.label().0,
+            what: problem.clone(),
+            advice: "while a node of 0.1 is there, one node alone tells what it sees".to_owned(),
+        };
+        findings.extend(problems.iter().map(alone));
+        findings.extend(mixed_versions(&metadata).as_ref().map(told));
+    }
+    Ok(v1::HealthResponse { findings, ..response(problems, figures) })
+}
+
+/// Adds what some nodes say of their security. The cluster serves all the same, so it stays
+/// healthy for a rolling restart, which may be the cure.
+fn with_concern(
+    mut health: v1::HealthResponse,
+    (concern, nodes): (Concern, Vec<u64>),
+) -> v1::HealthResponse {
+    let Concern { trouble, is_warning, what, advice } = concern;
+    let severity = if is_warning { v1::Severity::Warning } else { v1::Severity::Advice }.into();
+    let labels = Vec::from_iter(nodes.iter().map(u64::to_string)).join(", ");
+    let (node_id, noun) = if let [node] = nodes[..] { (node, "node") } else { (0, "nodes") };
+    let what = format!("{noun} {labels}: {what}");
+    health.findings.push(v1::Finding { trouble, severity, node_id, what, advice });
+    health.findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
+    health
+}
+
+/// Of a node that knows nothing of the cluster yet: what it waits for.
+fn not_ready(ctx: &RequestContext) -> String {
+    let why = ctx.bootstrap.not_ready().unwrap_or_else(|| "it has just started".to_owned());
+    format!("node {} is not ready: {why}", ctx.node_ctx.label)
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Figures {
+    groups: usize,
+    leaderless_groups: usize,
+    dead_nodes: usize,
+}
+
+fn response(problems: Vec<String>, figures: Figures) -> v1::HealthResponse {
+    let number = |count| u32::try_from(count).unwrap_or(u32::MAX);
+    v1::HealthResponse {
+        healthy: problems.is_empty(),
+        problems,
+        groups: number(figures.groups),
+        leaderless_groups: number(figures.leaderless_groups),
+        dead_nodes: number(figures.dead_nodes),
+        findings: Vec::new(),
+    }
+}
+
+/// The findings of all nodes. Advice alone leaves a cluster healthy.
+fn response_of(
+    metadata: &MetadataState,
+    cluster_report: &ClusterReport,
+    found: &[Finding],
+) -> v1::HealthResponse {
+    let silent = metadata.members().filter(|(node, _)| !cluster_report.nodes.contains_key(node));
+    let figures = Figures {
+        groups: metadata.groups().values().filter(|group| !group.is_deleted()).count(),
+        leaderless_groups: not_served(metadata, cluster_report),
+        dead_nodes: silent.count(),
+    };
+    let bad = found.iter().filter(|finding| finding.is_unhealthy(metadata.level()));
+    let problems = bad.map(|finding| format!("{}: {}", finding.what, finding.advice)).collect();
+    let findings = found.iter().map(told).collect();
+    v1::HealthResponse { findings, ..response(problems, figures) }
+}
+
+fn told(finding: &Finding) -> v1::Finding {
+    v1::Finding {
+        trouble: finding.trouble.code().to_owned(),
+        severity: match finding.severity {
+            Severity::Advice => v1::Severity::Advice,
+            Severity::Warning => v1::Severity::Warning,
+            Severity::Critical => v1::Severity::Critical,
+        }
+        .into(),
+        node_id: finding.node.map_or(0, |label| label.0),
+        what: finding.what.clone(),
+        advice: finding.advice.clone(),
+    }
+}
+
+fn look_at_nodes(
+    member: &Member,
+    metadata: &MetadataState,
+    problems: &mut Vec<String>,
+    figures: &mut Figures,
+) {
+    for (uuid, node) in metadata.members() {
+        if !member.liveness().is_alive(uuid) {
+            figures.dead_nodes += 1;
+            problems.push(format!(
+                "node {} ({}) does not answer: start it, or look at its log and network; until \
+                 then the groups on it survive one loss less",
+                node.label, node.address
+            ));
+        } else if member.liveness().disk_low([uuid].into_iter()) {
+            problems.push(format!(
+                "the disk of node {} is nearly full and its partitions take no appends: free \
+                 space, shorten retention with `quipu topic set`, or give it a larger disk",
+                node.label
+            ));
+        }
+    }
+}
+
+fn look_at_groups(
+    member: &Member,
+    metadata: &MetadataState,
+    problems: &mut Vec<String>,
+    figures: &mut Figures,
+) {
+    let groups = metadata.groups().iter().filter(|(_, record)| !record.is_deleted());
+    let mut leaderless = Vec::new();
+    for (group, record) in groups {
+        figures.groups += 1;
+        let is_alive = |node| member.liveness().is_alive(node);
+        let leader = member.leader_of(*group);
+        // A leader that lost the others goes on believing that it leads.
+        let voters = record.replicas.iter().filter(|replica| replica.voter);
+        let alive = voters.clone().filter(|replica| is_alive(replica.node)).count();
+        let has_majority = alive > voters.count() / 2;
+        if !has_majority || !leader.is_some_and(|(place, _)| is_alive(place.node)) {
+            leaderless.push(name_of(metadata, *group, record));
+        }
+    }
+    figures.leaderless_groups = leaderless.len();
+    if !leaderless.is_empty() {
+        problems.push(format!(
+            "{} of {} groups have no leader ({}): an election is under way, or a majority of \
+             their nodes is down; start those nodes",
+            leaderless.len(),
+            figures.groups,
+            named(&leaderless)
+        ));
+    }
+}
+
+/// Replicas that should be open on this node and are not, or have stopped.
+fn look_at_own_replicas(member: &Member, metadata: &MetadataState, problems: &mut Vec<String>) {
+    let placed = metadata.replicas_on(member.me());
+    let works = |group: GroupId| {
+        let replica = member.registry_ref().replica(group);
+        replica.is_some_and(|replica| replica.raft().summary().role != Role::Stopped)
+    };
+    let broken = placed.filter(|(group, _, _)| !works(*group));
+    let broken: Vec<_> = broken.map(|(id, record, _)| name_of(metadata, id, record)).collect();
+    if !broken.is_empty() {
+        problems.push(format!(
+            "node {} has {} replicas that do not run ({}): if it lasts, its log says why",
+            member.label(),
+            broken.len(),
+            named(&broken)
+        ));
+    }
+}
+
+fn named(names: &[String]) -> String {
+    let mut text = names.iter().take(GROUPS_NAMED_MAX).cloned().collect::<Vec<_>>().join(", ");
+    if names.len() > GROUPS_NAMED_MAX {
+        text.push_str(", …");
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_groups_without_a_leader_are_one_short_line() {
+        let names: Vec<String> = (0..9).map(|number| format!("t/{number}")).collect();
+        assert_eq!(named(&names[..2]), "t/0, t/1");
+        assert_eq!(named(&names), "t/0, t/1, t/2, t/3, t/4, …");
+    }
+
+    #[test]
+    fn a_node_with_a_problem_is_not_healthy() {
+        assert!(response(Vec::new(), Figures::default()).healthy);
+        assert!(!response(vec!["a".to_owned()], Figures::default()).healthy);
+    }
+}

@@ -1,0 +1,252 @@
+//! Administration: topics, the cluster and its health, single replicas.
+//!
+//! - `topics`: making, describing, changing and deleting them;
+//! - `cluster`: forming it, its nodes, what is wrong with it;
+//! - `nodes`: how they are, draining and removing them; `rebalance`: evening out;
+//! - `features`: the finalized feature level;
+//! - `inspect`: what a node knows at first hand;
+//! - `replica`: one replica, and moving leaders.
+
+mod cluster;
+mod features;
+mod inspect;
+mod nodes;
+mod rebalance;
+mod replica;
+mod topics;
+
+use std::sync::Arc;
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use quipu_proto::v1;
+use quipu_proto::v1::admin_server::Admin;
+use tonic::{Request, Response, Status};
+
+use super::login::context_of;
+use super::status::answer;
+use crate::status::IntoGrpc as _;
+use node_service::RequestContext;
+use node_service::access::{Operation, Resource};
+use node_service::error::ApiError;
+
+/// quipu.v1.Admin.
+pub(super) struct AdminService;
+
+/// The door of a caller that may see how the cluster is.
+fn observer<T>(request: &Request<T>) -> Result<Arc<RequestContext>, Status> {
+    let ctx = context_of(request);
+    ctx.allow(Operation::Describe, Resource::CLUSTER).map_err(ApiError::into_status)?;
+    Ok(ctx)
+}
+
+/// Changes the cluster for a caller that may, and records the request.
+async fn operate<T>(
+    request: &Request<impl std::fmt::Debug>,
+    act: BoxFuture<'_, Result<T, ApiError>>,
+) -> Result<Response<T>, Status> {
+    let what = format!("{:?}", request.get_ref());
+    answer(context_of(request).act((Operation::ClusterAction, Resource::CLUSTER), what, act).await)
+}
+
+#[tonic::async_trait]
+impl Admin for AdminService {
+    async fn init_cluster(
+        &self,
+        request: Request<v1::InitClusterRequest>,
+    ) -> Result<Response<v1::InitClusterResponse>, Status> {
+        let ctx = context_of(&request);
+        operate(&request, cluster::init(&ctx, request.get_ref().clone()).boxed()).await
+    }
+
+    async fn describe_cluster(
+        &self,
+        request: Request<v1::DescribeClusterRequest>,
+    ) -> Result<Response<v1::DescribeClusterResponse>, Status> {
+        answer(cluster::describe(&context_of(&request)))
+    }
+
+    async fn health(
+        &self,
+        request: Request<v1::HealthRequest>,
+    ) -> Result<Response<v1::HealthResponse>, Status> {
+        let ctx = observer(&request)?;
+        answer(ctx.unless_stopped(cluster::health(&ctx, request.get_ref())).await)
+    }
+
+    async fn inspect_node(
+        &self,
+        request: Request<v1::InspectNodeRequest>,
+    ) -> Result<Response<v1::InspectNodeResponse>, Status> {
+        answer(inspect::inspect(&*observer(&request)?))
+    }
+
+    async fn describe_features(
+        &self,
+        request: Request<v1::DescribeFeaturesRequest>,
+    ) -> Result<Response<v1::DescribeFeaturesResponse>, Status> {
+        let ctx = observer(&request)?;
+        answer(ctx.unless_stopped(features::describe(&ctx)).await)
+    }
+
+    async fn finalize_level(
+        &self,
+        request: Request<v1::FinalizeLevelRequest>,
+    ) -> Result<Response<v1::FinalizeLevelResponse>, Status> {
+        let ctx = context_of(&request);
+        operate(&request, features::finalize(&ctx, request.get_ref()).boxed()).await
+    }
+
+    async fn create_topic(
+        &self,
+        request: Request<v1::CreateTopicRequest>,
+    ) -> Result<Response<v1::CreateTopicResponse>, Status> {
+        answer(topics::create(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn list_topics(
+        &self,
+        request: Request<v1::ListTopicsRequest>,
+    ) -> Result<Response<v1::ListTopicsResponse>, Status> {
+        answer(topics::list(&context_of(&request)).await)
+    }
+
+    async fn describe_topic(
+        &self,
+        request: Request<v1::DescribeTopicRequest>,
+    ) -> Result<Response<v1::DescribeTopicResponse>, Status> {
+        answer(topics::describe(&context_of(&request), request.get_ref()).await)
+    }
+
+    async fn alter_topic(
+        &self,
+        request: Request<v1::AlterTopicRequest>,
+    ) -> Result<Response<v1::AlterTopicResponse>, Status> {
+        answer(topics::alter(&context_of(&request), request.into_inner()).await)
+    }
+
+    async fn describe_cluster_settings(
+        &self,
+        request: Request<v1::DescribeClusterSettingsRequest>,
+    ) -> Result<Response<v1::DescribeClusterSettingsResponse>, Status> {
+        answer(topics::describe_settings(&context_of(&request)).await)
+    }
+
+    async fn alter_cluster_settings(
+        &self,
+        request: Request<v1::AlterClusterSettingsRequest>,
+    ) -> Result<Response<v1::AlterClusterSettingsResponse>, Status> {
+        answer(topics::alter_settings(&context_of(&request), request.get_ref()).await)
+    }
+
+    async fn delete_topic(
+        &self,
+        request: Request<v1::DeleteTopicRequest>,
+    ) -> Result<Response<v1::DeleteTopicResponse>, Status> {
+        answer(topics::delete(&context_of(&request), request.get_ref()).await)
+    }
+
+    async fn add_partitions(
+        &self,
+        request: Request<v1::AddPartitionsRequest>,
+    ) -> Result<Response<v1::AddPartitionsResponse>, Status> {
+        answer(topics::add_partitions(&context_of(&request), request.get_ref()).await)
+    }
+
+    async fn trim_partition(
+        &self,
+        request: Request<v1::TrimPartitionRequest>,
+    ) -> Result<Response<v1::TrimPartitionResponse>, Status> {
+        answer(topics::trim(&context_of(&request), request.get_ref()).await)
+    }
+
+    async fn describe_nodes(
+        &self,
+        request: Request<v1::DescribeNodesRequest>,
+    ) -> Result<Response<v1::DescribeNodesResponse>, Status> {
+        let ctx = observer(&request)?;
+        answer(ctx.unless_stopped(nodes::describe(&ctx, request.get_ref())).await)
+    }
+
+    async fn drain_node(
+        &self,
+        request: Request<v1::DrainNodeRequest>,
+    ) -> Result<Response<v1::DrainNodeResponse>, Status> {
+        let ctx = context_of(&request);
+        operate(&request, ctx.unless_stopped(nodes::drain(&ctx, request.get_ref())).boxed()).await
+    }
+
+    async fn resume_node(
+        &self,
+        request: Request<v1::ResumeNodeRequest>,
+    ) -> Result<Response<v1::ResumeNodeResponse>, Status> {
+        let ctx = context_of(&request);
+        operate(&request, ctx.unless_stopped(nodes::resume(&ctx, request.get_ref())).boxed()).await
+    }
+
+    async fn remove_node(
+        &self,
+        request: Request<v1::RemoveNodeRequest>,
+    ) -> Result<Response<v1::RemoveNodeResponse>, Status> {
+        let ctx = context_of(&request);
+        operate(&request, ctx.unless_stopped(nodes::remove(&ctx, request.get_ref())).boxed()).await
+    }
+
+    async fn cancel_removal(
+        &self,
+        request: Request<v1::CancelRemovalRequest>,
+    ) -> Result<Response<v1::CancelRemovalResponse>, Status> {
+        let ctx = context_of(&request);
+        operate(&request, ctx.unless_stopped(nodes::cancel(&ctx, request.get_ref())).boxed()).await
+    }
+
+    async fn plan_rebalance(
+        &self,
+        request: Request<v1::PlanRebalanceRequest>,
+    ) -> Result<Response<v1::PlanRebalanceResponse>, Status> {
+        let ctx = observer(&request)?;
+        answer(ctx.unless_stopped(rebalance::plan(&ctx, request.get_ref())).await)
+    }
+
+    async fn place_replicas(
+        &self,
+        request: Request<v1::PlaceReplicasRequest>,
+    ) -> Result<Response<v1::PlaceReplicasResponse>, Status> {
+        let ctx = context_of(&request);
+        operate(&request, ctx.unless_stopped(rebalance::place(&ctx, request.get_ref())).boxed())
+            .await
+    }
+
+    async fn move_replicas(
+        &self,
+        request: Request<v1::MoveReplicasRequest>,
+    ) -> Result<Response<v1::MoveReplicasResponse>, Status> {
+        let ctx = context_of(&request);
+        let moved = rebalance::move_replicas(&ctx, request.get_ref());
+        operate(&request, ctx.unless_stopped(moved).boxed()).await
+    }
+
+    async fn list_moves(
+        &self,
+        request: Request<v1::ListMovesRequest>,
+    ) -> Result<Response<v1::ListMovesResponse>, Status> {
+        let ctx = context_of(&request);
+        answer(ctx.unless_stopped(rebalance::list_moves(&ctx)).await)
+    }
+
+    async fn describe_replica(
+        &self,
+        request: Request<v1::DescribeReplicaRequest>,
+    ) -> Result<Response<v1::DescribeReplicaResponse>, Status> {
+        let ctx = observer(&request)?;
+        answer(ctx.unless_stopped(replica::describe(&ctx, request.get_ref())).await)
+    }
+
+    async fn move_leader(
+        &self,
+        request: Request<v1::MoveLeaderRequest>,
+    ) -> Result<Response<v1::MoveLeaderResponse>, Status> {
+        let ctx = context_of(&request);
+        operate(&request, replica::move_leader(&ctx, request.get_ref()).boxed()).await
+    }
+}

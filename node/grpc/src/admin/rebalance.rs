@@ -1,0 +1,127 @@
+//! Evening out: what would be moved, and one group's replicas placed anew.
+
+use std::collections::BTreeSet;
+
+use futures::FutureExt as _;
+use node_core::cluster_report::{ClusterReport, name_of};
+use node_core::ids::{GroupId, NodeUuid};
+use node_core::metadata::{Change, MetadataState, PlaceGroup, rebalance};
+use quipu_proto::v1;
+use tokio::time::Instant;
+
+use node_runtime::limits;
+use node_service::RequestContext;
+use node_service::error::ApiError;
+use node_service::replicas::{self, Reassignment, is_moving, label, nodes};
+use node_service::{names, route};
+
+pub(super) async fn plan(
+    ctx: &RequestContext,
+    request: &v1::PlanRebalanceRequest,
+) -> Result<v1::PlanRebalanceResponse, ApiError> {
+    let member = ctx.member()?;
+    let replication = match request.replication {
+        factor @ (0 | 1 | 3 | 5) => usize::try_from(factor).unwrap_or(0),
+        other => {
+            let what = format!("replication: 1, 3 or 5 replicas are possible, not {other}");
+            return Err(ApiError::new(v1::ErrorCode::InvalidReplication, what));
+        }
+    };
+    let deadline = Instant::now() + limits::CALL_WITHIN;
+    let metadata = route::fresh_metadata(&member, deadline).await?;
+    let cluster_report = member.cluster_report().boxed().await;
+    let serves = |node| cluster_report.nodes.contains_key(&node);
+    let changes = rebalance(&metadata, replication, serves, |group| cluster_report.bytes_of(group));
+    let leaders = leader_moves(&metadata, &cluster_report, &changes);
+    let under_way =
+        metadata.groups().iter().filter(|(id, group)| is_moving(&cluster_report, **id, group));
+    Ok(v1::PlanRebalanceResponse {
+        changes: changes.iter().map(|change| told(&metadata, change)).collect(),
+        leaders,
+        under_way: u32::try_from(under_way.count()).unwrap_or(u32::MAX),
+    })
+}
+
+fn told(metadata: &MetadataState, change: &Change) -> v1::PlannedChange {
+    let labels = |nodes: &[NodeUuid]| nodes.iter().map(|node| label(metadata, *node)).collect();
+    v1::PlannedChange {
+        group: change.place.group.0,
+        what: name(metadata, change.place.group),
+        from_nodes: labels(&change.place.expected),
+        to_nodes: labels(&change.place.nodes),
+        bytes: change.bytes,
+        replicas_made: u32::try_from(change.replicas_made()).unwrap_or(u32::MAX),
+    }
+}
+
+/// Groups whose places stay, and that are led by another than their first replica.
+fn leader_moves(
+    metadata: &MetadataState,
+    cluster_report: &ClusterReport,
+    changes: &[Change],
+) -> Vec<v1::LeaderMove> {
+    let changed: BTreeSet<GroupId> = changes.iter().map(|change| change.place.group).collect();
+    let stay = metadata.groups().iter().filter(|(id, group)| {
+        **id != GroupId::METADATA
+            && !group.is_deleted()
+            && !changed.contains(*id)
+            && !is_moving(cluster_report, **id, group)
+    });
+    let moves = stay.filter_map(|(id, group)| {
+        let wanted = group.preferred_leader()?.node;
+        let (leads, _) = cluster_report.lead(*id)?;
+        let may = metadata.nodes().get(&wanted)?.node_state.takes_leaderships();
+        (wanted != leads && may && cluster_report.nodes.contains_key(&wanted)).then(|| {
+            v1::LeaderMove {
+                group: id.0,
+                what: name(metadata, *id),
+                from_node: label(metadata, leads),
+                to_node: label(metadata, wanted),
+            }
+        })
+    });
+    moves.collect()
+}
+
+pub(super) async fn place(
+    ctx: &RequestContext,
+    request: &v1::PlaceReplicasRequest,
+) -> Result<v1::PlaceReplicasResponse, ApiError> {
+    let member = ctx.member()?;
+    let deadline = Instant::now() + limits::CALL_WITHIN;
+    let metadata = route::fresh_metadata(&member, deadline).await?;
+    let group = GroupId(request.group);
+    let place = PlaceGroup {
+        group,
+        expected: nodes(&metadata, &request.expected_nodes)?,
+        nodes: nodes(&metadata, &request.nodes)?,
+        removal_of: None,
+    };
+    replicas::place(&member, place, &name(&metadata, group), deadline).await?;
+    Ok(v1::PlaceReplicasResponse {})
+}
+
+pub(super) async fn move_replicas(
+    ctx: &RequestContext,
+    request: &v1::MoveReplicasRequest,
+) -> Result<v1::MoveReplicasResponse, ApiError> {
+    let member = ctx.member()?;
+    let name = names::partition(&request.topic, request.partition)?;
+    let deadline = Instant::now() + limits::CALL_WITHIN;
+    replicas::reassign(&member, &name, &request.nodes, deadline).await?;
+    Ok(v1::MoveReplicasResponse {})
+}
+
+pub(super) async fn list_moves(ctx: &RequestContext) -> Result<v1::ListMovesResponse, ApiError> {
+    let moves = replicas::reassignments(ctx).await?.into_iter().map(|moved| {
+        let Reassignment { partition, nodes, adding, removing } = moved;
+        let (topic, partition) = (partition.topic.to_string(), partition.number);
+        v1::PartitionMove { topic, partition, nodes, adding, removing }
+    });
+    Ok(v1::ListMovesResponse { moves: moves.collect() })
+}
+
+fn name(metadata: &MetadataState, id: GroupId) -> String {
+    let group = metadata.groups().get(&id);
+    group.map_or_else(|| format!("group {id}"), |group| name_of(metadata, id, group))
+}

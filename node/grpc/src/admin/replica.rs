@@ -1,0 +1,165 @@
+//! One replica as its node knows it, and moving the leadership of a partition.
+
+use std::sync::Arc;
+
+use node_core::cluster_report::name_of;
+use node_core::ids::{GroupId, NodeLabel, NodeUuid};
+use node_core::metadata::MetadataState;
+use quipu_proto::v1;
+use quipu_proto::v1::ErrorCode;
+use tokio::time::Instant;
+
+use super::super::convert;
+use node_raft::Role;
+use node_replica::member::Member;
+use node_replica::partition::{Partition, PartitionView};
+use node_runtime::limits;
+use node_service::RequestContext;
+use node_service::error::ApiError;
+use node_service::names::{self, PartitionName};
+use node_service::{replicas, route};
+
+pub(super) async fn describe(
+    ctx: &RequestContext,
+    request: &v1::DescribeReplicaRequest,
+) -> Result<v1::DescribeReplicaResponse, ApiError> {
+    let member = ctx.member()?;
+    let name = names::partition(&request.topic, request.partition)?;
+    let deadline = Instant::now() + limits::CALL_WITHIN;
+    let (group, metadata) = group_of(&member, &name, deadline).await?;
+    let Some(partition) = member.registry_ref().partition(group) else {
+        return Err(not_here(&member, &metadata, group, &name));
+    };
+    let summary = partition.raft().summary();
+    let view = partition.view();
+    let offset = request.at_offset.unwrap_or(view.high_watermark);
+    let hash = hash_at(&partition, &view, offset).await;
+    Ok(v1::DescribeReplicaResponse {
+        node_id: member.label().0,
+        replica_id: partition.replica().0,
+        role: role_name(summary.role).to_owned(),
+        term: summary.term,
+        log_start_offset: view.log_start,
+        high_watermark: view.high_watermark,
+        chain_hash: hash.map_or_else(Vec::new, Vec::from).into(),
+        chain_hash_offset: offset,
+        bytes: view.bytes_kept,
+        producers: u64::try_from(view.producers).unwrap_or(u64::MAX),
+        staleness_ms: partition.lag().map(convert::ms_rounded_up),
+    })
+}
+
+/// The view is one moment's, while the partition goes on.
+async fn hash_at(partition: &Partition, view: &PartitionView, offset: u64) -> Option<[u8; 16]> {
+    if offset == view.high_watermark {
+        Some(view.chain_hash.0)
+    } else {
+        partition.chain_hash_at(offset).await
+    }
+}
+
+/// A parked leader is a leader all the same.
+fn role_name(role: Role) -> &'static str {
+    match role {
+        Role::Leader => "leader",
+        Role::Follower => "follower",
+        Role::Candidate => "candidate",
+        Role::Learner => "learner",
+        Role::Stopped => "stopped",
+    }
+}
+
+pub(super) async fn move_leader(
+    ctx: &RequestContext,
+    request: &v1::MoveLeaderRequest,
+) -> Result<v1::MoveLeaderResponse, ApiError> {
+    let member = ctx.member()?;
+    let deadline = Instant::now() + limits::CALL_WITHIN;
+    let (group, name, metadata) = group_asked(&member, request, deadline).await?;
+    let to = target(&metadata, group, &name, NodeLabel(request.to_node))?;
+    if metadata.nodes().get(&to).is_some_and(|node| !node.node_state.takes_leaderships()) {
+        let label = request.to_node;
+        return Err(ApiError::invalid(format!(
+            "to_node: node {label} is drained or being removed and takes no leaderships; see \
+             `quipu node status {label}`"
+        )));
+    }
+    replicas::move_leader(&member, (group, &name), to, deadline).await?;
+    Ok(v1::MoveLeaderResponse {})
+}
+
+/// The group of a request to move a leader, what people call it, and the metadata that say so.
+async fn group_asked(
+    member: &Member,
+    request: &v1::MoveLeaderRequest,
+    deadline: Instant,
+) -> Result<(GroupId, String, Arc<MetadataState>), ApiError> {
+    let group = GroupId(request.group);
+    if request.group == 0 {
+        let name = names::partition(&request.topic, request.partition)?;
+        let (group, metadata) = group_of(member, &name, deadline).await?;
+        return Ok((group, name.to_string(), metadata));
+    }
+    let metadata = member.metadata();
+    let record = metadata.groups().get(&group).filter(|record| !record.is_deleted());
+    let name = record.map(|record| name_of(&metadata, group, record));
+    let name =
+        name.ok_or_else(|| ApiError::invalid(format!("group: there is no group {group}")))?;
+    Ok((group, name, metadata))
+}
+
+/// The group of a partition, and the metadata that say so.
+async fn group_of(
+    member: &Member,
+    name: &PartitionName,
+    deadline: Instant,
+) -> Result<(GroupId, Arc<MetadataState>), ApiError> {
+    let partition = [(&name.topic, name.number)];
+    let metadata = route::partitions_exist(member, partition.into_iter(), deadline).await?;
+    let group = metadata.partition_group(&name.topic, name.number);
+    let group = group.expect("it was just found to be there");
+    Ok((group, metadata))
+}
+
+/// The node that shall lead; it must have a replica.
+fn target(
+    metadata: &MetadataState,
+    group: GroupId,
+    name: &str,
+    label: NodeLabel,
+) -> Result<NodeUuid, ApiError> {
+    let holders = holders(metadata, group);
+    let found = metadata.node_by_label(label).map(|(uuid, _)| uuid);
+    let found = found.filter(|uuid| {
+        let record = metadata.groups().get(&group);
+        record.is_some_and(|record| record.replicas.iter().any(|replica| replica.node == *uuid))
+    });
+    found.ok_or_else(|| {
+        ApiError::invalid(format!("to_node: node {label} has no replica of {name}; {holders}"))
+    })
+}
+
+fn not_here(
+    member: &Member,
+    metadata: &MetadataState,
+    group: GroupId,
+    name: &PartitionName,
+) -> ApiError {
+    let record = metadata.groups().get(&group);
+    let placed = record
+        .is_some_and(|record| record.replicas.iter().any(|replica| replica.node == member.me()));
+    if placed {
+        return ApiError::stale(format!("this node has not opened its replica of {name} yet"));
+    }
+    let (label, holders) = (member.label(), holders(metadata, group));
+    let message = format!("node {label} has no replica of {name}; {holders}");
+    ApiError::new(ErrorCode::UnknownPartition, message)
+}
+
+/// Who has replicas of a group, for people.
+fn holders(metadata: &MetadataState, group: GroupId) -> String {
+    let replicas = metadata.groups().get(&group).map_or(&[][..], |record| &record.replicas);
+    let labels = replicas.iter().filter_map(|replica| metadata.nodes().get(&replica.node));
+    let labels: Vec<String> = labels.map(|node| node.label.to_string()).collect();
+    format!("it is on nodes {}", labels.join(", "))
+}

@@ -1,0 +1,162 @@
+//! The service of the log: appending one batch, or many on one stream; reading; producer ids.
+
+use std::sync::Arc;
+
+use futures::FutureExt as _;
+use futures::stream::BoxStream;
+use quipu_proto::v1;
+use quipu_proto::v1::log_server::Log;
+use tokio::time::Instant;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::append_stream::{self, Taker, Taking};
+use super::delivery::{self, Outbox};
+use super::login::context_of;
+use super::status::answer;
+use super::{convert, follow, kept_with, read_stream};
+use crate::status::IntoGrpc as _;
+use node_runtime::limits;
+use node_service::access::Meter;
+use node_service::error::ApiError;
+use node_service::read::Reservation;
+use node_service::{Permit, RequestContext, append, read};
+
+/// quipu.v1.Log.
+pub(super) struct LogService;
+
+/// Appends of one stream.
+struct Appends(Arc<RequestContext>);
+
+#[tonic::async_trait]
+impl Log for LogService {
+    type AppendStreamStream = BoxStream<'static, Result<v1::AppendStreamResponse, Status>>;
+    type ReadStreamStream = BoxStream<'static, Result<v1::ReadStreamResponse, Status>>;
+    type FollowStream = BoxStream<'static, Result<v1::FetchResponse, Status>>;
+
+    async fn append(
+        &self,
+        request: Request<v1::AppendRequest>,
+    ) -> Result<Response<v1::AppendResponse>, Status> {
+        let ctx = context_of(&request);
+        let appended = async {
+            let appending = append::take(&ctx, convert::append(request.into_inner())).await?;
+            appending.answer().await.map(|it| convert::appended(it, ctx.window(Meter::BytesIn)))
+        };
+        answer(appended.await)
+    }
+
+    async fn append_stream(
+        &self,
+        request: Request<Streaming<v1::AppendStreamRequest>>,
+    ) -> Result<Response<Self::AppendStreamStream>, Status> {
+        let (ctx, room) = begin_stream(&request)?;
+        let (stop, appends) = (ctx.node_ctx.stop.clone(), Appends(ctx));
+        let answers = append_stream::answers(request.into_inner(), appends, stop);
+        Ok(Response::new(kept_with(room, answers)))
+    }
+
+    async fn read_stream(
+        &self,
+        request: Request<Streaming<v1::ReadStreamRequest>>,
+    ) -> Result<Response<Self::ReadStreamStream>, Status> {
+        let (ctx, room) = begin_stream(&request)?;
+        let outbox = Outbox::new(&ctx);
+        let answers = read_stream::answers(request.into_inner(), ctx);
+        Ok(outbox.stream(kept_with(room, answers)))
+    }
+
+    async fn fetch(
+        &self,
+        request: Request<v1::FetchRequest>,
+    ) -> Result<Response<v1::FetchResponse>, Status> {
+        let ctx = context_of(&request);
+        let mut memory = ctx.read_memory.reservation(limits::CALL_WITHIN);
+        let fetched = fetch(&ctx, request.get_ref(), &mut memory).await;
+        delivery::answer(&ctx, fetched, memory)
+    }
+
+    async fn follow(
+        &self,
+        request: Request<v1::FollowRequest>,
+    ) -> Result<Response<Self::FollowStream>, Status> {
+        let ctx = context_of(&request);
+        let messages = answer(follow::follow(&ctx, request.get_ref()).await)?;
+        Ok(Outbox::new(&ctx).stream(messages.into_inner()))
+    }
+
+    async fn read_key(
+        &self,
+        request: Request<v1::ReadKeyRequest>,
+    ) -> Result<Response<v1::ReadKeyResponse>, Status> {
+        let ctx = context_of(&request);
+        let mut memory = ctx.read_memory.reservation(limits::CALL_WITHIN);
+        let found = read_key(&ctx, request.into_inner(), &mut memory).await;
+        delivery::answer(&ctx, found, memory)
+    }
+
+    async fn list_offsets(
+        &self,
+        request: Request<v1::ListOffsetsRequest>,
+    ) -> Result<Response<v1::ListOffsetsResponse>, Status> {
+        answer(list_offsets(&context_of(&request), request.get_ref()).await)
+    }
+
+    async fn new_producer(
+        &self,
+        request: Request<v1::NewProducerRequest>,
+    ) -> Result<Response<v1::NewProducerResponse>, Status> {
+        let response = |producer_id| v1::NewProducerResponse { producer_id, producer_epoch: 0 };
+        answer(append::new_producer(&context_of(&request)).await.map(response))
+    }
+}
+
+pub(super) async fn fetch(
+    ctx: &RequestContext,
+    request: &v1::FetchRequest,
+    memory: &mut Reservation,
+) -> Result<v1::FetchResponse, ApiError> {
+    let fetched = read::fetch(ctx, convert::fetch(request), memory).await?;
+    Ok(convert::fetched(fetched, ctx.node_ctx.label.0))
+}
+
+pub(super) async fn read_key(
+    ctx: &RequestContext,
+    request: v1::ReadKeyRequest,
+    memory: &mut Reservation,
+) -> Result<v1::ReadKeyResponse, ApiError> {
+    let found = read::read_key(ctx, convert::read_key(request), memory).await?;
+    Ok(convert::key_read(found, ctx.node_ctx.label.0))
+}
+
+pub(super) async fn list_offsets(
+    ctx: &RequestContext,
+    request: &v1::ListOffsetsRequest,
+) -> Result<v1::ListOffsetsResponse, ApiError> {
+    let until = Instant::now() + limits::CALL_WITHIN;
+    let found = read::find_offset(ctx, convert::list_offsets(request), until).await?;
+    Ok(convert::offsets_found(found))
+}
+
+fn begin_stream<T>(request: &Request<T>) -> Result<(Arc<RequestContext>, Permit), Status> {
+    let ctx = context_of(request);
+    let room = ctx.member().and_then(|_| ctx.streams.take()).map_err(ApiError::into_status)?;
+    Ok((ctx, room))
+}
+
+impl Taker for Appends {
+    fn take(&mut self, request: v1::AppendRequest) -> Taking {
+        let ctx = self.0.clone();
+        async move {
+            ctx.pace(Meter::Requests, 1).await?;
+            let appending = append::take(&ctx, convert::append(request)).await;
+            let appending = appending.map_err(|api_error| ctx.redirect(api_error))?;
+            Ok(async move {
+                let appended =
+                    appending.answer().await.map_err(|api_error| ctx.redirect(api_error));
+                appended.map(|it| convert::appended(it, ctx.window(Meter::BytesIn)))
+            }
+            .boxed())
+        }
+        .boxed()
+    }
+}

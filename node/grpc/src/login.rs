@@ -1,0 +1,159 @@
+//! Who makes a call, found out before its message is read.
+//!
+//! The services have no door of their own. Each call brings that of its caller, so none can be
+//! served without having come through here. A connection's last login is remembered, so a password
+//! is not hashed for each call.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use http::{HeaderMap, HeaderValue, Request, Response};
+use quipu_secure::Credentials;
+use tokio::sync::Mutex;
+use tonic::body::Body;
+use tonic::server::NamedService;
+use tower::{Service, ServiceExt as _};
+
+use crate::status::IntoGrpc as _;
+use node_runtime::config::Security;
+use node_runtime::env::ConnectionInfo;
+use node_service::RequestContext;
+use node_service::access::Meter;
+use node_service::error::ApiError;
+
+/// How clients find nodes and leaders, for which they wait only briefly, and what undoes a quota
+/// that is too low.
+const WITHOUT_QUOTA: [&str; 3] = [
+    "/quipu.v1.Admin/DescribeCluster",
+    "/quipu.v1.Admin/DescribeTopic",
+    "/quipu.v1.Access/ChangeAccess",
+];
+
+/// `authorization` and the client's id.
+type Said = [Option<HeaderValue>; 2];
+
+/// One connection.
+pub(crate) struct Visitor {
+    line: ConnectionInfo,
+    last: Mutex<Option<(Said, Arc<RequestContext>)>>,
+}
+
+/// A service for callers that have logged in, or for nodes.
+#[derive(Clone)]
+pub(super) struct Checked<S> {
+    inner: S,
+    ctx: Arc<RequestContext>,
+    is_for_nodes: bool,
+}
+
+impl Visitor {
+    pub(super) fn new(line: ConnectionInfo) -> Self {
+        Self { line, last: Mutex::default() }
+    }
+}
+
+pub(super) fn for_clients<S>(ctx: &Arc<RequestContext>, inner: S) -> Checked<S> {
+    Checked { inner, ctx: ctx.clone(), is_for_nodes: false }
+}
+
+pub(super) fn for_nodes<S>(ctx: &Arc<RequestContext>, inner: S) -> Checked<S> {
+    Checked { inner, ctx: ctx.clone(), is_for_nodes: true }
+}
+
+/// The door of the caller of a service [for clients](for_clients).
+pub(super) fn context_of<T>(request: &tonic::Request<T>) -> Arc<RequestContext> {
+    request.extensions().get::<Arc<RequestContext>>().expect("the call was checked").clone()
+}
+
+impl Visitor {
+    async fn ctx(
+        &self,
+        node: &RequestContext,
+        headers: &HeaderMap,
+    ) -> Result<Arc<RequestContext>, ApiError> {
+        let said = ["authorization", quipu_proto::CLIENT_ID].map(|name| headers.get(name).cloned());
+        let mut last = self.last.lock().await;
+        if let Some((_, ctx)) = last.as_ref().filter(|(before, _)| *before == said) {
+            match ctx.check_login() {
+                Err(api_error) if !api_error.retriable() => {}
+                checked => return checked.map(|()| ctx.clone()),
+            }
+        }
+        let [login, client] =
+            said.each_ref().map(|value| value.as_ref().map(HeaderValue::as_bytes));
+        let stranger = node.for_line(&self.line, client.unwrap_or_default(), false);
+        // Without security, the header may be meant for a proxy.
+        let ctx = match login.filter(|_| node.step() > Security::Off) {
+            Some(login) => stranger.log_in(Credentials::of_header(login)).boxed().await?,
+            None => stranger.log_in_by_certificate().boxed().await?,
+        };
+        Ok(last.insert((said, ctx)).1.clone())
+    }
+}
+
+impl<S: NamedService> NamedService for Checked<S> {
+    const NAME: &'static str = S::NAME;
+}
+
+impl<S> Service<Request<Body>> for Checked<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>
+        + Clone
+        + Send
+        + 'static,
+    S::Future: Send + 'static,
+{
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let (Checked { inner, ctx, is_for_nodes }, (mut head, body)) =
+            (self.clone(), request.into_parts());
+        Box::pin(async move {
+            match check(&ctx, is_for_nodes, &mut head).await {
+                Ok(()) => {
+                    let response = inner.oneshot(Request::from_parts(head, body)).await?;
+                    Ok(redirected(&ctx, &response).unwrap_or(response))
+                }
+                Err(api_error) => Ok(api_error.into_status().into_http()),
+            }
+        })
+    }
+}
+
+/// A call's refusal again, with the leader's address for the caller's listener. `None`: it stays.
+fn redirected(ctx: &RequestContext, response: &Response<Body>) -> Option<Response<Body>> {
+    if ctx.listener == 0 {
+        return None;
+    }
+    let status = tonic::Status::from_header_map(response.headers())?;
+    let mut error = quipu_proto::error_of_status(&status)?;
+    error.leader_address = ctx.advertised(error.leader_address);
+    Some(quipu_proto::status_of_error(&error).into_http())
+}
+
+async fn check(
+    node: &RequestContext,
+    is_for_nodes: bool,
+    head: &mut http::request::Parts,
+) -> Result<(), ApiError> {
+    let visitor: &Arc<Visitor> = head.extensions.get().expect("each connection has one");
+    if is_for_nodes {
+        return node.check_node(&visitor.line, head.uri.path().ends_with("/StoreAudit"));
+    }
+    let ctx = visitor.ctx(node, &head.headers).await?;
+    if !WITHOUT_QUOTA.contains(&head.uri.path()) {
+        ctx.pace(Meter::Requests, 1).await?;
+    }
+    head.headers.remove("authorization");
+    head.extensions.insert(ctx);
+    Ok(())
+}

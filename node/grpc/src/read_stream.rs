@@ -1,0 +1,66 @@
+//! One read stream: reads of many callers, answered as they are done.
+//!
+//! Pulled by HTTP/2 as an append stream is: a client that takes no answers is not read either. All
+//! reads of a stream take turns on one thread, so that long ones are better calls of their own.
+
+use std::sync::Arc;
+
+use futures::{Stream, StreamExt as _};
+use quipu_proto::v1;
+use quipu_proto::v1::read_stream_request::Read;
+use quipu_proto::v1::read_stream_response::Result as Answered;
+use tonic::Status;
+
+use super::delivery::Message;
+use super::log::{fetch, list_offsets, read_key};
+use crate::status::IntoGrpc as _;
+use node_runtime::limits;
+use node_service::RequestContext;
+use node_service::access::Meter;
+use node_service::error::ApiError;
+use node_service::read::Reservation;
+
+/// The answers to `requests`. What can't be read as a request ends the stream, and so does the
+/// node's stop, when what was taken is answered.
+pub(super) fn answers(
+    requests: impl Stream<Item = Result<v1::ReadStreamRequest, Status>> + Send + 'static,
+    ctx: Arc<RequestContext>,
+) -> impl Stream<Item = Message<v1::ReadStreamResponse>> + Send {
+    let stop = ctx.node_ctx.stop.clone();
+    let requests = requests.take_until(stop.clone().cancelled_owned());
+    let answers = requests.map(move |request| {
+        let ctx = ctx.clone();
+        async move {
+            let mut memory = ctx.read_memory.reservation(limits::CALL_WITHIN);
+            let answer = answer(&ctx, request?, &mut memory).await;
+            Ok((answer, memory))
+        }
+    });
+    let why = futures::stream::once(async move { stop.is_cancelled() }).filter_map(|is_stopping| {
+        let stopping = || Err(ApiError::stopping().into_status());
+        futures::future::ready(is_stopping.then(stopping))
+    });
+    answers.buffer_unordered(limits::READ_STREAM_UNANSWERED_MAX).chain(why)
+}
+
+async fn answer(
+    ctx: &RequestContext,
+    request: v1::ReadStreamRequest,
+    memory: &mut Reservation,
+) -> v1::ReadStreamResponse {
+    let read = async {
+        ctx.pace(Meter::Requests, 1).await?;
+        match request.read {
+            Some(Read::Fetch(read)) => fetch(ctx, &read, memory).await.map(Answered::Fetched),
+            Some(Read::ListOffsets(read)) => list_offsets(ctx, &read).await.map(Answered::Offsets),
+            Some(Read::ReadKey(read)) => read_key(ctx, read, memory).await.map(Answered::Key),
+            None => {
+                Err(ApiError::invalid("read: is missing, or of a kind that this node can't read"))
+            }
+        }
+    };
+    let result = read
+        .await
+        .unwrap_or_else(|api_error| Answered::Error(ctx.redirect(api_error).into_error()));
+    v1::ReadStreamResponse { request_id: request.request_id, result: Some(result) }
+}

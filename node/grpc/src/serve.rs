@@ -1,0 +1,84 @@
+//! The node's one port: calls of clients and of other nodes.
+
+use std::io;
+use std::sync::Arc;
+
+use futures::StreamExt;
+use quipu_proto::peer::v1::warden_server::WardenServer;
+use tokio_util::sync::CancellationToken;
+
+use super::connection::Connection;
+use super::login::for_nodes;
+use super::services;
+use super::warden::WardenService;
+use crate::peer_server::PeerServer;
+use node_raft::peer::NodeCheck;
+use node_replica::bootstrap::ClusterBootstrap;
+use node_runtime::env::Listener;
+use node_runtime::limits;
+use node_service::RequestContext;
+
+/// Serves every call of clients and nodes until the node stops. Calls under way then have
+/// [`limits::CALLS_END_WITHIN`] to be answered; what is still open is cut off.
+pub fn serve(
+    listener: Listener,
+    ctx: Arc<RequestContext>,
+    bootstrap: &Arc<ClusterBootstrap>,
+    stop: CancellationToken,
+) {
+    let (peer, raft) = PeerServer::services(bootstrap, &stop);
+    let clock = ctx.clock();
+    let warden = WardenServer::new(WardenService(ctx.clone()));
+    let routes = services(ctx.clone())
+        .add_service(for_nodes(&ctx, peer))
+        .add_service(for_nodes(&ctx, raft))
+        .add_service(for_nodes(&ctx, warden));
+    // Weak: connections may outlive the node, and must not keep its store open.
+    let formed = Arc::downgrade(bootstrap);
+    let has_cluster =
+        move || formed.upgrade().is_none_or(|it| it.member().is_some() || it.resumes());
+    let server = tonic::transport::Server::builder()
+        .initial_stream_window_size(limits::PEER_STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(limits::PEER_CONNECTION_WINDOW_BYTES)
+        .max_frame_size(limits::FRAME_BYTES_MAX)
+        .http2_keepalive_interval(Some(limits::KEEP_ALIVE_INTERVAL))
+        .http2_keepalive_timeout(Some(limits::KEEP_ALIVE_ANSWER_MAX))
+        .layer(crate::date_header::layer(clock))
+        .layer(NodeCheck::new(ctx.node_ctx.me, has_cluster))
+        .add_routes(routes);
+    let cut = CancellationToken::new();
+    let cut_off = cut.clone();
+    let incoming = listener.incoming.filter_map(move |socket| {
+        let cut_off = cut_off.clone();
+        async move {
+            match socket {
+                Ok(socket) => Some(Ok::<_, io::Error>(Connection(socket.until(&cut_off)))),
+                Err(error) => {
+                    tracing::debug!(%error, "a connection was not accepted");
+                    None
+                }
+            }
+        }
+    });
+    node_runtime::env::spawn(async move {
+        let incoming = Box::pin(incoming);
+        let stopped = stop.clone();
+        let serving =
+            server.serve_with_incoming_shutdown(incoming, async move { stopped.cancelled().await });
+        let late = async {
+            stop.cancelled().await;
+            tokio::time::sleep(limits::CALLS_END_WITHIN).await;
+        };
+        tokio::select! {
+            biased;
+            served = serving => {
+                if let Err(error) = served {
+                    tracing::error!(%error, "the port is not served any more");
+                }
+            }
+            () = late => {}
+        }
+        // Streams of clients may never end by themselves.
+        cut.cancel();
+    });
+}

@@ -1,0 +1,95 @@
+//! The standard health service (grpc.health.v1): SERVING while the node belongs to a cluster and
+//! does not stop. For load balancers and probes; what is wrong in detail `Admin.Health` tells.
+
+use std::sync::Arc;
+
+use futures::stream::BoxStream;
+use quipu_proto::v1::{access_server, admin_server, events_server, groups_server, log_server};
+use tonic::{Request, Response, Status};
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::health_server::Health;
+use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
+
+use super::kept_with;
+use crate::status::IntoGrpc as _;
+use node_service::RequestContext;
+use node_service::error::ApiError;
+
+/// Whether the services are served.
+pub(super) struct Serving(pub(super) Arc<RequestContext>);
+
+/// Services whose health may be asked for. All share one; the empty name is the node itself.
+const SERVICES: [&str; 6] = [
+    "",
+    log_server::SERVICE_NAME,
+    events_server::SERVICE_NAME,
+    groups_server::SERVICE_NAME,
+    admin_server::SERVICE_NAME,
+    access_server::SERVICE_NAME,
+];
+
+impl Serving {
+    fn now(&self, is_known: bool) -> ServingStatus {
+        let serves = self.0.bootstrap.member().is_some() && !self.0.node_ctx.stop.is_cancelled();
+        match (is_known, serves) {
+            (false, _) => ServingStatus::ServiceUnknown,
+            (true, false) => ServingStatus::NotServing,
+            (true, true) => ServingStatus::Serving,
+        }
+    }
+}
+
+fn is_known(request: &HealthCheckRequest) -> bool {
+    SERVICES.contains(&request.service.as_str())
+}
+
+fn response(status: ServingStatus) -> HealthCheckResponse {
+    HealthCheckResponse { status: status.into() }
+}
+
+#[tonic::async_trait]
+impl Health for Serving {
+    type WatchStream = BoxStream<'static, Result<HealthCheckResponse, Status>>;
+
+    async fn check(
+        &self,
+        request: Request<HealthCheckRequest>,
+    ) -> Result<Response<HealthCheckResponse>, Status> {
+        match self.now(is_known(request.get_ref())) {
+            ServingStatus::ServiceUnknown => Err(Status::not_found("no such service")),
+            status => Ok(Response::new(response(status))),
+        }
+    }
+
+    async fn watch(
+        &self,
+        request: Request<HealthCheckRequest>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        // By the protocol, the stream of an unknown service stays open.
+        let is_known = is_known(request.get_ref());
+        let room = self.0.watches.take().map_err(ApiError::into_status)?;
+        let serving = Self(self.0.clone());
+        let member = self.0.bootstrap.watch();
+        let told: Option<ServingStatus> = None;
+        // Ends with the node's stop, which is its last word.
+        let watched = futures::stream::unfold((member, told), move |(mut member, told)| {
+            let serving = Self(serving.0.clone());
+            async move {
+                let mut now = serving.now(is_known);
+                while told == Some(now) {
+                    if serving.0.node_ctx.stop.is_cancelled() {
+                        return None;
+                    }
+                    tokio::select! {
+                        biased;
+                        () = serving.0.node_ctx.stop.cancelled() => {}
+                        changed = member.changed() => changed.ok()?,
+                    }
+                    now = serving.now(is_known);
+                }
+                Some((Ok(response(now)), (member, Some(now))))
+            }
+        });
+        Ok(Response::new(kept_with(room, watched)))
+    }
+}

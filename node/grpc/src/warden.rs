@@ -1,0 +1,56 @@
+//! What other nodes ask about access.
+
+use std::sync::Arc;
+
+use quipu_proto::peer::v1 as pb;
+use quipu_proto::peer::v1::warden_server::Warden;
+use tonic::{Request, Response, Status};
+
+use super::status::answer;
+use crate::status::IntoGrpc as _;
+use node_replica::member::Member;
+use node_service::RequestContext;
+use node_service::access::{findings, upkeep};
+use node_service::error::ApiError;
+
+/// quipu.peer.v1.Warden.
+pub(super) struct WardenService(pub(super) Arc<RequestContext>);
+
+#[tonic::async_trait]
+impl Warden for WardenService {
+    async fn share_usage(
+        &self,
+        request: Request<pb::ShareUsageRequest>,
+    ) -> Result<Response<pb::ShareUsageResponse>, Status> {
+        self.member(&request.get_ref().cluster_id)?;
+        upkeep::used_elsewhere(&self.0, &request.get_ref().usages);
+        Ok(Response::new(pb::ShareUsageResponse {}))
+    }
+
+    async fn store_audit(
+        &self,
+        request: Request<pb::StoreAuditRequest>,
+    ) -> Result<Response<pb::StoreAuditResponse>, Status> {
+        let pb::StoreAuditRequest { cluster_id, batch } = request.into_inner();
+        let stored = upkeep::append_audit(self.member(&cluster_id)?, batch).await;
+        answer(stored.map(|()| pb::StoreAuditResponse {}))
+    }
+
+    async fn inspect_access(
+        &self,
+        request: Request<pb::InspectAccessRequest>,
+    ) -> Result<Response<pb::InspectAccessResponse>, Status> {
+        let member = self.member(&request.get_ref().cluster_id)?;
+        Ok(Response::new(findings::of_node(&self.0, &member).await))
+    }
+}
+
+impl WardenService {
+    fn member(&self, cluster_id: &[u8]) -> Result<Arc<Member>, Status> {
+        let member = self.0.member().map_err(ApiError::into_status)?;
+        match member.cluster_id().0.as_bytes() == cluster_id {
+            true => Ok(member),
+            false => Err(ApiError::invalid("this node is of another cluster").into_status()),
+        }
+    }
+}

@@ -1,0 +1,296 @@
+//! Which requests there are, in which versions, and who answers them.
+
+use std::sync::Arc;
+
+use bytes::{Buf as _, Bytes, BytesMut};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::api_versions_response::ApiVersion;
+use kafka_protocol::messages::{ApiKey, ApiVersionsResponse, ResponseHeader};
+use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion};
+
+use super::connection::Peer;
+use super::lengths::{self, CLIENT_START, Malformed};
+use super::{admin, fetch, metadata, offsets, partitions, produce, producers, topics};
+use node_runtime::limits;
+use node_service::RequestContext;
+use node_service::error::ApiError;
+use node_service::large::off_runtime;
+
+/// A whole frame; `None` where the client wants no answer.
+pub(super) type Answering = BoxFuture<'static, Option<BytesMut>>;
+
+/// A request that is answered in some versions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Api {
+    pub(super) key: ApiKey,
+    /// The oldest that is answered.
+    pub(super) min: i16,
+    /// The newest.
+    pub(super) max: i16,
+}
+
+const fn api(key: ApiKey, min: i16, max: i16) -> Api {
+    Api { key, min, max }
+}
+
+/// All that is answered.
+pub(super) const APIS: &[Api] = &[
+    api(ApiKey::Produce, 3, 9),
+    api(ApiKey::Fetch, 4, 13),
+    api(ApiKey::ListOffsets, 1, 10),
+    api(ApiKey::Metadata, 0, 12),
+    api(ApiKey::ApiVersions, 0, 3),
+    api(ApiKey::CreateTopics, 2, 7),
+    api(ApiKey::DeleteTopics, 1, 6),
+    api(ApiKey::InitProducerId, 0, 4),
+    api(ApiKey::OffsetForLeaderEpoch, 2, 4),
+    api(ApiKey::FindCoordinator, 0, 4),
+    api(ApiKey::JoinGroup, 0, 9),
+    api(ApiKey::SyncGroup, 0, 5),
+    api(ApiKey::Heartbeat, 0, 4),
+    api(ApiKey::LeaveGroup, 0, 5),
+    api(ApiKey::OffsetCommit, 2, 9),
+    api(ApiKey::OffsetFetch, 1, 9),
+    api(ApiKey::DescribeGroups, 0, 5),
+    api(ApiKey::ListGroups, 0, 5),
+    api(ApiKey::DeleteGroups, 0, 2),
+    api(ApiKey::CreatePartitions, 0, 3),
+    api(ApiKey::DeleteRecords, 0, 2),
+    api(ApiKey::OffsetDelete, 0, 0),
+    api(ApiKey::DescribeConfigs, 1, 4),
+    api(ApiKey::IncrementalAlterConfigs, 0, 1),
+    api(ApiKey::AlterConfigs, 0, 2),
+    api(ApiKey::ListConfigResources, 0, 1),
+    api(ApiKey::DescribeLogDirs, 1, 4),
+    api(ApiKey::DescribeCluster, 0, 1),
+    api(ApiKey::ConsumerGroupHeartbeat, 0, 1),
+    api(ApiKey::ConsumerGroupDescribe, 0, 1),
+    api(ApiKey::DescribeClientQuotas, 0, 1),
+    api(ApiKey::AlterClientQuotas, 0, 1),
+    api(ApiKey::ElectLeaders, 0, 2),
+    api(ApiKey::AlterPartitionReassignments, 0, 1),
+    api(ApiKey::ListPartitionReassignments, 0, 0),
+    api(ApiKey::DescribeQuorum, 0, 2),
+    api(ApiKey::DescribeProducers, 0, 0),
+    api(ApiKey::ListTransactions, 0, 2),
+    api(ApiKey::DescribeTopicPartitions, 0, 0),
+    api(ApiKey::SaslHandshake, 0, 1),
+    api(ApiKey::SaslAuthenticate, 0, 2),
+    api(ApiKey::DescribeAcls, 1, 3),
+    api(ApiKey::CreateAcls, 1, 3),
+    api(ApiKey::DeleteAcls, 1, 3),
+    api(ApiKey::DescribeUserScramCredentials, 0, 0),
+    api(ApiKey::AlterUserScramCredentials, 0, 0),
+];
+
+impl Api {
+    /// The oldest version that clients are told. librdkafka before 2.8.1 does not compress unless
+    /// Produce begins at 0, and then sends the newest version all the same.
+    fn min_told(self) -> i16 {
+        if self.key == ApiKey::Produce { 0 } else { self.min }
+    }
+}
+
+/// What can't be answered. The protocol has no answer for it, so the connection ends.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NotARequest {
+    #[error("a request that is none: {0}")]
+    Malformed(#[from] Malformed),
+    #[error("a request that can't be read: {what}: {reason}")]
+    Undecodable { what: String, reason: String },
+    #[error("records with acks=0 were refused: {error:?}")]
+    Unheard { error: ResponseError },
+    #[error("a request that is not supported: {} version {version}; see docs/kafka.md", name(*key))]
+    Unsupported { key: i16, version: i16 },
+    #[error("{0}")]
+    Refused(String),
+}
+
+fn name(key: i16) -> String {
+    ApiKey::try_from(key).map_or_else(|_| format!("key {key}"), |api| format!("{api:?}"))
+}
+
+impl From<ApiError> for NotARequest {
+    fn from(api_error: ApiError) -> Self {
+        Self::Refused(api_error.message)
+    }
+}
+
+/// What a message is.
+pub(super) enum Read {
+    /// The question for versions, which anybody may ask.
+    Answered(Option<BytesMut>),
+    Request(Request),
+}
+
+/// A request whose header is read.
+pub(super) struct Request {
+    pub(super) version: i16,
+    correlation_id: i32,
+    pub(super) what: Api,
+    /// What the client calls itself.
+    pub(super) client: Bytes,
+    /// Where it comes from, as Kafka writes addresses.
+    pub(super) host: Arc<str>,
+    body: Bytes,
+    /// It is handled off the runtime.
+    is_large: bool,
+}
+
+/// The answer to a request depends on what other members of a group do.
+pub(super) fn waits_for_members(message: &[u8]) -> bool {
+    let key = message.first_chunk().map(|key| i16::from_be_bytes(*key));
+    [ApiKey::JoinGroup, ApiKey::SyncGroup].iter().any(|api| key == Some(*api as i16))
+}
+
+/// Reads the header of a message from `host`, and checks its lengths.
+pub(super) fn read(host: Arc<str>, message: Bytes) -> Result<Read, NotARequest> {
+    let header = lengths::header(&message)?;
+    let (key, version) = (header.key, header.version);
+    let found = APIS.iter().find(|api| api.key as i16 == key);
+    let what = match found {
+        Some(api) if (api.min..=api.max).contains(&version) => *api,
+        // Clients begin with the newest they know, and go on with what they are told.
+        Some(Api { key: ApiKey::ApiVersions, .. }) => {
+            let answer = api_versions(ResponseError::UnsupportedVersion.code());
+            return Ok(Read::Answered(encode(header.correlation_id, 0, &answer)));
+        }
+        _ => return Err(NotARequest::Unsupported { key, version }),
+    };
+    let client = message.slice(CLIENT_START..CLIENT_START + header.client_bytes);
+    let mut body = message;
+    body.advance(header.bytes);
+    let elements = lengths::check(what.key, version, &body)?;
+    let is_large = elements > limits::LARGE_REQUEST_ELEMENTS
+        || what.key != ApiKey::Produce && body.len() > limits::LARGE_REQUEST_BYTES;
+    let correlation_id = header.correlation_id;
+    let request = Request { version, correlation_id, what, client, host, body, is_large };
+    Ok(match what.key {
+        ApiKey::ApiVersions => Read::Answered(request.answer(&api_versions(0))),
+        _ => Read::Request(request),
+    })
+}
+
+/// Takes a request in. What it waits for then is the answer; appends have their place in line when
+/// this returns.
+pub(super) async fn take(
+    ctx: Arc<RequestContext>,
+    peer: &Arc<Peer>,
+    request: Request,
+) -> Result<Answering, NotARequest> {
+    if !request.is_large {
+        return dispatch(ctx, peer, request).await;
+    }
+    let answering = off_runtime(dispatch(ctx, peer, request).boxed(), || true).await?;
+    Ok(off_runtime(answering, || true).boxed())
+}
+
+async fn dispatch(
+    ctx: Arc<RequestContext>,
+    peer: &Arc<Peer>,
+    request: Request,
+) -> Result<Answering, NotARequest> {
+    Ok(match request.what.key {
+        ApiKey::Produce => produce::take(ctx, request).await?,
+        ApiKey::Fetch => fetch::take(ctx, peer.clone(), request)?,
+        ApiKey::ListOffsets => {
+            let list = request.decode()?;
+            async move { request.answer(&offsets::list(&ctx, list, request.version).await) }.boxed()
+        }
+        ApiKey::OffsetForLeaderEpoch => {
+            let ends = request.decode()?;
+            async move { request.answer(&offsets::ends_of_epochs(&ctx, ends).await) }.boxed()
+        }
+        ApiKey::Metadata => {
+            let asked = request.decode()?;
+            async move { request.answer(&metadata::answer(&ctx, asked, request.version).await) }
+                .boxed()
+        }
+        ApiKey::CreateTopics => {
+            let create = request.decode()?;
+            async move { request.answer(&topics::create(&ctx, create).await) }.boxed()
+        }
+        ApiKey::DeleteTopics => {
+            let delete = request.decode()?;
+            async move { request.answer(&topics::delete(&ctx, delete).await) }.boxed()
+        }
+        ApiKey::CreatePartitions => {
+            let create = request.decode()?;
+            async move { request.answer(&partitions::create(&ctx, create).await) }.boxed()
+        }
+        ApiKey::DeleteRecords => {
+            let delete = request.decode()?;
+            async move { request.answer(&partitions::delete_records(&ctx, delete).await) }.boxed()
+        }
+        ApiKey::InitProducerId => {
+            let init = request.decode()?;
+            async move { request.answer(&producers::init(&ctx, &init).await) }.boxed()
+        }
+        _ => return admin::take(ctx, request),
+    })
+}
+
+impl Request {
+    pub(super) fn decode<T: Decodable>(&self) -> Result<T, NotARequest> {
+        T::decode(&mut self.body.clone(), self.version).map_err(|error| NotARequest::Undecodable {
+            what: format!("{:?} version {}", self.what.key, self.version),
+            reason: error.to_string(),
+        })
+    }
+
+    pub(super) fn answer<T: Encodable + HeaderVersion>(&self, answer: &T) -> Option<BytesMut> {
+        encode(self.correlation_id, self.version, answer)
+    }
+}
+
+pub(super) fn ready(answer: Option<BytesMut>) -> Answering {
+    futures::future::ready(answer).boxed()
+}
+
+/// In place of an answer that can't be given: the empty frame ends the connection. Without any
+/// frame the client would wait until its time is over.
+pub(super) fn hang_up() -> BytesMut {
+    BytesMut::new()
+}
+
+/// The frame of an answer, or [`hang_up`].
+fn encode<T: Encodable + HeaderVersion>(
+    correlation_id: i32,
+    version: i16,
+    answer: &T,
+) -> Option<BytesMut> {
+    let header = ResponseHeader::default().with_correlation_id(correlation_id);
+    let header_version = T::header_version(version);
+    let encoded = (|| {
+        let bytes = header.compute_size(header_version)? + answer.compute_size(version)?;
+        if bytes > limits::ANSWER_BYTES_MAX {
+            let most = limits::ANSWER_BYTES_MAX;
+            return Err(format!("it has {bytes} bytes, and the most is {most}").into());
+        }
+        let mut frame = BytesMut::with_capacity(4 + bytes);
+        frame.extend_from_slice(&u32::try_from(bytes)?.to_be_bytes());
+        header.encode(&mut frame, header_version)?;
+        answer.encode(&mut frame, version)?;
+        Ok::<_, Box<dyn std::error::Error + Send + Sync>>(frame)
+    })();
+    Some(encoded.unwrap_or_else(|error| {
+        let answer = std::any::type_name::<T>().rsplit("::").next();
+        tracing::error!(%error, answer, version, "an answer can't be sent; its connection ends");
+        hang_up()
+    }))
+}
+
+fn api_versions(error_code: i16) -> ApiVersionsResponse {
+    let told = APIS.iter().map(|api| {
+        ApiVersion::default()
+            .with_api_key(api.key as i16)
+            .with_min_version(api.min_told())
+            .with_max_version(api.max)
+    });
+    ApiVersionsResponse::default().with_error_code(error_code).with_api_keys(told.collect())
+}
+
+#[cfg(test)]
+pub(super) mod tests;

@@ -1,0 +1,217 @@
+//! What groups have consumed: OffsetCommit, and in `fetch` OffsetFetch; and FindCoordinator, which
+//! says whom to ask for a group.
+
+mod fetch;
+
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::find_coordinator_response::Coordinator;
+use kafka_protocol::messages::offset_commit_request::OffsetCommitRequestPartition;
+use kafka_protocol::messages::offset_commit_response::{
+    OffsetCommitResponsePartition, OffsetCommitResponseTopic,
+};
+use kafka_protocol::messages::{
+    BrokerId, FindCoordinatorRequest, FindCoordinatorResponse, OffsetCommitRequest,
+    OffsetCommitResponse,
+};
+use kafka_protocol::protocol::StrBytes;
+use node_core::features::FeatureLevel;
+use node_core::groups::{KafkaFields, OffsetCommit};
+use quipu_proto::v1::ErrorCode;
+use tokio::time::{Instant, sleep};
+
+pub(super) use self::fetch::fetch;
+use super::groups::readable_partitions;
+use super::{errors, members, metadata};
+use node_runtime::limits;
+use node_service::access::{self, Operation};
+use node_service::error::ApiError;
+use node_service::groups::{self, ClassicCommit, ClassicGroupError};
+use node_service::names::PartitionName;
+use node_service::{ApiResult, RequestContext, names};
+
+/// The kinds of keys of FindCoordinator.
+const KEY_OF_GROUP: i8 = 0;
+const KEY_OF_TRANSACTION: i8 = 1;
+/// From this version on one request is about several groups.
+const FINDS_MANY: i16 = 4;
+
+const NO_TRANSACTIONS: &str =
+    "this cluster does not support transactions; use a producer without a transactional.id";
+
+pub(super) async fn commit(
+    ctx: &RequestContext,
+    request: OffsetCommitRequest,
+) -> OffsetCommitResponse {
+    let (own_codes, committed) = match offsets_of(ctx, &request).await {
+        Ok(offsets) => {
+            let codes = offsets.iter().map(|it| it.as_ref().err().copied()).collect();
+            let offsets: Vec<OffsetCommit> = offsets.into_iter().flatten().collect();
+            match offsets.is_empty() {
+                true => (codes, Ok(())),
+                false => (codes, groups::commit_classic(ctx, commit_of(&request, offsets)).await),
+            }
+        }
+        Err(api_error) => (Vec::new(), Err(api_error.into())),
+    };
+    let code = committed.err().map_or(0, |api_error| commit_error(&api_error).code());
+    let mut own_codes = own_codes.into_iter();
+    let topics = request.topics.into_iter().map(|topic| {
+        let partitions = topic.partitions.iter().map(|partition| {
+            OffsetCommitResponsePartition::default()
+                .with_partition_index(partition.partition_index)
+                .with_error_code(own_codes.next().flatten().unwrap_or(code))
+        });
+        let partitions = partitions.collect();
+        OffsetCommitResponseTopic::default().with_name(topic.name).with_partitions(partitions)
+    });
+    OffsetCommitResponse::default().with_topics(topics.collect())
+}
+
+/// A commit that is too large, or finds the table full, gets the error that Kafka has for one that
+/// it can't store. Clients report it to the application and don't repeat the commit.
+fn commit_error(api_error: &ClassicGroupError) -> ResponseError {
+    match api_error {
+        ClassicGroupError::Call(it)
+            if it.code == ErrorCode::GroupFull || it.message.starts_with("offsets:") =>
+        {
+            ResponseError::InvalidCommitOffsetSize
+        }
+        _ => errors::of_group(api_error),
+    }
+}
+
+/// A caller without a generation is not in the group, even if it has a member id or an instance
+/// id: it is an operator's tool, or a consumer that assigns partitions to itself.
+fn commit_of(
+    request: &OffsetCommitRequest,
+    offsets: Vec<OffsetCommit>,
+) -> ApiResult<ClassicCommit> {
+    let OffsetCommitRequest { member_id, group_instance_id, .. } = request;
+    let generation = request.generation_id_or_member_epoch;
+    let caller = || members::caller(member_id, group_instance_id.as_ref(), generation);
+    let group = names::group(&request.group_id)?;
+    Ok(ClassicCommit { group, offsets, caller: (generation >= 0).then(caller).transpose()? })
+}
+
+/// Each offset of the request, or its own error code.
+async fn offsets_of(
+    ctx: &RequestContext,
+    request: &OffsetCommitRequest,
+) -> Result<Vec<Result<OffsetCommit, i16>>, ApiError> {
+    ctx.allow_reading(&names::group(&request.group_id)?, [])?;
+    let level = ctx.member()?.metadata().level();
+    let named = request.topics.iter().map(|topic| {
+        (&topic.name, topic.partitions.iter().map(|it| it.partition_index).collect::<Vec<_>>())
+    });
+    let named: Vec<_> = named.collect();
+    let partitions = readable_partitions(ctx, &named).await?.into_iter();
+    let wanted = request.topics.iter().flat_map(|topic| &topic.partitions);
+    Ok(partitions.zip(wanted).map(|(name, wanted)| offset_of(&name?, wanted, level)).collect())
+}
+
+fn offset_of(
+    partition: &PartitionName,
+    wanted: &OffsetCommitRequestPartition,
+    level: FeatureLevel,
+) -> Result<OffsetCommit, i16> {
+    let offset = wanted.committed_offset;
+    let kafka = match level >= FeatureLevel::KAFKA_OFFSETS {
+        true => KafkaFields {
+            leader_epoch: u32::try_from(wanted.committed_leader_epoch).ok(),
+            negative_offset: (offset < 0).then_some(offset),
+        },
+        false if offset < 0 => return Err(ResponseError::OffsetOutOfRange.code()),
+        false => KafkaFields::default(),
+    };
+    let text = wanted.committed_metadata.as_ref().map(ToString::to_string);
+    let metadata = text.filter(|text| !text.is_empty());
+    let offset = u64::try_from(offset).unwrap_or(0);
+    let commit =
+        groups::offset_commit(partition.topic.as_str(), partition.number, offset, metadata);
+    let commit = commit.map_err(|_| ResponseError::OffsetMetadataTooLarge.code())?;
+    Ok(OffsetCommit { kafka, ..commit })
+}
+
+/// Waits a while where an election is under way: after a refusal kafka-go leaves its group, and
+/// sarama looks for a topic.
+pub(super) async fn find_coordinator(
+    ctx: &RequestContext,
+    request: FindCoordinatorRequest,
+    version: i16,
+) -> FindCoordinatorResponse {
+    let keys = match version >= FINDS_MANY {
+        true => request.coordinator_keys,
+        false => vec![request.key],
+    };
+    let deadline = Instant::now() + limits::KAFKA_COORDINATOR_WITHIN;
+    if let (KEY_OF_TRANSACTION, Some(id)) = (request.key_type, keys.first()) {
+        tracing::warn!(id = id.as_str(), "a producer is refused: {NO_TRANSACTIONS}");
+    }
+    let mut found = Vec::with_capacity(keys.len());
+    for key in keys {
+        let coordinator = match request.key_type {
+            KEY_OF_GROUP => coordinator_by(ctx, &key, deadline).await,
+            // librdkafka gives up only after an authorization error; it silently repeats the rest.
+            KEY_OF_TRANSACTION => {
+                Err((ResponseError::TransactionalIdAuthorizationFailed, NO_TRANSACTIONS.to_owned()))
+            }
+            _ => Err((
+                ResponseError::InvalidRequest,
+                "this cluster does not support share groups".to_owned(),
+            )),
+        };
+        let answer = Coordinator::default().with_key(key);
+        found.push(match coordinator {
+            Ok((node, host, port)) => answer.with_node_id(node).with_host(host).with_port(port),
+            Err((error, message)) => answer
+                .with_node_id(BrokerId(-1))
+                .with_port(-1)
+                .with_error_code(error.code())
+                .with_error_message(Some(message.into())),
+        });
+        tokio::task::coop::consume_budget().await;
+    }
+    if version >= FINDS_MANY {
+        return FindCoordinatorResponse::default().with_coordinators(found);
+    }
+    let Coordinator { node_id, host, port, error_code, error_message, .. } =
+        found.pop().unwrap_or_default();
+    FindCoordinatorResponse::default()
+        .with_node_id(node_id)
+        .with_host(host)
+        .with_port(port)
+        .with_error_code(error_code)
+        .with_error_message(error_message)
+}
+
+/// Where a coordinator is, or why nobody can tell.
+type Found = Result<(BrokerId, StrBytes, i32), (ResponseError, String)>;
+
+async fn coordinator_by(ctx: &RequestContext, group: &StrBytes, deadline: Instant) -> Found {
+    loop {
+        let found = coordinator(ctx, group);
+        let is_over = Instant::now() >= deadline;
+        if is_over || !matches!(found, Err((ResponseError::CoordinatorNotAvailable, _))) {
+            return found;
+        }
+        sleep(limits::LEADERS_POLL).await;
+    }
+}
+
+/// The node that leads the group's coordinator.
+fn coordinator(ctx: &RequestContext, group: &StrBytes) -> Found {
+    let refused = |api_error: ApiError| {
+        let error = errors::of_group(&ClassicGroupError::Call(api_error.clone()));
+        (error, api_error.message)
+    };
+    let group = names::group(group).map_err(refused)?;
+    ctx.allow(Operation::Describe, access::group(&group)).map_err(refused)?;
+    let member = ctx.member().map_err(refused)?;
+    let later = || (ResponseError::CoordinatorNotAvailable, "no node leads it now".to_owned());
+    let coordinator = member.coordinator_of(&group).ok_or_else(later)?;
+    let (leader, _) = member.live_leader_of(coordinator).ok_or_else(later)?;
+    let metadata = member.metadata();
+    let node = metadata.nodes().get(&leader.node).ok_or_else(later)?;
+    let broker = metadata::broker(&member, leader.node, node, ctx.listener).ok_or_else(later)?;
+    Ok((broker.node_id, broker.host, broker.port))
+}

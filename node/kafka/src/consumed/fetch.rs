@@ -1,0 +1,185 @@
+//! OffsetFetch. A request can repeat groups and partitions; each is answered once.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kafka_protocol::messages::offset_fetch_response::{
+    OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions,
+    OffsetFetchResponseTopic, OffsetFetchResponseTopics,
+};
+use kafka_protocol::messages::{GroupId, OffsetFetchRequest, OffsetFetchResponse, TopicName};
+use node_core::groups::GroupOffset;
+
+use crate::groups::{AnswerSize, code_of};
+use crate::members::text;
+use crate::sharers;
+use node_service::access::{self, Operation};
+use node_service::error::ApiError;
+use node_service::groups::{self, Committed, FetchOffsets};
+use node_service::{RequestContext, names};
+
+/// From this version on one request is about several groups.
+const FETCHES_MANY: i16 = 8;
+/// From this version on an answer has an error code of its own, beside those of its partitions.
+const HAS_GROUP_ERROR: i16 = 2;
+
+/// The partitions that a request names, by topic.
+type Named = Vec<(TopicName, Vec<i32>)>;
+
+/// What a request has asked of one group so far.
+#[derive(Default)]
+struct Requested {
+    all: bool,
+    named: BTreeMap<TopicName, BTreeSet<i32>>,
+}
+
+pub(crate) async fn fetch(
+    ctx: &RequestContext,
+    request: OffsetFetchRequest,
+    version: i16,
+) -> OffsetFetchResponse {
+    if version < FETCHES_MANY {
+        return fetch_one(ctx, request, version).await;
+    }
+    let mut requested: BTreeMap<GroupId, Requested> = BTreeMap::new();
+    let (mut groups, mut size) = (Vec::new(), AnswerSize::new(version));
+    for group in request.groups {
+        let is_repeated = requested.contains_key(&group.group_id);
+        let before = requested.entry(group.group_id.clone()).or_default();
+        let named = group.topics.map(|topics| {
+            before.only_new(topics.into_iter().map(|it| (it.name, it.partition_indexes)))
+        });
+        let adds_nothing = match &named {
+            None => std::mem::replace(&mut before.all, true),
+            Some(named) => is_repeated && named.is_empty(),
+        };
+        if adds_nothing {
+            continue;
+        }
+        let member = (group.member_id.as_ref(), group.member_epoch);
+        let topics = async {
+            size.check()?;
+            sharers::check(ctx, &group.group_id, member).await.map_err(code_of)?;
+            offsets(ctx, &group.group_id, named.as_ref()).await.map_err(code_of)
+        };
+        let answer = OffsetFetchResponseGroup::default().with_group_id(group.group_id.clone());
+        let answer = match topics.await {
+            Ok(topics) => answer.with_topics(topics),
+            Err(code) => answer.with_error_code(code),
+        };
+        size.add(&answer).await;
+        groups.push(answer);
+    }
+    OffsetFetchResponse::default().with_groups(groups)
+}
+
+/// The versions for one group. They have the same fields in other types.
+async fn fetch_one(
+    ctx: &RequestContext,
+    request: OffsetFetchRequest,
+    version: i16,
+) -> OffsetFetchResponse {
+    let named = request.topics.map(|topics| {
+        Requested::default().only_new(topics.into_iter().map(|it| (it.name, it.partition_indexes)))
+    });
+    let (topics, code) = match offsets(ctx, &request.group_id, named.as_ref()).await {
+        Ok(topics) => (topics, 0),
+        Err(api_error) => {
+            let code = code_of(api_error);
+            (named.iter().flatten().map(|topic| refused(topic, code)).collect(), code)
+        }
+    };
+    let topics = topics.into_iter().map(|topic| {
+        let partitions = topic.partitions.into_iter().map(|partition| {
+            OffsetFetchResponsePartition::default()
+                .with_partition_index(partition.partition_index)
+                .with_committed_offset(partition.committed_offset)
+                .with_committed_leader_epoch(partition.committed_leader_epoch)
+                .with_metadata(partition.metadata)
+                .with_error_code(partition.error_code)
+        });
+        let partitions = partitions.collect();
+        OffsetFetchResponseTopic::default().with_name(topic.name).with_partitions(partitions)
+    });
+    let code = if version >= HAS_GROUP_ERROR { code } else { 0 };
+    OffsetFetchResponse::default().with_topics(topics.collect()).with_error_code(code)
+}
+
+impl Requested {
+    /// Leaves out the partitions that were named before, and topics that have no others.
+    fn only_new(&mut self, topics: impl Iterator<Item = (TopicName, Vec<i32>)>) -> Named {
+        let new = topics.filter_map(|(topic, mut numbers)| {
+            let is_repeated = self.named.contains_key(&topic);
+            let named = self.named.entry(topic.clone()).or_default();
+            numbers.retain(|number| named.insert(*number));
+            (!is_repeated || !numbers.is_empty()).then_some((topic, numbers))
+        });
+        new.collect()
+    }
+}
+
+/// The group's offsets of the named partitions, or of all that the caller may see.
+async fn offsets(
+    ctx: &RequestContext,
+    group: &GroupId,
+    named: Option<&Named>,
+) -> Result<Vec<OffsetFetchResponseTopics>, ApiError> {
+    let partitions = named.map(|named| {
+        let valid = named.iter().filter_map(|(topic, numbers)| {
+            let numbers = numbers.iter().filter_map(|number| u32::try_from(*number).ok());
+            Some((names::topic(topic).ok()?, numbers.collect()))
+        });
+        valid.collect()
+    });
+    let asked = names::group(group).map(|group| FetchOffsets { group, partitions });
+    let mut found: BTreeMap<TopicName, BTreeMap<i32, GroupOffset>> = BTreeMap::new();
+    for Committed { topic, partition, at } in groups::fetch_offsets(ctx, asked).await? {
+        let number = i32::try_from(partition).unwrap_or(i32::MAX);
+        found.entry(TopicName(text(&topic))).or_default().insert(number, at);
+    }
+    let Some(named) = named else {
+        let all = found.into_iter().map(|(name, offsets)| {
+            topic_out(name, offsets.into_iter().map(|(number, at)| partition_out(number, Some(at))))
+        });
+        return Ok(all.collect());
+    };
+    let topics = named.iter().map(|topic| {
+        let (name, numbers) = topic;
+        // Told "no offset" for a hidden topic, a consumer would reset its position.
+        let allowed =
+            names::topic(name).map(|it| ctx.allow(Operation::Describe, access::topic(&it)));
+        if let Ok(Err(api_error)) = allowed {
+            return refused(topic, code_of(api_error));
+        }
+        let mut offsets = found.get_mut(name);
+        let partitions = numbers.iter().map(|number| {
+            partition_out(*number, offsets.as_mut().and_then(|offsets| offsets.remove(number)))
+        });
+        topic_out(name.clone(), partitions)
+    });
+    Ok(topics.collect())
+}
+
+fn refused((name, numbers): &(TopicName, Vec<i32>), code: i16) -> OffsetFetchResponseTopics {
+    let partitions = numbers.iter().map(|it| partition_out(*it, None).with_error_code(code));
+    topic_out(name.clone(), partitions)
+}
+
+fn topic_out(
+    name: TopicName,
+    partitions: impl Iterator<Item = OffsetFetchResponsePartitions>,
+) -> OffsetFetchResponseTopics {
+    OffsetFetchResponseTopics::default().with_name(name).with_partitions(partitions.collect())
+}
+
+/// Offset and leader epoch are -1 where none was committed.
+fn partition_out(number: i32, at: Option<GroupOffset>) -> OffsetFetchResponsePartitions {
+    let offset = at.as_ref().map_or(-1, |at| {
+        at.kafka.negative_offset.unwrap_or(i64::try_from(at.offset).unwrap_or(i64::MAX))
+    });
+    let epoch = at.as_ref().and_then(|at| i32::try_from(at.kafka.leader_epoch?).ok());
+    OffsetFetchResponsePartitions::default()
+        .with_partition_index(number)
+        .with_committed_offset(offset)
+        .with_committed_leader_epoch(epoch.unwrap_or(-1))
+        .with_metadata(Some(at.and_then(|at| at.metadata).unwrap_or_default().into()))
+}

@@ -1,0 +1,376 @@
+//! Fetch: records of many partitions in one answer, as whole batches, which are never opened.
+//!
+//! There are no fetch sessions: every answer says session 0, and clients then name all of their
+//! partitions each time.
+
+mod wanted;
+
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt as _;
+use futures::future::select_all;
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::fetch_request::FetchPartition;
+use kafka_protocol::messages::fetch_response::PartitionData;
+use kafka_protocol::messages::{BrokerId, FetchRequest, FetchResponse};
+use node_core::ids::RackName;
+use quipu_proto::v1::ErrorCode;
+use tokio::io::{AsyncWrite, AsyncWriteExt as _};
+use tokio::time::Instant;
+
+use self::wanted::Wanted;
+use super::ahead::{Ahead, FetchPosition};
+use super::api::{Answering, NotARequest, Request};
+use super::connection::Peer;
+use super::epochs::Epochs;
+use super::led::Led;
+use super::near::Reader;
+use super::{errors, led, near};
+use node_replica::partition::Partition;
+use node_runtime::limits;
+use node_service::RequestContext;
+use node_service::access::{self, Meter, Operation};
+use node_service::error::ApiError;
+use node_service::names::PartitionName;
+use node_service::read::{self, Fetch, Fetched, Level, Reservation};
+
+/// The fetches of one connection. They are answered one after the other.
+#[derive(Default)]
+pub(super) struct Fetches {
+    ahead: Ahead,
+    /// The first partition that the last answer had no memory for. The next one begins there, so
+    /// that none starves whatever order the client asks in.
+    left_out: Mutex<Option<PartitionName>>,
+    /// The memory of the answer that is written next.
+    unwritten: Mutex<Option<Reservation>>,
+}
+
+/// Who reads, through which door.
+struct Reading<'a> {
+    ctx: &'a Arc<RequestContext>,
+    fetches: &'a Fetches,
+    /// Where it stands, if it says so.
+    rack: Option<RackName>,
+    /// Of the answer.
+    memory: Reservation,
+}
+
+/// A replica that was read.
+struct Seen {
+    partition: Arc<Partition>,
+    high_watermark: u64,
+    led: bool,
+}
+
+/// A read of one partition.
+enum Read {
+    /// Records, with the epochs of their topic.
+    Records(Epochs, Fetched, Seen),
+    /// A replica nearer to the reader, and where the partition begins and ends here.
+    Elsewhere { nearer: BrokerId, log_start: u64, high_watermark: u64 },
+}
+
+/// How long to wait for how much.
+#[derive(Debug, Clone, Copy)]
+struct Patience {
+    /// Nothing else is asked for in the request.
+    is_alone: bool,
+    bytes_min: usize,
+    wait: Duration,
+}
+
+const NOW: Patience = Patience { is_alone: false, bytes_min: 0, wait: Duration::ZERO };
+
+/// One look at all partitions.
+#[derive(Default)]
+struct Look {
+    /// In the order of [`Wanted::partitions`].
+    partitions: Vec<PartitionData>,
+    seen: Vec<Seen>,
+    bytes: usize,
+    /// Something is to be told at once: an error, or a partition with as much as it may answer.
+    is_due: bool,
+    /// A batch had no room any more. Nothing else is read.
+    is_full: bool,
+    /// The answer is smaller than was asked for, because memory is short.
+    is_short: bool,
+    /// The first partition that has records and returns none.
+    left_out: Option<PartitionName>,
+}
+
+pub(super) fn take(
+    ctx: Arc<RequestContext>,
+    peer: Arc<Peer>,
+    request: Request,
+) -> Result<Answering, NotARequest> {
+    let fetch = request.decode()?;
+    let answer = async move {
+        let fetched = answer((&ctx, &peer.fetches), fetch, request.version).await;
+        request.answer(&fetched)
+    };
+    Ok(answer.boxed())
+}
+
+impl Fetches {
+    /// Writes the connection's next answer. One with records fails if the client takes too little
+    /// of it while other reads wait for its memory.
+    pub(super) async fn write(
+        &self,
+        writer: &mut (impl AsyncWrite + Unpin),
+        answer: &[u8],
+    ) -> io::Result<()> {
+        let memory = self.unwritten.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let Some(memory) = memory.filter(|memory| memory.bytes() > 0) else {
+            return writer.write_all(answer).await;
+        };
+        for step in answer.chunks(limits::ANSWER_STEP_BYTES) {
+            tokio::select! {
+                biased;
+                written = writer.write_all(step) => written?,
+                () = memory.stalled() => {
+                    tracing::info!("a Kafka client is disconnected: it does not take its answer");
+                    return Err(io::ErrorKind::TimedOut.into());
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn answer(
+    (ctx, fetches): (&Arc<RequestContext>, &Fetches),
+    request: FetchRequest,
+    version: i16,
+) -> FetchResponse {
+    // A rack that can't be one has no replica.
+    let rack = RackName::new(request.rack_id.as_str()).ok();
+    let memory = ctx.read_memory.reservation(limits::READ_WAIT_MAX);
+    let mut reading = Reading { ctx, fetches, rack, memory };
+    if request.session_id != 0 && request.session_epoch > 0 {
+        let unknown = ResponseError::FetchSessionIdNotFound.code();
+        return FetchResponse::default().with_error_code(unknown);
+    }
+    let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
+    let until = Instant::now() + wait.min(limits::FETCH_WAIT_MAX);
+    let bytes_min = usize::try_from(request.min_bytes).unwrap_or(0);
+    let bytes_max = usize::try_from(request.max_bytes).unwrap_or(0);
+    let bytes_max = ctx.portion(bytes_max).clamp(1, limits::FETCH_BYTES_MAX);
+    let wanted = Wanted::of(ctx, request.topics, version).await;
+    let is_alone = wanted.partitions.len() == 1;
+    loop {
+        let left = until.saturating_duration_since(Instant::now());
+        let patience = if is_alone { Patience { is_alone, bytes_min, wait: left } } else { NOW };
+        let look = look(&mut reading, &wanted, bytes_max, patience).await;
+        let enough = look.is_due || look.bytes >= bytes_min || is_alone;
+        if enough || Instant::now() >= until {
+            let left_out = look.left_out.filter(|_| look.is_short);
+            *fetches.left_out.lock().unwrap_or_else(PoisonError::into_inner) = left_out;
+            *fetches.unwritten.lock().unwrap_or_else(PoisonError::into_inner) =
+                Some(reading.memory);
+            ctx.charge(Meter::BytesOut, look.bytes);
+            let throttle_ms = super::session::throttle_ms(ctx, Meter::BytesOut);
+            return FetchResponse::default()
+                .with_throttle_time_ms(throttle_ms)
+                .with_responses(wanted.answer(look.partitions, request.isolation_level));
+        }
+        // It holds no memory while it waits.
+        drop(look.partitions);
+        reading.memory.resize(0);
+        changed(ctx, &look.seen, until).await;
+    }
+}
+
+async fn look(
+    reading: &mut Reading<'_>,
+    wanted: &Wanted,
+    bytes_max: usize,
+    patience: Patience,
+) -> Look {
+    let allowance = reading.memory.allowance();
+    let mut look = Look { is_short: allowance < bytes_max, ..Look::default() };
+    let bytes_max = bytes_max.min(allowance);
+    let left_out = reading.fetches.left_out.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let first = left_out.and_then(|name| wanted.position(&name)).unwrap_or(0);
+    let (earlier, later) = wanted.partitions.split_at(first);
+    for (_, asked, name) in later.iter().chain(earlier) {
+        let left = if look.is_full { 0 } else { bytes_max.saturating_sub(look.bytes) };
+        let read = match name {
+            Ok(name) => read(reading, name, asked, left, patience).await.map(|it| (name, it)),
+            Err(error) => Err(*error),
+        };
+        let data = match read {
+            Ok((name, read)) => look.take(name, asked, read, left),
+            Err(error) => {
+                look.is_due = true;
+                PartitionData::default()
+                    .with_error_code(error.code())
+                    .with_high_watermark(-1)
+                    .with_records(Some(Bytes::new()))
+            }
+        };
+        look.partitions.push(data.with_partition_index(asked.partition));
+        reading.memory.resize(look.bytes);
+        tokio::task::coop::consume_budget().await;
+    }
+    look.partitions.rotate_right(first);
+    look
+}
+
+impl Look {
+    /// The answer for a partition that was read while `left` bytes were free in the answer.
+    fn take(
+        &mut self,
+        name: &PartitionName,
+        asked: &FetchPartition,
+        read: Read,
+        left: usize,
+    ) -> PartitionData {
+        let data = |log_start, high_watermark| {
+            PartitionData::default()
+                .with_high_watermark(offset(high_watermark))
+                .with_last_stable_offset(offset(high_watermark))
+                .with_log_start_offset(offset(log_start))
+        };
+        let (epochs, mut fetched, seen) = match read {
+            Read::Records(epochs, fetched, seen) => (epochs, fetched, seen),
+            Read::Elsewhere { nearer, log_start, high_watermark } => {
+                self.is_due = true;
+                return data(log_start, high_watermark)
+                    .with_preferred_read_replica(nearer)
+                    .with_records(Some(Bytes::new()));
+            }
+        };
+        self.seen.push(seen);
+        let has_more = fetched.next_offset < fetched.high_watermark;
+        let is_denied = has_more && fetched.record_set.is_empty();
+        // The first batch comes whole whatever its size, but only once in an answer.
+        if self.bytes > 0 && (is_denied || fetched.record_set.len() > left) {
+            self.is_short |= is_denied && left > 0;
+            self.left_out.get_or_insert_with(|| name.clone());
+            (self.is_full, self.is_due, fetched.record_set) = (true, true, Bytes::new());
+        }
+        // What is at its maximum does not grow by waiting.
+        self.is_due |= has_more || fetched.record_set.len() >= most(asked, left);
+        self.bytes += fetched.record_set.len();
+        data(fetched.log_start, fetched.high_watermark)
+            .with_records(Some(epochs.place(fetched.record_set)))
+    }
+}
+
+fn offset(offset: u64) -> i64 {
+    i64::try_from(offset).unwrap_or(i64::MAX)
+}
+
+/// Bytes that a partition may answer: at least one, or nobody would wait for it.
+fn most(asked: &FetchPartition, left: usize) -> usize {
+    usize::try_from(asked.partition_max_bytes).unwrap_or(0).min(left).max(1)
+}
+
+async fn read(
+    reading: &mut Reading<'_>,
+    name: &PartitionName,
+    asked: &FetchPartition,
+    left: usize,
+    patience: Patience,
+) -> Result<Read, ResponseError> {
+    let ctx = reading.ctx;
+    ctx.allow(Operation::Read, access::topic(&name.topic)).map_err(|it| errors::of_read(&it))?;
+    let member = ctx.member().map_err(|api_error| errors::of_read(&api_error))?;
+    let deadline = Instant::now() + limits::CALL_WITHIN;
+    let epoch = asked.current_leader_epoch;
+    let offset = u64::try_from(asked.fetch_offset).map_err(|_| ResponseError::OffsetOutOfRange)?;
+    let Led { partition, epochs, level, .. } = match &reading.rack {
+        None => led::find(&member, name, epoch, deadline).await?,
+        Some(rack) => {
+            let reader = Reader { rack, offset, listener: ctx.listener };
+            let (led, nearer) = near::find(&member, name, epoch, reader, deadline).await?;
+            if let Some(nearer) = nearer {
+                let view = led.partition.view();
+                let (log_start, high_watermark) = (view.log_start, view.high_watermark);
+                return Ok(Read::Elsewhere { nearer, log_start, high_watermark });
+            }
+            led
+        }
+    };
+    let led = partition.leads();
+    let fetch = Fetch {
+        partition: name.clone(),
+        topic_id: None,
+        offset,
+        bytes_max: most(asked, left),
+        bytes_min: patience.bytes_min,
+        wait: patience.wait,
+        level,
+    };
+    let fetched = if left == 0 {
+        let view = partition.view();
+        Fetched {
+            record_set: Bytes::new(),
+            next_offset: offset,
+            log_start: view.log_start,
+            high_watermark: view.high_watermark,
+            staleness: None,
+            is_validated: false,
+        }
+    } else if patience.is_alone {
+        read_on(reading, &partition, fetch).await?
+    } else {
+        read_now(reading, fetch).await?
+    };
+    let seen = Seen { partition, high_watermark: fetched.high_watermark, led };
+    Ok(Read::Records(epochs, fetched, seen))
+}
+
+/// Reads of one partition, one after the other: the next one is begun before it is asked for.
+async fn read_on(
+    reading: &mut Reading<'_>,
+    partition: &Partition,
+    fetch: Fetch,
+) -> Result<Fetched, ResponseError> {
+    let (ctx, Fetches { ahead, .. }) = (reading.ctx, reading.fetches);
+    let bytes_max = fetch.bytes_max;
+    let place = |offset| FetchPosition { partition: partition.group(), offset, bytes_max };
+    let (found, goes_on) = ahead.take(place(fetch.offset)).await;
+    let view = partition.view();
+    let found = found.filter(|(it, _)| !it.record_set.is_empty() && view.log_start <= fetch.offset);
+    let next = |offset| Fetch { offset, bytes_min: 0, wait: Duration::ZERO, ..fetch.clone() };
+    let fetched = match found {
+        Some((found, memory)) => {
+            reading.memory = memory;
+            let (log_start, high_watermark) = (view.log_start, view.high_watermark);
+            Fetched { log_start, high_watermark, ..found }
+        }
+        None => read_now(reading, fetch.clone()).await?,
+    };
+    let offset = fetched.next_offset;
+    let has_more = offset < fetched.high_watermark && bytes_max <= limits::KAFKA_AHEAD_BYTES_MAX;
+    ahead.expect(place(offset), (goes_on && has_more).then(|| (Arc::clone(ctx), next(offset))));
+    Ok(fetched)
+}
+
+async fn read_now(reading: &mut Reading<'_>, fetch: Fetch) -> Result<Fetched, ResponseError> {
+    let (ctx, memory) = (reading.ctx, &mut reading.memory);
+    let level = fetch.level;
+    let fetched = match read::fetch(ctx, Ok(fetch.clone()), memory).await {
+        // A leader that was deposed and has not heard of it may miss the end. Clients throw their
+        // position away for this error, so it is made sure of.
+        Err(ApiError { code: ErrorCode::OffsetOutOfRange, .. }) if level == Level::Committed => {
+            read::fetch(ctx, Ok(Fetch { level: Level::Linearizable, ..fetch }), memory).await
+        }
+        other => other,
+    };
+    fetched.map_err(|api_error| errors::of_read(&api_error))
+}
+
+/// Waits until a partition has more than at the last look, or can't be read any more.
+async fn changed(ctx: &RequestContext, seen: &[Seen], until: Instant) {
+    let mut changes = vec![tokio::time::sleep_until(until).boxed()];
+    changes.push(ctx.node_ctx.stop.cancelled().boxed());
+    for Seen { partition, high_watermark, led } in seen {
+        changes.push(partition.changed(*high_watermark, *led).boxed());
+    }
+    drop(select_all(changes).await);
+}

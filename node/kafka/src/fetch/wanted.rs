@@ -1,0 +1,133 @@
+//! The partitions of a Fetch request, each once, with the names of their topics.
+//!
+//! The metadata is consulted once for the whole request, however many unknown partitions it has.
+
+use std::collections::BTreeMap;
+
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
+use node_core::ids::TopicName;
+use node_core::metadata::MetadataState;
+use tokio::time::Instant;
+use uuid::Uuid;
+
+use crate::errors;
+use node_replica::member::Member;
+use node_runtime::limits;
+use node_service::access::{self, Operation};
+use node_service::names::{self, PartitionName};
+use node_service::{RequestContext, route};
+
+const READ_COMMITTED: i8 = 1;
+
+/// What a request asks for, in its order.
+#[derive(Default)]
+pub(super) struct Wanted {
+    /// Without their partitions.
+    topics: Vec<FetchableTopicResponse>,
+    /// Each with the position of its topic. Of a repeated one the last counts, as in Kafka.
+    pub(super) partitions: Vec<(usize, FetchPartition, Result<PartitionName, ResponseError>)>,
+}
+
+impl Wanted {
+    pub(super) async fn of(ctx: &RequestContext, topics: Vec<FetchTopic>, version: i16) -> Self {
+        let member = ctx.member().map_err(|api_error| errors::of_read(&api_error));
+        let by_id = match &member {
+            Ok(member) if version >= 13 => names_by_id(member, &topics).await,
+            _ => BTreeMap::new(),
+        };
+        let mut wanted = Self::default();
+        let (mut topic_at, mut partition_at) = (BTreeMap::new(), BTreeMap::new());
+        for FetchTopic { topic, topic_id, partitions, .. } in topics {
+            let name = match (&member, version) {
+                (Err(error), _) => Err(*error),
+                (_, 13..) => {
+                    by_id.get(&topic_id).cloned().flatten().ok_or(ResponseError::UnknownTopicId)
+                }
+                _ => names::topic(&topic).map_err(|_| ResponseError::UnknownTopicOrPartition),
+            };
+            let position = *topic_at.entry((topic.clone(), topic_id)).or_insert_with(|| {
+                let answer = FetchableTopicResponse::default();
+                wanted.topics.push(answer.with_topic(topic).with_topic_id(topic_id));
+                wanted.topics.len() - 1
+            });
+            for asked in partitions {
+                let next = wanted.partitions.len();
+                let at = *partition_at.entry((position, asked.partition)).or_insert(next);
+                let number = u32::try_from(asked.partition).unwrap_or(u32::MAX);
+                let name = name.clone().map(|topic| PartitionName { topic, number });
+                match wanted.partitions.get_mut(at) {
+                    Some((_, earlier, _)) => *earlier = asked,
+                    None => wanted.partitions.push((position, asked, name)),
+                }
+            }
+        }
+        if let Ok(member) = &member {
+            wanted.refuse_unknown(ctx, member).await;
+        }
+        wanted
+    }
+
+    pub(super) fn position(&self, partition: &PartitionName) -> Option<usize> {
+        self.partitions.iter().position(|(.., name)| name.as_ref() == Ok(partition))
+    }
+
+    /// Groups the answers for [`Self::partitions`] by topic.
+    pub(super) fn answer(
+        mut self,
+        answers: Vec<PartitionData>,
+        isolation_level: i8,
+    ) -> Vec<FetchableTopicResponse> {
+        for ((topic, _, name), data) in self.partitions.iter().zip(answers) {
+            // As in Kafka, a partition that was read has the list only for committed reads.
+            let is_read_committed = isolation_level == READ_COMMITTED && data.error_code == 0;
+            let aborted = (is_read_committed || name.is_err()).then(Vec::new);
+            self.topics[*topic].partitions.push(data.with_aborted_transactions(aborted));
+        }
+        self.topics
+    }
+
+    /// Only the newest metadata can say that a partition does not exist.
+    async fn refuse_unknown(&mut self, ctx: &RequestContext, member: &Member) {
+        let lacks = |metadata: &MetadataState, name: &PartitionName| {
+            metadata.partition_group(&name.topic, name.number).is_none()
+        };
+        let local = member.metadata();
+        if !self.partitions.iter().any(|(.., name)| name.as_ref().is_ok_and(|it| lacks(&local, it)))
+        {
+            return;
+        }
+        let deadline = Instant::now() + limits::CALL_WITHIN;
+        let (metadata, error) = match route::fresh_metadata(member, deadline).await {
+            Ok(fresh) => (fresh, ResponseError::UnknownTopicOrPartition),
+            Err(api_error) => (local, errors::of_read(&api_error)),
+        };
+        for (.., name) in &mut self.partitions {
+            if let Some(unknown) = name.as_ref().ok().filter(|it| lacks(&metadata, it)) {
+                let allowed = ctx.allow(Operation::Read, access::topic(&unknown.topic));
+                *name =
+                    Err(allowed.map_or_else(|api_error| errors::of_read(&api_error), |()| error));
+            }
+        }
+    }
+}
+
+/// The names of topics, which a request of version 13 does not have.
+async fn names_by_id(member: &Member, topics: &[FetchTopic]) -> BTreeMap<Uuid, Option<TopicName>> {
+    let look_up = |metadata: &MetadataState| {
+        let mut names = BTreeMap::from_iter(topics.iter().map(|topic| (topic.topic_id, None)));
+        for (name, topic) in metadata.topics() {
+            if let Some(found) = names.get_mut(&topic.id.0) {
+                *found = Some(name.clone());
+            }
+        }
+        names
+    };
+    let names = look_up(&member.metadata());
+    if names.values().all(Option::is_some) {
+        return names;
+    }
+    let deadline = Instant::now() + limits::METADATA_FRESH_WITHIN;
+    route::fresh_metadata(member, deadline).await.map_or(names, |fresh| look_up(&fresh))
+}

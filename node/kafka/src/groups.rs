@@ -1,0 +1,175 @@
+//! Requests about consumer groups: the files that answer them, and what these have in common.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures::FutureExt as _;
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::{ApiKey, GroupId, TopicName};
+use kafka_protocol::protocol::Encodable;
+use node_core::limits::COMMIT_OFFSETS_MAX;
+use tokio::time::Instant;
+
+use super::api::{Answering, NotARequest, Request};
+use super::{consumed, errors, group_admin, members, sharers};
+use node_runtime::limits;
+use node_service::access::{self, Operation};
+use node_service::error::ApiError;
+use node_service::names::PartitionName;
+use node_service::{RequestContext, names, route};
+
+/// Who sent a request, for people.
+pub(super) struct Sender {
+    /// What it calls itself.
+    pub(super) client: String,
+    pub(super) host: String,
+}
+
+/// The size of an answer about several groups, as it grows.
+pub(super) struct AnswerSize {
+    version: i16,
+    bytes: usize,
+}
+
+impl AnswerSize {
+    pub(super) fn new(version: i16) -> Self {
+        Self { version, bytes: 0 }
+    }
+
+    /// Refuses further groups once the answer is full. Clients then ask again for those alone.
+    pub(super) fn check(&self) -> Result<(), i16> {
+        match self.bytes < limits::KAFKA_GROUPS_ANSWER_BYTES_MAX {
+            true => Ok(()),
+            false => Err(ResponseError::CoordinatorLoadInProgress.code()),
+        }
+    }
+
+    /// Counts one group, and lets other tasks run now and then.
+    pub(super) async fn add(&mut self, group: &(impl Encodable + Sync)) {
+        self.bytes += group.compute_size(self.version).unwrap_or(0);
+        tokio::task::coop::consume_budget().await;
+    }
+}
+
+impl Request {
+    fn sender(&self) -> Sender {
+        let client = String::from_utf8_lossy(&self.client).into_owned();
+        Sender { client, host: self.host.to_string() }
+    }
+}
+
+/// Takes a request in. Joining and syncing wait for other members.
+pub(super) fn take(ctx: Arc<RequestContext>, request: Request) -> Result<Answering, NotARequest> {
+    let version = request.version;
+    Ok(match request.what.key {
+        ApiKey::JoinGroup => {
+            let join = request.decode()?;
+            let client = request.sender();
+            async move { request.answer(&members::join(&ctx, client, join, version).await) }.boxed()
+        }
+        ApiKey::SyncGroup => {
+            let sync = request.decode()?;
+            async move { request.answer(&members::sync(&ctx, sync, version).await) }.boxed()
+        }
+        ApiKey::Heartbeat => {
+            let heartbeat = request.decode()?;
+            async move { request.answer(&members::heartbeat(&ctx, heartbeat).await) }.boxed()
+        }
+        ApiKey::LeaveGroup => {
+            let leave = request.decode()?;
+            async move { request.answer(&members::leave(&ctx, leave, version).await) }.boxed()
+        }
+        ApiKey::OffsetCommit => {
+            let commit = request.decode()?;
+            async move { request.answer(&consumed::commit(&ctx, commit).await) }.boxed()
+        }
+        ApiKey::OffsetFetch => {
+            let fetch = request.decode()?;
+            async move { request.answer(&consumed::fetch(&ctx, fetch, version).await) }.boxed()
+        }
+        ApiKey::FindCoordinator => {
+            let find = request.decode()?;
+            async move { request.answer(&consumed::find_coordinator(&ctx, find, version).await) }
+                .boxed()
+        }
+        ApiKey::ConsumerGroupHeartbeat => {
+            let heartbeat = request.decode()?;
+            let client = request.sender();
+            async move { request.answer(&sharers::heartbeat(&ctx, client, heartbeat).await) }
+                .boxed()
+        }
+        ApiKey::ConsumerGroupDescribe => {
+            let describe = request.decode()?;
+            async move { request.answer(&sharers::describe(&ctx, describe, version).await) }.boxed()
+        }
+        ApiKey::DescribeGroups => {
+            let describe = request.decode()?;
+            async move { request.answer(&group_admin::describe(&ctx, describe, version).await) }
+                .boxed()
+        }
+        ApiKey::ListGroups => {
+            let list = request.decode()?;
+            async move { request.answer(&group_admin::list(&ctx, &list)) }.boxed()
+        }
+        ApiKey::DeleteGroups => {
+            let delete = request.decode()?;
+            async move { request.answer(&group_admin::delete(&ctx, delete).await) }.boxed()
+        }
+        ApiKey::OffsetDelete => {
+            let delete = request.decode()?;
+            async move { request.answer(&group_admin::delete_offsets(&ctx, delete).await) }.boxed()
+        }
+        key => return Err(NotARequest::Unsupported { key: key as i16, version }),
+    })
+}
+
+/// The error code of a refused request about a group.
+pub(super) fn code_of(api_error: ApiError) -> i16 {
+    errors::of_group(&api_error.into()).code()
+}
+
+/// The groups in their order, each once.
+pub(super) fn distinct(mut groups: Vec<GroupId>) -> Vec<GroupId> {
+    let mut seen = BTreeSet::new();
+    groups.retain(|group| seen.insert(group.clone()));
+    groups
+}
+
+/// Each named partition if it exists and the caller may read it, or else its error code. Asks for
+/// the newest metadata at most once, however many partitions are missing.
+pub(super) async fn readable_partitions(
+    ctx: &RequestContext,
+    topics: &[(&TopicName, Vec<i32>)],
+) -> Result<Vec<Result<PartitionName, i16>>, ApiError> {
+    let member = ctx.member()?;
+    let count: usize = topics.iter().map(|(_, numbers)| numbers.len()).sum();
+    if count > COMMIT_OFFSETS_MAX {
+        let message = format!("offsets: a request has at most {COMMIT_OFFSETS_MAX}, not {count}");
+        return Err(ApiError::invalid(message));
+    }
+    let unknown = ResponseError::UnknownTopicOrPartition.code();
+    let mut partitions = Vec::with_capacity(count);
+    for (topic, numbers) in topics {
+        let topic = names::topic(topic).map_err(|_| unknown).and_then(|topic| {
+            ctx.allow(Operation::Read, access::topic(&topic)).map_err(code_of)?;
+            Ok(topic)
+        });
+        partitions.extend(numbers.iter().map(|number| -> Result<PartitionName, i16> {
+            let topic = topic.clone()?;
+            Ok(PartitionName { topic, number: u32::try_from(*number).map_err(|_| unknown)? })
+        }));
+    }
+    let (mut metadata, mut missing) = (member.metadata(), unknown);
+    let is_missing = |it: &PartitionName| metadata.partition_group(&it.topic, it.number).is_none();
+    if partitions.iter().flatten().any(is_missing) {
+        match route::fresh_metadata(&member, Instant::now() + limits::CALL_WITHIN).await {
+            Ok(fresh) => metadata = fresh,
+            Err(api_error) => missing = code_of(api_error),
+        }
+    }
+    let existing = |it: PartitionName| match metadata.partition_group(&it.topic, it.number) {
+        Some(_) => Ok(it),
+        None => Err(missing),
+    };
+    Ok(partitions.into_iter().map(|it| it.and_then(existing)).collect())
+}

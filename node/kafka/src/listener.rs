@@ -1,0 +1,75 @@
+//! The ports for Kafka clients: who is let in, and until when.
+
+use std::sync::Arc;
+
+use futures::StreamExt as _;
+use node_core::features::FeatureLevel;
+
+use super::connection;
+use node_runtime::env::Listener;
+use node_runtime::limits;
+use node_service::{ConcurrencyLimit, RequestContext};
+
+/// Serves Kafka clients until the node stops.
+pub fn serve(listeners: Vec<Listener>, ctx: Arc<RequestContext>) {
+    node_runtime::env::spawn(async move {
+        let stop = ctx.node_ctx.stop.clone();
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => {}
+            () = accept(listeners, ctx) => {}
+        }
+    });
+}
+
+async fn accept(listeners: Vec<Listener>, ctx: Arc<RequestContext>) {
+    let mut all = Vec::new();
+    for (index, listener) in listeners.into_iter().enumerate() {
+        tracing::info!(address = listener.address, "listens for Kafka clients");
+        let ctx = ctx.on_listener(index);
+        all.push(listener.incoming.map(move |socket| (socket, ctx.clone())).boxed());
+    }
+    let mut incoming = futures::stream::select_all(all);
+    let full = "too many Kafka clients are connected to this node";
+    let connections = ConcurrencyLimit::new(limits::KAFKA_CONNECTIONS_MAX, full);
+    let mut told = None;
+    while let Some((socket, ctx)) = incoming.next().await {
+        let socket = match socket {
+            Ok(socket) => socket,
+            Err(error) => {
+                tracing::debug!(%error, "a connection was not accepted");
+                continue;
+            }
+        };
+        let room = ready(&ctx).and_then(|()| connections.take().map_err(|it| it.message));
+        match room {
+            Ok(room) => {
+                told = None;
+                node_runtime::env::spawn(async move {
+                    connection::serve(socket, ctx).await;
+                    drop(room);
+                });
+            }
+            // Clients come again and again: each reason is told once.
+            Err(reason) => {
+                if told.as_ref() != Some(&reason) {
+                    tracing::info!(reason, "Kafka clients are turned away");
+                    told = Some(reason);
+                }
+            }
+        }
+    }
+}
+
+/// Other nodes are found by their addresses in the metadata, which are there from this level on.
+fn ready(ctx: &RequestContext) -> Result<(), String> {
+    let level = ctx.member().map_err(|api_error| api_error.message)?.metadata().level();
+    let needed = if ctx.listener == 0 { FeatureLevel::KAFKA } else { FeatureLevel::LISTENERS };
+    match level >= needed {
+        true => Ok(()),
+        false => Err(format!(
+            "they need feature level {needed}, which is not finalized yet: when every node runs a \
+             build that speaks it, run `quipu upgrade finalize`"
+        )),
+    }
+}

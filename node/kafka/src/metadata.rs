@@ -1,0 +1,284 @@
+//! Metadata: which nodes there are, and who leads which partition.
+
+pub(super) mod pages;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
+use kafka_protocol::messages::metadata_response::{
+    MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
+};
+use kafka_protocol::messages::{BrokerId, MetadataRequest, MetadataResponse, TopicName};
+use kafka_protocol::protocol::StrBytes;
+use node_core::access::AUDIT_ID;
+use node_core::ids::{GroupId, NodeUuid};
+use node_core::metadata::{MetadataState, NodeRecord, TopicRecord};
+use tokio::time::Instant;
+use uuid::Uuid;
+
+use super::epochs::Epochs;
+use super::{authorized, topics};
+use node_replica::member::Member;
+use node_runtime::limits;
+use node_service::access::{self, Operation, Resource};
+use node_service::error::ApiError;
+use node_service::{RequestContext, listeners, names, route};
+
+/// A topic of the metadata, or the error in its place.
+type Found<'a> = Result<(&'a node_core::ids::TopicName, &'a TopicRecord), ResponseError>;
+
+/// The nodes, and the topics that were asked for.
+pub(super) async fn answer(
+    ctx: &RequestContext,
+    request: MetadataRequest,
+    version: i16,
+) -> MetadataResponse {
+    let response = MetadataResponse::default().with_controller_id(BrokerId(-1));
+    let Ok(member) = ctx.member() else { return response };
+    // Before version 1 there was no other way to ask for all of them.
+    let wanted = request.topics.filter(|topics| version > 0 || !topics.is_empty()).map(distinct);
+    let may_create = request.allow_auto_topic_creation;
+    let metadata = match &wanted {
+        Some(topics) => with_topics(&member, topics).await,
+        None => newest(&member).await,
+    };
+    let metadata = match &wanted {
+        Some(topics) if may_create => with_new(ctx, &member, metadata, topics).await,
+        _ => metadata,
+    };
+    let Ok(sees) = ctx.sight() else { return response };
+    let found: Vec<_> = match &wanted {
+        None => {
+            let seen = metadata.topics().iter().filter(|(name, _)| sees(access::topic(name)));
+            seen.map(Ok).collect()
+        }
+        Some(topics) => {
+            let found = topics.iter().zip(find_all(&metadata, topics));
+            let seen = found.map(|(asked, found)| {
+                visible(ctx, asked.name.as_ref(), found).map_err(|error| (asked, error))
+            });
+            seen.collect()
+        }
+    };
+    let look = || {
+        let described = found.iter().map(|found| match *found {
+            Ok((name, topic)) => {
+                let is_requested = request.include_topic_authorized_operations;
+                let operations = authorized::operations(ctx, is_requested, access::topic(name));
+                describe(&member, &metadata, name, topic, ctx.listener)
+                    .with_topic_authorized_operations(operations)
+            }
+            Err((asked, error)) => MetadataResponseTopic::default()
+                .with_error_code(error.code())
+                .with_name(asked.name.clone())
+                .with_topic_id(asked.topic_id),
+        });
+        described.collect()
+    };
+    // Some producers fail a record for good if they are told that its partition has no leader, or
+    // one that is not among the brokers.
+    let deadline = Instant::now() + limits::KAFKA_LEADERS_WITHIN;
+    let (brokers, topics) = loop {
+        // BEFORE the leaders, of which one may be found dead meanwhile.
+        let brokers =
+            metadata.members().filter_map(|(uuid, node)| broker(&member, uuid, node, ctx.listener));
+        let (brokers, topics): (Vec<_>, Vec<_>) = (brokers.collect(), look());
+        if !topics.iter().any(is_electing) || Instant::now() >= deadline {
+            break (brokers, topics);
+        }
+        tokio::time::sleep(limits::KAFKA_LEADERS_LOOK).await;
+    };
+    let is_requested = request.include_cluster_authorized_operations;
+    response
+        .with_cluster_authorized_operations(authorized::operations(
+            ctx,
+            is_requested,
+            Resource::CLUSTER,
+        ))
+        .with_brokers(brokers)
+        .with_cluster_id(Some(StrBytes::from_string(member.cluster_id().to_string())))
+        // Whichever node is asked has what it can't do itself done by another.
+        .with_controller_id(broker_id(member.label().0))
+        .with_topics(without_ids(topics, version))
+}
+
+/// Each topic once, however often it is named: its description can be far larger than its name.
+fn distinct(mut topics: Vec<MetadataRequestTopic>) -> Vec<MetadataRequestTopic> {
+    let mut seen = BTreeSet::new();
+    topics.retain_mut(|topic| {
+        // Java's admin client sends an empty name beside an id.
+        topic.name.take_if(|name| name.is_empty() && !topic.topic_id.is_nil());
+        seen.insert(topic.name.clone().ok_or(topic.topic_id))
+    });
+    topics
+}
+
+/// Whether a partition has no leader, but enough live replicas to elect one.
+fn is_electing(topic: &MetadataResponseTopic) -> bool {
+    topic.partitions.iter().any(|partition| {
+        partition.error_code == ResponseError::LeaderNotAvailable.code()
+            && 2 * partition.offline_replicas.len() < partition.replica_nodes.len()
+    })
+}
+
+/// The node's number among brokers. Who serves Kafka clients has one that fits.
+pub(super) fn broker_id(label: u64) -> BrokerId {
+    BrokerId(i32::try_from(label).unwrap_or(-1))
+}
+
+/// A live node that serves Kafka clients on this listener.
+pub(super) fn broker(
+    member: &Member,
+    uuid: NodeUuid,
+    node: &NodeRecord,
+    listener: usize,
+) -> Option<MetadataResponseBroker> {
+    let address = listeners::kafka_address(node, listener)?.to_string();
+    if member.liveness().was_found_dead(uuid) {
+        return None;
+    }
+    let (host, port) = address.rsplit_once(':')?;
+    // Clients want IPv6 addresses without their brackets.
+    let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
+    let rack = node.rack.as_ref().map(|rack| StrBytes::from_string(rack.to_string()));
+    let broker = MetadataResponseBroker::default().with_node_id(broker_id(node.label.0));
+    Some(broker.with_host(host.into()).with_port(port.parse().ok()?).with_rack(rack))
+}
+
+/// The newest metadata, or what this node has of them where nobody can say.
+async fn newest(member: &Member) -> Arc<MetadataState> {
+    let deadline = Instant::now() + limits::METADATA_FRESH_WITHIN;
+    route::fresh_metadata(member, deadline).await.unwrap_or_else(|_| member.metadata())
+}
+
+/// Metadata in which the topics are. Only the newest can say that one is not.
+async fn with_topics(member: &Member, topics: &[MetadataRequestTopic]) -> Arc<MetadataState> {
+    let metadata = member.metadata();
+    let has_all = find_all(&metadata, topics).iter().all(Result::is_ok);
+    match has_all {
+        true => metadata,
+        false => newest(member).await,
+    }
+}
+
+/// Makes topics that are not there: producers go on with a name that nobody has used yet, where the
+/// client allows it.
+async fn with_new(
+    ctx: &RequestContext,
+    member: &Member,
+    metadata: Arc<MetadataState>,
+    topics: &[MetadataRequestTopic],
+) -> Arc<MetadataState> {
+    let mut any = false;
+    let deadline = Instant::now() + limits::CALL_WITHIN;
+    for name in topics.iter().filter_map(|topic| topic.name.as_ref()) {
+        let unknown = Err(ResponseError::UnknownTopicOrPartition);
+        // Without a leader of the metadata each attempt takes long.
+        let is_late = Instant::now() >= deadline;
+        if !is_late && by_name(&metadata, name).map(drop) == unknown {
+            any = true;
+            if let Err(api_error) = topics::create_unasked(ctx, name).await {
+                tracing::debug!(message = api_error.message, "a topic was not made");
+            }
+        }
+    }
+    if any { member.metadata() } else { metadata }
+}
+
+/// Each topic by its name, or by its id where it has none.
+fn find_all<'a>(metadata: &'a MetadataState, topics: &[MetadataRequestTopic]) -> Vec<Found<'a>> {
+    let mut by_id = BTreeMap::new();
+    if topics.iter().any(|topic| topic.name.is_none()) {
+        by_id.extend(metadata.topics().iter().map(|(name, topic)| (topic.id.0, (name, topic))));
+    }
+    let found = topics.iter().map(|topic| match &topic.name {
+        Some(name) => by_name(metadata, name),
+        None => by_id.get(&topic.topic_id).copied().ok_or(ResponseError::UnknownTopicId),
+    });
+    found.collect()
+}
+
+fn by_name<'a>(metadata: &'a MetadataState, name: &TopicName) -> Found<'a> {
+    let name = names::topic(name).map_err(|_| ResponseError::InvalidTopicException)?;
+    metadata.topics().get_key_value(&name).ok_or(ResponseError::UnknownTopicOrPartition)
+}
+
+/// What was found under a name, if the caller may describe it.
+fn visible<'a>(ctx: &RequestContext, name: Option<&TopicName>, known: Found<'a>) -> Found<'a> {
+    // The answer is the same whether a hidden topic exists or not.
+    let named = known.ok().map(|it| it.0.clone()).or_else(|| names::topic(name?).ok());
+    let allowed = named.map_or(Ok(()), |it| ctx.allow(Operation::Describe, access::topic(&it)));
+    let refused = |it: ApiError| match it.retriable() {
+        true => ResponseError::LeaderNotAvailable,
+        false => ResponseError::TopicAuthorizationFailed,
+    };
+    allowed.map_err(refused).and(known)
+}
+
+fn describe(
+    member: &Member,
+    metadata: &MetadataState,
+    name: &node_core::ids::TopicName,
+    topic: &TopicRecord,
+    listener: usize,
+) -> MetadataResponseTopic {
+    let epochs = Epochs::of(topic);
+    let partitions = (0..).zip(&topic.partitions);
+    let partitions = partitions
+        .map(|(index, group)| partition(member, metadata, epochs, (index, *group), listener));
+    MetadataResponseTopic::default()
+        .with_name(Some(TopicName(StrBytes::from_string(name.to_string()))))
+        .with_is_internal(topic.id == AUDIT_ID)
+        .with_topic_id(topic.id.0)
+        .with_partitions(partitions.collect())
+}
+
+fn partition(
+    member: &Member,
+    metadata: &MetadataState,
+    epochs: Epochs,
+    (index, group): (i32, GroupId),
+    listener: usize,
+) -> MetadataResponsePartition {
+    let mut response = MetadataResponsePartition::default()
+        .with_partition_index(index)
+        .with_leader_id(BrokerId(-1));
+    let leader = member.live_leader_of(group);
+    // As in Kafka, a replica that is being moved away is listed until it is gone.
+    let record = metadata.groups().get(&group);
+    for replica in record.iter().flat_map(|it| it.replicas.iter().chain(&it.retiring)) {
+        let Some(node) = metadata.nodes().get(&replica.node) else { continue };
+        let id = broker_id(node.label.0);
+        // A lost replica has the label of the one that replaces it.
+        if response.replica_nodes.contains(&id) {
+            continue;
+        }
+        response.replica_nodes.push(id);
+        let leads = leader.is_some_and(|(place, _)| place.replica == replica.id);
+        if leads || member.liveness().is_in_sync(group, replica.id, replica.node) {
+            response.isr_nodes.push(id);
+        } else if member.liveness().was_found_dead(replica.node) {
+            response.offline_replicas.push(id);
+        }
+    }
+    let Some((leader, term)) = leader else {
+        return response.with_error_code(ResponseError::LeaderNotAvailable.code());
+    };
+    let node = metadata.nodes().get(&leader.node);
+    match node.filter(|node| listeners::kafka_address(node, listener).is_some()) {
+        Some(node) => {
+            response.with_leader_id(broker_id(node.label.0)).with_leader_epoch(epochs.epoch(term))
+        }
+        None => response.with_error_code(ResponseError::ListenerNotFound.code()),
+    }
+}
+
+/// Older versions have no place for ids.
+fn without_ids(mut topics: Vec<MetadataResponseTopic>, version: i16) -> Vec<MetadataResponseTopic> {
+    if version < 10 {
+        topics.iter_mut().for_each(|topic| topic.topic_id = Uuid::nil());
+    }
+    topics
+}

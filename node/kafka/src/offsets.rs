@@ -1,0 +1,211 @@
+//! ListOffsets: where a partition begins and ends, and what was there at a time.
+//! OffsetForLeaderEpoch: where the records of a leader end.
+
+use std::collections::BTreeMap;
+
+use futures::future::join_all;
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::list_offsets_request::ListOffsetsPartition;
+use kafka_protocol::messages::list_offsets_response::{
+    ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
+};
+use kafka_protocol::messages::offset_for_leader_epoch_request::OffsetForLeaderPartition;
+use kafka_protocol::messages::offset_for_leader_epoch_response::{
+    EpochEndOffset, OffsetForLeaderTopicResult,
+};
+use kafka_protocol::messages::{
+    ListOffsetsRequest, ListOffsetsResponse, OffsetForLeaderEpochRequest,
+    OffsetForLeaderEpochResponse,
+};
+use node_core::ids::TopicName;
+use tokio::time::Instant;
+
+use super::{errors, led};
+use node_runtime::limits;
+use node_service::access::{self, Operation};
+use node_service::names::{self, PartitionName};
+use node_service::read::{self, FindOffset, Level, OffsetPosition};
+use node_service::{RequestContext, route};
+
+/// Numbers that stand for a place and not for a time.
+const LATEST: i64 = -1;
+const EARLIEST: i64 = -2;
+const GREATEST_TIME: i64 = -3;
+/// For tiered storage. Here all records are local, and none is tiered.
+const EARLIEST_LOCAL: i64 = -4;
+const LATEST_TIERED: i64 = -5;
+
+/// A topic's name, or why it can't be one.
+type Topic = Result<TopicName, ResponseError>;
+
+/// An offset, the time of its record, and the epoch of its leader; -1 for what there is not.
+struct Found {
+    offset: i64,
+    timestamp_ms: i64,
+    epoch: i32,
+}
+
+const NOTHING: Found = Found { offset: -1, timestamp_ms: -1, epoch: -1 };
+
+pub(super) async fn list(
+    ctx: &RequestContext,
+    request: ListOffsetsRequest,
+    version: i16,
+) -> ListOffsetsResponse {
+    let until = Instant::now() + limits::READ_WAIT_MAX;
+    let names = Vec::from_iter(request.topics.iter().map(|topic| topic_of(&topic.name)));
+    // As in Kafka, a repeated partition is refused once, so a request can't repeat a search.
+    let (mut all, mut counts) = (Vec::new(), BTreeMap::new());
+    for (position, (topic, name)) in request.topics.iter().zip(&names).enumerate() {
+        for asked in &topic.partitions {
+            let key = (name.as_ref().map_err(|_| position), asked.partition_index);
+            let count = counts.entry(key).or_insert(0_usize);
+            all.extend((*count == 0).then_some((position, key, asked)));
+            *count += 1;
+        }
+    }
+    let empty = |name| ListOffsetsTopicResponse::default().with_name(name);
+    let mut topics = Vec::from_iter(request.topics.iter().map(|topic| empty(topic.name.clone())));
+    for some in all.chunks(limits::OFFSET_LOOKUPS_AT_ONCE) {
+        let mut lookups = Vec::new();
+        for (position, key, asked) in some {
+            let (name, is_repeated) = (&names[*position], counts[key] > 1);
+            lookups.push(async move {
+                let found = match is_repeated {
+                    true => Err(ResponseError::InvalidRequest),
+                    false => find(ctx, name, asked, version, until).await,
+                };
+                (*position, answer(asked, found, version))
+            });
+        }
+        for (position, answer) in join_all(lookups).await {
+            topics[position].partitions.push(answer);
+        }
+    }
+    topics.retain(|topic| !topic.partitions.is_empty());
+    ListOffsetsResponse::default().with_topics(topics)
+}
+
+fn answer(
+    asked: &ListOffsetsPartition,
+    found: Result<Found, ResponseError>,
+    version: i16,
+) -> ListOffsetsPartitionResponse {
+    let error_code = found.as_ref().err().map_or(0, ResponseError::code);
+    let found = found.unwrap_or(NOTHING);
+    ListOffsetsPartitionResponse::default()
+        .with_partition_index(asked.partition_index)
+        .with_error_code(error_code)
+        .with_offset(found.offset)
+        .with_timestamp(found.timestamp_ms)
+        // Older versions have no place for it.
+        .with_leader_epoch(if version >= 4 { found.epoch } else { -1 })
+}
+
+fn topic_of(name: &str) -> Topic {
+    names::topic(name).map_err(|_| ResponseError::UnknownTopicOrPartition)
+}
+
+fn partition(topic: &Topic, number: i32) -> Result<PartitionName, ResponseError> {
+    Ok(PartitionName { topic: topic.clone()?, number: u32::try_from(number).unwrap_or(u32::MAX) })
+}
+
+/// `until` is the end of the time for the whole request.
+async fn find(
+    ctx: &RequestContext,
+    topic: &Topic,
+    asked: &ListOffsetsPartition,
+    version: i16,
+    until: Instant,
+) -> Result<Found, ResponseError> {
+    let refused = |api_error| errors::of_read(&api_error);
+    let member = ctx.member().map_err(refused)?;
+    let partition = partition(topic, asked.partition_index)?;
+    ctx.allow(Operation::Describe, access::topic(&partition.topic)).map_err(refused)?;
+    let position = match (asked.timestamp, version) {
+        (LATEST, _) => Some(OffsetPosition::Latest),
+        (EARLIEST, _) | (EARLIEST_LOCAL, 8..) => Some(OffsetPosition::Earliest),
+        (GREATEST_TIME, 7..) => Some(OffsetPosition::GreatestTime),
+        (LATEST_TIERED, 9..) => None,
+        (ms @ 0.., _) => Some(OffsetPosition::EventTime(ms)),
+        _ => return Err(ResponseError::UnsupportedVersion),
+    };
+    let deadline = until.min(Instant::now() + limits::CALL_WITHIN);
+    // Any replica can tell, as it asks the leader first. aiokafka needs that: it asks the one that
+    // led before until its metadata is five minutes old.
+    let replica = route::partition(&member, &partition, deadline).await.map_err(refused)?;
+    let led = led::in_epoch(&member, &partition, replica, asked.current_leader_epoch)?;
+    let Some(position) = position else { return Ok(NOTHING) };
+    let sought = FindOffset { partition, position, level: Level::Linearizable };
+    let found = read::find_offset(ctx, Ok(sought), until).await.map_err(refused)?;
+    // A follower may have learned of a newer leader only now, when it asked it.
+    let current = led.partition.raft().summary().term;
+    let (timestamp_ms, term) = match (position, found.record) {
+        (_, Some(record)) => (record.timestamp_ms, Some(record.term)),
+        (OffsetPosition::Earliest, _) if found.offset < found.high_watermark => {
+            (-1, led.partition.term_at(found.offset).await)
+        }
+        (OffsetPosition::Earliest | OffsetPosition::Latest, _) => (-1, Some(current)),
+        // There is no such record.
+        _ => return Ok(NOTHING),
+    };
+    let offset = i64::try_from(found.offset).unwrap_or(i64::MAX);
+    Ok(Found { offset, timestamp_ms, epoch: term.map_or(-1, |term| led.epochs.epoch(term)) })
+}
+
+/// Where the records of leaders up to an epoch end. By this a client finds out whether what it has
+/// read is still there, so only what is committed counts.
+pub(super) async fn ends_of_epochs(
+    ctx: &RequestContext,
+    request: OffsetForLeaderEpochRequest,
+) -> OffsetForLeaderEpochResponse {
+    let until = Instant::now() + limits::READ_WAIT_MAX;
+    let names = Vec::from_iter(request.topics.iter().map(|topic| topic_of(&topic.topic)));
+    let mut all = Vec::new();
+    for (topic, name) in request.topics.iter().zip(&names) {
+        all.extend(topic.partitions.iter().map(|asked| (name, asked)));
+    }
+    let mut answers = Vec::with_capacity(all.len());
+    for some in all.chunks(limits::OFFSET_LOOKUPS_AT_ONCE) {
+        let mut lookups = Vec::new();
+        for (name, asked) in some.iter().copied() {
+            lookups.push(async move {
+                let response = EpochEndOffset::default().with_partition(asked.partition);
+                match end_of_epoch(ctx, name, asked, until).await {
+                    Ok((epoch, end)) => response.with_leader_epoch(epoch).with_end_offset(end),
+                    Err(error) => response.with_error_code(error.code()),
+                }
+            });
+        }
+        answers.extend(join_all(lookups).await);
+    }
+    let mut answers = answers.into_iter();
+    let topics = request.topics.iter().map(|topic| {
+        let ends = answers.by_ref().take(topic.partitions.len()).collect();
+        OffsetForLeaderTopicResult::default().with_topic(topic.topic.clone()).with_partitions(ends)
+    });
+    OffsetForLeaderEpochResponse::default().with_topics(topics.collect())
+}
+
+async fn end_of_epoch(
+    ctx: &RequestContext,
+    topic: &Topic,
+    asked: &OffsetForLeaderPartition,
+    until: Instant,
+) -> Result<(i32, i64), ResponseError> {
+    let refused = |api_error| errors::of_read(&api_error);
+    let member = ctx.member().map_err(refused)?;
+    let partition = partition(topic, asked.partition)?;
+    ctx.allow(Operation::Describe, access::topic(&partition.topic)).map_err(refused)?;
+    let deadline = until.min(Instant::now() + limits::CALL_WITHIN);
+    let led = led::find(&member, &partition, asked.current_leader_epoch, deadline).await?;
+    if asked.leader_epoch > led.epoch {
+        return Ok((-1, -1));
+    }
+    // Of an earlier topic of this name nothing is left: it ends where this one begins.
+    let term = led.epochs.term(asked.leader_epoch).unwrap_or(0);
+    let end = led.partition.end_of_term(term, deadline).await;
+    let end = end.map_err(|_| ResponseError::NotLeaderOrFollower)?;
+    let epoch = end.term.map_or(asked.leader_epoch, |term| led.epochs.epoch(term));
+    Ok((epoch, i64::try_from(end.offset).unwrap_or(i64::MAX)))
+}

@@ -1,0 +1,197 @@
+//! Produce: each partition's batch gets its place in line in the order of the request, and all are
+//! waited for at once. Every one is synced on a majority before its answer, whatever `acks` says.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt as _;
+use futures::future::join_all;
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::produce_response::{
+    BatchIndexAndErrorMessage, PartitionProduceResponse, TopicProduceResponse,
+};
+use kafka_protocol::messages::{ProduceRequest, ProduceResponse, TopicName};
+use node_core::zoo::{self, Bug};
+
+use super::api::{Answering, NotARequest, Request};
+use super::errors;
+use node_runtime::limits;
+use node_service::access::{self, Meter};
+use node_service::append::{Append, AppendRequest, Appended, Appending};
+use node_service::error::{ApiError, Detail};
+use node_service::names::{self, PartitionName};
+use node_service::{ApiResult, RequestContext};
+
+/// A batch on its way into one partition.
+struct Sent {
+    number: i32,
+    /// `None` where the request is wrong whatever the partition holds.
+    partition: Option<PartitionName>,
+    appending: Result<Appending, Failure>,
+}
+
+/// Why a batch was not appended.
+struct Failure {
+    error: ResponseError,
+    api_error: Option<ApiError>,
+}
+
+pub(super) async fn take(
+    ctx: Arc<RequestContext>,
+    request: Request,
+) -> Result<Answering, NotARequest> {
+    let produce: ProduceRequest = request.decode()?;
+    let refused = check(&produce);
+    let least = limits::KAFKA_APPEND_WITHIN_MIN;
+    let within = Duration::from_millis(u64::try_from(produce.timeout_ms).unwrap_or(0)).max(least);
+    let appends = AppendRequest::of_kafka();
+    // At the same time: one whose leader is looked for holds up no other.
+    let topics = produce.topic_data.into_iter().map(async |topic| {
+        let sent = topic.partition_data.into_iter().map(async |data| {
+            let number = data.index;
+            let partition =
+                names::partition(&topic.name, u32::try_from(number).unwrap_or(u32::MAX));
+            let mut batches = quipu_batch::split(data.records.clone().unwrap_or_default());
+            let is_one_batch = matches!((batches.next(), batches.next()), (Some(Ok(_)), None));
+            let appending = match refused {
+                Some(error) => Err(Failure { error, api_error: None }),
+                None => append(&ctx, &appends, partition.clone(), data.records, within).await,
+            };
+            let partition = partition.ok().filter(|_| is_one_batch && refused.is_none());
+            Sent { number, partition, appending }
+        });
+        let sent = join_all(sent).await;
+        (topic.name, sent)
+    });
+    let topics = join_all(topics).await;
+    if produce.acks == 0 {
+        // Nobody waits for an answer. As in Kafka, the end of the connection tells the producer
+        // that it should look for the leader.
+        let mut sent = topics.iter().flat_map(|(_, sent)| sent);
+        if let Some(failure) = sent.find_map(|sent| sent.appending.as_ref().err()) {
+            return Err(NotARequest::Unheard { error: failure.error });
+        }
+        return Ok(futures::future::ready(None).boxed());
+    }
+    Ok(async move {
+        let responses = join_all(topics.into_iter().map(|topic| answer_topic(&ctx, topic))).await;
+        let throttle_ms = super::session::throttle_ms(&ctx, Meter::BytesIn);
+        request.answer(
+            &ProduceResponse::default()
+                .with_throttle_time_ms(throttle_ms)
+                .with_responses(responses),
+        )
+    }
+    .boxed())
+}
+
+/// What is wrong with a request as a whole.
+fn check(produce: &ProduceRequest) -> Option<ResponseError> {
+    if produce.transactional_id.is_some() {
+        return Some(ResponseError::TransactionalIdAuthorizationFailed);
+    }
+    (!(-1..=1).contains(&produce.acks)).then_some(ResponseError::InvalidRequiredAcks)
+}
+
+async fn append(
+    ctx: &RequestContext,
+    appends: &AppendRequest,
+    partition: ApiResult<PartitionName>,
+    records: Option<Bytes>,
+    within: Duration,
+) -> Result<Appending, Failure> {
+    let batch = records.unwrap_or_default();
+    let (expect_end_offset, expect_versions) = (None, Vec::new());
+    let asked = partition.map(|partition| Append {
+        partition,
+        batch,
+        expect_end_offset,
+        expect_versions,
+        within,
+    });
+    appends.take(ctx, asked).await.map_err(Failure::from)
+}
+
+async fn answer_topic(
+    ctx: &RequestContext,
+    (name, sent): (TopicName, Vec<Sent>),
+) -> TopicProduceResponse {
+    let partitions = join_all(sent.into_iter().map(|sent| answer(ctx, sent))).await;
+    TopicProduceResponse::default().with_name(name).with_partition_responses(partitions)
+}
+
+async fn answer(ctx: &RequestContext, sent: Sent) -> PartitionProduceResponse {
+    let response = PartitionProduceResponse::default()
+        .with_index(sent.number)
+        .with_base_offset(-1)
+        .with_log_append_time_ms(-1)
+        .with_log_start_offset(sent.partition.map_or(-1, |it| log_start(ctx, &it)));
+    let is_stamped = sent.appending.as_ref().is_ok_and(|it| it.log_append_time);
+    let appended = match sent.appending {
+        Ok(appending) => match appending.answer().await {
+            Ok(appended) if appended.duplicate && zoo::is(Bug::DuplicateOutOfOrder) => {
+                let error = ResponseError::OutOfOrderSequenceNumber;
+                Err(Failure { error, api_error: None })
+            }
+            answer => answer.map_err(Failure::from),
+        },
+        Err(failure) => Err(failure),
+    };
+    let stamped = appended.as_ref().ok().filter(|_| is_stamped);
+    let time_ms = stamped.and_then(|it| i64::try_from(it.entry_time_ms).ok());
+    let response = response.with_log_append_time_ms(time_ms.unwrap_or(-1));
+    let failure = match appended {
+        Ok(Appended { base_offset: Some(base_offset), .. }) => {
+            return response.with_base_offset(i64::try_from(base_offset).unwrap_or(i64::MAX));
+        }
+        // Some event ids were taken before, and Kafka has no way to tell scattered offsets.
+        Ok(appended) if !appended.repeats.places.is_empty() => return response,
+        // A retry whose first copy is so old that its offset is forgotten: producers take this
+        // as done.
+        Ok(_) => Failure { error: ResponseError::DuplicateSequenceNumber, api_error: None },
+        Err(failure) => failure,
+    };
+    let text = failure.api_error.as_ref().map(errors::text);
+    let response = match failure.error {
+        ResponseError::CorruptMessage | ResponseError::MessageTooLarge => {
+            response.with_log_start_offset(-1)
+        }
+        _ => response,
+    };
+    response
+        .with_error_code(failure.error.code())
+        .with_error_message(text)
+        .with_record_errors(failure.api_error.as_ref().map(record_errors).unwrap_or_default())
+}
+
+/// The records that are at fault. Only the first has the text, so that the answer stays small.
+fn record_errors(api_error: &ApiError) -> Vec<BatchIndexAndErrorMessage> {
+    let (Detail::InvalidRecords(places) | Detail::InvalidTimestamps(places)) = &api_error.detail
+    else {
+        return Vec::new();
+    };
+    let mut text = Some(errors::text(api_error));
+    let error = |place: &u32| {
+        BatchIndexAndErrorMessage::default()
+            .with_batch_index(i32::try_from(*place).unwrap_or(i32::MAX))
+            .with_batch_index_error_message(text.take())
+    };
+    places.iter().map(error).collect()
+}
+
+/// By this a producer that is forgotten can tell whether retention took its records.
+fn log_start(ctx: &RequestContext, partition: &PartitionName) -> i64 {
+    let found = ctx.member().ok().and_then(|member| {
+        let partition = member.partition(&partition.topic, partition.number).ok()?;
+        i64::try_from(partition.view().log_start).ok()
+    });
+    let is_seen = ctx.sight().is_ok_and(|sees| sees(access::topic(&partition.topic)));
+    found.filter(|_| is_seen).unwrap_or(-1)
+}
+
+impl From<ApiError> for Failure {
+    fn from(api_error: ApiError) -> Self {
+        Self { error: errors::of_append(&api_error), api_error: Some(api_error) }
+    }
+}

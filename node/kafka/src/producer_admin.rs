@@ -1,0 +1,110 @@
+//! DescribeProducers: the producers that a partition remembers. ListTransactions: there are none.
+
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::describe_producers_response::{
+    PartitionResponse, ProducerState, TopicResponse,
+};
+use kafka_protocol::messages::{
+    DescribeProducersRequest, DescribeProducersResponse, ListTransactionsRequest,
+    ListTransactionsResponse, ProducerId,
+};
+use node_core::partition::ProducerSummary;
+use tokio::time::Instant;
+
+use super::admin::{Failure, distinct_partitions, failure, outcome};
+use super::errors;
+use node_runtime::limits;
+use node_service::access::{self, Operation};
+use node_service::error::ApiError;
+use node_service::{RequestContext, names, route};
+
+/// The states that a transaction has in Kafka.
+const STATES: [&str; 8] = [
+    "Empty",
+    "Ongoing",
+    "PrepareCommit",
+    "PrepareAbort",
+    "CompleteCommit",
+    "CompleteAbort",
+    "Dead",
+    "PrepareEpochFence",
+];
+
+/// Any replica answers for itself, as in Kafka. Clients ask the leader unless they are told not to.
+pub(super) async fn describe(
+    ctx: &RequestContext,
+    request: DescribeProducersRequest,
+) -> DescribeProducersResponse {
+    // Once, and not for each partition that is unknown. After a failure this node's copy is used.
+    if let Ok(member) = ctx.member() {
+        let deadline = Instant::now() + limits::METADATA_FRESH_WITHIN;
+        drop(route::fresh_metadata(&member, deadline).await);
+    }
+    let wanted = request.topics.into_iter().map(|it| (it.name, it.partition_indexes));
+    let (mut topics, mut count) = (Vec::new(), 0);
+    for (name, numbers) in distinct_partitions(wanted) {
+        let topic = readable(ctx, &name);
+        let mut partitions = Vec::new();
+        for number in numbers {
+            let found = match &topic {
+                Ok(_) if count >= limits::KAFKA_PRODUCERS_DESCRIBED_MAX => {
+                    Err(failure(ResponseError::InvalidRequest, "ask for fewer partitions"))
+                }
+                Ok(topic) => producers(ctx, topic, number).await,
+                Err(failure) => Err(failure.clone()),
+            };
+            let states = Vec::from_iter(found.iter().flatten().map(state));
+            count += states.len();
+            let (code, message) = outcome(found);
+            let response = PartitionResponse::default().with_partition_index(number);
+            let response = response.with_error_code(code).with_error_message(message);
+            partitions.push(response.with_active_producers(states));
+        }
+        topics.push(TopicResponse::default().with_name(name).with_partitions(partitions));
+    }
+    DescribeProducersResponse::default().with_topics(topics)
+}
+
+pub(super) fn list_transactions(request: ListTransactionsRequest) -> ListTransactionsResponse {
+    let mut unknown = request.state_filters;
+    unknown.retain(|state| !STATES.contains(&state.as_str()));
+    ListTransactionsResponse::default().with_unknown_state_filters(unknown)
+}
+
+/// The texts are short, because each partition of the topic repeats them.
+fn readable(ctx: &RequestContext, name: &str) -> Result<node_core::ids::TopicName, Failure> {
+    let invalid = |_| failure(ResponseError::InvalidTopicException, "no topic can have this name");
+    let name = names::topic(name).map_err(invalid)?;
+    let denied =
+        |api_error: ApiError| failure(errors::of(&api_error), "it needs read on the topic");
+    ctx.allow(Operation::Read, access::topic(&name)).map_err(denied)?;
+    Ok(name)
+}
+
+async fn producers(
+    ctx: &RequestContext,
+    topic: &node_core::ids::TopicName,
+    number: i32,
+) -> Result<Vec<ProducerSummary>, Failure> {
+    let member = ctx.member().map_err(|it| (errors::of(&it), errors::text(&it)))?;
+    let group =
+        u32::try_from(number).ok().and_then(|it| member.metadata().partition_group(topic, it));
+    let group =
+        group.ok_or(failure(ResponseError::UnknownTopicOrPartition, "no such partition"))?;
+    let partition = member.registry_ref().partition(group);
+    let partition =
+        partition.ok_or(failure(ResponseError::NotLeaderOrFollower, "no replica here"))?;
+    partition.producers(&*ctx.node_ctx.engine).await.map_err(|error| {
+        tracing::error!(%topic, number, %error, "the producers of a partition can't be read");
+        failure(ResponseError::KafkaStorageError, "its producers can't be read; see the node's log")
+    })
+}
+
+fn state(producer: &ProducerSummary) -> ProducerState {
+    ProducerState::default()
+        .with_producer_id(ProducerId(i64::try_from(producer.id.0).unwrap_or(-1)))
+        .with_producer_epoch(producer.epoch.0.into())
+        .with_last_sequence(i32::try_from(producer.sequence_last).unwrap_or(-1))
+        .with_last_timestamp(i64::try_from(producer.last_use.ms()).unwrap_or(-1))
+        .with_coordinator_epoch(-1)
+}

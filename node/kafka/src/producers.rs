@@ -1,0 +1,40 @@
+//! Producer ids.
+
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::{InitProducerIdRequest, InitProducerIdResponse, ProducerId};
+
+use super::errors;
+use node_service::{RequestContext, append};
+
+/// Every session of a producer gets an id of its own, so that none of them can fence another.
+pub(super) async fn init(
+    ctx: &RequestContext,
+    request: &InitProducerIdRequest,
+) -> InitProducerIdResponse {
+    let refused = |error: ResponseError| {
+        InitProducerIdResponse::default()
+            .with_error_code(error.code())
+            .with_producer_id(ProducerId(-1))
+            .with_producer_epoch(-1)
+    };
+    if let Some(id) = &request.transactional_id {
+        // The answer has no room for a text. Of the errors that end a producer at once, this is
+        // one that clients don't hide.
+        let id = id.as_str();
+        tracing::warn!(id, "a producer has a transactional.id, and there are no transactions");
+        return refused(ResponseError::TransactionalIdAuthorizationFailed);
+    }
+    if (request.producer_id.0 == -1) != (request.producer_epoch == -1) {
+        return refused(ResponseError::InvalidRequest);
+    }
+    match append::new_producer(ctx).await {
+        Ok(id) => InitProducerIdResponse::default()
+            .with_producer_id(ProducerId(i64::try_from(id).unwrap_or(-1)))
+            .with_producer_epoch(0),
+        // What is repeated here is asked of any node.
+        Err(api_error) if api_error.retriable() => {
+            refused(ResponseError::CoordinatorLoadInProgress)
+        }
+        Err(api_error) => refused(errors::of(&api_error)),
+    }
+}

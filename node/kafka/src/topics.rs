@@ -1,0 +1,235 @@
+//! CreateTopics and DeleteTopics, and topics that are made because somebody asks for them.
+
+use std::collections::BTreeMap;
+
+use futures::StreamExt as _;
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::create_topics_request::CreatableTopic;
+use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
+use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
+use kafka_protocol::messages::{
+    BrokerId, CreateTopicsRequest, CreateTopicsResponse, DeleteTopicsRequest, DeleteTopicsResponse,
+    TopicName,
+};
+use kafka_protocol::protocol::StrBytes;
+use node_core::ids::NodeLabel;
+use node_core::metadata::{NodeRecord, NodeState};
+use quipu_proto::v1::ErrorCode;
+use uuid::Uuid;
+
+use super::settings::{self, Entry};
+use super::{configs, errors};
+use node_runtime::limits;
+use node_service::access::{self, Operation};
+use node_service::error::ApiError;
+use node_service::topics::{self, NewTopic, Planned};
+use node_service::{ApiResult, RequestContext, names};
+
+/// Stands for the default, as a number of partitions or replicas.
+const DEFAULT: i32 = -1;
+
+pub(super) async fn create(
+    ctx: &RequestContext,
+    request: CreateTopicsRequest,
+) -> CreateTopicsResponse {
+    let validate_only = request.validate_only;
+    let topics = configs::limited(once_each(request.topics, |topic| topic.name.clone()));
+    let results = concurrently(topics, |(topic, is_taken)| async move {
+        let asked = is_taken.and_then(|()| new_topic(ctx, &topic));
+        let created = match validate_only {
+            true => topics::check_creation(ctx, asked).await,
+            // It is answered when leaders serve: producers go on at once.
+            false => topics::create(ctx, asked).await.map(|topic| {
+                let partitions = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
+                let (replication_factor, config) = (topic.replication_factor, topic.config);
+                Planned { id: topic.id, partitions, replication_factor, config }
+            }),
+        };
+        let (code, message) = told(&created);
+        let result = CreatableTopicResult::default().with_name(topic.name);
+        let result = result.with_error_code(code).with_error_message(message);
+        match created {
+            Ok(planned) => with_settings(ctx, result.with_topic_id(planned.id.0), &planned),
+            Err(_) => result,
+        }
+    });
+    CreateTopicsResponse::default().with_topics(results.await)
+}
+
+/// The answers for all items in their order, with a bounded number under way.
+pub(super) async fn concurrently<T, F: Future>(
+    items: Vec<T>,
+    answer: impl FnMut(T) -> F,
+) -> Vec<F::Output> {
+    futures::stream::iter(items).map(answer).buffered(limits::KAFKA_TOPICS_AT_ONCE).collect().await
+}
+
+/// Each item once, in the request's order. One that is there several times comes with a refusal.
+pub(super) fn once_each<T, K: Ord>(
+    items: Vec<T>,
+    key: impl Fn(&T) -> K,
+) -> Vec<(T, ApiResult<()>)> {
+    let mut counts: BTreeMap<K, usize> = BTreeMap::new();
+    for item in &items {
+        *counts.entry(key(item)).or_default() += 1;
+    }
+    let first = items.into_iter().filter_map(|item| match counts.remove(&key(&item))? {
+        1 => Some((item, Ok(()))),
+        _ => Some((item, Err(ApiError::invalid("the request names it more than once")))),
+    });
+    first.collect()
+}
+
+/// Of versions that lack a field, the encoder leaves it out.
+fn with_settings(
+    ctx: &RequestContext,
+    result: CreatableTopicResult,
+    topic: &Planned,
+) -> CreatableTopicResult {
+    let may = |name| ctx.may(Operation::DescribeConfigs, access::topic(&name));
+    let (Ok(true), Ok(member)) = (names::topic(&result.name).and_then(may), ctx.member()) else {
+        return result.with_topic_config_error_code(ResponseError::TopicAuthorizationFailed.code());
+    };
+    let metadata = member.metadata();
+    let entries = settings::of_topic(&topic.config, topic.replication_factor, metadata.settings());
+    result
+        .with_num_partitions(i32::try_from(topic.partitions).unwrap_or(i32::MAX))
+        .with_replication_factor(i16::try_from(topic.replication_factor).unwrap_or(i16::MAX))
+        .with_configs(Some(entries.into_iter().map(Entry::created).collect()))
+}
+
+fn new_topic(ctx: &RequestContext, topic: &CreatableTopic) -> ApiResult<NewTopic> {
+    let lists = assigned(topic)?;
+    let count = |count: usize| i32::try_from(count).unwrap_or(i32::MAX);
+    let (partitions, replicas) = match (topic.num_partitions, i32::from(topic.replication_factor)) {
+        given if lists.is_empty() => given,
+        (DEFAULT, DEFAULT) => (count(lists.len()), count(lists[0].len().max(1))),
+        _ => return Err(ApiError::invalid("with assignments, partitions and replicas must be -1")),
+    };
+    // What can't be is refused with the bounds.
+    let partitions = (partitions != DEFAULT).then(|| u32::try_from(partitions).unwrap_or(0));
+    let replicas = match replicas {
+        DEFAULT => 0,
+        0 => return Err(ApiError::new(ErrorCode::InvalidReplication, "-1 is the default, not 0")),
+        // Where there are no three nodes, two hold both.
+        2 if nodes(ctx) == 2 => 2,
+        // A majority of an even number outlives no more nodes than one replica less. Who wants two
+        // copies has them among three.
+        number => u32::try_from(number).unwrap_or(u32::MAX) | 1,
+    };
+    let given = topic.configs.iter().map(|it| (it.name.as_str(), it.value.as_deref()));
+    let edits = configs::of_new_topic(given)?;
+    Ok(NewTopic::new(&topic.name, partitions, replicas, edits)?.on_nodes(lists))
+}
+
+/// The nodes that a client chose, in the order of the partitions.
+fn assigned(topic: &CreatableTopic) -> ApiResult<Vec<Vec<NodeLabel>>> {
+    let mut assignments: Vec<_> = topic.assignments.iter().collect();
+    assignments.sort_unstable_by_key(|it| it.partition_index);
+    if !(0..).zip(&assignments).all(|(index, it)| it.partition_index == index) {
+        return Err(ApiError::assignment("it must name each partition once, from 0 on"));
+    }
+    assignments.into_iter().map(|it| labels(&it.broker_ids)).collect()
+}
+
+/// The nodes that brokers are.
+pub(super) fn labels(brokers: &[BrokerId]) -> ApiResult<Vec<NodeLabel>> {
+    let label = |id: &BrokerId| match u64::try_from(id.0) {
+        Ok(label) => Ok(NodeLabel(label)),
+        Err(_) => Err(ApiError::assignment(&format!("node {} is unknown", id.0))),
+    };
+    brokers.iter().map(label).collect()
+}
+
+/// Nodes that may hold replicas of a new topic.
+fn nodes(ctx: &RequestContext) -> usize {
+    let takes = |(_, node): &(_, &NodeRecord)| node.node_state != NodeState::Removing;
+    ctx.member().map_or(0, |member| member.metadata().members().filter(takes).count())
+}
+
+/// The code and the message that an answer has for a result.
+pub(super) fn told<T>(result: &Result<T, ApiError>) -> (i16, Option<StrBytes>) {
+    result.as_ref().err().map_or((0, None), |it| (error(it).code(), Some(errors::text(it))))
+}
+
+fn error(api_error: &ApiError) -> ResponseError {
+    match api_error.code {
+        ErrorCode::InvalidArgument if api_error.message.starts_with("topic:") => {
+            ResponseError::InvalidTopicException
+        }
+        ErrorCode::InvalidArgument if api_error.message.starts_with("partitions:") => {
+            ResponseError::InvalidPartitions
+        }
+        ErrorCode::InvalidReplication if api_error.message.starts_with("assignment:") => {
+            ResponseError::InvalidReplicaAssignment
+        }
+        // Clients look for the leader of the metadata after this alone.
+        ErrorCode::NotLeader | ErrorCode::LeaderUnknown | ErrorCode::LeadershipLost => {
+            ResponseError::NotController
+        }
+        _ => errors::of(api_error),
+    }
+}
+
+/// Topics that Kafka keeps for itself. sarama asks for the first when it finds no coordinator.
+const OF_KAFKA: [&str; 2] = ["__consumer_offsets", "__transaction_state"];
+
+/// Makes a topic that a client names and that is not there, if the cluster's settings allow it.
+pub(super) async fn create_unasked(ctx: &RequestContext, name: &TopicName) -> Result<(), ApiError> {
+    if OF_KAFKA.contains(&name.as_str()) {
+        return Err(ApiError::invalid("topic: Kafka keeps one of this name for itself"));
+    }
+    if !ctx.member()?.metadata().settings().auto_create_topics() {
+        return Err(ApiError::unknown_topic(name));
+    }
+    let asked = NewTopic::new(name, None, 0, Vec::new());
+    match topics::create(ctx, asked).await {
+        Ok(topic) => {
+            let topic = topic.name.as_str();
+            tracing::info!(topic, "made for a Kafka client that asked for it");
+            Ok(())
+        }
+        Err(api_error) if api_error.code == ErrorCode::TopicExists => Ok(()),
+        Err(api_error) => Err(api_error),
+    }
+}
+
+pub(super) async fn delete(
+    ctx: &RequestContext,
+    request: DeleteTopicsRequest,
+) -> DeleteTopicsResponse {
+    let named = request.topic_names.into_iter().map(|name| (Some(name), Uuid::nil()));
+    let either = request.topics.into_iter().map(|topic| (topic.name, topic.topic_id));
+    let asked = once_each(named.chain(either).collect(), Clone::clone);
+    let by_id = match asked.iter().any(|((name, _), _)| name.is_none()) {
+        true => names_by_id(ctx),
+        false => BTreeMap::new(),
+    };
+    let by_id = &by_id;
+    let responses = concurrently(asked, |((name, id), is_once)| async move {
+        let is_clear = match name.is_some() == id.is_nil() {
+            true => is_once,
+            false => Err(ApiError::invalid("name a topic by either its name or its id")),
+        };
+        let name = name.or_else(|| by_id.get(&id).cloned());
+        let mut result = DeletableTopicResult::default().with_topic_id(id);
+        let (code, message) = match (is_clear, &name) {
+            (Ok(()), Some(name)) => {
+                let deleted = topics::delete(ctx, names::topic(name)).await;
+                told(&deleted.map(|id| result.topic_id = id.0))
+            }
+            (Ok(()), None) => (ResponseError::UnknownTopicId.code(), None),
+            (refused, _) => told(&refused),
+        };
+        result.with_name(name).with_error_code(code).with_error_message(message)
+    });
+    DeleteTopicsResponse::default().with_responses(responses.await)
+}
+
+/// The topics that the caller sees.
+fn names_by_id(ctx: &RequestContext) -> BTreeMap<Uuid, TopicName> {
+    let (Ok(member), Ok(sees)) = (ctx.member(), ctx.sight()) else { return BTreeMap::new() };
+    let metadata = member.metadata();
+    let seen = metadata.topics().iter().filter(|(name, _)| sees(access::topic(name)));
+    seen.map(|(name, topic)| (topic.id.0, TopicName(name.to_string().into()))).collect()
+}

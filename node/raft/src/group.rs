@@ -1,0 +1,492 @@
+//! One replica of one Raft group, in our own words: propose, read index, members, leadership.
+//!
+//! Everything outside this folder that needs consensus goes through [`RaftGroup`]; a Raft index
+//! leaves it only as a [`RaftPosition`] that callers hand back.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use bytes::Bytes;
+use node_core::ids::{GroupId, NodeUuid, ReplicaId};
+use node_core::position::RaftPosition;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::error::ForwardReason;
+use openraft::error::{ClientWriteError, ForwardToLeader, InitializeError, RaftError};
+use openraft::{Instant as _, ServerState};
+use tokio::sync::{oneshot, watch};
+use tokio::time::Instant;
+use tracing::Instrument;
+
+use super::confirm::Confirmer;
+use super::handover::Hold;
+use super::log_store::{GroupLog, LogStore};
+use super::machine::Machine;
+use super::network::Network;
+use super::notices::Notices;
+use super::rounds::{ReadRounds, confirmed_index};
+use super::types::{Applied, Command, Raft, ReplicaNode, Reply, Types, WriteResult, term_of};
+use node_runtime::limits;
+
+/// Why a proposal or a read index was not had.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum RaftGroupError {
+    /// Nothing happened: this replica does not lead.
+    #[error("this replica does not lead the group")]
+    NotLeader { leader: Option<ReplicaAddr> },
+    /// Nothing happened: the leader has no fresh word from a majority.
+    #[error("the leader has lost touch with the majority")]
+    NoQuorum,
+    /// Nothing happened: the node's disk does not keep up.
+    #[error("this node's disk does not keep up with what is to be written")]
+    Busy,
+    /// A proposal that may or may not come into effect: leadership was lost meanwhile.
+    #[error("leadership was lost while the outcome was open")]
+    OutcomeUnknown,
+    /// This replica has stopped: it was shut down, or its storage failed.
+    #[error("this replica has stopped: {0}")]
+    Stopped(String),
+}
+
+/// A replica and the node it lives on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ReplicaAddr {
+    pub replica: ReplicaId,
+    pub node: NodeUuid,
+}
+
+/// What a replica does in its group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    Leader,
+    Follower,
+    Candidate,
+    Learner,
+    Stopped,
+}
+
+/// A replica's view of its group at one moment.
+#[derive(Debug, Clone)]
+pub struct GroupStatus {
+    pub role: Role,
+    pub term: u64,
+    pub leader: Option<ReplicaAddr>,
+    /// The vote is for a leader that a majority elected.
+    pub vote_committed: bool,
+    pub last_index: Option<u64>,
+    pub voters: BTreeSet<ReplicaId>,
+    pub members: BTreeMap<ReplicaId, NodeUuid>,
+    /// Two configurations are in force: a change of members is under way.
+    pub joint: bool,
+    /// The membership in force is committed.
+    pub members_settled: bool,
+    /// On the leader: the last index each member is known to have.
+    pub matched: BTreeMap<ReplicaId, Option<u64>>,
+}
+
+impl GroupStatus {
+    /// All members have everything that the leader has. Asked on the leader.
+    pub fn all_caught_up(&self) -> bool {
+        let mut members = self.members.keys();
+        members.all(|member| self.matched.get(member).copied().flatten() == self.last_index)
+    }
+}
+
+/// The little of a [`GroupStatus`] that is looked at all the time; costs no allocation.
+#[derive(Debug, Clone, Copy)]
+pub struct RaftSummary {
+    pub role: Role,
+    pub term: u64,
+    pub last_index: Option<u64>,
+    pub committed_index: Option<u64>,
+    /// Something of this very term is committed: before that, a new leader does not know yet how
+    /// far the one before it had committed.
+    pub committed_in_term: bool,
+    pub quorum_age: Option<Duration>,
+    pub sole_voter: bool,
+}
+
+/// Everything needed to run one replica.
+pub(super) struct GroupParts {
+    pub(super) group: GroupId,
+    pub(super) replica: ReplicaId,
+    pub(super) config: Arc<openraft::Config>,
+    pub(super) log: Arc<GroupLog>,
+    pub(super) machine: Machine,
+    pub(super) network: Network,
+    pub(super) notices: Notices,
+    /// Entries below it are applied and their effects can be read.
+    pub(super) applied_end: watch::Receiver<u64>,
+    /// A leader whose last word from a majority is older asks again before it takes a write.
+    pub(super) quorum_fresh: Duration,
+}
+
+/// One replica of one group.
+pub struct RaftGroup {
+    group: GroupId,
+    replica: ReplicaId,
+    raft: Raft,
+    log: Arc<GroupLog>,
+    applied_end: watch::Receiver<u64>,
+    quorum_fresh: Duration,
+    pub(super) hold: Hold,
+    rounds: ReadRounds,
+    confirmer: Confirmer,
+    pub(super) notices: Notices,
+    /// The newest term in which it refused a candidate whose log was shorter.
+    pub(super) outranked: AtomicU64,
+}
+
+/// A proposal on its way.
+pub struct Proposed(oneshot::Receiver<WriteResult>);
+
+impl Proposed {
+    /// What applying it answered, and where it stands in the log.
+    pub async fn outcome(self) -> Result<(Applied, RaftPosition), RaftGroupError> {
+        match self.0.await {
+            Ok(Ok(response)) => {
+                let term = term_of(&response.log_id);
+                Ok((response.data, RaftPosition { term, index: response.log_id.index() }))
+            }
+            Ok(Err(ClientWriteError::ForwardToLeader(forward))) => Err(failure_of(forward)),
+            Ok(Err(ClientWriteError::LogEntryDiscarded(_))) => Err(RaftGroupError::OutcomeUnknown),
+            Ok(Err(other)) => Err(RaftGroupError::Stopped(other.to_string())),
+            // The core is gone; whether the entry reached a majority nobody here knows.
+            Err(_) => Err(RaftGroupError::OutcomeUnknown),
+        }
+    }
+}
+
+pub(super) fn failure_of(forward: ForwardToLeader<Types>) -> RaftGroupError {
+    match forward.reason {
+        ForwardReason::LeaseExpired => RaftGroupError::NoQuorum,
+        ForwardReason::NotLeader | ForwardReason::LeadershipTransfer => {
+            let leader = forward.leader_id.zip(forward.leader_node);
+            let leader = leader.map(|(replica, node)| ReplicaAddr {
+                replica: ReplicaId(replica),
+                node: NodeUuid(node.uuid),
+            });
+            RaftGroupError::NotLeader { leader }
+        }
+    }
+}
+
+pub(super) fn stopped(error: impl std::fmt::Display) -> RaftGroupError {
+    RaftGroupError::Stopped(error.to_string())
+}
+
+impl RaftGroup {
+    pub(super) async fn open(parts: GroupParts) -> Result<Self, RaftGroupError> {
+        let GroupParts { group, replica, config, log, machine, network, notices, .. } = parts;
+        let (applied_end, quorum_fresh) = (parts.applied_end, parts.quorum_fresh);
+        let store = LogStore(log.clone());
+        // Of its own, since the group outlives the call that made it.
+        let span = tracing::info_span!(parent: None, "raft", %group, %replica);
+        let raft =
+            Raft::new(replica.0, config, network.clone(), store, machine).instrument(span).await;
+        let raft = raft.map_err(stopped)?;
+        let (hold, rounds) = (Hold::default(), ReadRounds::default());
+        let confirmer = Confirmer::new(network);
+        Ok(Self {
+            group,
+            replica,
+            raft,
+            log,
+            applied_end,
+            quorum_fresh,
+            hold,
+            rounds,
+            confirmer,
+            notices,
+            outranked: AtomicU64::new(0),
+        })
+    }
+
+    /// Names a replica in calls to its node.
+    pub fn target(
+        cluster_id: uuid::Uuid,
+        group: GroupId,
+        replica: ReplicaId,
+    ) -> quipu_proto::peer::v1::Target {
+        super::wire::target(cluster_id, group, replica)
+    }
+
+    pub fn group(&self) -> GroupId {
+        self.group
+    }
+
+    pub fn replica(&self) -> ReplicaId {
+        self.replica
+    }
+
+    pub(super) fn raft(&self) -> &Raft {
+        &self.raft
+    }
+
+    pub fn log(&self) -> &Arc<GroupLog> {
+        &self.log
+    }
+
+    /// Gives a new group its first members. Every founder may be told; it counts once.
+    pub async fn initialize(
+        &self,
+        founders: BTreeMap<ReplicaId, ReplicaNode>,
+    ) -> Result<(), RaftGroupError> {
+        let founders: BTreeMap<u64, ReplicaNode> =
+            founders.into_iter().map(|(replica, node)| (replica.0, node)).collect();
+        match self.raft.initialize(founders).await {
+            Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
+            Err(error) => Err(stopped(error)),
+        }
+    }
+
+    /// Whether the group has members yet, as far as this replica knows.
+    pub async fn is_initialized(&self) -> bool {
+        let has_members = {
+            let metrics = self.raft.metrics();
+            metrics.borrow_watched().membership_config.nodes().next().is_some()
+        };
+        has_members || self.raft.is_initialized().await.unwrap_or(true)
+    }
+
+    /// Hands a command to the leader's log. Refused at once on a replica that does not lead.
+    pub async fn propose(&self, command: Bytes) -> Result<Proposed, RaftGroupError> {
+        let (reply, receiver) = Reply::pair();
+        self.raft.client_write_ff(Command(command), Some(reply)).await.map_err(stopped)?;
+        Ok(Proposed(receiver))
+    }
+
+    /// Proposes and waits, at most until `deadline`.
+    pub async fn execute(
+        &self,
+        command: Bytes,
+        deadline: Instant,
+    ) -> Result<(Applied, RaftPosition), RaftGroupError> {
+        self.ensure_writable(deadline).await?;
+        match tokio::time::timeout_at(deadline, self.log.room()).await {
+            Ok(room) => room.map_err(stopped)?,
+            Err(_) => return Err(RaftGroupError::Busy),
+        }
+        let proposed = self.propose(command).await?;
+        match tokio::time::timeout_at(deadline, proposed.outcome()).await {
+            Ok(outcome) => outcome,
+            Err(_) => Err(RaftGroupError::OutcomeUnknown),
+        }
+    }
+
+    fn has_fresh_quorum(&self, summary: &RaftSummary) -> bool {
+        summary.sole_voter || summary.quorum_age.is_some_and(|age| age < self.quorum_fresh)
+    }
+
+    /// Makes sure that the leader has fresh word from a majority, as openraft wants before it
+    /// takes a write. A parked leader has none until it has asked.
+    pub async fn ensure_writable(&self, deadline: Instant) -> Result<(), RaftGroupError> {
+        self.hold.passed().await;
+        loop {
+            let summary = self.summary();
+            match summary.role {
+                Role::Leader => {}
+                Role::Stopped => return Err(stopped("the group's core has ended")),
+                Role::Follower | Role::Candidate | Role::Learner => {
+                    return Err(RaftGroupError::NotLeader { leader: self.status().leader });
+                }
+            }
+            if self.has_fresh_quorum(&summary) {
+                return Ok(());
+            }
+            self.raft.trigger().heartbeat().await.map_err(stopped)?;
+            let now = Instant::now();
+            if now >= deadline {
+                return Err(RaftGroupError::NoQuorum);
+            }
+            let again = deadline.min(now + limits::QUORUM_ASKED_AGAIN);
+            self.until(again, || self.has_fresh_quorum(&self.summary())).await;
+        }
+    }
+
+    /// Up to where a replica must have applied so that a read sees all that was acknowledged
+    /// before this call. Asked on the leader, which makes sure that a majority stands by it.
+    pub async fn read_index(&self) -> Result<RaftPosition, RaftGroupError> {
+        #[cfg(quipu_zoo)]
+        if let Some(planted) = self.planted_read_index().await {
+            return planted;
+        }
+        let confirmed = || {
+            let (raft, confirmer) = (self.raft.clone(), self.confirmer.clone());
+            // Heartbeats spare the next append of a parked group its own, and tell its followers
+            // what is committed.
+            let is_fresh = self.has_fresh_quorum(&self.summary());
+            async move {
+                let confirmed = match is_fresh {
+                    true => confirmer.read_index(&raft).await,
+                    false => None,
+                };
+                match confirmed {
+                    Some(position) => Ok(position),
+                    None => confirmed_index(raft).await,
+                }
+            }
+        };
+        self.rounds.join(None, confirmed).await
+    }
+
+    /// The read index as `ask` gets it from `leader`; readers who come meanwhile share the next
+    /// question.
+    pub async fn read_index_of<A>(
+        &self,
+        leader: ReplicaAddr,
+        ask: impl FnOnce() -> A,
+    ) -> Result<RaftPosition, RaftGroupError>
+    where
+        A: Future<Output = Result<RaftPosition, RaftGroupError>> + Send + 'static,
+    {
+        self.rounds.join(Some(leader), ask).await
+    }
+
+    /// Waits until everything up to and with `position` is applied here.
+    pub async fn wait_applied(
+        &self,
+        position: RaftPosition,
+        deadline: Instant,
+    ) -> Result<(), RaftGroupError> {
+        let mut applied_end = self.applied_end.clone();
+        let reached = applied_end.wait_for(|end| *end > position.index);
+        match tokio::time::timeout_at(deadline, reached).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(_)) => Err(stopped("the group's machine has ended")),
+            Err(_) => Err(RaftGroupError::NoQuorum),
+        }
+    }
+
+    /// Entries below it are applied here.
+    pub fn applied_end(&self) -> watch::Receiver<u64> {
+        self.applied_end.clone()
+    }
+
+    /// The nodes of the members, with the addresses they had when they became members.
+    pub fn member_nodes(&self) -> Vec<ReplicaNode> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.membership_config.nodes().map(|(_, node)| node.clone()).collect()
+    }
+
+    pub fn summary(&self) -> RaftSummary {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        RaftSummary {
+            role: role_of(&metrics),
+            term: metrics.current_term,
+            last_index: metrics.last_log_index,
+            committed_index: metrics.local_committed.map(|id| id.index()),
+            committed_in_term: metrics
+                .local_committed
+                .is_some_and(|id| term_of(&id) == metrics.current_term),
+            quorum_age: metrics.last_quorum_acked.map(|at| at.elapsed()),
+            sole_voter: metrics.membership_config.voter_ids().nth(1).is_none(),
+        }
+    }
+
+    pub fn status(&self) -> GroupStatus {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let role = role_of(&metrics);
+        let membership = metrics.membership_config.membership();
+        let members: BTreeMap<ReplicaId, NodeUuid> = membership
+            .nodes()
+            .map(|(replica, node)| (ReplicaId(*replica), NodeUuid(node.uuid)))
+            .collect();
+        let leader = metrics.current_leader.map(ReplicaId);
+        let leader = leader.and_then(|replica| {
+            members.get(&replica).map(|node| ReplicaAddr { replica, node: *node })
+        });
+        let replication = metrics.replication.iter().flatten();
+        let matched = replication
+            .map(|(replica, at)| (ReplicaId(*replica), at.as_ref().map(|id| id.index())))
+            .collect();
+        let committed_members = metrics.committed_membership_config.log_id();
+        GroupStatus {
+            role,
+            term: metrics.current_term,
+            leader,
+            vote_committed: metrics.vote.committed,
+            last_index: metrics.last_log_index,
+            voters: membership.voter_ids().map(ReplicaId).collect(),
+            joint: membership.get_joint_config().len() > 1,
+            members_settled: committed_members == metrics.membership_config.log_id(),
+            members,
+            matched,
+        }
+    }
+
+    /// Lets the group's own timers run, or stops them: a parked group has none.
+    pub fn set_timers(&self, on: bool) {
+        self.raft.runtime_config().tick(on);
+    }
+
+    /// Adds a member that does not vote yet.
+    pub async fn add_learner(
+        &self,
+        replica: ReplicaId,
+        node: ReplicaNode,
+    ) -> Result<(), RaftGroupError> {
+        changed_in_time(self.raft.add_learner(replica.0, node, false)).await
+    }
+
+    /// Makes `voters` the voters. Members that are neither voters nor in `learners` leave.
+    pub async fn set_voters(
+        &self,
+        voters: BTreeSet<ReplicaId>,
+        retain: bool,
+    ) -> Result<(), RaftGroupError> {
+        let voters: BTreeSet<u64> = voters.into_iter().map(|replica| replica.0).collect();
+        changed_in_time(self.raft.change_membership(voters, retain)).await
+    }
+
+    /// Removes members that do not vote.
+    pub async fn remove_learners(
+        &self,
+        learners: BTreeSet<ReplicaId>,
+    ) -> Result<(), RaftGroupError> {
+        let learners: BTreeSet<u64> = learners.into_iter().map(|replica| replica.0).collect();
+        let change = openraft::ChangeMembers::RemoveNodes(learners);
+        changed_in_time(self.raft.change_membership(change, true)).await
+    }
+
+    /// Has openraft take the machine's checkpoint as its snapshot, and purge the log up to it.
+    pub async fn snapshot(&self) {
+        drop(self.raft.trigger().snapshot().await);
+    }
+
+    /// Ends this replica's tasks. Its data stays, and nothing more is written to it.
+    pub async fn shutdown(&self) {
+        drop(self.raft.shutdown().await);
+        // What applies entries may be at work still.
+        self.log.close();
+    }
+}
+
+/// A change of members that no majority takes would be waited for without end, and whoever waits
+/// has other groups to look after. What was begun is seen and finished in a later round.
+async fn changed_in_time<T>(
+    change: impl Future<Output = Result<T, RaftError<Types, ClientWriteError<Types>>>>,
+) -> Result<(), RaftGroupError> {
+    match tokio::time::timeout(limits::PROPOSAL_MAX, change).await {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))) => {
+            Err(failure_of(forward))
+        }
+        Ok(Err(error)) => Err(stopped(error)),
+        Err(_) => Err(RaftGroupError::OutcomeUnknown),
+    }
+}
+
+pub(super) fn role_of(metrics: &openraft::RaftMetrics<Types>) -> Role {
+    match (&metrics.running_state, metrics.state) {
+        (Err(_), _) | (_, ServerState::Shutdown) => Role::Stopped,
+        (_, ServerState::Leader) => Role::Leader,
+        (_, ServerState::Follower) => Role::Follower,
+        (_, ServerState::Candidate) => Role::Candidate,
+        (_, ServerState::Learner) => Role::Learner,
+    }
+}

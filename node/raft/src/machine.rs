@@ -1,0 +1,233 @@
+//! A group's [`StateMachine`] as openraft sees it: when its rows are written, its readers told and
+//! its proposers answered, and what a snapshot replaces.
+
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt};
+use node_core::partition::Membership;
+use node_core::position::RaftPosition;
+use node_core::zoo::{self, Bug};
+use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
+use openraft::{EntryPayload, OptionalSend};
+use tokio::sync::watch;
+
+use super::log_store::GroupLog;
+use super::state_machine::{AppliedRows, StateMachine, StateSnapshot};
+use super::types::{
+    Applied, Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, Types, log_id, term_of,
+};
+use super::wire;
+use node_runtime::env::{DiskReader, elsewhere};
+use node_runtime::limits;
+use node_storage::WriteBatch;
+
+/// What applies a group's entries.
+pub(crate) struct Machine {
+    /// Shared with the thread that reads a snapshot.
+    state: Arc<Mutex<Box<dyn StateMachine>>>,
+    log: Arc<GroupLog>,
+    /// Entries below it are applied and can be read.
+    applied_end: watch::Sender<u64>,
+    installed: Box<dyn Fn(usize) + Send + Sync>,
+}
+
+type Answers = Vec<(ApplyResponder<Types>, Applied)>;
+
+fn bad(what: impl ToString) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, what.to_string())
+}
+
+fn position(log_id: &LogId) -> RaftPosition {
+    RaftPosition { term: term_of(log_id), index: log_id.index() }
+}
+
+fn log_id_at(position: RaftPosition) -> LogId {
+    log_id(position.term, position.index)
+}
+
+fn as_snapshot(snapshot: StateSnapshot) -> io::Result<Snapshot> {
+    let last_log_id = snapshot.at.map(log_id_at);
+    let last_membership = stored_membership(snapshot.membership)?;
+    let meta = SnapshotMeta { last_log_id, last_membership };
+    Ok(Snapshot { meta, snapshot: snapshot.data })
+}
+
+fn stored_membership(membership: Option<Membership>) -> io::Result<StoredMembership> {
+    let Some(membership) = membership else { return Ok(StoredMembership::default()) };
+    let at = membership.position.map(log_id_at);
+    wire::stored_membership(at, &membership.bytes).map_err(bad)
+}
+
+impl Machine {
+    /// `installed` is told the bytes of each snapshot that was installed.
+    pub(super) fn new(
+        state: Box<dyn StateMachine>,
+        log: Arc<GroupLog>,
+        installed: Box<dyn Fn(usize) + Send + Sync>,
+    ) -> (Self, watch::Receiver<u64>) {
+        let applied_end = watch::Sender::new(0);
+        let receiver = applied_end.subscribe();
+        let machine = Self { state: Arc::new(Mutex::new(state)), log, applied_end, installed };
+        machine.announce_applied();
+        (machine, receiver)
+    }
+
+    fn state(&self) -> MutexGuard<'_, Box<dyn StateMachine>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Runs what may wait for the disk.
+    async fn read<T: Send + 'static>(&self, read: fn(&mut dyn StateMachine) -> T) -> T {
+        let state = self.state.clone();
+        let read = move || read(&mut **state.lock().unwrap_or_else(PoisonError::into_inner));
+        elsewhere(DiskReader::Consensus, read).await
+    }
+
+    fn announce_applied(&self) {
+        let end = self.state().applied().map_or(0, |applied| applied.index + 1);
+        self.log.applied(end);
+        self.applied_end.send_replace(end);
+    }
+
+    fn apply_entry(&mut self, entry: Entry) -> io::Result<Applied> {
+        let at = position(&entry.log_id);
+        match entry.payload {
+            EntryPayload::Blank => self.state().apply_blank(at),
+            EntryPayload::Membership(membership) => {
+                self.state().apply_membership(at, wire::membership_to_bytes(&membership));
+            }
+            EntryPayload::Normal(command) => return self.state().apply_command(at, command.0),
+        }
+        Ok(Applied::Nothing)
+    }
+
+    /// Queues the rows, lets readers see the effects, then answers the proposers: whoever reads
+    /// after its answer finds what it wrote.
+    fn finish(&mut self, answers: &mut Answers) {
+        if let Some(AppliedRows { rows, stored }) = self.state().take_rows() {
+            self.log.write_later(rows, stored);
+        }
+        self.state().publish();
+        self.announce_applied();
+        for (responder, applied) in answers.drain(..) {
+            responder.send(applied);
+        }
+    }
+
+    async fn build(&mut self) -> io::Result<Option<Snapshot>> {
+        // What apply queued un-waited must be in the store, and stay there, before openraft
+        // purges the log up to it.
+        self.log.write_and_wait(WriteBatch::new()).await?;
+        let Some((snapshot, rows)) = self.read(|state| state.snapshot()).await? else {
+            return Ok(None);
+        };
+        if !rows.is_empty() {
+            self.log.write_and_wait(rows).await?;
+        }
+        as_snapshot(snapshot).map(Some)
+    }
+}
+
+/// A snapshot that is already made, or why it could not be: building one is quick, and openraft's
+/// own task would need the machine's state.
+pub(crate) struct Built(Result<Snapshot, String>);
+
+impl RaftSnapshotBuilder<Types> for Built {
+    type SnapshotData = Bytes;
+
+    async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
+        self.0.clone().map_err(io::Error::other)
+    }
+}
+
+impl RaftStateMachine<Types> for Machine {
+    type SnapshotData = Bytes;
+    type SnapshotBuilder = Built;
+
+    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
+        let state = self.state();
+        Ok((state.applied().map(log_id_at), stored_membership(state.membership())?))
+    }
+
+    async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
+    where
+        S: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
+    {
+        let mut answers = Answers::new();
+        let mut unfinished = 0;
+        while let Some(entry) = entries.next().await {
+            let (entry, responder) = entry?;
+            let applied = self.apply_entry(entry)?;
+            if let Some(responder) = responder {
+                answers.push((responder, applied));
+            }
+            unfinished += 1;
+            if unfinished >= limits::APPLY_ENTRIES_MAX {
+                self.finish(&mut answers);
+                unfinished = 0;
+            }
+        }
+        self.finish(&mut answers);
+        Ok(())
+    }
+
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Built> {
+        if force {
+            return Some(self.get_snapshot_builder().await);
+        }
+        match self.build().await {
+            Ok(snapshot) => snapshot.map(|snapshot| Built(Ok(snapshot))),
+            // The replica is being closed, and needs none.
+            Err(_) if self.log.is_closed() => None,
+            Err(error) => {
+                tracing::error!(%error, "no snapshot could be made");
+                None
+            }
+        }
+    }
+
+    /// Where openraft must have one, as for a log that is purged, it panics without a builder. An
+    /// error of the builder only ends the replica.
+    async fn get_snapshot_builder(&mut self) -> Built {
+        let built = self.build().await.map_err(|error| error.to_string());
+        let missing = || "the log is purged, and there is nothing to make a snapshot of".to_owned();
+        Built(built.and_then(|snapshot| snapshot.ok_or_else(missing)))
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMeta,
+        data: Bytes,
+    ) -> Result<(), io::Error> {
+        let bytes = data.len();
+        let mut batch = self.state().install(data)?;
+        if self.state().applied().map(log_id_at) != meta.last_log_id {
+            return Err(bad("a snapshot is not of the position it was sent for"));
+        }
+        // In one write with what it replaces: never is one found without the other.
+        if zoo::is(Bug::PurgedBeforeInstalled) {
+            let mut purge = WriteBatch::new();
+            meta.last_log_id.iter().for_each(|last| self.log.purge_in(&mut purge, *last));
+            self.log.write_and_wait(purge).await?;
+        } else if let Some(last) = meta.last_log_id {
+            self.log.purge_in(&mut batch, last);
+        }
+        self.log.write_and_wait(batch).await?;
+        self.state().publish();
+        self.announce_applied();
+        (self.installed)(bytes);
+        Ok(())
+    }
+
+    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
+        if !self.state().keeps_snapshots() {
+            return self.build().await;
+        }
+        self.read(|state| state.stored_snapshot()).await?.map(as_snapshot).transpose()
+    }
+}

@@ -1,0 +1,186 @@
+//! Telling followers what is committed without a message of its own, where the next entry can.
+//!
+//! Whenever the commit index grows and there is no entry to send, openraft sends a request without
+//! one. It costs each end as much as an entry does, and where appends are spread over many groups
+//! there is one for each. So it is held back for a while ([`limits::COMMIT_NOTICE_HELD`]): the next
+//! request says the same. Who reads at a follower waits until that has applied what is committed,
+//! so a follower that asks for a read index is told at once.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{Stream, StreamExt};
+use openraft::raft::AppendEntriesRequest;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+
+use super::types::Types;
+use node_runtime::limits;
+
+type Request = AppendEntriesRequest<Types>;
+
+/// The notices of one group's leader. Clones share it.
+#[derive(Debug, Clone)]
+pub(super) struct Notices {
+    /// Until then none is held back.
+    hurry_until: Arc<watch::Sender<Instant>>,
+}
+
+impl Notices {
+    pub(super) fn new() -> Self {
+        Self { hurry_until: Arc::new(watch::Sender::new(Instant::now())) }
+    }
+
+    /// Those of a group whose followers all act on what is committed.
+    pub(super) fn at_once() -> Self {
+        let never = Instant::now() + Duration::from_secs(86_400 * 365 * 30);
+        Self { hurry_until: Arc::new(watch::Sender::new(never)) }
+    }
+
+    /// Somebody waits for what is committed.
+    pub(super) fn hurry(&self) {
+        let until = Instant::now() + limits::COMMIT_NOTICE_HURRY;
+        self.hurry_until.send_modify(|known| *known = until.max(*known));
+    }
+
+    /// Passes requests on, notices later or not at all. `superseded` is called for each that is
+    /// left out. The first request opens the stream, and passes at once.
+    pub(super) fn hold<S, F>(
+        &self,
+        requests: S,
+        superseded: F,
+    ) -> impl Stream<Item = Request> + Send + use<S, F>
+    where
+        S: Stream<Item = Request> + Send + 'static,
+        F: Fn() + Send,
+    {
+        let requests = requests.boxed().fuse();
+        let hurry = self.hurry_until.subscribe();
+        futures::stream::unfold(
+            (requests, hurry, superseded, false),
+            async |(mut requests, mut hurry, superseded, is_open)| {
+                let mut next = requests.next().await?;
+                let held_until = Instant::now() + limits::COMMIT_NOTICE_HELD;
+                while is_open
+                    && next.entries.is_empty()
+                    && *hurry.borrow_and_update() <= Instant::now()
+                {
+                    tokio::select! {
+                        biased;
+                        later = requests.next() => match later {
+                            Some(later) => {
+                                next = later;
+                                superseded();
+                            }
+                            None => break,
+                        },
+                        // An error means that the replica is being closed.
+                        hurried = hurry.changed() => if hurried.is_err() { break },
+                        () = sleep_until(held_until) => break,
+                    }
+                }
+                Some((next, (requests, hurry, superseded, true)))
+            },
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    use bytes::Bytes;
+    use tokio::sync::mpsc;
+    use tokio_stream::wrappers::UnboundedReceiverStream;
+
+    use super::*;
+    use crate::types::{Vote, log_id};
+    use crate::wire;
+    use node_storage::entry::{EntryKind, StoredEntry};
+
+    /// What says that `committed` is, with an entry behind it or without.
+    fn request(committed: u64, has_entry: bool) -> Request {
+        let stored = StoredEntry { term: 1, kind: EntryKind::Blank, payload: Bytes::new() };
+        let entry = || wire::entry_from_stored(committed + 1, stored).expect("whole");
+        Request {
+            vote: Vote::new_committed(1, 1),
+            prev_log_id: Some(log_id(1, committed)),
+            entries: has_entry.then(entry).into_iter().collect(),
+            leader_commit: Some(log_id(1, committed)),
+        }
+    }
+
+    struct Held {
+        notices: Notices,
+        input: mpsc::UnboundedSender<Request>,
+        output: mpsc::UnboundedReceiver<(Duration, u64)>,
+        superseded: Arc<AtomicU64>,
+    }
+
+    /// A stream that is open, and tells when each request came out and what it says.
+    async fn held() -> Held {
+        let (notices, superseded) = (Notices::new(), Arc::new(AtomicU64::new(0)));
+        let (input, requests) = mpsc::unbounded_channel();
+        let (sender, mut output) = mpsc::unbounded_channel();
+        let count = superseded.clone();
+        let count = move || {
+            count.fetch_add(1, Ordering::Relaxed);
+        };
+        let stream = notices.hold(UnboundedReceiverStream::new(requests), count);
+        let start = Instant::now();
+        tokio::spawn(stream.for_each(move |request| {
+            let committed = request.leader_commit.map_or(0, |at| at.index());
+            sender.send((start.elapsed(), committed)).expect("somebody listens");
+            std::future::ready(())
+        }));
+        input.send(request(0, false)).expect("open");
+        assert_eq!(output.recv().await, Some((Duration::ZERO, 0)), "the first passes at once");
+        Held { notices, input, output, superseded }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_notice_waits_for_the_next_entry_and_is_left_out_if_one_comes() {
+        let mut held = held().await;
+        held.input.send(request(1, false)).expect("open");
+        tokio::time::sleep(limits::COMMIT_NOTICE_HELD / 2).await;
+        held.input.send(request(2, true)).expect("open");
+        let told = held.output.recv().await;
+        assert_eq!(told, Some((limits::COMMIT_NOTICE_HELD / 2, 2)));
+        assert_eq!(held.superseded.load(Ordering::Relaxed), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_newest_notice_comes_when_the_first_has_waited_long_enough() {
+        let mut held = held().await;
+        for committed in 1..=3 {
+            held.input.send(request(committed, false)).expect("open");
+            tokio::time::sleep(limits::COMMIT_NOTICE_HELD / 4).await;
+        }
+        assert_eq!(held.output.recv().await, Some((limits::COMMIT_NOTICE_HELD, 3)));
+        assert_eq!(held.superseded.load(Ordering::Relaxed), 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn nobody_who_waits_for_it_is_kept_waiting() {
+        let mut held = held().await;
+        held.input.send(request(1, false)).expect("open");
+        tokio::task::yield_now().await;
+        held.notices.hurry();
+        assert_eq!(held.output.recv().await, Some((Duration::ZERO, 1)));
+        held.input.send(request(2, false)).expect("open");
+        assert_eq!(held.output.recv().await, Some((Duration::ZERO, 2)), "nor the next");
+        tokio::time::sleep(limits::COMMIT_NOTICE_HURRY).await;
+        held.input.send(request(3, false)).expect("open");
+        let at = limits::COMMIT_NOTICE_HURRY + limits::COMMIT_NOTICE_HELD;
+        assert_eq!(held.output.recv().await, Some((at, 3)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_notice_that_is_held_when_the_stream_ends_still_comes() {
+        let mut held = held().await;
+        held.input.send(request(1, false)).expect("open");
+        drop(held.input);
+        assert_eq!(held.output.recv().await, Some((Duration::ZERO, 1)));
+        assert_eq!(held.output.recv().await, None);
+    }
+}

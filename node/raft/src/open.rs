@@ -1,0 +1,176 @@
+//! Opens the replicas of this node: log, machine and core of each group, put together.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use node_core::ids::{GroupId, ReplicaId};
+use openraft::SnapshotPolicy;
+use uuid::Uuid;
+
+use super::group::{GroupParts, RaftGroup, RaftGroupError};
+use super::log_store::{EntrySource, GroupLog, LogParts};
+use super::machine::Machine;
+use super::network::Network;
+use super::notices::Notices;
+use super::state_machine::StateMachine;
+use crate::peer::Peers;
+use node_runtime::config::NodeConfig;
+use node_runtime::limits;
+use node_runtime::metrics::Metrics;
+use node_storage::Engine;
+use node_storage::log_writer::LogWriter;
+
+/// How long leaders and followers wait for each other.
+#[derive(Debug, Clone, Copy)]
+pub struct RaftTiming {
+    /// Least silence of a leader after which a follower calls an election by itself; the
+    /// greatest is twice that.
+    pub(crate) election: Duration,
+    /// Between two heartbeats of an active group.
+    pub heartbeat: Duration,
+}
+
+impl From<&NodeConfig> for RaftTiming {
+    fn from(config: &NodeConfig) -> Self {
+        Self { election: config.election_timeout, heartbeat: config.heartbeat }
+    }
+}
+
+/// What all groups of a node have in common.
+#[derive(Clone)]
+pub struct GroupContext {
+    pub cluster_id: Uuid,
+    pub engine: Arc<dyn Engine>,
+    pub writer: LogWriter,
+    pub peers: Arc<Peers>,
+    pub repair: Arc<dyn EntrySource>,
+    pub metrics: Arc<Metrics>,
+    pub timing: RaftTiming,
+    /// Entries that a log keeps before its snapshot, where the log itself is not the data.
+    pub entries_kept: u64,
+}
+
+fn stopped(error: impl std::fmt::Display) -> RaftGroupError {
+    RaftGroupError::Stopped(error.to_string())
+}
+
+/// How the log of a group is opened.
+#[derive(Debug, Clone, Copy)]
+pub struct OpenLog {
+    /// Remember what was committed, since applied state is not kept beside the log.
+    pub keeps_committed: bool,
+    /// Ask other replicas for damaged entries; else they are errors until the replica is open.
+    pub repairs: bool,
+}
+
+/// Opens the log of a group. Needed before its machine is.
+pub async fn open_log(
+    context: &GroupContext,
+    group: GroupId,
+    how: OpenLog,
+) -> io::Result<Arc<GroupLog>> {
+    let parts = LogParts {
+        group,
+        engine: context.engine.clone(),
+        writer: context.writer.clone(),
+        repair: context.repair.clone(),
+        keeps_committed: how.keeps_committed,
+        metrics: context.metrics.clone(),
+    };
+    GroupLog::open_repairing(parts, how.repairs).await
+}
+
+/// Opens a replica of a group on its log.
+pub async fn open_group(
+    context: &GroupContext,
+    (group, replica): (GroupId, ReplicaId),
+    log: Arc<GroupLog>,
+    state: Box<dyn StateMachine>,
+) -> Result<RaftGroup, RaftGroupError> {
+    // Where the log is the data nothing is purged but what its start has left behind, exactly.
+    let entries_kept = if state.keeps_snapshots() { context.entries_kept } else { 0 };
+    let config = config(context.timing, entries_kept)?;
+    let metrics = context.metrics.clone();
+    let installed = Box::new(move |bytes: usize| {
+        metrics.raft.snapshots_installed.inc();
+        let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
+        metrics.raft.snapshots_installed_bytes.inc_by(bytes);
+    });
+    let (machine, applied_end) = Machine::new(state, log.clone(), installed);
+    // Every node acts on the metadata.
+    let notices = match group {
+        GroupId::METADATA => Notices::at_once(),
+        _ => Notices::new(),
+    };
+    let network = Network {
+        notices: notices.clone(),
+        cluster_id: context.cluster_id,
+        group,
+        replica,
+        peers: context.peers.clone(),
+        log: log.clone(),
+        metrics: context.metrics.clone(),
+    };
+    // Openraft's lease is the greatest election time-out, twice this.
+    let quorum_fresh = limits::QUORUM_FRESH_MAX.min(context.timing.election);
+    let opened = log.clone();
+    let parts = GroupParts {
+        group,
+        replica,
+        config,
+        log,
+        machine,
+        network,
+        notices,
+        applied_end,
+        quorum_fresh,
+    };
+    let raft = RaftGroup::open(parts).await?;
+    opened.allow_repair();
+    Ok(raft)
+}
+
+fn config(timing: RaftTiming, entries_kept: u64) -> Result<Arc<openraft::Config>, RaftGroupError> {
+    let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+    let election = ms(timing.election);
+    let config = openraft::Config {
+        cluster_name: "quipu".to_owned(),
+        heartbeat_interval: ms(timing.heartbeat),
+        election_timeout_min: election,
+        election_timeout_max: election * 2,
+        max_payload_entries: limits::REPLICATE_ENTRIES_MAX,
+        snapshot_policy: SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: entries_kept,
+        purge_batch_size: 1,
+        install_snapshot_timeout: ms(limits::SNAPSHOT_ANSWER_MAX),
+        // Whoever opened the group decides when its timers run (liveness.rs).
+        enable_tick: false,
+        enable_pre_vote: Some(true),
+        // A restarted leader must ask: its applied state may be older than what it acknowledged.
+        enable_leader_restore: Some(false),
+        // A follower whose disk came back old, or lost what it had acknowledged, is sent all of it
+        // again. Without this its leader panics, or never sends it anything any more.
+        allow_log_reversion: Some(true),
+        // For statistics that are not built in, yet each group would have 150 kB ready for them.
+        log_stage_capacity: Some(1),
+        ..openraft::Config::default()
+    };
+    config.validate().map(Arc::new).map_err(stopped)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_times_that_are_set_are_those_of_openraft() {
+        let node = NodeConfig {
+            election_timeout: Duration::from_secs(5),
+            heartbeat: Duration::from_millis(700),
+            ..NodeConfig::default()
+        };
+        let config = config(RaftTiming::from(&node), 0).expect("valid");
+        assert_eq!((config.election_timeout_min, config.heartbeat_interval), (5_000, 700));
+    }
+}

@@ -1,0 +1,139 @@
+//! A node's survey as it travels.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use node_core::cluster_report::{
+    LeaderReport, NodeReport, ReplicaProgress, ReplicaReport, Table, TableUsage,
+};
+use node_core::ids::{GroupId, NodeUuid, ReplicaId};
+use quipu_proto::peer::v1 as pb;
+use uuid::Uuid;
+
+/// What this node says.
+pub fn write(cluster_report: &NodeReport) -> pb::SurveyResponse {
+    let replicas = cluster_report.replicas.iter().map(|(group, replica)| pb::ReplicaSurvey {
+        group: group.0,
+        replica: replica.replica.0,
+        runs: replica.runs,
+        bytes: replica.bytes,
+        time_ahead_ms: replica.time_ahead_ms,
+        leads: replica.leads.as_ref().map(write_lead),
+    });
+    pb::SurveyResponse {
+        disk_free_bytes: cluster_report.disk_free_bytes,
+        disk_reserve_bytes: cluster_report.disk_reserve_bytes,
+        sync_p99_us: cluster_report.sync_p99_us,
+        unreachable: cluster_report.unreachable.iter().map(|node| Bytes::from(*node)).collect(),
+        replicas: replicas.collect(),
+        tables: cluster_report.tables.iter().map(write_table).collect(),
+        misplaced_keys: cluster_report.misplaced_keys.iter().map(|group| group.0).collect(),
+    }
+}
+
+fn write_table(usage: &TableUsage) -> pb::TableUsage {
+    let TableUsage { table, group, used, limit } = *usage;
+    pb::TableUsage { table: table.name().to_owned(), group: group.0, used, limit }
+}
+
+/// `None` for a kind of table that only newer releases know.
+fn read_table(usage: &pb::TableUsage) -> Option<TableUsage> {
+    let table = Table::from_name(&usage.table)?;
+    Some(TableUsage { table, group: GroupId(usage.group), used: usage.used, limit: usage.limit })
+}
+
+fn write_lead(lead: &LeaderReport) -> pb::LeadSurvey {
+    let members = lead.members.iter().map(|(replica, member)| pb::MemberSurvey {
+        replica: replica.0,
+        node: Bytes::from(member.node),
+        voter: member.voter,
+        matched_index: member.matched,
+    });
+    pb::LeadSurvey { term: lead.term, last_index: lead.last_index, members: members.collect() }
+}
+
+/// What another node said; `None` where it makes no sense.
+pub fn read(answer: pb::SurveyResponse) -> Option<NodeReport> {
+    let unreachable: Option<BTreeSet<NodeUuid>> =
+        answer.unreachable.iter().map(|uuid| node_of(uuid)).collect();
+    let mut replicas = BTreeMap::new();
+    for replica in answer.replicas {
+        let leads = match replica.leads {
+            Some(lead) => Some(read_lead(&lead)?),
+            None => None,
+        };
+        let read = ReplicaReport {
+            replica: ReplicaId(replica.replica),
+            runs: replica.runs,
+            bytes: replica.bytes,
+            time_ahead_ms: replica.time_ahead_ms,
+            leads,
+        };
+        replicas.insert(GroupId(replica.group), read);
+    }
+    Some(NodeReport {
+        disk_free_bytes: answer.disk_free_bytes,
+        disk_reserve_bytes: answer.disk_reserve_bytes,
+        sync_p99_us: answer.sync_p99_us,
+        clock_skew_ms: None,
+        unreachable: unreachable?,
+        replicas,
+        tables: answer.tables.iter().filter_map(read_table).collect(),
+        misplaced_keys: answer.misplaced_keys.into_iter().map(GroupId).collect(),
+    })
+}
+
+fn read_lead(lead: &pb::LeadSurvey) -> Option<LeaderReport> {
+    let members: Option<BTreeMap<ReplicaId, ReplicaProgress>> = lead
+        .members
+        .iter()
+        .map(|member| {
+            let (node, matched) = (node_of(&member.node)?, member.matched_index);
+            Some((
+                ReplicaId(member.replica),
+                ReplicaProgress { node, voter: member.voter, matched },
+            ))
+        })
+        .collect();
+    Some(LeaderReport { term: lead.term, last_index: lead.last_index, members: members? })
+}
+
+fn node_of(uuid: &[u8]) -> Option<NodeUuid> {
+    Uuid::from_slice(uuid).ok().map(NodeUuid)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_written_is_read_again() {
+        let node = NodeUuid(Uuid::from_u128(7));
+        let member = ReplicaProgress { node, voter: true, matched: None };
+        let lead =
+            LeaderReport { term: 3, last_index: 9, members: [(ReplicaId(4), member)].into() };
+        let replica = ReplicaReport {
+            replica: ReplicaId(4),
+            runs: true,
+            bytes: 77,
+            time_ahead_ms: 5,
+            leads: Some(lead),
+        };
+        let cluster_report = NodeReport {
+            disk_free_bytes: Some(1),
+            disk_reserve_bytes: 2,
+            sync_p99_us: None,
+            clock_skew_ms: None,
+            unreachable: [node].into(),
+            replicas: [(GroupId(1_000), replica)].into(),
+            tables: vec![TableUsage { table: Table::Groups, group: GroupId(2), used: 8, limit: 9 }],
+            misplaced_keys: [GroupId(1_000)].into(),
+        };
+        assert_eq!(read(write(&cluster_report)), Some(cluster_report));
+        let bad = pb::SurveyResponse {
+            unreachable: vec![Bytes::from_static(b"no uuid")],
+            ..pb::SurveyResponse::default()
+        };
+        assert_eq!(read(bad), None);
+    }
+}

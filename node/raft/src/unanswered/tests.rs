@@ -1,0 +1,107 @@
+//! The rule by itself, and a real leader whose followers answer when a test says so.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{FutureExt as _, stream};
+use node_core::ids::{GroupId, ReplicaId};
+use uuid::Uuid;
+
+use super::*;
+use crate::bare_machine::BareMachine;
+use crate::harness::Alone;
+use crate::peer::Peers;
+use crate::peer::followers::{Follower, Near};
+use crate::{
+    GroupContext, OpenLog, RaftGroup, RaftTiming, ReplicaNode, Role, open_group, open_log,
+};
+use node_runtime::limits;
+use node_runtime::metrics::Metrics;
+use node_storage::Engine;
+use node_storage::log_writer::{LogWriter, SyncDelay};
+use node_storage::memory::MemoryEngine;
+
+#[test]
+fn what_is_sent_behind_an_unanswered_request_counts_as_sent_with_it() {
+    let unanswered = Unanswered::default();
+    let mut sent = unanswered.requests(stream::repeat_with(Moment::now));
+    let mut answers = unanswered.answers(stream::repeat(()));
+    let start = Moment::now();
+    let mut sent_at = |ms| {
+        let at = start + Duration::from_millis(ms);
+        let counts_as = counting_as(Some(at), || sent.next().now_or_never());
+        counts_as.flatten().expect("there is always one") - start
+    };
+    let mut answer = || answers.next().now_or_never();
+
+    assert_eq!(sent_at(0), Duration::ZERO);
+    // Its answer is on its way for long, may come at any moment, and would count for this one.
+    assert_eq!(sent_at(3_600), Duration::ZERO);
+    answer();
+    assert_eq!(sent_at(3_605), Duration::ZERO, "openraft may not have acted on it yet");
+    // Waiting for the next answer it has.
+    answer();
+    assert_eq!(sent_at(3_610), Duration::from_millis(3_600));
+    assert_eq!([answer(), answer()], [Some(Some(())); 2]);
+    assert_eq!(sent_at(3_620), Duration::from_millis(3_610), "the last is not acted on");
+}
+
+const GROUP: GroupId = GroupId(2);
+
+/// The first of three replicas.
+async fn first_replica(followers: [Follower; 2]) -> RaftGroup {
+    let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new());
+    let context = GroupContext {
+        cluster_id: Uuid::from_u128(7),
+        engine: engine.clone(),
+        writer: LogWriter::on_task(engine.clone(), SyncDelay::fixed(Duration::from_millis(1))),
+        peers: Arc::new(Peers::new(Arc::new(Near(followers)))),
+        repair: Arc::new(Alone),
+        metrics: Arc::new(Metrics::new()),
+        timing: RaftTiming {
+            election: Duration::from_secs(1),
+            heartbeat: Duration::from_millis(100),
+        },
+        entries_kept: limits::TABLE_ENTRIES_KEPT,
+    };
+    let how = OpenLog { keeps_committed: true, repairs: false };
+    let log = open_log(&context, GROUP, how).await.expect("an empty disk");
+    let machine = Box::new(BareMachine::with_snapshots(GROUP, engine));
+    open_group(&context, (GROUP, ReplicaId(1)), log, machine).await.expect("an empty disk")
+}
+
+/// openraft tells by its clock how fresh a majority's word for a leader is, and reads and writes go
+/// by that.
+#[tokio::test(start_paused = true)]
+async fn an_answer_that_was_long_on_its_way_proves_no_leadership_of_now() {
+    let followers = [Follower::new(), Follower::new()];
+    let [second, third] = followers.clone();
+    let group = first_replica(followers).await;
+    let members = [(1, "first:1"), (2, "second:1"), (3, "third:1")].map(|(id, address)| {
+        (ReplicaId(id), ReplicaNode { uuid: Uuid::from_u128(id.into()), address: address.into() })
+    });
+    group.initialize(members.into()).await.expect("it is new");
+    group.elect().await;
+    let moment = Duration::from_millis(200);
+    tokio::time::sleep(moment).await;
+    assert_eq!((group.summary().role, group.summary().committed_in_term), (Role::Leader, true));
+
+    second.falls_silent();
+    third.falls_silent();
+    let (before, committed) = (second.received(), group.summary().committed_index);
+    let proposed = group.propose(Bytes::from_static(b"a command")).await.expect("it leads");
+    let on_its_way = Duration::from_millis(3_600);
+    tokio::time::sleep(on_its_way).await;
+    // The majority is complete, and the second is told so: that request carries no entry.
+    third.answers_one();
+    proposed.outcome().await.expect("committed");
+    tokio::time::sleep(moment).await;
+    assert!(group.summary().committed_index > committed);
+    assert_eq!(second.received(), before + 2, "the entry, and that it is committed");
+
+    // An answer to what was sent 3.6 s ago.
+    second.answers_one();
+    tokio::time::sleep(Duration::from_millis(10)).await;
+    let age = group.summary().quorum_age.expect("there were answers");
+    assert!(age >= on_its_way, "an old answer counts as one of {age:?} ago");
+}

@@ -1,0 +1,203 @@
+//! Consumer groups: commands and linearizable reads of the coordinator groups. Members' sessions
+//! are in `sessions`, Kafka's classic groups in `classic`, other Kafka clients in `kafka`, and how
+//! they choose topics in `patterns`. `expiry` deletes unused groups.
+
+mod classic;
+mod expiry;
+mod kafka;
+mod patterns;
+mod recreated;
+mod sessions;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, PoisonError};
+
+use futures::FutureExt as _;
+use node_core::features::FeatureLevel;
+use node_core::groups::{CommitOffsets, DeleteOffsets, GroupCommand, GroupOutcome, GroupTable};
+use node_core::ids::{GroupId, GroupName, TopicName};
+use node_core::metadata::MetadataState;
+use node_core::zoo::{self, Bug};
+use tokio::time::Instant;
+
+pub use self::classic::LeaderClassicGroup;
+pub use self::kafka::{KafkaHeartbeatRequest, LeaderConsumerGroup};
+pub(super) use self::recreated::Recreated;
+use self::recreated::commits_of;
+pub use self::sessions::{Assignment, GroupSessions};
+use super::{Member, Replica};
+use crate::tables::Shared;
+use node_raft::{Applied, RaftGroupError};
+use node_runtime::limits;
+
+/// Why a coordinator did not answer.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum CoordinatorError {
+    #[error("this node has no replica of coordinator {coordinator}")]
+    NotHere { coordinator: GroupId },
+    #[error("this needs feature level {needed}, which is not finalized")]
+    Level { needed: FeatureLevel },
+    #[error(transparent)]
+    Raft(#[from] RaftGroupError),
+}
+
+impl Member {
+    /// The coordinator of a group; `None` before the cluster is made.
+    pub fn coordinator_of(&self, group: &GroupName) -> Option<GroupId> {
+        let count = self.metadata.borrow().coordinator_count();
+        (count > 0).then(|| node_core::groups::coordinator_of(group, count))
+    }
+
+    /// Has the group's coordinator commit offsets.
+    pub async fn commit_offsets(
+        &self,
+        commit: CommitOffsets,
+        deadline: Instant,
+    ) -> Result<GroupOutcome, CoordinatorError> {
+        let group = commit.group.clone();
+        self.execute_on(&group, GroupCommand::Commit(commit), deadline).await
+    }
+
+    /// Has the group's coordinator forget it.
+    pub async fn delete_group(
+        &self,
+        group: GroupName,
+        deadline: Instant,
+    ) -> Result<GroupOutcome, CoordinatorError> {
+        let command = GroupCommand::Delete { group: group.clone() };
+        self.execute_on(&group, command, deadline).await
+    }
+
+    /// Has the group's coordinator delete offsets of some partitions.
+    pub async fn delete_offsets(
+        &self,
+        delete: DeleteOffsets,
+        deadline: Instant,
+    ) -> Result<GroupOutcome, CoordinatorError> {
+        let group = delete.group.clone();
+        self.execute_on(&group, GroupCommand::DeleteOffsets(delete), deadline).await
+    }
+
+    async fn execute_on(
+        &self,
+        group: &GroupName,
+        command: GroupCommand,
+        deadline: Instant,
+    ) -> Result<GroupOutcome, CoordinatorError> {
+        self.needs_level(command.known_since())?;
+        let unknown = RaftGroupError::NotLeader { leader: None };
+        let coordinator = self.coordinator_of(group).ok_or(unknown)?;
+        let replica = self.registry.replica(coordinator);
+        let replica = replica.ok_or(CoordinatorError::NotHere { coordinator })?;
+        replica.activity().touch();
+        self.track_usage(&replica, deadline).boxed().await?;
+        if zoo::is(Bug::CommitFromMemory) && matches!(command, GroupCommand::Commit(_)) {
+            return replica.raft().propose(command.encode()).await.map_or_else(
+                |failure| Err(failure.into()),
+                |_proposed| Ok(GroupOutcome::Committed),
+            );
+        }
+        match replica.raft().execute(command.encode(), deadline).await? {
+            (Applied::Group(outcome), _) => {
+                self.warn_if_full(coordinator, group, &outcome);
+                Ok(outcome)
+            }
+            (other, _) => {
+                Err(RaftGroupError::Stopped(format!("the coordinator answered {other}")).into())
+            }
+        }
+    }
+
+    /// Refuses what an older release in the cluster could not read.
+    fn needs_level(&self, needed: FeatureLevel) -> Result<(), CoordinatorError> {
+        match needed <= self.metadata().level() {
+            true => Ok(()),
+            false => Err(CoordinatorError::Level { needed }),
+        }
+    }
+
+    /// Remembers the topics' ids, on every node that has coordinators.
+    pub(super) fn note_recreated(&self, metadata: &MetadataState) {
+        let tables: Vec<_> = self
+            .registry
+            .all()
+            .iter()
+            .filter_map(|replica| Some((replica.local_replica().group, replica.groups()?.clone())))
+            .collect();
+        let newest = |topic: &TopicName| {
+            let newest = |(coordinator, table): &(GroupId, Arc<Shared<GroupTable>>)| {
+                Some((*coordinator, commits_of(&table.read(), topic).max()?))
+            };
+            tables.iter().filter_map(newest).collect()
+        };
+        self.recreated.lock().unwrap_or_else(PoisonError::into_inner).note(metadata, newest);
+    }
+
+    /// Topics made again under their names, of which a coordinator still has the old offsets.
+    pub(super) fn recreated_in(&self, replica: &Replica) -> Vec<TopicName> {
+        let Some(table) = replica.groups() else { return Vec::new() };
+        let mut recreated = self.recreated.lock().unwrap_or_else(PoisonError::into_inner);
+        recreated.stale_in(replica.local_replica().group, &table.read())
+    }
+
+    /// Topics made again under their names, of which this coordinator is about to forget the old
+    /// offsets: nobody may begin with them meanwhile.
+    pub fn made_again(&self, coordinator: GroupId) -> Vec<TopicName> {
+        let Some(replica) = self.registry.replica(coordinator) else { return Vec::new() };
+        let metadata = self.metadata();
+        // Noting visits every topic, and one request can ask about many groups.
+        if !self.recreated.lock().unwrap_or_else(PoisonError::into_inner).has_noted(&metadata) {
+            self.note_recreated(&metadata);
+        }
+        self.recreated_in(&replica)
+    }
+
+    /// Where this node leads a coordinator: forgets the offsets of topics that are no more, so that
+    /// a new topic of the same name does not begin with them. Where there is one already it is
+    /// forgotten what a fast consumer may have committed of it, too: it consumes that again.
+    pub(super) async fn forget_deleted_topics(&self, replica: &Replica) {
+        let Some(table) = replica.groups() else { return };
+        let deadline = Instant::now() + limits::PROPOSAL_MAX;
+        for topic in self.recreated_in(replica) {
+            let command = GroupCommand::ForgetTopic { topic }.encode();
+            if let Err(failure) = replica.raft().execute(command, deadline).await {
+                tracing::debug!(%failure, "offsets of an earlier topic stay for now");
+            }
+        }
+        let known = self.metadata();
+        let mut gone = topics_not_in(&known, &table.read());
+        if gone.is_empty() {
+            return;
+        }
+        // AFTER the table was looked at: metadata that lags must not make a new topic look deleted.
+        let Ok(fresh) = self.fresh_metadata(deadline).await else { return };
+        gone.retain(|topic| !fresh.topics().contains_key(topic));
+        for topic in gone {
+            let command = GroupCommand::ForgetTopic { topic }.encode();
+            if let Err(failure) = replica.raft().execute(command, deadline).await {
+                tracing::debug!(%failure, "offsets of a deleted topic stay for now");
+            }
+        }
+    }
+
+    /// Looks at a coordinator's table with everything acknowledged before this call.
+    pub async fn read_groups<R>(
+        &self,
+        coordinator: GroupId,
+        deadline: Instant,
+        look: impl FnOnce(&GroupTable) -> R,
+    ) -> Result<R, CoordinatorError> {
+        let replica = self.registry.replica(coordinator);
+        let replica = replica.ok_or(CoordinatorError::NotHere { coordinator })?;
+        let table = replica.groups().ok_or(CoordinatorError::NotHere { coordinator })?;
+        self.linearizer.linearize(replica.raft(), deadline).await?;
+        let looked = look(&table.read());
+        Ok(looked)
+    }
+}
+
+fn topics_not_in(metadata: &MetadataState, table: &GroupTable) -> BTreeSet<TopicName> {
+    let groups = table.group_names().filter_map(|group| table.offsets(group));
+    let topics = groups.flat_map(|offsets| offsets.keys().map(|(topic, _)| topic));
+    topics.filter(|topic| !metadata.topics().contains_key(*topic)).cloned().collect()
+}

@@ -1,0 +1,127 @@
+//! Topics that match a Kafka client's regular expression. Members say theirs with few heartbeats,
+//! and every heartbeat must know which topics there are by now, so the answers are kept until the
+//! metadata changes.
+//!
+//! The cost is bounded: the engine's time grows with the length of the names alone, and the size of
+//! a compiled expression is limited.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use node_core::access::AUDIT_ID;
+use node_core::ids::TopicName;
+use node_core::limits::{SUBSCRIPTION_TOPICS_MAX, TOPIC_PATTERN_BYTES_MAX};
+use node_core::metadata::MetadataState;
+use node_core::position::RaftPosition;
+use regex::bytes::{Regex, RegexBuilder};
+
+use node_runtime::env::in_place;
+use node_runtime::limits;
+
+/// Why a pattern chooses nothing.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum PatternError {
+    #[error("{0}")]
+    Invalid(String),
+    #[error("it matches {count} topics, and a subscription has at most {SUBSCRIPTION_TOPICS_MAX}")]
+    TooMany { count: usize },
+}
+
+type Matched = Result<Arc<BTreeSet<TopicName>>, PatternError>;
+
+/// What patterns match, by the metadata as of one entry.
+#[derive(Debug, Default)]
+pub(super) struct Patterns(Mutex<(Option<RaftPosition>, BTreeMap<String, Matched>)>);
+
+impl Patterns {
+    /// The topics whose whole names match.
+    pub(super) fn matched(&self, metadata: &MetadataState, pattern: &str) -> Matched {
+        let known = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        {
+            let mut known = known();
+            if known.0 != metadata.applied() || known.1.len() >= limits::TOPIC_PATTERNS_KEPT_MAX {
+                *known = (metadata.applied(), BTreeMap::new());
+            }
+            if let Some(matched) = known.1.get(pattern) {
+                return matched.clone();
+            }
+        }
+        let of_users = metadata.topics().iter().filter(|(_, topic)| topic.id != AUDIT_ID);
+        let matched = in_place(|| find(of_users.map(|(name, _)| name), pattern));
+        if let Err(refused) = &matched {
+            tracing::warn!(pattern, %refused, "members with this pattern get no other topics");
+        }
+        let mut known = known();
+        if known.0 == metadata.applied() {
+            known.1.insert(pattern.to_owned(), matched.clone());
+        }
+        matched
+    }
+}
+
+fn find<'a>(topics: impl Iterator<Item = &'a TopicName>, pattern: &str) -> Matched {
+    let regex = compile(pattern).map_err(PatternError::Invalid)?;
+    let topics = topics.filter(|topic| regex.is_match(topic.as_str().as_bytes()));
+    let matched: BTreeSet<TopicName> = topics.cloned().collect();
+    match matched.len() > SUBSCRIPTION_TOPICS_MAX {
+        true => Err(PatternError::TooMany { count: matched.len() }),
+        false => Ok(Arc::new(matched)),
+    }
+}
+
+fn compile(pattern: &str) -> Result<Regex, String> {
+    let bytes = pattern.len();
+    if bytes > TOPIC_PATTERN_BYTES_MAX {
+        return Err(format!("it has {bytes} bytes, more than {TOPIC_PATTERN_BYTES_MAX}"));
+    }
+    let build = |pattern: &str| {
+        // Names of topics are ASCII, so classes need not know all of Unicode.
+        let mut builder = RegexBuilder::new(pattern);
+        builder.unicode(false).size_limit(limits::TOPIC_PATTERN_COMPILED_BYTES_MAX);
+        builder.build().map_err(|error| error.to_string())
+    };
+    // By itself first: brackets that are not its own must not find theirs in what is put around.
+    build(pattern)?;
+    build(&format!(r"\A(?:{pattern})\z"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn matches(pattern: &str) -> Result<String, PatternError> {
+        let topics = ["orders", "orders.eu", "orders.us", "parcels"];
+        let topics = topics.map(|name| TopicName::new(name).expect("a name"));
+        let found = find(topics.iter(), pattern)?;
+        Ok(found.iter().map(TopicName::as_str).collect::<Vec<_>>().join(" "))
+    }
+
+    #[test]
+    fn whole_names_match() {
+        assert_eq!(matches("orders").unwrap(), "orders");
+        assert_eq!(matches("orders|parcels").unwrap(), "orders parcels");
+        assert_eq!(matches(r"^orders\.(eu|us)$").unwrap(), "orders.eu orders.us");
+        assert_eq!(matches(r"(?i)ORD\w+").unwrap(), "orders");
+        assert_eq!(matches("").unwrap(), "");
+        assert_eq!(matches(".*").unwrap().split(' ').count(), 4);
+    }
+
+    #[test]
+    fn what_is_no_expression_or_would_cost_too_much_is_refused() {
+        let long = "a".repeat(TOPIC_PATTERN_BYTES_MAX + 1);
+        for pattern in ["orders(", "a)|(?:b", r"(a)\1", "a{1000}{1000}", &long] {
+            assert!(matches!(matches(pattern), Err(PatternError::Invalid(_))), "{pattern}");
+        }
+        let topics: Vec<TopicName> =
+            (0..=SUBSCRIPTION_TOPICS_MAX).map(|n| format!("t{n}").parse().unwrap()).collect();
+        let all = find(topics.iter(), ".*");
+        assert_eq!(all, Err(PatternError::TooMany { count: SUBSCRIPTION_TOPICS_MAX + 1 }));
+        assert_eq!(find(topics.iter(), "t1.").unwrap().len(), 10);
+    }
+
+    #[test]
+    fn an_expression_as_people_write_it_is_small_enough() {
+        let names = (0..60).map(|n| format!("service-{n}")).collect::<Vec<_>>().join("|");
+        assert!(compile(&format!("^(prod|test)-({names})[-._a-zA-Z0-9]{{1,50}}$")).is_ok());
+    }
+}

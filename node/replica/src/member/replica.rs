@@ -1,0 +1,336 @@
+//! One open replica, and how its parts are put together: log, machine, Raft, and what reads them.
+
+use std::io;
+use std::sync::Arc;
+
+use node_core::groups::GroupTable;
+use node_core::ids::{Generation, GroupId};
+use node_core::metadata::MetadataState;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::local_replica::{LocalReplica, ReplicaKind};
+use crate::liveness::{GroupActivity, Liveness};
+use crate::partition::{Partition, PartitionContext, PartitionMachine, PartitionParts};
+use crate::tables::{Shared, TableMachine, TableRules};
+use node_raft::{
+    GroupContext, GroupLog, OpenLog, RaftGroup, RaftGroupError, Unrepaired, open_group, open_log,
+};
+use node_runtime::env::{DiskReader, elsewhere};
+use node_storage::StorageError;
+
+/// Why a replica could not be opened.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenError {
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    #[error(transparent)]
+    Raft(#[from] RaftGroupError),
+    #[error("the stored state can't be read: {0}")]
+    State(#[from] io::Error),
+    #[error("the record of group {group} can't be read: {reason}")]
+    Record { group: GroupId, reason: String },
+    /// What this disk has of the group is not what was written, and nobody could give it again.
+    #[error(transparent)]
+    Damaged(#[from] Unrepaired),
+    #[error("another replica of the group is known here, or none is wanted")]
+    NotWanted,
+}
+
+impl OpenError {
+    /// What the disk has of this replica can't be trusted.
+    pub(super) fn is_damage(&self) -> bool {
+        match self {
+            Self::Damaged(_) | Self::Storage(StorageError::Damaged { .. }) => true,
+            Self::State(error) => {
+                let inner = error.get_ref().and_then(|it| it.downcast_ref::<StorageError>());
+                error.kind() == io::ErrorKind::InvalidData
+                    || matches!(inner, Some(StorageError::Damaged { .. }))
+            }
+            Self::Storage(_) | Self::Raft(_) | Self::Record { .. } | Self::NotWanted => false,
+        }
+    }
+}
+
+/// One open replica.
+pub struct Replica {
+    local_replica: LocalReplica,
+    raft: Arc<RaftGroup>,
+    activity: Arc<GroupActivity>,
+    role: ReplicaRole,
+    /// Ends the replica's own tasks.
+    closed: CancellationToken,
+    /// How many it took to open it.
+    attempts: u32,
+}
+
+enum ReplicaRole {
+    Partition(Arc<Partition>),
+    Groups(Arc<Shared<GroupTable>>, watch::Receiver<Generation>),
+    Metadata,
+}
+
+impl Replica {
+    pub fn local_replica(&self) -> &LocalReplica {
+        &self.local_replica
+    }
+
+    pub fn raft(&self) -> &Arc<RaftGroup> {
+        &self.raft
+    }
+
+    /// This replica's index among the founders of its group; `None` if it was added later.
+    pub(super) fn founder_index(&self) -> Option<usize> {
+        self.local_replica().founders.iter().position(|(id, _)| *id == self.raft().replica())
+    }
+
+    /// Gives the group its first members if this replica is a founder and has none yet.
+    /// Returns whether it did.
+    pub async fn initialize(&self) -> bool {
+        if self.founder_index().is_none() || self.raft().is_initialized().await {
+            return false;
+        }
+        let members = self.local_replica().founders.iter().cloned().collect();
+        let result = self.raft().initialize(members).await;
+        match &result {
+            Ok(()) => self.activity().touch(),
+            Err(failure) => {
+                tracing::warn!(group = %self.local_replica().group, %failure, "not founded")
+            }
+        }
+        result.is_ok()
+    }
+
+    pub fn activity(&self) -> &Arc<GroupActivity> {
+        &self.activity
+    }
+
+    pub(super) fn attempts(&self) -> u32 {
+        self.attempts
+    }
+
+    pub fn partition(&self) -> Option<&Arc<Partition>> {
+        match &self.role {
+            ReplicaRole::Partition(partition) => Some(partition),
+            ReplicaRole::Groups(..) | ReplicaRole::Metadata => None,
+        }
+    }
+
+    pub fn groups(&self) -> Option<&Arc<Shared<GroupTable>>> {
+        match &self.role {
+            ReplicaRole::Groups(table, _) => Some(table),
+            ReplicaRole::Partition(_) | ReplicaRole::Metadata => None,
+        }
+    }
+
+    /// The last generation of any group in a coordinator's table, as it changes.
+    pub fn group_changes(&self) -> Option<watch::Receiver<Generation>> {
+        match &self.role {
+            ReplicaRole::Groups(_, changes) => Some(changes.clone()),
+            ReplicaRole::Partition(_) | ReplicaRole::Metadata => None,
+        }
+    }
+
+    pub(super) async fn close(&self) {
+        self.closed.cancel();
+        self.raft.shutdown().await;
+    }
+}
+
+/// What replicas are opened with.
+pub(super) struct Opener {
+    pub(super) groups: GroupContext,
+    pub(super) partitions: Arc<PartitionContext>,
+    pub(super) liveness: Arc<Liveness>,
+    pub(super) publish_metadata: watch::Sender<Arc<MetadataState>>,
+    pub(super) tables: TableRules,
+}
+
+/// Closes a log, unless it is kept: what was begun on it and given up must not write any more.
+pub(super) struct Unfinished(Option<Arc<GroupLog>>);
+
+impl Unfinished {
+    pub(super) fn keep(mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for Unfinished {
+    fn drop(&mut self) {
+        if let Some(log) = self.0.take() {
+            log.close();
+        }
+    }
+}
+
+impl Opener {
+    /// Opens a replica that the disk has; `repairs`: with what other nodes have of its log.
+    pub(super) async fn open(
+        &self,
+        local_replica: LocalReplica,
+        attempts: u32,
+        repairs: bool,
+    ) -> Result<(Replica, Unfinished), OpenError> {
+        let keeps_committed = !matches!(local_replica.kind, ReplicaKind::Partition { .. });
+        let how = OpenLog { keeps_committed, repairs };
+        let log = open_log(&self.groups, local_replica.group, how).await?;
+        let unfinished = Unfinished(Some(log.clone()));
+        let opened = match &local_replica.kind {
+            ReplicaKind::Partition { .. } => self.open_partition(local_replica, log.clone()).await,
+            ReplicaKind::Coordinator => self.open_groups(local_replica, log.clone()).await,
+            ReplicaKind::Metadata => self.open_metadata(local_replica, log.clone()).await,
+        };
+        let replica = opened.map_err(|failure| match log.unrepaired() {
+            Some(damaged) => OpenError::Damaged(damaged),
+            None => failure,
+        })?;
+        Ok((Replica { attempts, ..replica }, unfinished))
+    }
+
+    async fn open_partition(
+        &self,
+        local_replica: LocalReplica,
+        log: Arc<GroupLog>,
+    ) -> Result<Replica, OpenError> {
+        let group = local_replica.group;
+        let ReplicaKind::Partition { topic, number, config, .. } = local_replica.kind.clone()
+        else {
+            let reason = "it is not of a partition".to_owned();
+            return Err(OpenError::Record { group, reason });
+        };
+        let engine = self.groups.engine.clone();
+        let open = move || PartitionMachine::open(group, engine, config.checkpoint_list);
+        let (machine, shared) = elsewhere(DiskReader::Consensus, open).await?;
+        let raft = open_group(&self.groups, (group, local_replica.replica), log, Box::new(machine))
+            .await?;
+        let raft = Arc::new(raft);
+        let activity = self.liveness.watch_group(raft.clone());
+        let partition = Arc::new(Partition::new(PartitionParts {
+            topic,
+            config,
+            context: self.partitions.clone(),
+            raft: raft.clone(),
+            shared,
+            activity: activity.clone(),
+        }));
+        let closed = CancellationToken::new();
+        let following = partition.clone();
+        spawn_until(&closed, async move { following.follow_log_start().await });
+        let indexing = partition.clone();
+        spawn_until(&closed, async move { indexing.index_events().await });
+        let metadata = self.publish_metadata.subscribe();
+        spawn_until(&closed, find_misplaced_keys(partition.clone(), number, metadata));
+        Ok(Replica {
+            local_replica,
+            raft,
+            activity,
+            role: ReplicaRole::Partition(partition),
+            closed,
+            attempts: 0,
+        })
+    }
+
+    async fn open_groups(
+        &self,
+        local_replica: LocalReplica,
+        log: Arc<GroupLog>,
+    ) -> Result<Replica, OpenError> {
+        let group = local_replica.group;
+        let (publish, changes) = watch::channel(Generation::default());
+        let published = move |table: &GroupTable| {
+            let last = table.generation_last();
+            publish.send_if_modified(|known| std::mem::replace(known, last) != last);
+        };
+        let (rules, engine) = (self.tables.clone(), self.groups.engine.clone());
+        let open =
+            move || TableMachine::<GroupTable>::open_by(rules, group, engine, Box::new(published));
+        let (machine, shared) = elsewhere(DiskReader::Consensus, open).await?;
+        let id = (group, local_replica.replica);
+        let raft = Arc::new(open_group(&self.groups, id, log, Box::new(machine)).await?);
+        let closed = snapshots_of(&raft, shared.clone());
+        let activity = self.liveness.watch_group(raft.clone());
+        Ok(Replica {
+            local_replica,
+            raft,
+            activity,
+            role: ReplicaRole::Groups(shared, changes),
+            closed,
+            attempts: 0,
+        })
+    }
+
+    async fn open_metadata(
+        &self,
+        local_replica: LocalReplica,
+        log: Arc<GroupLog>,
+    ) -> Result<Replica, OpenError> {
+        let group = local_replica.group;
+        let publish = self.publish_metadata.clone();
+        let published = move |state: &MetadataState| {
+            publish.send_replace(Arc::new(state.clone()));
+        };
+        let (rules, engine) = (self.tables.clone(), self.groups.engine.clone());
+        let open = move || {
+            TableMachine::<MetadataState>::open_by(rules, group, engine, Box::new(published))
+        };
+        let (machine, shared) = elsewhere(DiskReader::Consensus, open).await?;
+        let id = (group, local_replica.replica);
+        let raft = Arc::new(open_group(&self.groups, id, log, Box::new(machine)).await?);
+        let closed = snapshots_of(&raft, shared);
+        let activity = self.liveness.watch_group(raft.clone());
+        Ok(Replica {
+            local_replica,
+            raft,
+            activity,
+            role: ReplicaRole::Metadata,
+            closed,
+            attempts: 0,
+        })
+    }
+}
+
+fn spawn_until(closed: &CancellationToken, task: impl Future<Output = ()> + Send + 'static) {
+    let closed = closed.clone();
+    node_runtime::env::spawn(async move {
+        tokio::select! {
+            biased;
+            () = closed.cancelled() => {}
+            () = task => {}
+        }
+    });
+}
+
+/// Makes a table's snapshot whenever its log has grown long.
+fn snapshots_of<T: Send + 'static>(
+    raft: &Arc<RaftGroup>,
+    shared: Arc<Shared<T>>,
+) -> CancellationToken {
+    let closed = CancellationToken::new();
+    let raft = raft.clone();
+    spawn_until(&closed, async move {
+        loop {
+            shared.wants_snapshot.notified().await;
+            raft.snapshot().await;
+        }
+    });
+    closed
+}
+
+/// A topic that indexes its keys never gets more partitions, so their first count holds.
+async fn find_misplaced_keys(
+    partition: Arc<Partition>,
+    number: u32,
+    mut metadata: watch::Receiver<Arc<MetadataState>>,
+) {
+    let count_in = |metadata: &MetadataState| {
+        let groups = &metadata.topics().get(&partition.topic)?.partitions;
+        u32::try_from(groups.len()).ok().filter(|_| groups.contains(&partition.group()))
+    };
+    if !partition.config().keys_indexed {
+        return;
+    }
+    let known = metadata.wait_for(|it| count_in(it).is_some()).await.map(|it| count_in(&it));
+    if let Ok(Some(count)) = known {
+        Box::pin(partition.find_misplaced_keys(number, count)).await;
+    }
+}

@@ -1,0 +1,96 @@
+//! What is done every now and then: retention, the disk's watermark, figures of the log writer.
+
+use std::sync::{Arc, PoisonError};
+
+use tokio::time::Instant;
+
+use super::Member;
+use node_raft::probe;
+use node_runtime::env::{DiskReader, elsewhere};
+use node_runtime::limits;
+use node_storage::LogWriterStats;
+
+impl Member {
+    /// What each replica that is open here says of itself.
+    pub fn probe(&self) -> Vec<probe::LiveReplica> {
+        self.registry.all().iter().map(|replica| probe::look(replica.raft())).collect()
+    }
+
+    pub(super) async fn keep_up(self: Arc<Self>) {
+        let mut writer = self.node_ctx.writer.stats();
+        loop {
+            self.watch_disk().await;
+            writer = self.count_writes(&writer);
+            self.recent_syncs.lock().unwrap_or_else(PoisonError::into_inner).note(writer);
+            tokio::time::sleep(limits::MAINTENANCE_INTERVAL).await;
+        }
+    }
+
+    /// On its own: a leader without a majority waits for its proposal, and the disk must be
+    /// watched all the while.
+    pub(super) async fn retain_always(self: Arc<Self>) {
+        // The disk has each topic's settings as they were when its replica was made.
+        while self.fresh_metadata(Instant::now() + limits::READ_INDEX_MAX).await.is_err() {
+            tokio::time::sleep(limits::RETENTION_INTERVAL).await;
+        }
+        loop {
+            for replica in self.registry.all() {
+                if let Some(partition) = replica.partition() {
+                    self.refresh_config(&self.metadata(), &replica);
+                    partition.retain().await;
+                }
+            }
+            tokio::time::sleep(limits::RETENTION_INTERVAL).await;
+        }
+    }
+
+    /// Adds to the metrics what the log writer did since `last`.
+    fn count_writes(&self, last: &LogWriterStats) -> LogWriterStats {
+        let now = self.node_ctx.writer.stats();
+        let metrics = &self.node_ctx.metrics.log_writer;
+        metrics.syncs.inc_by(now.syncs.saturating_sub(last.syncs));
+        metrics.bytes.inc_by(now.bytes.saturating_sub(last.bytes));
+        for (bucket, (now, last)) in now.sync_latency.iter().zip(last.sync_latency).enumerate() {
+            for _ in last..*now {
+                metrics.sync_duration.observe(LogWriterStats::bucket_end(bucket));
+            }
+        }
+        now
+    }
+
+    /// Free bytes below which this node takes no appends.
+    pub(super) fn disk_reserve_bytes(&self) -> u64 {
+        let is_low = self.liveness.disk_low([self.me()].into_iter());
+        reserve_bytes(self.node_ctx.config.disk_reserve_bytes, is_low)
+    }
+
+    /// A disk below its reserve takes no more appends, so that what must be written still can be.
+    async fn watch_disk(&self) {
+        let engine = self.node_ctx.engine.clone();
+        match elsewhere(DiskReader::Consensus, move || engine.space_left()).await {
+            Ok(Some(bytes)) => {
+                self.liveness.set_disk_low(bytes < self.disk_reserve_bytes());
+            }
+            Ok(None) => {}
+            Err(error) => tracing::warn!(%error, "the disk's free space can't be told"),
+        }
+    }
+}
+
+/// More than the setting says once appends are refused: write-ahead logs come and go, and appends
+/// would be taken and refused by turns.
+fn reserve_bytes(setting: u64, is_low: bool) -> u64 {
+    let more = if is_low { setting / limits::DISK_RESERVE_STEP } else { 0 };
+    setting.saturating_add(more)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::reserve_bytes;
+
+    #[test]
+    fn appends_go_on_when_a_sixth_more_than_the_reserve_is_free() {
+        assert_eq!([false, true].map(|is_low| reserve_bytes(600, is_low)), [600, 700]);
+        assert_eq!(reserve_bytes(u64::MAX, true), u64::MAX);
+    }
+}

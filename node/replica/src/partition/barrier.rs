@@ -1,0 +1,119 @@
+//! What a read must wait for before it looks: nothing, a known freshness, or the read index.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::Partition;
+use super::read::BatchReadError;
+use super::read_key::KeyReadError;
+use node_raft::{RaftGroupError, ReplicaAddr, Role};
+use node_runtime::limits;
+
+/// What a read must see.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Level {
+    /// At least all that was acknowledged before the read began.
+    Linearizable,
+    /// This replica's applied prefix.
+    Committed,
+    /// As committed, but no older than this.
+    Bounded(Duration),
+}
+
+/// Why a read was not answered. Reads change nothing, so every failure is definite.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum ReadError {
+    #[error("no leader could confirm the end of the partition in time")]
+    NoLeader { leader: Option<ReplicaAddr> },
+    #[error("this replica may lag more than was allowed")]
+    Stale { lag: Option<Duration> },
+    #[error("offset {offset} is not between {log_start} and {high_watermark}")]
+    OutOfRange { offset: u64, log_start: u64, high_watermark: u64 },
+    #[error(transparent)]
+    Fault(#[from] BatchReadError),
+    #[error("the records of the key up to version {version} are gone")]
+    KeyGone { version: u64 },
+    #[error("the record at offset {offset} can't be taken out of its batch: {reason}")]
+    NotCopied { offset: u64, reason: String },
+    #[error(transparent)]
+    TooCostly(#[from] quipu_cel::TooCostly),
+    #[error("this replica has stopped: {0}")]
+    Stopped(String),
+}
+
+impl From<KeyReadError> for ReadError {
+    fn from(fault: KeyReadError) -> Self {
+        match fault {
+            KeyReadError::Gone { version } => Self::KeyGone { version },
+            KeyReadError::NotCopied { offset, reason } => Self::NotCopied { offset, reason },
+            KeyReadError::Read(fault) => Self::Fault(fault),
+        }
+    }
+}
+
+impl Partition {
+    /// Waits for what `level` demands. Answers how stale this replica may be, where that is known.
+    pub(super) async fn barrier(
+        &self,
+        level: Level,
+        deadline: Instant,
+    ) -> Result<Option<Duration>, ReadError> {
+        match level {
+            Level::Committed => Ok(self.lag()),
+            Level::Linearizable => self.linearize(deadline).await.map(|()| Some(Duration::ZERO)),
+            Level::Bounded(max) => {
+                let lag = self.lag();
+                if lag.is_some_and(|lag| lag <= max) {
+                    return Ok(lag);
+                }
+                // The replica can't know that it is fresh enough. Asking the leader makes it so.
+                match self.linearize(deadline).await {
+                    Ok(()) => Ok(Some(Duration::ZERO)),
+                    Err(ReadError::NoLeader { .. }) => Err(ReadError::Stale { lag }),
+                    Err(other) => Err(other),
+                }
+            }
+        }
+    }
+
+    /// How far this replica may lag, from what the leader last said of its commit index. `None`
+    /// where nothing was heard for so long that it says nothing of the replica: in a parked group
+    /// that is the time since something happened in it.
+    pub fn lag(&self) -> Option<Duration> {
+        self.lag_heard().filter(|lag| *lag <= limits::LAG_TOLD_MAX)
+    }
+
+    fn lag_heard(&self) -> Option<Duration> {
+        let summary = self.raft.summary();
+        if summary.role == Role::Leader {
+            return match summary.committed_in_term {
+                true if summary.sole_voter => Some(Duration::ZERO),
+                true => summary.quorum_age,
+                false => None,
+            };
+        }
+        let applied_end = *self.raft.applied_end().borrow();
+        self.context.linearizer.liveness.lag(self.group(), applied_end)
+    }
+
+    /// Whether this follower lacks something that its leader committed over
+    /// [`limits::LAG_MOMENTS_MAX`] beats ago.
+    pub fn misses_much(&self) -> bool {
+        let applied_end = *self.raft.applied_end().borrow();
+        let liveness = &self.context.linearizer.liveness;
+        let misses = liveness.commit_of(self.group()).is_some_and(|commit| commit >= applied_end);
+        misses && liveness.lag(self.group(), applied_end).is_none()
+    }
+
+    async fn linearize(&self, deadline: Instant) -> Result<(), ReadError> {
+        let linearized = self.context.linearizer.linearize(&self.raft, deadline).await;
+        linearized.map_err(|failure| match failure {
+            RaftGroupError::Stopped(why) => ReadError::Stopped(why),
+            RaftGroupError::NotLeader { leader } => ReadError::NoLeader { leader },
+            RaftGroupError::NoQuorum | RaftGroupError::Busy | RaftGroupError::OutcomeUnknown => {
+                ReadError::NoLeader { leader: None }
+            }
+        })
+    }
+}

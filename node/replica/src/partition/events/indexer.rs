@@ -1,0 +1,263 @@
+//! The task that keeps one replica's event index up with its log.
+//!
+//! It reads a stretch of the log, and pauses unless a search waits: a burst of appends comes first,
+//! and small appends are indexed together. New postings stay in memory until they are many, or the
+//! partition has made a checkpoint, so a start reads little again.
+
+use std::mem::take;
+
+use bytes::Bytes;
+use node_core::event_index::{Catalog, Posting, RUN_OFFSETS_MAX, Role, Run};
+use quipu_batch::{BatchHeader, Envelope};
+use tokio::time::{sleep, timeout};
+
+use super::merge::Merge;
+use super::pages::{Lost, RunWriter};
+use super::{EventIndex, State};
+use crate::partition::read::{BatchReadError, BatchReader};
+use crate::partition::{Partition, PartitionView};
+use node_runtime::env::{DiskReader, elsewhere};
+use node_runtime::limits;
+use node_storage::{Space, WriteBatch, keys, row};
+
+struct Indexer<'a> {
+    partition: &'a Partition,
+    index: &'a EventIndex,
+    /// As searches see it.
+    catalog: Catalog,
+    merge: Option<Merge>,
+    /// Of the next run. No page has it or a greater one.
+    number: u64,
+}
+
+/// Why the indexer does not go on as it is.
+enum Halt {
+    Lost(Lost),
+    /// The replica is closing, or the disk has failed.
+    Closed,
+}
+
+impl Partition {
+    /// Runs until the replica closes.
+    pub(crate) async fn index_events(&self) {
+        let index = &self.shared.events;
+        let shelf = index.shelf.clone();
+        let stored = elsewhere(DiskReader::Index, move || shelf.catalog()).await;
+        if !matches!(stored, Ok(Some(_))) {
+            drop(self.config.subscribe().wait_for(|config| config.events.indexed).await);
+        }
+        let mut catalog = stored.ok().flatten().unwrap_or_default();
+        loop {
+            let catalog = take(&mut catalog);
+            let indexer = Indexer { partition: self, index, catalog, merge: None, number: 0 };
+            match Box::pin(indexer.run()).await {
+                Ok(()) => {}
+                Err(Halt::Lost(lost)) => self.note_lost(&lost),
+                Err(Halt::Closed) => return,
+            }
+            sleep(limits::EVENT_INDEX_PAUSE).await;
+        }
+    }
+
+    pub(super) fn note_lost(&self, lost: &Lost) {
+        tracing::warn!(group = %self.group(), %lost, "the event index is made again from the log");
+    }
+}
+
+impl Indexer<'_> {
+    /// Ends when a search has found damage.
+    async fn run(mut self) -> Result<(), Halt> {
+        self.begin().await?;
+        let mut views = self.partition.shared.view.subscribe();
+        let mut configs = self.partition.config.subscribe();
+        let mut wishes = self.index.wishes.subscribe();
+        while !wishes.borrow_and_update().rebuild {
+            let view = views.borrow_and_update().clone();
+            let is_wanted = configs.borrow_and_update().events.indexed;
+            self.trim(view.log_start).await?;
+            let has_read = is_wanted && self.read_on(&view).await?;
+            if self.merge_on(view.log_start).await? || has_read {
+                let end = *self.index.end.borrow();
+                drop(timeout(limits::EVENT_INDEX_PAUSE, wishes.wait_for(|it| it.end > end)).await);
+                tokio::task::yield_now().await;
+                continue;
+            }
+            tokio::select! {
+                biased;
+                _ = views.changed() => {}
+                _ = configs.changed() => {}
+                _ = wishes.changed() => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Shows the catalog to searches, and deletes all pages that it does not name.
+    async fn begin(&mut self) -> Result<(), Halt> {
+        let (group, end) = (self.index.shelf.group, self.catalog.end);
+        let state = State { catalog: self.catalog.clone(), fresh: Vec::new(), end };
+        *self.index.state.write().await = state;
+        self.index.end.send_replace(end);
+        self.index.wishes.send_modify(|wishes| wishes.rebuild = false);
+        let mut numbers = Vec::from_iter(self.catalog.runs.iter().map(|run| run.number));
+        numbers.sort_unstable();
+        let mut rows = WriteBatch::new();
+        for number in numbers {
+            rows.delete_range(Space::State, keys::event_runs(group, self.number..number));
+            self.number = number.saturating_add(1);
+        }
+        rows.delete_range(Space::State, keys::event_runs(group, self.number..u64::MAX));
+        self.store(rows, &[]).await
+    }
+
+    /// Lets go of what lies wholly before the start of the log.
+    async fn trim(&mut self, log_start: u64) -> Result<(), Halt> {
+        let is_passed = *self.index.end.borrow() < log_start;
+        if is_passed {
+            self.catalog.end = log_start;
+        }
+        let is_gone = |run: &mut Run| self.merge.is_none() && run.offsets.end <= log_start;
+        let gone = Vec::from_iter(self.catalog.runs.extract_if(.., is_gone));
+        if is_passed || !gone.is_empty() {
+            self.store(WriteBatch::new(), &gone).await?;
+        }
+        Ok(())
+    }
+
+    /// Indexes the next stretch of the log. Answers false where there is none.
+    async fn read_on(&mut self, view: &PartitionView) -> Result<bool, Halt> {
+        let (start, from) = (self.catalog.end, *self.index.end.borrow());
+        if from >= view.high_watermark {
+            return Ok(false);
+        }
+        let reader = BatchReader { disk: DiskReader::Index, ..self.partition.reader.clone() };
+        let run = reader.read(from, view.high_watermark, limits::SCANNED_BYTES_AT_ONCE).await;
+        let batches = run.unwrap_or_default().bytes;
+        let (new, end, malformed) =
+            elsewhere(DiskReader::Index, move || postings_of(batches, start, from)).await;
+        if let Some(BatchReadError::Malformed { offset, reason }) = malformed {
+            let topic = &self.partition.topic;
+            let group = self.partition.group();
+            tracing::warn!(%topic, %group, offset, reason, "a malformed batch is not indexed");
+        }
+        if end == from {
+            // Retention has taken the entry, or it is being repaired.
+            sleep(limits::EVENT_INDEX_RETRY).await;
+            return Ok(true);
+        }
+        let mut state = self.index.state.write().await;
+        state.fresh.extend(new);
+        // This sort merges stretches that are in order already.
+        state.fresh.sort();
+        state.end = end;
+        self.index.end.send_replace(end);
+        let next_checkpoint =
+            view.checkpoints.get(view.checkpoints.partition_point(|it| it.next_offset <= start));
+        let is_due = state.fresh.len() >= limits::EVENT_POSTINGS_FRESH_MAX
+            || end - start >= RUN_OFFSETS_MAX / 2
+            || next_checkpoint.is_some_and(|checkpoint| checkpoint.next_offset <= end);
+        if !is_due {
+            return Ok(true);
+        }
+        let mut rows = WriteBatch::new();
+        if !state.fresh.is_empty() {
+            let mut writer = self.writer();
+            writer.extend(&state.fresh, &mut rows);
+            writer.finish(&mut rows);
+            let RunWriter { number, postings, .. } = writer;
+            self.catalog.runs.push(Run { number, offsets: start..end, postings });
+        }
+        drop(state);
+        self.catalog.end = end;
+        self.store(rows, &[]).await.map(|()| true)
+    }
+
+    /// Merges some pages. Answers false where nothing is to be merged.
+    async fn merge_on(&mut self, log_start: u64) -> Result<bool, Halt> {
+        if self.merge.is_none()
+            && let Some(runs) = self.catalog.to_merge(log_start).map(<[_]>::to_vec)
+        {
+            self.merge = Some(Merge::new(&runs, log_start, self.writer()));
+        }
+        let Some(mut merge) = self.merge.take() else { return Ok(false) };
+        let (shelf, mut rows) = (self.index.shelf.clone(), WriteBatch::new());
+        let step = move || (merge.step(&shelf, &mut rows), merge, rows);
+        let (merged, merge, rows) = elsewhere(DiskReader::Index, step).await;
+        match merged.map_err(Halt::Lost)? {
+            None => {
+                self.merge = Some(merge);
+                self.write(rows).await?;
+            }
+            Some(merged) => {
+                let runs = &mut self.catalog.runs;
+                let gone = Vec::from_iter(runs.extract_if(.., |run| merge.replaces(run)));
+                runs.push(merged);
+                runs.sort_by_key(|run| run.offsets.start);
+                self.store(rows, &gone).await?;
+            }
+        }
+        Ok(true)
+    }
+
+    fn writer(&mut self) -> RunWriter {
+        self.number += 1;
+        RunWriter::new(self.index.shelf.group, self.number - 1)
+    }
+
+    /// Stores the catalog with `rows`, shows it to searches, and deletes the runs that are gone.
+    async fn store(&self, mut rows: WriteBatch, gone: &[Run]) -> Result<(), Halt> {
+        let group = self.index.shelf.group;
+        row::put(&mut rows, keys::event_catalog(group), &self.catalog.encode());
+        self.write(rows).await?;
+        let mut state = self.index.state.write().await;
+        if state.catalog.end != self.catalog.end {
+            (state.fresh, state.end) = (Vec::new(), self.catalog.end);
+            self.index.end.send_replace(state.end);
+        }
+        state.catalog = self.catalog.clone();
+        drop(state);
+        let mut rows = WriteBatch::new();
+        for Run { number, .. } in gone {
+            rows.delete_range(Space::State, keys::event_runs(group, *number..number + 1));
+        }
+        self.write(rows).await
+    }
+
+    async fn write(&self, rows: WriteBatch) -> Result<(), Halt> {
+        if rows.is_empty() {
+            return Ok(());
+        }
+        self.partition.reader.log.write_unsynced(rows).await.map_err(|_| Halt::Closed)
+    }
+}
+
+/// The postings of the events from offset `from` on, for a run that begins at `start`, and the
+/// offset that they reach. Malformed records have none; the first fault is returned.
+fn postings_of(
+    batches: Bytes,
+    start: u64,
+    from: u64,
+) -> (Vec<Posting>, u64, Option<BatchReadError>) {
+    let (mut postings, mut end, mut bytes, mut fault) = (Vec::new(), from, 0, None);
+    for batch in quipu_batch::split(batches).flatten() {
+        let Ok(header) = BatchHeader::parse(&batch) else { break };
+        // Compressed batches may hold far more than was read.
+        if header.last_offset() - start >= RUN_OFFSETS_MAX || bytes > quipu_batch::BATCH_BYTES_MAX {
+            break;
+        }
+        end = header.last_offset() + 1;
+        let mut note = |error: &quipu_batch::BatchError| {
+            fault.get_or_insert_with(|| BatchReadError::malformed(header.base_offset, error));
+        };
+        let Ok(records) = quipu_batch::records(batch).inspect_err(&mut note) else { continue };
+        bytes += records.plain_bytes();
+        let views = records.views().filter_map(|view| view.inspect_err(&mut note).ok());
+        for view in views.filter(|view| view.offset >= from) {
+            let terms = Role::all_of(Envelope::of(view.headers));
+            postings.extend(terms.map(|(role, it)| Posting::of(role, it).at(view.offset - start)));
+        }
+    }
+    postings.sort_unstable();
+    postings.dedup();
+    (postings, end, fault)
+}

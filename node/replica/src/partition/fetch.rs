@@ -1,0 +1,283 @@
+//! Reading a partition replica: at a level, from an offset, waiting for more where asked to.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use node_core::zoo::{self, Bug};
+use tokio::time::Instant;
+
+use super::Partition;
+use super::barrier::{Level, ReadError};
+use super::machine::PartitionView;
+use super::memory::Reservation;
+use super::read::BatchReadError;
+use super::time_search::{TimeSearch, TimedRecord};
+use node_raft::Role;
+use node_runtime::limits;
+
+/// What a reader wants.
+#[derive(Debug, Clone, Copy)]
+pub struct FetchQuery {
+    pub offset: u64,
+    pub bytes_max: usize,
+    pub bytes_min: usize,
+    /// Until when to wait for `bytes_min`.
+    pub wait_until: Instant,
+    pub level: Level,
+    /// Until when the level's condition must be met.
+    pub deadline: Instant,
+}
+
+/// What was read.
+#[derive(Debug, Clone)]
+pub struct Fetched {
+    pub record_set: Bytes,
+    pub next_offset: u64,
+    pub log_start: u64,
+    pub high_watermark: u64,
+    pub staleness: Option<Duration>,
+    /// The headers of the batches are known to be true.
+    pub is_validated: bool,
+}
+
+/// Which offset is looked for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OffsetPosition {
+    Earliest,
+    Latest,
+    EntryTime(u64),
+    EventTime(i64),
+    /// The record with the greatest time of its producer.
+    GreatestTime,
+}
+
+/// A search for an offset.
+#[derive(Debug, Clone, Copy)]
+pub struct OffsetQuery {
+    pub position: OffsetPosition,
+    pub level: Level,
+    /// Until when the level's condition must be met.
+    pub deadline: Instant,
+    /// Until when a search by time may read the log.
+    pub search_until: Instant,
+    /// The feature level allows it to store what it learns.
+    pub may_store: bool,
+}
+
+/// Where the records of a Raft term, and of those before it, end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TermEnd {
+    /// The last of these terms that has records; `None` where none of them is left.
+    pub term: Option<u64>,
+    /// The first offset after them.
+    pub offset: u64,
+}
+
+/// An offset, and where the log begins and ends.
+#[derive(Debug, Clone, Copy)]
+pub struct OffsetsFound {
+    pub offset: u64,
+    pub log_start: u64,
+    pub high_watermark: u64,
+    /// What a search by the producers' time has found.
+    pub record: Option<TimedRecord>,
+}
+
+impl Partition {
+    /// Reads whole batches from the one that holds the offset, and adds them to `memory`.
+    pub async fn fetch_within(
+        &self,
+        query: FetchQuery,
+        memory: &mut Reservation,
+    ) -> Result<Fetched, ReadError> {
+        let within = query.deadline.saturating_duration_since(Instant::now());
+        let mut staleness = self.barrier(query.level, query.deadline).await?;
+        let led = self.leads();
+        // Who waits for records of a leader that was deposed should ask another node.
+        let is_over = || Instant::now() >= query.wait_until || (led && !self.leads());
+        // Retention may have taken it between the look and the read.
+        let failure = |fault: BatchReadError| {
+            self.check_offset(query.offset, query.level, &self.view()).err().unwrap_or(fault.into())
+        };
+        let mut changes = self.shared.view.subscribe();
+        loop {
+            let view = changes.borrow_and_update().clone();
+            self.check_offset(query.offset, query.level, &view)?;
+            let bytes_max = query.bytes_max.min(memory.allowance());
+            let plan =
+                self.reader.under(memory).plan(query.offset..view.high_watermark, bytes_max).await;
+            let plan = plan.map_err(failure)?;
+            // What is cut by `bytes_max` will not grow by waiting.
+            let cut = plan.next_offset < view.high_watermark;
+            let enough = plan.bytes > 0 && (cut || plan.bytes >= query.bytes_min);
+            if enough || is_over() {
+                let run = self.reader.load_within(plan, memory).await.map_err(failure)?;
+                return Ok(Fetched {
+                    record_set: run.bytes,
+                    next_offset: run.next_offset,
+                    log_start: view.log_start,
+                    high_watermark: view.high_watermark,
+                    staleness,
+                    is_validated: run.is_validated,
+                });
+            }
+            drop(plan);
+            let _waiting = self.context.metrics.fetch.waiting.hold(1);
+            while !is_over() {
+                let look = match query.level {
+                    Level::Committed => query.wait_until,
+                    Level::Linearizable | Level::Bounded(_) => {
+                        query.wait_until.min(Instant::now() + limits::FETCH_LOOK)
+                    }
+                };
+                tokio::select! {
+                    biased;
+                    changed = changes.changed() => match changed {
+                        Ok(()) => break,
+                        Err(_) => {
+                            let why = "the replica is closing".to_owned();
+                            return Err(ReadError::Stopped(why));
+                        }
+                    },
+                    () = self.raft.deposed(), if led => {}
+                    () = tokio::time::sleep_until(look) => if look < query.wait_until {
+                        staleness = self.barrier(query.level, look + within).await?;
+                    }
+                }
+            }
+            if query.level == Level::Committed {
+                // BEFORE the next look at what is there, which can only be fresher.
+                staleness = self.lag();
+            }
+        }
+    }
+
+    /// Reads with a budget of its own.
+    pub async fn fetch(&self, query: FetchQuery) -> Result<Fetched, ReadError> {
+        self.fetch_within(query, &mut Reservation::unshared()).await
+    }
+
+    /// Resolves when the partition has grown beyond `high_watermark`, or this replica has `led` and
+    /// is deposed.
+    pub async fn changed(&self, high_watermark: u64, led: bool) {
+        let _waiting = self.context.metrics.fetch.waiting.hold(1);
+        let mut views = self.shared.view.subscribe();
+        let grown = async { drop(views.wait_for(|it| it.high_watermark > high_watermark).await) };
+        tokio::select! {
+            biased;
+            () = grown => {}
+            () = self.raft.deposed(), if led => {}
+        }
+    }
+
+    pub fn leads(&self) -> bool {
+        self.raft.summary().role == Role::Leader
+    }
+
+    fn check_offset(
+        &self,
+        offset: u64,
+        level: Level,
+        view: &PartitionView,
+    ) -> Result<(), ReadError> {
+        let (log_start, high_watermark) = (view.log_start, view.high_watermark);
+        // A follower that lags can't tell an offset to come from one that never will.
+        let knows_end = level == Level::Linearizable || self.leads();
+        if offset < log_start || (offset > high_watermark && knows_end) {
+            return Err(ReadError::OutOfRange { offset, log_start, high_watermark });
+        }
+        Ok(())
+    }
+
+    /// The Raft index of the entry that holds an offset, or of the last one with records: who has
+    /// it can go on from there. `None` where it can't be found out.
+    pub async fn entry_at(&self, offset: u64) -> Option<u64> {
+        let view = self.view();
+        if view.log_start == view.high_watermark {
+            return Some(0);
+        }
+        let offset = offset.clamp(view.log_start, view.high_watermark - 1);
+        Some(self.shared.index.at(offset).await.ok()??.position.index)
+    }
+
+    /// The Raft term of the record at an offset, where it can be found out.
+    pub async fn term_at(&self, offset: u64) -> Option<u64> {
+        Some(self.shared.index.at(offset).await.ok()??.position.term)
+    }
+
+    /// The view with all that was acknowledged before this call.
+    pub(crate) async fn linearizable_view(
+        &self,
+        deadline: Instant,
+    ) -> Result<PartitionView, ReadError> {
+        self.barrier(Level::Linearizable, deadline).await?;
+        Ok(self.view())
+    }
+
+    /// Finds an offset by position or time.
+    pub async fn find_offset(
+        &self,
+        query: OffsetQuery,
+        memory: &mut Reservation,
+    ) -> Result<OffsetsFound, ReadError> {
+        self.barrier(query.level, query.deadline).await?;
+        loop {
+            let view = self.view();
+            let found = self.find_offset_in(&view, query, memory).await;
+            // Retention may have taken a part between the look and the read.
+            let is_trimmed = found.is_err() && self.view().log_start != view.log_start;
+            if !is_trimmed || Instant::now() >= query.search_until {
+                if query.may_store {
+                    self.store_time_ranges().await;
+                }
+                return Ok(found?);
+            }
+        }
+    }
+
+    async fn find_offset_in(
+        &self,
+        view: &PartitionView,
+        query: OffsetQuery,
+        memory: &mut Reservation,
+    ) -> Result<OffsetsFound, BatchReadError> {
+        let (log_start, high_watermark) = (view.log_start, view.high_watermark);
+        let at = |offset| OffsetsFound { offset, log_start, high_watermark, record: None };
+        let mut search = TimeSearch {
+            reader: &self.reader,
+            known: &self.known_times,
+            offsets: log_start..high_watermark,
+            until: query.search_until,
+            memory,
+        };
+        let record = match query.position {
+            OffsetPosition::Earliest => return Ok(at(log_start)),
+            OffsetPosition::Latest => return Ok(at(high_watermark)),
+            OffsetPosition::EntryTime(ms) => {
+                let reached =
+                    move |record: &node_core::partition::IndexRecord| record.time.ms() >= ms;
+                let found = self.reader.first_entry_where(log_start, high_watermark, reached);
+                return found.await.map(at);
+            }
+            OffsetPosition::EventTime(ms) => Box::pin(search.first_at(ms)).await?,
+            OffsetPosition::GreatestTime => Box::pin(search.greatest()).await?,
+        };
+        Ok(OffsetsFound { record, ..at(record.map_or(high_watermark, |it| it.offset)) })
+    }
+
+    /// Finds the end of a term, by what is committed alone.
+    pub async fn end_of_term(&self, term: u64, deadline: Instant) -> Result<TermEnd, ReadError> {
+        if !zoo::is(Bug::EpochEndUnapplied) {
+            self.barrier(Level::Linearizable, deadline).await?;
+        }
+        let view = self.view();
+        let later = move |record: &node_core::partition::IndexRecord| record.position.term > term;
+        let found = self.reader.first_entry_where(view.log_start, view.high_watermark, later);
+        let offset = found.await?;
+        let last = match offset > view.log_start {
+            true => self.shared.index.at(offset - 1).await.map_err(BatchReadError::from)?,
+            false => None,
+        };
+        Ok(TermEnd { term: last.map(|last| last.position.term), offset })
+    }
+}

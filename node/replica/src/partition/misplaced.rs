@@ -1,0 +1,103 @@
+//! Finds keys that are in another partition than the one where clients look for them.
+//!
+//! A topic with `keys=indexed` and no partitioner takes such keys, and health warns of it. Nothing
+//! is stored for that: each replica reads its log, so it also finds what earlier releases took.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+use bytes::Bytes;
+use node_core::topic_config::Partitioner;
+use quipu_batch::{BatchHeader, partition_of_key, partition_of_key_crc32};
+use tokio::time::{Instant, sleep};
+
+use super::Partition;
+use super::read::BatchReader;
+use node_runtime::env::{DiskReader, elsewhere};
+use node_runtime::limits;
+
+/// What a replica knows of such keys.
+#[derive(Debug, Default)]
+pub(super) struct MisplacedKeys {
+    found: AtomicBool,
+    logged_at: Mutex<Option<Instant>>,
+}
+
+impl Partition {
+    /// The number of the partition in which clients look for `key`.
+    pub fn of_key(partitioner: Option<Partitioner>, key: &[u8], count: u32) -> u32 {
+        match partitioner {
+            None | Some(Partitioner::Murmur2) => partition_of_key(key, count),
+            Some(Partitioner::Crc32) => partition_of_key_crc32(key, count),
+        }
+    }
+
+    /// Whether it has such a key, and would take more.
+    pub(crate) fn has_misplaced_keys(&self) -> bool {
+        self.misplaced.found.load(Ordering::Relaxed) && self.takes_misplaced_keys()
+    }
+
+    /// An append has such a key. Logs that, at most once in an interval.
+    pub fn report_misplaced_key(&self, reason: &str, is_refused: bool) {
+        self.misplaced.found.fetch_or(!is_refused, Ordering::Relaxed);
+        let mut logged_at = self.misplaced.logged_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if logged_at.is_none_or(|at| at.elapsed() >= limits::MISPLACED_KEYS_LOG_INTERVAL) {
+            *logged_at = Some(Instant::now());
+            tracing::warn!(reason, is_refused, "a producer sends keys to the wrong partition");
+        }
+    }
+
+    /// Reads the log of partition `number` of `count` at the pace of an event index, until it finds
+    /// such a key or the topic has a partitioner.
+    pub(crate) async fn find_misplaced_keys(&self, number: u32, count: u32) {
+        let reader = BatchReader { disk: DiskReader::Index, ..self.reader.clone() };
+        let mut views = self.shared.view.subscribe();
+        let mut next = 0;
+        while count > 1 && self.takes_misplaced_keys() && !self.has_misplaced_keys() {
+            let view = views.borrow_and_update().clone();
+            next = view.log_start.max(next);
+            if next >= view.high_watermark {
+                if views.changed().await.is_err() {
+                    return;
+                }
+                continue;
+            }
+            let run = reader.read(next, view.high_watermark, limits::SCANNED_BYTES_AT_ONCE).await;
+            let batches = run.unwrap_or_default().bytes;
+            let is_misplaced = move |key: &[u8]| partition_of_key(key, count) != number;
+            let (found, end) =
+                elsewhere(DiskReader::Index, move || scan(batches, next, is_misplaced)).await;
+            self.misplaced.found.fetch_or(found, Ordering::Relaxed);
+            // Without progress, retention has taken the entry or it is being repaired.
+            let pause =
+                if end > next { limits::EVENT_INDEX_PAUSE } else { limits::EVENT_INDEX_RETRY };
+            next = end;
+            sleep(pause).await;
+        }
+    }
+
+    fn takes_misplaced_keys(&self) -> bool {
+        let config = self.config.borrow();
+        config.keys_indexed && config.partitioner.is_none()
+    }
+}
+
+/// Whether a key from offset `from` on is misplaced, and the offset that was reached.
+fn scan(batches: Bytes, from: u64, is_misplaced: impl Fn(&[u8]) -> bool) -> (bool, u64) {
+    let (mut end, mut bytes) = (from, 0);
+    for batch in quipu_batch::split(batches).flatten() {
+        let Ok(header) = BatchHeader::parse(&batch) else { break };
+        end = header.last_offset() + 1;
+        let Ok(records) = quipu_batch::records(batch) else { continue };
+        let views = records.views().flatten().filter(|view| view.offset >= from);
+        if views.filter_map(|view| view.key).any(&is_misplaced) {
+            return (true, end);
+        }
+        // Compressed batches may hold far more than was read.
+        bytes += records.plain_bytes();
+        if bytes >= limits::SCANNED_BYTES_AT_ONCE {
+            break;
+        }
+    }
+    (false, end)
+}

@@ -1,0 +1,23 @@
+//! The producers that a partition remembers, read from the store for tools.
+
+use std::io;
+
+use node_core::partition::ProducerSummary;
+
+use super::Partition;
+use node_runtime::env::{DiskReader, beside_tasks};
+use node_storage::{Engine, WriteBatch, keys, row};
+
+impl Partition {
+    /// The producers by id, with every append that this replica has acknowledged.
+    pub async fn producers(&self, engine: &dyn Engine) -> io::Result<Vec<ProducerSummary>> {
+        // Apply queues its rows without waiting. This write ends after them.
+        self.raft.log().write_unsynced(WriteBatch::new()).await?;
+        let read = || {
+            let rows = row::list(engine, &keys::producers(self.group()));
+            let rows = rows.map_err(io::Error::other)?.into_iter();
+            rows.map(|row| ProducerSummary::decode(row).map_err(io::Error::other)).collect()
+        };
+        beside_tasks(DiskReader::Client, read).await
+    }
+}

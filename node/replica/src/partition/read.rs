@@ -1,0 +1,332 @@
+//! Reads batches of one partition replica: offset → index → entry → patched bytes.
+//!
+//! Only what apply accepted is seen: an entry may hold batches that were refused as duplicates or
+//! by their conditions. Base offset and leader epoch, which lie outside the batch's checksum, are
+//! filled in here; nothing else of a batch is ever touched.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use node_core::partition::IndexRecord;
+use node_core::zoo::{self, Bug};
+
+use super::index::{IndexError, OffsetIndex};
+use super::memory::{NoMemory, Reservation};
+use super::scan;
+use node_raft::{GroupLog, LogCommandBytes};
+use node_runtime::env::{DiskReader, beside_tasks};
+use node_runtime::limits;
+
+/// Memory that a read takes for each entry beside its payload.
+const ENTRY_OVERHEAD_BYTES: usize = 256;
+
+/// Why stored batches could not be read.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum BatchReadError {
+    #[error(transparent)]
+    Index(#[from] IndexError),
+    /// The entry is gone (retention, a moment ago) or damaged beyond repair.
+    #[error("entry {index} can't be read: {reason}")]
+    Entry { index: u64, reason: String },
+    /// What an index says of a record is not so.
+    #[error("the record at offset {offset} can't be found: {reason}")]
+    Record { offset: u64, reason: &'static str },
+    /// Older releases stored batches without opening them.
+    #[error("the batch with offset {offset} is malformed: {reason}")]
+    Malformed { offset: u64, reason: String },
+    #[error(transparent)]
+    NoMemory(#[from] NoMemory),
+    #[error("the search by time has read the log up to offset {offset}, and is not finished")]
+    SearchUnfinished { offset: u64 },
+}
+
+/// Batches that were read, one after the other.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct BatchRun {
+    pub bytes: Bytes,
+    /// Offset after the last record; the one asked for where nothing was read.
+    pub next_offset: u64,
+    /// The leader has compared the header of each batch with its records.
+    pub is_validated: bool,
+}
+
+/// What a read will return, as the index says. No entry is read yet.
+pub(super) struct Plan {
+    wanted: Wanted,
+    records: Vec<Arc<IndexRecord>>,
+    /// Of the batches as they are stored.
+    pub(super) bytes: usize,
+    pub(super) next_offset: u64,
+    /// Batches that are encoded again without their repeated events.
+    thinned: usize,
+}
+
+/// The batches from the one that holds `offset`, below `end`, until they have `bytes_max` bytes.
+#[derive(Debug, Clone, Copy)]
+struct Wanted {
+    offset: u64,
+    end: u64,
+    bytes_max: usize,
+}
+
+/// What reading needs of a replica.
+#[derive(Clone)]
+pub struct BatchReader {
+    pub log: Arc<GroupLog>,
+    pub index: Arc<OffsetIndex>,
+    pub disk: DiskReader,
+}
+
+impl BatchReadError {
+    pub(super) fn malformed(offset: u64, error: &quipu_batch::BatchError) -> Self {
+        Self::Malformed { offset, reason: error.to_string() }
+    }
+}
+
+impl Plan {
+    fn memory_bytes(&self) -> usize {
+        let payloads = self.records.iter().map(|record| u64::from(record.payload_bytes));
+        let payloads = usize::try_from(payloads.sum::<u64>()).unwrap_or(usize::MAX / 2);
+        // Only decompressing tells how large a thinned batch is.
+        let growth = if self.thinned > 0 { quipu_batch::BATCH_BYTES_MAX } else { 0 };
+        payloads + self.records.len() * ENTRY_OVERHEAD_BYTES + growth
+    }
+}
+
+impl BatchReader {
+    /// This reader, on the threads that suit the load that `memory` shows.
+    pub(super) fn under(&self, memory: &Reservation) -> Self {
+        let disk = if memory.is_busy() { DiskReader::ManyClients } else { self.disk };
+        Self { disk, ..self.clone() }
+    }
+
+    /// Plans a read of whole batches from the one that holds the first offset: at least one if
+    /// there is one, then while they fit `bytes_max`.
+    pub(super) async fn plan(
+        &self,
+        Range { start: offset, end }: Range<u64>,
+        bytes_max: usize,
+    ) -> Result<Plan, BatchReadError> {
+        let wanted = Wanted { offset, end, bytes_max };
+        let mut plan =
+            Plan { wanted, records: Vec::new(), bytes: 0, next_offset: offset, thinned: 0 };
+        if offset >= end {
+            return Ok(plan);
+        }
+        for record in self.index.run_from(self.disk, offset, bytes_max).await? {
+            let before = plan.bytes;
+            for (base_offset, batch) in record.batches_with_offsets() {
+                let next_offset = base_offset + u64::from(batch.records);
+                if next_offset <= offset {
+                    continue;
+                }
+                let bytes = plan.bytes + batch.range().len();
+                let is_full =
+                    bytes > bytes_max || plan.thinned == limits::THINNED_BATCHES_PER_READ_MAX;
+                if base_offset >= end || (is_full && plan.bytes > 0) {
+                    break;
+                }
+                (plan.bytes, plan.next_offset) = (bytes, next_offset);
+                plan.thinned += usize::from(record.left_out_of(batch).is_some());
+            }
+            let is_whole = plan.next_offset == record.next_offset();
+            plan.records.extend((plan.bytes > before).then_some(record));
+            if !is_whole {
+                break;
+            }
+        }
+        Ok(plan)
+    }
+
+    /// Reads for the node itself, outside the memory of clients' reads.
+    pub(super) async fn read(
+        &self,
+        offset: u64,
+        end: u64,
+        bytes_max: usize,
+    ) -> Result<BatchRun, BatchReadError> {
+        self.load(self.plan(offset..end, bytes_max).await?).await
+    }
+
+    /// Plans and [loads](Self::load_within).
+    pub(super) async fn read_within(
+        &self,
+        offsets: Range<u64>,
+        bytes_max: usize,
+        memory: &mut Reservation,
+    ) -> Result<BatchRun, BatchReadError> {
+        let plan = self.under(memory).plan(offsets, bytes_max).await?;
+        self.load_within(plan, memory).await
+    }
+
+    /// Reads what was planned, and adds it to `memory`. Where memory is short, an empty reservation
+    /// waits, and any other gets no batches.
+    pub(super) async fn load_within(
+        &self,
+        mut plan: Plan,
+        memory: &mut Reservation,
+    ) -> Result<BatchRun, BatchReadError> {
+        let (before, needed) = (memory.bytes(), plan.memory_bytes());
+        if !memory.try_add(needed) {
+            let Wanted { offset, end, bytes_max } = plan.wanted;
+            if before > 0 {
+                return Ok(BatchRun { next_offset: offset, ..BatchRun::default() });
+            }
+            // The index records of many small entries are large themselves.
+            drop(plan);
+            memory.wait_for(needed).await?;
+            let again = self.under(memory).plan(offset..end, bytes_max).await;
+            plan = again.inspect_err(|_| memory.resize(0))?;
+        }
+        let run = self.under(memory).load(plan).await;
+        memory.resize(before + run.as_ref().map_or(0, |run| run.bytes.len()));
+        run
+    }
+
+    async fn load(&self, plan: Plan) -> Result<BatchRun, BatchReadError> {
+        let stop = plan.records.last().map_or(0, |last| last.position.index + 1);
+        let mut entries = Vec::with_capacity(plan.records.len());
+        let next = |entries: &Vec<LogCommandBytes>| {
+            plan.records.get(entries.len()).map(|record| record.position.index)
+        };
+        while let Some(start) = next(&entries) {
+            for entry in self.entries(start, stop, plan.wanted.bytes_max).await? {
+                if next(&entries) == Some(entry.index) {
+                    entries.push(entry);
+                }
+            }
+        }
+        match plan.thinned {
+            0 => assemble(&plan, &entries),
+            _ => scan::detached(DiskReader::LargeBatch, move || assemble(&plan, &entries)).await,
+        }
+    }
+
+    async fn entries(
+        &self,
+        start: u64,
+        stop: u64,
+        bytes_max: usize,
+    ) -> Result<Vec<LogCommandBytes>, BatchReadError> {
+        let fault = |error: std::io::Error| BatchReadError::Entry {
+            index: start,
+            reason: error.to_string(),
+        };
+        let entries =
+            self.log.read_commands(self.disk, start..stop, bytes_max).await.map_err(fault)?;
+        let first = entries.first().map(|entry| entry.index);
+        if first == Some(start) {
+            Ok(entries)
+        } else {
+            Err(BatchReadError::Entry { index: start, reason: "it is not in the log".to_owned() })
+        }
+    }
+
+    /// First record of the first indexed entry in `start..end` for which `reached` holds. It must
+    /// hold for all entries after one for which it holds.
+    pub(crate) async fn first_entry_where(
+        &self,
+        start: u64,
+        end: u64,
+        reached: impl Fn(&IndexRecord) -> bool + Send,
+    ) -> Result<u64, BatchReadError> {
+        if self.index.is_recent(start) {
+            return first_where(&self.index, start, end, reached);
+        }
+        let search = || first_where(&self.index, start, end, reached);
+        beside_tasks(DiskReader::Client, search).await
+    }
+}
+
+fn first_where(
+    index: &OffsetIndex,
+    start: u64,
+    end: u64,
+    reached: impl Fn(&IndexRecord) -> bool,
+) -> Result<u64, BatchReadError> {
+    let (mut low, mut high) = (start, end);
+    while low < high {
+        let middle = low + (high - low) / 2;
+        let Some(record) = index.read_at(middle)? else { return Ok(low) };
+        if reached(&record) {
+            high = record.base_offset.max(low);
+            if record.base_offset <= low {
+                return Ok(low);
+            }
+        } else {
+            low = record.next_offset();
+        }
+    }
+    Ok(low)
+}
+
+/// The planned batches, from one entry for each index record.
+fn assemble(plan: &Plan, entries: &[LogCommandBytes]) -> Result<BatchRun, BatchReadError> {
+    let wanted = Wanted { end: plan.next_offset, ..plan.wanted };
+    let mut out = BytesMut::with_capacity(plan.bytes);
+    for (record, entry) in plan.records.iter().zip(entries) {
+        append_record(&mut out, record, entry, wanted)?;
+    }
+    let mut next_offset = wanted.offset;
+    let bytes = cut(out.freeze(), wanted.bytes_max, &mut next_offset);
+    let is_validated = entries.first().is_some_and(|entry| is_validated(&entry.bytes));
+    Ok(BatchRun { bytes, next_offset, is_validated })
+}
+
+/// Commands of version 2 need a feature level at which every leader validates batches.
+fn is_validated(payload: &[u8]) -> bool {
+    payload.first().is_some_and(|version| *version >= 2)
+}
+
+fn append_record(
+    out: &mut BytesMut,
+    record: &IndexRecord,
+    entry: &LogCommandBytes,
+    Wanted { offset, end, bytes_max }: Wanted,
+) -> Result<(), BatchReadError> {
+    let fault =
+        |reason: &str| BatchReadError::Entry { index: entry.index, reason: reason.to_owned() };
+    if entry.term != record.position.term {
+        return Err(fault("its term is not the one that was applied"));
+    }
+    let epoch = u32::try_from(entry.term).map_err(|_| fault("its term is beyond 2^32"))?;
+    for (base_offset, batch) in record.batches_with_offsets() {
+        if base_offset + u64::from(batch.records) <= offset || base_offset >= end {
+            continue;
+        }
+        if out.len() >= bytes_max.max(1) {
+            break;
+        }
+        let bytes = entry.bytes.get(batch.range()).ok_or_else(|| fault("it is cut short"))?;
+        let at = out.len();
+        match record.left_out_of(batch) {
+            None => out.extend_from_slice(bytes),
+            Some(places) => {
+                let thinned = quipu_batch::without(entry.bytes.slice_ref(bytes), places);
+                out.extend_from_slice(&thinned.map_err(|error| fault(&error.to_string()))?);
+            }
+        }
+        let copy = out.get_mut(at..).ok_or_else(|| fault("it is cut short"))?;
+        quipu_batch::BatchHeader::parse(copy).map_err(|error| fault(&error.to_string()))?;
+        let within = zoo::is(Bug::OffsetsWithinEntry);
+        let base_offset = if within { record.base_offset } else { base_offset };
+        quipu_batch::patch(copy, base_offset, epoch & (u32::MAX >> 1));
+    }
+    Ok(())
+}
+
+/// Cuts behind the batch with which `bytes_max` is reached, and sets the offset after it.
+fn cut(bytes: Bytes, bytes_max: usize, next_offset: &mut u64) -> Bytes {
+    let mut kept = 0;
+    for batch in quipu_batch::split(bytes.clone()) {
+        let Ok(batch) = batch else { break };
+        if kept > 0 && kept + batch.len() > bytes_max {
+            break;
+        }
+        let Ok(header) = quipu_batch::BatchHeader::parse(&batch) else { break };
+        kept += batch.len();
+        *next_offset = header.last_offset() + 1;
+    }
+    bytes.slice(..kept)
+}

@@ -1,0 +1,87 @@
+//! The leader's part of retention: it proposes, apply decides the same on every replica.
+
+use std::sync::{Mutex, PoisonError};
+
+use node_core::partition::retention::{CheckpointsAhead, RetainedLog, checkpoint_to_advance_to};
+use node_core::partition::{AdvanceStart, LogCommand};
+use tokio::time::Instant;
+
+use super::Partition;
+use node_raft::Role;
+use node_runtime::limits;
+
+/// Since when this replica has had the rungs whose time is ahead of its clock.
+pub(super) struct Ages {
+    opened: Instant,
+    ahead: Mutex<CheckpointsAhead>,
+}
+
+impl Ages {
+    pub(super) fn new() -> Self {
+        Self { opened: Instant::now(), ahead: Mutex::default() }
+    }
+}
+
+impl Partition {
+    /// By how many milliseconds the log's time is ahead of this node's clock; 0 where it is not.
+    pub(crate) fn time_ahead_ms(&self) -> u64 {
+        let last_ms = self.shared.view.borrow().time_last.ms();
+        last_ms.saturating_sub(self.context.clock.now_ms())
+    }
+
+    /// Proposes to move the log start where the topic's settings let records go, or somebody has
+    /// deleted them. Where this replica does not lead it only notes since when it has what: it may
+    /// lead next.
+    pub async fn retain(&self) {
+        let config = self.config();
+        let retention = config.retention_in_force();
+        let (view, at) = (self.view(), self.ages.opened.elapsed());
+        let is_trimmed = view.log_start > view.stored_from;
+        if retention.bytes.is_none() && retention.ms.is_none() && !is_trimmed {
+            return;
+        }
+        let now_ms = self.context.clock.now_ms();
+        let ahead = {
+            let mut ahead = self.ages.ahead.lock().unwrap_or_else(PoisonError::into_inner);
+            ahead.look(&view.checkpoints, now_ms, at);
+            ahead.clone()
+        };
+        if self.raft.summary().role != Role::Leader {
+            return;
+        }
+        if !self.context.linearizer.liveness.clock_is_trusted() {
+            tracing::warn!(group = %self.group(), "retention waits: the clocks disagree");
+            return;
+        }
+        let log = RetainedLog {
+            checkpoints: &view.checkpoints,
+            stored_from: view.stored_from,
+            log_start: view.log_start,
+            bytes_total: view.bytes_total,
+        };
+        let by_clock = checkpoint_to_advance_to(log, retention, now_ms);
+        let checkpoint_time =
+            ahead.time_for_checkpoint(view.checkpoint_clock, retention, now_ms, at);
+        let checkpoint_index =
+            match by_clock.max(ahead.checkpoint_to_advance_to(log, retention, at)) {
+                Some(checkpoint_index) if config.keys_indexed => {
+                    let last = view.checkpoints.get(limits::KEYED_CHECKPOINTS_PASSED_MAX - 1);
+                    last.map_or(checkpoint_index, |last| last.position.index.min(checkpoint_index))
+                }
+                Some(checkpoint_index) => checkpoint_index,
+                None if checkpoint_time.is_some()
+                    || view.checkpoint_clock.wants_checkpoint(retention, now_ms) =>
+                {
+                    0
+                }
+                None => return,
+            };
+        let time = self.stamp(now_ms).max(checkpoint_time.unwrap_or_default());
+        self.activity.touch();
+        let command = LogCommand::AdvanceStart(AdvanceStart { time, checkpoint_index }).encode();
+        let deadline = Instant::now() + limits::PROPOSAL_MAX;
+        if let Err(failure) = self.raft.execute(command, deadline).await {
+            tracing::debug!(group = %self.group(), %failure, "the log start was not moved");
+        }
+    }
+}

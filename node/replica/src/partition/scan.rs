@@ -1,0 +1,81 @@
+//! Opens the batches of a read on the threads of `decode`, many small ones in one turn.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use quipu_batch::{BatchError, BatchHeader, DECOMPRESSED_BYTES_MAX, Records};
+use tokio_util::task::AbortOnDropHandle;
+
+use node_runtime::env::{DiskReader, elsewhere};
+use node_runtime::limits;
+
+/// Looks at batches in their order. It must keep no slice of their records.
+pub(super) trait Visitor: Send + 'static {
+    /// Answers false where the header says enough.
+    fn opens(&mut self, _header: &BatchHeader) -> bool {
+        true
+    }
+
+    /// Answers whether to go on.
+    fn visit(&mut self, header: &BatchHeader, records: Result<Records, BatchError>) -> bool;
+}
+
+struct Scan<V> {
+    batches: VecDeque<Bytes>,
+    visitor: V,
+    /// The next batch expands too far for the threads of small batches.
+    is_large: bool,
+}
+
+/// Shows `batches` to the visitor, and returns it.
+pub(super) async fn visit<V: Visitor>(batches: VecDeque<Bytes>, visitor: V) -> V {
+    let mut scan = Scan { batches, visitor, is_large: false };
+    while !scan.batches.is_empty() {
+        let threads = if scan.is_large { DiskReader::LargeBatch } else { DiskReader::SmallBatch };
+        scan = detached(threads, move || scan.step()).await;
+    }
+    scan.visitor
+}
+
+/// As [`elsewhere`], from a task of its own: a read on a stream whose client takes no answers is
+/// not polled, and would keep its place among the threads.
+pub(super) async fn detached<T: Send + 'static>(
+    threads: DiskReader,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
+    match AbortOnDropHandle::new(tokio::spawn(elsewhere(threads, work))).await {
+        Ok(done) => done,
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        // The runtime is ending, and this task with it.
+        Err(_) => std::future::pending().await,
+    }
+}
+
+impl<V: Visitor> Scan<V> {
+    fn step(mut self) -> Self {
+        let small_max = limits::SMALL_BATCH_PLAIN_BYTES_MAX;
+        let is_large = std::mem::take(&mut self.is_large);
+        let plain_max = if is_large { DECOMPRESSED_BYTES_MAX } else { small_max };
+        let mut bytes = 0;
+        while bytes < small_max
+            && let Some(batch) = self.batches.pop_front()
+        {
+            // The reader returns no batch whose header does not parse.
+            let Ok(header) = BatchHeader::parse(&batch) else { continue };
+            if !self.visitor.opens(&header) {
+                continue;
+            }
+            let records = quipu_batch::records_within(batch.clone(), plain_max);
+            if !is_large && matches!(records, Err(BatchError::DecompressedTooLarge { .. })) {
+                self.batches.push_front(batch);
+                self.is_large = true;
+                break;
+            }
+            bytes += records.as_ref().map_or(small_max, Records::plain_bytes);
+            if !self.visitor.visit(&header, records) {
+                self.batches.clear();
+            }
+        }
+        self
+    }
+}

@@ -1,0 +1,132 @@
+//! What the setting `log-level` may say, and which events it lets through.
+//!
+//! Not here: where the events go (`telemetry.rs`).
+
+use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::{LevelFilter, ParseError};
+
+/// Crates whose name alone may stand in a filter, for all that they tell. Any other word without a
+/// level is a mistake: `EnvFilter` takes it for the name of a module, and then nothing is logged.
+const CRATES: [&str; 22] = [
+    "axum",
+    "h2",
+    "hyper",
+    "hyper_util",
+    "mio",
+    "node",
+    "node_core",
+    "node_grpc",
+    "node_kafka",
+    "node_raft",
+    "node_replica",
+    "node_runtime",
+    "node_service",
+    "node_storage",
+    "openraft",
+    "quipu_batch",
+    "quipu_proto",
+    "quipud",
+    "tokio",
+    "tokio_util",
+    "tonic",
+    "tower",
+];
+
+/// The modules that filters named when the node was one crate, and their paths now. `node` alone
+/// needs no entry: `EnvFilter` matches targets by prefix.
+const MOVED_MODULES: [(&str, &str); 17] = [
+    ("node::config", "node_runtime::config"),
+    ("node::edge", "node_grpc"),
+    ("node::env", "node_runtime::env"),
+    ("node::formation", "node_replica::bootstrap"),
+    ("node::gate", "node_service::acceptor"),
+    ("node::http", "node_runtime::http"),
+    ("node::kafka", "node_kafka"),
+    ("node::levels", "node_replica::levels"),
+    ("node::liveness", "node_replica::liveness"),
+    ("node::member", "node_replica::member"),
+    ("node::partition", "node_replica::partition"),
+    // BEFORE `node::peer`, which is its prefix.
+    ("node::peer_server", "node_grpc::peer_server"),
+    ("node::peer", "node_raft::peer"),
+    ("node::raft", "node_raft"),
+    ("node::service", "node_service"),
+    ("node::storage", "node_storage"),
+    ("node::tables", "node_replica::tables"),
+];
+
+/// Why a filter is refused.
+#[derive(Debug, thiserror::Error)]
+pub enum LogFilterError {
+    /// The syntax is wrong.
+    #[error(transparent)]
+    Syntax(#[from] ParseError),
+    /// A word that would let nothing through.
+    #[error("`{0}` is no level")]
+    NoLevel(String),
+}
+
+/// Whose lines are left out: what openraft also answers to its caller (every message to a replica
+/// that was closed), and every heartbeat that failed. The node has its own words for what an
+/// operator should know of that.
+const LEFT_OUT: [&str; 2] = ["openraft::raft::", "openraft::core::heartbeat"];
+
+/// Reads a level, in the syntax of `EnvFilter`. Unlike there, nothing is skipped in silence.
+///
+/// openraft tells sixty lines of each election of each group at level info; of it only warnings
+/// are kept, and those not all, unless the text names it.
+pub fn log_filter(level: &str) -> Result<EnvFilter, LogFilterError> {
+    for word in level.split(',').map(str::trim).filter(|word| !word.contains(['=', '[', '{'])) {
+        let first = word.split("::").next().unwrap_or(word);
+        if word.parse::<LevelFilter>().is_err() && !CRATES.contains(&first) {
+            return Err(LogFilterError::NoLevel(word.to_owned()));
+        }
+    }
+    let level =
+        MOVED_MODULES.iter().fold(level.to_owned(), |level, (old, new)| level.replace(old, new));
+    if level.contains("openraft") || level.trim() == "off" {
+        return Ok(EnvFilter::builder().parse(level)?);
+    }
+    let most = if level.trim() == "error" { "error" } else { "warn" };
+    let left_out = LEFT_OUT.map(|target| format!("{target}=off")).join(",");
+    Ok(EnvFilter::builder().parse(format!("openraft={most},{left_out},{level}"))?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::log_filter as filter;
+
+    #[test]
+    fn a_filter_with_one_bad_part_is_refused_whole() {
+        assert!(filter("info,node=debug").is_ok());
+        assert!(filter("info,node=loud").is_err());
+    }
+
+    #[test]
+    fn a_word_that_is_neither_a_level_nor_a_module_is_refused() {
+        for typo in ["warning", "information", "info,warning", "verbose", "debug,nodes"] {
+            let refused = filter(typo).expect_err(typo).to_string();
+            assert!(refused.contains("is no level"), "{refused}");
+        }
+        for meant in ["WARN", "3", "off", "node", "info,node::raft", "warn,[span{a=b}]=debug"] {
+            assert!(filter(meant).is_ok(), "{meant}");
+        }
+    }
+
+    #[test]
+    fn a_module_path_of_an_earlier_release_selects_the_same_code() {
+        let text = filter("warn,node::storage::segments=debug,node::peer_server=trace");
+        let text = text.expect("well-formed").to_string();
+        assert!(text.contains("node_storage::segments=debug"), "{text}");
+        assert!(text.contains("node_grpc::peer_server=trace"), "{text}");
+    }
+
+    #[test]
+    fn openraft_is_quiet_unless_it_is_named() {
+        let text_of = |level| filter(level).expect("well-formed").to_string();
+        assert!(text_of("debug").ends_with("openraft=warn,debug"), "{}", text_of("debug"));
+        assert!(text_of("error").ends_with("openraft=error,error"), "{}", text_of("error"));
+        assert_eq!(text_of("info,openraft=debug"), "openraft=debug,info");
+        assert_eq!(text_of("off"), "off");
+    }
+}

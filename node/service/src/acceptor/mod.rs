@@ -1,0 +1,187 @@
+//! What happens to a connection before any protocol sees it: TLS, certificates, and limits.
+//!
+//! A port takes TLS and plain connections alike until it is closed, so no address changes when
+//! security is turned on. `guarded` has the limits, `users` the names in certificates. Logins and
+//! permissions are `service/access`.
+
+mod guarded;
+mod users;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use futures::future::{BoxFuture, join_all, ready};
+use futures::{FutureExt as _, StreamExt as _};
+pub use quipu_secure::Protocol;
+use quipu_secure::{Accepted, Certificate, NodeKeyring};
+use regex::Regex;
+use tokio::time::{Instant, timeout};
+
+use self::guarded::{Guarded, Seats};
+use node_runtime::config::{NodeConfig, Security, SecurityConfig};
+use node_runtime::env::{Certified, ConnectionInfo, Listener, Network, Socket};
+use node_runtime::limits;
+
+/// Is told from where a connection came that was turned away, and why.
+pub type Refused = Arc<dyn Fn(&ConnectionInfo, &str) + Send + Sync>;
+
+/// One for all ports of a node. As a network, it connects to the other nodes.
+pub struct Acceptor {
+    network: Arc<dyn Network>,
+    config: SecurityConfig,
+    pub(crate) keyring: Option<NodeKeyring>,
+    user_rule: Regex,
+    seats: Seats,
+    /// By the address of another node: why the last handshake with it failed.
+    troubles: Mutex<BTreeMap<String, String>>,
+    probed_at: Mutex<Option<Instant>>,
+}
+
+impl Acceptor {
+    /// Fails where other nodes would not take this one's certificate.
+    pub fn open(config: &NodeConfig, network: Arc<dyn Network>) -> Result<Arc<Self>, String> {
+        let security = &config.security;
+        security.check().map_err(|error| error.to_string())?;
+        let acceptor = Self {
+            network,
+            keyring: config
+                .tls()
+                .map(NodeKeyring::open)
+                .transpose()
+                .map_err(|it| it.to_string())?,
+            user_rule: security.user_rule().map_err(|error| error.to_string())?,
+            seats: Seats::new(security.connections_per_address_max),
+            troubles: Mutex::default(),
+            probed_at: Mutex::default(),
+            config: security.clone(),
+        };
+        Ok(Arc::new(acceptor))
+    }
+
+    /// Why there is no TLS to the node at an address.
+    pub(crate) fn trouble_with(&self, address: &str) -> Option<String> {
+        self.troubles().get(address).cloned()
+    }
+
+    /// Updates [`Self::trouble_with`] by a new handshake with each of these nodes. An open
+    /// connection outlives a change of certificates, so it says nothing about the next one.
+    pub async fn probe(self: &Arc<Self>, addresses: Vec<String>) {
+        if self.keyring.is_some() && self.begin_probe() {
+            let all = join_all(addresses.into_iter().map(|it| self.clone().connect_to(it).boxed()));
+            drop(timeout(limits::ACCESS_CALL_WITHIN / 2, all).await);
+        }
+    }
+
+    /// Limits probes to one a second, as each change of users or rules asks for one too.
+    fn begin_probe(&self) -> bool {
+        let mut probed_at = self.probed_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_due = probed_at.is_none_or(|it| it.elapsed() >= limits::ACCESS_CALL_WITHIN);
+        if is_due {
+            *probed_at = Some(Instant::now());
+        }
+        is_due
+    }
+
+    /// The connections of a port that may go on.
+    pub fn guard(
+        self: &Arc<Self>,
+        listener: Listener,
+        protocol: Protocol,
+        refused: Refused,
+    ) -> Listener {
+        let acceptor = self.clone();
+        let admit = move |socket: io::Result<Socket>| {
+            let (acceptor, refused) = (acceptor.clone(), refused.clone());
+            async move {
+                let socket = socket?;
+                let line = socket.line.clone();
+                acceptor.admit(socket, protocol).await.inspect_err(|error| {
+                    if error.kind() == io::ErrorKind::PermissionDenied {
+                        refused(&line, &error.to_string());
+                    }
+                })
+            }
+        };
+        let incoming = match self.keyring {
+            None => listener.incoming.then(admit).boxed(),
+            Some(_) => {
+                listener.incoming.map(admit).buffer_unordered(limits::HANDSHAKES_MAX).boxed()
+            }
+        };
+        Listener { incoming, ..listener }
+    }
+
+    async fn admit(&self, socket: Socket, protocol: Protocol) -> io::Result<Socket> {
+        let denied = |why| io::Error::new(io::ErrorKind::PermissionDenied, why);
+        let mut line =
+            ConnectionInfo { is_encrypted: self.config.is_simulated, ..socket.line.clone() };
+        let seat = self.seats.take(line.address).ok_or_else(|| denied("too many connections"))?;
+        let Some(keyring) = &self.keyring else {
+            return Ok(Socket::new(Guarded::new(socket, seat, None)).on(line));
+        };
+        let Accepted { stream, is_encrypted, certificate } =
+            timeout(limits::LOGIN_WITHIN, keyring.accept(socket, protocol)).await??;
+        if !is_encrypted && self.config.step == Security::Closed {
+            return Err(denied("a connection without TLS"));
+        }
+        line.is_encrypted = is_encrypted;
+        if let Some(certificate) = certificate {
+            line.certified = self.owner_of(keyring, &certificate);
+            line.unnamed = line.certified.is_none().then(|| certificate.to_string());
+        }
+        let is_stranger = self.config.step >= Security::Require && !line.is_of_node();
+        let until = is_stranger.then(|| line.logged_in.clone());
+        Ok(Socket::new(Guarded::new(stream, seat, until)).on(line))
+    }
+
+    fn owner_of(&self, keyring: &NodeKeyring, certificate: &Certificate) -> Option<Certified> {
+        if keyring.is_of_node(certificate) {
+            return Some(Certified::Node(certificate.to_string()));
+        }
+        let name = users::named_by(certificate, &self.user_rule)?;
+        Some(Certified::User { name, ends_ms: certificate.ends_ms })
+    }
+
+    async fn connect_to(self: Arc<Self>, address: String) -> io::Result<Socket> {
+        let socket = self.network.connect(address.clone()).await?;
+        let Some(keyring) = &self.keyring else { return Ok(socket) };
+        let why = match keyring.connect(socket, host_of(&address)).await {
+            Ok(stream) => {
+                self.troubles().remove(&address);
+                return Ok(Socket::new(stream));
+            }
+            Err(why) => why.to_string(),
+        };
+        if self.troubles().insert(address.clone(), why.clone()).is_none() {
+            tracing::warn!(address, why, "there is no TLS to another node");
+        }
+        match self.config.step {
+            // That node may be a step behind.
+            Security::Offer => self.network.connect(address).await,
+            _ => Err(io::Error::other(why)),
+        }
+    }
+
+    fn troubles(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
+        self.troubles.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Connects to other nodes, with TLS where the [`Acceptor`] has a certificate.
+pub struct PeerNetwork(pub Arc<Acceptor>);
+
+impl Network for PeerNetwork {
+    fn listen(&self, _: String) -> BoxFuture<'static, io::Result<Listener>> {
+        // A port needs `guard`, and what that needs.
+        ready(Err(io::ErrorKind::Unsupported.into())).boxed()
+    }
+
+    fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Socket>> {
+        self.0.clone().connect_to(address).boxed()
+    }
+}
+
+fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
+}

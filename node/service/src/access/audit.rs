@@ -1,0 +1,180 @@
+//! The record of logins, refusals and administrative acts: CloudEvents in the topic `_audit`.
+//!
+//! Each goes to the node's own log at once, and waits in memory until the topic's leader has it.
+//! The topic takes each id once, so sending one again does no harm.
+
+use std::collections::VecDeque;
+use std::fmt::Display;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use bytes::Bytes;
+use node_core::access::{AUDIT_ID, AUDIT_TOPIC};
+use node_core::ids::TopicName;
+use quipu_batch::{BatchBuilder, Compression, Header, Record, names};
+use serde_json::json;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, timeout};
+
+use super::{Operation, Resource, locked};
+use crate::RequestContext;
+use crate::error::ApiError;
+use node_runtime::config::Security;
+use node_runtime::env::{ConnectionInfo, random_uuid};
+use node_runtime::limits;
+
+/// The events that are not stored yet.
+#[derive(Default)]
+pub(super) struct Audit {
+    queue: Mutex<Queue>,
+    pub(super) news: Notify,
+}
+
+#[derive(Default)]
+struct Queue {
+    /// Whoever waits for one to be stored hears when its sender is dropped.
+    events: VecDeque<(Record, oneshot::Sender<()>)>,
+    /// When the present second began, and its logins and refusals: of users, and of strangers.
+    second: Option<(Instant, [u32; 2])>,
+    /// Events for which there was no room.
+    dropped: u64,
+}
+
+pub(super) fn topic_name() -> TopicName {
+    AUDIT_TOPIC.parse().expect("it is a valid name")
+}
+
+impl RequestContext {
+    /// Does an administrative act if the caller may, and records how it ended.
+    pub async fn act<T>(
+        &self,
+        (operation, resource): (Operation, Resource<'_>),
+        what: impl Display,
+        act: impl Future<Output = Result<T, ApiError>>,
+    ) -> Result<T, ApiError> {
+        self.allow(operation, resource)?;
+        if self.step() == Security::Off {
+            return act.await;
+        }
+        let mut begun = Begun { ctx: self, what: Some(format!("{resource}: {what}")) };
+        let ended = act.await;
+        let outcome =
+            ended.as_ref().map_or_else(|api_error| api_error.code.as_str_name(), |_| "ok");
+        if let Some(stored) = begun.end(outcome) {
+            drop(timeout(limits::AUDIT_STORED_WITHIN, stored).await);
+        }
+        ended
+    }
+
+    /// Records a connection that was not let in.
+    pub fn turned_away(&self, line: &ConnectionInfo, why: &str) {
+        self.for_line(line, b"", false).note("refusal", why, "denied");
+    }
+
+    /// Records a login or a refusal, unless they come in a flood.
+    pub(super) fn note(&self, kind: &str, what: &str, outcome: &str) {
+        let has_room =
+            locked(&self.warden.audit.queue).count_note(self.caller.who == super::Who::Anonymous);
+        if has_room {
+            self.record(kind, what, outcome);
+        }
+    }
+
+    /// Records how many events were left out, if any were.
+    pub(super) fn note_dropped(&self) {
+        let mut queue = locked(&self.warden.audit.queue);
+        if queue.dropped > 0 && queue.events.len() < limits::AUDIT_WAITING_MAX {
+            let what = format!("{} events", std::mem::take(&mut queue.dropped));
+            drop(queue);
+            self.record("gap", &what, "not recorded");
+        }
+    }
+
+    /// Whether this would change the audit, which nobody may.
+    pub(super) fn is_sealed(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        let looks = [Operation::Read, Operation::Describe, Operation::DescribeConfigs];
+        resource == Resource::AUDIT && !looks.contains(&operation) && {
+            let metadata = self.bootstrap.member().map(|member| member.metadata());
+            let id = metadata.and_then(|it| Some(it.topics().get(&topic_name())?.id));
+            id.map_or(self.step() > Security::Off, |id| id == AUDIT_ID)
+        }
+    }
+
+    fn record(&self, kind: &str, what: &str, outcome: &str) -> oneshot::Receiver<()> {
+        let (who, from, client) = (self.caller.to_string(), &self.caller.host, &self.caller.client);
+        let what = &what[..what.floor_char_boundary(limits::AUDIT_TEXT_BYTES_MAX)];
+        tracing::info!(kind, who, from, what, outcome, "audit");
+        let data =
+            json!({ "who": who, "from": from, "client": client, "what": what, "outcome": outcome });
+        let timestamp_ms = i64::try_from(self.node_ctx.clock.now_ms()).unwrap_or(0);
+        let time = chrono::DateTime::from_timestamp_millis(timestamp_ms).unwrap_or_default();
+        let headers = vec![
+            Header::new("ce_specversion", "1.0"),
+            Header::new(names::ID, random_uuid().to_string()),
+            Header::new(names::SOURCE, format!("/nodes/{}", self.node_ctx.label)),
+            Header::new(names::TYPE, format!("quipu.audit.{kind}")),
+            Header::new(names::SUBJECT, who.clone()),
+            Header::new("ce_time", format!("{time:?}")),
+            Header::new("content-type", "application/json"),
+        ];
+        let (key, value) = (Some(who.into()), Some(data.to_string().into()));
+        let (mut queue, (sender, stored)) = (locked(&self.warden.audit.queue), oneshot::channel());
+        if queue.events.len() >= limits::AUDIT_WAITING_MAX {
+            queue.dropped += 1;
+        } else if self.step() > Security::Off {
+            queue.events.push_back((Record { timestamp_ms, key, value, headers }, sender));
+            self.warden.audit.news.notify_one();
+        }
+        stored
+    }
+}
+
+/// An act under way. It is recorded even if its caller hangs up.
+struct Begun<'a> {
+    ctx: &'a RequestContext,
+    what: Option<String>,
+}
+
+impl Begun<'_> {
+    fn end(&mut self, outcome: &str) -> Option<oneshot::Receiver<()>> {
+        Some(self.ctx.record("act", &self.what.take()?, outcome))
+    }
+}
+
+impl Drop for Begun<'_> {
+    fn drop(&mut self) {
+        self.end("unknown");
+    }
+}
+
+impl Audit {
+    /// The oldest events as a batch, and how many they are.
+    pub(super) fn oldest(&self) -> Option<(Bytes, usize)> {
+        let mut batch = BatchBuilder::new(Compression::Lz4, 3 << 20);
+        let count =
+            locked(&self.queue).events.iter().take_while(|it| batch.push(&it.0).is_ok()).count();
+        Some((batch.build(None).ok()?, count))
+    }
+
+    pub(super) fn stored(&self, count: usize) {
+        locked(&self.queue).events.drain(..count);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        locked(&self.queue).events.is_empty()
+    }
+}
+
+impl Queue {
+    /// Answers whether there is room for one more. Half of the queue is kept for acts.
+    fn count_note(&mut self, is_stranger: bool) -> bool {
+        self.second.take_if(|(begun, _)| begun.elapsed() >= Duration::from_secs(1));
+        let (_, counts) = self.second.get_or_insert((Instant::now(), [0; 2]));
+        let count = &mut counts[usize::from(is_stranger)];
+        *count = count.saturating_add(1);
+        let has_room = *count <= limits::AUDIT_NOTES_PER_S_MAX
+            && self.events.len() < limits::AUDIT_WAITING_MAX / 2;
+        self.dropped += u64::from(!has_room);
+        has_room
+    }
+}

@@ -1,0 +1,127 @@
+//! What health says of security: what anyone on the network could do, and what is wrong with
+//! certificates, rules and addresses.
+
+use std::collections::BTreeMap;
+
+use futures::future::join_all;
+use node_core::access::{AUDIT_ID, Access};
+use node_core::features::FeatureLevel;
+use quipu_proto::peer::v1 as pb;
+
+use super::{audit, upkeep};
+use crate::{RequestContext, listeners};
+use node_replica::member::Member;
+use node_runtime::config::Security;
+use node_runtime::limits;
+
+const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+
+/// Rules named in one finding; the rest are counted.
+const RULES_NAMED_MAX: usize = 5;
+
+const REFUSED_FILES: &str =
+    "the certificates from before stay in use; correct the files before the node restarts";
+
+const NO_TLS: &str = "give that node a certificate that every node's tls-authority trusts, before \
+    open connections end; restart it only if it runs without TLS";
+
+/// Those of all nodes that answer, each with the nodes that say it. Asking also makes each bring
+/// its tables up to date.
+pub async fn of_all(ctx: &RequestContext, member: &Member) -> Vec<(pb::Concern, Vec<u64>)> {
+    let request = pb::InspectAccessRequest { cluster_id: upkeep::cluster_id(member) };
+    let links = upkeep::others(member);
+    let others = join_all(links.iter().map(|link| link.inspect_access(request.clone())));
+    let (own, others) = futures::join!(of_node(ctx, member), others);
+    let mut answers = Vec::from_iter(others.into_iter().flatten().chain([own]));
+    answers.sort_by_key(|answer| answer.node_id);
+    let mut all = BTreeMap::new();
+    for answer in answers {
+        for concern in answer.concerns {
+            all.entry(concern.what.clone()).or_insert((concern, Vec::new())).1.push(answer.node_id);
+        }
+    }
+    all.into_values().collect()
+}
+
+/// Those of this node, after it has brought its tables up to date.
+pub async fn of_node(ctx: &RequestContext, member: &Member) -> pb::InspectAccessResponse {
+    futures::join!(upkeep::confirm(ctx, member), ctx.acceptor.probe(live_addresses(member)));
+    let mut concerns = Vec::new();
+    let mut add = |trouble: &str, what: &str, advice: &str| {
+        let (what, advice, is_warning) = (what.into(), advice.into(), trouble != "open");
+        concerns.push(pb::Concern { trouble: trouble.into(), is_warning, what, advice });
+    };
+    let open = match ctx.step() {
+        Security::Off | Security::Offer => Some("read, append and delete all, and act as a node"),
+        Security::Require => Some("read and take over the connections of clients without TLS"),
+        Security::Closed => None,
+    };
+    if let Some(open) = open {
+        let what = format!("security={}, so anyone on the network can {open}", ctx.step());
+        add("open", &what, "see docs/operating/security.md");
+    }
+    if let Some(keyring) = &ctx.acceptor.keyring {
+        for fault in keyring.faults() {
+            add("certificate", &fault.to_string(), REFUSED_FILES);
+        }
+        for (file, certificate) in keyring.in_use() {
+            if let Some(end) = ending(certificate.ends_ms, member.clock().now_ms()) {
+                let what = format!("the certificate of {certificate} in {} {end}", file.display());
+                add("certificate", &what, "replace its file; no restart is needed");
+            }
+        }
+    }
+    for (what, advice) in listeners::problems(ctx, member) {
+        add("address", &what, advice);
+    }
+    let metadata = member.metadata();
+    if ctx.step() > Security::Off
+        && let Some(what) = ineffective_rules(metadata.access())
+    {
+        add("ineffective_rule", &what, "add the user, or correct the rule with `quipu acl`");
+    }
+    for (_, node) in metadata.members() {
+        if let Some(why) = ctx.acceptor.trouble_with(node.address.as_ref()) {
+            let what = format!("there is no TLS to node {}: {why}", node.label);
+            add("no_tls", &what, NO_TLS);
+        }
+    }
+    if ctx.step() > Security::Off {
+        if metadata.level() < FeatureLevel::ACCESS {
+            add("no_audit", "there are no users and no audit yet", "run `quipu upgrade finalize`");
+        }
+        if metadata.topics().get(&audit::topic_name()).is_some_and(|it| it.id != AUDIT_ID) {
+            add("no_audit", "another topic has the name _audit", "copy it, and delete it");
+        }
+    }
+    pb::InspectAccessResponse { node_id: member.label().0, concerns }
+}
+
+/// Of the other nodes that answer.
+fn live_addresses(member: &Member) -> Vec<String> {
+    let metadata = member.metadata();
+    let others =
+        metadata.members().filter(|(id, _)| *id != member.me() && member.liveness().is_alive(*id));
+    others.map(|(_, node)| String::from(AsRef::<str>::as_ref(&node.address))).collect()
+}
+
+/// `None`: it is valid for long enough.
+fn ending(ends_ms: u64, now_ms: u64) -> Option<String> {
+    match ends_ms.saturating_sub(now_ms).div_ceil(DAY_MS) {
+        0 => Some("has ended".to_owned()),
+        days if days <= limits::CERTIFICATE_WARNING_DAYS => {
+            Some(format!("ends within {days} days"))
+        }
+        _ => None,
+    }
+}
+
+/// Prohibitions come first: one that never applies leaves something open.
+fn ineffective_rules(access: &Access) -> Option<String> {
+    let found = access.rules().filter_map(|rule| Some((rule, access.why_ineffective(rule)?)));
+    let mut found = Vec::from_iter(found);
+    found.sort_by_key(|(rule, _)| rule.allows);
+    let named = found.iter().take(RULES_NAMED_MAX).map(|(rule, why)| format!("`{rule}` ({why})"));
+    let named = Vec::from_iter(named).join(", ");
+    (!found.is_empty()).then(|| format!("{} of the rules never apply: {named}", found.len()))
+}

@@ -1,0 +1,238 @@
+//! Finding out who is calling. A login gives a door of that caller's own.
+//!
+//! A user that does not exist gets a made-up password, which is checked as a real one is. So
+//! neither the answer nor its time says who exists.
+
+use std::sync::Arc;
+
+use node_core::access::{Access, Hidden, Mechanism, Verifier};
+use node_core::limits::ACCESS_NAME_BYTES_MAX;
+use quipu_proto::v1::ErrorCode;
+use quipu_secure::scram::{Exchange, Hash, Stored};
+use quipu_secure::{Certificate, Credentials, Secret, Token};
+
+use super::{Caller, Proof, Who};
+use crate::RequestContext;
+use crate::error::ApiError;
+use node_runtime::env::{Certified, ConnectionInfo, DiskReader, beside_tasks, random_uuid};
+use node_runtime::limits;
+
+/// A login by SCRAM between its two steps.
+pub struct Scram {
+    exchange: Exchange,
+    mechanism: Mechanism,
+    verifier: Verifier,
+}
+
+impl RequestContext {
+    /// The door of a new connection, which has not logged in.
+    pub fn for_line(
+        &self,
+        line: &ConnectionInfo,
+        client: &[u8],
+        waits_ahead: bool,
+    ) -> Arc<RequestContext> {
+        self.for_caller(Caller {
+            who: Who::Anonymous,
+            host: line.address.map(|address| address.to_string()).unwrap_or_default(),
+            line: line.clone(),
+            client: String::from_utf8_lossy(&client[..client.len().min(ACCESS_NAME_BYTES_MAX)])
+                .into(),
+            waits_ahead,
+        })
+    }
+
+    /// By what the connection itself has proved, which may be nothing.
+    pub async fn log_in_by_certificate(&self) -> Result<Arc<RequestContext>, ApiError> {
+        match self.caller.line.certified.clone() {
+            None => {
+                self.check_login().map_err(|api_error| self.without_login(api_error))?;
+                Ok(self.for_caller(self.caller.clone()))
+            }
+            Some(Certified::Node(subject)) => Ok(self.enter(Who::Node(subject), "certificate")),
+            Some(Certified::User { name, ends_ms }) => {
+                let proved = async |access: &Access| {
+                    // A user may have the name with its escapes, as in Kafka.
+                    let user = match access.users.contains_key(&name) {
+                        true => name.clone(),
+                        false => Certificate::unescape(&name),
+                    };
+                    Some((user, Proof::Certificate { ends_ms }))
+                };
+                self.attempt(&name, "certificate", proved).await
+            }
+        }
+    }
+
+    /// By a password or a token. `None`: what the client sent can't be read.
+    pub async fn log_in(&self, sent: Option<Credentials>) -> Result<Arc<RequestContext>, ApiError> {
+        self.check_encrypted().inspect_err(|_| self.note("login", "without TLS", "failed"))?;
+        match sent {
+            None => self.attempt("", "malformed", async |_| None).await,
+            Some(Credentials::Token(text)) => {
+                let token = Token::of(&text);
+                let proved = async |access: &Access| {
+                    let (token, kept) = (token?, access.tokens.get(&token?.id)?);
+                    token
+                        .has_hash(&kept.hash.0)
+                        .then(|| (kept.user.clone(), Proof::Token(token.id)))
+                };
+                // One program with an old token must not slow the others on its host.
+                self.attempt(&format!(":{}", token.map_or(0, |it| it.id)), "token", proved).await
+            }
+            Some(Credentials::Password(user, password)) => {
+                let proved = async |access: &Access| {
+                    let check = || {
+                        let proof = |password: &Secret| proof_of(access, &user, password);
+                        proof(&password).or_else(|| proof(&password.without_line_end()?))
+                    };
+                    Some((user.clone(), beside_tasks(DiskReader::Password, check).await?))
+                };
+                self.attempt(&user, "password", proved).await
+            }
+        }
+    }
+
+    /// Answers the first message of SCRAM.
+    pub fn begin_scram(
+        &self,
+        mechanism: Mechanism,
+        message: &[u8],
+    ) -> Result<(Scram, String), ApiError> {
+        let mut exchange = Exchange::begin(message).ok_or_else(failed)?;
+        let verifier = verifier_of(self.confirmed()?.access(), &exchange.user, mechanism);
+        let nonce = random_uuid().simple().to_string();
+        let challenge = exchange.challenge(stored(mechanism, &verifier), &nonce);
+        Ok((Scram { exchange, mechanism, verifier }, challenge))
+    }
+
+    /// Answers its second message.
+    pub async fn finish_scram(
+        &self,
+        scram: Scram,
+        message: &[u8],
+    ) -> Result<(Arc<RequestContext>, String), ApiError> {
+        let Scram { exchange, mechanism, verifier } = scram;
+        let answer = exchange.finish(stored(mechanism, &verifier), message);
+        let proof =
+            answer.is_some().then(|| (exchange.user.clone(), Proof::Password(verifier.keys)));
+        let ctx = self.attempt(&exchange.user, mechanism.name(), async |_| proof).await?;
+        Ok((ctx, answer.unwrap_or_default()))
+    }
+
+    /// The user that has logged in.
+    pub fn user(&self) -> Option<&str> {
+        self.caller.user()
+    }
+
+    /// Refuses a login that has proved another user than it must be.
+    pub fn check_user(&self, expected: Option<&str>) -> Result<(), ApiError> {
+        if expected.is_none() || expected == self.user() {
+            return Ok(());
+        }
+        self.note("refusal", "act as another user", "denied");
+        let message = format!("{} can't act as another user", self.caller);
+        Err(ApiError::new(ErrorCode::Unauthenticated, message))
+    }
+
+    /// How long the token of this login is still valid. `None` for other logins.
+    pub fn token_left_ms(&self) -> Option<u64> {
+        let Who::User(_, Proof::Token(id)) = &self.caller.who else { return None };
+        let ends_ms = self.member().ok()?.metadata().access().tokens.get(id)?.ends_ms;
+        Some(ends_ms.saturating_sub(self.node_ctx.clock.now_ms()))
+    }
+
+    /// Refuses a connection on which others could read a secret.
+    pub fn check_encrypted(&self) -> Result<(), ApiError> {
+        match self.caller.line.is_encrypted {
+            true => Ok(()),
+            false => {
+                Err(ApiError::new(ErrorCode::Unauthenticated, "passwords and tokens need TLS"))
+            }
+        }
+    }
+
+    async fn attempt(
+        &self,
+        claimed: &str,
+        how: &str,
+        prove: impl AsyncFnOnce(&Access) -> Option<(String, Proof)>,
+    ) -> Result<Arc<RequestContext>, ApiError> {
+        let (login_throttle, host) = (&self.warden.login_throttle, self.caller.line.address);
+        login_throttle.wait(host, claimed).await?;
+        let metadata = self.confirmed()?;
+        let (access, now_ms) = (metadata.access(), self.node_ctx.clock.now_ms());
+        let proved = prove(access).await.filter(|(user, proof)| proof.holds(access, user, now_ms));
+        login_throttle.note(host, claimed, proved.is_some());
+        if let Some((user, proof)) = proved {
+            return Ok(self.enter(Who::User(user, proof), how));
+        }
+        // Any other name may be a password that was typed in the wrong place.
+        let is_name = how == "certificate" || access.users.contains_key(claimed);
+        let user = if is_name { claimed } else { "an unknown user" };
+        self.note("login", &format!("{how} of {user}"), "failed");
+        if how == "certificate" {
+            let message = format!(
+                "there is no user {}, or its certificate has ended; see `quipu user add`",
+                Certificate::unescape(claimed)
+            );
+            return Err(ApiError::new(ErrorCode::Unauthenticated, message));
+        }
+        Err(failed())
+    }
+
+    /// Records that a caller has no login, and says why its certificate is none.
+    fn without_login(&self, api_error: ApiError) -> ApiError {
+        let Some(subject) = &self.caller.line.unnamed else {
+            self.note("refusal", "no login", "denied");
+            return api_error;
+        };
+        let why = format!(
+            "the certificate of {subject} names no user: tls-user-subject must match one part of \
+             its subject, or an alternative name"
+        );
+        self.note("refusal", &why, "denied");
+        ApiError { message: format!("{}; {why}", api_error.message), ..api_error }
+    }
+
+    fn enter(&self, who: Who, how: &str) -> Arc<RequestContext> {
+        self.caller.line.logged_in.cancel();
+        let ctx = self.for_caller(Caller { who, ..self.caller.clone() });
+        ctx.note("login", how, "ok");
+        ctx
+    }
+}
+
+pub fn hash_of(mechanism: Mechanism) -> Hash {
+    match mechanism {
+        Mechanism::Sha256 => Hash::Sha256,
+        Mechanism::Sha512 => Hash::Sha512,
+    }
+}
+
+/// Always checks both mechanisms, whichever the user has.
+fn proof_of(access: &Access, user: &str, password: &Secret) -> Option<Proof> {
+    let [first, second] = Mechanism::ALL.map(|mechanism| {
+        let verifier = verifier_of(access, user, mechanism);
+        stored(mechanism, &verifier).is_of(password).then_some(Proof::Password(verifier.keys))
+    });
+    first.or(second)
+}
+
+fn verifier_of(access: &Access, user: &str, mechanism: Mechanism) -> Verifier {
+    let name = format!("{}{user}", mechanism.name());
+    let made_up = Verifier {
+        salt: Hash::Sha256.sign(&access.pepper.0, name.as_bytes()).into(),
+        iterations: limits::PASSWORD_ITERATIONS,
+        keys: Hidden(vec![0; 2 * hash_of(mechanism).output_bytes()].into()),
+    };
+    access.users.get(user).and_then(|it| it.get(&mechanism)).cloned().unwrap_or(made_up)
+}
+
+fn stored(mechanism: Mechanism, Verifier { salt, iterations, keys }: &Verifier) -> Stored<'_> {
+    Stored { hash: hash_of(mechanism), salt, iterations: *iterations, keys: &keys.0 }
+}
+
+fn failed() -> ApiError {
+    ApiError::new(ErrorCode::Unauthenticated, "the login failed: it is unknown, wrong or has ended")
+}

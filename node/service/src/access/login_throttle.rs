@@ -1,0 +1,128 @@
+//! Slows logins after failed ones: those of that user from that address, and after many failures
+//! all from that address. Nobody elsewhere is slowed, so no stranger can lock a user out.
+//!
+//! A login waits for its turn BEFORE it is checked. Else a guesser would hang up when the answer is
+//! late, or guess on many connections at once. So the right password is refused too while the queue
+//! is full. An old password can't be spared either: its SCRAM proof looks like any other guess.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Mutex;
+
+use node_core::partition::KeyHash;
+use tokio::time::{Instant, sleep_until};
+
+use super::locked;
+use crate::error::ApiError;
+use node_runtime::limits;
+
+const OWN_FULL: &str = "too many logins of this user or token have failed from this address, so \
+    this one was not checked; stop the clients there that use an old password or token";
+
+const SHARED_FULL: &str = "too many logins have failed from this address, so this one was not \
+    checked; stop the clients there whose logins fail, and try again";
+
+/// An address, and a user or all users.
+type Key = (Option<IpAddr>, Option<KeyHash>);
+
+#[derive(Default)]
+pub(super) struct LoginThrottle(Mutex<BTreeMap<Key, Failures>>);
+
+struct Failures {
+    count: u32,
+    last: Instant,
+    /// Of the last attempt, which may still wait for it.
+    turn: Instant,
+}
+
+impl LoginThrottle {
+    pub(super) async fn wait(&self, host: Option<IpAddr>, user: &str) -> Result<(), ApiError> {
+        for key in keys(host, user) {
+            if let Some(turn) = self.turn(key)? {
+                sleep_until(turn).await;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn note(&self, host: Option<IpAddr>, user: &str, has_succeeded: bool) {
+        let (mut all, now, [own, shared]) = (locked(&self.0), Instant::now(), keys(host, user));
+        if has_succeeded {
+            all.remove(&own);
+            return;
+        }
+        for key in [own, shared] {
+            if all.len() >= limits::CALLERS_REMEMBERED_MAX {
+                all.pop_last();
+            }
+            let failures = all.entry(key).or_insert(Failures { count: 0, last: now, turn: now });
+            (failures.count, failures.last) = (failures.count.saturating_add(1), now);
+        }
+    }
+
+    pub(super) fn forget_old(&self) {
+        locked(&self.0).retain(|_, it| it.last.elapsed() < limits::LOGIN_FAILURES_KEPT_FOR);
+    }
+
+    fn turn(&self, key: Key) -> Result<Option<Instant>, ApiError> {
+        let (mut all, now) = (locked(&self.0), Instant::now());
+        let Some(failures) = all.get_mut(&key) else { return Ok(None) };
+        let (least, most) = limits::LOGIN_PAUSE.into_inner();
+        let pause = match key {
+            (_, Some(_)) => most.min(least * 2_u32.saturating_pow(failures.count - 1)),
+            (_, None) if failures.count >= limits::LOGIN_FAILURES_FREE => least,
+            (_, None) => return Ok(None),
+        };
+        if failures.turn > now + limits::LOGIN_WITHIN / 2 {
+            return Err(ApiError::overloaded(if key.1.is_some() { OWN_FULL } else { SHARED_FULL }));
+        }
+        failures.turn = now.max(failures.turn + pause);
+        Ok(Some(failures.turn))
+    }
+}
+
+fn keys(host: Option<IpAddr>, user: &str) -> [Key; 2] {
+    [(host, Some(KeyHash::of(user.as_bytes()))), (host, None)]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn guesses_are_slowed_for_their_user_and_address_and_for_nobody_else() {
+        let login_throttle = LoginThrottle::default();
+        let guess = async |host: u8, user: &str| {
+            let (begun, host) = (Instant::now(), Some([127, 0, 0, host].into()));
+            login_throttle.wait(host, user).await.ok()?;
+            login_throttle.note(host, user, false);
+            Some(begun.elapsed().as_millis())
+        };
+        for waited_ms in [0, 50, 100, 200, 400, 800, 1_000, 1_000] {
+            assert_eq!(guess(1, "ann").await, Some(waited_ms));
+        }
+        assert_eq!([guess(2, "ann").await, guess(1, "bob").await], [Some(0); 2]);
+        let at_once = futures::future::join_all((0..20).map(|_| guess(1, "ann"))).await;
+        assert_eq!(at_once.into_iter().flatten().count(), 6);
+        for user in 0..30 {
+            let expected = if user < limits::LOGIN_FAILURES_FREE { 0 } else { 50 };
+            assert_eq!(guess(3, &user.to_string()).await, Some(expected));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_full_queue_says_why_and_opens_when_the_failures_stop() {
+        let (login_throttle, host) = (LoginThrottle::default(), Some(IpAddr::from([127, 0, 0, 1])));
+        for _ in 0..limits::LOGIN_FAILURES_FREE {
+            login_throttle.note(host, "app", false);
+        }
+        let [own, shared] = keys(host, "app");
+        let fill = |key: Key| (0..1_000).find_map(|_| login_throttle.turn(key).err()).unwrap();
+        assert!(fill(own).message.contains("old password"));
+        assert!(login_throttle.wait(host, "app").await.is_err());
+        assert!(login_throttle.wait(host, "bob").await.is_ok());
+        assert_eq!(fill(shared).message, SHARED_FULL);
+        tokio::time::advance(limits::LOGIN_WITHIN / 2).await;
+        assert!(login_throttle.wait(host, "app").await.is_ok());
+    }
+}

@@ -1,0 +1,217 @@
+//! Who is calling, and whether it may: decided here for every protocol, anew for each request.
+//!
+//! - `login`: finding out who it is; `login_throttle`: slowing failed logins;
+//! - `quotas`: how much it may; `audit`: the record of it all;
+//! - `tables`: changing users, tokens, rules and quotas; `findings`: what health says of security;
+//! - `upkeep`: the tasks behind all that.
+//!
+//! Invariant: a user is served only by tables that were the cluster's newest less than
+//! [`limits::ACCESS_TRUSTED_FOR`] ago. So a revocation holds even on a node that is cut off.
+
+mod audit;
+pub mod findings;
+pub mod login;
+mod login_throttle;
+mod quotas;
+pub mod tables;
+pub mod upkeep;
+
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use node_core::access::{Access, Hidden, ResourceKind};
+pub use node_core::access::{Operation, Resource};
+use node_core::ids::{GroupName, TopicName};
+use node_core::metadata::MetadataState;
+use node_core::zoo::{self, Bug};
+use quipu_proto::v1::ErrorCode;
+use tokio::time::Instant;
+
+pub use self::quotas::Meter;
+use super::RequestContext;
+use super::error::{ApiError, Detail};
+use node_runtime::config::Security;
+use node_runtime::env::ConnectionInfo;
+use node_runtime::limits;
+
+/// What a node keeps for this.
+#[derive(Default)]
+pub(super) struct Warden {
+    /// When the last question began whose answer said that the tables here are the newest.
+    confirmed_at: Mutex<Option<Instant>>,
+    login_throttle: login_throttle::LoginThrottle,
+    buckets: quotas::Buckets,
+    audit: audit::Audit,
+}
+
+/// Who makes a call.
+#[derive(Debug, Clone, Default)]
+pub struct Caller {
+    who: Who,
+    line: ConnectionInfo,
+    /// Its address, as rules have it.
+    host: String,
+    /// What its program calls itself.
+    client: String,
+    /// Its connection waits for quotas before each request, so that its calls don't.
+    waits_ahead: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq)]
+enum Who {
+    #[default]
+    Anonymous,
+    /// It has a node's certificate with this subject, and may do everything.
+    Node(String),
+    User(String, Proof),
+}
+
+/// What must stay in the tables for a login to hold.
+#[derive(Debug, Clone, PartialEq)]
+enum Proof {
+    Password(Hidden),
+    Token(u64),
+    Certificate { ends_ms: u64 },
+}
+
+pub fn topic(name: &TopicName) -> Resource<'_> {
+    Resource(ResourceKind::Topic, name.as_str())
+}
+
+pub fn group(name: &GroupName) -> Resource<'_> {
+    Resource(ResourceKind::Group, name.as_str())
+}
+
+impl RequestContext {
+    /// Refuses what the caller may not do, and records that.
+    pub fn allow(&self, operation: Operation, resource: Resource<'_>) -> Result<(), ApiError> {
+        if self.may(operation, resource)? {
+            return Ok(());
+        }
+        let message = match self.is_sealed(operation, resource) {
+            true => format!("nobody may {operation} {resource}: only its retention changes it"),
+            false => format!("{} may not {operation} {resource}; see `quipu acl why`", self.caller),
+        };
+        self.note("refusal", &format!("{operation} {resource}"), "denied");
+        let api_error = ApiError::new(ErrorCode::PermissionDenied, message);
+        Err(ApiError { detail: Detail::Denied(resource.0), ..api_error })
+    }
+
+    /// Refuses a caller that may not read these topics as a member of this group.
+    pub fn allow_reading<'a>(
+        &self,
+        name: &GroupName,
+        topics: impl IntoIterator<Item = &'a TopicName>,
+    ) -> Result<(), ApiError> {
+        self.allow(Operation::Read, group(name))?;
+        topics.into_iter().try_for_each(|name| self.allow(Operation::Read, topic(name)))
+    }
+
+    /// Says of each resource whether it is listed for the caller.
+    pub fn sight(&self) -> Result<impl Fn(Resource<'_>) -> bool + Sync, ApiError> {
+        let tables = self.tables()?;
+        Ok(move |resource: Resource<'_>| {
+            tables
+                .as_ref()
+                .is_none_or(|it| self.caller.may(it.access(), Operation::Describe, resource))
+        })
+    }
+
+    /// Refuses a caller that needs a login and has none, or none any more.
+    pub fn check_login(&self) -> Result<(), ApiError> {
+        self.tables().map(drop)
+    }
+
+    /// Refuses a caller that may not speak as a node. One that writes the audit needs a
+    /// certificate a step earlier.
+    pub fn check_node(&self, line: &ConnectionInfo, writes_audit: bool) -> Result<(), ApiError> {
+        let is_needed = self.step() >= Security::Require
+            || writes_audit && !self.node_ctx.config.security.is_simulated;
+        if !is_needed || line.is_of_node() {
+            return Ok(());
+        }
+        self.turned_away(line, "a call between nodes without a node's certificate");
+        Err(ApiError::new(ErrorCode::Unauthenticated, "this call needs the certificate of a node"))
+    }
+
+    pub fn step(&self) -> Security {
+        self.node_ctx.config.security.step
+    }
+
+    /// Whether the caller has a permission. Unlike [`RequestContext::allow`], it records nothing.
+    pub fn may(&self, operation: Operation, resource: Resource<'_>) -> Result<bool, ApiError> {
+        let by_rules = |it: Arc<MetadataState>| self.caller.may(it.access(), operation, resource);
+        Ok(self.tables()?.is_none_or(by_rules) && !self.is_sealed(operation, resource))
+    }
+
+    /// The tables that decide about the caller. `None`: it may do everything.
+    fn tables(&self) -> Result<Option<Arc<MetadataState>>, ApiError> {
+        let refused = |message| Err(ApiError::new(ErrorCode::Unauthenticated, message));
+        match &self.caller.who {
+            Who::Anonymous if self.step() >= Security::Require => {
+                refused("this cluster needs a login: a password, a token or a certificate")
+            }
+            Who::Anonymous | Who::Node(_) => Ok(None),
+            Who::User(name, proof) => {
+                let metadata = self.confirmed()?;
+                match proof.holds(metadata.access(), name, self.node_ctx.clock.now_ms()) {
+                    true => Ok(Some(metadata)),
+                    false => refused("this login was revoked, or has ended"),
+                }
+            }
+        }
+    }
+
+    fn confirmed(&self) -> Result<Arc<MetadataState>, ApiError> {
+        let (member, at) = (self.member()?, *locked(&self.warden.confirmed_at));
+        let is_recent = |at: Instant| at.elapsed() < limits::ACCESS_TRUSTED_FOR;
+        match at.is_some_and(|at| is_recent(at) || zoo::is(Bug::AccessUnconfirmed)) {
+            true => Ok(member.metadata()),
+            false => Err(ApiError::new(
+                ErrorCode::LeaderUnknown,
+                "this node can't confirm who has access now; ask another one",
+            )),
+        }
+    }
+}
+
+impl Caller {
+    fn user(&self) -> Option<&str> {
+        if let Who::User(name, _) = &self.who { Some(name) } else { None }
+    }
+
+    fn may(&self, access: &Access, operation: Operation, resource: Resource<'_>) -> bool {
+        let rule =
+            self.user().and_then(|it| access.deciding((it, &self.host), operation, resource));
+        rule.is_some_and(|rule| rule.allows)
+    }
+}
+
+impl fmt::Display for Caller {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.who {
+            Who::Anonymous => f.write_str("anonymous"),
+            Who::Node(subject) => write!(f, "node:{subject}"),
+            Who::User(name, _) => write!(f, "user:{name}"),
+        }
+    }
+}
+
+impl Proof {
+    fn holds(&self, access: &Access, user: &str, now_ms: u64) -> bool {
+        access.users.get(user).is_some_and(|passwords| match self {
+            Proof::Password(keys) => passwords.values().any(|password| password.keys == *keys),
+            Proof::Token(id) => access.tokens.get(id).is_some_and(|token| now_ms < token.ends_ms),
+            Proof::Certificate { ends_ms } => now_ms < *ends_ms,
+        })
+    }
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn random_bytes() -> [u8; 32] {
+    let words = [(); 4].map(|()| node_runtime::env::random_u64().to_be_bytes());
+    words.as_flattened().try_into().expect("four times eight")
+}

@@ -1,0 +1,145 @@
+//! Reading and changing users, tokens, rules and quotas.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use node_core::access::{
+    AccessChange, AccessChanges, Hidden, Mechanism, Rule, TokenRecord, Verifier,
+};
+use node_core::metadata::{MetadataCommand, MetadataOutcome, MetadataState};
+use quipu_secure::{Secret, Token};
+use tokio::time::Instant;
+
+use super::login::hash_of;
+use super::{Operation, Resource, findings, random_bytes};
+use crate::error::ApiError;
+use crate::topics::{Repeat, propose};
+use crate::{ApiResult, RequestContext, route};
+use node_runtime::env::{DiskReader, beside_tasks, random_u64};
+use node_runtime::limits;
+
+/// The newest metadata, for a caller that may see the tables in them.
+pub async fn newest(ctx: &RequestContext) -> Result<Arc<MetadataState>, ApiError> {
+    ctx.allow(Operation::Describe, Resource::CLUSTER)?;
+    fresh(ctx).await
+}
+
+/// Refuses a caller that may not change the tables.
+pub fn check_admin(ctx: &RequestContext) -> Result<(), ApiError> {
+    ctx.allow(Operation::Alter, Resource::CLUSTER)
+}
+
+/// Makes all changes or none. When it answers, they hold on every node that can be reached.
+pub async fn change(
+    ctx: &RequestContext,
+    asked: ApiResult<Vec<AccessChange>>,
+) -> Result<(), ApiError> {
+    let member = ctx.member()?;
+    check_admin(ctx)?;
+    let command = AccessChanges { pepper: Hidden(random_bytes().to_vec().into()), changes: asked? };
+    command.check().map_err(ApiError::invalid)?;
+    check_subjects(ctx, &command.changes).await?;
+    let what = Vec::from_iter(command.changes.iter().map(ToString::to_string)).join("; ");
+    let changed = async {
+        let (command, now) = (MetadataCommand::ChangeAccess(command), Instant::now());
+        // A late second copy could bring back what somebody else has just revoked.
+        match propose(&member, command, Repeat::Harmful, now + limits::CALL_WITHIN).await? {
+            MetadataOutcome::AccessChanged => drop(findings::of_all(ctx, &member).await),
+            other => return Err(ApiError::of_outcome(other, "")),
+        }
+        Ok(())
+    };
+    ctx.act((Operation::Alter, Resource::CLUSTER), what, changed.boxed()).await
+}
+
+/// The changes that give a user a password.
+pub async fn password(
+    ctx: &RequestContext,
+    user: &str,
+    password: Secret,
+) -> ApiResult<[AccessChange; 2]> {
+    ctx.check_encrypted()?;
+    let (least, most) = limits::PASSWORD_BYTES.into_inner();
+    if !limits::PASSWORD_BYTES.contains(&password.expose().len()) {
+        return Err(ApiError::invalid(format!("a password has {least} to {most} bytes")));
+    }
+    let set = |mechanism| {
+        let (hash, iterations, salt) =
+            (hash_of(mechanism), limits::PASSWORD_ITERATIONS, random_bytes());
+        let keys = Hidden(hash.keys(&hash.salted(&password, &salt, iterations)).into());
+        let verifier = Verifier { salt: salt.to_vec().into(), iterations, keys };
+        AccessChange::SetPassword(user.to_owned(), mechanism, Some(verifier))
+    };
+    Ok(beside_tasks(DiskReader::Password, || Mechanism::ALL.map(set)).await)
+}
+
+/// Makes a token, and answers its id, what is kept of it, and its text. Forgets some that ended.
+pub async fn create_token(
+    ctx: &RequestContext,
+    user: String,
+    lifetime: Duration,
+) -> Result<(u64, TokenRecord, Secret), ApiError> {
+    check_admin(ctx)?;
+    ctx.check_encrypted()?;
+    if lifetime.is_zero() || lifetime > limits::TOKEN_LIFETIME_MAX {
+        return Err(ApiError::invalid("a token needs a lifetime, of at most ten years"));
+    }
+    let (text, now_ms) = (Token::text(random_u64(), random_bytes()), ctx.node_ctx.clock.now_ms());
+    let Token { id, hash } = Token::of(&text).expect("it was just made");
+    let ends_ms = now_ms + u64::try_from(lifetime.as_millis()).expect("ten years fit");
+    let record = TokenRecord { user, hash: Hidden(hash.to_vec().into()), ends_ms };
+    let metadata = ctx.member()?.metadata();
+    let ended = metadata.access().tokens.iter().filter(|(_, token)| token.ends_ms < now_ms);
+    let mut changes = Vec::from_iter(ended.take(10).map(|(id, _)| AccessChange::RemoveToken(*id)));
+    changes.push(AccessChange::AddToken(id, record.clone()));
+    change(ctx, Ok(changes)).await.map(|()| (id, record, text))
+}
+
+/// Whether what `question` would allow is allowed, and why.
+pub async fn explain(ctx: &RequestContext, question: Rule) -> Result<(bool, String), ApiError> {
+    let Rule { user, resources, operation, host, .. } = question;
+    let is_own = ctx.caller.user() == Some(&user);
+    let metadata = if is_own { fresh(ctx).await? } else { newest(ctx).await? };
+    let (access, resource) = (metadata.access(), Resource(resources.kind, &resources.name));
+    Ok(match access.deciding((&user, &host), operation, resource) {
+        _ if !access.users.contains_key(&user) => (false, format!("there is no user {user}")),
+        _ if ctx.is_sealed(operation, resource) => (false, "only nodes write the audit".to_owned()),
+        Some(rule) => (rule.allows, rule.to_string()),
+        None => (false, "no rule allows it".to_owned()),
+    })
+}
+
+/// Kafka's rules name a certificate's whole subject. Unless a user has that name too, such a rule
+/// would never apply, and a prohibition would be lost.
+async fn check_subjects(ctx: &RequestContext, changes: &[AccessChange]) -> Result<(), ApiError> {
+    let is_subject = |user: &str| {
+        user.split_once('=').is_some_and(|(_, value)| value.starts_with(|it| it != '='))
+    };
+    let mut subjects = Vec::new();
+    for change in changes {
+        if let AccessChange::AddRule(Rule { user, .. }) = change
+            && is_subject(user)
+            && !changes.contains(&AccessChange::AddUser(user.clone()))
+        {
+            subjects.push(user);
+        }
+    }
+    if subjects.is_empty() {
+        return Ok(());
+    }
+    let metadata = fresh(ctx).await?;
+    match subjects.into_iter().find(|user| !metadata.access().users.contains_key(*user)) {
+        None => Ok(()),
+        Some(user) => Err(ApiError::invalid(format!(
+            "there is no user {user}: a certificate logs in as the user that tls-user-subject \
+             takes from it, by default its CN. Name that user, or set tls-user-subject to \
+             DN:(.+) and add the whole subject as a user first"
+        ))),
+    }
+}
+
+/// The newest metadata, for a caller whose permission is checked.
+pub async fn fresh(ctx: &RequestContext) -> Result<Arc<MetadataState>, ApiError> {
+    route::fresh_metadata(&*ctx.member()?, Instant::now() + limits::CALL_WITHIN).await
+}

@@ -1,0 +1,153 @@
+//! The tasks behind access: confirming the tables, sharing the use of quotas, storing the audit.
+//! And what other nodes ask for the same.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use node_core::access::AUDIT_ID;
+use node_core::metadata::{CreateTopic, MetadataCommand};
+use node_core::time::EntryTime;
+use node_core::topic_config::{TopicConfig, parse_changes};
+use quipu_proto::peer::v1 as pb;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{Meter, audit, locked};
+use crate::append::{self, Append};
+use crate::error::ApiError;
+use crate::names::PartitionName;
+use crate::{RequestContext, route};
+use node_raft::peer::PeerLink;
+use node_replica::member::Member;
+use node_runtime::config::Security;
+use node_runtime::limits;
+
+/// Runs until it is dropped.
+pub async fn run(ctx: Arc<RequestContext>) {
+    let member = ctx.bootstrap.watch().wait_for(Option::is_some).await.map(|it| it.clone());
+    let Ok(Some(member)) = member else { return };
+    if ctx.step() == Security::Off {
+        return share_usage(&ctx, &member).await;
+    }
+    let confirming = async {
+        loop {
+            confirm(&ctx, &member).await;
+            ctx.warden.login_throttle.forget_old();
+            ctx.note_dropped();
+            sleep(limits::ACCESS_CONFIRMED_EVERY).await;
+        }
+    };
+    futures::join!(confirming, share_usage(&ctx, &member), Box::pin(store_audit(&ctx, &member)));
+}
+
+/// Gives the audit a moment to be stored, before the node stops.
+pub async fn finish(ctx: &RequestContext) {
+    let stored = async {
+        while !ctx.warden.audit.is_empty() {
+            sleep(limits::LEADERS_POLL).await;
+        }
+    };
+    drop(timeout(limits::AUDIT_STORED_WITHIN, stored).await);
+}
+
+/// Brings the tables up to date, if a majority answers.
+pub(crate) async fn confirm(ctx: &RequestContext, member: &Member) {
+    let asked = Instant::now();
+    if route::fresh_metadata(member, asked + limits::ACCESS_CALL_WITHIN / 2).await.is_ok() {
+        let mut confirmed_at = locked(&ctx.warden.confirmed_at);
+        *confirmed_at = Some(asked).max(*confirmed_at);
+    }
+}
+
+/// Counts what another node says was used there.
+pub fn used_elsewhere(ctx: &RequestContext, usages: &[pb::Usage]) {
+    for usage in usages {
+        let meter = Meter::ALL.into_iter().find(|meter| *meter as u32 == usage.meter);
+        if let (Ok(holder), Some(meter)) = (usage.holder.parse(), meter) {
+            ctx.warden.buckets.used_elsewhere(&(holder, meter, usage.rate), usage.amount);
+        }
+    }
+}
+
+/// Appends a node's events where this node leads the audit's topic.
+pub async fn append_audit(member: Arc<Member>, batch: Bytes) -> Result<(), ApiError> {
+    let append = Append {
+        partition: PartitionName { topic: audit::topic_name(), number: 0 },
+        batch,
+        expect_end_offset: None,
+        expect_versions: Vec::new(),
+        within: limits::ACCESS_CALL_WITHIN,
+    };
+    append::take_in(member, append, Instant::now()).await?.answer().await.map(drop)
+}
+
+/// The links to the other nodes that answer.
+pub(super) fn others(member: &Member) -> Vec<Arc<PeerLink>> {
+    let metadata = member.metadata();
+    let others = metadata.members().map(|(node, _)| node).filter(|node| *node != member.me());
+    others.filter(|it| member.liveness().is_alive(*it)).filter_map(|it| member.peer(it)).collect()
+}
+
+pub(super) fn cluster_id(member: &Member) -> Bytes {
+    Bytes::copy_from_slice(member.cluster_id().0.as_bytes())
+}
+
+async fn share_usage(ctx: &RequestContext, member: &Member) {
+    loop {
+        let is_idle = member.metadata().access().quotas.is_empty();
+        sleep(if is_idle { limits::ACCESS_CALL_WITHIN } else { limits::USAGE_SHARED_EVERY }).await;
+        let usages = ctx.warden.buckets.unshared().into_iter();
+        let usages = usages.map(|((holder, meter, rate), amount)| pb::Usage {
+            holder: holder.to_string(),
+            meter: meter as u32,
+            rate,
+            amount,
+        });
+        let request =
+            pb::ShareUsageRequest { cluster_id: cluster_id(member), usages: usages.collect() };
+        if !request.usages.is_empty() {
+            // A node that does not hear of it lets the holder have a little more.
+            join_all(others(member).iter().map(|link| link.share_usage(request.clone()))).await;
+        }
+    }
+}
+
+async fn store_audit(ctx: &RequestContext, member: &Arc<Member>) {
+    let audit = &ctx.warden.audit;
+    loop {
+        match audit.oldest() {
+            None => audit.news.notified().await,
+            Some((batch, count)) => match send_audit(ctx, member, batch).await {
+                Some(()) => audit.stored(count),
+                None => sleep(limits::ACCESS_CONFIRMED_EVERY).await,
+            },
+        }
+    }
+}
+
+/// `None`: it is to be sent again. The node that leads the topic decides its retention.
+async fn send_audit(ctx: &RequestContext, member: &Arc<Member>, batch: Bytes) -> Option<()> {
+    let (name, metadata) = (audit::topic_name(), member.metadata());
+    let deadline = Instant::now() + limits::CALL_WITHIN;
+    let days = format!("{}d", ctx.node_ctx.config.security.audit_days);
+    let retention = ("retention.ms", days.as_str());
+    let config =
+        TopicConfig::from_pairs([retention, ("ids", "unique"), ("ids.window.ms", "1h")]).ok()?;
+    let Some(topic) = metadata.topics().get(&name) else {
+        let (id, time) = (AUDIT_ID, EntryTime::from_ms(member.clock().now_ms()));
+        let create = CreateTopic { name, id, partitions: 1, replication_factor: 0, config, time };
+        drop(member.propose(MetadataCommand::CreateTopic(create), deadline).await);
+        return None;
+    };
+    let group = topic.partitions.first().filter(|_| topic.id == AUDIT_ID)?;
+    let (leader, _) = member.live_leader_of(*group)?;
+    if leader.node != member.me() {
+        let request = pb::StoreAuditRequest { cluster_id: cluster_id(member), batch };
+        return member.peer(leader.node)?.store_audit(request).await.ok();
+    }
+    if topic.config.retention != config.retention {
+        let changes = parse_changes([retention]).ok()?;
+        drop(member.propose(MetadataCommand::AlterTopic { name, changes }, deadline).await);
+    }
+    append_audit(member.clone(), batch).await.ok()
+}

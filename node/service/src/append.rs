@@ -1,0 +1,361 @@
+//! Appending one batch, in two steps: it is checked and gets its place in the partition's line, and
+//! it is answered when it is done. Who appends several takes one after the other, which is their
+//! order in the log, and waits for all answers at once.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt as _;
+use node_core::features::FeatureLevel;
+use node_core::metadata::MetadataOutcome;
+use quipu_batch::{BATCH_BYTES_MAX, BatchError, BatchHeader, Compression};
+use quipu_proto::v1::ErrorCode;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout_at};
+
+use super::error::{ApiError, Detail};
+use super::names::PartitionName;
+use super::unacknowledged::{Arrival, Turn};
+use super::validate::{Budget, Protocol, Rules, Validated};
+use super::{ApiResult, KeyVersion, RequestContext, deadline, route};
+use crate::access::{self, Meter, Operation};
+use node_replica::member::Member;
+pub use node_replica::partition::Appended;
+use node_replica::partition::{AppendError, NewAppend, Partition, Ticket};
+use node_runtime::limits;
+use node_runtime::metrics::{InFlight, Metrics};
+
+/// An append whose batch is not looked at yet: its greatest size depends on the topic.
+#[derive(Debug)]
+pub struct Append {
+    pub partition: PartitionName,
+    /// One whole record batch, as it came.
+    pub batch: Bytes,
+    /// Appended only if the partition ends here.
+    pub expect_end_offset: Option<u64>,
+    /// Appended only if these keys of the batch have these versions.
+    pub expect_versions: Vec<KeyVersion>,
+    /// Time for it; cut to [`limits::APPEND_WITHIN_MAX`].
+    pub within: Duration,
+}
+
+/// What the appends of one request share.
+pub struct AppendRequest {
+    protocol: Protocol,
+    budget: Mutex<Budget>,
+}
+
+/// The batch of an idempotent Kafka producer.
+struct Tracked {
+    arrival: Arrival,
+    record_count: u32,
+}
+
+/// An append that has its place in line.
+pub struct Appending {
+    pub place: AppendTarget,
+    /// Its records get the entry time of its answer as their timestamp.
+    pub log_append_time: bool,
+    tracked: Option<Tracked>,
+    ticket: Ticket,
+    size: Size,
+    arrived: Instant,
+    /// Counts its bytes until it is answered.
+    _in_flight: InFlight,
+}
+
+/// Where an append goes, and what it expects there.
+pub struct AppendTarget {
+    member: Arc<Member>,
+    /// Its view has the log start, for who tells that with the answer.
+    pub partition: Arc<Partition>,
+    name: PartitionName,
+    expect_versions: Vec<KeyVersion>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Size {
+    records: u32,
+    bytes: usize,
+}
+
+/// Checks an append and gives it a place in its partition's line. What it waits for then is the
+/// answer.
+pub async fn take(ctx: &RequestContext, asked: ApiResult<Append>) -> Result<Appending, ApiError> {
+    AppendRequest::new(Protocol::Native).take(ctx, asked).await
+}
+
+/// The same for the node's own records.
+pub async fn take_in(
+    member: Arc<Member>,
+    append: Append,
+    arrived: Instant,
+) -> Result<Appending, ApiError> {
+    AppendRequest::new(Protocol::Native).take_in(member, append, arrived, None).await
+}
+
+impl AppendRequest {
+    pub fn of_kafka() -> Self {
+        Self::new(Protocol::Kafka)
+    }
+
+    fn new(protocol: Protocol) -> Self {
+        Self { protocol, budget: Mutex::default() }
+    }
+
+    /// As [`take`], for one of the request's batches.
+    pub async fn take(
+        &self,
+        ctx: &RequestContext,
+        asked: ApiResult<Append>,
+    ) -> Result<Appending, ApiError> {
+        let mut tracked = None;
+        let taken = async {
+            let member = ctx.member()?;
+            let append = asked?;
+            ctx.allow(Operation::Write, access::topic(&append.partition.topic))?;
+            if self.protocol == Protocol::Kafka
+                && member.metadata().level() >= FeatureLevel::FORGOTTEN_PRODUCERS
+            {
+                tracked = Tracked::of(ctx, &append);
+            }
+            if ctx.window(Meter::BytesIn).is_some() {
+                ctx.pace(Meter::BytesIn, append.batch.len()).await?;
+                // It may have been revoked while it waited.
+                ctx.allow(Operation::Write, access::topic(&append.partition.topic))?;
+            }
+            let turn = tracked.as_ref().map(|it| it.arrival.turn);
+            self.take_in(member, append, Instant::now(), turn).await
+        };
+        match taken.await {
+            Ok(appending) => Ok(Appending { tracked, ..appending }),
+            Err(api_error) => {
+                ctx.node_ctx.metrics.append.errors.at(api_error.code).inc();
+                Err(refused(tracked.as_ref(), api_error))
+            }
+        }
+    }
+
+    async fn take_in(
+        &self,
+        member: Arc<Member>,
+        append: Append,
+        arrived: Instant,
+        turn: Option<Turn>,
+    ) -> Result<Appending, ApiError> {
+        let Append { partition: name, batch, expect_end_offset, expect_versions, within } = append;
+        let deadline = deadline(arrived, within);
+        let in_flight = member.metrics().append.in_flight_bytes.hold(batch.len());
+        let routed_by = deadline.min(arrived + limits::CALL_WITHIN);
+        let partition = route::partition_to_append_to(&member, &name, routed_by).await?;
+        let place = AppendTarget { member, partition, name, expect_versions };
+        let rules = place.rules(self.protocol)?;
+        let header = check(&batch, rules.config.max_batch_bytes)?;
+        check_codec(&place.member, header.compression)?;
+        let size = Size { records: header.record_count, bytes: batch.len() };
+        let log_append_time = rules.config.timestamps.log_append_time;
+        let validated = rules.level >= FeatureLevel::FORGOTTEN_PRODUCERS;
+        let busy = |_| ApiError::overloaded("too many batches wait to be validated on this node");
+        // Held until the batch is in line, so a request has one batch at a time in the queue of the
+        // decoding threads, and the key hashes of one at a time outside the limit of appends.
+        let mut budget = timeout_at(deadline, self.budget.lock()).await.map_err(busy)?;
+        let checked = timeout_at(deadline, budget.validate(batch, &header, rules).boxed()).await;
+        let Validated { batch, keys, ids } = checked.map_err(busy)??;
+        let any_sequence = turn.is_some_and(|turn| place.takes_any_sequence(turn));
+        let append = NewAppend {
+            batch,
+            expect_end_offset,
+            keys,
+            ids,
+            deadline,
+            any_sequence,
+            validated,
+            log_append_time,
+        };
+        let ticket = place.partition.enqueue(append).await;
+        let ticket = ticket.map_err(|failure| place.refused(failure))?;
+        let tracked = None;
+        Ok(Appending {
+            ticket,
+            place,
+            log_append_time,
+            tracked,
+            size,
+            arrived,
+            _in_flight: in_flight,
+        })
+    }
+}
+
+/// Checks that the bytes are no more than the topic allows, and begin with a producer's header.
+fn check(bytes: &[u8], max_batch_bytes: u32) -> Result<BatchHeader, ApiError> {
+    let bytes_max = usize::try_from(max_batch_bytes).unwrap_or(usize::MAX).min(BATCH_BYTES_MAX);
+    if bytes.len() > bytes_max {
+        return Err(ApiError::batch_too_large(bytes.len(), max_batch_bytes));
+    }
+    match BatchHeader::parse(bytes) {
+        Ok(header) if header.log_append_time => Err(ApiError::of_batch(&BatchError::LogAppendTime)),
+        parsed => parsed.map_err(|error| ApiError::of_batch(&error)),
+    }
+}
+
+impl Tracked {
+    fn of(ctx: &RequestContext, append: &Append) -> Option<Self> {
+        let header = BatchHeader::parse(&append.batch).ok()?;
+        let arrival = ctx.unacknowledged.arrive(&append.partition, header.producer()?);
+        Some(Self { arrival, record_count: header.record_count })
+    }
+}
+
+/// What the sender of a refused batch is told.
+fn refused(tracked: Option<&Tracked>, api_error: ApiError) -> ApiError {
+    let Some(Tracked { arrival, record_count }) = tracked else { return api_error };
+    let comes_again = match api_error.code {
+        ErrorCode::UnknownProducer => {
+            let message =
+                "an earlier batch of this producer may be missing; send them again in order";
+            return ApiError::new(ErrorCode::TimedOut, message);
+        }
+        ErrorCode::UnknownTopic | ErrorCode::UnknownPartition => true,
+        ErrorCode::BatchCorrupt => api_error.detail == Detail::None,
+        // In parts.
+        ErrorCode::BatchTooLarge => *record_count > 1,
+        _ => api_error.retriable(),
+    };
+    if !comes_again {
+        arrival.failed();
+    }
+    api_error
+}
+
+/// Nodes of an earlier level can't read what some codecs make, so that it must not be stored.
+fn check_codec(member: &Member, codec: Compression) -> Result<(), ApiError> {
+    let needed = match codec {
+        Compression::None | Compression::Lz4 | Compression::Zstd => return Ok(()),
+        Compression::Gzip | Compression::Snappy => FeatureLevel::KAFKA,
+    };
+    match needed <= member.metadata().level() {
+        true => Ok(()),
+        false => Err(ApiError::of_outcome(MetadataOutcome::LevelTooLow { needed }, "")),
+    }
+}
+
+impl Appending {
+    /// Where the batch stands, once a majority has it. Dropping this does not take it back.
+    pub async fn answer(self) -> Result<Appended, ApiError> {
+        let place = self.place;
+        let answer = match self.ticket.answer().await {
+            Ok(appended) => Ok(place.partition.place_of(appended).await),
+            Err(failure) => Err(place.refused(failure)),
+        };
+        count(place.member.metrics(), &answer, self.size, self.arrived);
+        if let (Ok(_), Some(tracked)) = (&answer, &self.tracked) {
+            tracked.arrival.acknowledged();
+        }
+        answer.map_err(|api_error| refused(self.tracked.as_ref(), api_error))
+    }
+}
+
+impl AppendTarget {
+    fn rules(&self, protocol: Protocol) -> Result<Rules, ApiError> {
+        let (metadata, topic) = (self.member.metadata(), &self.name.topic);
+        let record = metadata.topics().get(topic);
+        let count = record.and_then(|record| u32::try_from(record.partitions.len()).ok());
+        // A replica opens with the settings that it was created with, and hears of changes later.
+        let is_own =
+            metadata.partition_group(topic, self.name.number) == Some(self.partition.group());
+        let config = record.filter(|_| is_own).map(|record| record.config.clone());
+        Ok(Rules {
+            partition: self.partition.clone(),
+            name: self.name.clone(),
+            partition_count: count.ok_or_else(|| ApiError::unknown_topic(topic.as_str()))?,
+            config: config.unwrap_or_else(|| self.partition.config()),
+            protocol,
+            level: metadata.level(),
+            now_ms: self.member.clock().now_ms(),
+            expect_versions: self.expect_versions.clone(),
+        })
+    }
+
+    /// Whether no earlier batch of the producer can still be on its way.
+    fn takes_any_sequence(&self, turn: Turn) -> bool {
+        match turn {
+            Turn::Retry => true,
+            // An earlier batch may have gone to an earlier leader; even a partition with a single
+            // replica has one after a move. The producer then sends that batch again first.
+            Turn::First => {
+                let is_only_node = self.member.metadata().members().count() == 1;
+                is_only_node || self.partition.raft().summary().term <= 1
+            }
+            Turn::Later => false,
+        }
+    }
+
+    fn refused(&self, failure: AppendError) -> ApiError {
+        let leader = match &failure {
+            AppendError::VersionConflict { place, version } => {
+                let place = usize::try_from(*place).unwrap_or(usize::MAX);
+                let key = self.expect_versions.get(place).map_or(&[][..], |expected| &expected.key);
+                return ApiError::version_conflict(&self.name.to_string(), key, *version);
+            }
+            AppendError::NotLeader { leader } => {
+                route::leader_address(&self.member, self.partition.group(), *leader)
+            }
+            _ => None,
+        };
+        ApiError::of_append(failure, &self.name.to_string(), leader)
+    }
+}
+
+fn count(metrics: &Metrics, answer: &Result<Appended, ApiError>, size: Size, arrived: Instant) {
+    let metrics = &metrics.append;
+    match answer {
+        Ok(appended) if appended.duplicate => {
+            metrics.duplicates.inc();
+            metrics.duration.observe(arrived.elapsed());
+        }
+        Ok(appended) => {
+            let repeats = u32::try_from(appended.repeats.places.len()).unwrap_or(u32::MAX);
+            metrics.batches.inc();
+            metrics.records.inc_by(size.records.saturating_sub(repeats).into());
+            metrics.bytes.inc_by(u64::try_from(size.bytes).unwrap_or(u64::MAX));
+            metrics.duration.observe(arrived.elapsed());
+        }
+        Err(api_error) => {
+            metrics.errors.at(api_error.code).inc();
+        }
+    }
+}
+
+/// A producer id that nobody else has. Its first epoch is 0.
+pub async fn new_producer(ctx: &RequestContext) -> Result<u64, ApiError> {
+    let member = ctx.member()?;
+    let deadline = Instant::now() + limits::CALL_WITHIN;
+    let given = timeout_at(deadline, member.new_producer(deadline).boxed()).await;
+    match given {
+        Ok(Ok(producer_id)) => Ok(producer_id),
+        Ok(Err(failure)) => Err(ApiError::of_proposal(
+            failure,
+            "giving out a producer id",
+            Instant::now() < deadline,
+        )),
+        // Ids that nobody was told of do no harm.
+        Err(_) => Err(ApiError::too_late("giving out a producer id")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_too_large_for_the_topic_is_not_even_looked_at() {
+        let code = |bytes: &[u8], limit| check(bytes, limit).expect_err("no batch").code;
+        assert_eq!(code(&[0; 129], 128), ErrorCode::BatchTooLarge);
+        assert_eq!(code(&[0; 128], 128), ErrorCode::BatchUnsupported);
+        assert_eq!(code(&[], 128), ErrorCode::BatchCorrupt);
+        let beyond = vec![0; BATCH_BYTES_MAX + 1];
+        assert_eq!(code(&beyond, u32::MAX), ErrorCode::BatchTooLarge);
+    }
+}

@@ -1,0 +1,51 @@
+//! The nodes of the cluster, as clients need them.
+
+use node_core::ids::{ClusterId, GroupId, NodeLabel, NodeUuid};
+use node_core::metadata::NodeState;
+
+use node_replica::member::Member;
+
+/// The cluster as this node knows it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Cluster {
+    /// `None` while it is being formed.
+    pub id: Option<ClusterId>,
+    /// Dead ones too; without those that were removed.
+    pub nodes: Vec<Node>,
+    /// Who changes topics and members. `None` during an election.
+    pub metadata_leader: Option<NodeLabel>,
+}
+
+/// A node of the cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Node {
+    pub label: NodeLabel,
+    pub uuid: NodeUuid,
+    /// "host:port" of its gRPC listener.
+    pub address: String,
+    pub rack: Option<String>,
+    /// It answers this node.
+    pub alive: bool,
+    pub node_state: NodeState,
+    /// What it runs.
+    pub version: String,
+}
+
+pub fn describe(member: &Member) -> Cluster {
+    let metadata = member.metadata();
+    let nodes = metadata.members().map(|(uuid, node)| Node {
+        label: node.label,
+        uuid,
+        address: node.address.to_string(),
+        rack: node.rack.as_ref().map(ToString::to_string),
+        alive: member.liveness().is_alive(uuid),
+        node_state: node.node_state,
+        version: node.version.build().to_owned(),
+    });
+    let leader = member.leader_of(GroupId::METADATA);
+    Cluster {
+        id: metadata.cluster_id(),
+        nodes: nodes.collect(),
+        metadata_leader: leader.and_then(|(place, _)| member.label_of(place.node)),
+    }
+}

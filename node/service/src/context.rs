@@ -1,0 +1,127 @@
+//! The door through which all calls come, of whatever listener: whether this node answers at all,
+//! and how much it takes in.
+
+use std::sync::Arc;
+
+use super::access::{Caller, Warden};
+use super::error::ApiError;
+use super::filters::Filters;
+use super::room::ConcurrencyLimit;
+use super::unacknowledged::Unacknowledged;
+use crate::acceptor::Acceptor;
+use node_replica::bootstrap::ClusterBootstrap;
+use node_replica::member::{Member, NodeContext};
+use node_replica::partition::ReadMemory;
+use node_runtime::env::Clock;
+use node_runtime::limits;
+
+/// The node, for one caller. A listener gets a caller's door by a login (`access::login`).
+pub struct RequestContext {
+    service_state: Arc<ServiceState>,
+    pub(super) caller: Caller,
+    /// Which of its protocol's listeners the caller connected to, counted from 0.
+    pub listener: usize,
+    /// For the answers to the caller's reads.
+    pub read_memory: ReadMemory,
+}
+
+/// What is behind all doors of a node.
+pub struct ServiceState {
+    pub acceptor: Arc<Acceptor>,
+    pub(super) warden: Warden,
+    pub node_ctx: NodeContext,
+    pub bootstrap: Arc<ClusterBootstrap>,
+    /// For calls, taken before their messages are read: each may hold one of many megabytes, so
+    /// that their number is what bounds the memory for them.
+    pub calls: ConcurrencyLimit,
+    /// For open streams. One counts as a call until it has begun.
+    pub streams: ConcurrencyLimit,
+    /// For streams that need no login, which must not use up those of users.
+    pub watches: ConcurrencyLimit,
+    pub(super) filters: Filters,
+    pub(super) unacknowledged: Unacknowledged,
+}
+
+impl std::ops::Deref for RequestContext {
+    type Target = ServiceState;
+
+    fn deref(&self) -> &ServiceState {
+        &self.service_state
+    }
+}
+
+impl RequestContext {
+    /// For a caller without a login.
+    pub fn new(
+        node_ctx: NodeContext,
+        bootstrap: Arc<ClusterBootstrap>,
+        acceptor: Arc<Acceptor>,
+    ) -> Self {
+        let calls = "too many calls wait on this node; try again later or ask another one";
+        let streams = "too many streams are open on this node; ask another one";
+        let read_memory = ReadMemory::new(node_ctx.metrics.fetch.reserved_bytes.clone());
+        let service_state = ServiceState {
+            acceptor,
+            warden: Warden::default(),
+            node_ctx,
+            bootstrap,
+            calls: ConcurrencyLimit::new(limits::CALLS_AT_ONCE_MAX, calls),
+            streams: ConcurrencyLimit::new(limits::STREAMS_OPEN_MAX, streams),
+            watches: ConcurrencyLimit::new(limits::STREAMS_OPEN_MAX, streams),
+            filters: Filters::default(),
+            unacknowledged: Unacknowledged::default(),
+        };
+        Self {
+            service_state: Arc::new(service_state),
+            caller: Caller::default(),
+            listener: 0,
+            read_memory,
+        }
+    }
+
+    /// For the callers of one listener.
+    pub fn on_listener(&self, listener: usize) -> Arc<RequestContext> {
+        let (service_state, read_memory) = (self.service_state.clone(), self.read_memory.clone());
+        Arc::new(RequestContext { service_state, caller: Caller::default(), listener, read_memory })
+    }
+
+    pub(super) fn for_caller(&self, caller: Caller) -> Arc<RequestContext> {
+        Arc::new(RequestContext {
+            service_state: self.service_state.clone(),
+            caller,
+            listener: self.listener,
+            read_memory: self.read_memory.for_connection(),
+        })
+    }
+
+    /// The node's wall clock.
+    pub fn clock(&self) -> Arc<dyn Clock> {
+        self.node_ctx.clock.clone()
+    }
+
+    /// The member that answers; none on a fresh node, or on one that stops.
+    pub fn member(&self) -> Result<Arc<Member>, ApiError> {
+        if self.node_ctx.stop.is_cancelled() {
+            return Err(ApiError::stopping());
+        }
+        self.bootstrap.member().ok_or_else(|| {
+            if self.bootstrap.resumes() {
+                ApiError::starting()
+            } else {
+                ApiError::not_initialized()
+            }
+        })
+    }
+
+    /// The answer of `call`, unless the node stops first.
+    pub async fn unless_stopped<T>(
+        &self,
+        call: impl Future<Output = Result<T, ApiError>>,
+    ) -> Result<T, ApiError> {
+        tokio::select! {
+            biased;
+            answer = call => answer,
+            () = self.node_ctx.stop.cancelled() => Err(ApiError::stopping()),
+        }
+    }
+}

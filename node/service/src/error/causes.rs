@@ -1,0 +1,272 @@
+//! Failures of the node's parts as refusals: each says what it means for who asked.
+
+use node_core::features::FeatureLevel;
+use node_core::limits::{ACCESS_ROWS_MAX, PRODUCERS_MAX};
+use node_core::metadata::MetadataOutcome;
+use quipu_proto::v1::ErrorCode;
+
+use super::{ApiError, Detail};
+use node_raft::RaftGroupError;
+use node_replica::bootstrap::BootstrapError;
+use node_replica::levels::LevelError;
+use node_replica::partition::{AppendError, BatchReadError, ReadError};
+
+impl ApiError {
+    /// Why a proposal of the node's own is not done. `NotLeader` is the caller's to name.
+    pub fn of_proposal(failure: RaftGroupError, what: &str, in_time: bool) -> Self {
+        match failure {
+            RaftGroupError::NotLeader { .. } | RaftGroupError::NoQuorum => {
+                Self::not_leader(what, None)
+            }
+            RaftGroupError::Busy => Self::overloaded(
+                "this node's disk does not keep up; try again later, and if it lasts use a faster \
+                 disk or more nodes",
+            ),
+            RaftGroupError::OutcomeUnknown => Self::outcome_unknown(what, in_time),
+            RaftGroupError::Stopped(_) => Self::stopping(),
+        }
+    }
+
+    /// Why an append is refused or its outcome not known.
+    pub fn of_append(failure: AppendError, what: &str, leader: Option<String>) -> Self {
+        match failure {
+            AppendError::NotLeader { .. } => Self::not_leader(what, leader),
+            AppendError::NoQuorum => Self::not_leader(what, None),
+            AppendError::LeadershipLost => Self::outcome_unknown("the append", true),
+            AppendError::TimedOut => Self::outcome_unknown("the append", false),
+            AppendError::Overloaded => Self::overloaded(
+                "too many bytes of appends wait on this node; try again later, and if it lasts \
+                 use more partitions or nodes, or a larger max-append-in-flight-bytes",
+            ),
+            AppendError::DiskFull => Self::new(
+                ErrorCode::DiskFull,
+                format!(
+                    "the disk of a node that holds {what} is nearly full; free space, shorten \
+                     retention with `quipu topic set`, or give it a larger disk"
+                ),
+            ),
+            AppendError::Conflict { end_offset } => {
+                let message = format!(
+                    "the end offset of {what} is {end_offset}, not the expected one; read up to \
+                     it and decide again"
+                );
+                Self::new(ErrorCode::EndOffsetConflict, message).with(Detail::EndOffset(end_offset))
+            }
+            // Who was asked knows the key, and has refused by its name.
+            AppendError::VersionConflict { version, .. } => {
+                Self::version_conflict(what, &[], version)
+            }
+            AppendError::TooManyKeys => Self::too_many_keys(what),
+            AppendError::Fenced { epoch_current } => {
+                let message = format!(
+                    "a newer session of this producer has epoch {epoch_current}; this one must stop"
+                );
+                Self::new(ErrorCode::ProducerFenced, message)
+                    .with(Detail::ProducerEpoch(epoch_current))
+            }
+            AppendError::OutOfOrder { sequence_expected } => {
+                let message = format!(
+                    "a batch before this one is missing; resend from sequence {sequence_expected}"
+                );
+                Self::new(ErrorCode::SequenceOutOfOrder, message)
+                    .with(Detail::SequenceExpected(sequence_expected))
+            }
+            AppendError::UnknownProducer => Self::new(
+                ErrorCode::UnknownProducer,
+                format!(
+                    "{what} does not know this producer, and its batch does not begin at sequence \
+                     0: its table of producers keeps the latest {PRODUCERS_MAX}, and none that \
+                     is idle for 7 days; take a new producer id and begin at 0"
+                ),
+            ),
+            AppendError::Malformed => Self::new(
+                ErrorCode::BatchCorrupt,
+                "the batch contradicts itself; make it anew from its records",
+            ),
+            AppendError::Stopped(_) => Self::stopping(),
+        }
+    }
+
+    /// Why a read is not answered.
+    pub fn of_read(failure: &ReadError, what: &str, leader: Option<String>) -> Self {
+        match failure {
+            ReadError::NoLeader { .. } => Self::not_leader(what, leader),
+            ReadError::Stale { lag } => {
+                let lag = lag.map_or_else(
+                    || "this replica can't know its lag".to_owned(),
+                    |lag| format!("this replica may lag {} ms", lag.as_millis()),
+                );
+                let advice = "ask the leader or another replica, or allow more lag";
+                Self::stale(format!("{what}: {lag}; {advice}"))
+            }
+            ReadError::OutOfRange { offset, log_start, high_watermark } => {
+                let message = format!(
+                    "{what} has offsets {log_start} to {high_watermark} (its end), not {offset}; \
+                     seek to one of them, knowing what is skipped"
+                );
+                let (log_start, high_watermark) = (*log_start, *high_watermark);
+                let range = Detail::Range { log_start, high_watermark };
+                Self::new(ErrorCode::OffsetOutOfRange, message).with(range)
+            }
+            ReadError::KeyGone { version } => Self::key_gone(what, *version),
+            ReadError::NotCopied { .. } => {
+                Self::new(ErrorCode::NotSupported, format!("{what}: {failure}; fetch it there"))
+            }
+            ReadError::TooCostly(_) => {
+                Self::invalid(format!("{what}: {failure}; change it, or read on after that offset"))
+            }
+            ReadError::Fault(BatchReadError::Malformed { .. }) => {
+                Self::new(ErrorCode::BatchCorrupt, format!("{what}: {failure}"))
+            }
+            ReadError::Fault(BatchReadError::NoMemory(_)) => {
+                Self::overloaded(format!("{failure}; try again later, or ask another replica"))
+            }
+            ReadError::Fault(BatchReadError::SearchUnfinished { .. }) => {
+                Self::new(ErrorCode::TimedOut, format!("{what}: {failure}; ask again to continue"))
+            }
+            ReadError::Fault(fault) => {
+                tracing::warn!(what, %fault, "a stored entry is not served");
+                let message = format!(
+                    "{what}: a stored entry can't be read on this replica and is fetched again \
+                     from another; try again, or ask another replica"
+                );
+                Self::new(ErrorCode::CorruptEntry, message)
+            }
+            ReadError::Stopped(_) => Self::stopping(),
+        }
+    }
+
+    /// A metadata command that was applied, and refused. `NotBootstrapped` is the caller's to
+    /// repeat.
+    pub fn of_outcome(outcome: MetadataOutcome, topic: &str) -> Self {
+        match outcome {
+            MetadataOutcome::TopicExists { .. } => {
+                let message = format!("topic {topic} is there already; use it, or choose a name");
+                Self::new(ErrorCode::TopicExists, message)
+            }
+            MetadataOutcome::UnknownTopic => Self::unknown_topic(topic),
+            MetadataOutcome::TopicNotGone => Self::new(
+                ErrorCode::TimedOut,
+                format!(
+                    "a topic {topic} was deleted, and too few nodes have dropped its replicas; \
+                     nothing was done: choose another name, or wait until they are back, see \
+                     `quipu cluster health`"
+                ),
+            ),
+            MetadataOutcome::InvalidReplication { wanted, nodes } => {
+                let message = format!(
+                    "replication factor {wanted} is not possible: it is 1, 3 or 5, and no more \
+                     than the number of nodes, which is {nodes}; choose a smaller one or add nodes"
+                );
+                Self::new(ErrorCode::InvalidReplication, message)
+            }
+            MetadataOutcome::InvalidPartitions { wanted, limit } => {
+                Self::invalid(format!("partitions: a topic has 1 to {limit}, not {wanted}"))
+            }
+            MetadataOutcome::FewerPartitions { has } => Self::invalid(format!(
+                "partitions: topic {topic} has {has}, and a partition can't be taken away; copy \
+                 the records into a new topic to have fewer"
+            )),
+            MetadataOutcome::KeysStay => Self::invalid(format!(
+                "partitions: topic {topic} has keys=indexed or ids=unique; with more partitions, \
+                 keys would go to others, which know neither their versions nor their ids; copy \
+                 the records into a new topic with more partitions"
+            )),
+            MetadataOutcome::TooManyGroups { limit } => Self::invalid(format!(
+                "partitions: the table of topics and partitions is full: a cluster has at most \
+                 {limit} Raft groups; delete topics that are not used any more"
+            )),
+            MetadataOutcome::SettingFixed => Self::new(
+                ErrorCode::InvalidConfig,
+                "this setting is fixed when the topic is made, or once it is set",
+            ),
+            MetadataOutcome::UnknownUser => {
+                Self::invalid("there is no such user; see `quipu user ls`")
+            }
+            MetadataOutcome::AccessFull => Self::invalid(format!(
+                "the table of users, tokens, rules and quotas is full: a cluster has at most \
+                 {ACCESS_ROWS_MAX} together; remove those that are not used any more"
+            )),
+            MetadataOutcome::NotBootstrapped => Self::not_leader("the metadata", None),
+            MetadataOutcome::LevelTooLow { needed } => Self::level_too_low(needed),
+            other => Self::internal(&format!("the metadata answered {other:?}")),
+        }
+    }
+
+    /// An older release in the cluster could not read what was asked for.
+    pub(crate) fn level_too_low(needed: FeatureLevel) -> Self {
+        let message = format!(
+            "this needs feature level {needed}, which is not finalized yet: when every node runs a \
+             build that speaks it, run `quipu upgrade finalize`"
+        );
+        Self::new(ErrorCode::NotSupported, message)
+    }
+
+    /// Why a feature level was not finalized.
+    pub fn of_level(failure: LevelError, in_time: bool) -> Self {
+        let message = failure.to_string();
+        match failure {
+            LevelError::Lower { .. } => Self::invalid(message),
+            LevelError::Silent { .. } | LevelError::NotSupported { .. } => {
+                Self::new(ErrorCode::NotSupported, message)
+            }
+            LevelError::Raft(failure) => {
+                Self::of_proposal(failure, "finalizing the feature level", in_time)
+            }
+        }
+    }
+
+    /// Why no cluster was formed.
+    pub fn of_bootstrap(failure: &BootstrapError) -> Self {
+        let message = failure.to_string();
+        match failure {
+            BootstrapError::NoAddresses
+            | BootstrapError::TooManyFounders { .. }
+            | BootstrapError::SameLabel { .. }
+            | BootstrapError::SameNode { .. }
+            | BootstrapError::NotIncluded { .. }
+            | BootstrapError::LabelTaken { .. }
+            | BootstrapError::LabelReserved { .. }
+            | BootstrapError::LabelNeeded { .. }
+            | BootstrapError::TooManyNodes { .. }
+            | BootstrapError::LevelNotSupported { .. }
+            | BootstrapError::NotThere { .. }
+            | BootstrapError::Malformed(_) => Self::invalid(message),
+            // Some of the nodes may have adopted the cluster; a repeat goes on with it.
+            BootstrapError::Unreachable { .. }
+            | BootstrapError::Refused { .. }
+            | BootstrapError::NoMetadataLeader { .. } => Self::open(ErrorCode::TimedOut, message),
+            BootstrapError::OtherCluster { .. }
+            | BootstrapError::OtherFounders { .. }
+            | BootstrapError::EmptyMembers { .. }
+            | BootstrapError::NotFounder { .. }
+            | BootstrapError::AlreadyFormed { .. } => {
+                Self::new(ErrorCode::AlreadyInitialized, message)
+            }
+            BootstrapError::WasReplaced | BootstrapError::WasRemoved => {
+                Self::new(ErrorCode::WrongCluster, message)
+            }
+            BootstrapError::NotInitialized => Self::not_initialized(),
+            BootstrapError::Raft(failure) => {
+                Self::of_proposal(failure.clone(), "the formation of the cluster", true)
+            }
+            BootstrapError::Identity(_) | BootstrapError::Storage(_) | BootstrapError::Open(_) => {
+                Self::internal(&message)
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_a_program_needs_is_beside_the_message() {
+        let conflict = AppendError::Conflict { end_offset: 7 };
+        assert_eq!(ApiError::of_append(conflict, "t/0", None).detail, Detail::EndOffset(7));
+        let range = ReadError::OutOfRange { offset: 9, log_start: 2, high_watermark: 5 };
+        let range = ApiError::of_read(&range, "t/0", None);
+        assert_eq!(range.detail, Detail::Range { log_start: 2, high_watermark: 5 });
+    }
+}

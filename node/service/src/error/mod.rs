@@ -1,0 +1,375 @@
+//! Every failure as the public error that a client gets: its code, what is known of the outcome,
+//! whether to try again, and a message that says what to do.
+//!
+//! The only place that does so, whatever protocol the client speaks. docs/errors.md is the same
+//! table for people, and a test compares the two.
+//!
+//! - here: the table, and refusals that need no other failure;
+//! - `causes`: failures of the node's parts; `records`: what is wrong with a batch or its keys.
+
+mod causes;
+mod records;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use node_core::ids::Generation;
+use quipu_proto::v1::ErrorCode;
+
+use node_runtime::limits;
+
+/// A call that is not answered as asked. Made by [`ApiError::new`] and what builds on it, so that
+/// its outcome is one that its code may have.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ApiError {
+    pub code: ErrorCode,
+    pub outcome: Outcome,
+    /// For people: what happened and what to do. At most [`limits::ERROR_MESSAGE_BYTES_MAX`].
+    pub message: String,
+    pub detail: Detail,
+}
+
+/// What is known of a call that was refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outcome {
+    /// It had no effect and never will.
+    Definite,
+    /// It may have had its effect, or may still have it.
+    Unknown,
+}
+
+/// What a program needs beside the code to go on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Detail {
+    None,
+    /// Who leads instead, as "host:port".
+    Leader {
+        address: String,
+    },
+    /// Where the partition begins and ends.
+    Range {
+        log_start: u64,
+        high_watermark: u64,
+    },
+    /// The partition's actual end offset.
+    EndOffset(u64),
+    /// What the topic allows.
+    BatchBytesMax(u32),
+    /// The epoch that fenced the producer.
+    ProducerEpoch(u16),
+    /// The next one that is taken.
+    SequenceExpected(u32),
+    /// A key and its actual version; no key where the caller has named only one.
+    KeyVersion {
+        key: Bytes,
+        version: u64,
+    },
+    /// What the group has committed.
+    CommittedOffset(u64),
+    /// That of the member that has the id.
+    Generation(Generation),
+    /// The batch arrived as it was sent, so sending it again can't help. With the places of the
+    /// records that are at fault, if only some are.
+    InvalidRecords(Vec<u32>),
+    /// The same where the fault is a timestamp.
+    InvalidTimestamps(Vec<u32>),
+    /// What the caller has no permission for.
+    Denied(node_core::access::ResourceKind),
+}
+
+/// What a code says beside itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Rule {
+    outcome: Certainty,
+    retriable: bool,
+    /// Before this the same call can't succeed; zero where the client knows as much.
+    retry_after: Duration,
+}
+
+/// What is known of the outcome of a call that got a code.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Certainty {
+    Definite,
+    Unknown,
+    /// The error's own field says which.
+    Either,
+}
+
+/// The table of docs/errors.md.
+fn rule(code: ErrorCode) -> Rule {
+    use Certainty::{Definite, Either, Unknown};
+    let rule = |outcome, retriable| Rule { outcome, retriable, retry_after: Duration::ZERO };
+    let later = |ms| Rule { retry_after: Duration::from_millis(ms), ..rule(Definite, true) };
+    match code {
+        ErrorCode::InvalidArgument
+        | ErrorCode::UnknownTopic
+        | ErrorCode::UnknownPartition
+        | ErrorCode::TopicExists
+        | ErrorCode::InvalidConfig
+        | ErrorCode::InvalidReplication
+        | ErrorCode::BatchTooLarge
+        | ErrorCode::BatchCorrupt
+        | ErrorCode::BatchUnsupported
+        | ErrorCode::OffsetOutOfRange
+        | ErrorCode::UnknownGroup
+        | ErrorCode::OffsetRegression
+        | ErrorCode::NotSupported
+        | ErrorCode::UnknownMember
+        | ErrorCode::GroupMemberFenced
+        | ErrorCode::GroupInstanceFenced
+        | ErrorCode::GroupNotEmpty
+        | ErrorCode::GroupFull
+        | ErrorCode::PartitionNotOwned
+        | ErrorCode::EndOffsetConflict
+        | ErrorCode::ProducerFenced
+        | ErrorCode::SequenceOutOfOrder
+        | ErrorCode::UnknownProducer
+        | ErrorCode::OffsetBeyondEnd
+        | ErrorCode::KeyVersionConflict
+        | ErrorCode::KeysNotIndexed
+        | ErrorCode::TooManyKeys
+        | ErrorCode::NotInitialized
+        | ErrorCode::AlreadyInitialized
+        | ErrorCode::Unauthenticated
+        | ErrorCode::PermissionDenied
+        | ErrorCode::WrongCluster => rule(Definite, false),
+        ErrorCode::NotLeader | ErrorCode::LeaderUnknown | ErrorCode::Stopping => {
+            rule(Definite, true)
+        }
+        ErrorCode::StaleReplica | ErrorCode::Overloaded | ErrorCode::CorruptEntry => later(100),
+        // Disks are looked at once a second.
+        ErrorCode::DiskFull => later(1_000),
+        ErrorCode::TimedOut => rule(Either, true),
+        ErrorCode::LeadershipLost => rule(Unknown, true),
+        ErrorCode::Internal | ErrorCode::Unspecified => rule(Either, false),
+    }
+}
+
+impl ApiError {
+    /// An error by its code. Nothing of the call happened, unless the table says that nobody knows.
+    pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
+        let outcome = match rule(code).outcome {
+            Certainty::Definite | Certainty::Either => Outcome::Definite,
+            Certainty::Unknown => Outcome::Unknown,
+        };
+        let mut message: String = message.into();
+        message.truncate(message.floor_char_boundary(limits::ERROR_MESSAGE_BYTES_MAX));
+        Self { code, outcome, message, detail: Detail::None }
+    }
+
+    /// An error after which the call may have had its effect.
+    fn open(code: ErrorCode, message: impl Into<String>) -> Self {
+        debug_assert_ne!(rule(code).outcome, Certainty::Definite, "{code:?}");
+        Self { outcome: Outcome::Unknown, ..Self::new(code, message) }
+    }
+
+    pub(super) fn with(self, detail: Detail) -> Self {
+        Self { detail, ..self }
+    }
+
+    /// The caller may send the same call again by itself.
+    pub fn retriable(&self) -> bool {
+        rule(self.code).retriable
+    }
+
+    /// Not before this long; zero where the caller knows as much.
+    pub fn retry_after(&self) -> Duration {
+        rule(self.code).retry_after
+    }
+
+    pub fn invalid(message: impl Into<String>) -> Self {
+        Self::new(ErrorCode::InvalidArgument, message)
+    }
+
+    pub fn unknown_topic(topic: &str) -> Self {
+        let message = format!(
+            "there is no topic {topic:?}; check the name with `quipu topic ls`, or create it with \
+             `quipu topic create`"
+        );
+        Self::new(ErrorCode::UnknownTopic, message)
+    }
+
+    pub(crate) fn unknown_partition(topic: &str, partition: u32, count: u32) -> Self {
+        let message = format!(
+            "topic {topic} has no partition {partition}: it has {count}, numbered from 0 to {}",
+            count.saturating_sub(1)
+        );
+        Self::new(ErrorCode::UnknownPartition, message)
+    }
+
+    pub(crate) fn unknown_group(group: &str) -> Self {
+        let message = format!(
+            "group {group:?} has no committed offsets; check the name with `quipu group ls`"
+        );
+        Self::new(ErrorCode::UnknownGroup, message)
+    }
+
+    pub fn overloaded(message: impl Into<String>) -> Self {
+        Self::new(ErrorCode::Overloaded, message)
+    }
+
+    pub(crate) fn not_initialized() -> Self {
+        let message = "this node belongs to no cluster yet; form one with `quipu cluster init`, \
+                       or start the node with --join";
+        Self::new(ErrorCode::NotInitialized, message)
+    }
+
+    /// The node belongs to a cluster, and is opening what its disk has of it.
+    pub fn starting() -> Self {
+        let message = "this node is starting; ask another one, or again in a moment";
+        Self::new(ErrorCode::LeaderUnknown, message)
+    }
+
+    pub fn stopping() -> Self {
+        Self::new(ErrorCode::Stopping, "this node is stopping; ask another one")
+    }
+
+    /// Somebody else leads, or nobody is known to.
+    pub fn not_leader(what: &str, leader_address: Option<String>) -> Self {
+        match leader_address {
+            Some(address) => {
+                let message = format!("this node does not lead {what}; {address} does");
+                Self::new(ErrorCode::NotLeader, message).with(Detail::Leader { address })
+            }
+            None => {
+                let message = format!(
+                    "no leader of {what} is known: an election is under way, or a majority of its \
+                     nodes can't be reached; if it lasts see `quipu cluster health`"
+                );
+                Self::new(ErrorCode::LeaderUnknown, message)
+            }
+        }
+    }
+
+    /// This node's own replica does not answer yet; another one may.
+    pub(crate) fn not_open(what: &str, why: &str, leader_address: Option<String>) -> Self {
+        let code = match leader_address {
+            Some(_) => ErrorCode::NotLeader,
+            None => ErrorCode::LeaderUnknown,
+        };
+        let other = match &leader_address {
+            Some(address) => format!("{address} leads it"),
+            None => "ask another node, or again in a moment".to_owned(),
+        };
+        let message = format!("this node's replica of {what} is not open: {why}; {other}");
+        let leader = leader_address.map(|address| Detail::Leader { address });
+        Self::new(code, message).with(leader.unwrap_or(Detail::None))
+    }
+
+    /// Out of time before anything was done.
+    pub(crate) fn too_late(what: &str) -> Self {
+        Self::new(ErrorCode::TimedOut, format!("{what} took too long; nothing was done"))
+    }
+
+    /// Out of time, or cut off, while it was being done.
+    pub fn outcome_unknown(what: &str, in_time: bool) -> Self {
+        if in_time {
+            let message = format!("leadership was lost while {what} was under way");
+            Self::new(ErrorCode::LeadershipLost, message)
+        } else {
+            // That it may still be done is said by the outcome, and told with it.
+            let message = format!(
+                "{what} was not confirmed in time; if that lasts see `quipu cluster health`"
+            );
+            Self::open(ErrorCode::TimedOut, message)
+        }
+    }
+
+    /// A topic is deleted, and nodes that don't know it may go on serving it.
+    pub(crate) fn topic_not_gone(topic: &str) -> Self {
+        let message = format!(
+            "topic {topic} is deleted, but may still acknowledge appends, which are lost: too few \
+             nodes have confirmed that they have dropped its replicas; see `quipu cluster health`, \
+             and ask again when they are back"
+        );
+        Self::open(ErrorCode::TimedOut, message)
+    }
+
+    pub fn stale(message: impl Into<String>) -> Self {
+        Self::new(ErrorCode::StaleReplica, message)
+    }
+
+    /// The committed offset of a group that a commit would have moved back.
+    pub(crate) fn regression(message: String, committed: u64) -> Self {
+        Self::new(ErrorCode::OffsetRegression, message).with(Detail::CommittedOffset(committed))
+    }
+
+    /// An offset of a commit beyond the end of its partition.
+    pub(crate) fn beyond_end(message: String, log_start: u64, high_watermark: u64) -> Self {
+        let range = Detail::Range { log_start, high_watermark };
+        Self::new(ErrorCode::OffsetBeyondEnd, message).with(range)
+    }
+
+    /// A member id that is not in its group since the generation that was sent.
+    pub(crate) fn member_fenced(message: String, generation: Generation) -> Self {
+        Self::new(ErrorCode::GroupMemberFenced, message).with(Detail::Generation(generation))
+    }
+
+    /// Something that should not be possible; told to the log too.
+    pub fn internal(what: &str) -> Self {
+        tracing::error!(what, "a call met something impossible");
+        Self::open(ErrorCode::Internal, format!("{what}; the node's log has more"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    /// Outcome and retry by code, from the rows of docs/errors.md:
+    /// "| `CODE` | gRPC status | outcome | retry | what happened, and what to do |".
+    fn page() -> BTreeMap<String, (String, bool)> {
+        let page = include_str!("../../../../docs/errors.md");
+        let rows = page.lines().filter_map(|line| line.strip_prefix("| `"));
+        rows.map(|line| {
+            let cells: Vec<&str> = line.split(" | ").collect();
+            let code = cells[0].trim_end_matches('`').to_owned();
+            (code, (cells[2].to_owned(), cells[3] == "yes"))
+        })
+        .collect()
+    }
+
+    #[test]
+    fn outcome_and_retry_are_those_of_the_page() {
+        let page = page();
+        assert!(page.len() > 25, "{page:?}");
+        for (name, (outcome, retriable)) in page {
+            let code = ErrorCode::from_str_name(&name).expect("a code of the API");
+            let rule = rule(code);
+            let said = match rule.outcome {
+                Certainty::Definite => "Definite",
+                Certainty::Unknown => "Unknown",
+                Certainty::Either => "Definite or Unknown",
+            };
+            assert_eq!((said, rule.retriable), (outcome.as_str(), retriable), "{name}");
+        }
+    }
+
+    #[test]
+    fn only_what_is_open_may_be_said_to_be_open() {
+        let unknown = ApiError::outcome_unknown("the append", false);
+        assert_eq!((unknown.code, unknown.outcome), (ErrorCode::TimedOut, Outcome::Unknown));
+        let definite = ApiError::too_late("the read");
+        assert_eq!((definite.code, definite.outcome), (ErrorCode::TimedOut, Outcome::Definite));
+        let lost = ApiError::outcome_unknown("the append", true);
+        assert_eq!((lost.code, lost.outcome), (ErrorCode::LeadershipLost, Outcome::Unknown));
+    }
+
+    #[test]
+    fn the_leader_is_named_where_it_is_known() {
+        let known = ApiError::not_leader("t/0", Some("a:1".to_owned()));
+        assert_eq!(known.code, ErrorCode::NotLeader);
+        assert_eq!(known.detail, Detail::Leader { address: "a:1".to_owned() });
+        let unknown = ApiError::not_leader("t/0", None);
+        assert_eq!((unknown.code, unknown.detail), (ErrorCode::LeaderUnknown, Detail::None));
+    }
+
+    #[test]
+    fn a_message_that_quotes_the_caller_stays_short() {
+        let api_error = ApiError::unknown_topic(&"ä".repeat(100_000));
+        assert!(api_error.message.len() <= limits::ERROR_MESSAGE_BYTES_MAX);
+        assert!(api_error.message.starts_with("there is no topic"));
+    }
+}

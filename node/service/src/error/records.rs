@@ -1,0 +1,123 @@
+//! Refusals that are about records: their batch, or their keys.
+
+use bytes::Bytes;
+use node_core::limits::KEYS_MAX;
+use quipu_batch::{BatchError, RECORDS_MAX};
+use quipu_proto::v1::ErrorCode;
+
+use super::{ApiError, Detail};
+
+impl ApiError {
+    /// Why bytes are not taken in as a batch.
+    pub(crate) fn of_batch(error: &BatchError) -> Self {
+        let records_max = i64::from(RECORDS_MAX);
+        let code = match error {
+            BatchError::RecordCount { record_count, .. }
+                if i64::from(*record_count) > records_max =>
+            {
+                ErrorCode::BatchTooLarge
+            }
+            BatchError::DecompressedTooLarge { .. } => ErrorCode::BatchTooLarge,
+            // Bytes beyond the limit are refused by their number. A length that claims more than
+            // there is, or less than a header, is no size.
+            BatchError::UnsupportedMagic { .. }
+            | BatchError::UnknownCodec { .. }
+            | BatchError::Transactional
+            | BatchError::Control
+            | BatchError::LogAppendTime
+            | BatchError::UnknownAttributes { .. } => ErrorCode::BatchUnsupported,
+            BatchError::Length { .. }
+            | BatchError::Truncated { .. }
+            | BatchError::BytesAfterBatch { .. }
+            | BatchError::BaseOffset { .. }
+            | BatchError::RecordCount { .. }
+            | BatchError::LastOffsetDelta { .. }
+            | BatchError::TooManyRecordsForSize { .. }
+            | BatchError::Producer { .. }
+            | BatchError::Checksum { .. }
+            | BatchError::Decompress { .. }
+            | BatchError::Record { .. }
+            | BatchError::BytesAfterRecords { .. } => ErrorCode::BatchCorrupt,
+        };
+        let detail = match error {
+            BatchError::LogAppendTime => Detail::InvalidTimestamps(Vec::new()),
+            // These can be damage in transit.
+            BatchError::Checksum { .. }
+            | BatchError::Length { .. }
+            | BatchError::UnknownCodec { .. }
+            | BatchError::UnknownAttributes { .. } => Detail::None,
+            _ if code == ErrorCode::BatchTooLarge => Detail::None,
+            _ => Detail::InvalidRecords(Vec::new()),
+        };
+        let message = format!("{error}; an append carries exactly one whole record batch");
+        Self::new(code, message).with(detail)
+    }
+
+    pub(crate) fn batch_too_large(bytes: usize, bytes_max: u32) -> Self {
+        let message = format!(
+            "the batch has {bytes} bytes, and the topic's max.batch.bytes is {bytes_max}; send \
+             fewer records in one batch, or raise the setting with `quipu topic set`"
+        );
+        Self::new(ErrorCode::BatchTooLarge, message).with(Detail::BatchBytesMax(bytes_max))
+    }
+
+    /// A key's version is not the expected one.
+    pub(crate) fn version_conflict(what: &str, key: &[u8], version: u64) -> Self {
+        let message = format!(
+            "the version of key {:?} in {what} is {version}, not the expected one; read what came \
+             and decide again",
+            String::from_utf8_lossy(key)
+        );
+        let key = Bytes::copy_from_slice(key);
+        Self::new(ErrorCode::KeyVersionConflict, message).with(Detail::KeyVersion { key, version })
+    }
+
+    pub(crate) fn keys_not_indexed(topic: &str) -> Self {
+        let message = format!(
+            "topic {topic} does not index its keys; make one that does with `quipu topic create \
+             NAME --set keys=indexed`, and copy the records"
+        );
+        Self::new(ErrorCode::KeysNotIndexed, message)
+    }
+
+    pub(super) fn too_many_keys(what: &str) -> Self {
+        let message = format!(
+            "{what} has {KEYS_MAX} keys, as many as it may; records of these keys are taken; for \
+             more keys make a topic of more partitions"
+        );
+        Self::new(ErrorCode::TooManyKeys, message)
+    }
+
+    /// Retention took records of the key that were asked for.
+    pub(super) fn key_gone(what: &str, version: u64) -> Self {
+        let message = format!(
+            "the records of this key in {what} up to version {version} are gone; read after that \
+             version, knowing what is skipped"
+        );
+        let gone = Detail::KeyVersion { key: Bytes::new(), version };
+        Self::new(ErrorCode::OffsetOutOfRange, message).with(gone)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_batch_that_is_too_large_is_told_from_one_that_is_damaged() {
+        let length = BatchError::Length { length: -1, length_min: 49, length_max: 1 << 23 };
+        assert_eq!(ApiError::of_batch(&length).code, ErrorCode::BatchCorrupt);
+        let count = |record_count| BatchError::RecordCount { record_count, record_count_max: 9 };
+        assert_eq!(ApiError::of_batch(&count(i32::MAX)).code, ErrorCode::BatchTooLarge);
+        assert_eq!(ApiError::of_batch(&count(0)).code, ErrorCode::BatchCorrupt);
+        let unknown = BatchError::UnknownCodec { codec: 5 };
+        assert_eq!(ApiError::of_batch(&unknown).code, ErrorCode::BatchUnsupported);
+    }
+
+    #[test]
+    fn the_key_whose_version_is_another_is_named_with_it() {
+        let api_error = ApiError::version_conflict("t/0", b"a", 7);
+        let actual = Detail::KeyVersion { key: Bytes::from_static(b"a"), version: 7 };
+        assert_eq!(api_error.detail, actual);
+    }
+}

@@ -1,0 +1,42 @@
+//! The filters that clients have sent lately. A consumer sends its own with every read, and it is
+//! checked once.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use quipu_cel::Filter;
+
+use super::error::ApiError;
+use node_runtime::env::{DiskReader, beside_tasks};
+use node_runtime::limits;
+
+/// The one that was used last is first.
+#[derive(Default)]
+pub(crate) struct Filters(Mutex<VecDeque<Arc<Filter>>>);
+
+impl Filters {
+    pub(super) async fn checked(&self, text: &str) -> Result<Arc<Filter>, ApiError> {
+        if let Some(filter) = self.known(text) {
+            return Ok(filter);
+        }
+        let filter = beside_tasks(DiskReader::Filter, || Filter::new(text)).await;
+        let filter =
+            Arc::new(filter.map_err(|error| ApiError::invalid(format!("filter: {error}")))?);
+        let mut all = self.lock();
+        all.push_front(filter.clone());
+        all.truncate(limits::FILTERS_KEPT_MAX);
+        Ok(filter)
+    }
+
+    fn known(&self, text: &str) -> Option<Arc<Filter>> {
+        let mut all = self.lock();
+        let place = all.iter().position(|filter| filter.text() == text)?;
+        let filter = all.remove(place)?;
+        all.push_front(filter.clone());
+        Some(filter)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, VecDeque<Arc<Filter>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

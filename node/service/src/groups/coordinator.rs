@@ -1,0 +1,142 @@
+//! The coordinator that keeps a group: which one it is, what is said where it is not here, and why
+//! it did not do what was asked.
+
+use futures::FutureExt as _;
+use node_core::groups::{GroupOutcome, GroupTable};
+use node_core::ids::{GroupId, GroupName};
+use quipu_proto::v1::ErrorCode;
+use tokio::time::Instant;
+
+use crate::error::ApiError;
+use crate::route;
+use node_raft::RaftGroupError;
+use node_replica::member::{CoordinatorError, Member};
+use node_runtime::limits;
+
+/// Looks at a group's coordinator, if this node has a replica of it.
+pub(super) async fn look<R>(
+    member: &Member,
+    group: &GroupName,
+    look: impl FnOnce(&GroupTable) -> R + Send,
+) -> Result<R, ApiError> {
+    let coordinator = coordinator_of(member, group)?;
+    let deadline = Instant::now() + limits::CALL_WITHIN;
+    let looked = member.read_groups(coordinator, deadline, look).boxed().await;
+    looked.map_err(|failure| refused_by(member, coordinator, failure, deadline))
+}
+
+pub(super) fn coordinator_of(member: &Member, group: &GroupName) -> Result<GroupId, ApiError> {
+    // None while the cluster is being formed.
+    member.coordinator_of(group).ok_or_else(|| ApiError::not_leader("the coordinators", None))
+}
+
+pub(super) fn refused(
+    member: &Member,
+    group: &GroupName,
+    failure: CoordinatorError,
+    deadline: Instant,
+) -> ApiError {
+    match coordinator_of(member, group) {
+        Ok(coordinator) => refused_by(member, coordinator, failure, deadline),
+        Err(api_error) => api_error,
+    }
+}
+
+pub(super) fn refused_by(
+    member: &Member,
+    coordinator: GroupId,
+    failure: CoordinatorError,
+    deadline: Instant,
+) -> ApiError {
+    let what = format!("coordinator {coordinator}");
+    match failure {
+        CoordinatorError::NotHere { .. } => match member.registry_ref().why_closed(coordinator) {
+            Some(why) => route::not_open(member, &what, coordinator, &why),
+            None => ApiError::not_leader(&what, route::leader_address(member, coordinator, None)),
+        },
+        CoordinatorError::Level { needed } => ApiError::level_too_low(needed),
+        CoordinatorError::Raft(RaftGroupError::NotLeader { leader }) => {
+            ApiError::not_leader(&what, route::leader_address(member, coordinator, leader))
+        }
+        CoordinatorError::Raft(failure) => {
+            ApiError::of_proposal(failure, &what, Instant::now() < deadline)
+        }
+    }
+}
+
+/// Why the coordinator did not do what was asked.
+pub(super) fn of_outcome(group: &GroupName, outcome: &GroupOutcome) -> ApiError {
+    match outcome {
+        GroupOutcome::UnknownGroup => ApiError::unknown_group(group.as_str()),
+        GroupOutcome::UnknownMember => {
+            let message = format!(
+                "group {group} has no such member: it left, was expired, or another process took \
+                 its place; drop its partitions and join again under a new member id"
+            );
+            ApiError::new(ErrorCode::UnknownMember, message)
+        }
+        GroupOutcome::MemberFenced { current } => {
+            let message = format!(
+                "this member id is in group {group} with generation {current}, and was not in \
+                 it with the one that was sent; drop its partitions and join under a new member id"
+            );
+            ApiError::member_fenced(message, *current)
+        }
+        GroupOutcome::InstanceFenced => {
+            let message = format!(
+                "another process has joined group {group} with this instance id; this one must \
+                 stop, or have an id of its own"
+            );
+            ApiError::new(ErrorCode::GroupInstanceFenced, message)
+        }
+        GroupOutcome::NotOwner { topic, partition } => {
+            let message = format!(
+                "the member does not own {topic}/{partition} of group {group} any more, or got it \
+                 anew since; its owner goes on from the group offset"
+            );
+            ApiError::new(ErrorCode::PartitionNotOwned, message)
+        }
+        GroupOutcome::NotEmpty { members } => {
+            let message = format!(
+                "group {group} has {members} members; stop them first, or commit as one of them"
+            );
+            ApiError::new(ErrorCode::GroupNotEmpty, message)
+        }
+        GroupOutcome::GroupFull { limit } => {
+            let message = format!(
+                "group {group} has {limit} members, and no group has more; use fewer consumers, \
+                 or several groups"
+            );
+            ApiError::new(ErrorCode::GroupFull, message)
+        }
+        GroupOutcome::Regression { topic, partition, committed } => {
+            let message = format!(
+                "group {group} has committed offset {committed} of {topic}/{partition}; to go \
+                 back on purpose reset it (`quipu group seek`)"
+            );
+            ApiError::regression(message, *committed)
+        }
+        GroupOutcome::TableFull { limit_bytes } => table_full(group, *limit_bytes >> 20),
+        GroupOutcome::Committed
+        | GroupOutcome::Deleted
+        | GroupOutcome::OffsetsDeleted { .. }
+        | GroupOutcome::MembersChanged
+        | GroupOutcome::TopicForgotten { .. }
+        | GroupOutcome::Heard { .. }
+        | GroupOutcome::Left
+        | GroupOutcome::Expired { .. }
+        | GroupOutcome::OffsetsExpired { .. }
+        | GroupOutcome::Classic(_)
+        | GroupOutcome::TopicsLearned { .. } => {
+            ApiError::internal(&format!("the coordinator answered {outcome:?}"))
+        }
+    }
+}
+
+fn table_full(group: &GroupName, limit_mib: usize) -> ApiError {
+    let message = format!(
+        "the table of consumer groups that holds group {group} is full ({limit_mib} MiB); delete \
+         unused groups with `quipu group rm`, or set offsets.retention.minutes"
+    );
+    ApiError::new(ErrorCode::GroupFull, message)
+}

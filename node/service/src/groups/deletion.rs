@@ -1,0 +1,90 @@
+//! Deleting offsets of single partitions of a group.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures::FutureExt as _;
+use node_core::groups::{DeleteOffsets, GroupOutcome, GroupTable, MembersSeen};
+use node_core::ids::{GroupName, TopicName};
+use tokio::time::Instant;
+
+use super::check_count;
+use super::coordinator::{look, of_outcome, refused};
+use crate::access::{self, Operation};
+use crate::error::ApiError;
+use crate::names::PartitionName;
+use crate::{ApiResult, RequestContext};
+use node_replica::member::Member;
+use node_runtime::limits;
+
+/// Offsets that a group shall not have any more.
+#[derive(Debug)]
+pub struct Forget {
+    pub group: GroupName,
+    pub partitions: Vec<PartitionName>,
+}
+
+/// What a look at the group says.
+struct Seen {
+    members: MembersSeen,
+    consumed: BTreeSet<TopicName>,
+}
+
+/// Deletes the offsets, but for those of topics that a member of the group consumes: these topics
+/// are the answer.
+pub async fn forget(
+    ctx: &RequestContext,
+    asked: ApiResult<Forget>,
+) -> Result<BTreeSet<TopicName>, ApiError> {
+    let (member, asked) = (ctx.member()?, asked?);
+    let (name, what) = (asked.group.clone(), "delete offsets");
+    ctx.act((Operation::Delete, access::group(&name)), what, forget_in(member, asked).boxed()).await
+}
+
+async fn forget_in(member: Arc<Member>, asked: Forget) -> Result<BTreeSet<TopicName>, ApiError> {
+    let Forget { group, partitions } = asked;
+    check_count(partitions.len())?;
+    let deadline = Instant::now() + limits::CALL_WITHIN;
+    loop {
+        let seen = look(&member, &group, |table| see(table, &group)).await?;
+        let seen = seen.map_err(|outcome| of_outcome(&group, &outcome))?;
+        let free = partitions.iter().filter(|it| !seen.consumed.contains(&it.topic));
+        let free: Vec<_> = free.map(|it| (it.topic.clone(), it.number)).collect();
+        let mut consumed = seen.consumed;
+        consumed.retain(|topic| partitions.iter().any(|it| it.topic == *topic));
+        if free.is_empty() {
+            return Ok(consumed);
+        }
+        let delete = DeleteOffsets { group: group.clone(), seen: seen.members, partitions: free };
+        let outcome = member.delete_offsets(delete, deadline).boxed().await;
+        match outcome.map_err(|failure| refused(&member, &group, failure, deadline))? {
+            GroupOutcome::OffsetsDeleted { .. } => return Ok(consumed),
+            GroupOutcome::MembersChanged if Instant::now() < deadline => {}
+            GroupOutcome::MembersChanged => {
+                return Err(ApiError::too_late("deleting offsets of a group that changes"));
+            }
+            other => return Err(of_outcome(&group, &other)),
+        }
+    }
+}
+
+/// What the members of a group consume. Of members that are no consumers nobody knows.
+fn see(table: &GroupTable, group: &GroupName) -> Result<Seen, GroupOutcome> {
+    if table.offsets(group).is_none() {
+        return Err(GroupOutcome::UnknownGroup);
+    }
+    let members = table.members_seen(group);
+    let mut consumed = BTreeSet::new();
+    if let Some(classic) = table.classic(group) {
+        if !classic.is_of_consumers() && !classic.members.is_empty() {
+            return Err(GroupOutcome::NotEmpty { members: classic.members.len() });
+        }
+        consumed.extend(classic.subscribed());
+    }
+    let consumer_group = table
+        .consumer_group(group)
+        .into_iter()
+        .flat_map(|consumer_group| consumer_group.members().values());
+    consumed.extend(consumer_group.flat_map(|member| member.profile.topics.iter().cloned()));
+    Ok(Seen { members, consumed })
+}

@@ -1,0 +1,130 @@
+//! How far a group is behind, by the ends of the partitions themselves; and commits that lie beyond
+//! them, which are refused.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use node_core::groups::classic::{ClassicGroup, ClassicMember};
+use node_core::groups::{CommitOffsets, GroupTable};
+use node_core::ids::{GroupName, MemberId, TopicName};
+use tokio::time::Instant;
+
+use crate::error::ApiError;
+use node_replica::member::{Measured, Member, PositionAsked};
+use node_runtime::limits;
+
+/// How far a group is behind in a partition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Lag {
+    pub topic: TopicName,
+    pub partition: u32,
+    /// What the group has committed.
+    pub offset: Option<u64>,
+    /// The member that has the partition.
+    pub owner: Option<MemberId>,
+    /// `None` where nobody who knows could be asked.
+    pub measured: Option<Measured>,
+}
+
+impl Lag {
+    /// Records that the group has not consumed; of those that are gone it never will.
+    pub fn records(&self) -> Option<u64> {
+        let Measured { log_start, high_watermark, .. } = self.measured?;
+        let next = self.offset.unwrap_or(0).max(log_start);
+        Some(high_watermark.saturating_sub(next))
+    }
+}
+
+/// A partition that a group is about.
+#[derive(Debug, Clone, Default)]
+struct Share {
+    offset: Option<u64>,
+    owner: Option<MemberId>,
+}
+
+/// The partitions that a group is about.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Shares(BTreeMap<(TopicName, u32), Share>);
+
+/// Those with an offset, and those that a member subscribes to, whoever is alive.
+pub(super) fn shares(table: &GroupTable, group: &GroupName) -> Shares {
+    let mut shares: BTreeMap<(TopicName, u32), Share> = BTreeMap::new();
+    for (place, committed) in table.offsets(group).into_iter().flatten() {
+        shares.entry(place.clone()).or_default().offset = committed.position();
+    }
+    for (classic, member) in members_of(table, group) {
+        for (topic, partitions) in classic.assigned(member) {
+            for partition in partitions {
+                let share = shares.entry((topic.clone(), partition)).or_default();
+                share.owner = Some(member.id.clone());
+            }
+        }
+    }
+    let Some(consumer_group) = table.consumer_group(group) else { return Shares(shares) };
+    let topics = consumer_group.members().values().flat_map(|member| &member.profile.topics);
+    for topic in topics.collect::<BTreeSet<_>>() {
+        let count = table.topics().get(topic).map_or(0, |fact| fact.partitions);
+        for partition in 0..count {
+            let share = shares.entry((topic.clone(), partition)).or_default();
+            let owner = consumer_group.owner(topic, partition);
+            let owner = owner.and_then(|hold| consumer_group.members().get(&hold.member));
+            share.owner = owner.map(|member| member.id.clone());
+        }
+    }
+    Shares(shares)
+}
+
+/// The members of a classic group. What they were given only they know for sure, but consumers
+/// write it down in the same way.
+fn members_of<'a>(
+    table: &'a GroupTable,
+    group: &GroupName,
+) -> impl Iterator<Item = (&'a ClassicGroup, &'a ClassicMember)> {
+    let classic = table.classic(group).into_iter();
+    classic.flat_map(|classic| classic.members.iter().map(move |member| (classic, member)))
+}
+
+/// How far behind each is. Partitions of topics that are no more are left out.
+pub(super) async fn lags(member: &Member, Shares(shares): Shares) -> Vec<Lag> {
+    let metadata = member.metadata();
+    let mut asked = Vec::with_capacity(shares.len());
+    let mut rows = Vec::with_capacity(shares.len());
+    for ((topic, partition), share) in shares {
+        let Some(group) = metadata.partition_group(&topic, partition) else { continue };
+        asked.push(PositionAsked { group, offset: share.offset });
+        rows.push((topic, partition, share));
+    }
+    let deadline = Instant::now() + limits::POSITIONS_WITHIN;
+    let measured = member.measure(&asked, deadline).await;
+    rows.into_iter()
+        .zip(measured)
+        .map(|((topic, partition, share), measured)| {
+            let Share { offset, owner } = share;
+            Lag { topic, partition, offset, owner, measured }
+        })
+        .collect()
+}
+
+/// Refuses a commit that lies where no record can have been read. Where nobody can tell, it is
+/// taken: a group goes on committing while one of its partitions has no leader.
+pub(super) async fn within_ends(
+    member: &Member,
+    commit: &CommitOffsets,
+    deadline: Instant,
+) -> Result<(), ApiError> {
+    let metadata = member.metadata();
+    let asked = commit.offsets.iter().filter_map(|wanted| {
+        let group = metadata.partition_group(&wanted.topic, wanted.partition)?;
+        let place = PositionAsked { group, offset: Some(wanted.offset) };
+        Some((wanted, place))
+    });
+    let (wanted, asked): (Vec<_>, Vec<PositionAsked>) = asked.unzip();
+    let deadline = deadline.min(Instant::now() + limits::POSITIONS_WITHIN);
+    let Some((at, measured)) = member.beyond_end(&asked, deadline).await else { return Ok(()) };
+    let wanted = wanted[at];
+    let message = format!(
+        "offset {} of {}/{} lies beyond its end, {}; nobody can have consumed so far: was the \
+         topic deleted and made again?",
+        wanted.offset, wanted.topic, wanted.partition, measured.high_watermark
+    );
+    Err(ApiError::beyond_end(message, measured.log_start, measured.high_watermark))
+}

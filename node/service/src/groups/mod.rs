@@ -1,0 +1,299 @@
+//! Consumer groups: what they have consumed, and who is in them. Each group is kept by one
+//! coordinator; this node answers where it has a replica of it, and names its leader otherwise.
+//!
+//! - here: offsets, describing and deleting a group; `list`: their names;
+//! - `classic`: groups of Kafka clients that share partitions by themselves; `kafka`: those that
+//!   leave it to the coordinator;
+//! - `deletion`: deleting single offsets;
+//! - `members`: heartbeats and leaving; `lag`: how far groups are behind;
+//! - `coordinator`: which one it is, and why it refuses.
+
+mod classic;
+mod coordinator;
+mod deletion;
+mod kafka;
+mod lag;
+mod list;
+mod members;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use node_core::groups::classic::ClassicGroup;
+use node_core::groups::{
+    CommitOffsets, Committer, ConsumerGroup, GroupOffset, GroupOutcome, GroupTable, KafkaFields,
+    OffsetCommit,
+};
+use node_core::ids::{GroupId, GroupName, NodeLabel, TopicName};
+use node_core::time::EntryTime;
+use tokio::time::Instant;
+
+pub use self::classic::{
+    ClassicCommit, ClassicGroupError, commit_classic, describe_led, hear_classic, join,
+    leave_classic, list_led, new_member_id, sync,
+};
+use self::coordinator::{coordinator_of, look, of_outcome, refused};
+pub use self::deletion::{Forget, forget};
+pub use self::kafka::{
+    KafkaHeartbeatRequest, KafkaHeartbeatResponse, LeaderConsumerGroup, check_kafka_heartbeat,
+    check_member, describe_consumer_group,
+};
+pub use self::lag::Lag;
+pub use self::list::{GroupNames, GroupsPage, list};
+pub use self::members::{Assignment, Leave, MemberHeartbeat, MemberHeartbeatResult, hear, leave};
+use super::error::ApiError;
+use super::{ApiResult, RequestContext, deadline, names, route};
+use crate::access::{self, Operation};
+use node_replica::member::Member;
+use node_runtime::limits;
+
+/// Offsets that a group commits together.
+#[derive(Debug)]
+pub struct Commit {
+    pub group: GroupName,
+    /// Made by [`offset_commit`], no more than [`check_count`] allows.
+    pub offsets: Vec<OffsetCommit>,
+    /// The member that commits; `None` for somebody from outside of the group.
+    pub committer: Option<Committer>,
+    /// Offsets may go back.
+    pub reset: bool,
+    /// Time for it; cut to [`limits::APPEND_WITHIN_MAX`].
+    pub within: Duration,
+}
+
+/// A question for committed offsets.
+#[derive(Debug)]
+pub struct FetchOffsets {
+    pub group: GroupName,
+    /// By topic; `None` means all. A partition that is repeated is answered once.
+    pub partitions: Option<Vec<(TopicName, Vec<u32>)>>,
+}
+
+/// What a group has committed of a partition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Committed {
+    pub topic: TopicName,
+    pub partition: u32,
+    pub at: GroupOffset,
+}
+
+/// A question for all that is known of a group.
+#[derive(Debug)]
+pub struct Describe {
+    pub group: GroupName,
+    /// Costs a question to the leader of each of its partitions.
+    pub with_lag: bool,
+}
+
+/// All that is known of a group.
+#[derive(Debug)]
+pub struct Description {
+    pub group: GroupName,
+    pub coordinator: GroupId,
+    /// Who leads the coordinator.
+    pub leader: Option<NodeLabel>,
+    pub offsets: Vec<Committed>,
+    /// `None` where it has no members of our own protocol.
+    pub consumer_group: Option<ConsumerGroup>,
+    /// Its members, if they are Kafka clients.
+    pub classic: Option<ClassicGroup>,
+    /// Nothing unless it was asked for.
+    pub lags: Vec<Lag>,
+}
+
+/// Refuses more offsets than a commit may have, before anybody looks at them.
+pub fn check_count(count: usize) -> Result<(), ApiError> {
+    if count > limits::GROUP_OFFSETS_PER_COMMIT_MAX {
+        return Err(ApiError::invalid(format!(
+            "offsets: a commit has at most {}, this one has {count}; commit them in parts",
+            limits::GROUP_OFFSETS_PER_COMMIT_MAX
+        )));
+    }
+    Ok(())
+}
+
+/// One offset of a commit, if it may be one.
+pub fn offset_commit(
+    topic: &str,
+    partition: u32,
+    offset: u64,
+    metadata: Option<String>,
+) -> Result<OffsetCommit, ApiError> {
+    let bytes = metadata.as_ref().map_or(0, String::len);
+    if bytes > limits::GROUP_OFFSET_METADATA_BYTES_MAX {
+        return Err(ApiError::invalid(format!(
+            "metadata: an offset's has at most {} bytes, this one has {bytes}",
+            limits::GROUP_OFFSET_METADATA_BYTES_MAX
+        )));
+    }
+    Ok(OffsetCommit {
+        topic: names::topic(topic)?,
+        partition,
+        offset,
+        metadata,
+        kafka: KafkaFields::default(),
+    })
+}
+
+/// Commits all offsets or none.
+pub async fn commit(ctx: &RequestContext, asked: ApiResult<Commit>) -> Result<(), ApiError> {
+    let (member, asked) = (ctx.member()?, asked?);
+    ctx.allow_reading(&asked.group, asked.offsets.iter().map(|it| &it.topic))?;
+    if !asked.reset || asked.committer.is_some() {
+        return commit_in(member, asked).await;
+    }
+    let name = asked.group.clone();
+    ctx.act(
+        (Operation::Read, access::group(&name)),
+        "reset offsets",
+        commit_in(member, asked).boxed(),
+    )
+    .await
+}
+
+async fn commit_in(member: Arc<Member>, asked: Commit) -> Result<(), ApiError> {
+    let Commit { group, offsets, committer, reset, within } = asked;
+    let time = EntryTime::from_ms(member.clock().now_ms());
+    let commit = CommitOffsets { group: group.clone(), offsets, committer, reset, time };
+    commit.check().map_err(|error| ApiError::invalid(format!("offsets: {error}")))?;
+    let deadline = deadline(Instant::now(), within);
+    // Offsets of topics that are not there would be acknowledged and soon forgotten.
+    let partitions = commit.offsets.iter().map(|offset| (&offset.topic, offset.partition));
+    route::partitions_exist(&member, partitions, deadline).await?;
+    lag::within_ends(&member, &commit, deadline).boxed().await?;
+    let outcome = member.commit_offsets(commit, deadline).boxed().await;
+    match outcome.map_err(|failure| refused(&member, &group, failure, deadline))? {
+        GroupOutcome::Committed => {
+            member.metrics().group_offset_commits.inc();
+            Ok(())
+        }
+        other => Err(of_outcome(&group, &other)),
+    }
+}
+
+/// The offsets that a group has committed; nothing of a group that there is not.
+pub async fn fetch_offsets(
+    ctx: &RequestContext,
+    asked: ApiResult<FetchOffsets>,
+) -> Result<Vec<Committed>, ApiError> {
+    let fetched = async {
+        let member = ctx.member()?;
+        let FetchOffsets { group, partitions } = asked?;
+        ctx.allow(Operation::Describe, access::group(&group))?;
+        // BEFORE the offsets are looked at: they may be forgotten a moment later.
+        let made_again = member.made_again(coordinator_of(&member, &group)?);
+        let offsets =
+            look(&member, &group, |table| offsets_of(table, &group, partitions.as_deref())).await?;
+        let mut offsets = offsets.unwrap_or_default();
+        let sees = ctx.sight()?;
+        offsets.retain(|it| !made_again.contains(&it.topic) && sees(access::topic(&it.topic)));
+        Ok(offsets)
+    };
+    ctx.unless_stopped(fetched).await
+}
+
+/// Describes a group.
+pub async fn describe(
+    ctx: &RequestContext,
+    asked: ApiResult<Describe>,
+) -> Result<Description, ApiError> {
+    let described = async {
+        let member = ctx.member()?;
+        let Describe { group, with_lag } = asked?;
+        ctx.allow(Operation::Describe, access::group(&group))?;
+        let (offsets, consumer_group, classic, shares) = look(&member, &group, |table| {
+            let shares = with_lag.then(|| lag::shares(table, &group));
+            let classic = table.classic(&group).cloned();
+            (
+                offsets_of(table, &group, None),
+                table.consumer_group(&group).cloned(),
+                classic,
+                shares,
+            )
+        })
+        .await?;
+        let mut offsets = offsets.ok_or_else(|| ApiError::unknown_group(group.as_str()))?;
+        let coordinator = coordinator_of(&member, &group)?;
+        let leader = member.leader_of(coordinator);
+        let leader = leader.and_then(|(place, _)| member.label_of(place.node));
+        let mut lags = match shares {
+            Some(shares) => lag::lags(&member, shares).boxed().await,
+            None => Vec::new(),
+        };
+        let sees = ctx.sight()?;
+        offsets.retain(|it| sees(access::topic(&it.topic)));
+        lags.retain(|it| sees(access::topic(&it.topic)));
+        let consumer_group =
+            consumer_group.filter(|it| topics_of(it).all(|it| sees(access::topic(it))));
+        let classic = classic.filter(|it| it.subscribed().iter().all(|it| sees(access::topic(it))));
+        Ok(Description { group, coordinator, leader, offsets, consumer_group, classic, lags })
+    };
+    ctx.unless_stopped(described).await
+}
+
+/// Has a group's coordinator forget it.
+pub async fn delete(ctx: &RequestContext, asked: ApiResult<GroupName>) -> Result<(), ApiError> {
+    let (member, asked) = (ctx.member()?, asked?);
+    let (name, what) = (asked.clone(), "delete");
+    ctx.act((Operation::Delete, access::group(&name)), what, delete_in(member, asked).boxed()).await
+}
+
+async fn delete_in(member: Arc<Member>, group: GroupName) -> Result<(), ApiError> {
+    let deadline = Instant::now() + limits::CALL_WITHIN;
+    let outcome = member.delete_group(group.clone(), deadline).boxed().await;
+    match outcome.map_err(|failure| refused(&member, &group, failure, deadline))? {
+        GroupOutcome::Deleted => Ok(()),
+        other => Err(of_outcome(&group, &other)),
+    }
+}
+
+/// A roster is shown only with all of these: a member's pattern may match hidden topics.
+fn topics_of(consumer_group: &ConsumerGroup) -> impl Iterator<Item = &TopicName> {
+    consumer_group.members().values().flat_map(|member| &member.profile.topics)
+}
+
+/// The offsets of a group for the partitions wanted, or for all. `None`: there is no such group.
+fn offsets_of(
+    table: &GroupTable,
+    group: &GroupName,
+    wanted: Option<&[(TopicName, Vec<u32>)]>,
+) -> Option<Vec<Committed>> {
+    let committed = |topic: &TopicName, partition, at: &GroupOffset| Committed {
+        topic: topic.clone(),
+        partition,
+        at: at.clone(),
+    };
+    let Some(wanted) = wanted else {
+        let all = table.offsets(group)?.iter();
+        return Some(all.map(|((topic, number), at)| committed(topic, *number, at)).collect());
+    };
+    let (mut found, mut answered) = (Vec::new(), BTreeSet::new());
+    for (topic, numbers) in wanted {
+        for number in numbers {
+            let at = table.offset(group, topic, *number);
+            let at = at.filter(|_| answered.insert((topic, *number)));
+            found.extend(at.map(|at| committed(topic, *number, at)));
+        }
+    }
+    Some(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_proto::v1::ErrorCode;
+
+    use super::*;
+
+    #[test]
+    fn a_commit_is_held_to_its_limits() {
+        assert_eq!(check_count(limits::GROUP_OFFSETS_PER_COMMIT_MAX), Ok(()));
+        let many = check_count(limits::GROUP_OFFSETS_PER_COMMIT_MAX + 1);
+        assert_eq!(many.expect_err("too many").code, ErrorCode::InvalidArgument);
+        let text = |bytes| offset_commit("t", 0, 0, Some("x".repeat(bytes)));
+        assert!(text(limits::GROUP_OFFSET_METADATA_BYTES_MAX).is_ok());
+        let long = text(limits::GROUP_OFFSET_METADATA_BYTES_MAX + 1);
+        assert_eq!(long.expect_err("too long").code, ErrorCode::InvalidArgument);
+    }
+}

@@ -1,0 +1,102 @@
+//! What an append says of the keys of its records.
+//!
+//! The leader opens each batch to a topic that indexes its keys and puts the hashes of its keys
+//! beside it. Apply relies on them, so that no replica ever has to decompress a batch to know what
+//! it does.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use node_core::limits::EXPECTED_VERSIONS_MAX;
+use node_core::partition::{BatchKeys, ExpectedVersion, KeyHash};
+use quipu_batch::Records;
+
+use super::error::ApiError;
+use super::validate::Rules;
+
+/// A key and how many records it ever had in its partition; 0: it was never written.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KeyVersion {
+    pub key: Bytes,
+    pub version: u64,
+}
+
+/// What goes into the log beside validated records. `None` where the topic does not index its keys.
+pub(super) fn of_batch(rules: &Rules, records: &Records) -> Result<Option<BatchKeys>, ApiError> {
+    if rules.config.keys_indexed {
+        return read_keys(records, &rules.expect_versions).map(Some);
+    }
+    match rules.expect_versions[..] {
+        [] => Ok(None),
+        [..] => Err(ApiError::keys_not_indexed(rules.name.topic.as_str())),
+    }
+}
+
+fn read_keys(records: &Records, expected: &[KeyVersion]) -> Result<BatchKeys, ApiError> {
+    if expected.len() > EXPECTED_VERSIONS_MAX {
+        let count = expected.len();
+        return Err(ApiError::invalid(format!(
+            "expect_versions: an append has at most {EXPECTED_VERSIONS_MAX}, this one has {count}"
+        )));
+    }
+    let records = Vec::from_iter(records.views().flatten().map(|it| it.key.map(KeyHash::of)));
+    let own: BTreeSet<KeyHash> = match expected {
+        [] => BTreeSet::new(),
+        [..] => records.iter().copied().flatten().collect(),
+    };
+    let expected = expected.iter().map(|expected| {
+        let key = KeyHash::of(&expected.key);
+        // Another key may belong to another partition, where its version is counted.
+        match own.contains(&key) {
+            true => Ok(ExpectedVersion { key, version: expected.version }),
+            false => Err(ApiError::invalid(format!(
+                "expect_versions: no record of the batch has the key {:?}",
+                String::from_utf8_lossy(&expected.key)
+            ))),
+        }
+    });
+    Ok(BatchKeys { expected: expected.collect::<Result<_, _>>()?, records })
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_batch::{BatchBuilder, Compression, Record};
+    use quipu_proto::v1::ErrorCode;
+
+    use super::*;
+
+    fn batch(compression: Compression, keys: &[Option<&'static str>]) -> Records {
+        let mut builder = BatchBuilder::new(compression, 1 << 20);
+        for key in keys {
+            let value = Some(Bytes::from(vec![b'x'; 1_000]));
+            let record = Record { key: key.map(Bytes::from), value, ..Record::default() };
+            builder.push(&record).expect("it fits");
+        }
+        quipu_batch::records(builder.build(None).expect("a batch")).expect("it is whole")
+    }
+
+    fn expect(key: &'static str, version: u64) -> KeyVersion {
+        KeyVersion { key: key.into(), version }
+    }
+
+    #[test]
+    fn the_keys_of_a_compressed_batch_are_those_of_a_plain_one() {
+        let keys = [Some("a"), None, Some(""), Some("a")];
+        let plain = read_keys(&batch(Compression::None, &keys), &[expect("a", 7)]).unwrap();
+        let packed = read_keys(&batch(Compression::Zstd, &keys), &[expect("a", 7)]).unwrap();
+        assert_eq!(plain, packed);
+        let hashes = keys.map(|key| key.map(|key| KeyHash::of(key.as_bytes())));
+        assert_eq!(plain.records, hashes);
+        assert_eq!(plain.expected.len(), 1);
+    }
+
+    #[test]
+    fn only_versions_of_the_batchs_own_keys_can_be_expected() {
+        let batch = batch(Compression::None, &[Some("a")]);
+        let refused = read_keys(&batch, &[expect("a", 0), expect("b", 0)]).expect_err("no record");
+        assert_eq!(refused.code, ErrorCode::InvalidArgument);
+        let many = vec![expect("a", 0); EXPECTED_VERSIONS_MAX + 1];
+        let refused = read_keys(&batch, &many).expect_err("too many");
+        assert_eq!(refused.code, ErrorCode::InvalidArgument);
+    }
+}

@@ -1,0 +1,83 @@
+//! Which addresses a caller is told: those of the listener that it connected to. And which of a
+//! node's addresses can't work.
+
+use node_core::features::FeatureLevel;
+use node_core::ids::NodeAddress;
+use node_core::metadata::NodeRecord;
+
+use super::RequestContext;
+use super::error::{ApiError, Detail};
+use node_replica::member::Member;
+
+/// What is wrong with a node's addresses, and what helps.
+pub(super) type Problem = (String, &'static str);
+
+/// What a node advertises for one of its Kafka listeners, counted from 0.
+pub fn kafka_address(node: &NodeRecord, listener: usize) -> Option<&NodeAddress> {
+    node.kafka_addresses().nth(listener)
+}
+
+impl RequestContext {
+    /// The gRPC address for this caller of the node that other nodes reach at `address`. It stays
+    /// that one if the node lacks the caller's listener.
+    pub fn advertised(&self, address: String) -> String {
+        if self.listener == 0 {
+            return address;
+        }
+        let Some(metadata) = self.bootstrap.member().map(|it| it.metadata()) else {
+            return address;
+        };
+        let node = metadata.members().find(|(_, node)| node.address.as_str() == address);
+        let advertised = node.and_then(|(_, node)| node.grpc_addresses().nth(self.listener));
+        advertised.map_or(address, ToString::to_string)
+    }
+
+    /// Gives a refusal that names a leader the leader's address for this caller.
+    pub fn redirect(&self, mut api_error: ApiError) -> ApiError {
+        if let Detail::Leader { address } = &mut api_error.detail {
+            *address = self.advertised(std::mem::take(address));
+        }
+        api_error
+    }
+}
+
+/// Those of this node. Nodes with the same problem say the same, so health lists it once.
+pub(super) fn problems(ctx: &RequestContext, member: &Member) -> Vec<Problem> {
+    let (config, metadata, mut found) = (&ctx.node_ctx.config, member.metadata(), Vec::new());
+    let others = metadata.members().filter(|(uuid, _)| *uuid != member.me());
+    let others = Vec::from_iter(others.map(|(_, node)| node));
+    let of_others = others.iter().flat_map(|it| it.grpc_addresses().chain(it.kafka_addresses()));
+    let of_others = Vec::from_iter(of_others);
+    let grpc_max = others.iter().map(|it| it.grpc_addresses().count()).max();
+    let kafka_max = others.iter().map(|it| it.kafka_addresses().count()).max();
+    let (grpc, kafka) = (config.grpc_listeners(), config.kafka_listeners());
+    // With a certificate and a listener for clients, the first listener is that of nodes.
+    let is_for_nodes = config.security.peer_certificate.is_some() && grpc.len() > 1;
+    for (protocol, own, count_max, first_for_clients) in
+        [("gRPC", grpc, grpc_max, usize::from(is_for_nodes)), ("Kafka", kafka, kafka_max, 0)]
+    {
+        if let Some(most) = count_max.filter(|most| *most > own.len()) {
+            let what = format!("{} {protocol} listeners, where another node has {most}", own.len());
+            found.push((what, "give all nodes the same listeners, in the same order"));
+        }
+        if own.len() > 1 && metadata.level() < FeatureLevel::LISTENERS {
+            let what = format!("only the first {protocol} listener is advertised yet");
+            found.push((what, "run `quipu upgrade finalize`"));
+        }
+        for (index, listener) in own.iter().enumerate() {
+            let (address, host) = (listener.advertise.to_string(), listener.advertise.host());
+            if of_others.iter().any(|other| other.as_str().eq_ignore_ascii_case(&address)) {
+                let what = format!("the {protocol} address {address} is shared by several nodes");
+                found
+                    .push((what, "clients must reach each leader: give each node its own address"));
+            }
+            let keyring = ctx.acceptor.keyring.as_ref().filter(|_| index >= first_for_clients);
+            if keyring.is_some_and(|keyring| !keyring.has_host(&host)) {
+                let what =
+                    format!("tls-certificate is not valid for the {protocol} address {address}");
+                found.push((what, "issue it with that host in its subjectAltName"));
+            }
+        }
+    }
+    found
+}

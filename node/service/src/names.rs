@@ -1,0 +1,47 @@
+//! Names as clients write them. One that can't be is refused by what it names.
+
+use std::fmt;
+
+use node_core::ids::{GroupName, TopicName};
+
+use super::error::ApiError;
+
+/// One partition, as asked for; it may not exist.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PartitionName {
+    pub topic: TopicName,
+    pub number: u32,
+}
+
+impl fmt::Display for PartitionName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.topic, self.number)
+    }
+}
+
+pub fn topic(name: &str) -> Result<TopicName, ApiError> {
+    name.parse().map_err(|error| ApiError::invalid(format!("topic: {error}")))
+}
+
+pub fn group(name: &str) -> Result<GroupName, ApiError> {
+    name.parse().map_err(|error| ApiError::invalid(format!("group: {error}")))
+}
+
+pub fn partition(topic_name: &str, number: u32) -> Result<PartitionName, ApiError> {
+    Ok(PartitionName { topic: topic(topic_name)?, number })
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_proto::v1::ErrorCode;
+
+    use super::*;
+
+    #[test]
+    fn names_in_a_request_are_checked_and_named() {
+        let api_error = topic("a b").expect_err("a blank");
+        assert_eq!(api_error.code, ErrorCode::InvalidArgument);
+        assert!(api_error.message.starts_with("topic: "), "{}", api_error.message);
+        assert_eq!(group("").expect_err("nothing").code, ErrorCode::InvalidArgument);
+    }
+}

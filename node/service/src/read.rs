@@ -1,0 +1,278 @@
+//! Reading a partition on this node's replica, leader or not: once, by key, and finding offsets.
+//!
+//! A read adds its answer to the caller's [`Reservation`]. Keep that until the answer is written.
+
+pub mod events;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt as _;
+use node_core::features::FeatureLevel;
+use node_core::ids::TopicId;
+use tokio::time::Instant;
+
+use super::error::ApiError;
+use super::names::PartitionName;
+use super::{ApiResult, RequestContext, route};
+use crate::access::{self, Meter, Operation};
+use node_replica::member::Member;
+pub use node_replica::partition::{
+    FetchQuery, Fetched, KeyRead, Level, OffsetPosition, OffsetsFound, ReadMemory, Reservation,
+};
+use node_replica::partition::{KeyQuery, OffsetQuery, Partition, ReadError};
+use node_runtime::limits;
+use node_runtime::metrics;
+
+/// A read from an offset on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Fetch {
+    pub partition: PartitionName,
+    /// The topic that the offset is of, where the caller knows it.
+    pub topic_id: Option<TopicId>,
+    pub offset: u64,
+    /// Cut to [`limits::FETCH_BYTES_MAX`]; one batch is returned whatever its size.
+    pub bytes_max: usize,
+    /// Waited for, as long as `wait`.
+    pub bytes_min: usize,
+    /// Cut to [`limits::FETCH_WAIT_MAX`].
+    pub wait: Duration,
+    pub level: Level,
+}
+
+/// A search for an offset.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FindOffset {
+    pub partition: PartitionName,
+    pub position: OffsetPosition,
+    pub level: Level,
+}
+
+/// A read of the records of one key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReadKey {
+    pub partition: PartitionName,
+    pub key: Bytes,
+    /// Those after this version.
+    pub after_version: u64,
+    /// Cut to [`limits::FETCH_BYTES_MAX`]; one record is returned whatever its size.
+    pub bytes_max: usize,
+    pub level: Level,
+}
+
+/// Reads once.
+pub async fn fetch(
+    ctx: &RequestContext,
+    asked: ApiResult<Fetch>,
+    memory: &mut Reservation,
+) -> Result<Fetched, ApiError> {
+    let fetched = async {
+        let (source, query) = Source::of_fetch(ctx, asked).await?;
+        source.read(ctx, query, memory).await
+    };
+    counted(ctx, ctx.unless_stopped(fetched).await)
+}
+
+impl Fetch {
+    /// It within the bounds of this node.
+    fn query(&self, now: Instant) -> FetchQuery {
+        let bytes_max = self.bytes_max.min(limits::FETCH_BYTES_MAX);
+        let bytes_min = self.bytes_min.min(bytes_max);
+        // Who asks for no bytes has them already.
+        let wait = if bytes_min == 0 { Duration::ZERO } else { self.wait };
+        FetchQuery {
+            offset: self.offset,
+            bytes_max,
+            bytes_min,
+            wait_until: now + wait.min(limits::FETCH_WAIT_MAX),
+            level: self.level,
+            deadline: now + limits::CALL_WITHIN,
+        }
+    }
+}
+
+/// Finds an offset by position or time. A search by time reads the log until `search_until`.
+pub async fn find_offset(
+    ctx: &RequestContext,
+    asked: ApiResult<FindOffset>,
+    search_until: Instant,
+) -> Result<OffsetsFound, ApiError> {
+    let found = async {
+        ctx.member()?;
+        let FindOffset { partition, position, level } = asked?;
+        let deadline = Instant::now() + limits::CALL_WITHIN;
+        let source = Source::open_to(ctx, Operation::Describe, partition, deadline).await?;
+        let may_store = source.member.metadata().level() >= FeatureLevel::TIME_RANGES;
+        let query = OffsetQuery { position, level, deadline, search_until, may_store };
+        let wait_max = search_until.saturating_duration_since(Instant::now());
+        let mut memory = ctx.read_memory.reservation(wait_max);
+        let found = source.partition.find_offset(query, &mut memory).boxed().await;
+        found.map_err(|failure| source.refused(&failure))
+    };
+    counted(ctx, ctx.unless_stopped(found).await)
+}
+
+/// Reads the records of one key.
+pub async fn read_key(
+    ctx: &RequestContext,
+    asked: ApiResult<ReadKey>,
+    memory: &mut Reservation,
+) -> Result<KeyRead, ApiError> {
+    let found = async {
+        ctx.member()?;
+        let ReadKey { partition, key, after_version, bytes_max, level } = asked?;
+        ctx.pace(Meter::BytesOut, 0).await?;
+        let deadline = Instant::now() + limits::CALL_WITHIN;
+        let bytes_max = ctx.portion(bytes_max).min(limits::FETCH_BYTES_MAX);
+        let query = KeyQuery { key, after_version, bytes_max, level, deadline };
+        let source = Source::open(ctx, partition, deadline).await?;
+        if !source.partition.config().keys_indexed {
+            return Err(ApiError::keys_not_indexed(source.name.topic.as_str()));
+        }
+        let found = source.partition.read_key(query, memory).boxed().await;
+        let found = found.map_err(|failure| source.refused(&failure))?;
+        source.hand_out(ctx, level, found.record_set.len())?;
+        Ok(found)
+    };
+    counted(ctx, ctx.unless_stopped(found).await)
+}
+
+/// A partition's replica on this node, for who reads it.
+pub struct Source {
+    member: Arc<Member>,
+    partition: Arc<Partition>,
+    name: PartitionName,
+}
+
+impl Source {
+    pub async fn open(
+        ctx: &RequestContext,
+        name: PartitionName,
+        deadline: Instant,
+    ) -> Result<Self, ApiError> {
+        Self::open_to(ctx, Operation::Read, name, deadline).await
+    }
+
+    async fn open_to(
+        ctx: &RequestContext,
+        operation: Operation,
+        name: PartitionName,
+        deadline: Instant,
+    ) -> Result<Self, ApiError> {
+        let member = ctx.member()?;
+        ctx.allow(operation, access::topic(&name.topic))?;
+        let partition = route::partition(&member, &name, deadline).await?;
+        Ok(Self { member, partition, name })
+    }
+
+    async fn of_fetch(
+        ctx: &RequestContext,
+        asked: ApiResult<Fetch>,
+    ) -> Result<(Self, FetchQuery), ApiError> {
+        ctx.member()?;
+        let mut fetch = asked?;
+        ctx.pace(Meter::BytesOut, 0).await?;
+        fetch.bytes_max = ctx.portion(fetch.bytes_max);
+        let now = Instant::now();
+        let query = fetch.query(now);
+        let source = Source::open(ctx, fetch.partition, query.deadline).await?;
+        if let Some(topic) = fetch.topic_id {
+            source.belongs_to(topic, fetch.offset)?;
+        }
+        Ok((source, query))
+    }
+
+    /// An offset that was learned of an earlier topic of this name says nothing about this one.
+    fn belongs_to(&self, topic_id: TopicId, offset: u64) -> Result<(), ApiError> {
+        let metadata = self.member.metadata();
+        let topic = metadata.topics().get(&self.name.topic);
+        if topic.is_none_or(|topic| topic.id == topic_id) {
+            return Ok(());
+        }
+        let view = self.partition.view();
+        let (log_start, high_watermark) = (view.log_start, view.high_watermark);
+        Err(self.refused(&ReadError::OutOfRange { offset, log_start, high_watermark }))
+    }
+
+    /// Reads once. Who refuses it, and nobody else, has it [`counted`].
+    pub async fn read(
+        &self,
+        ctx: &RequestContext,
+        query: FetchQuery,
+        memory: &mut Reservation,
+    ) -> Result<Fetched, ApiError> {
+        let fetched = self.partition.fetch_within(query, memory).boxed().await;
+        let fetched = fetched.map_err(|failure| self.refused(&failure))?;
+        self.hand_out(ctx, query.level, fetched.record_set.len())?;
+        Ok(fetched)
+    }
+
+    /// Counts what was read, if the caller may still have it: a read may have waited for long.
+    fn hand_out(&self, ctx: &RequestContext, level: Level, bytes: usize) -> Result<(), ApiError> {
+        ctx.allow(Operation::Read, access::topic(&self.name.topic))?;
+        ctx.charge_read(bytes);
+        let level = match level {
+            Level::Linearizable => metrics::Level::Linearizable,
+            Level::Committed => metrics::Level::Committed,
+            Level::Bounded(_) => metrics::Level::Bounded,
+        };
+        let metrics = &self.member.metrics().fetch;
+        metrics.requests.at(level).inc();
+        metrics.bytes.at(level).inc_by(u64::try_from(bytes).unwrap_or(u64::MAX));
+        Ok(())
+    }
+
+    fn refused(&self, failure: &ReadError) -> ApiError {
+        let leader = match failure {
+            ReadError::NoLeader { leader } => {
+                route::leader_address(&self.member, self.partition.group(), *leader)
+            }
+            _ => None,
+        };
+        ApiError::of_read(failure, &self.name.to_string(), leader)
+    }
+}
+
+/// Counts a read that failed.
+pub fn counted<T>(ctx: &RequestContext, read: Result<T, ApiError>) -> Result<T, ApiError> {
+    if let Err(api_error) = &read {
+        ctx.node_ctx.metrics.fetch.errors.at(api_error.code).inc();
+    }
+    read
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::names;
+
+    fn fetch() -> Fetch {
+        Fetch {
+            partition: names::partition("t", 0).expect("a name"),
+            topic_id: None,
+            offset: 7,
+            bytes_max: usize::MAX,
+            bytes_min: usize::MAX,
+            wait: Duration::MAX,
+            level: Level::Linearizable,
+        }
+    }
+
+    #[tokio::test]
+    async fn a_fetch_is_cut_to_what_the_node_gives() {
+        let now = Instant::now();
+        let query = fetch().query(now);
+        assert_eq!(query.bytes_max, limits::FETCH_BYTES_MAX);
+        assert_eq!(query.bytes_min, limits::FETCH_BYTES_MAX);
+        assert_eq!(query.wait_until, now + limits::FETCH_WAIT_MAX);
+    }
+
+    #[tokio::test]
+    async fn who_asks_for_no_bytes_does_not_wait() {
+        let now = Instant::now();
+        let wait = Duration::from_millis(500);
+        let until = |bytes_min| Fetch { bytes_min, wait, ..fetch() }.query(now).wait_until;
+        assert_eq!((until(0), until(1)), (now, now + wait));
+    }
+}

@@ -1,0 +1,96 @@
+//! Reading a partition's records as events: through a filter, or by their ids and links.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt as _;
+use node_core::event_index::Role;
+use tokio::time::Instant;
+
+use super::{Fetch, Level, Reservation, Source, counted};
+use crate::access::Meter;
+use crate::error::ApiError;
+use crate::names::PartitionName;
+use crate::{ApiResult, RequestContext, route};
+use node_replica::partition::FindQuery;
+pub use node_replica::partition::{Found, Picked, Selected};
+use node_runtime::limits;
+
+/// A search in the event index.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Find {
+    pub partition: PartitionName,
+    /// An event with any of these is wanted.
+    pub terms: Vec<(Role, Bytes)>,
+    pub offset: u64,
+    /// Offsets of events that are not wanted.
+    pub except: Vec<u64>,
+    /// For an index that is behind; cut to [`limits::FETCH_WAIT_MAX`].
+    pub wait: Duration,
+    pub level: Level,
+}
+
+/// Reads once, and returns what `filter` wants.
+pub async fn select(
+    ctx: &RequestContext,
+    asked: ApiResult<Fetch>,
+    filter: &str,
+    memory: &mut Reservation,
+) -> Result<Selected, ApiError> {
+    let selected = async {
+        let (source, query) = Source::of_fetch(ctx, asked).await?;
+        let filter = ctx.filters.checked(filter).await?;
+        let selected =
+            source.partition.select(query, &filter, source.name.number, memory).boxed().await;
+        let selected = selected.map_err(|failure| source.refused(&failure))?;
+        source.hand_out(ctx, query.level, selected.picking.bytes)?;
+        Ok(selected)
+    };
+    counted(ctx, ctx.unless_stopped(selected).await)
+}
+
+/// Finds events by their ids and links.
+pub async fn find(
+    ctx: &RequestContext,
+    asked: ApiResult<Find>,
+    memory: &mut Reservation,
+) -> Result<Found, ApiError> {
+    let found = async {
+        ctx.member()?;
+        let Find { partition, mut terms, offset, except, wait, level } = asked?;
+        let (count, most) = (terms.len(), limits::FIND_TERMS_MAX);
+        if count > most {
+            return Err(ApiError::invalid(format!(
+                "a search has at most {most} values, not {count}"
+            )));
+        }
+        terms.sort_unstable();
+        ctx.pace(Meter::BytesOut, 0).await?;
+        let deadline = Instant::now() + limits::CALL_WITHIN;
+        let source = Source::open(ctx, partition, deadline).await?;
+        source.check_indexed(deadline).await?;
+        let wait_until = Instant::now() + wait.min(limits::FETCH_WAIT_MAX);
+        let query = FindQuery { terms, offset, except, wait_until, level, deadline };
+        let found = source.partition.find(&query, memory).boxed().await;
+        let found = found.map_err(|failure| source.refused(&failure))?;
+        source.hand_out(ctx, level, found.picking.bytes)?;
+        Ok(found)
+    };
+    counted(ctx, ctx.unless_stopped(found).await)
+}
+
+impl Source {
+    /// Only the newest metadata can say that a topic has no index.
+    async fn check_indexed(&self, deadline: Instant) -> Result<(), ApiError> {
+        if self.partition.config().events.indexed {
+            return Ok(());
+        }
+        let (topic, metadata) = (&self.name.topic, route::fresh_metadata(&self.member, deadline));
+        match metadata.await?.topics().get(topic).is_some_and(|it| it.config.events.indexed) {
+            true => Ok(()),
+            false => Err(ApiError::invalid(format!(
+                "topic {topic} does not index its events; give it the setting events=indexed"
+            ))),
+        }
+    }
+}

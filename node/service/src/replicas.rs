@@ -1,0 +1,205 @@
+//! Moving the replicas and the leaderships of groups.
+//!
+//! Callers check the permission and record the act: gRPC and Kafka name different operations for
+//! it. The metadata only say where replicas shall be; `member::reconcile` moves them.
+
+use futures::FutureExt as _;
+use node_core::cluster_report::ClusterReport;
+use node_core::ids::{GroupId, NodeLabel, NodeUuid};
+use node_core::metadata::{
+    GroupRecord, MetadataCommand, MetadataOutcome, MetadataState, PlaceGroup, PlacementError,
+    Replica,
+};
+use tokio::time::Instant;
+
+use super::access::{Operation, Resource};
+use super::error::ApiError;
+use super::names::PartitionName;
+use super::{RequestContext, route};
+use node_raft::RaftGroupError;
+use node_replica::member::Member;
+use node_runtime::limits;
+
+/// A partition whose replicas are being moved. Nodes are given by their labels.
+#[derive(Debug)]
+pub struct Reassignment {
+    pub partition: PartitionName,
+    /// Where its replicas will be.
+    pub nodes: Vec<u64>,
+    /// Those of them whose replica does not vote yet.
+    pub adding: Vec<u64>,
+    /// Nodes that will lose their replica.
+    pub removing: Vec<u64>,
+}
+
+/// The moves that are in progress, by topic and partition. Asks all nodes.
+pub async fn reassignments(ctx: &RequestContext) -> Result<Vec<Reassignment>, ApiError> {
+    ctx.allow(Operation::Describe, Resource::CLUSTER)?;
+    let member = ctx.member()?;
+    let metadata = route::fresh_metadata(&member, Instant::now() + limits::CALL_WITHIN).await?;
+    let cluster_report = member.cluster_report().boxed().await;
+    let mut found = Vec::new();
+    for (topic, record) in metadata.topics() {
+        for (number, id) in (0..).zip(&record.partitions) {
+            let Some(group) = metadata.groups().get(id) else { continue };
+            if !is_moving(&cluster_report, *id, group) {
+                continue;
+            }
+            let labels = |replicas: &[Replica]| {
+                Vec::from_iter(replicas.iter().map(|replica| label(&metadata, replica.node)))
+            };
+            let nodes = labels(&group.replicas);
+            let mut removing = labels(&group.retiring);
+            // A replica that replaces a lost one has the same label.
+            removing.retain(|node| !nodes.contains(node));
+            let adding = labels(&adding(&cluster_report, *id, group));
+            let partition = PartitionName { topic: topic.clone(), number };
+            found.push(Reassignment { partition, nodes, adding, removing });
+        }
+    }
+    Ok(found)
+}
+
+/// Whether a group's voters are not yet those that it should have.
+pub fn is_moving(cluster_report: &ClusterReport, id: GroupId, group: &GroupRecord) -> bool {
+    !group.is_deleted()
+        && (!group.retiring.is_empty() || !adding(cluster_report, id, group).is_empty())
+}
+
+/// The replicas that the group's leader has not given their role yet.
+fn adding(cluster_report: &ClusterReport, id: GroupId, group: &GroupRecord) -> Vec<Replica> {
+    let Some((_, lead)) = cluster_report.lead(id) else { return Vec::new() };
+    let is_new = |replica: &&Replica| {
+        lead.members.get(&replica.id).is_none_or(|member| member.voter != replica.voter)
+    };
+    group.replicas.iter().filter(is_new).copied().collect()
+}
+
+/// Begins to move a partition's replicas to the nodes with these labels. Safe to repeat.
+pub async fn reassign(
+    member: &Member,
+    name: &PartitionName,
+    labels: &[u64],
+    deadline: Instant,
+) -> Result<(), ApiError> {
+    // The newest metadata, since the command is refused unless it knows where the replicas are.
+    route::fresh_metadata(member, deadline).await?;
+    let partition = [(&name.topic, name.number)];
+    let metadata = route::partitions_exist(member, partition.into_iter(), deadline).await?;
+    let group = metadata.partition_group(&name.topic, name.number);
+    let group = group.expect("it was just found to be there");
+    let replicas = metadata.groups().get(&group).map_or(&[][..], |record| &record.replicas);
+    let expected = Vec::from_iter(replicas.iter().map(|replica| replica.node));
+    let nodes = nodes(&metadata, labels)?;
+    // The move would wait for such a node, and can't be cancelled.
+    let is_down = |node: NodeUuid| member.liveness().was_found_dead(node);
+    if let Some(down) = nodes.iter().find(|node| !expected.contains(node) && is_down(**node)) {
+        let label = label(&metadata, *down);
+        return Err(ApiError::invalid(format!("nodes: node {label} is down; choose another")));
+    }
+    let placement = PlaceGroup { group, expected, nodes, removal_of: None };
+    place(member, placement, &name.to_string(), deadline).await
+}
+
+/// Stores where the replicas of the group `name` shall be.
+pub async fn place(
+    member: &Member,
+    place: PlaceGroup,
+    name: &str,
+    deadline: Instant,
+) -> Result<(), ApiError> {
+    let proposed = member.propose(MetadataCommand::PlaceGroup(place), deadline).boxed().await;
+    let in_time = Instant::now() < deadline;
+    let what = "the new places of the replicas";
+    match proposed.map_err(|failure| ApiError::of_proposal(failure, what, in_time))? {
+        MetadataOutcome::Placed => Ok(()),
+        MetadataOutcome::NotPlaced { fault } => Err(match fault {
+            PlacementError::Changed => ApiError::stale(format!(
+                "the replicas of {name} are not where the request says any more; plan again"
+            )),
+            PlacementError::Busy => ApiError::stale(format!(
+                "replicas of {name} are being moved; try again when that is done"
+            )),
+            PlacementError::Metadata => {
+                ApiError::invalid("group: the metadata are on every node, and are not placed")
+            }
+            PlacementError::Node => ApiError::invalid(
+                "nodes: one stands there twice, or takes no replicas; see `quipu node ls`",
+            ),
+            PlacementError::Count => ApiError::invalid(
+                "nodes: a group keeps its number of replicas, or gets 3 or 5 if that is more",
+            ),
+        }),
+        other => Err(ApiError::of_outcome(other, "")),
+    }
+}
+
+/// Transfers the leadership of the group `name`, which this node leads, and waits for the result.
+pub async fn move_leader(
+    member: &Member,
+    (group, name): (GroupId, &str),
+    to: NodeUuid,
+    deadline: Instant,
+) -> Result<(), ApiError> {
+    loop {
+        let leader = member.leader_of(group).map(|(place, _)| place);
+        if leader.is_some_and(|place| place.node == to) && to != member.me() {
+            return Ok(());
+        }
+        let Err(failure) = member.move_leader(group, to, deadline).boxed().await else {
+            return Ok(());
+        };
+        let in_time = Instant::now() + limits::READ_INDEX_RETRY < deadline;
+        match failure {
+            // Under load the target is always a little behind, until it is not.
+            RaftGroupError::NoQuorum if in_time => {}
+            RaftGroupError::NoQuorum => {
+                let label = label(&member.metadata(), to);
+                return Err(ApiError::stale(format!(
+                    "node {label} is behind in {name}, or can't be reached; try again later or \
+                     choose another"
+                )));
+            }
+            RaftGroupError::NotLeader { leader } => {
+                let address = route::leader_address(member, group, leader);
+                return Err(ApiError::not_leader(name, address));
+            }
+            failure => {
+                let what = format!("moving the leader of {name}");
+                return Err(ApiError::of_proposal(failure, &what, in_time));
+            }
+        }
+        tokio::time::sleep(limits::READ_INDEX_RETRY).await;
+    }
+}
+
+/// As [`move_leader`], on whichever node leads the group.
+pub async fn move_leader_anywhere(
+    member: &Member,
+    (group, name): (GroupId, &str),
+    to: NodeUuid,
+) -> Result<(), ApiError> {
+    let leader = member.live_leader_of(group).map(|(place, _)| place.node);
+    let Some(link) = leader.filter(|node| *node != member.me()).and_then(|node| member.peer(node))
+    else {
+        return move_leader(member, (group, name), to, Instant::now() + limits::CALL_WITHIN).await;
+    };
+    let to_node = label(&member.metadata(), to);
+    // Longer than the leader takes to refuse, so that its reason arrives.
+    let moved = link.move_leader(group.0, to_node, limits::PROPOSAL_MAX).boxed().await;
+    moved.map_err(|error| ApiError::stale(error.reason()))
+}
+
+/// The nodes that have these labels.
+pub fn nodes(metadata: &MetadataState, labels: &[u64]) -> Result<Vec<NodeUuid>, ApiError> {
+    let found = |label: &u64| {
+        let found = metadata.node_by_label(NodeLabel(*label)).map(|(node, _)| node);
+        found.ok_or_else(|| ApiError::invalid(format!("nodes: there is no node {label}")))
+    };
+    labels.iter().take(limits::PLACES_MAX).map(found).collect()
+}
+
+/// A node's label; 0 if it is not known.
+pub fn label(metadata: &MetadataState, node: NodeUuid) -> u64 {
+    metadata.nodes().get(&node).map_or(0, |node| node.label.0)
+}

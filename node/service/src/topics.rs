@@ -1,0 +1,323 @@
+//! Topics: listing, describing and deleting them.
+//!
+//! - `creation`: new topics; `growth`: more partitions;
+//! - `settings`: their settings, and those of the cluster that hold their defaults.
+
+mod creation;
+mod growth;
+pub mod settings;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use node_core::ids::{GroupId, NodeLabel, TopicId, TopicName};
+use node_core::limits::{SETTINGS_BYTES_MAX, SETTINGS_SCOPES_MAX};
+use node_core::metadata::{
+    GroupRecord, MetadataCommand, MetadataOutcome, MetadataState, TopicRecord,
+};
+use node_core::topic_config::TopicConfig;
+use quipu_proto::v1::ErrorCode;
+use tokio::time::Instant;
+
+pub use self::creation::{NewTopic, Planned, check_creation, create};
+pub use self::growth::{MorePartitions, check_growth, grow};
+use super::error::ApiError;
+use super::{ApiResult, RequestContext, route};
+use crate::access::{self, Operation};
+use node_raft::RaftGroupError;
+use node_replica::member::Member;
+use node_runtime::limits;
+
+/// A topic as this node knows it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Topic {
+    pub name: TopicName,
+    pub id: TopicId,
+    pub replication_factor: u32,
+    pub config: TopicConfig,
+    /// In the order of their numbers, from 0.
+    pub partitions: Vec<PartitionInfo>,
+}
+
+/// Where a partition is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PartitionInfo {
+    pub group: GroupId,
+    /// `None` during an election, and while the leader is dead.
+    pub leader: Option<Leader>,
+    /// The nodes that have a replica; the one that should lead comes first.
+    pub replicas: Vec<NodeLabel>,
+}
+
+/// Who leads a partition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Leader {
+    /// `None` where this node has not heard of that one.
+    pub node: Option<NodeLabel>,
+    /// "host:port", likewise.
+    pub address: Option<String>,
+    pub epoch: u64,
+}
+
+/// A topic in a list of all.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TopicSummary {
+    pub name: TopicName,
+    pub partition_count: u32,
+    pub replication_factor: u32,
+}
+
+/// What may be proposed again after an unknown outcome, because a second time changes nothing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Repeat {
+    Harmless,
+    Harmful,
+}
+
+impl ApiError {
+    /// The nodes that a client chose for new partitions can't hold them.
+    pub fn assignment(reason: &str) -> Self {
+        Self::new(ErrorCode::InvalidReplication, format!("assignment: {reason}"))
+    }
+
+    /// A command that creates partitions or changes settings, and was refused.
+    fn of_topic_outcome(outcome: MetadataOutcome, topic: &str) -> Self {
+        match outcome {
+            MetadataOutcome::NotPlaced { .. } => Self::assignment(
+                "each new partition needs as many different nodes as the topic has replicas",
+            ),
+            MetadataOutcome::SettingsStale => {
+                Self::overloaded("others keep changing these settings; try again")
+            }
+            MetadataOutcome::SettingsFull => Self::new(
+                ErrorCode::InvalidConfig,
+                format!(
+                    "the table of settings is full: it holds {SETTINGS_BYTES_MAX} bytes, and \
+                     {SETTINGS_SCOPES_MAX} nodes and groups; delete settings that are not used"
+                ),
+            ),
+            other => Self::of_outcome(other, topic),
+        }
+    }
+}
+
+/// The newest metadata, once the cluster is formed: before, they lack its feature level.
+async fn formed_metadata(
+    member: &Member,
+    deadline: Instant,
+) -> Result<Arc<MetadataState>, ApiError> {
+    loop {
+        let metadata = route::fresh_metadata(member, deadline).await?;
+        if metadata.cluster_id().is_some() {
+            return Ok(metadata);
+        }
+        if Instant::now() + limits::READ_INDEX_RETRY >= deadline {
+            return Err(ApiError::of_outcome(MetadataOutcome::NotBootstrapped, ""));
+        }
+        tokio::time::sleep(limits::READ_INDEX_RETRY).await;
+    }
+}
+
+/// Partitions that were made.
+struct Made {
+    id: TopicId,
+    /// At least so many has the topic now.
+    partitions: u32,
+    /// For who asked.
+    what: &'static str,
+}
+
+/// The topic, when all of its partitions have a leader, or when time is up.
+async fn served(
+    member: &Member,
+    name: &TopicName,
+    made: Made,
+    deadline: Instant,
+) -> Result<Topic, ApiError> {
+    let least = usize::try_from(made.partitions).unwrap_or(usize::MAX);
+    let is_made = |it: &&TopicRecord| it.id == made.id && it.partitions.len() >= least;
+    loop {
+        let metadata = member.metadata();
+        let topic = metadata.topics().get(name).filter(is_made);
+        let is_late = Instant::now() + limits::LEADERS_POLL >= deadline;
+        let is_led = |topic: &TopicRecord| {
+            topic.partitions.iter().all(|group| member.leader_of(*group).is_some())
+        };
+        match topic {
+            Some(topic) if is_late || is_led(topic) => {
+                return Ok(describe_record(member, &metadata, name, topic));
+            }
+            // It was made, and this node has not heard of it, or has heard of its end.
+            None if is_late => {
+                return Err(ApiError::outcome_unknown(made.what, false));
+            }
+            Some(_) | None => tokio::time::sleep(limits::LEADERS_POLL).await,
+        }
+    }
+}
+
+/// All topics, with everything acknowledged before this call.
+pub async fn list(ctx: &RequestContext) -> Result<Vec<TopicSummary>, ApiError> {
+    let listed = async {
+        let member = ctx.member()?;
+        let deadline = Instant::now() + limits::CALL_WITHIN;
+        let metadata = route::fresh_metadata(&member, deadline).await?;
+        let sees = ctx.sight()?;
+        let topics = metadata.topics().iter().filter(|(name, _)| sees(access::topic(name)));
+        let topics = topics.map(|(name, topic)| TopicSummary {
+            name: name.clone(),
+            partition_count: u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX),
+            replication_factor: topic.replication_factor,
+        });
+        Ok(topics.collect())
+    };
+    ctx.unless_stopped(listed).await
+}
+
+/// The topics with these names, in their order, where the caller may do `operation` to them. Ask
+/// for several at once: it costs no more.
+pub async fn describe(
+    ctx: &RequestContext,
+    operation: Operation,
+    asked: ApiResult<Vec<TopicName>>,
+) -> Result<Vec<Result<Topic, ApiError>>, ApiError> {
+    let described = async {
+        let member = ctx.member()?;
+        let names = asked?;
+        let metadata = metadata_for_clients(&member, &names).await?;
+        let topics = names.iter().map(|name| {
+            ctx.allow(operation, access::topic(name))?;
+            describe_in(&member, &metadata, name)
+        });
+        Ok(topics.collect())
+    };
+    ctx.unless_stopped(described).await
+}
+
+/// Clients look for new leaders this way, just when the metadata may have lost theirs. What this
+/// node has of the topics is then enough; only that there is no such topic it can't know.
+async fn metadata_for_clients(
+    member: &Member,
+    names: &[TopicName],
+) -> Result<Arc<MetadataState>, ApiError> {
+    let now = Instant::now();
+    let led = member.leader_of(GroupId::METADATA);
+    let led = led.is_some_and(|(place, _)| member.liveness().is_alive(place.node));
+    let patience = if led { limits::METADATA_FRESH_WITHIN } else { Duration::ZERO };
+    if let Ok(fresh) = route::fresh_metadata(member, now + patience).await {
+        return Ok(fresh);
+    }
+    let own = member.metadata();
+    if names.iter().all(|name| own.topics().contains_key(name)) {
+        return Ok(own);
+    }
+    route::fresh_metadata(member, now + limits::CALL_WITHIN).await
+}
+
+fn describe_in(
+    member: &Member,
+    metadata: &MetadataState,
+    name: &TopicName,
+) -> Result<Topic, ApiError> {
+    let topic = metadata.topics().get(name);
+    let topic = topic.ok_or_else(|| ApiError::unknown_topic(name.as_str()))?;
+    Ok(describe_record(member, metadata, name, topic))
+}
+
+/// Deletes a topic, and waits until it can't acknowledge appends any more. Returns its id.
+pub async fn delete(
+    ctx: &RequestContext,
+    asked: ApiResult<TopicName>,
+) -> Result<TopicId, ApiError> {
+    let (member, asked) = (ctx.member()?, asked?);
+    let (name, what) = (asked.clone(), "delete");
+    ctx.act((Operation::Delete, access::topic(&name)), what, delete_in(member, asked).boxed()).await
+}
+
+async fn delete_in(member: Arc<Member>, name: TopicName) -> Result<TopicId, ApiError> {
+    let deadline = Instant::now() + limits::CALL_WITHIN;
+    let metadata = route::fresh_metadata(&member, deadline).await?;
+    let Some(topic) = metadata.topics().get(&name) else {
+        // Perhaps this is asked again, because the first answer was not known.
+        let remains = metadata.remains_of(&name).collect();
+        return Err(match member.are_gone(remains, deadline).await {
+            true => ApiError::unknown_topic(name.as_str()),
+            false => ApiError::topic_not_gone(name.as_str()),
+        });
+    };
+    let command = MetadataCommand::DeleteTopic { name: name.clone(), id: topic.id };
+    match propose(&member, command, Repeat::Harmless, deadline).await? {
+        // Also where it is gone by now: this one will not come back.
+        MetadataOutcome::TopicDeleted | MetadataOutcome::UnknownTopic => {}
+        other => return Err(ApiError::of_outcome(other, name.as_str())),
+    }
+    // With partitions that it got since it was looked up.
+    let metadata = route::fresh_metadata(&member, deadline).await;
+    let metadata = metadata.map_err(|_| ApiError::topic_not_gone(name.as_str()))?;
+    let remains = metadata.remains_of(&name).chain(topic.partitions.iter().copied()).collect();
+    match member.are_gone(remains, deadline).await {
+        true => Ok(topic.id),
+        false => Err(ApiError::topic_not_gone(name.as_str())),
+    }
+}
+
+/// Has the metadata group apply a command. While the cluster is being formed, while a deleted topic
+/// of the same name is not gone, and after an unknown outcome where that is harmless, it is
+/// proposed again.
+pub(super) async fn propose(
+    member: &Member,
+    command: MetadataCommand,
+    repeat: Repeat,
+    deadline: Instant,
+) -> Result<MetadataOutcome, ApiError> {
+    loop {
+        let outcome = member.propose(command.clone(), deadline).boxed().await;
+        let may_repeat = match &outcome {
+            Ok(outcome) => {
+                matches!(outcome, MetadataOutcome::NotBootstrapped | MetadataOutcome::TopicNotGone)
+            }
+            Err(RaftGroupError::OutcomeUnknown) => repeat == Repeat::Harmless,
+            Err(_) => false,
+        };
+        let in_time = Instant::now() + limits::READ_INDEX_RETRY < deadline;
+        if !(may_repeat && in_time) {
+            let what = "the change of the metadata";
+            return outcome.map_err(|failure| ApiError::of_proposal(failure, what, in_time));
+        }
+        tokio::time::sleep(limits::READ_INDEX_RETRY).await;
+    }
+}
+
+fn describe_record(
+    member: &Member,
+    metadata: &MetadataState,
+    name: &TopicName,
+    topic: &TopicRecord,
+) -> Topic {
+    let partitions = topic.partitions.iter();
+    let partitions =
+        partitions.map(|group| describe_partition(member, metadata.groups().get(group), *group));
+    Topic {
+        name: name.clone(),
+        id: topic.id,
+        replication_factor: topic.replication_factor,
+        config: topic.config.clone(),
+        partitions: partitions.collect(),
+    }
+}
+
+fn describe_partition(
+    member: &Member,
+    record: Option<&GroupRecord>,
+    group: GroupId,
+) -> PartitionInfo {
+    let leader = member.live_leader_of(group).map(|(place, epoch)| Leader {
+        node: member.label_of(place.node),
+        address: member.address_of(place.node),
+        epoch,
+    });
+    let replicas = record.map_or(&[][..], |record| &record.replicas).iter();
+    let replicas = replicas.filter_map(|replica| member.label_of(replica.node));
+    PartitionInfo { group, leader, replicas: replicas.collect() }
+}

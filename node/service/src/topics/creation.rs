@@ -1,0 +1,165 @@
+//! New topics. Whether one can be created is decided in `node/core`, by the same function whether
+//! the client only validates it or creates it.
+
+use std::collections::BTreeSet;
+
+use futures::FutureExt as _;
+use node_core::features::FeatureLevel;
+use node_core::ids::{NodeLabel, TopicId, TopicName};
+use node_core::limits::TOPIC_PARTITIONS_MAX;
+use node_core::metadata::{
+    Assignment, CreateTopic, MetadataCommand, MetadataOutcome, MetadataState, NodeState,
+};
+use node_core::settings::{Edit, Overrides};
+use node_core::time::EntryTime;
+use node_core::topic_config::TopicConfig;
+use tokio::time::Instant;
+
+use super::settings::{invalid_config, is_dropped};
+use super::{Made, Repeat, Topic, formed_metadata, propose, served};
+use crate::access::{self, Operation};
+use crate::error::ApiError;
+use crate::{ApiResult, RequestContext, names};
+use node_replica::member::Member;
+use node_runtime::limits;
+
+/// A topic that a client asks for.
+#[derive(Debug)]
+pub struct NewTopic {
+    name: TopicName,
+    /// `None`: the cluster's `num.partitions`.
+    partitions: Option<u32>,
+    replication_factor: u32,
+    edits: Vec<Edit>,
+    /// The nodes of each partition; empty: the cluster chooses them.
+    nodes: Vec<Vec<NodeLabel>>,
+}
+
+/// What a new topic would be.
+#[derive(Debug)]
+pub struct Planned {
+    pub id: TopicId,
+    pub partitions: u32,
+    pub replication_factor: u32,
+    pub config: TopicConfig,
+}
+
+impl NewTopic {
+    /// With a replication factor of 0 there are three replicas where there are three nodes, else
+    /// one. Settings that are not edited have the cluster's defaults.
+    pub fn new(
+        name: &str,
+        partitions: Option<u32>,
+        replication_factor: u32,
+        edits: Vec<Edit>,
+    ) -> ApiResult<Self> {
+        let name = names::topic(name)?;
+        if let Some(wanted) = partitions.filter(|it| !(1..=TOPIC_PARTITIONS_MAX).contains(it)) {
+            let refused =
+                MetadataOutcome::InvalidPartitions { wanted, limit: TOPIC_PARTITIONS_MAX };
+            return Err(ApiError::of_topic_outcome(refused, name.as_str()));
+        }
+        Ok(Self { name, partitions, replication_factor, edits, nodes: Vec::new() })
+    }
+
+    /// Puts each partition on the nodes of its list, of which the first should lead it.
+    pub fn on_nodes(self, nodes: Vec<Vec<NodeLabel>>) -> Self {
+        Self { nodes, ..self }
+    }
+}
+
+/// Creates a topic, and waits for the leaders of its partitions as long as there is time.
+pub async fn create(ctx: &RequestContext, asked: ApiResult<NewTopic>) -> Result<Topic, ApiError> {
+    let (member, asked) = (ctx.member()?, asked?);
+    let count = asked.partitions.unwrap_or(member.metadata().settings().partitions_default());
+    let what = format!("create with {count} partitions");
+    let created = create_in(&member, &asked).boxed();
+    ctx.act((Operation::Create, access::topic(&asked.name)), what, created).await
+}
+
+/// Checks all that [`create`] checks. Changes nothing.
+pub async fn check_creation(
+    ctx: &RequestContext,
+    asked: ApiResult<NewTopic>,
+) -> Result<Planned, ApiError> {
+    let (member, asked) = (ctx.member()?, asked?);
+    ctx.allow(Operation::Create, access::topic(&asked.name))?;
+    let metadata = formed_metadata(&member, Instant::now() + limits::CALL_WITHIN).await?;
+    plan(&member, &metadata, &asked).map(|(planned, _)| planned)
+}
+
+async fn create_in(member: &Member, asked: &NewTopic) -> Result<Topic, ApiError> {
+    let deadline = Instant::now() + limits::CALL_WITHIN;
+    let metadata = formed_metadata(member, deadline).await?;
+    let (Planned { id, partitions, .. }, command) = plan(member, &metadata, asked)?;
+    // The id tells a repeat from a second topic.
+    match propose(member, command, Repeat::Harmless, deadline).await? {
+        MetadataOutcome::TopicCreated => {}
+        other => return Err(ApiError::of_topic_outcome(other, asked.name.as_str())),
+    }
+    if metadata.level() < FeatureLevel::SETTINGS && asked.edits.iter().any(is_dropped) {
+        let topic = asked.name.as_str();
+        tracing::warn!(topic, "settings without effect are not stored before feature level 5");
+    }
+    let made = Made { id, partitions, what: "the creation of the topic" };
+    served(member, &asked.name, made, deadline).await
+}
+
+fn plan(
+    member: &Member,
+    metadata: &MetadataState,
+    asked: &NewTopic,
+) -> Result<(Planned, MetadataCommand), ApiError> {
+    let refused = |outcome| ApiError::of_topic_outcome(outcome, asked.name.as_str());
+    // BEFORE the settings: programs that create their topics at each start go on after this error.
+    if let Some(topic) = metadata.topics().get(&asked.name) {
+        return Err(refused(MetadataOutcome::TopicExists { id: topic.id }));
+    }
+    let mut config = TopicConfig::of_new_topic(&asked.edits, metadata.settings(), metadata.level())
+        .map_err(|error| invalid_config(&error))?;
+    if metadata.level() < FeatureLevel::SETTINGS {
+        config.overrides = Overrides::default();
+    }
+    let id = TopicId(node_runtime::env::random_uuid());
+    let partitions = asked.partitions.unwrap_or(metadata.settings().partitions_default());
+    let create = CreateTopic {
+        name: asked.name.clone(),
+        id,
+        partitions,
+        replication_factor: asked.replication_factor,
+        config: config.clone(),
+        time: EntryTime::from_ms(member.clock().now_ms()),
+    };
+    let assignment = assignment(metadata, &asked.nodes)?;
+    let possible = metadata.may_create_topic(&create, assignment.as_ref());
+    let command = match assignment {
+        Some(assignment) => MetadataCommand::CreateAssignedTopic(create, assignment),
+        None => MetadataCommand::CreateTopic(create),
+    };
+    let replication_factor = metadata.admits(&command).and(possible).map_err(refused)?;
+    Ok((Planned { id, partitions, replication_factor, config }, command))
+}
+
+/// The nodes that have these labels; `None` where a client chose none.
+pub(super) fn assignment(
+    metadata: &MetadataState,
+    lists: &[Vec<NodeLabel>],
+) -> Result<Option<Assignment>, ApiError> {
+    let Some(first) = lists.first() else { return Ok(None) };
+    let uuid = |label: &NodeLabel| match metadata.node_by_label(*label) {
+        Some((uuid, node)) if node.node_state != NodeState::Removing => Ok(uuid),
+        _ => Err(ApiError::assignment(&format!("node {label} is unknown, or is being removed"))),
+    };
+    let nodes = |labels: &Vec<NodeLabel>| {
+        if labels.is_empty() || labels.len() != first.len() {
+            return Err(ApiError::assignment(
+                "each partition needs the same number of nodes, from 1",
+            ));
+        }
+        if labels.iter().collect::<BTreeSet<_>>().len() < labels.len() {
+            return Err(ApiError::assignment("a partition names one node twice"));
+        }
+        labels.iter().map(uuid).collect::<ApiResult<Vec<_>>>()
+    };
+    lists.iter().map(nodes).collect::<ApiResult<Vec<_>>>().map(|lists| Some(Assignment(lists)))
+}

@@ -1,0 +1,247 @@
+//! Reading and changing settings: of topics, and of the cluster, its nodes and consumer groups.
+//!
+//! A change is computed from the newest metadata and replaces the settings only if they are still
+//! the same. Otherwise it is computed again.
+
+use std::sync::Arc;
+
+use futures::FutureExt as _;
+use node_core::features::FeatureLevel;
+use node_core::ids::TopicName;
+use node_core::limits::CONFIG_CHANGES_MAX;
+use node_core::metadata::{
+    Configure, ConfigureTopic, MetadataCommand, MetadataOutcome, MetadataState, TopicRecord,
+};
+use node_core::settings::{Definition, Edit, EditKind, Scope, Settings};
+use node_core::topic_config::{ConfigError, Setting};
+use quipu_proto::v1::ErrorCode;
+use tokio::time::Instant;
+
+use super::{Repeat, Topic, describe_in, formed_metadata, metadata_for_clients, propose};
+use crate::access::{self, Operation, Resource};
+use crate::error::ApiError;
+use crate::{ApiResult, RequestContext, route};
+use node_replica::member::Member;
+use node_runtime::limits;
+
+/// Whose settings.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Owner {
+    Topic(TopicName),
+    Scope(Scope),
+}
+
+/// All settings at one moment, as far as the caller may read them.
+pub struct View<'a> {
+    ctx: &'a RequestContext,
+    metadata: Arc<MetadataState>,
+}
+
+impl Owner {
+    fn resource(&self) -> Resource<'_> {
+        match self {
+            Owner::Topic(name) => access::topic(name),
+            Owner::Scope(scope) => resource(scope),
+        }
+    }
+
+    fn name(&self) -> &str {
+        match self {
+            Owner::Topic(name) => name.as_str(),
+            Owner::Scope(_) => "",
+        }
+    }
+}
+
+impl<'a> View<'a> {
+    /// A view that knows for sure whether these topics exist.
+    pub async fn new(ctx: &'a RequestContext, topics: &[TopicName]) -> Result<View<'a>, ApiError> {
+        let member = ctx.member()?;
+        let metadata = ctx.unless_stopped(metadata_for_clients(&member, topics)).await?;
+        Ok(View { ctx, metadata })
+    }
+
+    /// A topic, and the settings that hold its defaults.
+    pub fn topic(&self, name: &TopicName) -> Result<(&TopicRecord, &Settings), ApiError> {
+        self.ctx.allow(Operation::DescribeConfigs, access::topic(name))?;
+        let topic = self.metadata.topics().get(name);
+        Ok((topic.ok_or_else(|| ApiError::unknown_topic(name.as_str()))?, self.metadata.settings()))
+    }
+
+    /// The settings in which to look up those of a scope.
+    pub fn scope(&self, scope: &Scope) -> Result<&Settings, ApiError> {
+        self.ctx.allow(Operation::DescribeConfigs, resource(scope))?;
+        Ok(self.metadata.settings())
+    }
+
+    /// The topics and nodes, and the groups that have settings.
+    pub fn owners(&self) -> Result<Vec<Owner>, ApiError> {
+        let settings = self.scope(&Scope::Cluster)?;
+        let topics = self.metadata.topics().keys().cloned().map(Owner::Topic);
+        let nodes = self.metadata.members().map(|(_, node)| Scope::Node(node.label));
+        let groups = settings.scopes().filter(|scope| matches!(scope, Scope::Group(_))).cloned();
+        let all = topics.chain(nodes.chain(groups).map(Owner::Scope));
+        let sees = self.ctx.sight()?;
+        let is_node = |owner: &Owner| matches!(owner, Owner::Scope(Scope::Node(_)));
+        Ok(all.filter(|owner| is_node(owner) || sees(owner.resource())).collect())
+    }
+}
+
+/// Reads pairs in the notation of [`Edit::parse`].
+pub fn parse_edits<'a>(pairs: impl IntoIterator<Item = (&'a String, &'a String)>) -> Vec<Edit> {
+    pairs.into_iter().map(|(name, value)| Edit::parse(name, value)).collect()
+}
+
+/// Makes all edits or none.
+pub async fn alter(ctx: &RequestContext, owner: &Owner, edits: &[Edit]) -> Result<(), ApiError> {
+    let member = ctx.member()?;
+    let altered = alter_in(&member, owner, edits).boxed();
+    ctx.act((Operation::AlterConfigs, owner.resource()), audit_text(owner, edits), altered).await
+}
+
+/// Checks all that [`alter`] checks. Changes nothing.
+pub async fn check(ctx: &RequestContext, owner: &Owner, edits: &[Edit]) -> Result<(), ApiError> {
+    let member = ctx.member()?;
+    ctx.allow(Operation::AlterConfigs, owner.resource())?;
+    let metadata = formed_metadata(&member, Instant::now() + limits::CALL_WITHIN).await?;
+    plan(&metadata, owner, edits).map(drop)
+}
+
+/// Edits a topic's settings, and describes what it has then.
+pub async fn alter_topic(
+    ctx: &RequestContext,
+    name: ApiResult<TopicName>,
+    edits: &[Edit],
+) -> Result<Topic, ApiError> {
+    let (member, name) = (ctx.member()?, name?);
+    let metadata = altered(ctx, &Owner::Topic(name.clone()), edits).await?;
+    describe_in(&member, &metadata, &name)
+}
+
+/// Edits the cluster's settings, and returns what it has then.
+pub async fn alter_cluster(ctx: &RequestContext, edits: &[Edit]) -> Result<Settings, ApiError> {
+    Ok(altered(ctx, &Owner::Scope(Scope::Cluster), edits).await?.settings().clone())
+}
+
+pub(super) fn invalid_config(error: &ConfigError) -> ApiError {
+    ApiError::new(ErrorCode::InvalidConfig, error.to_string())
+}
+
+/// Whether the edit is lost below level 5, which stores only settings that have an effect.
+pub(super) fn is_dropped(edit: &Edit) -> bool {
+    let is_kept_only = |it: &Definition| it.effect.is_none() && it.default != edit.value;
+    // A majority has each append at every level, and clients could always say so.
+    let is_majority = edit.name == "min.insync.replicas" && edit.value == "2";
+    edit.kind != EditKind::Delete
+        && Definition::of_topic(&edit.name).is_some_and(is_kept_only)
+        && !is_majority
+}
+
+/// The metadata after the edits.
+async fn altered(
+    ctx: &RequestContext,
+    owner: &Owner,
+    edits: &[Edit],
+) -> Result<Arc<MetadataState>, ApiError> {
+    let (member, deadline) = (ctx.member()?, Instant::now() + limits::CALL_WITHIN);
+    if edits.is_empty() {
+        return Err(ApiError::invalid("configs: name at least one setting to change"));
+    }
+    alter(ctx, owner, edits).await?;
+    // The change is made, only its result can't be shown.
+    let unseen = |_| ApiError::outcome_unknown("the change of the settings", false);
+    route::fresh_metadata(&member, deadline).await.map_err(unseen)
+}
+
+async fn alter_in(member: &Member, owner: &Owner, edits: &[Edit]) -> Result<(), ApiError> {
+    let deadline = Instant::now() + limits::CALL_WITHIN;
+    loop {
+        let metadata = formed_metadata(member, deadline).await?;
+        let Some(command) = plan(&metadata, owner, edits)? else { return Ok(()) };
+        match propose(member, command, Repeat::Harmful, deadline).await? {
+            MetadataOutcome::TopicAltered | MetadataOutcome::Configured => return Ok(()),
+            MetadataOutcome::SettingsStale if Instant::now() < deadline => {}
+            other => return Err(ApiError::of_topic_outcome(other, owner.name())),
+        }
+    }
+}
+
+/// The command that makes the edits; `None` where they change nothing.
+fn plan(
+    metadata: &MetadataState,
+    owner: &Owner,
+    edits: &[Edit],
+) -> Result<Option<MetadataCommand>, ApiError> {
+    let command = match owner {
+        Owner::Topic(name) => plan_topic(metadata, name, edits)?,
+        Owner::Scope(scope) => plan_scope(metadata, scope, edits)?,
+    };
+    let possible = match &command {
+        Some(MetadataCommand::ConfigureTopic(it)) => metadata.may_configure_topic(it),
+        Some(MetadataCommand::Configure(it)) => metadata.may_configure(it),
+        _ => Ok(()),
+    };
+    let admitted = command.as_ref().map_or(Ok(()), |command| metadata.admits(command));
+    admitted.and(possible).map_err(|refused| ApiError::of_topic_outcome(refused, owner.name()))?;
+    Ok(command)
+}
+
+fn plan_topic(
+    metadata: &MetadataState,
+    name: &TopicName,
+    edits: &[Edit],
+) -> Result<Option<MetadataCommand>, ApiError> {
+    let topic = metadata.topics().get(name);
+    let topic = topic.ok_or_else(|| ApiError::unknown_topic(name.as_str()))?;
+    let config = topic.config.edited(edits, metadata.settings());
+    let (name, config) = (name.clone(), config.map_err(|error| invalid_config(&error))?);
+    if metadata.level() >= FeatureLevel::SETTINGS {
+        let is_changed = config != topic.config;
+        let configure =
+            ConfigureTopic { name, id: topic.id, expected: topic.config.clone(), config };
+        return Ok(is_changed.then(|| MetadataCommand::ConfigureTopic(configure.into())));
+    }
+    if edits.iter().any(is_dropped) {
+        return Err(ApiError::level_too_low(FeatureLevel::SETTINGS));
+    }
+    let changes = topic.config.changes_to(&config);
+    Ok((!changes.is_empty()).then_some(MetadataCommand::AlterTopic { name, changes }))
+}
+
+fn plan_scope(
+    metadata: &MetadataState,
+    scope: &Scope,
+    edits: &[Edit],
+) -> Result<Option<MetadataCommand>, ApiError> {
+    if matches!(scope, Scope::Node(label) if metadata.node_by_label(*label).is_none()) {
+        return Err(ApiError::invalid(format!("there is no {scope}; see `quipu node ls`")));
+    }
+    let expected = metadata.settings().overrides(scope);
+    let overrides = metadata.settings().edited(scope, edits).map_err(|it| invalid_config(&it))?;
+    let is_changed = overrides != expected;
+    let configure = Configure { scope: scope.clone(), expected, overrides };
+    Ok(is_changed.then_some(MetadataCommand::Configure(configure)))
+}
+
+fn resource(scope: &Scope) -> Resource<'_> {
+    match scope {
+        Scope::Cluster | Scope::Node(_) => Resource::CLUSTER,
+        Scope::Group(name) => access::group(name),
+    }
+}
+
+/// Names the edits of known settings only: the value of another may be a password.
+fn audit_text(owner: &Owner, edits: &[Edit]) -> String {
+    let definitions = match owner {
+        Owner::Topic(_) => node_core::settings::TOPIC.to_vec(),
+        Owner::Scope(scope) => scope.definitions(),
+    };
+    let is_known = |edit: &&Edit| {
+        definitions.iter().any(|it| it.name == edit.name)
+            || Setting::ALL.iter().any(|it| it.name() == edit.name)
+    };
+    let known = edits.iter().filter(is_known).take(CONFIG_CHANGES_MAX);
+    let texts: Vec<String> =
+        known.map(|edit| edit.to_string().chars().take(100).collect()).collect();
+    format!("alter {}", texts.join(" "))
+}

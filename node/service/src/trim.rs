@@ -1,0 +1,61 @@
+//! Deleting the first records of a partition.
+
+use futures::FutureExt as _;
+use node_core::features::FeatureLevel;
+use tokio::time::Instant;
+
+use super::error::ApiError;
+use super::names::PartitionName;
+use super::{ApiResult, RequestContext, route};
+use crate::access::{self, Operation};
+use node_replica::partition::{ReadError, TrimError};
+use node_runtime::limits;
+
+/// Which records are to be deleted.
+#[derive(Debug)]
+pub struct Trim {
+    pub partition: PartitionName,
+    /// All before this offset; `None`: all.
+    pub before: Option<u64>,
+}
+
+/// Deletes records, where this node leads their partition. Answers the first offset that is left.
+/// Harmless if it is done twice.
+pub async fn trim(ctx: &RequestContext, asked: ApiResult<Trim>) -> Result<u64, ApiError> {
+    let member = ctx.member()?;
+    let Trim { partition: name, before } = asked?;
+    let trimmed = async {
+        let deadline = Instant::now() + limits::CALL_WITHIN;
+        let partition = route::led_partition(&member, &name, deadline).await?;
+        let needed = FeatureLevel::TOPICS_GROW;
+        if member.metadata().level() < needed {
+            return Err(ApiError::level_too_low(needed));
+        }
+        let trimmed = partition.trim(before, deadline).boxed().await;
+        trimmed.map_err(|failure| {
+            let leader = |leader| route::leader_address(&member, partition.group(), leader);
+            let what = name.to_string();
+            match failure {
+                TrimError::Read(failure) => {
+                    let leader = match &failure {
+                        ReadError::NoLeader { leader: hint } => leader(*hint),
+                        _ => None,
+                    };
+                    ApiError::of_read(&failure, &what, leader)
+                }
+                TrimError::Raft(failure) => {
+                    let what = format!("deleting the first records of {what}");
+                    ApiError::of_proposal(failure, &what, Instant::now() < deadline)
+                }
+            }
+        })
+    };
+    let end = before.map_or_else(|| "its end".to_owned(), |offset| offset.to_string());
+    let what = format!("trim partition {} before {end}", name.number);
+    ctx.act(
+        (Operation::Delete, access::topic(&name.topic)),
+        what,
+        ctx.unless_stopped(trimmed).boxed(),
+    )
+    .await
+}

@@ -1,0 +1,219 @@
+//! Validates every record of a batch before it is appended, as Kafka's brokers do: one that no
+//! consumer can read would stop them all at its offset.
+//!
+//! The leader opens a batch once, here, and also takes from it what `keys` and `ids` need.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use node_core::features::FeatureLevel;
+use node_core::partition::{BatchIds, BatchKeys};
+use node_core::topic_config::{Partitioner, TopicConfig};
+use quipu_batch::{BatchError, BatchHeader, Compression, DECOMPRESSED_BYTES_MAX, Records};
+
+use super::error::{ApiError, Detail};
+use super::names::PartitionName;
+use super::{KeyVersion, ids, keys};
+use node_replica::partition::{Partition, decode};
+use node_runtime::limits;
+
+/// Kafka's timestamp of a record that has none.
+const NO_TIMESTAMP: i64 = -1;
+
+/// By which protocol a batch came. Kafka's clients get Kafka's rules; ours may do more.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Protocol {
+    Native,
+    Kafka,
+}
+
+/// The work that one request may still cause.
+#[derive(Debug)]
+pub(super) struct Budget {
+    inline_bytes: usize,
+    plain_bytes: usize,
+}
+
+/// What a batch is validated against.
+pub(super) struct Rules {
+    pub(super) partition: Arc<Partition>,
+    pub(super) name: PartitionName,
+    pub(super) partition_count: u32,
+    pub(super) config: TopicConfig,
+    pub(super) protocol: Protocol,
+    pub(super) level: FeatureLevel,
+    pub(super) now_ms: u64,
+    pub(super) expect_versions: Vec<KeyVersion>,
+}
+
+/// What goes into the log. It keeps no decompressed records in memory.
+pub(super) struct Validated {
+    /// With its true greatest timestamp.
+    pub(super) batch: Bytes,
+    pub(super) keys: Option<BatchKeys>,
+    pub(super) ids: Option<BatchIds>,
+}
+
+/// What the records of a well-formed batch show.
+#[derive(Default)]
+struct Findings {
+    timestamp_max: Option<i64>,
+    /// Places of the records without a key, where they need one.
+    keyless: Vec<u32>,
+    /// Places of the records whose timestamp is out of range.
+    untimely: Vec<u32>,
+    /// The first record whose key belongs to another partition, and that partition.
+    misplaced: Option<(u32, u32)>,
+}
+
+impl Default for Budget {
+    fn default() -> Self {
+        Self {
+            inline_bytes: limits::REQUEST_INLINE_BYTES_MAX,
+            plain_bytes: limits::REQUEST_PLAIN_BYTES_MAX,
+        }
+    }
+}
+
+impl Budget {
+    /// Validates a batch. Only small uncompressed ones stay on this thread.
+    pub(super) async fn validate(
+        &mut self,
+        batch: Bytes,
+        header: &BatchHeader,
+        rules: Rules,
+    ) -> Result<Validated, ApiError> {
+        if header.compression == Compression::None && batch.len() <= self.inline_bytes {
+            self.inline_bytes -= batch.len();
+            let records = quipu_batch::records(batch.clone());
+            return rules.apply(batch, &records.map_err(|error| ApiError::of_batch(&error))?);
+        }
+        if self.plain_bytes == 0 {
+            return Err(ApiError::overloaded(format!(
+                "the batches before this one in its request expand to {} MiB; send it again",
+                limits::REQUEST_PLAIN_BYTES_MAX >> 20
+            )));
+        }
+        let sent = batch.clone();
+        let work = move |records: Records| (records.plain_bytes(), rules.apply(sent, &records));
+        let (spent, validated) = match decode::with_records(batch, work).await {
+            Ok(done) => done,
+            // A codec may fail at its very end.
+            Err(
+                error @ (BatchError::Decompress { .. } | BatchError::DecompressedTooLarge { .. }),
+            ) => (DECOMPRESSED_BYTES_MAX, Err(ApiError::of_batch(&error))),
+            Err(error) => (0, Err(ApiError::of_batch(&error))),
+        };
+        self.plain_bytes = self.plain_bytes.saturating_sub(spent);
+        validated
+    }
+}
+
+impl Rules {
+    fn apply(&self, batch: Bytes, records: &Records) -> Result<Validated, ApiError> {
+        let found = self.examine(records).map_err(|error| ApiError::of_batch(&error))?;
+        let topic = &self.name.topic;
+        if let Some(first) = found.untimely.first() {
+            let (earliest, latest) = self.timestamps().into_inner();
+            let message = format!(
+                "the timestamp of record {first} of the batch is outside {earliest}..={latest} ms, \
+                 which message.timestamp.before.max.ms and message.timestamp.after.max.ms of topic \
+                 {topic} allow"
+            );
+            return Err(ApiError::invalid(message).with(Detail::InvalidTimestamps(found.untimely)));
+        }
+        if let Some(first) = found.keyless.first() {
+            let message =
+                format!("record {first} of the batch has no key, and topic {topic} is compacted");
+            return Err(ApiError::invalid(message).with(Detail::InvalidRecords(found.keyless)));
+        }
+        if let Some((place, home)) = found.misplaced {
+            self.on_misplaced(place, home)?;
+        }
+        let keys = keys::of_batch(self, records)?;
+        let ids = ids::of_batch(self, records)?;
+        let batch = match found.timestamp_max {
+            Some(max) if max != records.header().max_timestamp_ms => {
+                quipu_batch::with_max_timestamp(&batch, max)
+            }
+            _ => batch,
+        };
+        Ok(Validated { batch, keys, ids })
+    }
+
+    fn examine(&self, records: &Records) -> Result<Findings, BatchError> {
+        let config = &self.config;
+        // Earlier levels took such records, and nothing is lost by it: there is no compaction.
+        let needs_key = self.protocol == Protocol::Kafka
+            && self.level >= FeatureLevel::SETTINGS
+            && config.cleanup.is_compact();
+        let is_placed = config.keys_indexed && self.partition_count > 1;
+        let timestamps = self.timestamps();
+        let note = |places: &mut Vec<u32>, place| {
+            if places.len() < limits::INVALID_RECORDS_TOLD_MAX {
+                places.push(place);
+            }
+        };
+        let (mut found, mut place) = (Findings::default(), 0);
+        records.validate(|record| {
+            found.timestamp_max = found.timestamp_max.max(Some(record.timestamp_ms));
+            if !timestamps.contains(&record.timestamp_ms) && record.timestamp_ms != NO_TIMESTAMP {
+                note(&mut found.untimely, place);
+            }
+            match record.key {
+                None if needs_key => note(&mut found.keyless, place),
+                Some(key) if is_placed && found.misplaced.is_none() => {
+                    let home = Partition::of_key(config.partitioner, key, self.partition_count);
+                    found.misplaced = (home != self.name.number).then_some((place, home));
+                }
+                _ => {}
+            }
+            place += 1;
+        })?;
+        Ok(found)
+    }
+
+    /// The timestamps that producers may give.
+    fn timestamps(&self) -> RangeInclusive<i64> {
+        let settings = &self.config.timestamps;
+        let now = i64::try_from(self.now_ms).unwrap_or(i64::MAX);
+        let limit = |ms: u64| {
+            i64::try_from(ms).ok().filter(|ms| *ms < i64::MAX && !settings.log_append_time)
+        };
+        let earliest = limit(settings.before_max_ms).map_or(i64::MIN, |ms| now.saturating_sub(ms));
+        earliest..=limit(settings.after_max_ms).map_or(i64::MAX, |ms| now.saturating_add(ms))
+    }
+
+    /// Refuses a key in the wrong partition, or only reports it where the topic takes such keys.
+    fn on_misplaced(&self, place: u32, home: u32) -> Result<(), ApiError> {
+        let advice = match (self.config.partitioner, self.protocol) {
+            // Our clients choose by murmur2, so their caller has named this partition.
+            (Some(Partitioner::Murmur2), Protocol::Native) => return Ok(()),
+            (None, Protocol::Native) => "let the key choose the partition",
+            (Some(Partitioner::Crc32), Protocol::Native) => {
+                "the topic has partitioner=crc32: upgrade the client, and let the key choose"
+            }
+            (Some(Partitioner::Crc32), Protocol::Kafka) => {
+                "the topic has partitioner=crc32: set partitioner=consistent in librdkafka \
+                 (confluent-kafka, kcat); other clients need a partitioner of CRC-32 modulo the \
+                 partition count"
+            }
+            (None | Some(Partitioner::Murmur2), Protocol::Kafka) => {
+                "keys are looked up by murmur2: set partitioner=murmur2_random in librdkafka \
+                 (confluent-kafka, kcat); other clients need the Java client's default partitioner"
+            }
+        };
+        let name = &self.name;
+        let message = format!(
+            "the key of record {place} of the batch belongs in partition {home}, not {name}; \
+             {advice}"
+        );
+        let is_refused = self.config.partitioner.is_some();
+        self.partition.report_misplaced_key(&message, is_refused);
+        match is_refused {
+            true => Err(ApiError::invalid(message).with(Detail::InvalidRecords(Vec::new()))),
+            false => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,262 @@
+//! Gives the space of spent write-ahead logs back little by little.
+//!
+//! A log that no memtable needs has some 50 MB. Where the file system tells the disk of each block
+//! that is free (`discard`), deleting such a file keeps the disk busy for a tenth of a second, and
+//! every sync of the newest log waits for it. So RocksDB only moves spent logs into its archive,
+//! and a thread of its own shortens them there step by step, resting in between.
+//!
+//! Not here: how the space of deleted entries comes back; see `reclaim`.
+
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::{Store, io_error};
+use crate::StorageError;
+
+/// Where RocksDB moves spent logs to, in the store's directory.
+const ARCHIVE: &str = "archive";
+
+/// RocksDB deletes a log itself that is still there a day after it was written.
+pub(super) const ARCHIVED_S_MAX: u64 = 24 * 60 * 60;
+
+/// Between two looks for spent logs.
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Given back at once: a few milliseconds of a disk that is slow at it.
+const STEP_BYTES: u64 = 2 << 20;
+
+/// Rests so many times as long as the step before took, so that the disk is there for others.
+const RESTS_PER_STEP: u32 = 4;
+
+/// Where more logs wait than this, or the disk is nearly full, space is what matters, and nobody
+/// rests.
+const WAITING_BYTES_MAX: u64 = 512 << 20;
+
+/// At most this part of the free bytes that are wanted counts as coming.
+const COMING_PART_MAX: u64 = 8;
+
+/// The thread; ends when it is dropped. What is left then is for the next start.
+pub(super) struct SpentLogs {
+    stop: Arc<Stop>,
+    thread: Option<JoinHandle<()>>,
+}
+
+#[derive(Default)]
+struct Stop {
+    asked: Mutex<bool>,
+    told: Condvar,
+}
+
+impl SpentLogs {
+    /// Looks after the spent logs of `store`.
+    pub(super) fn start(store: Arc<Store>) -> Result<Self, StorageError> {
+        let stop = Arc::<Stop>::default();
+        let path = store.path.clone();
+        let thread = std::thread::Builder::new()
+            .name("quipu-spent".to_owned())
+            .spawn({
+                let stop = Arc::clone(&stop);
+                move || run(&store, &stop)
+            })
+            .map_err(|error| io_error("starting a thread for", &path, &error))?;
+        Ok(Self { stop, thread: Some(thread) })
+    }
+}
+
+impl Drop for SpentLogs {
+    fn drop(&mut self) {
+        *self.stop.asked() = true;
+        self.stop.told.notify_all();
+        if let Some(thread) = self.thread.take() {
+            // Its only way to fail is a panic, which was printed when it happened.
+            let _ = thread.join();
+        }
+    }
+}
+
+impl Stop {
+    fn asked(&self) -> MutexGuard<'_, bool> {
+        self.asked.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits for so long; `false` if the thread shall end.
+    fn rest(&self, time: Duration) -> bool {
+        let waited = self.told.wait_timeout_while(self.asked(), time, |asked| !*asked);
+        let (asked, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        !*asked
+    }
+}
+
+/// What write-ahead logs of the store in `directory` still take, and will give back within seconds:
+/// the spent ones, and all others but the newest, whose memtables are being written. Counted up to
+/// a part of the `wanted` free bytes, for it may be missing until then.
+pub(super) fn bytes_coming(directory: &Path, wanted: u64) -> u64 {
+    // Where it can't be told nothing is promised.
+    let spent = logs_in(&directory.join(ARCHIVE)).unwrap_or_default();
+    let mut needed = logs_in(directory).unwrap_or_default();
+    // Their names are numbers that grow, of six digits and more.
+    needed.sort_by_key(|(path, _)| (path.as_os_str().len(), path.clone()));
+    needed.pop();
+    let bytes = spent.iter().chain(&needed).map(|(_, bytes)| bytes);
+    bytes.sum::<u64>().min(wanted / COMING_PART_MAX)
+}
+
+/// Whether the store in `directory` has a spent log. One is removed only AFTER a sync of the
+/// directory, which then has the log that followed it.
+pub(super) fn has_any(directory: &Path) -> bool {
+    logs_in(&directory.join(ARCHIVE)).is_ok_and(|logs| !logs.is_empty())
+}
+
+fn run(store: &Store, stop: &Stop) {
+    let rest = |time| match store.is_short() {
+        Ok(true) => stop.rest(Duration::ZERO),
+        _ => stop.rest(time),
+    };
+    while stop.rest(LOOK_INTERVAL) {
+        if let Err(error) = give_back(&store.path, rest) {
+            tracing::warn!(%error, "a spent write-ahead log takes space for longer");
+        }
+    }
+}
+
+/// Shortens all spent logs to nothing and removes them. `rest` answers whether to go on. One that
+/// can't be given back holds up no other; the last error is answered.
+fn give_back(directory: &Path, mut rest: impl FnMut(Duration) -> bool) -> io::Result<()> {
+    let archive = directory.join(ARCHIVE);
+    let logs = logs_in(&archive)?;
+    if logs.is_empty() {
+        return Ok(());
+    }
+    // BEFORE they are shortened: after a power cut none may stand at its old place without its end.
+    File::open(&archive)?.sync_all()?;
+    File::open(directory)?.sync_all()?;
+    let mut waiting_bytes: u64 = logs.iter().map(|(_, bytes)| bytes).sum();
+    let mut outcome = Ok(());
+    for (path, bytes) in logs {
+        waiting_bytes -= bytes;
+        match shorten(&path, bytes, waiting_bytes, &mut rest) {
+            Ok(true) => {}
+            Ok(false) => break,
+            Err(error) => outcome = Err(error),
+        }
+    }
+    outcome
+}
+
+/// Answers whether to go on with the next.
+fn shorten(
+    path: &Path,
+    mut bytes: u64,
+    others_bytes: u64,
+    rest: &mut impl FnMut(Duration) -> bool,
+) -> io::Result<bool> {
+    let log = OpenOptions::new().write(true).open(path)?;
+    while bytes > 0 {
+        let begun = Instant::now();
+        bytes = bytes.saturating_sub(STEP_BYTES);
+        log.set_len(bytes)?;
+        let time = match others_bytes + bytes > WAITING_BYTES_MAX {
+            true => Duration::ZERO,
+            false => begun.elapsed() * RESTS_PER_STEP,
+        };
+        if !rest(time) {
+            return Ok(false);
+        }
+    }
+    fs::remove_file(path)?;
+    Ok(true)
+}
+
+/// With their sizes, in no order.
+fn logs_in(directory: &Path) -> io::Result<Vec<(PathBuf, u64)>> {
+    let files = match fs::read_dir(directory) {
+        Ok(files) => files,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        Err(error) => return Err(error),
+    };
+    let mut logs = Vec::new();
+    for file in files {
+        let file = file?;
+        let path = file.path();
+        if path.extension().is_some_and(|extension| extension == "log") {
+            match file.metadata() {
+                Ok(metadata) => logs.push((path, metadata.len())),
+                // Given back meanwhile.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+    Ok(logs)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn store_with_log(bytes: u64) -> (tempfile::TempDir, PathBuf) {
+        let directory = tempfile::tempdir().unwrap();
+        let archive = directory.path().join(ARCHIVE);
+        fs::create_dir(&archive).unwrap();
+        let log = archive.join("000004.log");
+        File::create(&log).unwrap().set_len(bytes).unwrap();
+        (directory, log)
+    }
+
+    #[test]
+    fn a_spent_log_goes_step_by_step_with_a_rest_after_each() {
+        let (directory, log) = store_with_log(2 * STEP_BYTES + 1);
+        let mut sizes = Vec::new();
+        let size = || fs::metadata(&log).unwrap().len();
+        give_back(directory.path(), |_| {
+            sizes.push(size());
+            true
+        })
+        .unwrap();
+        assert_eq!(sizes, [STEP_BYTES + 1, 1, 0]);
+        assert!(!log.exists());
+    }
+
+    #[test]
+    fn what_all_logs_but_the_newest_take_is_coming_but_no_more_than_may_be_missing() {
+        let (directory, _) = store_with_log(1_000);
+        for (name, bytes) in [("999999.log", 200), ("1000000.log", 5_000)] {
+            File::create(directory.path().join(name)).unwrap().set_len(bytes).unwrap();
+        }
+        assert_eq!(bytes_coming(directory.path(), 16_000), 1_200);
+        assert_eq!(bytes_coming(directory.path(), 4_000), 500);
+        assert_eq!(bytes_coming(&directory.path().join("none"), 4_000), 0);
+    }
+
+    #[test]
+    fn a_log_that_can_not_be_given_back_holds_up_no_other() {
+        let (directory, log) = store_with_log(1);
+        let archive = directory.path().join(ARCHIVE);
+        for name in ["000001.log", "000009.log"] {
+            fs::create_dir(archive.join(name)).unwrap();
+        }
+        give_back(directory.path(), |_| true).unwrap_err();
+        assert!(!log.exists());
+    }
+
+    #[test]
+    fn what_is_left_at_a_stop_is_given_back_after_the_next_start() {
+        let (directory, log) = store_with_log(3 * STEP_BYTES);
+        give_back(directory.path(), |_| false).unwrap();
+        assert_eq!(fs::metadata(&log).unwrap().len(), 2 * STEP_BYTES);
+        give_back(directory.path(), |_| true).unwrap();
+        assert!(!log.exists());
+    }
+
+    #[test]
+    fn a_store_without_an_archive_has_nothing_to_give_back() {
+        let directory = tempfile::tempdir().unwrap();
+        give_back(directory.path(), |_| panic!("there is nothing to rest from")).unwrap();
+    }
+}

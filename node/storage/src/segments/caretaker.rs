@@ -1,0 +1,69 @@
+//! The thread that takes the steps of `upkeep`, and how long it rests between them.
+
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::upkeep::Step;
+use super::{Store, locked, u64_of};
+use crate::StorageError;
+
+const REST_WHEN_IDLE: Duration = Duration::from_millis(250);
+const REST_AFTER_ERROR: Duration = Duration::from_secs(10);
+
+const REVIEW_INTERVAL: Duration = Duration::from_secs(60);
+
+/// For each byte that was copied, so that at most 100 MB are copied in a second.
+const REST_NANOS_PER_BYTE: u64 = 10;
+
+/// Dropping it ends the thread, and waits for the step that is under way.
+pub(super) struct Caretaker {
+    stop: SyncSender<()>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Caretaker {
+    pub(super) fn start(store: Arc<Store>) -> Result<Self, StorageError> {
+        let (stop, stopped) = mpsc::sync_channel(1);
+        let thread = std::thread::Builder::new().name("quipu-segments".to_owned());
+        let thread = thread.spawn(move || run(&store, &stopped)).map_err(|error| {
+            StorageError::Io { what: format!("starting the thread of the segments: {error}") }
+        })?;
+        Ok(Self { stop, thread: Some(thread) })
+    }
+}
+
+impl Drop for Caretaker {
+    fn drop(&mut self) {
+        // Both fail only after a panic, which was printed when it happened.
+        let _ = self.stop.send(());
+        let _ = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+fn run(store: &Store, stopped: &Receiver<()>) {
+    let (mut rest, mut reviewed) = (REST_WHEN_IDLE, Instant::now());
+    while stopped.recv_timeout(rest) == Err(RecvTimeoutError::Timeout) {
+        let began = Instant::now();
+        if began >= reviewed + REVIEW_INTERVAL {
+            locked(&store.upkeep).review();
+            reviewed = began;
+        }
+        rest = match store.tend() {
+            Ok(Step::Idle) => REST_WHEN_IDLE,
+            Ok(Step::Worked) => Duration::ZERO,
+            Ok(Step::Copied { bytes, is_behind }) => {
+                let rest = Duration::from_nanos(u64_of(bytes) * REST_NANOS_PER_BYTE);
+                // A copy takes long where it waits for appends, which then get as long again.
+                if is_behind { rest } else { rest.max(began.elapsed()) }
+            }
+            Err(error) => {
+                tracing::error!(%error, "could not give back the space of deleted entries");
+                REST_AFTER_ERROR
+            }
+        };
+    }
+}

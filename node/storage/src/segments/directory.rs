@@ -1,0 +1,329 @@
+//! Segments as files in the folder `segments` of a data directory.
+//!
+//! A sync is quickest if the file system has to change none of its own records. So a new file gets
+//! its blocks ahead of the writes, and while syncs are small those blocks are written with zeros.
+//! A file that is used again needs neither.
+
+use std::collections::VecDeque;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, IoSlice};
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use rustix::fs::{Advice, FallocateFlags};
+use rustix::io::{Errno, retry_on_intr};
+
+use super::{Files, Segment, locked, u64_of, usize_of};
+use crate::StorageError;
+use crate::error::{ADVICE_VALUE, io_error};
+
+const FOLDER: &str = "segments";
+const EXTENSION: &str = "seg";
+const NOTE_FILE: &str = "SYNCED";
+
+/// Files that are kept open for readers; the one that was not used for longest is closed.
+const OPEN_FILES_MAX: usize = 64;
+
+const PAGE_BYTES: u64 = 4 << 10;
+static ZEROS: [u8; 4 << 10] = [0; 4 << 10];
+
+/// Blocks are reserved in steps of this size, so that an idle node takes little space.
+const RESERVE_BYTES: u64 = 2 << 20;
+
+/// After so many syncs in a row of less than so many bytes, zeros are written so far ahead.
+const SMALL_SYNCS_MIN: u32 = 16;
+const SMALL_SYNC_BYTES: u64 = 16 << 10;
+const ZEROED_BYTES: u64 = 256 << 10;
+
+/// The folder of a store's segments. It is made with the first of them.
+pub struct Directory {
+    path: PathBuf,
+    /// The one that was used last is the first.
+    open: Mutex<VecDeque<(Segment, Arc<File>)>>,
+    newest: Mutex<Option<Newest>>,
+    note: Mutex<Option<File>>,
+}
+
+/// The file that takes writes, and how far it has come, in bytes.
+struct Newest {
+    segment: Segment,
+    file: File,
+    written: u64,
+    synced: u64,
+    /// Written in this life or an earlier one, if only with zeros.
+    filled: u64,
+    reserved: u64,
+    small_syncs: u32,
+}
+
+impl Directory {
+    /// The segments of the store in `data_dir`.
+    pub fn of_store(data_dir: &Path) -> Self {
+        Self::at(data_dir.join(FOLDER))
+    }
+
+    /// Whether the store in `data_dir` has begun its segments.
+    pub(crate) fn exists_in(data_dir: &Path) -> bool {
+        data_dir.join(FOLDER).join(NOTE_FILE).exists()
+    }
+
+    /// The folder of a file and the number in its name, if it is named as a segment.
+    pub(super) fn of_file(file: &Path) -> Option<(Self, Segment)> {
+        Some((Self::at(file.parent()?.to_owned()), number_of(file)?))
+    }
+
+    fn at(path: PathBuf) -> Self {
+        Self { path, open: Mutex::default(), newest: Mutex::default(), note: Mutex::default() }
+    }
+
+    fn path_of(&self, segment: Segment) -> PathBuf {
+        self.path.join(name_of(segment))
+    }
+
+    fn file(&self, segment: Segment) -> io::Result<Arc<File>> {
+        let mut open = locked(&self.open);
+        let known = open.iter().position(|(of, _)| *of == segment).and_then(|at| open.remove(at));
+        // Opened under the lock, so that no file stays open after it was deleted.
+        let file = match known {
+            Some((_, file)) => file,
+            None => Arc::new(File::open(self.path_of(segment))?),
+        };
+        open.push_front((segment, file.clone()));
+        open.truncate(OPEN_FILES_MAX);
+        Ok(file)
+    }
+
+    fn close(&self, segment: Segment) {
+        let mut open = locked(&self.open);
+        let file = open.iter().position(|(of, _)| *of == segment).and_then(|at| open.remove(at));
+        // In this order: closing a deleted file frees its blocks, which takes long.
+        drop(open);
+        drop(file);
+    }
+
+    fn make(&self, segment: Segment, reused: Option<Segment>) -> io::Result<()> {
+        let writable =
+            |path| OpenOptions::new().write(true).create(true).truncate(false).open(path);
+        let mut note = locked(&self.note);
+        if note.is_none() {
+            fs::create_dir_all(&self.path)?;
+            File::open(self.path.join(".."))?.sync_all()?;
+            *note = Some(writable(self.path.join(NOTE_FILE))?);
+        }
+        if let Some(reused) = reused {
+            fs::rename(self.path_of(reused), self.path_of(segment))?;
+            self.close(reused);
+        }
+        let file = writable(self.path_of(segment))?;
+        File::open(&self.path)?.sync_all()?;
+        let size = file.metadata()?.len();
+        *locked(&self.newest) = Some(Newest {
+            segment,
+            file,
+            written: 0,
+            synced: 0,
+            filled: size,
+            reserved: size,
+            small_syncs: 0,
+        });
+        Ok(())
+    }
+
+    /// A file that is gone is as bad as one with flipped bits, and so is a block that the disk
+    /// can't read back.
+    fn read_error(&self, segment: Segment, error: &io::Error) -> StorageError {
+        let path = self.path_of(segment);
+        match Errno::from_io_error(error) {
+            Some(Errno::NOENT | Errno::IO | Errno::BADMSG) => StorageError::Damaged {
+                what: format!("reading {}: {error}", path.display()),
+                advice: ADVICE_VALUE,
+            },
+            _ => io_error("reading", &path, error),
+        }
+    }
+}
+
+impl Files for Directory {
+    fn list(&self) -> Result<Vec<Segment>, StorageError> {
+        let failed = |error| io_error("listing", &self.path, &error);
+        let files = match fs::read_dir(&self.path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            files => files.map_err(failed)?,
+        };
+        let mut segments = Vec::new();
+        for file in files {
+            segments.extend(number_of(&file.map_err(failed)?.path()));
+        }
+        segments.sort();
+        Ok(segments)
+    }
+
+    fn size(&self, segment: Segment) -> Result<u64, StorageError> {
+        let metadata = fs::metadata(self.path_of(segment));
+        Ok(metadata.map_err(|error| self.read_error(segment, &error))?.len())
+    }
+
+    fn create(&self, segment: Segment, reused: Option<Segment>) -> Result<(), StorageError> {
+        let made = self.make(segment, reused);
+        made.map_err(|error| io_error("creating", &self.path_of(segment), &error))
+    }
+
+    fn write(&self, segment: Segment, position: u64, parts: &[&[u8]]) -> Result<(), StorageError> {
+        let mut newest = locked(&self.newest);
+        let newest = newest.as_mut().expect("a file is created before it is written");
+        if newest.written == 0 {
+            (newest.written, newest.synced) = (position, position);
+        }
+        assert_eq!((segment, position), (newest.segment, newest.written), "a log only grows");
+        newest.append(parts).map_err(|error| io_error("writing to", &self.path_of(segment), &error))
+    }
+
+    fn write_blocks(
+        &self,
+        segment: Segment,
+        position: u64,
+        blocks: &[u8],
+    ) -> Result<(), StorageError> {
+        let write = |file: &File| file.write_all_at(blocks, position);
+        let written = match locked(&self.newest).as_ref().filter(|it| it.segment == segment) {
+            Some(newest) => write(&newest.file),
+            None => OpenOptions::new()
+                .write(true)
+                .open(self.path_of(segment))
+                .and_then(|file| write(&file)),
+        };
+        written.map_err(|error| io_error("writing to", &self.path_of(segment), &error))
+    }
+
+    fn sync(&self, segment: Segment) -> Result<(), StorageError> {
+        let synced = match locked(&self.newest).as_mut().filter(|it| it.segment == segment) {
+            Some(newest) => newest.sync(),
+            // Of an earlier process, which may have ended before it synced the file's name.
+            None => File::open(&self.path)
+                .and_then(|folder| folder.sync_all())
+                .and_then(|()| self.file(segment)?.sync_data()),
+        };
+        synced.map_err(|error| io_error("syncing", &self.path_of(segment), &error))
+    }
+
+    fn uncache(&self, segment: Segment) {
+        if let Ok(file) = self.file(segment) {
+            // Only what has no page cache refuses this.
+            let _ = rustix::fs::fadvise(&file, 0, None, Advice::DontNeed);
+        }
+    }
+
+    fn read(&self, segment: Segment, range: Range<u64>) -> Result<Bytes, StorageError> {
+        let read = self.file(segment).and_then(|file| read_at(&file, range));
+        read.map_err(|error| self.read_error(segment, &error))
+    }
+
+    fn shorten(&self, segment: Segment, bytes: u64) -> Result<(), StorageError> {
+        let path = self.path_of(segment);
+        let cut = OpenOptions::new().write(true).open(&path).and_then(|file| file.set_len(bytes));
+        cut.map_err(|error| io_error("shortening", &path, &error))
+    }
+
+    fn remove(&self, segment: Segment) -> Result<(), StorageError> {
+        let path = self.path_of(segment);
+        fs::remove_file(&path).map_err(|error| io_error("deleting", &path, &error))?;
+        self.close(segment);
+        Ok(())
+    }
+
+    fn write_note(&self, note: &[u8]) {
+        if let Some(Err(error)) = locked(&self.note).as_ref().map(|file| file.write_all_at(note, 0))
+        {
+            tracing::debug!(%error, "the note of what was synced can't be written");
+        }
+    }
+
+    fn sync_note(&self) {
+        // Not under the lock of `note`, which each synced write takes.
+        if let Err(error) = File::open(self.path.join(NOTE_FILE)).and_then(|file| file.sync_data())
+        {
+            tracing::debug!(%error, "the note of what was synced can't be synced");
+        }
+    }
+
+    fn read_note(&self) -> Option<Bytes> {
+        File::open(self.path.join(NOTE_FILE)).and_then(|file| read_at(&file, 0..PAGE_BYTES)).ok()
+    }
+}
+
+impl Newest {
+    fn append(&mut self, parts: &[&[u8]]) -> io::Result<()> {
+        let end = self.written + parts.iter().map(|part| u64_of(part.len())).sum::<u64>();
+        let page_end = end.next_multiple_of(PAGE_BYTES);
+        self.reserve(page_end);
+        let mut slices: Vec<IoSlice<'_>> = parts.iter().map(|part| IoSlice::new(part)).collect();
+        // Of a page that is written only in part the system would first read the rest.
+        if page_end > self.written.next_multiple_of(PAGE_BYTES) {
+            slices.push(IoSlice::new(&ZEROS[..usize_of(page_end - end)]));
+        }
+        let (mut rest, mut position) = (&mut slices[..], self.written);
+        while position < end {
+            let count = retry_on_intr(|| rustix::io::pwritev(&self.file, rest, position))?;
+            if count == 0 {
+                return Err(io::ErrorKind::WriteZero.into());
+            }
+            IoSlice::advance_slices(&mut rest, count);
+            position += u64_of(count);
+        }
+        (self.written, self.filled) = (end, self.filled.max(page_end));
+        Ok(())
+    }
+
+    fn reserve(&mut self, end: u64) {
+        if end > self.reserved {
+            let more = end.next_multiple_of(RESERVE_BYTES) - self.reserved;
+            // Writes work without it, and say themselves if the disk is full.
+            let _ = rustix::fs::fallocate(&self.file, FallocateFlags::empty(), self.reserved, more);
+            self.reserved += more;
+        }
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        let is_small = self.written - self.synced < SMALL_SYNC_BYTES;
+        self.small_syncs = if is_small { self.small_syncs.saturating_add(1) } else { 0 };
+        if self.small_syncs >= SMALL_SYNCS_MIN && self.filled < self.written + SMALL_SYNC_BYTES {
+            let end = self.filled + ZEROED_BYTES;
+            self.reserve(end);
+            // Page by page: the system caches one large write as one piece, and each small sync
+            // would then deal with all of it.
+            while self.filled < end {
+                self.file.write_all_at(&ZEROS, self.filled)?;
+                self.filled += PAGE_BYTES;
+            }
+        }
+        self.synced = self.written;
+        self.file.sync_data()
+    }
+}
+
+fn read_at(file: &File, range: Range<u64>) -> io::Result<Bytes> {
+    let wanted = usize_of(range.end - range.start);
+    let mut bytes = Vec::new();
+    bytes.try_reserve_exact(wanted)?;
+    while bytes.len() < wanted {
+        let position = range.start + u64_of(bytes.len());
+        let read = || rustix::io::pread(file, rustix::buffer::spare_capacity(&mut bytes), position);
+        if retry_on_intr(read)? == 0 {
+            break;
+        }
+    }
+    bytes.truncate(wanted);
+    Ok(bytes.into())
+}
+
+fn name_of(segment: Segment) -> String {
+    format!("{:012}.{EXTENSION}", segment.0)
+}
+
+fn number_of(file: &Path) -> Option<Segment> {
+    let segment = Segment(file.file_stem()?.to_str()?.parse().ok()?);
+    (*file.file_name()? == *name_of(segment)).then_some(segment)
+}

@@ -1,0 +1,135 @@
+//! `quipud --print-segment`: the frames of one segment file for people, each of them checked.
+//!
+//! It reads only the file and the note beside it, so it works on a copy and beside a running node.
+
+use std::fmt::Write as _;
+use std::path::Path;
+
+use super::doublewrite::FRAMES_START;
+use super::frame::{Change, Frame, Stretch};
+use super::recovery::read_around_damage;
+use super::rows::Mark;
+use super::{Directory, Files, Segment};
+use crate::{Space, StorageError, Write, keys};
+
+/// Larger files are refused: a segment has 64 MiB and one frame.
+const FILE_BYTES_MAX: u64 = 3 << 30;
+
+/// What a segment holds.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Inspection {
+    /// A line for each frame and each change, and a verdict.
+    pub text: String,
+    /// Places where bytes that were synced have changed.
+    pub damaged: usize,
+}
+
+/// Reads and checks the segment in `file`.
+///
+/// Errors: if it can't be read, or does not have the name of a segment.
+pub fn file(file: &Path) -> Result<Inspection, String> {
+    let refused = |reason: &dyn std::fmt::Display| format!("{}: {reason}", file.display());
+    let size = std::fs::metadata(file).map_err(|error| refused(&error))?.len();
+    let named = Directory::of_file(file).filter(|_| size <= FILE_BYTES_MAX);
+    let (files, segment) =
+        named.ok_or_else(|| refused(&"not a segment, such as segments/000000000001.seg"))?;
+    inspect(&files, segment).map_err(|error| error.to_string())
+}
+
+pub(super) fn inspect(files: &dyn Files, segment: Segment) -> Result<Inspection, StorageError> {
+    // BEFORE the file: a running node may sync more meanwhile.
+    let note = files.read_note().and_then(Mark::of_note);
+    let bytes = read_around_damage(files, segment, 0..files.size(segment)?)?;
+    Ok(Inspection::of(&Stretch { start: 0, bytes }, segment, note))
+}
+
+impl Inspection {
+    fn of(stretch: &Stretch, segment: Segment, note: Option<Mark>) -> Self {
+        let frames = stretch.frames(|header| {
+            header.segment == segment && note.is_none_or(|note| note.store == header.store)
+        });
+        // A note in a later segment says nothing: this one may have ended with a power cut.
+        let note = note.filter(|note| note.segment == segment);
+        let witnesses = frames.iter().map(|it| it.header.synced).chain(note.map(|it| it.frame));
+        let synced = witnesses.max().unwrap_or(0);
+        let mut found = Self::default();
+        let mut end = Mark::default();
+        if frames.first().is_some_and(|first| first.header.position == FRAMES_START) {
+            found.line(&format!("doublewrite slots up to byte {FRAMES_START}"));
+            end.position = FRAMES_START;
+        }
+        for frame in &frames {
+            if frame.header.position > end.position {
+                let what = format!("no frame from byte {} on", end.position);
+                found.flaw(&what, frame.header.number <= synced.saturating_add(1));
+            }
+            found.frame(stretch, frame, frame.header.number <= synced);
+            end = frame.end();
+        }
+        if note.is_some_and(|note| note.position > end.position) {
+            found.flaw(&format!("no frame from byte {} on", end.position), true);
+        }
+        let (count, bytes, damaged) = (frames.len(), end.position, found.damaged);
+        found.line(&format!("{segment}: frames {count}, bytes {bytes}, damaged {damaged}"));
+        found
+    }
+
+    fn frame(&mut self, stretch: &Stretch, frame: &Frame, was_synced: bool) {
+        let header = frame.header;
+        let (number, position, synced) = (header.number, header.position, header.synced);
+        self.line(&format!("frame {number} at byte {position}, after the sync of frame {synced}"));
+        for at in [position, frame.second_label()] {
+            if stretch.slice(at, frame.label.len()).as_ref() != Some(&frame.label) {
+                self.flaw(&format!("the label at byte {at}"), was_synced);
+            }
+        }
+        for change in &frame.changes {
+            self.line(&format!("  {}", describe(change)));
+            if let Change::Placed { key, place } = change
+                && stretch.value(key, place).is_none()
+            {
+                self.flaw(&name(Space::Log, key), was_synced);
+            }
+        }
+    }
+
+    fn flaw(&mut self, what: &str, was_synced: bool) {
+        self.damaged += usize::from(was_synced);
+        let kind = if was_synced { "DAMAGED" } else { "TORN, not known to have been synced" };
+        self.line(&format!("{kind}: {what}"));
+    }
+
+    fn line(&mut self, line: &str) {
+        writeln!(self.text, "{line}").expect("a string takes all");
+    }
+}
+
+fn describe(change: &Change) -> String {
+    match change {
+        Change::Placed { key, place } => {
+            format!(
+                "put {}: {} bytes at byte {}",
+                name(Space::Log, key),
+                place.bytes,
+                place.position
+            )
+        }
+        Change::Row(Write::Put { space, key, value }) => {
+            format!("put {}: {} bytes", name(*space, key), value.len())
+        }
+        Change::Row(Write::Delete { space, key }) => format!("delete {}", name(*space, key)),
+        Change::Row(Write::DeleteRange { space, range }) => {
+            format!("delete from {} up to {}", name(*space, &range.start), name(*space, &range.end))
+        }
+    }
+}
+
+fn name(space: Space, key: &[u8]) -> String {
+    let hex: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
+    let known = match space {
+        Space::Log => keys::parse_log_entry(key)
+            .map(|(group, index)| format!("entry {index} of group {}", group.0)),
+        Space::State => keys::parse_state(key).map(|key| format!("{:?} {hex}", key.kind)),
+    };
+    known.unwrap_or_else(|| format!("{space:?} {hex}"))
+}

@@ -1,0 +1,234 @@
+//! One log of segment files for all groups. It is the write-ahead log, and the place where entries
+//! stay, so that each is written once (docs/adr/0008-values-written-once.md).
+//!
+//! Each write becomes a frame at the end of the newest segment. A sorted store without a log of its
+//! own, the [`Rows`], has the small values and the places of the large ones. What it had not
+//! flushed when the node ended is replayed from the frames.
+//!
+//! Until its cluster finalizes [`FeatureLevel::SEGMENTS`] a store has no segments: all writes go to
+//! the rows and their own log, where release 0.2 finds them. Those values stay where they are.
+//!
+//! - `frame`, `rows`: the bytes, as in docs/formats/segment.md; `inspect` prints them;
+//! - `writer`, `reading`, `recovery`: a write, a read, a start;
+//! - `doublewrite`: the copy of the last block, in case a power cut tears it;
+//! - `upkeep`, `census`, `caretaker`: giving space back, finding what lives, and their thread;
+//! - `files`: the file system, real in `directory` and in memory in `simulated`.
+
+mod caretaker;
+mod census;
+mod directory;
+mod doublewrite;
+mod files;
+mod frame;
+pub mod inspect;
+mod options;
+mod reading;
+mod recovery;
+mod rows;
+pub mod simulated;
+#[cfg(test)]
+mod tests;
+mod upkeep;
+mod writer;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use node_core::features::FeatureLevel;
+
+use self::caretaker::Caretaker;
+pub use self::directory::Directory;
+pub use self::files::{Files, Segment};
+pub use self::options::{GcMode, SegmentOptions};
+pub use self::upkeep::GcOutcome;
+use self::upkeep::{Step, Upkeep};
+use self::writer::Writer;
+use super::{
+    Durability, Engine, KeyRange, KeyValue, Rows, ScanLimit, Space, StorageError, WriteBatch,
+};
+
+/// An open store. Dropping it stops its thread; nothing is lost by that.
+pub struct SegmentEngine {
+    /// Only to be dropped.
+    _caretaker: Option<Caretaker>,
+    store: Arc<Store>,
+    writes: AtomicU64,
+}
+
+/// The part that the caretaker's thread uses too.
+struct Store {
+    rows: Arc<dyn Rows>,
+    files: Arc<dyn Files>,
+    options: SegmentOptions,
+    /// `None` until the store has segments. Held during each write and its sync.
+    writer: Mutex<Option<Writer>>,
+    /// Held while `writer` is waited for, so that a busy log writer can't take it again and again.
+    next_in_line: Mutex<()>,
+    upkeep: Mutex<Upkeep>,
+    /// Files without living values, which become the next segments.
+    spare: Mutex<Vec<Segment>>,
+    /// How often segments were given up. A read during which it changes may have met other bytes.
+    freeings: AtomicU64,
+}
+
+impl SegmentEngine {
+    /// Opens a store, and replays what `rows` lack.
+    ///
+    /// Errors: [`StorageError::Damaged`] if frames that were synced can't be found.
+    pub fn open(
+        rows: Arc<dyn Rows>,
+        files: Arc<dyn Files>,
+        options: SegmentOptions,
+    ) -> Result<Self, StorageError> {
+        let store = Arc::new(Store {
+            rows,
+            files,
+            options,
+            writer: Mutex::default(),
+            next_in_line: Mutex::default(),
+            upkeep: Mutex::default(),
+            spare: Mutex::default(),
+            freeings: AtomicU64::new(0),
+        });
+        *store.writer() = recovery::recover(&store)?;
+        let caretaker = match options.gc_mode {
+            GcMode::OnThread => Some(Caretaker::start(store.clone())?),
+            GcMode::EveryWrites(_) => None,
+        };
+        Ok(Self { _caretaker: caretaker, store, writes: AtomicU64::new(0) })
+    }
+
+    /// The number of the newest frame; `None` while the store has no segments.
+    pub fn last_frame(&self) -> Option<u64> {
+        self.store.writer().as_ref().map(|writer| writer.end().frame)
+    }
+
+    /// Gives back all space that can be given back, at once instead of in the background.
+    pub fn tend_now(&self) -> Result<(), StorageError> {
+        while self.store.tend()? != Step::Idle {}
+        Ok(())
+    }
+
+    /// What was done to give space back since the store was opened.
+    pub fn tended(&self) -> GcOutcome {
+        locked(&self.store.upkeep).tended
+    }
+
+    fn tend_in_turn(&self) {
+        if let GcMode::EveryWrites(count) = self.store.options.gc_mode
+            && self.writes.fetch_add(1, Ordering::Relaxed).is_multiple_of(count)
+        {
+            // A disk that fails says so to the write that follows.
+            let _ = self.store.tend();
+        }
+    }
+}
+
+impl Engine for SegmentEngine {
+    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        let row = || self.store.rows.get(space, key);
+        if space == Space::State {
+            return row();
+        }
+        let pair = || Ok(Vec::from_iter(row()?.map(|row| (Bytes::copy_from_slice(key), row))));
+        Ok(self.store.entries(pair)?.pop().map(|(_, value)| value))
+    }
+
+    fn scan(
+        &self,
+        space: Space,
+        range: &KeyRange,
+        limit: ScanLimit,
+    ) -> Result<Vec<KeyValue>, StorageError> {
+        match space {
+            Space::State => self.store.rows.scan(space, range, limit),
+            Space::Log => self.store.entries(|| self.store.rows_within(range, limit)),
+        }
+    }
+
+    fn last_before(
+        &self,
+        space: Space,
+        range: &KeyRange,
+    ) -> Result<Option<KeyValue>, StorageError> {
+        let row = || self.store.rows.last_before(space, range);
+        match space {
+            Space::State => row(),
+            Space::Log => Ok(self.store.entries(|| row().map(Vec::from_iter))?.pop()),
+        }
+    }
+
+    fn write(&self, batch: WriteBatch, durability: Durability) -> Result<(), StorageError> {
+        self.tend_in_turn();
+        match &mut *self.store.writer() {
+            Some(writer) => writer.write(&self.store, &batch, durability),
+            None => self.store.rows.write(batch, durability),
+        }
+    }
+
+    fn stage(&self, batch: WriteBatch) -> Result<(), StorageError> {
+        self.tend_in_turn();
+        match &mut *self.store.writer() {
+            Some(writer) => writer.stage(&self.store, &batch),
+            None => self.store.rows.stage(batch),
+        }
+    }
+
+    fn reach_level(&self, level: FeatureLevel) -> Result<(), StorageError> {
+        if level < FeatureLevel::SEGMENTS {
+            return Ok(());
+        }
+        if self.last_frame().is_none() {
+            // While writes go on, so that the flush which they must wait for has little left.
+            self.store.rows.flush()?;
+        }
+        let mut writer = self.store.writer();
+        if writer.is_none() {
+            writer.insert(Writer::first(&self.store)?).take_over(&self.store)?;
+        }
+        match writer.as_mut().filter(|_| level >= FeatureLevel::DOUBLEWRITE) {
+            Some(writer) => writer.enable_doublewrite(&self.store),
+            None => Ok(()),
+        }
+    }
+
+    fn bytes_used(&self) -> Result<u64, StorageError> {
+        let files = &self.store.files;
+        // A file may be renamed or deleted at any time.
+        let sizes = files.list()?.into_iter().filter_map(|segment| files.size(segment).ok());
+        Ok(self.store.rows.bytes_used()? + sizes.sum::<u64>())
+    }
+
+    fn space_left(&self) -> Result<Option<u64>, StorageError> {
+        self.store.rows.space_left()
+    }
+
+    fn space_total(&self) -> Option<u64> {
+        self.store.rows.space_total()
+    }
+}
+
+impl Store {
+    fn writer(&self) -> MutexGuard<'_, Option<Writer>> {
+        let _next = locked(&self.next_in_line);
+        self.writer.lock().expect("a store takes no write after one has panicked")
+    }
+
+    fn tend(&self) -> Result<Step, StorageError> {
+        locked(&self.upkeep).step(self)
+    }
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn u64_of(bytes: usize) -> u64 {
+    u64::try_from(bytes).expect("a usize fits 64 bits")
+}
+
+/// What is too large for memory becomes too large for any slice.
+fn usize_of(bytes: impl TryInto<usize>) -> usize {
+    bytes.try_into().unwrap_or(usize::MAX)
+}

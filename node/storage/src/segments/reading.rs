@@ -1,0 +1,97 @@
+//! Reads of entries: their rows first, then the bytes at the places that the rows name.
+//!
+//! Entries that stand close together cost one read of the file. The operating system keeps what
+//! is new in its cache, and reads ahead of a reader that goes through a file.
+
+use std::sync::atomic::Ordering;
+
+use super::frame::Stretch;
+use super::rows::{PLACE_BYTES, ValuePointer};
+use super::{Store, usize_of};
+use crate::error::ADVICE_VALUE;
+use crate::{KeyRange, KeyValue, ScanLimit, Space, StorageError};
+
+/// Rows that a scan looks at first, and by what it multiplies them while it has too few.
+const ROWS_FIRST: usize = 16;
+const ROWS_GROWTH: usize = 8;
+
+/// Two entries are read together if no more lies between them: a page, which is read anyway.
+const GAP_BYTES_MAX: u64 = 4 << 10;
+
+/// A read that fails is repeated if segments were given up meanwhile.
+const READS_MAX: u32 = 8;
+
+impl Store {
+    /// The entries of the rows that `look_up` finds.
+    pub(super) fn entries(
+        &self,
+        look_up: impl Fn() -> Result<Vec<KeyValue>, StorageError>,
+    ) -> Result<Vec<KeyValue>, StorageError> {
+        let mut reads = 1;
+        loop {
+            let freeings = self.freeings.load(Ordering::SeqCst);
+            let entries = self.follow_places(look_up()?);
+            let may_have_moved = freeings != self.freeings.load(Ordering::SeqCst);
+            if entries.is_ok() || !may_have_moved || reads == READS_MAX {
+                return entries;
+            }
+            reads += 1;
+        }
+    }
+
+    /// The rows of the entries that a scan returns.
+    pub(super) fn rows_within(
+        &self,
+        range: &KeyRange,
+        limit: ScanLimit,
+    ) -> Result<Vec<KeyValue>, StorageError> {
+        let mut items = limit.items.min(ROWS_FIRST);
+        loop {
+            // A place counts as its entry, not as itself.
+            let bytes = limit.bytes.saturating_add(items.saturating_mul(PLACE_BYTES));
+            // From the start each time, so that all rows are of one moment.
+            let mut rows = self.rows.scan(Space::Log, range, ScanLimit { items, bytes })?;
+            let mut bytes = 0;
+            let too_much = rows.iter().position(|(key, row)| {
+                bytes += key.len();
+                bytes +=
+                    ValuePointer::in_row(key, row).map_or(row.len(), |place| usize_of(place.bytes));
+                bytes > limit.bytes
+            });
+            if too_much.is_some() || rows.len() < items || items == limit.items {
+                rows.truncate(too_much.unwrap_or(usize::MAX).max(1));
+                return Ok(rows);
+            }
+            items = limit.items.min(items.saturating_mul(ROWS_GROWTH));
+        }
+    }
+
+    /// Replaces each place by the entry that stands there.
+    pub(super) fn follow_places(
+        &self,
+        mut rows: Vec<KeyValue>,
+    ) -> Result<Vec<KeyValue>, StorageError> {
+        let placed =
+            rows.iter_mut().filter_map(|row| Some((ValuePointer::in_row(&row.0, &row.1)?, row)));
+        let mut placed: Vec<(ValuePointer, &mut KeyValue)> = placed.collect();
+        for run in placed.chunk_by_mut(|(before, _), (next, _)| are_close(*before, *next)) {
+            let (ValuePointer { segment, position: start, .. }, last) =
+                (run[0].0, run[run.len() - 1].0);
+            let stretch = Stretch { start, bytes: self.files.read(segment, start..last.end())? };
+            for (place, (key, row)) in run {
+                *row = stretch.value(key, place).ok_or_else(|| StorageError::Damaged {
+                    what: format!("the entry at byte {} of {segment} has changed", place.position),
+                    advice: ADVICE_VALUE,
+                })?;
+            }
+        }
+        Ok(rows)
+    }
+}
+
+fn are_close(before: ValuePointer, next: ValuePointer) -> bool {
+    let gap = next.position.checked_sub(before.end());
+    // The gap stays in memory for as long as the entries do.
+    let gap_max = GAP_BYTES_MAX.min(2 * u64::from(next.bytes));
+    before.segment == next.segment && gap.is_some_and(|gap| gap <= gap_max)
+}

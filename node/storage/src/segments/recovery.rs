@@ -1,0 +1,173 @@
+//! A start: replays the frames behind the rows' mark, and tells a torn end from damage.
+//!
+//! Blocks that differ from their doublewrite copy are restored first.
+//! A frame is known to have been synced if a later frame or the note says so.
+//!
+//! | frame | known to have been synced | not known |
+//! |---|---|---|
+//! | a label and all entries are whole | replayed | replayed |
+//! | an entry is not | replayed; a read of that entry finds the damage | the log ends here |
+//! | no label is whole | the store does not open, for it may lack a vote | the same |
+//!
+//! The log then goes on in a new segment, so that nothing behind a torn end is ever replayed.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use node_core::zoo::{self, Bug};
+
+use super::doublewrite::TailCopy;
+use super::frame::{Frame, Header, Stretch};
+use super::rows::{Mark, Share, ValuePointer};
+use super::writer::Writer;
+use super::{Files, Segment, Store, usize_of};
+use crate::error::ADVICE_STORE;
+use crate::{ScanLimit, Space, StorageError};
+
+/// A disk fails to read whole sectors.
+pub(super) const SECTOR_BYTES: u64 = 512;
+
+/// A frame with a whole label.
+struct Found {
+    frame: Frame,
+    has_all_entries: bool,
+}
+
+/// Brings the rows up to the end of the log; `None` if the store has no segments.
+pub(super) fn recover(store: &Store) -> Result<Option<Writer>, StorageError> {
+    let note = store.files.read_note().and_then(Mark::of_note);
+    let mark = Mark::of_rows(&*store.rows)?;
+    if note.is_some_and(|note| mark.is_none_or(|mark| mark.store != note.store)) {
+        return Err(lost("the segments belong to other RocksDB files than these".to_owned()));
+    }
+    let Some(mark) = mark else { return Ok(None) };
+    store.rows.give_up_log();
+
+    let mut segments = store.files.list()?;
+    make_room(store, &segments[..segments.partition_point(|it| *it < mark.segment)])?;
+    segments.retain(|segment| *segment >= mark.segment);
+    let mut found = Vec::new();
+    let mut next = mark.segment;
+    // How far the log was written, by the copies of its end.
+    let mut written = (mark.segment, 0);
+    for segment in segments.iter().copied() {
+        if segment == next {
+            if note.is_none_or(|note| note.segment <= segment) {
+                distrust_cache(&*store.files, segment)?;
+            }
+            for copy in TailCopy::read_all(&*store.files, mark.store, segment)? {
+                copy.restore(&*store.files, segment)?;
+                written = written.max((segment, copy.range().end));
+            }
+            found.extend(frames_behind(&*store.files, mark, segment)?);
+            next = segment.next();
+        }
+    }
+    if segments.last().is_none_or(|last| *last > next) {
+        return Err(lost(format!("{next} is missing")));
+    }
+
+    let witnesses = found.iter().map(|it| it.frame.header.synced).chain(note.map(|it| it.frame));
+    let synced = witnesses.max().unwrap_or(0);
+    let (mut writer, mut is_cut_off) = (Writer::at(mark), false);
+    for Found { frame, has_all_entries } in found {
+        let number = frame.header.number;
+        let follows = number == writer.end().frame + 1
+            || (zoo::is(Bug::FrameOfEarlierLife) && frame.header.segment < mark.segment);
+        if !follows || (!has_all_entries && number > synced) {
+            is_cut_off = true;
+            break;
+        }
+        writer.replay(store, frame)?;
+    }
+    let Mark { segment, position, frame, .. } = writer.end();
+    if frame < synced {
+        return Err(lost(format!(
+            "the log was synced up to frame {synced} and can be read up to frame {frame}, which \
+             ends at byte {position} of {segment}"
+        )));
+    }
+    if is_cut_off || (segment, position) < written {
+        tracing::warn!(frame = frame + 1, "cut off an incomplete write, not known to be synced");
+    }
+    writer.begin(store, next)?;
+    // BEFORE any write: new frames take the numbers of those that were cut off.
+    store.rows.flush()?;
+    Ok(Some(writer))
+}
+
+/// Deletes those of the `flushed` segments that have no share, if the disk is nearly full: the
+/// start itself needs some space.
+fn make_room(store: &Store, flushed: &[Segment]) -> Result<(), StorageError> {
+    if store.rows.space_left()?.is_none_or(|left| left >= store.options.free_bytes_wanted) {
+        return Ok(());
+    }
+    for segment in flushed {
+        let shares = store.rows.scan(Space::State, &Share::all_in(*segment), ScanLimit::items(1));
+        if shares.is_ok_and(|shares| shares.is_empty()) {
+            store.files.remove(*segment)?;
+        }
+    }
+    Ok(())
+}
+
+/// The page cache may have frames that the disk lacks: those of a process that was killed, which
+/// are synced now, and those of a sync that failed, which no later one writes. Segments before that
+/// of the note have neither, so a start does not wait for the disk to read them.
+fn distrust_cache(files: &dyn Files, segment: Segment) -> Result<(), StorageError> {
+    files.sync(segment)?;
+    files.uncache(segment);
+    Ok(())
+}
+
+fn frames_behind(
+    files: &dyn Files,
+    mark: Mark,
+    segment: Segment,
+) -> Result<Vec<Found>, StorageError> {
+    let start = if segment == mark.segment { mark.position } else { 0 };
+    let range = start..files.size(segment)?.max(start);
+    let (bytes, has_bad_sectors) = match files.read(segment, range.clone()) {
+        Err(StorageError::Damaged { .. }) => (read_around_damage(files, segment, range)?, true),
+        read => (read?, false),
+    };
+    // The zeros that stand for a bad sector may happen to be what an entry has there.
+    let is_readable =
+        |at: &ValuePointer| !has_bad_sectors || files.read(segment, at.position..at.end()).is_ok();
+    let stretch = Stretch { start, bytes };
+    let is_of_this_life = |header: &Header| {
+        header.store == mark.store
+            && (header.segment == segment || zoo::is(Bug::FrameOfEarlierLife))
+    };
+    let found = stretch.frames(is_of_this_life).into_iter().map(|frame| {
+        let has_all_entries =
+            frame.places().all(|(key, at)| stretch.value(key, at).is_some() && is_readable(at));
+        Found { frame, has_all_entries }
+    });
+    Ok(found.collect())
+}
+
+/// The bytes of `range`, with zeros for sectors that can't be read.
+pub(super) fn read_around_damage(
+    files: &dyn Files,
+    segment: Segment,
+    range: Range<u64>,
+) -> Result<Bytes, StorageError> {
+    let Range { start, end } = range;
+    match files.read(segment, range) {
+        Err(StorageError::Damaged { .. }) => {
+            let sectors = start / SECTOR_BYTES..end.div_ceil(SECTOR_BYTES);
+            if sectors.end - sectors.start <= 1 {
+                return Ok(vec![0; usize_of(end - start)].into());
+            }
+            let middle = sectors.start.midpoint(sectors.end) * SECTOR_BYTES;
+            let first = read_around_damage(files, segment, start..middle)?;
+            Ok([first, read_around_damage(files, segment, middle..end)?].concat().into())
+        }
+        read => read,
+    }
+}
+
+fn lost(what: String) -> StorageError {
+    StorageError::Damaged { what, advice: ADVICE_STORE }
+}

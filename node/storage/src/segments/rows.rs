@@ -1,0 +1,225 @@
+//! What the log of segments keeps in its rows for itself: places, the mark, and which entries have
+//! been in which segment. docs/formats/segment.md has the bytes.
+//!
+//! None of these rows is in a frame. Each follows from frames or from other rows, and the rows are
+//! flushed all at once, so they always fit together.
+
+use bytes::{Buf as _, Bytes};
+
+use super::Segment;
+use crate::error::ADVICE_STORE;
+use crate::{Engine, KeyRange, Space, StorageError, WriteBatch, keys, sealed};
+
+const VERSION: u8 = 1;
+
+const MARK: u8 = 1;
+const SHARE: u8 = 2;
+const HOLDER: u8 = 3;
+const DELETION: u8 = 4;
+
+/// A stored entry has its version, 1, where this has its last letter.
+const PLACE_TAG: &[u8] = b"place";
+pub(super) const PLACE_BYTES: usize = PLACE_TAG.len() + 8 + 8 + 4 + 4;
+
+/// Under which the note is sealed.
+const NOTE_KEY: &[u8] = b"synced";
+
+/// Of the key of an entry.
+const KEY_BYTES: usize = 12;
+/// The bits of an index that differ within a bucket.
+const WITHIN_BUCKET: u8 = 0x3f;
+
+/// Where an entry stands. It is the row of that entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct ValuePointer {
+    pub(super) segment: Segment,
+    pub(super) position: u64,
+    pub(super) bytes: u32,
+    pub(super) checksum: u32,
+}
+
+/// An end of the log: that of `frame`, or the start of the segment after it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Mark {
+    pub(super) store: u64,
+    pub(super) segment: Segment,
+    pub(super) position: u64,
+    pub(super) frame: u64,
+}
+
+/// 64 neighbouring entries of one group, by the key of the first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Bucket([u8; KEY_BYTES]);
+
+/// The entries of one bucket that were written to one segment. It has a row by segment, with its
+/// living bytes, and one by bucket.
+///
+/// Invariant: every place has its share.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Share {
+    pub(super) segment: Segment,
+    pub(super) bucket: Bucket,
+}
+
+impl ValuePointer {
+    /// The place that a row of [`Space::Log`] names; `None` if the row is the entry itself.
+    pub(super) fn in_row(key: &[u8], row: &[u8]) -> Option<Self> {
+        let fits = key.len() == KEY_BYTES && row.len() == PLACE_BYTES;
+        let mut rest = row.strip_prefix(PLACE_TAG).filter(|_| fits)?;
+        let (segment, position) = (Segment(rest.get_u64()), rest.get_u64());
+        Some(Self { segment, position, bytes: rest.get_u32(), checksum: rest.get_u32() })
+    }
+
+    pub(super) fn to_row(self) -> Bytes {
+        let (segment, position) = (self.segment.0.to_be_bytes(), self.position.to_be_bytes());
+        let (bytes, checksum) = (self.bytes.to_be_bytes(), self.checksum.to_be_bytes());
+        [PLACE_TAG, &segment, &position, &bytes, &checksum].concat().into()
+    }
+
+    pub(super) fn end(self) -> u64 {
+        self.position.saturating_add(u64::from(self.bytes))
+    }
+
+    pub(super) fn checksum_of(key: &[u8], value: &[u8]) -> u32 {
+        crc32c::crc32c_append(crc32c::crc32c(key), value)
+    }
+}
+
+impl Mark {
+    /// How far the rows have come; `None` in a store without segments.
+    pub(super) fn of_rows(rows: &dyn Engine) -> Result<Option<Self>, StorageError> {
+        let key = key(MARK, &[]);
+        let Some(row) = rows.get(Space::State, &key)? else { return Ok(None) };
+        let what = "the row that says where to replay the segments can't be read".to_owned();
+        Self::open(&key, row).map(Some).ok_or(StorageError::Damaged { what, advice: ADVICE_STORE })
+    }
+
+    pub(super) fn put(self, batch: &mut WriteBatch) {
+        let key = key(MARK, &[]);
+        batch.put(Space::State, key.clone(), self.seal(&key));
+    }
+
+    pub(super) fn of_note(note: Bytes) -> Option<Self> {
+        Self::open(NOTE_KEY, note)
+    }
+
+    pub(super) fn to_note(self) -> Bytes {
+        self.seal(NOTE_KEY)
+    }
+
+    fn seal(self, key: &[u8]) -> Bytes {
+        let fields = [self.store, self.segment.0, self.position, self.frame];
+        sealed::seal(key, VERSION, fields.map(u64::to_be_bytes).as_flattened())
+    }
+
+    fn open(key: &[u8], row: Bytes) -> Option<Self> {
+        let mut body = sealed::open(key, row).ok().filter(|it| it.version == VERSION)?.body;
+        let mut next = || body.try_get_u64().ok();
+        Some(Self { store: next()?, segment: Segment(next()?), position: next()?, frame: next()? })
+    }
+}
+
+impl Bucket {
+    /// That of an entry's key, or the one in which another key would be sorted.
+    pub(super) fn of(key: &[u8]) -> Self {
+        let mut first: [u8; KEY_BYTES] =
+            std::array::from_fn(|at| key.get(at).copied().unwrap_or(0));
+        first[KEY_BYTES - 1] &= !WITHIN_BUCKET;
+        Self(first)
+    }
+
+    pub(super) fn entries(self) -> KeyRange {
+        let mut last = self.0;
+        last[KEY_BYTES - 1] |= WITHIN_BUCKET;
+        KeyRange { start: Bytes::copy_from_slice(&self.0), end: keys::after(&last) }
+    }
+}
+
+impl Share {
+    /// The rows of all shares in `segment`.
+    pub(super) fn all_in(segment: Segment) -> KeyRange {
+        let first = |segment: Segment| key(SHARE, &[&segment.0.to_be_bytes()]);
+        KeyRange { start: first(segment), end: first(segment.next()) }
+    }
+
+    /// The rows of all shares that may have entries of `range`.
+    pub(super) fn all_of(range: &KeyRange) -> KeyRange {
+        let start = Self { segment: Segment(0), bucket: Bucket::of(&range.start) };
+        let end = Self { segment: Segment(u64::MAX), bucket: Bucket::of(&range.end) };
+        KeyRange { start: start.by_bucket(), end: end.by_bucket() }
+    }
+
+    /// The share that one of its two rows belongs to.
+    pub(super) fn of_key(key: &[u8]) -> Option<Self> {
+        let (segment, bucket) = match key {
+            [_, SHARE, rest @ ..] => rest.split_first_chunk()?,
+            [_, HOLDER, rest @ ..] => rest.split_last_chunk().map(|(first, last)| (last, first))?,
+            _ => return None,
+        };
+        let bucket = Bucket(bucket.try_into().ok()?);
+        Some(Self { segment: Segment(u64::from_be_bytes(*segment)), bucket })
+    }
+
+    /// The living bytes in its row by segment; `None` if they have to be counted.
+    pub(super) fn counted(row: &[u8]) -> Option<u64> {
+        row.try_into().ok().map(u64::from_be_bytes)
+    }
+
+    pub(super) fn add(self, batch: &mut WriteBatch) {
+        batch.put(Space::State, self.by_bucket(), Bytes::new());
+        self.forget_count(batch);
+    }
+
+    pub(super) fn forget_count(self, batch: &mut WriteBatch) {
+        batch.put(Space::State, self.by_segment(), Bytes::new());
+    }
+
+    /// A share without living bytes is deleted.
+    pub(super) fn set_count(self, batch: &mut WriteBatch, bytes: u64) {
+        if bytes == 0 {
+            batch.delete(Space::State, self.by_segment());
+            batch.delete(Space::State, self.by_bucket());
+        } else {
+            batch.put(Space::State, self.by_segment(), bytes.to_be_bytes().to_vec().into());
+        }
+    }
+
+    fn by_segment(self) -> Bytes {
+        key(SHARE, &[&self.segment.0.to_be_bytes(), &self.bucket.0])
+    }
+
+    fn by_bucket(self) -> Bytes {
+        key(HOLDER, &[&self.bucket.0, &self.segment.0.to_be_bytes()])
+    }
+}
+
+/// Entries were deleted, and these rows of shares have not heard of it yet.
+pub(super) struct Deletion {
+    pub(super) key: Bytes,
+    /// Invariant: its start and its end are equally long.
+    pub(super) shares: KeyRange,
+}
+
+impl Deletion {
+    /// That of change number `change` in frame number `frame`.
+    pub(super) fn new((frame, change): (u64, u32), entries: &KeyRange) -> Self {
+        let key = key(DELETION, &[&frame.to_be_bytes(), &change.to_be_bytes()]);
+        Self { key, shares: Share::all_of(entries) }
+    }
+
+    pub(super) fn all() -> KeyRange {
+        KeyRange { start: key(DELETION, &[]), end: key(DELETION + 1, &[]) }
+    }
+
+    pub(super) fn of_row(key: Bytes, mut row: Bytes) -> Self {
+        Self { key, shares: KeyRange { start: row.split_to(row.len() / 2), end: row } }
+    }
+
+    pub(super) fn put(self, batch: &mut WriteBatch) {
+        batch.put(Space::State, self.key, [self.shares.start, self.shares.end].concat().into());
+    }
+}
+
+fn key(kind: u8, parts: &[&[u8]]) -> Bytes {
+    [&[keys::SEGMENT_ROWS, kind][..], &parts.concat()].concat().into()
+}

@@ -1,0 +1,333 @@
+//! Files in memory that behave as a disk under a page cache does.
+//!
+//! A power cut keeps or loses each sector of each un-synced write. Where one is lost, the file has
+//! what it had before, which in a file that is used again are the frames of its earlier life.
+//! A block that was being written may also tear, which destroys its synced bytes too.
+//! After a sync that failed, the cache has bytes that no later sync writes, as on Linux.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+
+use crate::StorageError;
+use crate::error::ADVICE_VALUE;
+use crate::memory::MemoryFault;
+use crate::segments::doublewrite::BLOCK_BYTES;
+use crate::segments::recovery::SECTOR_BYTES;
+use crate::segments::{Files, Segment, locked, u64_of, usize_of};
+
+/// What a write that fails leaves in its file.
+const FAILED_WRITE_BYTES: usize = 24;
+
+/// Which of the un-synced sectors a power cut keeps, in the order in which they were written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kept {
+    /// None.
+    Nothing,
+    /// All.
+    All,
+    /// Those before a drawn one.
+    FirstPart,
+    /// Those behind a drawn one.
+    LastPart,
+    /// All but a drawn one.
+    AllButOne,
+    /// Each with this chance, in percent.
+    Some(u8),
+}
+
+/// The segments of a simulated disk. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub struct MemoryFiles(Arc<Mutex<Folder>>);
+
+#[derive(Debug, Clone, Default)]
+struct Folder {
+    files: BTreeMap<Segment, File>,
+    /// Deleted since the folder was last synced.
+    removed: Vec<(Segment, File)>,
+    note: Option<Bytes>,
+    durable_note: Option<Bytes>,
+    steps: u64,
+    reused: u64,
+    bytes_read: u64,
+    dies_at_step: Option<u64>,
+    fail_next_write: Option<MemoryFault>,
+    fail_next_sync: Option<MemoryFault>,
+}
+
+#[derive(Debug, Clone, Default)]
+struct File {
+    cached: Vec<u8>,
+    durable: Vec<u8>,
+    /// Written and not synced; each lies within one sector.
+    dirty: Vec<Range<usize>>,
+    unreadable: Vec<Range<u64>>,
+}
+
+impl Kept {
+    /// One of each kind.
+    pub const ALL: [Self; 6] = [
+        Self::Nothing,
+        Self::All,
+        Self::FirstPart,
+        Self::LastPart,
+        Self::AllButOne,
+        Self::Some(50),
+    ];
+}
+
+impl MemoryFiles {
+    /// Cuts the power. `seed` draws the sectors, and whether the note and deletions were kept.
+    pub fn cut(&self, kept: Kept, seed: u64) {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let folder = &mut *locked(&self.0);
+        folder.files.extend(folder.removed.drain(..).filter(|_| rng.bool()));
+        for file in folder.files.values_mut() {
+            let drawn = rng.usize(..file.dirty.len().max(1));
+            file.write_back(|sector| match kept {
+                Kept::Nothing => false,
+                Kept::All => true,
+                Kept::FirstPart => sector < drawn,
+                Kept::LastPart => sector > drawn,
+                Kept::AllButOne => sector != drawn,
+                Kept::Some(percent) => rng.u8(..100) < percent,
+            });
+            file.cached.clone_from(&file.durable);
+        }
+        if kept != Kept::Nothing && rng.bool() {
+            folder.durable_note = folder.note.clone();
+        }
+        folder.note = folder.durable_note.clone();
+        (folder.dies_at_step, folder.fail_next_write, folder.fail_next_sync) = (None, None, None);
+    }
+
+    /// Tears about half of the blocks that have un-synced sectors: each becomes zeros, noise or
+    /// unreadable. [`Self::cut`] follows. Returns how many were torn.
+    pub fn tear_blocks(&self, seed: u64) -> u64 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut torn = 0;
+        for file in locked(&self.0).files.values_mut() {
+            let blocks: BTreeSet<u64> = file.dirty.iter().map(block_of).collect();
+            for block in blocks {
+                if rng.bool() {
+                    file.tear(block, &mut rng);
+                    torn += 1;
+                }
+            }
+        }
+        torn
+    }
+
+    /// Creations, writes, syncs and deletions so far: where a power cut can come.
+    pub fn steps(&self) -> u64 {
+        locked(&self.0).steps
+    }
+
+    /// How often a file was used again.
+    pub fn reused(&self) -> u64 {
+        locked(&self.0).reused
+    }
+
+    /// Of all reads so far.
+    pub fn bytes_read(&self) -> u64 {
+        locked(&self.0).bytes_read
+    }
+
+    /// Step number `step`, counted from 0, fails, and so do all later ones until a power cut.
+    pub fn die_at_step(&self, step: u64) {
+        locked(&self.0).dies_at_step = Some(step);
+    }
+
+    /// The next write fails after its first bytes; `None` takes that back.
+    pub fn fail_next_write(&self, fault: Option<MemoryFault>) {
+        locked(&self.0).fail_next_write = fault;
+    }
+
+    /// The next sync fails; `None` takes that back.
+    pub fn fail_next_sync(&self, fault: Option<MemoryFault>) {
+        locked(&self.0).fail_next_sync = fault;
+    }
+
+    /// Changes synced bytes behind the store's back.
+    pub fn change(&self, segment: Segment, range: Range<u64>, change: impl FnOnce(&mut [u8])) {
+        let range = usize_of(range.start)..usize_of(range.end);
+        if let Some(file) = locked(&self.0).files.get_mut(&segment) {
+            change(&mut file.durable[range.clone()]);
+            file.cached[range.clone()].copy_from_slice(&file.durable[range]);
+        }
+    }
+
+    /// Every read that meets `range` fails, until it is overwritten or the file is used again.
+    pub fn make_unreadable(&self, segment: Segment, range: Range<u64>) {
+        locked(&self.0).files.entry(segment).and_modify(|file| file.unreadable.push(range));
+    }
+
+    pub(super) fn duplicate(&self) -> Self {
+        Self(Arc::new(Mutex::new(locked(&self.0).clone())))
+    }
+}
+
+impl Files for MemoryFiles {
+    fn list(&self) -> Result<Vec<Segment>, StorageError> {
+        Ok(locked(&self.0).files.keys().copied().collect())
+    }
+
+    fn size(&self, segment: Segment) -> Result<u64, StorageError> {
+        Ok(u64_of(locked(&self.0).file(segment)?.cached.len()))
+    }
+
+    fn create(&self, segment: Segment, reused: Option<Segment>) -> Result<(), StorageError> {
+        let mut folder = locked(&self.0);
+        folder.step()?;
+        let old = reused.and_then(|reused| folder.files.remove(&reused));
+        folder.reused += u64::from(old.is_some());
+        folder.files.insert(segment, File { unreadable: Vec::new(), ..old.unwrap_or_default() });
+        folder.removed.clear();
+        Ok(())
+    }
+
+    fn write(&self, segment: Segment, position: u64, parts: &[&[u8]]) -> Result<(), StorageError> {
+        let mut folder = locked(&self.0);
+        folder.step()?;
+        let (mut bytes, fault) = (parts.concat(), folder.fail_next_write.take());
+        if fault.is_some() {
+            bytes.truncate(FAILED_WRITE_BYTES);
+        }
+        folder.file(segment)?.write(position, &bytes);
+        fault.map_or(Ok(()), |fault| Err(fault.during("a write")))
+    }
+
+    fn write_blocks(
+        &self,
+        segment: Segment,
+        position: u64,
+        blocks: &[u8],
+    ) -> Result<(), StorageError> {
+        let mut folder = locked(&self.0);
+        folder.step()?;
+        let file = folder.file(segment)?;
+        file.write(position, blocks);
+        let end = position + u64_of(blocks.len());
+        file.unreadable.retain(|bad| bad.start < position || end < bad.end);
+        Ok(())
+    }
+
+    fn sync(&self, segment: Segment) -> Result<(), StorageError> {
+        let mut folder = locked(&self.0);
+        folder.step()?;
+        let fault = folder.fail_next_sync.take();
+        folder.file(segment)?.write_back(|_| fault.is_none());
+        fault.map_or(Ok(()), |fault| Err(fault.during("a sync")))
+    }
+
+    fn uncache(&self, segment: Segment) {
+        locked(&self.0).files.entry(segment).and_modify(|it| it.cached.clone_from(&it.durable));
+    }
+
+    fn read(&self, segment: Segment, range: Range<u64>) -> Result<Bytes, StorageError> {
+        let mut folder = locked(&self.0);
+        folder.bytes_read += range.end - range.start;
+        let file = folder.file(segment)?;
+        if file.unreadable.iter().any(|bad| bad.start < range.end && range.start < bad.end) {
+            let what = format!("a sector of {segment} can't be read");
+            return Err(StorageError::Damaged { what, advice: ADVICE_VALUE });
+        }
+        let within = |position| usize_of(position).min(file.cached.len());
+        Ok(Bytes::copy_from_slice(&file.cached[within(range.start)..within(range.end)]))
+    }
+
+    fn shorten(&self, segment: Segment, bytes: u64) -> Result<(), StorageError> {
+        let mut folder = locked(&self.0);
+        folder.step()?;
+        let file = folder.file(segment)?;
+        file.cached.truncate(usize_of(bytes));
+        file.durable.truncate(usize_of(bytes));
+        Ok(())
+    }
+
+    fn remove(&self, segment: Segment) -> Result<(), StorageError> {
+        let folder = &mut *locked(&self.0);
+        folder.step()?;
+        folder.removed.extend(folder.files.remove_entry(&segment));
+        Ok(())
+    }
+
+    fn write_note(&self, note: &[u8]) {
+        locked(&self.0).note = Some(Bytes::copy_from_slice(note));
+    }
+
+    fn sync_note(&self) {
+        let folder = &mut *locked(&self.0);
+        folder.durable_note.clone_from(&folder.note);
+    }
+
+    fn read_note(&self) -> Option<Bytes> {
+        locked(&self.0).note.clone()
+    }
+}
+
+impl Folder {
+    fn step(&mut self) -> Result<(), StorageError> {
+        if self.dies_at_step.is_some_and(|step| self.steps >= step) {
+            return Err(StorageError::Io { what: "the power is gone".to_owned() });
+        }
+        self.steps += 1;
+        Ok(())
+    }
+
+    fn file(&mut self, segment: Segment) -> Result<&mut File, StorageError> {
+        self.files.get_mut(&segment).ok_or_else(|| StorageError::Damaged {
+            what: format!("{segment} is missing"),
+            advice: ADVICE_VALUE,
+        })
+    }
+}
+
+impl File {
+    fn write(&mut self, position: u64, bytes: &[u8]) {
+        let mut start = usize_of(position);
+        let end = start + bytes.len();
+        overwrite(&mut self.cached, start, bytes);
+        while start < end {
+            let sector_end = (start + 1).next_multiple_of(usize_of(SECTOR_BYTES)).min(end);
+            self.dirty.push(start..sector_end);
+            start = sector_end;
+        }
+    }
+
+    fn tear(&mut self, block: u64, rng: &mut fastrand::Rng) {
+        self.dirty.retain(|sector| block_of(sector) != block);
+        let start = block * BLOCK_BYTES;
+        let mut bytes = vec![0; usize_of(BLOCK_BYTES)];
+        match rng.u8(..3) {
+            0 => rng.fill(&mut bytes),
+            1 => self.unreadable.push(start..start + BLOCK_BYTES),
+            _ => {}
+        }
+        overwrite(&mut self.durable, usize_of(start), &bytes);
+    }
+
+    /// Puts those dirty sectors on the disk whose number `reaches` it. None is dirty afterwards.
+    fn write_back(&mut self, mut reaches: impl FnMut(usize) -> bool) {
+        for (number, range) in self.dirty.drain(..).enumerate() {
+            if reaches(number) {
+                overwrite(&mut self.durable, range.start, &self.cached[range]);
+            }
+        }
+    }
+}
+
+fn block_of(sector: &Range<usize>) -> u64 {
+    u64_of(sector.start) / BLOCK_BYTES
+}
+
+fn overwrite(file: &mut Vec<u8>, start: usize, bytes: &[u8]) {
+    if file.len() < start {
+        file.resize(start, 0);
+    }
+    let (within, behind) = bytes.split_at(bytes.len().min(file.len() - start));
+    file[start..start + within.len()].copy_from_slice(within);
+    file.extend_from_slice(behind);
+}

@@ -1,0 +1,177 @@
+//! Random appends, truncations, retention, rewriting and crashes, against a plain map.
+
+use std::collections::BTreeMap;
+
+use fastrand::Rng;
+
+use super::*;
+use crate::Write;
+use crate::memory::MemoryFault;
+use crate::segments::doublewrite::FRAMES_START;
+
+const GROUPS: u32 = 3;
+
+/// Runs `test` with seeds from 0 on, or with those of `SEEDS=FIRST..END`.
+pub(super) fn with_seeds(count: u64, mut test: impl FnMut(Rng)) {
+    let asked = std::env::var("SEEDS").unwrap_or(format!("0..{count}"));
+    let (first, end) = asked.split_once("..").expect("SEEDS=FIRST..END");
+    for seed in first.parse::<u64>().unwrap()..end.parse().unwrap() {
+        let run = std::panic::AssertUnwindSafe(|| test(Rng::with_seed(seed)));
+        assert!(
+            std::panic::catch_unwind(run).is_ok(),
+            "REPRODUCE WITH: SEEDS={seed}..{} cargo test -p quipud --lib segments",
+            seed + 1
+        );
+    }
+}
+
+#[derive(Clone, Default, PartialEq)]
+struct Model(BTreeMap<(Space, Bytes), Bytes>);
+
+impl Model {
+    fn of(engine: &dyn Engine) -> Self {
+        let all = KeyRange { start: Bytes::new(), end: vec![keys::SEGMENT_ROWS].into() };
+        let rows = [Space::Log, Space::State].into_iter().flat_map(|space| {
+            let rows = engine.scan(space, &all, ScanLimit::items(usize::MAX)).unwrap();
+            rows.into_iter().map(move |(key, value)| ((space, key), value))
+        });
+        Self(rows.collect())
+    }
+
+    fn after(mut self, batch: &WriteBatch) -> Self {
+        for write in batch.writes().iter().cloned() {
+            match write {
+                Write::Put { space, key, value } => drop(self.0.insert((space, key), value)),
+                Write::Delete { space, key } => drop(self.0.remove(&(space, key))),
+                Write::DeleteRange { space, range } => {
+                    self.0.retain(|(of, key), _| *of != space || !range.contains(key));
+                }
+            }
+        }
+        self
+    }
+}
+
+/// `ends` has where each group's log ends.
+pub(super) fn draw_batch(ends: &mut BTreeMap<u32, u64>, rng: &mut Rng) -> WriteBatch {
+    let mut batch = WriteBatch::new();
+    for _ in 0..rng.usize(1..5) {
+        let group = rng.u32(..GROUPS);
+        let end = ends.entry(group).or_default();
+        let earlier = end.saturating_sub(rng.u64(..40));
+        let value = rng.u64(..).to_be_bytes().repeat(rng.usize(..200)).into();
+        match rng.u8(..30) {
+            0 => {
+                *end = earlier;
+                batch.delete_range(Space::Log, keys::log_from(GroupId(group), earlier));
+            }
+            1..=3 if group > 0 => {
+                batch.delete_range(Space::Log, keys::log_through(GroupId(group), earlier));
+            }
+            4 => batch.delete(Space::Log, key(group, earlier)),
+            5 => batch.put(Space::Log, key(group, earlier), value),
+            6..=12 => batch.put(Space::State, keys::vote(GroupId(group)), value),
+            _ => {
+                batch.put(Space::Log, key(group, *end), value);
+                *end += rng.u64(1..9);
+            }
+        }
+    }
+    batch
+}
+
+/// Writes until the disk fails, or for a while. Answers the states that a crash may leave, and
+/// whether all went well.
+fn work(
+    engine: &SegmentEngine,
+    level: FeatureLevel,
+    ends: &mut BTreeMap<u32, u64>,
+    rng: &mut Rng,
+) -> (Vec<Model>, bool) {
+    let mut states = vec![Model::of(engine)];
+    for _ in 0..rng.usize(..60) {
+        if rng.u8(..20) == 0 && engine.reach_level(level).is_err() {
+            return (states, false);
+        }
+        let batch = draw_batch(ends, rng);
+        let state = states.last().unwrap().clone().after(&batch);
+        states.push(state.clone());
+        let durability =
+            [None, Some(Durability::Buffered), Some(Durability::Synced)][rng.usize(..3)];
+        let written = match durability {
+            None => engine.stage(batch),
+            Some(durability) => engine.write(batch, durability),
+        };
+        if written.is_err() {
+            return (states, false);
+        }
+        assert!(durability.is_none() || Model::of(engine) == state, "a write is not visible");
+        if durability == Some(Durability::Synced) {
+            states = vec![state];
+        }
+    }
+    (states, true)
+}
+
+#[test]
+fn every_crash_leaves_a_first_part_of_the_writes_with_all_that_were_synced() {
+    crash_repeatedly(FeatureLevel::SEGMENTS, 0);
+}
+
+#[test]
+fn with_doublewrite_so_does_every_crash_that_tears_blocks() {
+    assert!(crash_repeatedly(FeatureLevel::DOUBLEWRITE, FRAMES_START) > 0);
+}
+
+/// Returns how many blocks were torn, which happens only at the level that protects them.
+fn crash_repeatedly(level: FeatureLevel, slots_bytes: u64) -> u64 {
+    let (mut moved, mut reused, mut torn) = (0, 0, 0);
+    with_seeds(40, |mut rng| {
+        let rng = &mut rng;
+        let gc_mode = GcMode::EveryWrites(rng.u64(1..9));
+        let segment_bytes = slots_bytes + rng.u64(2_000..20_000);
+        let options = SegmentOptions { segment_bytes, gc_mode, ..OPTIONS };
+        let (disk, mut ends) = (SegmentDisk::default(), BTreeMap::new());
+        let mut engine = disk.open(options).unwrap();
+        for _ in 0..20 {
+            // As a node does at each start.
+            if engine.last_frame().is_some() {
+                engine.reach_level(level).unwrap();
+            }
+            match rng.u8(..10) {
+                0 => disk.files.fail_next_sync(Some(MemoryFault::Io)),
+                1 => disk.files.fail_next_write(Some(MemoryFault::Full)),
+                2..=6 => disk.die_within(80, rng),
+                _ => {}
+            }
+            let (mut states, went_well) = work(&engine, level, &mut ends, rng);
+            moved += engine.tended().moved;
+            let mut keeps_all = went_well && engine.last_frame().is_some();
+            disk.end_process(rng);
+            let mut opened = if rng.u8(..3) == 0 { disk.open(options).ok() } else { None };
+            for cuts_left in (0..3).rev() {
+                if opened.is_none() {
+                    keeps_all = false;
+                    if level >= FeatureLevel::DOUBLEWRITE {
+                        torn += disk.files.tear_blocks(rng.u64(..));
+                    }
+                    disk.cut(Kept::ALL[rng.usize(..Kept::ALL.len())], rng);
+                    if cuts_left > 0 && rng.bool() {
+                        disk.die_within(6, rng);
+                    }
+                    let outcome = disk.open(options);
+                    assert!(!is_damaged(&outcome), "{:?}", outcome.err());
+                    opened = outcome.ok();
+                }
+            }
+            engine = opened.unwrap();
+            if keeps_all {
+                states.drain(..states.len() - 1);
+            }
+            assert!(states.contains(&Model::of(&engine)), "the store has none of the states");
+        }
+        reused += disk.files.reused();
+    });
+    assert!(moved > 0 && reused > 0, "{moved} entries moved, {reused} files used again");
+    torn
+}

@@ -1,0 +1,244 @@
+//! The end of the log: a write becomes a frame, and then rows.
+//!
+//! Invariant: a place becomes a row only AFTER its frame is synced. The rows may be flushed at any
+//! moment, and must never name bytes that a power cut can take. A frame without places becomes rows
+//! at once: they need nothing of it.
+//!
+//! Invariant: a segment is synced BEFORE the next one gets a frame.
+
+use std::collections::BTreeSet;
+
+use node_core::zoo::{self, Bug};
+
+use super::doublewrite::{Doublewrite, FRAMES_START};
+use super::frame::{Change, Frame, Header, WRITE_BYTES_MAX};
+use super::rows::{Bucket, Deletion, Mark, Share};
+use super::{Segment, Store, locked};
+use crate::{Durability, KeyRange, Space, StorageError, Write, WriteBatch, keys};
+
+/// Appends frames. After an error it refuses everything, since nobody knows what the disk has.
+pub(super) struct Writer {
+    end: Mark,
+    /// The newest frame on stable storage.
+    synced: u64,
+    /// Written, and not in the rows yet.
+    staged: Vec<Frame>,
+    /// Those that are known to have a share in the newest segment.
+    buckets: BTreeSet<Bucket>,
+    /// `None` below its feature level.
+    doublewrite: Option<Doublewrite>,
+    progress: Progress,
+    failure: Option<StorageError>,
+}
+
+/// What has reached the rows since the store was opened.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Progress {
+    /// The segment that takes frames. All frames of earlier ones are in the rows.
+    pub(super) newest: Segment,
+    /// The newest frame on stable storage.
+    pub(super) synced: u64,
+    pub(super) changes: u64,
+    pub(super) deletions: u64,
+}
+
+impl Writer {
+    /// That of a store that gets its first segment; [`Self::take_over`] follows.
+    pub(super) fn first(store: &Store) -> Result<Self, StorageError> {
+        // An earlier attempt may have left an empty file.
+        let segment = store.files.list()?.pop().unwrap_or_default().next();
+        store.files.create(segment, None)?;
+        Ok(Self::at(Mark { store: store.options.id_if_new, segment, position: 0, frame: 0 }))
+    }
+
+    /// That of a log which is synced, and in the rows, up to `end`.
+    pub(super) fn at(end: Mark) -> Self {
+        Self {
+            end,
+            synced: end.frame,
+            staged: Vec::new(),
+            buckets: BTreeSet::new(),
+            doublewrite: None,
+            progress: Progress::default(),
+            failure: None,
+        }
+    }
+
+    /// Takes over from the rows' own log, of which the mark is the last write.
+    pub(super) fn take_over(&mut self, store: &Store) -> Result<(), StorageError> {
+        self.or_stop(|writer| {
+            writer.mark(store, WriteBatch::new(), Durability::Synced)?;
+            store.rows.flush()?;
+            store.rows.give_up_log();
+            Ok(())
+        })
+    }
+
+    /// Gives all further segments doublewrite slots, and ends one that has frames without them.
+    pub(super) fn enable_doublewrite(&mut self, store: &Store) -> Result<(), StorageError> {
+        if self.doublewrite.is_none() {
+            if self.end.position > 0 {
+                self.begin(store, self.end.segment.next())?;
+            }
+            self.doublewrite = Some(Doublewrite::default());
+        }
+        Ok(())
+    }
+
+    pub(super) fn end(&self) -> Mark {
+        self.end
+    }
+
+    pub(super) fn progress(&self) -> Result<Progress, StorageError> {
+        let progress = Progress { newest: self.end.segment, synced: self.synced, ..self.progress };
+        self.failure.clone().map_or(Ok(progress), Err)
+    }
+
+    /// Writes `batch`, and makes it and all that is staged visible.
+    pub(super) fn write(
+        &mut self,
+        store: &Store,
+        batch: &WriteBatch,
+        durability: Durability,
+    ) -> Result<(), StorageError> {
+        self.stage(store, batch)?;
+        self.or_stop(|writer| {
+            let has_places = writer.staged.iter().any(|frame| frame.places().next().is_some());
+            if durability == Durability::Synced || has_places {
+                writer.sync(store)?;
+            }
+            writer.publish(store)
+        })
+    }
+
+    /// Writes the frame of `batch`, and neither syncs it nor makes it visible.
+    pub(super) fn stage(&mut self, store: &Store, batch: &WriteBatch) -> Result<(), StorageError> {
+        if batch.bytes() > WRITE_BYTES_MAX {
+            let what =
+                format!("a write has {} bytes; the most is {WRITE_BYTES_MAX}", batch.bytes());
+            return Err(StorageError::Io { what });
+        }
+        self.or_stop(|writer| {
+            if batch.is_empty() {
+                return Ok(());
+            }
+            if writer.end.position >= store.options.segment_bytes {
+                writer.begin(store, writer.end.segment.next())?;
+            }
+            let Mark { store: id, segment, position, frame: last } = writer.end;
+            let position = position.max(writer.doublewrite.as_ref().map_or(0, |_| FRAMES_START));
+            let header =
+                Header { store: id, segment, position, number: last + 1, synced: writer.synced };
+            let (frame, values) = Frame::of(header, batch, store.options.placed_bytes_min);
+            let label: &[&[u8]] = &[&frame.label];
+            let parts = [label, &values, label].concat();
+            store.files.write(segment, position, &parts)?;
+            if let Some(doublewrite) = &mut writer.doublewrite {
+                doublewrite.append(&parts);
+            }
+            writer.end = frame.end();
+            writer.staged.push(frame);
+            match zoo::is(Bug::PlacesBeforeValues) {
+                true => writer.publish(store),
+                false => Ok(()),
+            }
+        })
+    }
+
+    /// Makes the rows of a frame that a start has found on stable storage.
+    pub(super) fn replay(&mut self, store: &Store, frame: Frame) -> Result<(), StorageError> {
+        if frame.header.segment != self.end.segment {
+            self.buckets.clear();
+        }
+        (self.end, self.synced) = (frame.end(), frame.header.number);
+        self.staged.push(frame);
+        self.publish(store)
+    }
+
+    /// Ends the newest segment and goes on in `segment`.
+    pub(super) fn begin(&mut self, store: &Store, segment: Segment) -> Result<(), StorageError> {
+        self.or_stop(|writer| {
+            writer.sync(store)?;
+            writer.publish(store)?;
+            let reused = locked(&store.spare).pop();
+            store.files.create(segment, reused)?;
+            writer.end = Mark { segment, position: 0, ..writer.end };
+            writer.buckets.clear();
+            writer.doublewrite = writer.doublewrite.as_ref().map(|_| Doublewrite::default());
+            writer.mark(store, WriteBatch::new(), Durability::Buffered)
+        })
+    }
+
+    fn sync(&mut self, store: &Store) -> Result<(), StorageError> {
+        if self.synced < self.end.frame {
+            if let Some(doublewrite) = &mut self.doublewrite {
+                doublewrite.write(&*store.files, self.end)?;
+            }
+            store.files.sync(self.end.segment)?;
+            self.synced = self.end.frame;
+            store.files.write_note(&self.end.to_note());
+        }
+        Ok(())
+    }
+
+    /// Turns the staged frames into rows.
+    fn publish(&mut self, store: &Store) -> Result<(), StorageError> {
+        if self.staged.is_empty() {
+            return Ok(());
+        }
+        let mut rows = WriteBatch::new();
+        for frame in self.staged.drain(..) {
+            for (change, number) in frame.changes.into_iter().zip(0..) {
+                self.progress.changes += 1;
+                match change {
+                    Change::Placed { key, place } => {
+                        let bucket = Bucket::of(&key);
+                        if self.buckets.insert(bucket) {
+                            Share { segment: place.segment, bucket }.add(&mut rows);
+                        }
+                        rows.put(Space::Log, key, place.to_row());
+                    }
+                    Change::Row(write) => {
+                        if let Some(entries) = deleted_entries(&write) {
+                            Deletion::new((frame.header.number, number), &entries).put(&mut rows);
+                            self.progress.deletions += 1;
+                        }
+                        rows.push(write);
+                    }
+                }
+            }
+        }
+        self.mark(store, rows, Durability::Buffered)
+    }
+
+    /// Writes `rows` together with how far they reach.
+    fn mark(
+        &self,
+        store: &Store,
+        mut rows: WriteBatch,
+        durability: Durability,
+    ) -> Result<(), StorageError> {
+        self.end.put(&mut rows);
+        store.rows.write(rows, durability)
+    }
+
+    fn or_stop(
+        &mut self,
+        work: impl FnOnce(&mut Self) -> Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
+        if self.failure.is_none() {
+            self.failure = work(self).err();
+        }
+        self.failure.clone().map_or(Ok(()), Err)
+    }
+}
+
+fn deleted_entries(write: &Write) -> Option<KeyRange> {
+    match write {
+        Write::DeleteRange { space: Space::Log, range } => Some(range.clone()),
+        Write::Delete { space: Space::Log, key } => {
+            Some(KeyRange { start: key.clone(), end: keys::after(key) })
+        }
+        Write::Put { .. } | Write::Delete { .. } | Write::DeleteRange { .. } => None,
+    }
+}
