@@ -20,7 +20,7 @@ use crate::checkers::levels_are_kept::{is_refusal, meets_finalized};
 use crate::effects::LOGGED;
 use crate::trace::Trace;
 
-/// Crates whose lines are taken from `DEBUG` on.
+/// Prefixes of the crates whose lines are taken from `DEBUG` on.
 const OURS: [&str; 2] = ["node", "quipu_client"];
 
 thread_local! {

@@ -95,7 +95,7 @@ pub struct Assignment {
 }
 
 impl GroupSessions {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             opened: Instant::now(),
             reigns: Mutex::default(),
