@@ -29,7 +29,8 @@ package: dist ## target/package: a .deb and a .tar.gz with both programs
 demo: build ## start a local cluster, append, kill a node, read all back
 	$(TARGET_DIR)/release/quipu demo $(ARGS)
 
-test: deps ## all tests: unit, integration, documentation, short simulation
+test: deps ## unit, integration and documentation tests, and a short simulation
+	@bash scripts/test-tools.sh
 	@bash scripts/test.sh
 
 # Dev builds too. `cargo install` comes in the same test.
@@ -40,10 +41,10 @@ test-package: deps ## install the package on a bare Debian, use it, remove it
 # Dev builds: the same that `make test` has made already. Releases are built from their commits,
 # once. Another build to come from: make test-upgrade ARGS="--from OTHER/target/debug/quipud".
 test-upgrade: IS_NAMED = $(findstring --from,$(ARGS))
-test-upgrade: RELEASES = $(if $(IS_NAMED),named,0.1 0.2)
+test-upgrade: RELEASES = $(if $(IS_NAMED),named,0.1 0.2 5619c34)
 test-upgrade: FROM = $(if $(IS_NAMED),,--from "$$(bash scripts/old-release.sh $$release)")
 test-upgrade: PLAN = $(filter-out --kill,$(ARGS))
-test-upgrade: deps ## from 0.1 and 0.2 node by node under load, back, forward, finalize
+test-upgrade: deps ## from each release node by node under load, back, forward, finalize
 	cargo build --locked --workspace --bins
 	for release in $(RELEASES); do \
 	  $(TARGET_DIR)/debug/quipu-live upgrade $(FROM) $(PLAN); \
@@ -103,7 +104,7 @@ lint: deps ## clippy on everything, warnings are errors
 verify: lint ## the quick checks, nothing is written: format, clippy, tidy, shell syntax
 	cargo fmt --all --check
 	cargo tidy
-	for script in scripts/*.sh scripts/package/*.sh .ci/run; do bash -n "$$script"; done
+	for script in scripts/*.sh scripts/package/*.sh .ci/*; do bash -n "$$script"; done
 	! command -v python3 >/dev/null || python3 -B scripts/peers/tests.py
 	! command -v python3 >/dev/null || python3 -B scripts/clients/tests.py
 	! command -v python3 >/dev/null || bash scripts/lint-python.sh

@@ -19,7 +19,8 @@ fail() {
 case $RELEASE in
   0.1) commit=cf7e042 ;;
   0.2) commit=5a9fa51 ;;
-  *) fail "no release '$RELEASE' is recorded; there are 0.1 and 0.2" ;;
+  5619c34) commit=5619c34 ;;
+  *) fail "no release '$RELEASE' is recorded; there are 0.1, 0.2 and 5619c34" ;;
 esac
 
 readonly commit
@@ -43,7 +44,7 @@ build() {
     unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS CARGO_BUILD_RUSTFLAGS CARGO_TARGET_DIR
     bash scripts/deps.sh
     # Nobody debugs it, and without line tables it is a tenth of the size and quicker to build.
-    CARGO_PROFILE_DEV_DEBUG=false cargo build --locked --package node --bin quipud
+    CARGO_PROFILE_DEV_DEBUG=false cargo build --locked --bin quipud
     cp target/debug/quipud "$draft/done/"
   ) >&2
   rm -rf "$directory"

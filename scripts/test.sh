@@ -1,28 +1,28 @@
 #!/usr/bin/env bash
-# Runs all tests of the workspace (make test) and ends with one line that sums them up.
-#
-# The binaries are built first, in the same profile and with the same features: tests that start
-# quipud or quipu as a process must find the ones of this source.
+# Runs the tests of the workspace (make test): with nextest if it is installed, else with the slower
+# `cargo test`. With --simulator it runs only the tests of the simulator that $QUIPU_SIM names.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-readonly TARGET_DIR=${CARGO_TARGET_DIR:-target}
-readonly LOG=$TARGET_DIR/test.log
+PATH=$(bash scripts/test-tools.sh --path)
+# With this variable the test of the alert rules fails instead of passing unchecked.
+if command -v promtool >/dev/null; then export QUIPU_TEST_PROMTOOL=1; fi
 
-cargo build --locked --workspace --bins --tests
+# Tests that start quipud or quipu as a process must find the programs of this source.
+cargo build --locked --workspace --bins --tests --examples
 
-started=$SECONDS
-status=0
-cargo test --locked --workspace --no-fail-fast 2>&1 | tee "$LOG" || status=$?
-awk -v seconds=$((SECONDS - started)) '
-  /^test result:/ { passed += $4; failed += $6; ignored += $8; suites += 1 }
-  /^    (.+) --- FAILED$|^test .* FAILED$/ { print "failed: " $2 }
-  END {
-    printf "tests: %d passed, %d failed, %d ignored in %d suites, %d s\n",
-      passed, failed, ignored, suites, seconds
-  }
-' "$LOG"
-if [ "$status" != 0 ]; then
-  echo "tests: FAILED, the whole output is in $LOG"
+# Runs the tests that are, or with --skip are not, in the module `sweeps`.
+run() {
+  if command -v cargo-nextest >/dev/null; then
+    cargo nextest run --locked --workspace --no-fail-fast -- "$@" sweeps::
+  else
+    cargo test --locked --workspace --no-fail-fast --lib --bins --tests -- "$@" sweeps::
+  fi
+}
+
+if [ "${1:-}" = --simulator ]; then
+  run
+else
+  run --skip
+  cargo test --locked --workspace --doc
 fi
-exit "$status"

@@ -1,16 +1,19 @@
-# The same check as by hand. The container has Rust and a root who may install what is missing;
+# The same check as by hand, and each night the full one.
+# The container has Rust and a root who may install what is missing;
 # privileged, because the test of the package mounts a Debian of its own.
 name: check
 on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 2 * * *"
 permissions:
   contents: read
 jobs:
   check:
     runs-on: ubuntu-latest
-    timeout-minutes: 120
+    timeout-minutes: 240
     container:
       image: rust:1.95-bookworm
       options: --privileged
@@ -22,4 +25,10 @@ jobs:
       - run: rustup component add clippy rustfmt
       # The checkout belongs to a user whom the container does not know.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: bash .ci/run
+      # The Kafka clients and tools of the slow suites.
+      - run: >
+          apt-get update && apt-get install -y --no-install-recommends
+          default-jdk-headless golang-go maven nodejs npm python3-pip python3-venv
+      - run: bash .ci/run ${{ github.event_name == 'schedule' && '--full' || '' }}
+        env:
+          CI_BASE: ${{ github.event.pull_request.base.sha }}

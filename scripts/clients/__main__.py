@@ -25,7 +25,7 @@ sys.dont_write_bytecode = True
 from checks import Checks
 from clients import CLIENTS, Client
 from cluster import Cluster, Failed
-from packages import Installed
+from packages import CompileError
 
 
 class Verdict(NamedTuple):
@@ -77,6 +77,8 @@ def parse() -> argparse.Namespace:
 def judge(client: Client, arguments: argparse.Namespace) -> Verdict:
     try:
         installed = client.install(client.version)
+    except CompileError as reason:
+        return Verdict("FAILED", str(reason))
     except Failed as reason:
         return Verdict("skipped", str(reason))
     began = time.monotonic()

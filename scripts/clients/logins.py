@@ -30,7 +30,7 @@ from typing import Callable, Iterator, NamedTuple
 sys.dont_write_bytecode = True
 
 from clients import CLIENTS
-from packages import PROGRAMS, Installed, cached
+from packages import PROGRAMS, Installed, cached, compile_program
 from processes import Failed, free_ports, is_free, last_lines, run
 from software import need
 
@@ -178,7 +178,8 @@ def install(name: str) -> Installed:
 
 def install_java(name: str) -> Installed:
     client, source = install(name), PROGRAMS / "Logins.java"
-    build = lambda folder: run([need("javac"), "-cp", client.folder / "*", "-d", folder, source])
+    jars = client.folder / "*"
+    build = lambda to: compile_program([need("javac"), "-cp", jars, "-d", to, source], to)
     folder = cached(f"logins-{client.folder.name}", build, [source])
     *java, paths = client.runs
     return Installed([*java, f"{folder}{os.pathsep}{paths}", source.stem])

@@ -130,7 +130,7 @@ def go(program: str, module: str, *modules: str) -> Install:
                 shutil.copy(source, folder)
             run([compiler, "mod", "init", "checks"], cwd=folder)
             run([compiler, "get", f"{module}@v{version}", *modules], cwd=folder)
-            run([compiler, "build", "-o", "program", "."], cwd=folder)
+            compile_program([compiler, "build", "-o", "program", "."], folder)
 
         folder = cached(f"{module}-{version}", fill, sources)
         return Installed([folder / "program"], folder, (need("go"), "run"))
@@ -145,13 +145,24 @@ def java(version: str) -> Installed:
     def fill(folder: Path) -> None:
         compiler = need("javac")
         fetch_jars(folder, wanted)
-        run([compiler, "-cp", folder / "*", "-d", folder, source])
+        compile_program([compiler, "-cp", folder / "*", "-d", folder, source], folder)
 
     folder = cached(f"kafka-clients-{version}", fill, [source])
     # They start a lot and live for seconds.
     flags = ["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xmx256M"]
     runs = (need("java"), *flags, "-cp", f"{folder}{os.pathsep}{folder}/*")
     return Installed([*runs, source.stem], folder, runs)
+
+
+class CompileError(Exception):
+    """A program of ours does not compile. Unlike missing software, that is no reason to skip."""
+
+
+def compile_program(command: list[object], folder: Path) -> None:
+    try:
+        run(command, cwd=folder)
+    except Failed as reason:
+        raise CompileError(str(reason)) from reason
 
 
 def cached(name: str, fill: Callable[[Path], None], sources: list[Path] = []) -> Path:

@@ -50,7 +50,7 @@ test_cargo_install() {
   local clone started=$SECONDS
   clone=$(pwd)
   # Cargo would take our libraries as they were built from an earlier commit.
-  rm -rf "$TARGET_DIR"/cargo-install/debug/.fingerprint/{quipu,node-core,local-nodes,base2}*
+  rm -rf "$TARGET_DIR"/cargo-install/debug/.fingerprint/{quipu,node-,local-nodes,base2}*
   (
     cd "$scratch"
     CARGO_TARGET_DIR=$TARGET_DIR/cargo-install cargo install --locked --debug --force \
@@ -65,7 +65,7 @@ test_cargo_install() {
 bash scripts/package/build.sh "$PROGRAMS"
 reason=$(obstacle)
 if [ -n "$reason" ]; then
-  echo "test-package: the .deb is not installed: $reason"
+  echo "the .deb: skipped, $reason"
 else
   test_deb
 fi

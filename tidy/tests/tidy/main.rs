@@ -1,11 +1,8 @@
-//! Rules about the source itself that neither the compiler nor clippy knows.
+//! Rules about the source that neither the compiler nor clippy checks: sizes, headers, and that
+//! pages name only files that exist.
 //!
-//! Sizes and headers keep a file readable, dependency homes keep openraft and RocksDB replaceable,
-//! and the page checks keep the map in step with the land. They are tests, so that `cargo test`
-//! alone finds what is untidy; `cargo tidy` runs only them. They live in this package because it
-//! links no RocksDB and is therefore built in seconds, which is itself one of the rules.
-//!
-//! Not here: the length of functions and banned calls (clippy.toml), formatting (rustfmt.toml).
+//! They are tests, so that `make test` runs them; `cargo tidy` runs only these. The length of
+//! functions and banned calls are in clippy.toml, the formatting in rustfmt.toml.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,8 +1,7 @@
-//! Which package may depend on which, read from Cargo.lock, where every chain of dependencies is.
+//! Which package may depend on which, read from Cargo.lock.
 //!
-//! The folders that may name a crate are a rule about sources and stand in `tidy.rs`; here it is
-//! about what gets linked. Cargo.lock does not tell development dependencies from others, so these
-//! rules hold for tests too.
+//! Cargo.lock does not separate development dependencies from others, so these rules hold for
+//! tests too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -11,7 +10,7 @@ use super::repository_root;
 
 /// A package of ours and what it must not reach through any chain of dependencies.
 const UNREACHABLE: [(&str, &[&str]); 4] = [
-    ("quipu", &["librocksdb-sys", "openraft", "quipud", "turmoil"]),
+    ("quipu", &["librocksdb-sys", "quipud-needs", "openraft", "quipud", "turmoil"]),
     ("quipu-client", &["librocksdb-sys", "openraft", "quipud", "node-core", "turmoil"]),
     ("node-core", &["librocksdb-sys", "openraft", "tokio", "tonic", "prost"]),
     ("quipud", &["turmoil", "jepsen-style-tests"]),
@@ -33,6 +32,17 @@ fn packages_reach_only_what_they_may() {
         }
     }
     assert!(problems.is_empty(), "wrong dependencies:\n{}", problems.join("\n"));
+}
+
+/// RocksDB and openraft stay replaceable as long as one crate uses each.
+#[test]
+fn only_storage_uses_rocksdb_and_only_raft_uses_openraft() {
+    let lock = lock_file();
+    let graph = dependency_graph(&lock);
+    for (library, user) in [("rocksdb", "node-storage"), ("openraft", "node-raft")] {
+        let users = graph.iter().filter(|(_, dependencies)| dependencies.contains(library));
+        assert_eq!(Vec::from_iter(users.map(|(name, _)| *name)), [user]);
+    }
 }
 
 /// A library of another version would be linked without a complaint and break at run time.

@@ -4,17 +4,15 @@
 //! `quipud` is the one beside the binary under test; `make test` builds both first. The full sizes
 //! are run by hand, see docs/TESTING.md.
 
-#![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
-
 use std::process::Command;
 
 /// Runs one check to its end and returns its verdict line.
 fn verdict(arguments: &[&str]) -> String {
     let output = Command::new(env!("CARGO_BIN_EXE_quipu-live")).args(arguments).output().unwrap();
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(output.status.success(), "{}\n{said}", output.status);
-    let verdict = said.lines().find(|line| line.starts_with("verdict: "));
-    verdict.unwrap_or_else(|| panic!("no verdict:\n{said}")).to_owned()
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(output.status.success(), "{}\n{stdout}", output.status);
+    let verdict = stdout.lines().find(|line| line.starts_with("verdict: "));
+    verdict.unwrap_or_else(|| panic!("no verdict:\n{stdout}")).to_owned()
 }
 
 #[test]

@@ -1,17 +1,13 @@
 //! Programs written against released client libraries, unchanged, built with today's library and
 //! run against a real node: `client/tests/released/RELEASE`, which `cargo test` builds as examples.
 
-#![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
-
-mod one_node;
-
 use std::path::PathBuf;
 use std::time::Duration;
 
-use one_node::OneNode;
+use crate::one_node::OneNode;
 use tokio::process::Command;
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs a program to its end and returns what it printed.
 async fn run(program: &str, arguments: &[&str]) -> String {
@@ -20,7 +16,7 @@ async fn run(program: &str, arguments: &[&str]) -> String {
     assert!(built.exists(), "{program} is not built: cargo build -p quipu-client --examples");
     let mut command = Command::new(built);
     let ended = command.args(arguments).kill_on_drop(true).output();
-    let output = tokio::time::timeout(PATIENCE, ended).await.expect("it ends").unwrap();
+    let output = tokio::time::timeout(TIMEOUT, ended).await.expect("it ends").unwrap();
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{program} {}\n{printed}{error}", output.status);

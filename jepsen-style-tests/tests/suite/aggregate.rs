@@ -1,22 +1,18 @@
 //! The client library's aggregates and events against a real node. The two examples check
 //! themselves, and fail where an update was lost or counted twice.
 
-#![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
-
-#[path = "../../client/examples/event_sourced_aggregate.rs"]
+#[path = "../../../client/examples/event_sourced_aggregate.rs"]
 #[expect(dead_code, reason = "its main is not called")]
 mod event_sourced_aggregate;
 
-#[path = "../../client/examples/read_model.rs"]
+#[path = "../../../client/examples/read_model.rs"]
 #[expect(dead_code, reason = "its main is not called")]
 mod read_model;
-
-mod one_node;
 
 use std::time::Duration;
 
 use event_sourced_aggregate::Stock;
-use one_node::OneNode;
+use crate::one_node::OneNode;
 use quipu_client::{
     AppendOptions, AppendRecord, Client, ClientConfig, CommitMode, FetchOptions, GroupConfig,
     Header, Moment, NewEvent, NewTopic, Repository, Snapshots,

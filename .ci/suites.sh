@@ -1,0 +1,160 @@
+# shellcheck shell=bash
+# The slow suites of .ci/run: what each runs, and which of them a commit gets.
+
+# Name, seconds on two cores, and a pattern of the paths whose change selects the suite. A suite
+# whose seconds are `full` compiles a whole node, so only --full or its name runs it.
+readonly SUITES=(
+  "fuzz             120  ^(node/fuzz|lib/tls|node/kafka|node/storage)/"
+  "kafka-compare     60  ^(node/kafka|scripts/kafka)/"
+  "power-cuts        60  ^node/storage/"
+  "upgrade-acting   180  ^(node/(core|storage|replica)|cluster/src/upgrade)/"
+  "checkers          60  ^jepsen-style-tests/src/checkers/"
+  "rustdoc          180  ^(client|proto)/"
+  "kafka-tools      180  ^(node/kafka|scripts/clients)/"
+  "kafka-logins     120  ^(lib/tls|node/service/src/access|scripts/clients)/"
+  "kafka-connect    120  ^(node/kafka|scripts/clients)/"
+  "kafka-migration  240  ^(docs/migrating.md|scripts/kafka/)"
+  "plans            240  ^(node/(raft|replica)|jepsen-style-tests)/"
+  "zoo              420  ^jepsen-style-tests/src/|zoo.rs$"
+  "kafka-clients    540  ^(node/kafka|scripts/clients|examples)/"
+  "package          540  ^(scripts/package/|Cargo.toml$)"
+  "upgrade-0.1     full  -"
+  "upgrade-0.2     full  -"
+  "upgrade-5619c34 full  -"
+  "strict-sim      full  -"
+)
+readonly SUITE_NAMES=("${SUITES[@]%% *}")
+
+# The suites that a change selects get this many seconds, less those of the suite in rotation.
+readonly SUITE_SECONDS_MAX=420
+
+chosen=()
+not_chosen=()
+
+# The files changed since $CI_BASE, or else in the 24 hours up to the newest commit.
+changed_files() {
+  local base=${CI_BASE:-} since
+  if [ -z "$base" ]; then
+    since=$(($(git log -1 --format=%ct) - 86400))
+    base=$(git rev-list -1 --before="@$since" HEAD)
+  fi
+  if [ -n "$base" ]; then git diff --name-only "$base"; else git ls-files; fi
+}
+
+# Chooses one suite by the commit, and those that the changes select while there is time.
+choose_suites() {
+  local changed suite name seconds paths rotating left=$SUITE_SECONDS_MAX
+  changed=$(changed_files)
+  mapfile -t rotating < <(printf '%s\n' "${SUITES[@]}" | grep -v ' full ')
+  read -r name seconds _ <<<"${rotating[SEED / 1000 % ${#rotating[@]}]}"
+  chosen=("$name")
+  left=$((left - seconds))
+  for suite in "${SUITES[@]}"; do
+    read -r name seconds paths <<<"$suite"
+    if [ "$name" = "${chosen[0]}" ]; then
+      continue
+    elif [ "$seconds" = full ]; then
+      not_chosen+=("skipped      $name: only with --full")
+    elif ! grep -qE "$paths|^Cargo.lock$" <<<"$changed"; then
+      not_chosen+=("skipped      $name: its files did not change")
+    elif [ "$seconds" -gt "$left" ]; then
+      not_chosen+=("skipped      $name: its files changed, but it takes too long; .ci/run $name")
+    else
+      chosen+=("$name")
+      left=$((left - seconds))
+    fi
+  done
+  echo "suites    ${chosen[*]}"
+}
+
+name_suites() {
+  local name
+  for name in "$@"; do
+    if [[ " ${SUITE_NAMES[*]} " != *" $name "* ]]; then
+      echo "there is no suite '$name'; the suites are: ${SUITE_NAMES[*]}" >&2
+      exit 2
+    fi
+  done
+  chosen=("$@")
+}
+
+suite_fuzz() {
+  bash scripts/fuzz.sh
+}
+
+suite_rustdoc() {
+  RUSTDOCFLAGS="--cfg tokio_unstable -D warnings" cargo doc --locked --no-deps --workspace
+}
+
+suite_package() {
+  make test-package
+}
+
+suite_power_cuts() {
+  local status=0
+  "$BIN/quipu-live" power-cuts --file-system ext4 --rounds 2 --rate 200 || status=$?
+  [ "$status" != 3 ] || status=$CANNOT_RUN
+  return "$status"
+}
+
+python_suite() {
+  need python3 --version
+  python3 -B "$@"
+}
+
+suite_kafka_clients() { python_suite scripts/clients --binaries "$BIN"; }
+suite_kafka_compare() { python_suite scripts/kafka "$BIN" compare; }
+suite_kafka_connect() { python_suite scripts/clients/connect.py "$BIN"; }
+suite_kafka_logins() { python_suite scripts/clients/logins.py "$BIN"; }
+suite_kafka_migration() { python_suite scripts/kafka "$BIN" migrate; }
+suite_kafka_tools() { python_suite scripts/clients/tools.py "$BIN"; }
+
+# Node by node to this build, back, and forward again. An append may take 30 s on a shared machine.
+upgrade() {
+  timeout 600 "$BIN/quipu-live" upgrade --seed 1 "$@" --within 30
+  timeout 900 "$BIN/quipu-live" upgrade --seed 1 "$@" --kill
+}
+
+upgrade_from() {
+  local old
+  old=$(bash scripts/old-release.sh "$1")
+  upgrade --from "$old"
+}
+
+# This build acts as the older release, which tests the procedure but not the older code.
+suite_upgrade_acting() {
+  upgrade --release 0.1
+  upgrade --release 0.2
+}
+
+suite_upgrade_0_1() { upgrade_from 0.1; }
+suite_upgrade_0_2() { upgrade_from 0.2; }
+suite_upgrade_5619c34() { upgrade_from 5619c34; }
+
+# Compares the fast checkers with a search through every order.
+suite_checkers() {
+  cargo sim check-checkers --histories 1000000 --seed "$SEED"
+}
+
+# Replays every plan that once showed a bug, whole, and the seeds of the first of them.
+suite_plans() {
+  local seed
+  cargo sim-build --bin quipu-sim
+  printf '%s\n' jepsen-style-tests/tests/plans/*.json |
+    xargs -P "$(nproc)" -I PLAN "$SIM" replay PLAN --out target/sim/PLAN
+  "$SIM" run --seed 1004 --runs 5 --until 60s
+  for seed in 1012 1016 1021 1028; do
+    "$SIM" run --seed "$seed" --until 60s
+  done
+}
+
+suite_zoo() {
+  make zoo ARGS=--quick
+}
+
+# A simulator without planted bugs, in which openraft validates its state at every access.
+suite_strict_sim() {
+  cargo run --locked --config profile.dev.opt-level=2 --target-dir target/strict \
+    --config profile.dev.package.validit.debug-assertions=true \
+    --bin quipu-sim -- run --seed "$SEED" --runs 60 --until 60s
+}

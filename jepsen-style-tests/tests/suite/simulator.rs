@@ -1,0 +1,32 @@
+//! Starts the simulator, and tests it briefly enough for a build without optimisation.
+
+use std::env;
+use std::process::{Command, Output};
+
+/// Runs the simulator that `QUIPU_SIM` names, or else this package's.
+pub(crate) fn quipu_sim(arguments: &[&str]) -> Output {
+    let program = env::var_os("QUIPU_SIM").unwrap_or(env!("CARGO_BIN_EXE_quipu-sim").into());
+    let mut command = Command::new(program);
+    command.args(arguments).args(["--out", env!("CARGO_TARGET_TMPDIR")]);
+    command.output().expect("the simulator can be started")
+}
+
+pub(crate) fn assert_exit(output: &Output, code: i32) {
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(code), "\n{stdout}\n{stderr}");
+}
+
+#[test]
+fn a_short_seed_breaks_no_promise() {
+    let output = quipu_sim(&["run", "--seed", "61", "--until", "4s"]);
+    assert_exit(&output, 0);
+    assert!(String::from_utf8_lossy(&output.stdout).contains("no promise was broken"));
+}
+
+#[test]
+fn wrong_usage_has_another_exit_code_than_a_broken_promise() {
+    for arguments in [["run", "--until", "8"], ["run", "--runs", "0"], ["walk", "--seed", "1"]] {
+        assert_exit(&quipu_sim(&arguments), 2);
+    }
+}

@@ -1,0 +1,37 @@
+#!/usr/bin/env bash
+# Installs the optional tools of the checks where this machine allows it, and names those that stay
+# missing. With --path it only prints a PATH that has them.
+set -euo pipefail
+
+readonly NEXTEST=0.9.132
+readonly TOOLS=${XDG_CACHE_HOME:-$HOME/.cache}/quipu/tools
+export PATH=$PATH:$TOOLS/nextest-$NEXTEST/bin:$TOOLS/debian/usr/bin
+
+have() {
+  command -v "$1" >/dev/null
+}
+
+# Unpacks a Debian package without installing it, so that it starts no service.
+unpack() {
+  have apt-get || return 1
+  mkdir -p "$TOOLS/debian"
+  (
+    cd "$TOOLS/debian"
+    apt-get download -q "$1" || { apt-get update -q && apt-get download -q "$1"; } || exit 1
+    dpkg-deb --extract "$1"_*.deb . && rm "$1"_*.deb
+  )
+}
+
+install_nextest() {
+  have micromamba &&
+    micromamba create -q -y -p "$TOOLS/nextest-$NEXTEST" -c conda-forge "cargo-nextest=$NEXTEST"
+}
+
+if [ "${1:-}" = --path ]; then
+  echo "$PATH"
+  exit
+fi
+
+have cargo-nextest || install_nextest || echo "nextest: skipped, so the slower cargo test is used"
+have shellcheck || unpack shellcheck || echo "shellcheck: skipped, it can't be installed"
+have promtool || unpack prometheus || echo "promtool: skipped, so the alert rules are not checked"
