@@ -1,77 +1,53 @@
-//! Reading and writing of the encodings of this crate: commands, index records, checkpoints.
+//! The binary codec for this crate's commands, index records and checkpoints.
 //!
-//! Integers are big-endian, lengths stand before what they measure, and each length and count is
-//! checked against a limit BEFORE anything is allocated for it. Bytes from a disk or a peer may
-//! be anything: every reading function answers with a [`DecodeError`], none panics.
+//! Integers are big-endian, and values of variable size have a length prefix. Each length and count
+//! is checked against a limit BEFORE anything is allocated for it. Bytes from a disk or a peer are
+//! untrusted: every read returns a [`DecodeError`] instead of panicking.
 //!
-//! There are no variable-length integers: what is written often is laid out by hand instead, and
-//! the rest is too rare to matter.
+//! There are no variable-length integers: frequently written values have a compact custom layout,
+//! and the rest are too rare to matter.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
 const CHECKSUM_BYTES: usize = 8;
 
-/// Why bytes could not be read.
+/// Why bytes could not be decoded. In each variant, `what` names the value that was being read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The bytes end before the value does.
     #[error("{what}: ends {missing_bytes} bytes too early")]
     Truncated {
-        /// What was being read.
         what: &'static str,
-        /// How much more there should have been, at least.
+        /// A lower bound on the number of missing bytes.
         missing_bytes: usize,
     },
     /// The value ends before the bytes do.
     #[error("{what}: {extra_bytes} bytes follow its end")]
-    Trailing {
-        /// What was being read.
-        what: &'static str,
-        /// How much follows.
-        extra_bytes: usize,
-    },
+    Trailing { what: &'static str, extra_bytes: usize },
     /// A length or a count is over its limit.
     #[error("{what}: a length or count of {length} is over the limit of {limit}")]
-    TooLong {
-        /// What was being read.
-        what: &'static str,
-        /// As the bytes say.
-        length: usize,
-        /// What is allowed.
-        limit: usize,
-    },
-    /// Written by a build that knows a newer version. Whoever replays a log must stop here:
-    /// skipping the value would make replicas differ.
+    TooLong { what: &'static str, length: usize, limit: usize },
+    /// The value was written by a newer build. A replica that replays a log must stop here:
+    /// skipping the value would make replicas diverge.
     #[error("{what}: version {version} is not known to this build, which knows {known}")]
     UnknownVersion {
-        /// What was being read.
         what: &'static str,
-        /// As the bytes say.
         version: u8,
         /// The newest known version.
         known: u8,
     },
     /// A kind this build does not know. As with an unknown version, replay must stop.
     #[error("{what}: kind {kind} is not known to this build")]
-    UnknownKind {
-        /// What was being read.
-        what: &'static str,
-        /// As the bytes say.
-        kind: u16,
-    },
+    UnknownKind { what: &'static str, kind: u16 },
     /// Well-formed, but not a value that is ever written.
     #[error("{what}: {reason}")]
-    Invalid {
-        /// What was being read.
-        what: &'static str,
-        /// Which rule it breaks.
-        reason: &'static str,
-    },
+    Invalid { what: &'static str, reason: &'static str },
 }
 
 impl DecodeError {
-    /// The value was written by a newer build, or is damaged just so; an upgrade may read it.
+    /// Whether the value seems to come from a newer build, so that an upgrade may read it.
+    /// Corruption can look the same.
     #[must_use]
     pub fn needs_newer_build(&self) -> bool {
         matches!(self, DecodeError::UnknownVersion { .. } | DecodeError::UnknownKind { .. })
@@ -91,22 +67,18 @@ impl Writer {
         Writer { bytes: BytesMut::with_capacity(capacity_bytes) }
     }
 
-    /// One byte.
     pub fn u8(&mut self, value: u8) {
         self.bytes.put_u8(value);
     }
 
-    /// Two bytes.
     pub fn u16(&mut self, value: u16) {
         self.bytes.put_u16(value);
     }
 
-    /// Four bytes.
     pub fn u32(&mut self, value: u32) {
         self.bytes.put_u32(value);
     }
 
-    /// Eight bytes.
     pub fn u64(&mut self, value: u64) {
         self.bytes.put_u64(value);
     }
@@ -121,12 +93,12 @@ impl Writer {
         self.bytes.put_u8(u8::from(value));
     }
 
-    /// The bytes themselves, without a length.
+    /// Writes the bytes without a length prefix.
     pub fn raw(&mut self, value: &[u8]) {
         self.bytes.put_slice(value);
     }
 
-    /// A count or length in four bytes.
+    /// Writes a count or length in four bytes.
     pub fn count(&mut self, count: usize) {
         self.u32(u32::try_from(count).expect("limits keep every count and length below 2^32"));
     }
@@ -150,10 +122,11 @@ impl Writer {
         }
     }
 
-    /// A count, then the items.
+    /// Writes a count, then the items.
     ///
     /// # Panics
-    /// Over `limit` items: they could not be read again.
+    ///
+    /// If there are more than `limit` items, because they could not be decoded.
     pub fn list<T>(&mut self, items: &[T], limit: usize, mut write: impl FnMut(&mut Writer, &T)) {
         assert!(items.len() <= limit, "{} items, over the limit of {limit}", items.len());
         self.count(items.len());
@@ -168,20 +141,18 @@ impl Writer {
         self.bytes.len()
     }
 
-    /// Nothing was written.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
 
-    /// The encoded value.
     #[must_use]
     pub fn finish(self) -> Bytes {
         self.bytes.freeze()
     }
 
-    /// The encoded value and, behind it, the checksum that [`Reader::with_checksum`] looks for:
-    /// XXH3-64 (seed 0) of all before it.
+    /// Returns the encoded value followed by the checksum that [`Reader::with_checksum`] verifies:
+    /// XXH3-64 (seed 0) of all preceding bytes.
     #[must_use]
     pub fn finish_with_checksum(mut self) -> Bytes {
         let checksum = xxh3_64(&self.bytes);
@@ -204,8 +175,9 @@ impl Reader {
         Reader { what, rest: bytes }
     }
 
-    /// Starts behind the version of a value with a checksum at its end, after checking both. The
-    /// version comes first: a newer build may have another checksum, or none.
+    /// Verifies the leading version and the trailing checksum, and starts reading after the
+    /// version. The version is checked first, because a newer build may use another checksum, or
+    /// none.
     pub fn with_checksum(
         what: &'static str,
         known_version: u8,
@@ -227,25 +199,21 @@ impl Reader {
         Ok(reader)
     }
 
-    /// One byte.
     pub fn u8(&mut self) -> Result<u8, DecodeError> {
         self.need(1)?;
         Ok(self.rest.get_u8())
     }
 
-    /// Two bytes.
     pub fn u16(&mut self) -> Result<u16, DecodeError> {
         self.need(2)?;
         Ok(self.rest.get_u16())
     }
 
-    /// Four bytes.
     pub fn u32(&mut self) -> Result<u32, DecodeError> {
         self.need(4)?;
         Ok(self.rest.get_u32())
     }
 
-    /// Eight bytes.
     pub fn u64(&mut self) -> Result<u64, DecodeError> {
         self.need(8)?;
         Ok(self.rest.get_u64())
@@ -280,8 +248,8 @@ impl Reader {
         Ok(self.rest.split_to(length))
     }
 
-    /// A count of items that take at least `item_bytes_min` each, so that no bytes can make the
-    /// caller reserve more memory than they have themselves.
+    /// Reads a count of items that take at least `item_bytes_min` each. Fails if the input is too
+    /// short for them, so a corrupt count can't cause a large allocation.
     pub fn count(&mut self, limit: usize, item_bytes_min: usize) -> Result<usize, DecodeError> {
         let count = self.length(limit)?;
         self.need(count.saturating_mul(item_bytes_min))?;
@@ -336,7 +304,7 @@ impl Reader {
         }
     }
 
-    /// Nothing may follow.
+    /// Fails if any input is left.
     pub fn finish(self) -> Result<(), DecodeError> {
         if self.rest.is_empty() {
             Ok(())
@@ -407,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_over_its_limit_is_refused_before_its_bytes_are_looked_at() {
+    fn a_length_over_its_limit_is_rejected_before_its_bytes_are_read() {
         let too_long = DecodeError::TooLong { what: "value", length: 9, limit: 8 };
         assert_eq!(reader(&[0, 0, 0, 9]).bytes(8), Err(too_long));
     }
@@ -444,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_version_asks_for_a_newer_build() {
+    fn an_unknown_version_needs_a_newer_build() {
         let error = reader(&[2]).version(1).expect_err("only version 1 is known");
         assert_eq!(error, DecodeError::UnknownVersion { what: "value", version: 2, known: 1 });
         assert!(error.needs_newer_build());

@@ -1,11 +1,12 @@
-//! What the index of a partition's events consists of, and its bytes (docs/formats/event-index.md).
+//! The structures of a partition's event index, and their encoding (docs/formats/event-index.md).
 //!
-//! The index is a list of runs. A run covers a range of offsets, and has one posting for each id,
-//! cause and story of the events there, sorted and cut into pages. Small runs are merged into large
-//! ones, so a search reads one page of a few runs. A row of the store for each posting would cost
-//! several times the disk and the work, and retention could not delete those rows by a range.
+//! The index is a list of sorted runs, as in an LSM tree. A run covers a range of offsets. It has
+//! one posting for each id, cause and correlation or trace id of those events, split into pages.
+//! Small runs are merged into large ones, so a search reads one page from each of a few runs. One
+//! RocksDB row per posting would cost several times the disk space and work, and retention could
+//! not delete such rows by range.
 //!
-//! It is not replicated: each replica makes its own (`node/replica/src/partition/events`).
+//! The index is not replicated: each replica builds its own (`node/replica/src/partition/events`).
 
 use std::ops::Range;
 
@@ -17,64 +18,65 @@ use crate::codec::{DecodeError, Reader, Writer};
 use crate::limits::OFFSET_MAX;
 
 const VERSION: u8 = 1;
-const PLACE_BITS: u32 = 24;
+const OFFSET_BITS: u32 = 24;
 const ROLE_BITS: u32 = 2;
 const RUNS_MAX: usize = 1 << 20;
 
-/// Offsets that one run covers at most.
-pub const RUN_OFFSETS_MAX: u64 = 1 << PLACE_BITS;
+/// The most offsets that one run covers.
+pub const RUN_OFFSETS_MAX: u64 = 1 << OFFSET_BITS;
 
-/// Postings of a page: 4 KiB.
+/// The most postings in a page: 4 KiB.
 pub const PAGE_POSTINGS_MAX: usize = 512;
 
-/// What a value is to an event.
+/// The event attribute that an indexed value comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// Its id.
+    /// The event's own id.
     Id,
-    /// The id of the event that led to it.
+    /// The id of the event that caused it.
     Cause,
-    /// Its correlation id or its trace.
+    /// The event's correlation id or trace id.
     Story,
 }
 
-/// 38 bits of a value's hash, 2 of its role, and 24 of the event's place in its run.
+/// An index entry: 38 bits of a value's hash, 2 of its role, and 24 of the event's offset relative
+/// to its run.
 ///
-/// Other values may have the same hash, so a posting only says which event to look at.
+/// Hashes can collide, so a posting only names a candidate event, which the search must check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Posting(pub u64);
 
-/// All postings of a run from `first` up to the bound under which the page is stored.
+/// A run's postings from `first` up to the upper bound that is the page's storage key.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Page {
-    /// One more than the bound of the page before it, so that a lost page is noticed.
+    /// One more than the previous page's bound, so that a missing page is detected.
     pub first: Posting,
     /// Ascending.
     pub postings: Vec<Posting>,
 }
 
-/// One run.
+/// The sorted postings of one range of offsets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Run {
-    /// Names its pages.
+    /// Identifies the run in the keys of its pages.
     pub number: u64,
     /// At most [`RUN_OFFSETS_MAX`].
     pub offsets: Range<u64>,
-    /// How many it has.
+    /// The number of postings.
     pub postings: u64,
 }
 
-/// What is stored of a replica's index.
+/// The stored list of a replica's runs.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Catalog {
-    /// The runs have every event before this offset that is still in the log.
+    /// The runs cover every event before this offset that is still in the log.
     pub end: u64,
-    /// By their offsets.
+    /// Ordered by offset.
     pub runs: Vec<Run>,
 }
 
 impl Role {
-    /// Everything by which an event is found.
+    /// All indexed values of an event, with their roles.
     pub fn all_of(envelope: Envelope<'_>) -> impl Iterator<Item = (Role, &[u8])> {
         let all = [
             (Role::Id, envelope.id),
@@ -90,7 +92,7 @@ impl Posting {
     /// Greater than any real one: the bound of a run's last page.
     pub const END: Posting = Posting(u64::MAX);
 
-    /// That of the first event of a run.
+    /// The posting for a value at relative offset 0.
     #[must_use]
     pub fn of(role: Role, value: &[u8]) -> Posting {
         let role = match role {
@@ -98,18 +100,18 @@ impl Posting {
             Role::Cause => 1,
             Role::Story => 2,
         };
-        let hash = xxh3_64(value) >> (PLACE_BITS + ROLE_BITS);
-        Posting((hash << ROLE_BITS | role) << PLACE_BITS)
+        let hash = xxh3_64(value) >> (OFFSET_BITS + ROLE_BITS);
+        Posting((hash << ROLE_BITS | role) << OFFSET_BITS)
     }
 
-    /// The same at another place, which is less than [`RUN_OFFSETS_MAX`].
+    /// This posting at another relative offset, which must be less than [`RUN_OFFSETS_MAX`].
     #[must_use]
     #[inline]
     pub fn at(self, place: u64) -> Posting {
         Posting(self.0 - self.place() + place % RUN_OFFSETS_MAX)
     }
 
-    /// The event's offset less the first of its run.
+    /// The event's offset relative to the start of its run.
     #[must_use]
     #[inline]
     pub fn place(self) -> u64 {
@@ -118,14 +120,14 @@ impl Posting {
 }
 
 impl Page {
-    /// The bytes to keep.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut writer = Writer::with_capacity(13 + 8 * self.postings.len());
         writer.u8(VERSION);
         writer.u64(self.first.0);
         writer.bytes(
-            Vec::from_iter(self.postings.iter().map(|it| it.0.to_be_bytes())).as_flattened(),
+            Vec::from_iter(self.postings.iter().map(|posting| posting.0.to_be_bytes()))
+                .as_flattened(),
         );
         writer.finish()
     }
@@ -134,26 +136,29 @@ impl Page {
     pub fn decode(bytes: Bytes) -> Result<Page, DecodeError> {
         let mut reader = Reader::new("page of an event index", bytes);
         reader.version(VERSION)?;
-        let (first, bytes) = (Posting(reader.u64()?), reader.bytes(8 * PAGE_POSTINGS_MAX)?);
+        let first = Posting(reader.u64()?);
+        let bytes = reader.bytes(8 * PAGE_POSTINGS_MAX)?;
         let (postings, []) = bytes.as_chunks() else {
             return Err(reader.invalid("a posting is cut short"));
         };
-        let postings = postings.iter().map(|it| Posting(u64::from_be_bytes(*it))).collect();
+        let postings = postings.iter().map(|chunk| Posting(u64::from_be_bytes(*chunk))).collect();
         reader.finish().map(|()| Page { first, postings })
     }
 }
 
 impl Catalog {
-    /// Which runs to write again as one: the first if retention has taken most of it, or some whose
-    /// first is at most a third of them. So each posting is written about once for each time that
-    /// the index triples.
+    /// Chooses the runs to rewrite as one: the first run if retention has deleted most of it, or
+    /// else the newest runs if the oldest of them holds at most a third of their postings. Each
+    /// posting is thus rewritten about once each time the index triples.
     #[must_use]
     pub fn to_merge(&self, log_start: u64) -> Option<&[Run]> {
-        let (first, last) = (self.runs.first()?, self.runs.last()?);
+        let first = self.runs.first()?;
+        let last = self.runs.last()?;
         if log_start > first.offsets.start.midpoint(first.offsets.end) {
             return Some(&self.runs[..1]);
         }
-        let (mut later, mut chosen) = (0_u64, None);
+        let mut later = 0_u64;
+        let mut chosen = None;
         let fits = |(_, run): &(_, &Run)| last.offsets.end - run.offsets.start <= RUN_OFFSETS_MAX;
         for (place, run) in self.runs.iter().enumerate().rev().take_while(fits) {
             if later > 0 && run.postings <= later / 2 {
@@ -164,7 +169,6 @@ impl Catalog {
         chosen
     }
 
-    /// The bytes to keep.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut writer = Writer::default();
@@ -183,8 +187,12 @@ impl Catalog {
         let mut reader = Reader::new("catalog of an event index", bytes);
         reader.version(VERSION)?;
         let end = reader.u64()?;
-        let runs = reader.list(RUNS_MAX, 32, |it| {
-            Ok(Run { number: it.u64()?, offsets: it.u64()?..it.u64()?, postings: it.u64()? })
+        let runs = reader.list(RUNS_MAX, 32, |reader| {
+            Ok(Run {
+                number: reader.u64()?,
+                offsets: reader.u64()?..reader.u64()?,
+                postings: reader.u64()?,
+            })
         })?;
         let bounds = runs.iter().flat_map(|run| [run.offsets.start, run.offsets.end]);
         if !bounds.chain([end, OFFSET_MAX]).is_sorted() {
@@ -200,7 +208,8 @@ mod tests {
 
     #[test]
     fn runs_stay_few_and_postings_are_written_few_times() {
-        let (mut catalog, mut written) = (Catalog::default(), 0);
+        let mut catalog = Catalog::default();
+        let mut written = 0;
         for number in 0..1_000 {
             let offsets = number * 10_000..(number + 1) * 10_000;
             catalog.runs.push(Run { number, offsets: offsets.clone(), postings: 10_000 });

@@ -1,21 +1,20 @@
 //! Feature levels: what a cluster whose nodes run different builds may replicate and store.
 //!
-//! A level is a number that only grows. Each build speaks a range of them; the cluster has one,
-//! finalized in the metadata, and never goes back. What a level adds is replicated, sent and stored
-//! only once it is finalized; below it every encoder writes the older bytes. So the builds can be
-//! exchanged node by node, and back, until somebody finalizes. docs/compatibility.md is the same
-//! for people.
+//! Each build supports a range of levels. The cluster has one finalized level, stored in the
+//! metadata, which never decreases. A level's formats are replicated, sent and stored only once it
+//! is finalized; until then every encoder writes the older format. So nodes can be upgraded one by
+//! one, and rolled back, until the operator finalizes. See docs/compatibility.md.
 //!
-//! A node says which levels it speaks at the end of its version text, as in `0.2.0+levels.1-2`.
-//! The bytes of the command that carries it are those of level 1, and a build that knows nothing
-//! of levels keeps the text as it is. Where nothing is said, it is level 1 alone.
+//! A node announces its levels at the end of its version string, as in `0.2.0+levels.1-2`. The
+//! command that carries the string has a level 1 encoding, and a build that predates levels stores
+//! the string unchanged. A version without the suffix means level 1 only.
 
 use std::fmt;
 
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::ids::{InvalidName, NodeVersion};
 
-/// What this build reads and writes.
+/// The levels that this build reads and writes.
 pub const SUPPORTED: FeatureRange = FeatureRange { min: FeatureLevel(1), max: FeatureLevel(5) };
 
 /// Every level this build knows, from the first.
@@ -48,41 +47,38 @@ pub const LEVELS: &[LevelNotes] = &[
     },
 ];
 
-/// Between the version of the build and its levels, in the text that a node announces.
+/// Separates the build's version from its levels in the version string that a node announces.
 const MARK: &str = "+levels.";
 
 /// A level; 1 is the first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FeatureLevel(pub u16);
 
-/// The levels that a build speaks, both ends included.
+/// The levels that a build supports, both ends included.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FeatureRange {
-    /// The lowest.
     pub min: FeatureLevel,
-    /// The highest.
     pub max: FeatureLevel,
 }
 
-/// What a level is about.
+/// The description of a level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LevelNotes {
-    /// Which.
     pub level: FeatureLevel,
-    /// The first release that speaks it.
+    /// The first release that supports the level.
     pub release: &'static str,
-    /// What it adds to the one before.
+    /// What the level adds to the previous one.
     pub adds: &'static str,
 }
 
 impl FeatureLevel {
-    /// That of quipu 0.1, which knew no levels.
+    /// The level of quipu 0.1, which predates levels.
     pub const FIRST: FeatureLevel = FeatureLevel(1);
     /// The finalized level is replicated; nodes are drained and removed.
     pub const MEMBERSHIP: FeatureLevel = FeatureLevel(2);
     /// Topics may index their keys.
     pub const KEY_INDEX: FeatureLevel = FeatureLevel(2);
-    /// What Kafka clients bring: the addresses at which nodes serve them, their groups and codecs.
+    /// Kafka clients: the nodes' Kafka addresses, Kafka's group protocols and compression codecs.
     pub const KAFKA: FeatureLevel = FeatureLevel(3);
 
     /// Topics get more partitions, and partitions are trimmed.
@@ -91,7 +87,7 @@ impl FeatureLevel {
     /// A node keeps new entries in segment files, not in RocksDB.
     pub const SEGMENTS: FeatureLevel = FeatureLevel(3);
 
-    /// Topics may index their events, and take each event id once.
+    /// Topics may index their events and deduplicate them by event id.
     pub const EVENTS: FeatureLevel = FeatureLevel(4);
 
     /// The metadata have users, tokens, permissions and quotas.
@@ -106,10 +102,10 @@ impl FeatureLevel {
     /// Group offsets have leader epochs, can be negative, and can expire.
     pub const KAFKA_OFFSETS: FeatureLevel = FeatureLevel(5);
 
-    /// A partition takes any sequence from a Kafka producer that it has forgotten.
+    /// A partition accepts any sequence from a Kafka producer that it has forgotten.
     pub const FORGOTTEN_PRODUCERS: FeatureLevel = FeatureLevel(5);
 
-    /// A replica stores what searches by time have learned of its log.
+    /// A replica stores the timestamp ranges that searches by time have computed.
     pub const TIME_RANGES: FeatureLevel = FeatureLevel(5);
 
     /// Each sync of a segment also writes a copy of its last block.
@@ -136,7 +132,7 @@ impl fmt::Display for FeatureLevel {
 }
 
 impl FeatureRange {
-    /// Of a build that says nothing about levels.
+    /// The range of a build that announces no levels.
     pub const FIRST: FeatureRange =
         FeatureRange { min: FeatureLevel::FIRST, max: FeatureLevel::FIRST };
 
@@ -146,7 +142,7 @@ impl FeatureRange {
         (self.min..=self.max).contains(&level)
     }
 
-    /// The highest level that all of them speak; `None` where there is no such level.
+    /// The highest level that all ranges contain, if there is one.
     #[must_use]
     pub fn highest_common(ranges: impl Iterator<Item = FeatureRange>) -> Option<FeatureLevel> {
         let both = |all: FeatureRange, one: FeatureRange| FeatureRange {
@@ -160,19 +156,21 @@ impl FeatureRange {
 
 impl fmt::Display for FeatureRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.min == self.max {
-            true => write!(f, "{}", self.min),
-            false => write!(f, "{} to {}", self.min, self.max),
+        if self.min == self.max {
+            write!(f, "{}", self.min)
+        } else {
+            write!(f, "{} to {}", self.min, self.max)
         }
     }
 }
 
 impl NodeVersion {
-    /// What a node of this build announces. A build of level 1 alone says nothing of levels, as
-    /// quipu 0.1 did.
+    /// The version string that a node announces. A build with only level 1 omits the suffix, like
+    /// quipu 0.1.
     ///
     /// # Errors
-    /// If the whole is no version text.
+    ///
+    /// If the result is not a valid version string.
     pub fn announced(build: &str, levels: FeatureRange) -> Result<NodeVersion, InvalidName> {
         if levels == FeatureRange::FIRST {
             return NodeVersion::new(build);
@@ -186,7 +184,7 @@ impl NodeVersion {
         self.as_str().split_once(MARK).map_or(self.as_str(), |(build, _)| build)
     }
 
-    /// The levels that the node speaks. What can't be read counts as nothing said.
+    /// The levels that the node supports. A malformed suffix is treated like a missing one.
     #[must_use]
     pub fn levels(&self) -> FeatureRange {
         let parse = |(_, levels): (&str, &str)| {
@@ -224,14 +222,14 @@ mod tests {
     }
 
     #[test]
-    fn a_version_that_says_nothing_or_nonsense_speaks_the_first_level_only() {
+    fn a_version_without_valid_levels_supports_only_the_first() {
         for text in ["0.1.0", "0.2.0+levels.", "0.2.0+levels.2", "x+levels.3-1", "x+levels.0-9"] {
             assert_eq!(NodeVersion::new(text).unwrap().levels(), FeatureRange::FIRST, "{text}");
         }
     }
 
     #[test]
-    fn the_highest_common_level_is_one_that_all_speak() {
+    fn the_highest_common_level_is_one_that_all_support() {
         let common = |ranges: &[FeatureRange]| FeatureRange::highest_common(ranges.iter().copied());
         assert_eq!(common(&[range(1, 2), range(1, 1)]), Some(FeatureLevel(1)));
         assert_eq!(common(&[range(1, 3), range(2, 4)]), Some(FeatureLevel(3)));

@@ -1,8 +1,7 @@
-//! The names and numbers by which things are told apart.
+//! Typed identifiers and validated names.
 //!
-//! Two identities of different meaning are two types, so that a replica id can't be taken for a
-//! node's label. Names are checked when they are made: whoever holds a [`TopicName`] need not
-//! look at it again.
+//! Each kind of identifier has its own type, so that a replica id can't be passed as a node label.
+//! Names are validated on construction, so code that holds a [`TopicName`] need not check it again.
 
 use std::fmt;
 use std::str::FromStr;
@@ -69,40 +68,39 @@ macro_rules! uuid_id {
 }
 
 number_id! {
-    /// A Raft group. Given out by the metadata, never used again.
+    /// Identifies a Raft group. Allocated by the metadata, and never reused.
     GroupId(u32), u32
 }
 
 number_id! {
-    /// One copy of a Raft group on one disk; openraft's node id. One counter for all groups,
-    /// never used again: an empty disk in an old place gets new replica ids.
+    /// Identifies one copy of a Raft group on one disk; openraft's node id. Allocated from one
+    /// counter for all groups and never reused: a node with a replaced disk gets new replica ids.
     ReplicaId(u64), u64
 }
 
 number_id! {
-    /// What people call a node (`--node-id`), 1 or more. A name only: the identity of a node is
-    /// its [`NodeUuid`].
+    /// The operator's number for a node (`--node-id`), 1 or more. Only a name: the node's identity
+    /// is its [`NodeUuid`].
     NodeLabel(u64), u64
 }
 
 number_id! {
-    /// One producer session's id, given out by the metadata, never used again.
+    /// Identifies a producer session. Allocated by the metadata, and never reused.
     ProducerId(u64), u64
 }
 
 number_id! {
-    /// Fences earlier sessions of the same producer: a higher epoch silences every lower one.
+    /// Fences earlier sessions of the same producer: batches with a lower epoch are rejected.
     ProducerEpoch(u16), u16
 }
 
 number_id! {
-    /// One state of consumer groups; grows with each change of one, and is never given out twice
-    /// by a coordinator.
+    /// A version of a consumer group. Grows with each change, and is unique within a coordinator.
     Generation(u64), u64
 }
 
 uuid_id! {
-    /// A node's identity, made with its data directory and kept in it.
+    /// A node's identity, created with its data directory and stored in it.
     NodeUuid
 }
 
@@ -112,19 +110,19 @@ uuid_id! {
 }
 
 uuid_id! {
-    /// A topic's identity. A topic deleted and made again under its name is another topic.
+    /// A topic's identity. A topic that is deleted and re-created under its name gets a new one.
     TopicId
 }
 
 impl Default for Generation {
-    /// Before the first: that of nobody.
+    /// Generation 0, which precedes every real generation.
     fn default() -> Generation {
         Generation(0)
     }
 }
 
 impl GroupId {
-    /// Nodes, topics, placement.
+    /// The Raft group that replicates nodes, topics and replica placement.
     pub const METADATA: GroupId = GroupId(1);
     /// Coordinators of consumer groups are numbered from here.
     pub const COORDINATOR_FIRST: GroupId = GroupId(2);
@@ -132,35 +130,23 @@ impl GroupId {
     pub const PARTITION_FIRST: GroupId = GroupId(1_000);
 }
 
-/// Why a text is not a name.
+/// Why a name is invalid. In each variant, `what` is the kind of name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidName {
-    /// Nothing, or too much.
+    /// The name is empty or too long.
     #[error("a {what} has 1 to {limit_bytes} bytes, this one has {length_bytes}")]
-    Length {
-        /// Which kind of name.
-        what: &'static str,
-        /// What it has.
-        length_bytes: usize,
-        /// What it may have.
-        limit_bytes: usize,
-    },
-    /// A character that is not allowed.
+    Length { what: &'static str, length_bytes: usize, limit_bytes: usize },
     #[error("a {what} can't contain {character:?}; it may have {allowed}")]
     Character {
-        /// Which kind of name.
         what: &'static str,
-        /// The first that is not allowed.
+        /// The first invalid character.
         character: char,
-        /// Which are.
+        /// Describes the valid characters.
         allowed: &'static str,
     },
-    /// "." and ".." are paths, not names.
+    /// The name is "." or "..", which are special in paths.
     #[error("a {what} can't be \".\" or \"..\"")]
-    Dots {
-        /// Which kind of name.
-        what: &'static str,
-    },
+    Dots { what: &'static str },
 }
 
 /// A topic's name: 1 to 249 of `a-z A-Z 0-9 . _ -`, not "." or "..", as in Kafka.
@@ -168,7 +154,7 @@ pub enum InvalidName {
 pub struct TopicName(String);
 
 impl TopicName {
-    /// Checks the rules.
+    /// Validates the text against the type's rules.
     pub fn new(name: impl Into<String>) -> Result<TopicName, InvalidName> {
         let name = name.into();
         let what = "topic name";
@@ -190,7 +176,7 @@ impl TopicName {
 pub struct GroupName(String);
 
 impl GroupName {
-    /// Checks the rules.
+    /// Validates the text against the type's rules.
     pub fn new(name: impl Into<String>) -> Result<GroupName, InvalidName> {
         let name = name.into();
         let what = "group name";
@@ -210,7 +196,7 @@ macro_rules! group_member_name {
         pub struct $name(String);
 
         impl $name {
-            /// Checks the rules.
+            /// Validates the text against the type's rules.
             pub fn new(name: impl Into<String>) -> Result<$name, InvalidName> {
                 let name = name.into();
                 check_length($what, &name, GROUP_MEMBER_NAME_BYTES_MAX)?;
@@ -222,22 +208,23 @@ macro_rules! group_member_name {
 }
 
 group_member_name! {
-    /// What the process of a group's member calls itself, drawn anew each time it starts: 1 to 255
-    /// bytes without blanks.
+    /// A group member's id, chosen at random each time its process starts: 1 to 255 bytes without
+    /// whitespace.
     MemberId, "member id"
 }
 
 group_member_name! {
-    /// What an operator calls a group's member, kept over restarts: 1 to 255 bytes without blanks.
+    /// A static member's id, chosen by the operator and kept across restarts: 1 to 255 bytes
+    /// without whitespace.
     InstanceId, "instance id"
 }
 
-/// Where a node is reached: `host:port`, 1 to 255 bytes without blanks. Not resolved here.
+/// A node's address: `host:port`, 1 to 255 bytes without whitespace. Not resolved here.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeAddress(String);
 
 impl NodeAddress {
-    /// Checks the rules.
+    /// Validates the text against the type's rules.
     pub fn new(address: impl Into<String>) -> Result<NodeAddress, InvalidName> {
         let address = address.into();
         let what = "node address";
@@ -247,12 +234,12 @@ impl NodeAddress {
     }
 }
 
-/// Which build a node runs: 1 to 64 bytes without blanks.
+/// The build that a node runs: 1 to 64 bytes without whitespace.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeVersion(String);
 
 impl NodeVersion {
-    /// Checks the rules.
+    /// Validates the text against the type's rules.
     pub fn new(version: impl Into<String>) -> Result<NodeVersion, InvalidName> {
         let version = version.into();
         let what = "node version";
@@ -262,12 +249,12 @@ impl NodeVersion {
     }
 }
 
-/// What may fail with a node at once, its rack, room or zone: 1 to 64 bytes without blanks.
+/// A node's failure domain, such as a rack, room or zone: 1 to 64 bytes without whitespace.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RackName(String);
 
 impl RackName {
-    /// Checks the rules.
+    /// Validates the text against the type's rules.
     pub fn new(rack: impl Into<String>) -> Result<RackName, InvalidName> {
         let rack = rack.into();
         let what = "rack name";
@@ -280,7 +267,6 @@ impl RackName {
 macro_rules! name_traits {
     ($name:ident, $limit:expr) => {
         impl $name {
-            /// The name as text.
             #[must_use]
             pub fn as_str(&self) -> &str {
                 &self.0
@@ -291,7 +277,7 @@ macro_rules! name_traits {
                 writer.text(&self.0);
             }
 
-            /// Reads what `write` wrote, and checks the rules.
+            /// Reads what `write` wrote, and validates it.
             pub fn read(reader: &mut Reader) -> Result<$name, DecodeError> {
                 let name = reader.text($limit)?;
                 $name::new(name).map_err(|_| reader.invalid("a name breaks the rules for names"))

@@ -1,25 +1,27 @@
-//! What every replica must compute identically: the log, the group offsets and the cluster's
-//! metadata as replicated state machines.
+//! Quipu's replicated state machines: the partition log, the consumer groups and the cluster
+//! metadata. Every replica must compute them identically.
 //!
-//! The rules of this crate: no I/O, no clock, no randomness, no async, and nothing whose order
-//! depends on a hash seed. Time is an argument, state changes only in `apply`, and the same
-//! commands in the same order give the same bytes on every replica.
+//! This crate has no I/O, clock, randomness or async, and no order that depends on a hash seed.
+//! Time is an argument, and state changes only in `apply`. The same commands in the same order give
+//! the same bytes on every replica.
 //!
 //! Code map:
-//! - [`ids`], [`time`], [`position`]: the vocabulary.
-//! - [`codec`]: bounded reading and writing, used by each stored or sent encoding.
+//!
+//! - [`ids`], [`time`], [`position`]: basic types.
+//! - [`codec`]: the bounded binary codec of every stored or sent format.
 //! - [`limits`]: every bound, with its unit and reason.
-//! - [`features`]: which levels a build speaks, and what each adds.
+//! - [`features`]: the feature levels that a build supports, and what each adds.
 //! - [`partition`]: one partition's log: offsets, idempotence, conditions, index, checkpoints.
-//! - [`time_ranges`]: what searches by time have learned of a partition.
-//! - [`groups`]: what consumer groups have consumed.
-//! - [`metadata`]: nodes, topics and which node holds which replica.
+//! - [`time_ranges`]: a cache for searches by timestamp.
+//! - [`event_index`]: the format of the index of event ids.
+//! - [`groups`]: consumer groups and their committed offsets.
+//! - [`metadata`]: nodes, topics and replica placement.
 //! - [`access`]: users, tokens, permissions and quotas, which are part of the metadata.
 //! - [`topic_config`]: the settings of a topic.
 //! - [`settings`]: settings under Kafka's names, and those of the cluster.
-//! - [`cluster_report`]: what all nodes say at one moment, and what follows from it.
-//! - [`liveness`]: is a peer alive, from what was heard of it.
-//! - [`zoo`]: bugs on purpose, in builds of their own.
+//! - [`cluster_report`]: health checks and node status, from the reports of all nodes.
+//! - [`liveness`]: the failure detector.
+//! - [`zoo`]: planted bugs, compiled only into special test builds.
 
 pub mod access;
 pub mod cluster_report;

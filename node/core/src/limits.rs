@@ -1,7 +1,7 @@
 //! Every bound of this crate, with its unit and the reason for its size.
 //!
-//! A bound that apply looks at is part of the replicated behaviour: changing it between versions
-//! makes replicas differ unless a feature level guards the change.
+//! A bound that apply checks is part of the replicated behaviour: changing it between versions
+//! makes replicas diverge, unless a feature level guards the change.
 
 use std::ops::RangeInclusive;
 
@@ -9,7 +9,7 @@ use crate::ids::GroupId;
 
 /// Bytes of a topic's name, as in Kafka.
 pub const TOPIC_NAME_BYTES_MAX: usize = 249;
-/// Bytes of a node's address; the longest name of the domain name system, and a port.
+/// Bytes of a node's address: the longest DNS name, and a port.
 pub const NODE_ADDRESS_BYTES_MAX: usize = 255;
 /// Bytes of a node's version text.
 pub const NODE_VERSION_BYTES_MAX: usize = 64;
@@ -22,28 +22,28 @@ pub const GROUP_MEMBER_NAME_BYTES_MAX: usize = 255;
 
 /// Batches that one log entry may hold. Apply visits each, so this bounds the work of an entry.
 pub const ENTRY_BATCHES_MAX: usize = 4_096;
-/// Bytes of one encoded log command. The largest batch and its neighbours fit, and one entry
-/// still fits a message between nodes. Builds without feature level 5 take 16 MiB; until that
-/// level, batches have at most 8 MiB, so entries stay below.
+/// Bytes of one encoded log command. Fits the largest batch plus smaller ones, and still fits in
+/// one message between nodes. Builds without feature level 5 accept only 16 MiB; below that level,
+/// batches have at most 8 MiB, so entries stay under it.
 pub const ENTRY_BYTES_MAX: usize = 40 * 1024 * 1024;
 /// Records that one batch may claim to hold. Bounds how far one batch can move a sequence.
 pub const BATCH_RECORDS_MAX: u32 = 1_000_000;
 
-/// Keys whose versions one partition remembers; a record of one more is refused. They are never
-/// forgotten. Chosen: 35 MB of memory on each replica, and a checkpoint of 20 MB, which still
-/// travels in one message.
+/// Keys whose versions one partition tracks; records with further keys are rejected. Keys never
+/// expire. Chosen for 35 MB of memory on each replica, and a checkpoint of 20 MB, which still fits
+/// in one message.
 pub const KEYS_MAX: usize = 500_000;
-/// Event ids that one partition remembers where each is taken once; beyond them the oldest batch is
-/// forgotten before its time. Chosen as [`KEYS_MAX`] is: 30 to 60 MB of memory on each replica.
+/// Event ids that one partition remembers for deduplication; beyond this, the oldest batch is
+/// evicted early. Chosen like [`KEYS_MAX`]: 30 to 60 MB of memory on each replica.
 pub const IDS_MAX: usize = 500_000;
 
-/// Versions that one append may expect.
+/// Expected key versions in one append.
 pub const EXPECTED_VERSIONS_MAX: usize = 1_000;
-/// Records of one batch whose keys can stand beside it; all that a batch may have.
+/// Key hashes stored with one batch; enough for the most records that a batch may have.
 pub const KEYED_RECORDS_MAX: usize = 262_144;
 
-/// Greatest offset, and greatest total of bytes, that a stored state may claim: 2^62. No
-/// partition gets there, so sums beyond it need not be checked for overflow everywhere.
+/// The greatest offset or byte total that a stored state may claim: 2^62. No partition reaches it,
+/// and it leaves enough headroom that sums need no overflow checks.
 pub const OFFSET_MAX: u64 = 1 << 62;
 
 /// Batches remembered per producer and partition: twice what a client may have in flight (32),
@@ -51,17 +51,17 @@ pub const OFFSET_MAX: u64 = 1 << 62;
 pub const PRODUCER_BATCHES_REMEMBERED: usize = 64;
 /// Log time after which an idle producer is forgotten: 7 days.
 pub const PRODUCER_IDLE_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
-/// Producers remembered per partition; past it the one idle for longest is forgotten. Keeps a
-/// checkpoint small where every short-lived process is a producer of its own.
+/// Producers remembered per partition; beyond this, the longest idle one is evicted. Keeps
+/// checkpoints small when many short-lived processes are each a producer.
 pub const PRODUCERS_MAX: usize = 10_000;
 /// Idle producers forgotten by one entry. Bounds what the first entry after a long pause writes.
 pub const PRODUCERS_FORGOTTEN_PER_ENTRY: usize = 100;
 
-/// The newest rungs of a ladder that are all kept; older ones thin out. At one rung in 10 minutes
-/// that is three and a half days.
+/// The number of newest checkpoints that are all kept; older ones are thinned out. At one
+/// checkpoint per 10 minutes, that is three and a half days.
 pub const CHECKPOINTS_FINE: u64 = 512;
-/// Rungs a stored ladder may have. Thinning keeps it far below: 2^24 rungs ever made (30 years of
-/// one in a minute) leave about 4,400.
+/// Checkpoints in a stored checkpoint list. Thinning keeps lists far below this: 2^24 checkpoints
+/// (one per minute for 30 years) leave about 4,400.
 pub const CHECKPOINTS_MAX: usize = 16_384;
 /// Bytes of a Raft membership as stored beside the state.
 pub const MEMBERSHIP_BYTES_MAX: usize = 64 * 1024;
@@ -72,45 +72,46 @@ pub const COMMIT_OFFSETS_MAX: usize = 10_000;
 pub const COMMIT_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Bytes of the text that a consumer may leave with an offset.
 pub const OFFSET_METADATA_BYTES_MAX: usize = 4 * 1024;
-/// Bytes of one coordinator's table by its own account: its snapshot travels in one message.
+/// The accounted size of one coordinator's table. Its snapshot must fit in one message.
 pub const GROUP_TABLE_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Rows a stored table may have. Each takes over 64 bytes of the table's account.
+/// Rows in a stored table. Each row accounts for over 64 bytes.
 pub const GROUP_TABLE_ROWS_MAX: usize = GROUP_TABLE_BYTES_MAX / 64;
-/// Members of one consumer group. One entry computes what all of them should have.
+/// Members of one consumer group. Applying one entry computes the assignment of all of them.
 pub const GROUP_MEMBERS_MAX: usize = 1_000;
-/// Bytes of one classic group by the table's account, and of what its leader assigns: either is one
-/// log entry, and four such groups fit into a table.
+/// The accounted size of one classic group, and the size of its leader's assignment. Each must fit
+/// in one log entry, and four such groups fit in a table.
 pub const CLASSIC_GROUP_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Classic groups of one coordinator that its leader remembers, with those whose members have not
-/// met. Each takes over 300 bytes of the table, which is full before.
+/// Classic groups in the memory of one coordinator's leader, including those still in their first
+/// join round. Each replicated group accounts for over 300 bytes, so the table fills up first.
 pub const CLASSIC_GROUPS_MAX: usize = 100_000;
 /// Protocols that one member of a classic group knows; clients have one to three.
 pub const CLASSIC_PROTOCOLS_MAX: usize = 100;
-/// The last generation of a classic group. Kafka's clients read a signed number of 32 bits.
+/// The highest generation of a classic group. Kafka's clients read it as an `i32`.
 pub const CLASSIC_GENERATION_MAX: u32 = 0x7fff_ffff;
 /// Topics that one member subscribes to; the list travels with each of its heartbeats.
 pub const SUBSCRIPTION_TOPICS_MAX: usize = 1_000;
-/// Bytes of a pattern by which a Kafka client chooses topics. It is matched against all names.
+/// Bytes of a subscription's regular expression, which is matched against all topic names.
 pub const TOPIC_PATTERN_BYTES_MAX: usize = 1_000;
-/// Topics that one command tells a coordinator about.
+/// Topics in one topic update of a coordinator.
 pub const TOPIC_UPDATES_MAX: usize = 10_000;
-/// Silence after which a member is expired: at least a pause of a busy process, at most what a
-/// slow restart of a member with an instance id takes.
+/// The allowed session timeouts: from a pause of a busy process to a slow restart of a static
+/// member.
 pub const SESSION_MS: RangeInclusive<u32> = 1_000..=30 * 60 * 1_000;
-/// Time that a member may take to give up a partition, the record in hand included.
+/// The allowed rebalance timeouts: how long a member may take to release a partition, including the
+/// record that it is processing.
 pub const REBALANCE_MS: RangeInclusive<u32> = 1_000..=24 * 60 * 60 * 1_000;
 
-/// Nodes of a cluster. Each beats with each other, so the work grows with the square.
+/// Nodes of a cluster. Every pair exchanges node heartbeats, so the work grows quadratically.
 pub const NODES_MAX: usize = 256;
 /// Listeners of one node for one protocol: one for each network from which clients come.
 pub const LISTENERS_MAX: usize = 8;
-/// Nodes known, with those that were replaced and still have retiring replicas.
+/// Node records, including replaced nodes that still have retiring replicas.
 pub const NODE_RECORDS_MAX: usize = 2 * NODES_MAX;
-/// Removed nodes that are remembered, so that their old disks are refused; then the first is
-/// forgotten.
+/// Removed nodes that are remembered so that their old disks are rejected. Beyond this, the oldest
+/// is forgotten.
 pub const REMOVED_NODES_MAX: usize = 1_024;
-/// Voters of the metadata group; further nodes learn. Five survive two losses, and more would
-/// only make its commits slower.
+/// Voters of the metadata group; further nodes are learners. Five survive two failures, and more
+/// would only slow down commits.
 pub const METADATA_VOTERS_MAX: usize = 5;
 /// Coordinator groups; their ids lie below those of partitions.
 pub const COORDINATORS_MAX: u32 = 900;
@@ -118,10 +119,10 @@ pub const COORDINATORS_MAX: u32 = 900;
 pub const TOPIC_PARTITIONS_MAX: u32 = 4_096;
 /// Raft groups of a cluster that exist at one time.
 pub const GROUPS_MAX: usize = 100_000;
-/// Replicas of one group, and likewise those that are retiring.
+/// Current replicas of one group, and separately its retiring replicas.
 pub const GROUP_REPLICAS_MAX: usize = NODE_RECORDS_MAX;
-/// Replicas of one group that retire while another one is replaced on its node. Half of what a
-/// group may have at all, so that lost nodes can be replaced beside it.
+/// Retiring replicas of one group above which a damaged replica is not replaced. Half of the
+/// overall limit, so that lost nodes can still be replaced.
 pub const GROUP_RETIRING_MAX: usize = GROUP_REPLICAS_MAX / 2;
 /// Settings changed by one command.
 pub const CONFIG_CHANGES_MAX: usize = 100;
@@ -129,8 +130,8 @@ pub const CONFIG_CHANGES_MAX: usize = 100;
 pub const SETTING_NAME_BYTES_MAX: usize = 255;
 /// Bytes of a setting's value, as in Kafka. Only lists of throttled replicas come near it.
 pub const SETTING_VALUE_BYTES_MAX: usize = 32_767;
-/// Stored bytes of the settings that were set on all topics, nodes and groups together. The
-/// snapshot of the metadata has them, and travels in one message.
+/// Stored bytes of all setting overrides of topics, nodes and groups. They are part of the metadata
+/// snapshot, which must fit in one message.
 pub const SETTINGS_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Nodes and consumer groups that have settings of their own. Each change copies their table.
 pub const SETTINGS_SCOPES_MAX: usize = 10_000;
@@ -141,7 +142,7 @@ pub const PRODUCER_IDS_PER_BLOCK_MAX: u32 = 100_000;
 const _: () = assert!(ENTRY_BYTES_MAX >= quipu_batch::BATCH_BYTES_MAX + 1_024);
 const _: () = assert!(COMMIT_BYTES_MAX <= ENTRY_BYTES_MAX);
 const _: () = assert!(CLASSIC_GROUP_BYTES_MAX < ENTRY_BYTES_MAX);
-// With the keys of all its records beside it, too.
+// The batch also fits together with the key hashes of all its records.
 const _: () = assert!(KEYED_RECORDS_MAX >= quipu_batch::RECORDS_MAX as usize);
 const _: () = assert!(
     ENTRY_BYTES_MAX
@@ -153,15 +154,16 @@ const _: () = assert!(
 // Coordinators are numbered from 2, partitions from 1,000.
 const _: () =
     assert!(GroupId::COORDINATOR_FIRST.0 + COORDINATORS_MAX <= GroupId::PARTITION_FIRST.0);
-// Apply must not refuse what the edge lets in.
+// Apply must not reject a batch that passed request validation.
 const _: () = assert!(BATCH_RECORDS_MAX >= quipu_batch::RECORDS_MAX);
-// A window must stay far below half the sequence space, or old and new could not be told apart.
+// The remembered batches must span far less than half the sequence space, or old and new sequences
+// could not be distinguished.
 const _: () = assert!(PRODUCER_BATCHES_REMEMBERED as u64 * (BATCH_RECORDS_MAX as u64) < 1 << 30);
 
 /// Users, tokens, rules and quotas together. Each change copies them.
 pub const ACCESS_ROWS_MAX: usize = 50_000;
 
-/// Changes of them in one command.
+/// Access changes in one command.
 pub const ACCESS_CHANGES_MAX: usize = 500;
 
 /// Bytes of a user's name, a client id, or a name in a rule.

@@ -1,35 +1,34 @@
-//! Decides whether a peer is alive, from what was heard of it. Pure: time is an argument.
+//! The failure detector: decides whether a peer is alive. Pure: time is an argument.
 //!
-//! A peer beats every few hundred milliseconds. Silence makes it suspect, then dead; that is all
-//! there is when a machine or its network stops. A process that died is known sooner: its host
-//! refuses connections. One refusal may be chance (a connection made just while it restarts), two
-//! in a row are not.
+//! Peers send node heartbeats several times a second. Silence makes a peer suspect, then dead, and
+//! is the only signal when a machine or its network stops. A crashed process is detected sooner,
+//! because its host refuses connections. One refused connection may just have hit a restart; two in
+//! a row count as a failure.
 //!
-//! Where answers take long, silence means less: on nodes that have more to do than they can, a beat
-//! waits its turn like everything else. So a peer whose answers were slow of late is given several
-//! times as long as they took (the idea of accrual detectors: Hayashibara et al., The phi accrual
-//! failure detector, 2004). An answer that ends a silence which had made the peer dead says nothing
-//! of that: it, or this very node, was stopped for a while.
+//! On an overloaded node, heartbeats queue like all other work. So a peer whose recent responses
+//! were slow gets a timeout of several times their latency (the idea of accrual detectors:
+//! Hayashibara et al., The phi accrual failure detector, 2004). The response that revives a dead
+//! peer is not counted as slow, because the peer or this node was paused.
 //!
-//! Dead is an opinion, not a fact: it starts elections early, and elections are safe whoever is
-//! wrong. Hearing the peer again makes it alive at once.
+//! A wrong verdict is harmless: it only starts elections early, and elections are always safe. Any
+//! message from the peer makes it alive again at once.
 
-/// Of a slow answer, half is forgotten after about 44 answers that were quick.
-const SLOW_FADES: u64 = 64;
+/// The decay divisor of the peak latency: it halves after about 44 fast responses.
+const LATENCY_DECAY: u64 = 64;
 
-/// Parts of a millisecond in which slowness is kept, so that little of it fades, too.
-const SLOW_UNIT: u64 = 64;
+/// The peak latency is kept in these fractions of a millisecond, so that small values decay too.
+const LATENCY_UNIT: u64 = 64;
 
-/// When to think what. All in milliseconds.
+/// The thresholds of the failure detector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LivenessConfig {
-    /// Silence that makes a peer dead; several missed beats. Half of it makes it suspect.
+    /// The silence after which a peer is dead: several missed heartbeats. It is suspect after half.
     pub dead_after_ms: u64,
-    /// The same of a peer that answers slowly, at most.
+    /// The upper bound to which slow responses can extend that timeout.
     pub dead_after_max_ms: u64,
-    /// A peer is given so many times as long as its slowest answer of late took.
+    /// The timeout is at least this multiple of the peer's recent peak latency.
     pub slow_factor: u64,
-    /// Two refusals in a row, no further apart than this, make a peer dead at once.
+    /// Two consecutive refused connections within this time make a peer dead at once.
     pub refusals_within_ms: u64,
 }
 
@@ -44,28 +43,28 @@ impl Default for LivenessConfig {
     }
 }
 
-/// What to think of a peer.
+/// The failure detector's verdict on a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Liveness {
-    /// Heard of lately.
+    /// A message arrived recently.
     Alive,
-    /// Overdue, or refused once: prefer others, but start nothing.
+    /// Overdue, or refused one connection: prefer other peers, but start no elections.
     Suspect,
-    /// Elections without it should start.
+    /// The groups that the peer leads should elect new leaders.
     Dead,
 }
 
-/// What is known of one peer.
+/// The failure detector's state for one peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeerLiveness {
     config: LivenessConfig,
     heard_ms: u64,
-    /// The slowest answer of late, in 64ths of a millisecond; fades with each answer.
-    slow: u64,
+    /// The recent peak latency, in 64ths of a millisecond. Decays with each response.
+    peak_latency: u64,
     refusals: Refusals,
 }
 
-/// Refused connections since the peer was heard last.
+/// Refused connections since the peer's last message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Refusals {
     None,
@@ -77,31 +76,30 @@ enum Refusals {
 }
 
 impl PeerLiveness {
-    /// A peer not heard of yet counts as heard at `now_ms`: it gets its time to say something.
+    /// Starts as if a message had arrived at `now_ms`, so that a new peer gets a full timeout.
     #[must_use]
     pub fn new(now_ms: u64, config: LivenessConfig) -> PeerLiveness {
-        PeerLiveness { config, heard_ms: now_ms, slow: 0, refusals: Refusals::None }
+        PeerLiveness { config, heard_ms: now_ms, peak_latency: 0, refusals: Refusals::None }
     }
 
-    /// Something of the peer arrived.
+    /// Records that any message from the peer arrived.
     pub fn heard(&mut self, now_ms: u64) {
         self.heard_ms = self.heard_ms.max(now_ms);
         self.refusals = Refusals::None;
     }
 
-    /// The peer answered a beat, `round_trip_ms` after it was sent.
+    /// Records the response to a node heartbeat, `round_trip_ms` after it was sent.
     pub fn answered(&mut self, now_ms: u64, round_trip_ms: u64) {
         let was_dead = self.state(now_ms) == Liveness::Dead;
         self.heard(now_ms);
         if was_dead {
             return;
         }
-        let faded = self.slow - self.slow / SLOW_FADES;
-        self.slow = faded.max(round_trip_ms.saturating_mul(SLOW_UNIT));
+        let faded = self.peak_latency - self.peak_latency / LATENCY_DECAY;
+        self.peak_latency = faded.max(round_trip_ms.saturating_mul(LATENCY_UNIT));
     }
 
-    /// A connection to the peer was refused or reset. Time-outs are not reported here: they are
-    /// silence.
+    /// Records a refused or reset connection. Don't report timeouts here: they count as silence.
     pub fn unreachable(&mut self, now_ms: u64) {
         self.refusals = match self.refusals {
             Refusals::One { at_ms }
@@ -114,7 +112,7 @@ impl PeerLiveness {
         };
     }
 
-    /// What to think of the peer at `now_ms`.
+    /// The verdict at `now_ms`.
     #[must_use]
     pub fn state(&self, now_ms: u64) -> Liveness {
         let silent_ms = self.silent_ms(now_ms);
@@ -131,11 +129,11 @@ impl PeerLiveness {
     /// How long the peer may be silent before it counts as dead.
     #[must_use]
     pub fn dead_after_ms(&self) -> u64 {
-        let patient = (self.slow / SLOW_UNIT).saturating_mul(self.config.slow_factor);
-        patient.min(self.config.dead_after_max_ms).max(self.config.dead_after_ms)
+        let timeout_ms = (self.peak_latency / LATENCY_UNIT).saturating_mul(self.config.slow_factor);
+        timeout_ms.min(self.config.dead_after_max_ms).max(self.config.dead_after_ms)
     }
 
-    /// How long nothing was heard.
+    /// The time since the peer's last message.
     #[must_use]
     pub fn silent_ms(&self, now_ms: u64) -> u64 {
         now_ms.saturating_sub(self.heard_ms)
@@ -160,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_heard_again_is_alive_at_once() {
+    fn a_message_makes_a_peer_alive_at_once() {
         let mut peer = peer();
         peer.unreachable(1_100);
         peer.unreachable(1_200);
@@ -189,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_beat_between_two_refusals_separates_them() {
+    fn a_heartbeat_between_two_refused_connections_resets_their_count() {
         let mut peer = peer();
         peer.unreachable(1_100);
         peer.heard(1_150);
@@ -212,9 +210,9 @@ mod tests {
     }
 
     #[test]
-    fn whoever_comes_back_from_a_halt_is_found_dead_as_soon_the_next_time() {
+    fn a_pause_does_not_lengthen_the_timeout() {
         let mut peer = peer();
-        // Its answer, or this node's look at it, waited as long as the halt.
+        // The response was delayed for as long as the peer or this node was paused.
         peer.answered(5_000, 3_900);
         assert_eq!(peer.state(5_000), Liveness::Alive);
         assert_eq!(peer.dead_after_ms(), LivenessConfig::default().dead_after_ms);

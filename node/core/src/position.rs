@@ -1,16 +1,16 @@
-//! Where an entry stands in a Raft log.
+//! The position of an entry in a Raft log.
 
 use std::fmt;
 
 use crate::codec::{DecodeError, Reader, Writer};
 
-/// Place of an entry in the log of its Raft group. Ordered by term, then index, which for the
-/// committed entries of one group is the order of the log.
+/// An entry's term and index. Ordered by term, then index, which is log order for the committed
+/// entries of one group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RaftPosition {
-    /// The reign under which the entry was proposed; records call it the leader epoch.
+    /// The Raft term in which the entry was proposed; its records expose it as the leader epoch.
     pub term: u64,
-    /// Place in the log, dense.
+    /// The Raft index, which has no gaps.
     pub index: u64,
 }
 

@@ -1,4 +1,4 @@
-//! The time of log entries: a hybrid logical clock, so that time never goes back in a partition.
+//! The time of log entries: a hybrid logical clock, so that time never decreases in a partition.
 //!
 //! A leader stamps each entry it proposes. Wall clocks jump and differ between nodes, so a stamp
 //! is the wall clock's milliseconds where they are ahead of everything seen, and otherwise the
@@ -15,10 +15,10 @@ const COUNTER_BITS: u32 = 16;
 pub struct EntryTime(pub u64);
 
 impl EntryTime {
-    /// The last millisecond that can be told.
+    /// The greatest representable millisecond.
     pub const MS_MAX: u64 = u64::MAX >> COUNTER_BITS;
 
-    /// The first instant of a millisecond; later ones than [`EntryTime::MS_MAX`] count as it.
+    /// The first instant of a millisecond. Saturates at [`EntryTime::MS_MAX`].
     #[must_use]
     pub fn from_ms(ms: u64) -> EntryTime {
         EntryTime(ms.min(EntryTime::MS_MAX) << COUNTER_BITS)
@@ -55,8 +55,7 @@ impl HybridClock {
         self.last
     }
 
-    /// Takes note of a time from elsewhere (an entry of another leader), so that later stamps
-    /// are after it.
+    /// Records a time from another leader's entry, so that later stamps exceed it.
     pub fn observe(&mut self, time: EntryTime) {
         self.last = self.last.max(time);
     }

@@ -1,7 +1,7 @@
-//! The greatest record timestamp in ranges of a partition's offsets, as searches by time have found
-//! it. A later search skips a range whose records are all too early.
+//! A cache for searches by time: the greatest record timestamp in each offset range that a search
+//! has read. A later search skips ranges whose records are all too early.
 //!
-//! It is not replicated, and what is lost of it is found again. The layout is in
+//! The cache is not replicated, and lost ranges are simply recomputed. The layout is in
 //! `docs/formats/storage-keys.md`.
 
 use std::ops::Range;
@@ -11,28 +11,29 @@ use bytes::Bytes;
 use crate::codec::{DecodeError, Reader, Writer};
 
 const VERSION: u8 = 1;
-/// Ranges of one replica: 64 KiB.
+/// The most ranges per replica: 64 KiB.
 const RANGES_MAX: usize = 2_048;
 
 /// Ascending and disjoint ranges.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TimeRanges(Vec<TimeRange>);
 
-/// Committed records that were read.
+/// A range of committed records that a search has read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TimeRange {
     /// The first offset.
     pub start: u64,
     /// The offset after the last.
     pub end: u64,
-    /// Milliseconds since 1970, by the producers' clocks.
+    /// The greatest timestamp, in milliseconds since 1970 by the producers' clocks.
     pub greatest_ms: i64,
-    /// What it costs to read them again.
+    /// The size of the records, which is the cost of reading them again.
     pub bytes: u64,
 }
 
 impl TimeRanges {
-    /// The range that has `offset` if it lies `within`, and where a read from `offset` must end.
+    /// Returns the cached range that contains `offset`, if it lies entirely in `within`, and the
+    /// offset at which a read from `offset` must end.
     #[must_use]
     pub fn at(&self, offset: u64, within: &Range<u64>) -> (Option<TimeRange>, u64) {
         match self.0.get(self.0.partition_point(|range| range.end <= offset)) {
@@ -45,15 +46,15 @@ impl TimeRanges {
         }
     }
 
-    /// Ignores a range that overlaps another. Over the limit, the two cheapest adjacent ranges
-    /// become one.
+    /// Adds a range, unless it overlaps another. Over the limit, merges the two adjacent ranges
+    /// that are cheapest to read.
     pub fn insert(&mut self, new: TimeRange) {
         let ranges = &mut self.0;
-        let place = ranges.partition_point(|range| range.end <= new.start);
-        if ranges.get(place).is_some_and(|next| next.start < new.end) {
+        let index = ranges.partition_point(|range| range.end <= new.start);
+        if ranges.get(index).is_some_and(|next| next.start < new.end) {
             return;
         }
-        ranges.insert(place, new);
+        ranges.insert(index, new);
         if ranges.len() <= RANGES_MAX {
             return;
         }
@@ -71,12 +72,11 @@ impl TimeRanges {
         first.bytes = first.bytes.saturating_add(second.bytes);
     }
 
-    /// Forgets the ranges that have deleted records, whose times count no more.
+    /// Drops the ranges that contain deleted records, whose timestamps no longer count.
     pub fn trim(&mut self, log_start: u64) {
         self.0.retain(|range| range.start >= log_start);
     }
 
-    /// The bytes to keep.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut writer = Writer::default();
@@ -94,12 +94,12 @@ impl TimeRanges {
     pub fn decode(bytes: Bytes) -> Result<TimeRanges, DecodeError> {
         let mut reader = Reader::new("time ranges", bytes);
         reader.version(VERSION)?;
-        let ranges = reader.list(RANGES_MAX, 32, |it| {
+        let ranges = reader.list(RANGES_MAX, 32, |reader| {
             Ok(TimeRange {
-                start: it.u64()?,
-                end: it.u64()?,
-                greatest_ms: it.i64()?,
-                bytes: it.u64()?,
+                start: reader.u64()?,
+                end: reader.u64()?,
+                greatest_ms: reader.i64()?,
+                bytes: reader.u64()?,
             })
         })?;
         if !ranges.iter().flat_map(|range| [range.start, range.end]).is_sorted() {

@@ -1,10 +1,10 @@
 //! The settings of a topic: names, defaults, units, bounds.
 //!
-//! People set them as text by name; everything else uses [`TopicConfig`]. The stored form is the
-//! full set of values, so that a change of a default never changes an existing topic.
+//! Users set them as text by name; all other code uses [`TopicConfig`]. Every value is stored, so
+//! changing a default never changes an existing topic.
 //!
-//! - `setting`: the settings that have an effect; `stored`: their bytes;
-//! - `edits`: what clients ask for, with all of [Kafka's settings](crate::settings).
+//! - `setting`: the settings that have an effect; `stored`: their encoding;
+//! - `edits`: client requests, which may use all of [Kafka's settings](crate::settings).
 
 mod cleanup;
 mod edits;
@@ -29,15 +29,15 @@ use crate::settings::{Definition, Overrides, Scope};
 pub struct TopicConfig {
     /// `retention.ms`, `retention.bytes`: how long records are kept. Default: for ever.
     pub retention: Retention,
-    /// `max.batch.bytes`: the largest batch that is taken in, and so the largest record. Default:
-    /// 5 MiB, so that a value of 4 MiB fits with its key and headers.
+    /// `max.batch.bytes`: the largest accepted batch, and so the largest record. Default: 5 MiB, so
+    /// that a value of 4 MiB fits with its key and headers.
     pub max_batch_bytes: u32,
-    /// `checkpoint.bytes`, `checkpoint.ms`: when a rung is due. Fixed when the topic is made,
-    /// because every replica must use the same from the first entry on.
+    /// `checkpoint.bytes`, `checkpoint.ms`: the checkpoint intervals. Fixed at creation, because
+    /// every replica must use the same values from the first entry on.
     pub checkpoint_list: CheckpointLimits,
-    /// `keys`: whether the versions of keys are kept, so that an append may expect one and a key's
-    /// records are found without reading all others. Fixed when the topic is made: what came
-    /// before it was switched on would be missing. Default: no.
+    /// `keys`: whether key versions are tracked, so that an append can expect a version and a key's
+    /// records are found without a scan. Fixed at creation, because earlier records would be
+    /// missing from the index. Default: no.
     pub keys_indexed: bool,
     /// `cleanup.policy`: whether retention deletes records at all. Default: yes.
     pub cleanup: CleanupPolicy,
@@ -48,8 +48,9 @@ pub struct TopicConfig {
     pub partitioner: Option<Partitioner>,
     /// `message.timestamp.*`.
     pub timestamps: TimestampSettings,
-    /// Kafka's settings that were set from level [`SETTINGS`](FeatureLevel::SETTINGS) on. Those
-    /// with an effect are in the fields above too. What was set below that level is only there.
+    /// Kafka's settings that were set explicitly at level [`SETTINGS`](FeatureLevel::SETTINGS) or
+    /// above. Those with an effect are also in the fields above. Values set at a lower level are
+    /// only in those fields.
     pub overrides: Overrides,
 }
 
@@ -70,7 +71,7 @@ pub struct TimestampSettings {
     /// `message.timestamp.before.max.ms`: how far a producer's time may lie before the leader's.
     /// Default: `i64::MAX`, no limit.
     pub before_max_ms: u64,
-    /// `message.timestamp.after.max.ms`: likewise after it.
+    /// `message.timestamp.after.max.ms`: how far a producer's time may lie after the leader's.
     pub after_max_ms: u64,
 }
 
@@ -108,47 +109,34 @@ pub struct ConfigChange {
     value: i64,
 }
 
-/// Why settings were refused. Nothing was changed.
+/// Why settings were rejected. Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// No setting has this name.
     #[error("unknown setting {name:?}; known are {}, and Kafka's topic settings", known_names())]
-    Unknown {
-        /// As given.
-        name: String,
-    },
-    /// The text is no value of this setting.
+    Unknown { name: String },
+    /// The text is not a valid value for this setting.
     #[error("{name} can't be {value:?}; it is {expected}")]
     Value {
-        /// Which.
         name: &'static str,
-        /// As given.
         value: String,
-        /// What the setting takes.
+        /// Describes the valid values.
         expected: String,
     },
     /// The cluster, a node or a group has no setting of this name.
     #[error("{name} is not a setting of {scope} that can be changed here; these are: {known}")]
     NotInScope {
-        /// As given.
         name: String,
-        /// Whose settings were edited.
         scope: Scope,
-        /// The names of its settings.
+        /// The names of the scope's settings.
         known: String,
     },
     /// The value is longer than can be stored.
     #[error("{name} can't have more than {} bytes", SETTING_VALUE_BYTES_MAX)]
-    TooLong {
-        /// Which.
-        name: &'static str,
-    },
+    TooLong { name: &'static str },
     /// Items were appended to or subtracted from a single value.
     #[error("{name} is not a list; set its whole value")]
-    NotList {
-        /// Which.
-        name: &'static str,
-    },
+    NotList { name: &'static str },
     /// Two values, each valid, contradict each other.
     #[error("{reason}")]
     Conflict {
@@ -160,13 +148,10 @@ pub enum ConfigError {
     PartitionerFixed,
     /// The setting can be given only when the topic is made.
     #[error("{setting} is fixed when the topic is made")]
-    Fixed {
-        /// Which.
-        setting: Setting,
-    },
+    Fixed { setting: Setting },
 }
 
-/// Reads changes of settings; an empty text sets the default again.
+/// Parses changes of settings. An empty value restores the default.
 pub fn parse_changes<'a>(
     pairs: impl IntoIterator<Item = (&'a str, &'a str)>,
 ) -> Result<Vec<ConfigChange>, ConfigError> {
@@ -183,7 +168,7 @@ pub fn parse_changes<'a>(
 }
 
 impl TopicConfig {
-    /// The defaults, changed by settings that people gave for a new topic.
+    /// The default settings, with the user's values for a new topic applied.
     pub fn from_pairs<'a>(
         pairs: impl IntoIterator<Item = (&'a str, &'a str)>,
     ) -> Result<TopicConfig, ConfigError> {
@@ -194,11 +179,13 @@ impl TopicConfig {
         Ok(config)
     }
 
-    /// Every setting that has an effect, those at their default too; then the others that were set.
+    /// Every setting that has an effect, including those at their default, then the other
+    /// overrides.
     #[must_use]
     pub fn pairs(&self) -> Vec<(&str, String)> {
         let own = Setting::ALL.into_iter().map(|setting| (setting.name(), self.text(setting)));
-        let is_other = |(name, _): &(&str, &str)| Setting::ALL.iter().all(|it| it.name() != *name);
+        let is_other =
+            |(name, _): &(&str, &str)| Setting::ALL.iter().all(|setting| setting.name() != *name);
         let others = self.overrides.iter().filter(is_other);
         let mut pairs: Vec<(&str, String)> = own.collect();
         pairs.extend(others.map(|(name, value)| (name, value.to_owned())));
@@ -209,11 +196,11 @@ impl TopicConfig {
     #[must_use]
     pub fn text(&self, setting: Setting) -> String {
         let value = self.value(setting);
-        let word = usize::try_from(value).ok().and_then(|place| setting.words().get(place));
+        let word = usize::try_from(value).ok().and_then(|index| setting.words().get(index));
         word.map_or_else(|| value.to_string(), |word| (*word).to_owned())
     }
 
-    /// How long records are kept in fact.
+    /// The effective retention, which the cleanup policy may disable.
     #[must_use]
     pub fn retention_in_force(&self) -> Retention {
         match self.cleanup {
@@ -224,7 +211,7 @@ impl TopicConfig {
         }
     }
 
-    /// Changes the settings of an existing topic: all of them, or none.
+    /// Changes the settings of an existing topic atomically.
     pub fn alter(&mut self, changes: &[ConfigChange]) -> Result<(), ConfigError> {
         if let Some(change) = changes.iter().find(|change| change.setting.is_fixed()) {
             return Err(ConfigError::Fixed { setting: change.setting });
@@ -238,9 +225,10 @@ impl TopicConfig {
         Ok(())
     }
 
-    /// Refuses `next` as this topic's settings if it changes one that is fixed.
+    /// Rejects `next` if it changes a setting that is fixed.
     pub fn check_change(&self, next: &TopicConfig) -> Result<(), ConfigError> {
-        if let Some(change) = self.changes_to(next).iter().find(|it| it.setting.is_fixed()) {
+        if let Some(change) = self.changes_to(next).iter().find(|change| change.setting.is_fixed())
+        {
             return Err(ConfigError::Fixed { setting: change.setting });
         }
         let is_new_crc32 =
@@ -250,20 +238,22 @@ impl TopicConfig {
                           are placed by murmur2, and another partition would append their repeats";
             return Err(ConfigError::Conflict { reason });
         }
-        match self.partitioner.is_none() || self.partitioner == next.partitioner {
-            true => Ok(()),
-            false => Err(ConfigError::PartitionerFixed),
+        if self.partitioner.is_none() || self.partitioner == next.partitioner {
+            Ok(())
+        } else {
+            Err(ConfigError::PartitionerFixed)
         }
     }
 
     /// The values in which `next` differs, apart from its overrides.
     #[must_use]
     pub fn changes_to(&self, next: &TopicConfig) -> Vec<ConfigChange> {
-        let differing = Setting::ALL.into_iter().filter(|it| self.value(*it) != next.value(*it));
+        let differing =
+            Setting::ALL.into_iter().filter(|setting| self.value(*setting) != next.value(*setting));
         differing.map(|setting| ConfigChange { setting, value: next.value(setting) }).collect()
     }
 
-    /// The first level whose builds know all that is set here.
+    /// The lowest feature level that supports all these settings.
     #[must_use]
     pub fn known_since(&self) -> FeatureLevel {
         if !self.overrides.is_empty() {
@@ -344,7 +334,7 @@ impl TopicConfig {
 }
 
 impl ConfigChange {
-    /// The first level whose builds know the setting and its value.
+    /// The lowest feature level that supports the setting and its value.
     #[must_use]
     pub fn known_since(self) -> FeatureLevel {
         let is_empty_policy = self.value == i64::from(CleanupPolicy::Empty.number());
@@ -381,7 +371,7 @@ impl ConfigChange {
     }
 }
 
-/// The values of a config made by hand may lie beyond what can be stored; they count as the most.
+/// Converts to the stored type. Saturates, because a config built in code may exceed its range.
 fn signed(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }
@@ -524,7 +514,10 @@ mod tests {
             let config = TopicConfig {
                 retention: Retention { ms, bytes },
                 max_batch_bytes,
-                checkpoint_list: CheckpointLimits { bytes: checkpoint_list.0, ms: checkpoint_list.1 },
+                checkpoint_list: CheckpointLimits {
+                    bytes: checkpoint_list.0,
+                    ms: checkpoint_list.1,
+                },
                 keys_indexed,
                 cleanup,
                 ..TopicConfig::default()

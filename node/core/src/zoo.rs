@@ -1,14 +1,14 @@
-//! Bugs on purpose, for the zoo: whoever tests a node must catch each of them.
+//! Planted bugs, which check that the tests can catch real ones.
 //!
-//! Each is one that somebody could write, planted where it would be written. They exist only with
-//! `--cfg quipu_zoo`, which `make zoo` sets in a target directory of its own; `quipud --version` of
-//! such a build says so. One bug at a time, named by `QUIPU_ZOO`; without it such a build behaves
-//! as any other. Without the cfg [`is`] is a constant, and nothing of a bug is compiled.
+//! Each is a plausible mistake, placed where it would be made. They exist only with `--cfg
+//! quipu_zoo`, which `make zoo` sets in its own target directory; `quipud --version` marks such a
+//! build. `QUIPU_ZOO` enables one bug by name; without it the build behaves normally. Without the
+//! cfg, [`is`] is constant and the bugs are compiled out.
 //!
-//! What each must be caught by stands in the simulator (`jepsen-style-tests/src/zoo.rs`). Here, and
-//! not in `node`, because some are in what replicas compute; it is the one place of this crate that
-//! looks outside, and only in such a build. The client library, which does not know this crate, has
-//! a bug of its own (`client/src/group/commits.rs`).
+//! The simulator lists the checker that must catch each bug (`jepsen-style-tests/src/zoo.rs`). The
+//! bugs are declared in this crate because some are in the state machines. This is the only code in
+//! the crate that reads the environment, and only in such a build. The client library does not
+//! depend on this crate, and has its own planted bug (`client/src/group/commits.rs`).
 
 macro_rules! bugs {
     ($($bug:ident: $name:literal, $what:literal;)+) => {
@@ -19,10 +19,9 @@ macro_rules! bugs {
         }
 
         impl Bug {
-            /// All of them.
             pub const ALL: &[Self] = &[$(Self::$bug,)+];
 
-            /// Its name in `QUIPU_ZOO`.
+            /// The value of `QUIPU_ZOO` that enables the bug.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self {
@@ -30,7 +29,7 @@ macro_rules! bugs {
                 }
             }
 
-            /// What is wrong with a node that has it.
+            /// Describes the faulty behaviour.
             #[must_use]
             pub const fn what(self) -> &'static str {
                 match self {
@@ -149,7 +148,8 @@ pub const fn is(_: Bug) -> bool {
 /// Whether this process has the bug.
 ///
 /// # Panics
-/// If `QUIPU_ZOO` names none: a test that believes to have a bug would prove nothing.
+///
+/// If `QUIPU_ZOO` names an unknown bug, because a test would then silently run without one.
 #[cfg(quipu_zoo)]
 #[must_use]
 pub fn is(bug: Bug) -> bool {

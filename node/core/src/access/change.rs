@@ -1,4 +1,4 @@
-//! Changes of users, tokens, rules and quotas. Those of one command are made all or not at all.
+//! Changes to users, tokens, ACL rules and quotas. A command's changes are applied atomically.
 
 use std::fmt;
 
@@ -6,41 +6,42 @@ use super::{ANY, Access, Hidden, Holder, Mechanism, Quota, Rule, TokenRecord, Ve
 use crate::limits::{ACCESS_CHANGES_MAX, ACCESS_NAME_BYTES_MAX, ACCESS_ROWS_MAX, SALT_BYTES_MAX};
 use crate::metadata::MetadataOutcome;
 
-/// As Kafka allows.
+/// The PBKDF2 iteration counts that Kafka accepts.
 const ITERATIONS: std::ops::RangeInclusive<u32> = 4_096..=16_384;
 
-/// One command.
+/// The changes that one replicated command makes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AccessChanges {
     /// Becomes [`Access::pepper`] if there is none yet.
     pub pepper: Hidden,
-    /// In order.
+    /// Applied in this order.
     pub changes: Vec<AccessChange>,
 }
 
-/// One change. Made again, it changes nothing.
+/// One change. Every change is idempotent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AccessChange {
-    /// Makes a user, if there is none of that name.
+    /// Creates a user, unless it exists.
     AddUser(String),
     /// Sets or removes a user's password for one mechanism.
     SetPassword(String, Mechanism, Option<Verifier>),
-    /// With its tokens, rules and quota, so that a later user of that name inherits nothing.
+    /// Removes a user with its tokens, rules and quota, so that a later user of that name inherits
+    /// nothing.
     RemoveUser(String),
     /// Adds a token with an id.
     AddToken(u64, TokenRecord),
     /// Revokes a token.
     RemoveToken(u64),
-    /// Its user need not exist yet.
+    /// Adds a rule. The rule's user need not exist yet.
     AddRule(Rule),
     /// Removes exactly this rule.
     RemoveRule(Rule),
-    /// A quota without any limit is removed.
+    /// Sets a quota, or removes it if it has no limit at all.
     SetQuota(Holder, Quota),
 }
 
 impl Access {
-    /// The tables after a command.
+    /// Returns a copy of the tables with the command applied.
     pub(crate) fn changed(&self, command: &AccessChanges) -> Result<Access, MetadataOutcome> {
         let mut next = self.clone();
         if next.pepper.0.is_empty() {
@@ -53,22 +54,29 @@ impl Access {
         if next.row_count() > ACCESS_ROWS_MAX { Err(MetadataOutcome::AccessFull) } else { Ok(next) }
     }
 
-    /// The command that makes these tables from empty ones: what a snapshot has of them.
+    /// Returns the command that rebuilds these tables from empty ones. Snapshots store this form.
     pub(crate) fn as_changes(&self) -> AccessChanges {
         let mut changes = Vec::new();
         for (user, passwords) in self.users.clone() {
             changes.push(AccessChange::AddUser(user.clone()));
-            let set =
-                |(mechanism, it)| AccessChange::SetPassword(user.clone(), mechanism, Some(it));
+            let set = |(mechanism, verifier)| {
+                AccessChange::SetPassword(user.clone(), mechanism, Some(verifier))
+            };
             changes.extend(passwords.into_iter().map(set));
         }
-        changes.extend(self.tokens.iter().map(|(id, it)| AccessChange::AddToken(*id, it.clone())));
+        changes.extend(
+            self.tokens.iter().map(|(id, token)| AccessChange::AddToken(*id, token.clone())),
+        );
         changes.extend(self.rules().cloned().map(AccessChange::AddRule));
-        changes.extend(self.quotas.iter().map(|(of, it)| AccessChange::SetQuota(of.clone(), *it)));
+        changes.extend(
+            self.quotas
+                .iter()
+                .map(|(holder, quota)| AccessChange::SetQuota(holder.clone(), *quota)),
+        );
         AccessChanges { pepper: self.pepper.clone(), changes }
     }
 
-    /// `None`: it is about a user that does not exist.
+    /// Applies one change. Returns `None` if the change needs a user that does not exist.
     fn change(&mut self, change: AccessChange) -> Option<()> {
         match change {
             AccessChange::AddUser(user) => _ = self.users.entry(user).or_default(),
@@ -88,11 +96,11 @@ impl Access {
                 self.tokens.insert(id, token);
             }
             AccessChange::RemoveToken(id) => _ = self.tokens.remove(&id),
-            AccessChange::AddRule(it) => {
-                _ = self.rules.entry(it.user.clone()).or_default().insert(it)
+            AccessChange::AddRule(rule) => {
+                _ = self.rules.entry(rule.user.clone()).or_default().insert(rule)
             }
-            AccessChange::RemoveRule(it) => {
-                _ = self.rules.get_mut(&it.user).map(|all| all.remove(&it))
+            AccessChange::RemoveRule(rule) => {
+                _ = self.rules.get_mut(&rule.user).map(|all| all.remove(&rule))
             }
             AccessChange::SetQuota(holder, [0, 0, 0]) => _ = self.quotas.remove(&holder),
             AccessChange::SetQuota(holder, quota) => _ = self.quotas.insert(holder, quota),
@@ -102,10 +110,11 @@ impl Access {
 }
 
 impl AccessChanges {
-    /// Whether it may be proposed.
+    /// Validates the command before it is proposed.
     ///
     /// # Errors
-    /// What is wrong with it, for people.
+    ///
+    /// A message for the client that names the first invalid change.
     pub fn check(&self) -> Result<(), String> {
         if self.changes.len() > ACCESS_CHANGES_MAX {
             return Err(format!("one request makes at most {ACCESS_CHANGES_MAX} changes"));
@@ -117,10 +126,14 @@ impl AccessChanges {
 impl AccessChange {
     fn check(&self) -> Result<(), String> {
         match self {
-            Self::SetPassword(_, _, Some(it)) if !ITERATIONS.contains(&it.iterations) => {
+            Self::SetPassword(_, _, Some(verifier))
+                if !ITERATIONS.contains(&verifier.iterations) =>
+            {
                 Err(format!("a password needs {ITERATIONS:?} iterations"))
             }
-            Self::SetPassword(_, _, Some(it)) if !(1..=SALT_BYTES_MAX).contains(&it.salt.len()) => {
+            Self::SetPassword(_, _, Some(verifier))
+                if !(1..=SALT_BYTES_MAX).contains(&verifier.salt.len()) =>
+            {
                 Err(format!("a salt has 1 to {SALT_BYTES_MAX} bytes"))
             }
             Self::AddUser(user)
@@ -129,8 +142,11 @@ impl AccessChange {
             | Self::AddToken(_, TokenRecord { user, .. })
             | Self::SetQuota(Holder::User(user), _) => check_user(user),
             Self::AddRule(rule) | Self::RemoveRule(rule) => {
-                let address = rule.host.parse().map(|it: std::net::IpAddr| it.to_canonical());
-                if rule.host != ANY && address.map(|it| it.to_string()).as_ref() != Ok(&rule.host) {
+                let address =
+                    rule.host.parse().map(|address: std::net::IpAddr| address.to_canonical());
+                if rule.host != ANY
+                    && address.map(|address| address.to_string()).as_ref() != Ok(&rule.host)
+                {
                     return Err("a host is * or an IP address in its shortest form".to_owned());
                 }
                 let name = &rule.resources.name;
@@ -150,8 +166,12 @@ impl fmt::Display for AccessChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::AddUser(user) => write!(f, "add user {user}"),
-            Self::SetPassword(user, it, Some(_)) => write!(f, "set {} of {user}", it.name()),
-            Self::SetPassword(user, it, None) => write!(f, "remove {} of {user}", it.name()),
+            Self::SetPassword(user, mechanism, Some(_)) => {
+                write!(f, "set {} of {user}", mechanism.name())
+            }
+            Self::SetPassword(user, mechanism, None) => {
+                write!(f, "remove {} of {user}", mechanism.name())
+            }
             Self::RemoveUser(user) => write!(f, "remove user {user}"),
             Self::AddToken(id, token) => write!(f, "add token {id:016x} of {}", token.user),
             Self::RemoveToken(id) => write!(f, "remove token {id:016x}"),
@@ -163,15 +183,17 @@ impl fmt::Display for AccessChange {
 }
 
 fn check_user(name: &str) -> Result<(), String> {
-    match name.is_empty() || name.contains([':', '*']) {
-        true => Err("a user's name is not empty, and has neither : nor *".to_owned()),
-        false => check_name(name),
+    if name.is_empty() || name.contains([':', '*']) {
+        Err("a user's name is not empty, and has neither : nor *".to_owned())
+    } else {
+        check_name(name)
     }
 }
 
 fn check_name(name: &str) -> Result<(), String> {
-    match name.len() > ACCESS_NAME_BYTES_MAX || name.contains(char::is_control) {
-        true => Err(format!("a name has at most {ACCESS_NAME_BYTES_MAX} bytes, all printable")),
-        false => Ok(()),
+    if name.len() > ACCESS_NAME_BYTES_MAX || name.contains(char::is_control) {
+        Err(format!("a name has at most {ACCESS_NAME_BYTES_MAX} bytes, all printable"))
+    } else {
+        Ok(())
     }
 }

@@ -1,9 +1,9 @@
-//! Who may use a cluster, for what, and how much: the tables in its metadata.
+//! The access control tables of the cluster metadata: users, tokens, ACL rules and quotas.
 //!
-//! - `rule`: permissions, and the one function that decides by them;
-//! - `change`: what is replicated; `stored`: its bytes (docs/formats/access.md).
+//! - `rule`: ACL rules and the authorization decision;
+//! - `change`: the replicated command; `stored`: its encoding (docs/formats/access.md).
 //!
-//! No password or token is here, only hashes of them.
+//! The tables hold only hashes of passwords and tokens.
 
 mod change;
 mod rule;
@@ -18,73 +18,71 @@ pub use self::change::{AccessChange, AccessChanges};
 pub use self::rule::{Operation, Pattern, Resource, ResourceKind, Rule};
 use crate::ids::TopicId;
 
-/// The topic in which nodes record logins, refusals and administrative acts.
+/// The topic in which nodes record logins, denied requests and administrative actions.
 pub const AUDIT_TOPIC: &str = "_audit";
 
-/// Tells the nodes' own topic from one of that name that a user made before.
+/// The fixed id of the audit topic. Distinguishes it from an older user topic of the same name.
 pub const AUDIT_ID: TopicId = TopicId(uuid::Uuid::from_bytes(*b"quipu:the _audit"));
 
-/// In a rule: every user, every address, or every name.
+/// The wildcard in a rule: any user, address or name.
 pub const ANY: &str = "*";
 
-/// The tables.
+/// All users, tokens, rules and quotas of a cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Access {
-    /// By name.
+    /// Keyed by user name.
     pub users: BTreeMap<String, Passwords>,
-    /// By id.
+    /// Keyed by token id.
     pub tokens: BTreeMap<u64, TokenRecord>,
-    /// By the user that they name.
+    /// Keyed by the user that the rule applies to.
     rules: BTreeMap<String, BTreeSet<Rule>>,
-    /// None of them is without a limit.
+    /// Invariant: each quota has at least one limit.
     pub quotas: BTreeMap<Holder, Quota>,
-    /// Random bytes from the first change. With them every node makes up the same salt for a user
-    /// that does not exist, and nobody else can.
+    /// A random secret, set by the first change. Every node derives the same fake salt from it for
+    /// an unknown user, and a client can't predict that salt.
     pub pepper: Hidden,
 }
 
-/// What is kept of one user's password. A user without one has tokens or certificates.
+/// A user's password verifiers. A user without any authenticates by token or certificate.
 pub type Passwords = BTreeMap<Mechanism, Verifier>;
 
-/// A kind of SCRAM.
+/// A SCRAM mechanism.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mechanism {
-    /// SCRAM-SHA-256.
     Sha256,
-    /// SCRAM-SHA-512.
     Sha512,
 }
 
-/// A password, as SCRAM keeps it.
+/// The SCRAM verifier of a password.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Verifier {
-    /// Random.
     pub salt: Bytes,
-    /// Of PBKDF2.
+    /// The PBKDF2 iteration count.
     pub iterations: u32,
     /// The stored key, then the server key.
     pub keys: Hidden,
 }
 
-/// One token.
+/// A bearer token, stored as a hash.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TokenRecord {
-    /// As whom it logs in.
+    /// The user that the token authenticates as.
     pub user: String,
-    /// SHA-256 of its text.
+    /// SHA-256 of the token's text.
     pub hash: Hidden,
-    /// Milliseconds since 1970.
+    /// Expiry time, in milliseconds since 1970.
     pub ends_ms: u64,
 }
 
-/// Bytes that are never printed.
+/// Secret bytes, redacted in `Debug` output.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Hidden(pub Bytes);
 
-/// Whose a quota is.
+/// The entity that a quota applies to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Holder {
-    /// Each user without another quota, and each client id that has not logged in.
+    /// Applies separately to each user without another quota, and to each unauthenticated client
+    /// id.
     Default,
     /// All connections of a user together.
     User(String),
@@ -92,11 +90,11 @@ pub enum Holder {
     Client(String),
 }
 
-/// Bytes in, bytes out and requests, each in a second on all nodes together. 0: no limit.
+/// Cluster-wide limits per second: bytes in, bytes out, requests. 0 means no limit.
 pub type Quota = [u64; 3];
 
 impl Access {
-    /// All rules, by their users.
+    /// All rules, ordered by user.
     pub fn rules(&self) -> impl Iterator<Item = &Rule> {
         self.rules.values().flatten()
     }
@@ -107,16 +105,16 @@ impl Access {
         self.users.len() + self.tokens.len() + self.rules().count() + self.quotas.len()
     }
 
-    /// The quota of a caller, and whose use counts towards it. A client chooses its own id, so the
-    /// quota of its user comes first.
+    /// Returns the entity that a caller's usage is charged to, and its quota. A client chooses its
+    /// own id, so the user's quota takes precedence.
     #[must_use]
     pub fn quota_of(&self, user: Option<&str>, client: &str) -> Option<(Holder, Quota)> {
         if self.quotas.is_empty() {
             return None;
         }
-        let (user, client) =
-            (user.map(|it| Holder::User(it.into())), Holder::Client(client.into()));
-        let own = user.iter().chain([&client]).find_map(|it| self.quotas.get_key_value(it));
+        let user = user.map(|name| Holder::User(name.into()));
+        let client = Holder::Client(client.into());
+        let own = user.iter().chain([&client]).find_map(|holder| self.quotas.get_key_value(holder));
         match own {
             Some((holder, quota)) => Some((holder.clone(), *quota)),
             None => Some((user.unwrap_or(client), *self.quotas.get(&Holder::Default)?)),
@@ -125,10 +123,9 @@ impl Access {
 }
 
 impl Mechanism {
-    /// Both.
     pub const ALL: [Mechanism; 2] = [Mechanism::Sha256, Mechanism::Sha512];
 
-    /// As SASL calls it.
+    /// The SASL name.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -137,7 +134,7 @@ impl Mechanism {
         }
     }
 
-    /// As Kafka numbers it.
+    /// The number in the Kafka protocol.
     #[must_use]
     pub fn number(self) -> u8 {
         match self {
@@ -146,10 +143,9 @@ impl Mechanism {
         }
     }
 
-    /// The one with this number.
     #[must_use]
     pub fn of_number(number: u8) -> Option<Mechanism> {
-        Mechanism::ALL.into_iter().find(|it| it.number() == number)
+        Mechanism::ALL.into_iter().find(|mechanism| mechanism.number() == number)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Permissions, with the words and numbers of Kafka's ACLs, and the function that decides by them.
+//! ACL rules, with Kafka's names and numbers, and the authorization decision.
 
 use std::fmt;
 use std::str::FromStr;
@@ -15,16 +15,15 @@ macro_rules! numbered {
         }
 
         impl $name {
-            /// As Kafka numbers it, and as it is stored.
+            /// The number in the Kafka protocol, which is also the stored form.
             #[must_use]
             pub fn number(self) -> u8 {
                 match self { $(Self::$each => $number,)+ }
             }
 
-            /// The one with this number.
             #[must_use]
             pub fn of_number(number: u8) -> Option<Self> {
-                [$(Self::$each),+].into_iter().find(|it| it.number() == number)
+                [$(Self::$each),+].into_iter().find(|value| value.number() == number)
             }
         }
 
@@ -48,7 +47,7 @@ macro_rules! numbered {
 }
 
 numbered! {
-    /// What is done to a resource.
+    /// An ACL operation.
     Operation {
         All 2 "all",
         Read 3 "read",
@@ -65,7 +64,7 @@ numbered! {
 }
 
 numbered! {
-    /// What there are permissions for.
+    /// An ACL resource type.
     ResourceKind {
         Topic 2 "topic",
         Group 3 "group",
@@ -80,29 +79,27 @@ pub struct Resource<'a>(pub ResourceKind, pub &'a str);
 /// Resources of one kind: `topic:orders`, `topic:orders-*`, `group:*` or `cluster`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Pattern {
-    /// Of which kind.
     pub kind: ResourceKind,
-    /// One name, or with `*` at its end all that begin so.
+    /// An exact name, or a prefix followed by `*`.
     pub name: String,
 }
 
-/// One permission, or one prohibition.
+/// An ACL entry that allows or denies an operation.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rule {
-    /// A name, or `*`.
+    /// A user name, or `*`.
     pub user: String,
-    /// To what.
     pub resources: Pattern,
-    /// What.
     pub operation: Operation,
-    /// Else it denies.
+    /// `true` allows the operation, `false` denies it.
     pub allows: bool,
-    /// From where: an IP address, or `*`.
+    /// The client's IP address, or `*`.
     pub host: String,
 }
 
 impl Access {
-    /// The rule that decides: one that denies, or else one that allows. Without any it is denied.
+    /// Returns the rule that decides a request. A denying rule wins over an allowing one. `None`
+    /// means that no rule matches, and the request is denied.
     #[must_use]
     pub fn deciding(
         &self,
@@ -115,21 +112,23 @@ impl Access {
         from_there.filter(|rule| rule.covers(operation, resource)).min_by_key(|rule| rule.allows)
     }
 
-    /// Why no request can match a rule, if none can.
+    /// Returns the reason why no request can ever match `rule`, if there is one.
     #[must_use]
     pub fn why_ineffective(&self, rule: &Rule) -> Option<String> {
         use Operation::{Alter, ClusterAction, Create, Delete, IdempotentWrite, Read, Write};
-        let (Pattern { kind, name }, operation) = (&rule.resources, rule.operation);
+        let Pattern { kind, name } = &rule.resources;
+        let operation = rule.operation;
         let is_never_checked = match (kind, operation) {
-            // Kafka's tools grant it with `write`, which is all that a producer needs here.
+            // Kafka's tools grant this along with `write`, which is all a producer needs here.
             (_, IdempotentWrite) => !rule.allows,
             (ResourceKind::Topic | ResourceKind::Group, ClusterAction)
             | (ResourceKind::Group, Write | Create | Alter)
             | (ResourceKind::Cluster, Read | Write | Delete) => true,
             _ => false,
         };
-        // A prefix is valid if a longer name is.
-        let example = name.strip_suffix(ANY).map_or_else(|| name.clone(), |it| format!("{it}a"));
+        // Validate a prefix by validating a name that starts with it.
+        let example =
+            name.strip_suffix(ANY).map_or_else(|| name.clone(), |prefix| format!("{prefix}a"));
         if rule.user != ANY && !self.users.contains_key(&rule.user) {
             Some(format!("there is no user {}", rule.user))
         } else if is_never_checked {
@@ -143,18 +142,19 @@ impl Access {
 }
 
 impl Resource<'_> {
-    /// The cluster itself.
     pub const CLUSTER: Resource<'static> = Resource(ResourceKind::Cluster, "");
-    /// The topic that nodes write.
+    /// The audit topic.
     pub const AUDIT: Resource<'static> = Resource(ResourceKind::Topic, AUDIT_TOPIC);
 }
 
 impl Pattern {
-    /// Whether a resource is one of them.
+    /// Whether the pattern matches a resource.
     #[must_use]
     pub fn has(&self, Resource(kind, name): Resource<'_>) -> bool {
-        let is_named =
-            self.name.strip_suffix(ANY).map_or(self.name == name, |it| name.starts_with(it));
+        let is_named = self
+            .name
+            .strip_suffix(ANY)
+            .map_or(self.name == name, |prefix| name.starts_with(prefix));
         self.kind == kind && is_named
     }
 }
@@ -171,8 +171,9 @@ impl Rule {
         let is_meant = [All, operation].contains(&self.operation) || self.allows && is_implied;
         is_meant
             && match (self.allows, operation, resource) {
-                // A program that reads all topics shall not learn who else does what, nor fail
-                // at a topic that it sees and may not read.
+                // Wildcards don't grant the audit topic. A program that reads all topics must
+                // neither see other users' activity nor fail on a topic that it can list but not
+                // read.
                 (true, _, Resource::AUDIT) if self.operation != Describe => {
                     self.resources.kind == ResourceKind::Topic && self.resources.name == AUDIT_TOPIC
                 }
@@ -187,7 +188,8 @@ impl FromStr for Pattern {
 
     fn from_str(text: &str) -> Result<Pattern, String> {
         let (kind, name) = text.split_once(':').unwrap_or((text, ""));
-        let kind = kind.parse().ok().filter(|it| (*it == ResourceKind::Cluster) == name.is_empty());
+        let kind =
+            kind.parse().ok().filter(|kind| (*kind == ResourceKind::Cluster) == name.is_empty());
         let wrong = || format!("{text:?} is not topic:NAME, group:NAME or cluster");
         Ok(Pattern { kind: kind.ok_or_else(wrong)?, name: name.to_owned() })
     }

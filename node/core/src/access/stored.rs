@@ -1,4 +1,4 @@
-//! The bytes of changes of access; see docs/formats/access.md.
+//! The encoding of access changes; see docs/formats/access.md.
 
 use super::{
     AccessChange, AccessChanges, Hidden, Mechanism, Operation, Pattern, ResourceKind, Rule,
@@ -7,10 +7,10 @@ use super::{
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::limits::{ACCESS_NAME_BYTES_MAX, ACCESS_ROWS_MAX, SALT_BYTES_MAX};
 
-/// In a snapshot a user takes up to three.
+/// In a snapshot each user takes up to three changes: itself and two passwords.
 const CHANGES_MAX: usize = 3 * ACCESS_ROWS_MAX;
 
-/// The two keys of SCRAM-SHA-512.
+/// The largest secret: the two keys of SCRAM-SHA-512.
 const HIDDEN_BYTES_MAX: usize = 128;
 
 impl AccessChanges {
@@ -97,7 +97,8 @@ impl AccessChange {
 }
 
 fn verifier(reader: &mut Reader) -> Result<Verifier, DecodeError> {
-    let (salt, iterations) = (reader.bytes(SALT_BYTES_MAX)?, reader.u32()?);
+    let salt = reader.bytes(SALT_BYTES_MAX)?;
+    let iterations = reader.u32()?;
     Ok(Verifier { salt, iterations, keys: hidden(reader)? })
 }
 

@@ -1,12 +1,12 @@
-//! What is wrong with a cluster, what it means, and what to do: rules over a survey.
+//! Health checks: rules that turn a cluster report into findings, each with advice.
 //!
-//! Each rule is a function of its own. A finding that follows from another is left out where the
-//! other says it better: a dead node's groups are behind because it is dead.
+//! Each rule is a function. A finding is omitted if another one names its cause: the replicas of a
+//! dead node are not also reported as lagging.
 //!
 //! - here: disks, clocks, versions;
-//! - `nodes`: nodes that don't answer;
-//! - `groups`: Raft groups that can't serve, lack a replica, or are led by too few nodes;
-//! - `rescue`: how to save what is left of groups that do not recover;
+//! - `nodes`: unreachable nodes;
+//! - `groups`: Raft groups that are unavailable, under-replicated, or led by too few nodes;
+//! - `rescue`: how to save the remaining data of unrecoverable groups;
 //! - `keys`: topics with keys in the wrong partition;
 //! - `tables`: replicated tables that are nearly full.
 
@@ -25,50 +25,49 @@ use crate::features::FeatureLevel;
 use crate::ids::{GroupId, NodeLabel, NodeUuid};
 use crate::metadata::{GroupKind, GroupRecord, MetadataState, NodeState};
 
-/// Clocks that are further apart make retention wait, in milliseconds.
+/// Above this clock skew, retention pauses.
 const CLOCK_SKEW_MAX_MS: u64 = 10_000;
-/// Clocks that are further apart are worth a look, in milliseconds.
+/// Above this clock skew, health gives advice.
 const CLOCK_SKEW_NOTED_MS: u64 = 500;
-/// A disk has room while it has so many times its reserve.
-const DISK_ROOM_FACTOR: u64 = 2;
-/// Syncs slower than this at the 99th percentile hold appends up, in microseconds.
+/// Health warns when free space falls below this multiple of the disk reserve.
+const DISK_WARNING_FACTOR: u64 = 2;
+/// A 99th percentile of fsync latency above this delays appends.
 const SYNC_SLOW_US: u64 = 100_000;
-/// Names in one finding; the rest are counted.
+/// The most names that one finding lists.
 const NAMES_MAX: usize = 5;
 
-/// How bad a finding is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
-    /// All is well, and could be better.
+    /// The cluster is healthy, but could be improved.
     Advice,
-    /// Everything is served, with less to spare than it should have.
+    /// Everything is available, with less redundancy or headroom than it should have.
     Warning,
-    /// Something is not served.
+    /// Something is unavailable.
     Critical,
 }
 
-/// What kind of trouble a finding is about; stable, for scripts.
+/// The kind of a finding. Stable, because scripts match on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum HealthIssueKind {
-    /// Groups of which too few replicas answer.
+    /// Groups have lost their quorum.
     MajorityLost,
-    /// A node does not answer.
+    /// A node is unreachable.
     NodeDown,
     /// Groups without a leader.
     Leaderless,
-    /// Groups that have a replica less than they should.
+    /// Groups have fewer voting replicas than they should.
     UnderReplicated,
-    /// Replicas that miss entries.
+    /// Replicas lag behind their leaders.
     Behind,
-    /// Replicas that don't run on a node that does.
+    /// Replicas are stopped on a running node.
     ReplicaStopped,
-    /// A disk that takes no appends any more, or will soon not.
+    /// A disk is too full for appends, or soon will be.
     DiskLow,
-    /// A disk that answers late.
+    /// A disk syncs slowly.
     DiskSlow,
-    /// A clock that is off.
+    /// A node's clock differs from the others'.
     ClockSkew,
-    /// Partitions whose time is ahead of the clock.
+    /// The log time of partitions is ahead of the wall clock.
     TimeAhead,
     /// Nodes that run different builds.
     MixedVersions,
@@ -76,13 +75,13 @@ pub enum HealthIssueKind {
     ReplicationLow,
     /// A node that can't reach another one.
     CutOff,
-    /// A node that is drained or on its way out.
+    /// A node is drained or being removed.
     NotActive,
     /// Some nodes lead most groups, and others hardly any.
     LeadersUneven,
     /// A replicated table that is full, or will soon be.
     TableFull,
-    /// The same for a table that then evicts its oldest rows, and refuses nothing.
+    /// As `TableFull`, for a table that evicts its oldest rows instead of rejecting new ones.
     TableEvicts,
     /// A topic has keys in other partitions than those where clients look for them.
     MisplacedKeys,
@@ -91,41 +90,40 @@ pub enum HealthIssueKind {
 /// One thing that is wrong, or could be better.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
-    /// What kind.
+    /// The kind of problem.
     pub trouble: HealthIssueKind,
-    /// How bad.
     pub severity: Severity,
-    /// The node it is about, where it is about one.
+    /// The node concerned, if the finding is about a single node.
     pub node: Option<NodeLabel>,
-    /// What is.
+    /// A description of the problem.
     pub what: String,
-    /// What to do.
+    /// What the operator should do.
     pub advice: String,
 }
 
-/// All that is wrong, the worst first.
+/// Runs all health checks and returns the findings, the most severe first.
 #[must_use]
 pub fn findings(metadata: &MetadataState, cluster_report: &ClusterReport) -> Vec<Finding> {
-    let look = Look { metadata, cluster_report };
+    let checker = Checker { metadata, cluster_report };
     let mut found = Vec::new();
-    look.at_nodes(&mut found);
-    look.at_links(&mut found);
-    look.at_groups(&mut found);
-    look.at_leaders(&mut found);
-    look.at_disks(&mut found);
-    look.at_tables(&mut found);
-    look.at_keys(&mut found);
-    look.at_clocks(&mut found);
-    found.extend(look.time_ahead());
+    checker.check_nodes(&mut found);
+    checker.check_links(&mut found);
+    checker.check_groups(&mut found);
+    checker.check_leaders(&mut found);
+    checker.check_disks(&mut found);
+    checker.check_tables(&mut found);
+    checker.check_keys(&mut found);
+    checker.check_clocks(&mut found);
+    found.extend(checker.time_ahead());
     found.extend(mixed_versions(metadata));
-    look.at_replication(&mut found);
-    look.at_standings(&mut found);
+    checker.check_replication(&mut found);
+    checker.check_node_states(&mut found);
     found.sort_by_key(|finding| (std::cmp::Reverse(finding.severity), finding.trouble));
     found
 }
 
 impl Finding {
-    /// Whether a cluster at `level` is not healthy because of it. Rolling restarts wait for health.
+    /// Whether this finding makes a cluster at `level` unhealthy. Rolling restarts wait for health.
     #[must_use]
     pub fn is_unhealthy(&self, level: FeatureLevel) -> bool {
         match (self.severity, self.trouble) {
@@ -141,7 +139,7 @@ impl Finding {
 }
 
 impl HealthIssueKind {
-    /// As scripts get it.
+    /// The identifier in machine-readable output.
     #[must_use]
     pub fn code(self) -> &'static str {
         match self {
@@ -167,12 +165,12 @@ impl HealthIssueKind {
     }
 }
 
-struct Look<'a> {
+struct Checker<'a> {
     metadata: &'a MetadataState,
     cluster_report: &'a ClusterReport,
 }
 
-impl Look<'_> {
+impl Checker<'_> {
     fn answers(&self, node: NodeUuid) -> bool {
         self.cluster_report.nodes.contains_key(&node)
     }
@@ -181,10 +179,10 @@ impl Look<'_> {
         self.metadata.nodes().get(&node).map_or(NodeLabel(0), |node| node.label)
     }
 
-    /// Nodes that answer, and can't reach others that do.
-    fn at_links(&self, found: &mut Vec<Finding>) {
-        for (node, cluster_report) in &self.cluster_report.nodes {
-            let lost: Vec<String> = cluster_report
+    /// Reports responding nodes that can't reach other responding nodes.
+    fn check_links(&self, found: &mut Vec<Finding>) {
+        for (node, report) in &self.cluster_report.nodes {
+            let lost: Vec<String> = report
                 .unreachable
                 .iter()
                 .filter(|other| self.answers(**other))
@@ -204,13 +202,13 @@ impl Look<'_> {
         }
     }
 
-    fn at_disks(&self, found: &mut Vec<Finding>) {
-        for (node, cluster_report) in &self.cluster_report.nodes {
+    fn check_disks(&self, found: &mut Vec<Finding>) {
+        for (node, report) in &self.cluster_report.nodes {
             let label = self.label(*node);
-            let reserve = cluster_report.disk_reserve_bytes;
+            let reserve = report.disk_reserve_bytes;
             let advice = "free space, shorten retention with `quipu topic set`, add a node and \
                           `quipu rebalance`, or give it a larger disk";
-            match cluster_report.disk_free_bytes {
+            match report.disk_free_bytes {
                 Some(free) if free < reserve => found.push(Finding {
                     trouble: HealthIssueKind::DiskLow,
                     severity: Severity::Critical,
@@ -223,7 +221,7 @@ impl Look<'_> {
                     ),
                     advice: advice.to_owned(),
                 }),
-                Some(free) if free < reserve.saturating_mul(DISK_ROOM_FACTOR) => {
+                Some(free) if free < reserve.saturating_mul(DISK_WARNING_FACTOR) => {
                     found.push(Finding {
                         trouble: HealthIssueKind::DiskLow,
                         severity: Severity::Warning,
@@ -239,7 +237,7 @@ impl Look<'_> {
                 }
                 Some(_) | None => {}
             }
-            if let Some(us) = cluster_report.sync_p99_us.filter(|us| *us > SYNC_SLOW_US) {
+            if let Some(us) = report.sync_p99_us.filter(|us| *us > SYNC_SLOW_US) {
                 found.push(Finding {
                     trouble: HealthIssueKind::DiskSlow,
                     severity: Severity::Advice,
@@ -256,17 +254,18 @@ impl Look<'_> {
         }
     }
 
-    fn at_clocks(&self, found: &mut Vec<Finding>) {
-        for (node, cluster_report) in &self.cluster_report.nodes {
-            let Some(skew) = cluster_report.clock_skew_ms else { continue };
+    fn check_clocks(&self, found: &mut Vec<Finding>) {
+        for (node, report) in &self.cluster_report.nodes {
+            let Some(skew) = report.clock_skew_ms else { continue };
             let off = skew.unsigned_abs();
             if off <= CLOCK_SKEW_NOTED_MS {
                 continue;
             }
             let label = self.label(*node);
-            let (severity, then) = match off > CLOCK_SKEW_MAX_MS {
-                true => (Severity::Warning, "; retention waits until it is set"),
-                false => (Severity::Advice, ""),
+            let (severity, then) = if off > CLOCK_SKEW_MAX_MS {
+                (Severity::Warning, "; retention waits until it is set")
+            } else {
+                (Severity::Advice, "")
             };
             found.push(Finding {
                 trouble: HealthIssueKind::ClockSkew,
@@ -278,9 +277,10 @@ impl Look<'_> {
         }
     }
 
-    /// Partitions that took the time of a leader whose clock was ahead.
+    /// Reports partitions whose log time was set by a leader with a fast clock.
     fn time_ahead(&self) -> Option<Finding> {
-        let (mut names, mut most_ms) = (Vec::new(), 0);
+        let mut names = Vec::new();
+        let mut most_ms = 0;
         for (id, group) in self.metadata.groups().iter().filter(|(_, group)| !group.is_deleted()) {
             let leader = self
                 .cluster_report
@@ -302,7 +302,7 @@ impl Look<'_> {
                  appended while a leader's clock was wrong",
                 names.len(),
                 most_ms / 1_000,
-                named(&names)
+                join_names(&names)
             ),
             advice: "keep the clocks right with NTP or chrony; until they get there, reading from \
                      a time begins too early, and retention may keep records for longer"
@@ -310,7 +310,7 @@ impl Look<'_> {
         })
     }
 
-    fn at_replication(&self, found: &mut Vec<Finding>) {
+    fn check_replication(&self, found: &mut Vec<Finding>) {
         let takes = |node_state| matches!(node_state, NodeState::Active | NodeState::Drained);
         let nodes = self.metadata.members().filter(|(_, node)| takes(node.node_state)).count();
         let could = match nodes {
@@ -339,7 +339,7 @@ impl Look<'_> {
             node: None,
             what: format!(
                 "{nodes} nodes could hold {could} replicas, and there are fewer of {}",
-                named(&low)
+                join_names(&low)
             ),
             advice: format!(
                 "a lost disk would lose them: `quipu rebalance plan --replication {could}` shows \
@@ -348,7 +348,7 @@ impl Look<'_> {
         });
     }
 
-    fn at_standings(&self, found: &mut Vec<Finding>) {
+    fn check_node_states(&self, found: &mut Vec<Finding>) {
         for (_, node) in self.metadata.members() {
             let label = node.label;
             let (what, advice) = match node.node_state {
@@ -362,35 +362,36 @@ impl Look<'_> {
                     format!("`quipu node status {label}` shows how far it is"),
                 ),
             };
-            let (trouble, severity) = (HealthIssueKind::NotActive, Severity::Advice);
+            let trouble = HealthIssueKind::NotActive;
+            let severity = Severity::Advice;
             found.push(Finding { trouble, severity, node: Some(label), what, advice });
         }
     }
 }
 
-/// Tells of nodes that run different builds; the metadata alone say it.
+/// Reports nodes that run different builds. Needs only the metadata.
 #[must_use]
 pub fn mixed_versions(metadata: &MetadataState) -> Option<Finding> {
     let mut versions: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for (_, node) in metadata.members() {
         versions.entry(node.version.build()).or_default().push(node.label.to_string());
     }
-    let told: Vec<String> = versions
+    let descriptions: Vec<String> = versions
         .iter()
         .map(|(version, nodes)| format!("{version} on {}", nodes.join(", ")))
         .collect();
-    (told.len() > 1).then(|| Finding {
+    (descriptions.len() > 1).then(|| Finding {
         trouble: HealthIssueKind::MixedVersions,
         severity: Severity::Advice,
         node: None,
-        what: format!("the nodes run different versions: {}", told.join("; ")),
+        what: format!("the nodes run different versions: {}", descriptions.join("; ")),
         advice: "`quipu upgrade run` goes on, `quipu upgrade rollback` goes back; nothing new is \
                  used before `quipu upgrade finalize`"
             .to_owned(),
     })
 }
 
-fn named(names: &[String]) -> String {
+fn join_names(names: &[String]) -> String {
     let mut text = names.iter().take(NAMES_MAX).cloned().collect::<Vec<_>>().join(", ");
     if names.len() > NAMES_MAX {
         text.push_str(", …");
@@ -398,7 +399,7 @@ fn named(names: &[String]) -> String {
     text
 }
 
-/// What people call a group.
+/// The display name of a Raft group.
 #[must_use]
 pub fn name_of(metadata: &MetadataState, id: GroupId, group: &GroupRecord) -> String {
     match group.kind {
@@ -411,7 +412,7 @@ pub fn name_of(metadata: &MetadataState, id: GroupId, group: &GroupRecord) -> St
     }
 }
 
-/// The worst of some findings; `None` where there is none.
+/// The highest severity among `findings`; `None` if there are none.
 #[must_use]
 pub fn worst(findings: &[Finding]) -> Option<Severity> {
     findings.iter().map(|finding| finding.severity).max()
@@ -468,8 +469,8 @@ mod tests {
         state
     }
 
-    /// Every node answers, and all groups are led by their preferred leaders.
-    fn well(metadata: &MetadataState) -> ClusterReport {
+    /// A report in which every node responds and every group has its preferred leader.
+    fn healthy_report(metadata: &MetadataState) -> ClusterReport {
         let mut cluster_report = ClusterReport::default();
         for (node, _) in metadata.members() {
             let own = NodeReport {
@@ -482,13 +483,15 @@ mod tests {
         for (id, group) in metadata.groups() {
             let first = group.preferred_leader().expect("it is not deleted");
             for replica in &group.replicas {
-                let members = group.replicas.iter().map(|it| {
-                    let (node, voter, matched) = (it.node, it.voter, Some(9_000));
-                    (it.id, ReplicaProgress { node, voter, matched })
+                let members = group.replicas.iter().map(|replica| {
+                    let node = replica.node;
+                    let voter = replica.voter;
+                    let matched = Some(9_000);
+                    (replica.id, ReplicaProgress { node, voter, matched })
                 });
                 let lead = LeaderReport { term: 1, last_index: 9_000, members: members.collect() };
                 let leads = (replica.id == first.id).then_some(lead);
-                let told = ReplicaReport {
+                let descriptions = ReplicaReport {
                     replica: replica.id,
                     runs: true,
                     bytes: 5,
@@ -496,7 +499,7 @@ mod tests {
                     leads,
                 };
                 if let Some(own) = cluster_report.nodes.get_mut(&replica.node) {
-                    own.replicas.insert(*id, told);
+                    own.replicas.insert(*id, descriptions);
                 }
             }
         }
@@ -508,8 +511,8 @@ mod tests {
         cluster_report: &ClusterReport,
     ) -> Vec<(HealthIssueKind, Severity)> {
         let found = findings(metadata, cluster_report);
-        assert!(found.iter().all(|it| !it.what.is_empty() && !it.advice.is_empty()));
-        found.into_iter().map(|it| (it.trouble, it.severity)).collect()
+        assert!(found.iter().all(|finding| !finding.what.is_empty() && !finding.advice.is_empty()));
+        found.into_iter().map(|finding| (finding.trouble, finding.severity)).collect()
     }
 
     fn replica_of(metadata: &MetadataState, group: u32, node: u64) -> ReplicaId {
@@ -521,19 +524,20 @@ mod tests {
     #[test]
     fn a_cluster_that_is_well_has_no_findings() {
         let metadata = cluster(|_| "0.2.0", 3);
-        assert_eq!(troubles(&metadata, &well(&metadata)), []);
+        assert_eq!(troubles(&metadata, &healthy_report(&metadata)), []);
         for node in 1..=3 {
-            let status = super::super::node_status(&metadata, &well(&metadata), uuid(node));
+            let status =
+                super::super::node_status(&metadata, &healthy_report(&metadata), uuid(node));
             assert!(status.may_stop() && status.is_caught_up(), "{status:?}");
         }
     }
 
     #[test]
-    fn a_node_that_is_down_is_told_and_the_others_must_not_stop() {
+    fn a_node_that_is_down_is_reported_and_the_others_must_not_stop() {
         let metadata = cluster(|_| "0.2.0", 3);
-        let mut cluster_report = well(&metadata);
+        let mut cluster_report = healthy_report(&metadata);
         let led = cluster_report.nodes.remove(&uuid(3)).expect("it was there");
-        // The others have taken over.
+        // The other nodes have taken over its groups.
         for (id, replica) in led.replicas {
             let Some(mut lead) = replica.leads else { continue };
             lead.term += 1;
@@ -552,10 +556,11 @@ mod tests {
     #[test]
     fn a_follower_that_is_cut_off_is_behind() {
         let metadata = cluster(|_| "0.2.0", 3);
-        let mut cluster_report = well(&metadata);
+        let mut cluster_report = healthy_report(&metadata);
         let behind = replica_of(&metadata, 1_000, 3);
         for own in cluster_report.nodes.values_mut() {
-            let led = own.replicas.get_mut(&GroupId(1_000)).and_then(|it| it.leads.as_mut());
+            let led =
+                own.replicas.get_mut(&GroupId(1_000)).and_then(|replica| replica.leads.as_mut());
             if let Some(lead) = led {
                 lead.members.get_mut(&behind).expect("a member").matched = Some(10);
             }
@@ -574,7 +579,7 @@ mod tests {
     #[test]
     fn a_replica_that_lacks_few_but_large_entries_is_behind_and_no_reason_to_stop_another() {
         let metadata = cluster(|_| "0.2.0", 3);
-        let mut cluster_report = well(&metadata);
+        let mut cluster_report = healthy_report(&metadata);
         for (node, bytes) in [(1, 5 << 30), (2, 5 << 30), (3, 4 << 30)] {
             let own = cluster_report.nodes.get_mut(&uuid(node)).expect("it answers");
             own.replicas.get_mut(&GroupId(1_000)).expect("on all nodes").bytes = bytes;
@@ -591,7 +596,7 @@ mod tests {
     #[test]
     fn a_group_without_a_leader_is_critical_and_comes_first() {
         let metadata = cluster(|node| if node == 1 { "0.1.0" } else { "0.2.0" }, 3);
-        let mut cluster_report = well(&metadata);
+        let mut cluster_report = healthy_report(&metadata);
         for own in cluster_report.nodes.values_mut() {
             own.replicas.get_mut(&GroupId(1_001)).expect("on all nodes").leads = None;
         }
@@ -603,7 +608,7 @@ mod tests {
         assert_eq!(worst(&findings(&metadata, &cluster_report)), Some(Severity::Critical));
     }
 
-    /// The leaders of all groups on nodes that don't answer, as another node has taken them over.
+    /// Makes `node` the leader of the groups whose leaders are unreachable.
     fn led_by(cluster_report: &mut ClusterReport, node: u64) {
         let mut leads = Vec::new();
         for own in cluster_report.nodes.values_mut() {
@@ -618,9 +623,9 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_majority_is_told_with_what_it_stops_though_a_leader_believes_in_itself() {
+    fn a_lost_majority_is_reported_even_if_a_stale_leader_remains() {
         let metadata = cluster(|_| "0.2.0", 3);
-        let mut cluster_report = well(&metadata);
+        let mut cluster_report = healthy_report(&metadata);
         led_by(&mut cluster_report, 1);
         cluster_report.nodes.retain(|node, _| *node == uuid(1));
         let expected = [
@@ -634,22 +639,22 @@ mod tests {
                     (t/0-1, coordinator 2, metadata)";
         assert_eq!(found[0].what, what);
         assert!(found[0].advice.starts_with("start nodes 2, 3, "), "{}", found[0].advice);
-        // An empty disk, or taking the node out, would be no help.
+        // Wiping or removing the node would not help.
         assert!(found[1].advice.starts_with("start it with the data"), "{}", found[1].advice);
         assert_eq!(not_served(&metadata, &cluster_report), 4);
-        assert_eq!(not_served(&metadata, &well(&metadata)), 0);
+        assert_eq!(not_served(&metadata, &healthy_report(&metadata)), 0);
     }
 
     #[test]
     fn a_group_whose_only_replica_is_down_is_not_served_and_the_others_are() {
         let metadata = cluster(|_| "0.2.0", 1);
-        let mut cluster_report = well(&metadata);
+        let mut cluster_report = healthy_report(&metadata);
         let only = metadata.groups()[&GroupId(1_000)].replicas[0].node;
         cluster_report.nodes.remove(&only);
         let found = findings(&metadata, &cluster_report);
         let lost = found
             .iter()
-            .find(|it| it.trouble == HealthIssueKind::MajorityLost)
+            .find(|finding| finding.trouble == HealthIssueKind::MajorityLost)
             .expect("it is told");
         assert!(lost.what.contains("(t/0"), "{}", lost.what);
         assert!(!lost.what.contains("metadata"), "{}", lost.what);
@@ -659,7 +664,7 @@ mod tests {
     fn a_node_is_needed_where_a_group_has_no_leader_or_no_majority_without_it() {
         let needing = |factor, change: fn(&mut NodeReport)| {
             let metadata = cluster_of(|_| "0.2.0", factor, 3);
-            let mut cluster_report = well(&metadata);
+            let mut cluster_report = healthy_report(&metadata);
             if factor == 3 {
                 led_by(&mut cluster_report, 1);
             }
@@ -677,26 +682,26 @@ mod tests {
     }
 
     #[test]
-    fn a_node_on_an_empty_directory_is_told_with_advice_that_keeps_its_data() {
+    fn a_node_on_an_empty_directory_is_reported_with_advice_that_keeps_its_data() {
         let metadata = cluster(|_| "0.2.0", 1);
         let only = metadata.groups()[&GroupId(1_000)].replicas[0].node;
-        let mut cluster_report = well(&metadata);
+        let mut cluster_report = healthy_report(&metadata);
         cluster_report.nodes.remove(&only);
-        let mut told = |occupant| {
+        let mut descriptions = |occupant| {
             cluster_report.occupants.insert(only, occupant);
             let mut found = findings(&metadata, &cluster_report).into_iter();
-            found.find(|it| it.trouble == HealthIssueKind::NodeDown).expect("it is told")
+            found.find(|finding| finding.trouble == HealthIssueKind::NodeDown).expect("it is told")
         };
-        let empty = told(crate::cluster_report::Occupant::EmptyNode);
+        let empty = descriptions(crate::cluster_report::Occupant::EmptyNode);
         assert!(empty.what.contains("runs on an empty data directory"), "{empty:?}");
         assert!(empty.advice.starts_with("mount its volume"), "{empty:?}");
         assert!(empty.advice.contains(&format!("--replaces {only}")), "{empty:?}");
-        let other = told(crate::cluster_report::Occupant::OtherNode);
+        let other = descriptions(crate::cluster_report::Occupant::OtherNode);
         assert!(other.what.contains("another node answers"), "{other:?}");
     }
 
     #[test]
-    fn a_group_whose_only_replica_was_replaced_is_not_said_to_be_electing() {
+    fn a_group_whose_only_replica_was_replaced_is_not_reported_as_electing() {
         let mut metadata = cluster(|_| "0.2.0", 1);
         let only = metadata.groups()[&GroupId(1_000)].replicas[0].node;
         let old = metadata.nodes()[&only].clone();
@@ -709,15 +714,16 @@ mod tests {
         let register = crate::metadata::RegisterNode { node, replaces_dead: true };
         let at = RaftPosition { term: 1, index: 2 };
         metadata.apply(at, &MetadataCommand::RegisterNode(register));
-        let mut cluster_report = well(&metadata);
+        let mut cluster_report = healthy_report(&metadata);
         let new = cluster_report.nodes.get_mut(&uuid(9)).expect("it answers");
         new.replicas.get_mut(&GroupId(1_000)).expect("it is there").leads = None;
         let first = findings(&metadata, &cluster_report).remove(0);
         assert_eq!(first.trouble, HealthIssueKind::MajorityLost);
         assert!(first.what.contains("were replaced") && first.what.contains("t/0"), "{first:?}");
         cluster_report.nodes.remove(&uuid(9));
-        let down =
-            findings(&metadata, &cluster_report).into_iter().find(|it| it.node == Some(old.label));
+        let down = findings(&metadata, &cluster_report)
+            .into_iter()
+            .find(|finding| finding.node == Some(old.label));
         assert!(down.expect("it is told").advice.contains("an empty one and --join"));
     }
 
@@ -727,7 +733,7 @@ mod tests {
         trouble: HealthIssueKind,
     ) -> String {
         let mut found = findings(metadata, cluster_report).into_iter();
-        found.find(|it| it.trouble == trouble).expect("it is told").advice
+        found.find(|finding| finding.trouble == trouble).expect("it is told").advice
     }
 
     #[test]
@@ -737,7 +743,7 @@ mod tests {
             let mut metadata = cluster(|_| "0.2.0+levels.1-2", 1);
             let group = GroupId(1_000);
             let only = metadata.groups()[&group].replicas[0].node;
-            let mut cluster_report = well(&metadata);
+            let mut cluster_report = healthy_report(&metadata);
             cluster_report.nodes.remove(&only);
             cluster_report.occupants.insert(only, crate::cluster_report::Occupant::EmptyNode);
             let all = std::iter::once(only).chain(cluster_report.nodes.keys().copied());
@@ -764,7 +770,7 @@ mod tests {
     #[test]
     fn no_replacement_is_advised_while_the_metadata_have_no_majority() {
         let metadata = cluster(|_| "0.2.0", 3);
-        let mut cluster_report = well(&metadata);
+        let mut cluster_report = healthy_report(&metadata);
         for node in [uuid(2), uuid(3)] {
             cluster_report.nodes.remove(&node);
             cluster_report.occupants.insert(node, crate::cluster_report::Occupant::EmptyNode);
@@ -778,13 +784,15 @@ mod tests {
     fn rescue_after(mut metadata: MetadataState, replaced: &[NodeUuid]) -> String {
         for (index, old) in (2..).zip(replaced) {
             let old = metadata.nodes()[old].clone();
-            let (label, address, version) = (old.label, old.address, old.version);
+            let label = old.label;
+            let address = old.address;
+            let version = old.version;
             let node = NodeSpec { uuid: uuid(10 + index), label, address, version };
             let register = crate::metadata::RegisterNode { node, replaces_dead: true };
             metadata
                 .apply(RaftPosition { term: 1, index }, &MetadataCommand::RegisterNode(register));
         }
-        let mut cluster_report = well(&metadata);
+        let mut cluster_report = healthy_report(&metadata);
         for own in cluster_report.nodes.values_mut() {
             own.replicas.entry(GroupId(1_000)).and_modify(|replica| replica.leads = None);
         }
@@ -805,9 +813,9 @@ mod tests {
     }
 
     #[test]
-    fn leaders_that_are_all_on_one_node_are_told_with_the_command_that_spreads_them() {
+    fn leaders_all_on_one_node_are_reported_with_the_command_that_spreads_them() {
         let metadata = cluster_of(|_| "0.2.0", 3, 9);
-        let mut cluster_report = well(&metadata);
+        let mut cluster_report = healthy_report(&metadata);
         assert_eq!(troubles(&metadata, &cluster_report), []);
         led_by(&mut cluster_report, 2);
         assert_eq!(
@@ -820,9 +828,9 @@ mod tests {
     }
 
     #[test]
-    fn disks_clocks_and_links_are_looked_at() {
+    fn disks_clocks_and_links_are_checked() {
         let metadata = cluster(|_| "0.2.0", 3);
-        let mut cluster_report = well(&metadata);
+        let mut cluster_report = healthy_report(&metadata);
         let mut change = |node, change: fn(&mut NodeReport)| {
             change(cluster_report.nodes.get_mut(&uuid(node)).expect("it answers"));
         };
@@ -842,10 +850,10 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_whose_time_is_ahead_of_its_leaders_clock_is_told() {
+    fn a_partition_whose_time_is_ahead_of_its_leaders_clock_is_reported() {
         let metadata = cluster(|_| "0.2.0", 3);
-        let mut cluster_report = well(&metadata);
-        let mut told_by = |leads: bool, ahead_ms| {
+        let mut cluster_report = healthy_report(&metadata);
+        let mut reported_by = |leads: bool, ahead_ms| {
             for own in cluster_report.nodes.values_mut() {
                 let replica = own.replicas.get_mut(&GroupId(1_001)).expect("on all nodes");
                 if replica.leads.is_some() == leads {
@@ -854,9 +862,9 @@ mod tests {
             }
             findings(&metadata, &cluster_report)
         };
-        assert_eq!(told_by(false, 3_600_000), [], "a follower's own clock may be behind");
-        assert_eq!(told_by(true, 10_000), [], "no more than clocks may differ");
-        let found = told_by(true, 3_600_000);
+        assert_eq!(reported_by(false, 3_600_000), [], "a follower's own clock may be behind");
+        assert_eq!(reported_by(true, 10_000), [], "no more than clocks may differ");
+        let found = reported_by(true, 3_600_000);
         assert_eq!(found.len(), 1);
         assert_eq!(
             (found[0].trouble, found[0].severity),
@@ -868,11 +876,13 @@ mod tests {
     #[test]
     fn a_table_is_reported_before_it_is_full() {
         let metadata = cluster(|_| "0.2.0", 3);
-        let mut cluster_report = well(&metadata);
+        let mut cluster_report = healthy_report(&metadata);
         let mut at = |used| {
             let usage = TableUsage { table: Table::Groups, group: GroupId(2), used, limit: 100 };
             cluster_report.nodes.get_mut(&uuid(1)).expect("it answers").tables = vec![usage];
-            findings(&metadata, &cluster_report).pop().map(|it| (it.severity, it.what))
+            findings(&metadata, &cluster_report)
+                .pop()
+                .map(|finding| (finding.severity, finding.what))
         };
         assert_eq!(at(79), None);
         let (severity, what) = at(80).expect("a finding");
@@ -884,7 +894,7 @@ mod tests {
     #[test]
     fn a_table_that_evicts_stays_healthy_and_a_nearly_full_one_stops_no_upgrade() {
         let metadata = cluster(|_| "0.2.0", 3);
-        let mut cluster_report = well(&metadata);
+        let mut cluster_report = healthy_report(&metadata);
         for (table, used, trouble, unhealthy) in [
             (Table::Producers, 100, HealthIssueKind::TableEvicts, [false, false]),
             (Table::EventIds, 100, HealthIssueKind::TableEvicts, [false, false]),
@@ -903,7 +913,7 @@ mod tests {
     #[test]
     fn fewer_replicas_than_the_nodes_could_hold_are_worth_an_advice() {
         let metadata = cluster(|_| "0.2.0", 1);
-        let cluster_report = well(&metadata);
+        let cluster_report = healthy_report(&metadata);
         assert_eq!(
             troubles(&metadata, &cluster_report),
             [(HealthIssueKind::ReplicationLow, Severity::Advice)]

@@ -1,10 +1,10 @@
-//! What the nodes of a cluster say of themselves at one moment, and what follows from it.
+//! The cluster report: a point-in-time status from every node, and the conclusions drawn from it.
 //!
-//! - here: the survey itself, as data;
-//! - `health`: what is wrong, what it means, what to do;
-//! - `status`: one node's way through its life, and whether it may be stopped.
+//! - here: the report's data types;
+//! - `health`: problems, with their severity and advice;
+//! - `status`: one node's lifecycle phase, and whether it is safe to stop.
 //!
-//! Pure: a survey and the metadata in, conclusions out, so that each of them is tested without a
+//! The conclusions are pure functions of the report and the metadata, so they are tested without a
 //! cluster.
 
 mod health;
@@ -19,24 +19,24 @@ pub use self::health::{
 pub use self::status::{NodeStatus, Phase, node_status};
 use crate::ids::{GroupId, NodeUuid, ReplicaId};
 
-/// Entries that a replica may miss and still count as one that has the log: what is on its way
-/// under load.
+/// A replica that lags by at most this many entries counts as caught up. Allows for the entries in
+/// flight under load.
 pub const CAUGHT_UP_ENTRIES: u64 = 1_000;
 
-/// The same in bytes, for a thousand entries may be gigabytes. Two steps of retention, which the
-/// nodes take one after the other.
+/// The same bound in bytes, because a thousand entries may be gigabytes. Allows for two retention
+/// steps, which the nodes don't take at the same moment.
 pub const CAUGHT_UP_BYTES: u64 = 128 << 20;
 
-/// What every node that answered said.
+/// The reports of all nodes that responded.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClusterReport {
-    /// By node; who did not answer is not there.
+    /// Nodes that did not respond are absent.
     pub nodes: BTreeMap<NodeUuid, NodeReport>,
-    /// The members at whose address another node answers.
+    /// The members at whose address a different node responds.
     pub occupants: BTreeMap<NodeUuid, Occupant>,
 }
 
-/// Who answers at a member's address in its place.
+/// The node that responds at a member's address instead of the member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Occupant {
     /// A node that belongs to no cluster: its data directory is empty.
@@ -45,20 +45,19 @@ pub enum Occupant {
     OtherNode,
 }
 
-/// What one node said of itself.
+/// One node's report about itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeReport {
-    /// Free bytes of its disk, where that can be told.
+    /// `None` if the node can't determine its free space.
     pub disk_free_bytes: Option<u64>,
-    /// Free bytes below which it takes no appends.
+    /// The node rejects appends when fewer bytes than this are free.
     pub disk_reserve_bytes: u64,
-    /// 99th percentile of its synced writes of the last minute, in microseconds.
+    /// The 99th percentile of its synced writes in the last minute.
     pub sync_p99_us: Option<u64>,
-    /// How far its clock is from that of the node that asked, in milliseconds.
+    /// The offset of its clock from that of the node that collects the reports.
     pub clock_skew_ms: Option<i64>,
-    /// Nodes that it can't reach.
+    /// The peers that this node can't reach.
     pub unreachable: BTreeSet<NodeUuid>,
-    /// What it holds.
     pub replicas: BTreeMap<GroupId, ReplicaReport>,
     /// Tables of the groups it leads that are nearly full.
     pub tables: Vec<TableUsage>,
@@ -66,55 +65,53 @@ pub struct NodeReport {
     pub misplaced_keys: BTreeSet<GroupId>,
 }
 
-/// What a node said of one of its replicas.
+/// A node's report about one of its replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplicaReport {
-    /// Its id.
     pub replica: ReplicaId,
-    /// It is open, and its Raft core runs.
+    /// Whether the replica is open and its Raft core is running.
     pub runs: bool,
-    /// What it keeps, in bytes.
+    /// The size of the retained data.
     pub bytes: u64,
-    /// By how many milliseconds the time of its log is ahead of the node's clock.
+    /// How far the log time is ahead of the node's clock.
     pub time_ahead_ms: u64,
-    /// Where it leads.
+    /// `Some` if this replica is the leader.
     pub leads: Option<LeaderReport>,
 }
 
-/// What a leader said of its group.
+/// A leader's report about its group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaderReport {
-    /// Since when it leads.
     pub term: u64,
-    /// The last entry of its log.
+    /// The index of the last entry in the leader's log.
     pub last_index: u64,
-    /// Who belongs to the group, this replica too.
+    /// The group's members, including the leader.
     pub members: BTreeMap<ReplicaId, ReplicaProgress>,
 }
 
-/// What a leader said of a member.
+/// A leader's view of one member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplicaProgress {
-    /// Where it is.
     pub node: NodeUuid,
-    /// It votes; otherwise it only learns.
+    /// `false` for a learner.
     pub voter: bool,
-    /// The last entry it is known to have.
+    /// The Raft match index: the last entry that the member is known to have.
     pub matched: Option<u64>,
 }
 
 impl ClusterReport {
-    /// Who leads a group. Two may say so for a moment; the later one does.
+    /// A group's leader. If two nodes claim leadership, the one with the higher term wins.
     #[must_use]
     pub fn lead(&self, group: GroupId) -> Option<(NodeUuid, &LeaderReport)> {
-        let leads = self.nodes.iter().filter_map(|(node, cluster_report)| {
-            let lead = cluster_report.replicas.get(&group)?.leads.as_ref()?;
+        let leads = self.nodes.iter().filter_map(|(node, report)| {
+            let lead = report.replicas.get(&group)?.leads.as_ref()?;
             Some((*node, lead))
         });
         leads.max_by_key(|(_, lead)| lead.term)
     }
 
-    /// The replica on this node keeps so much less than the leader's that it can't have the log.
+    /// Whether the replica on `node` is so much smaller than the leader's that it can't be caught
+    /// up.
     #[must_use]
     pub fn lacks_bytes(&self, group: GroupId, node: NodeUuid) -> bool {
         let bytes = |node| {
@@ -125,7 +122,7 @@ impl ClusterReport {
         bytes(node).zip(leader).is_some_and(|(own, all)| own.saturating_add(CAUGHT_UP_BYTES) < all)
     }
 
-    /// The greatest size that a replica of a group told, in bytes.
+    /// The largest size that any replica of a group reported, in bytes.
     #[must_use]
     pub fn bytes_of(&self, group: GroupId) -> u64 {
         let replicas = self.nodes.values().filter_map(|node| node.replicas.get(&group));
@@ -134,14 +131,14 @@ impl ClusterReport {
 }
 
 impl LeaderReport {
-    /// Entries that a member misses; `None` where it is no member, or was not heard of.
+    /// A member's lag in entries; `None` if it is not a member or its match index is unknown.
     #[must_use]
     pub fn behind(&self, replica: ReplicaId) -> Option<u64> {
         let matched = self.members.get(&replica)?.matched?;
         Some(self.last_index.saturating_sub(matched))
     }
 
-    /// The voters that have the log but for its newest entries.
+    /// The voters that lag by at most [`CAUGHT_UP_ENTRIES`].
     pub fn caught_up_voters(&self) -> impl Iterator<Item = NodeUuid> {
         let has = |member: &&ReplicaProgress| {
             let needed = self.last_index.saturating_sub(CAUGHT_UP_ENTRIES);

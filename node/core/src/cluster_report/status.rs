@@ -1,71 +1,68 @@
-//! Where one node is on its way through a cluster, and whether it may be stopped.
+//! One node's lifecycle phase and replication status, and whether it is safe to stop.
 
 use super::{CAUGHT_UP_ENTRIES, ClusterReport};
 use crate::ids::{GroupId, NodeUuid};
 use crate::metadata::{GroupRecord, MetadataState, NodeState};
 
-/// A node's standing, with how far it has got there.
+/// The node state from the metadata, refined by the node's progress towards it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
-    /// Taken in; it has not the metadata yet.
+    /// The node is registered, but has not received the metadata yet.
     Joining,
-    /// It works.
     Active,
-    /// It shall lead nothing, and leads something still.
+    /// The node should lead nothing, but still leads some groups.
     Draining,
-    /// It leads nothing that another node could lead.
+    /// The node leads no group that another node could lead.
     Drained,
-    /// Its replicas are being moved.
+    /// The node's replicas are being moved away.
     Removing,
-    /// It belongs to the cluster no more.
+    /// The node is no longer a member.
     Removed,
 }
 
-/// What there is to say of one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeStatus {
-    /// Where it is on its way.
     pub phase: Phase,
-    /// It answered.
+    /// Whether the node responded.
     pub alive: bool,
-    /// Raft groups of all kinds that it leads.
+    /// The number of Raft groups, of all kinds, that the node leads.
     pub leaders: u32,
-    /// Replicas of all kinds that it should hold.
+    /// The number of replicas, of all kinds, that are assigned to the node.
     pub replicas: u32,
-    /// What its replicas keep, in bytes.
+    /// The total size of its replicas.
     pub bytes: u64,
-    /// Its replicas that are not open, don't vote yet where they should, or miss more than
-    /// [`CAUGHT_UP_ENTRIES`].
+    /// The number of its replicas that are not open, are still waiting to become voters, or lag by
+    /// more than [`CAUGHT_UP_ENTRIES`].
     pub behind: u32,
-    /// The most that one of them misses, in entries.
+    /// The largest lag among its replicas.
     pub behind_entries: u64,
-    /// Groups that have no majority without it, or of which nobody could say that they have.
+    /// Groups that would lose their quorum without this node, or have no leader to tell otherwise.
     pub critical: Vec<GroupId>,
-    /// Groups of which it has the only replica.
+    /// Groups whose only replica is on this node.
     pub only_copies: Vec<GroupId>,
-    /// Groups of this node that nobody who answered leads.
+    /// The number of its groups that have no responding leader.
     pub unknown: u32,
-    /// While it is removed: groups that are not moved yet.
+    /// During a removal, the groups that have not been moved yet.
     pub moves_left: Vec<GroupId>,
-    /// And what of them is to be moved, in bytes.
+    /// The total size of `moves_left`.
     pub bytes_left: u64,
 }
 
 impl NodeStatus {
-    /// Stopping it now stops no group that others could go on with, and it would miss nothing.
+    /// Whether the node can stop without costing any replicated group its quorum.
     #[must_use]
     pub fn may_stop(&self) -> bool {
         self.critical.is_empty()
     }
 
-    /// All its replicas are open and have their logs.
+    /// Whether all the node's replicas are open and caught up.
     #[must_use]
     pub fn is_caught_up(&self) -> bool {
         self.alive && self.behind == 0 && self.unknown == 0
     }
 }
 
-/// What a survey says of one node.
+/// Derives one node's status from a cluster report.
 #[must_use]
 pub fn node_status(
     metadata: &MetadataState,
@@ -96,7 +93,7 @@ pub fn node_status(
             status.moves_left.push(*id);
             status.bytes_left = status.bytes_left.saturating_add(cluster_report.bytes_of(*id));
         }
-        look_at_group(cluster_report, (*id, group), node, &mut status);
+        add_group_status(cluster_report, *id, group, node, &mut status);
     }
     let node_state = metadata.nodes().get(&node).map(|record| record.node_state);
     status.phase = match node_state {
@@ -114,14 +111,15 @@ pub fn node_status(
     status
 }
 
-/// A replica of the group is on the node, or leaves it.
+/// Whether the node has a current or retiring replica of the group.
 fn holds(group: &GroupRecord, node: NodeUuid) -> bool {
     group.replicas.iter().chain(&group.retiring).any(|replica| replica.node == node)
 }
 
-fn look_at_group(
+fn add_group_status(
     cluster_report: &ClusterReport,
-    (id, group): (GroupId, &GroupRecord),
+    id: GroupId,
+    group: &GroupRecord,
     node: NodeUuid,
     status: &mut NodeStatus,
 ) {
@@ -144,7 +142,7 @@ fn look_at_group(
         status.only_copies.push(id);
         return;
     }
-    // A learner can go without any harm to its group.
+    // Stopping a learner does not affect the quorum.
     if !placed.voter && lead.is_some() {
         return;
     }
@@ -161,10 +159,10 @@ fn look_at_group(
     }
 }
 
-/// It has not got the metadata yet, by which it learns of everything else.
+/// Whether the node has yet to receive the metadata, from which it learns its assignments.
 fn is_joining(metadata: &MetadataState, cluster_report: &ClusterReport, node: NodeUuid) -> bool {
     let Some((_, lead)) = cluster_report.lead(GroupId::METADATA) else { return false };
     let group = metadata.groups().get(&GroupId::METADATA);
-    let placed = group.and_then(|group| group.replicas.iter().find(|it| it.node == node));
+    let placed = group.and_then(|group| group.replicas.iter().find(|replica| replica.node == node));
     placed.is_some_and(|placed| lead.behind(placed.id).is_none())
 }

@@ -1,23 +1,24 @@
-//! Decides which member of a group should have which partition: sticky and balanced, unless a
-//! member asks for [ranges](assign_ranges).
+//! Assigns partitions to the members of a consumer group: sticky and balanced, unless a member
+//! requests [ranges](assign_ranges).
 //!
-//! Every partition of a topic goes to one member that subscribes to it, if there is one. Members
-//! with equal subscriptions get equally many, give or take one, and nobody gives up what its share
-//! allows. So a change moves only what must move.
+//! Every partition of a topic goes to one of its subscribers, if it has any. Members with equal
+//! subscriptions get equally many partitions, give or take one, and a member keeps its partitions
+//! up to its fair share. So a change moves only what must move.
 //!
-//! A pure function of facts in an order of their own: members by the generation they joined in,
-//! topics by name. Work grows with partitions × log members where subscriptions are alike; the
-//! balance between members of different subscriptions is a best effort with bounded work.
+//! The result is deterministic: members are ordered by the generation they joined in, topics by
+//! name. With equal subscriptions the cost is O(partitions * log members). Balancing between
+//! different subscriptions is best effort, with bounded work.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 
 use crate::ids::{Generation, TopicName};
 
-/// For each topic, by partition number, which member (by the generation it joined in) has it.
+/// The member assigned to each partition, by topic and partition number. A member is identified by
+/// the generation it joined in.
 pub type Plan = BTreeMap<TopicName, Vec<Option<Generation>>>;
 
-/// How a group's partitions are assigned, by Kafka's names.
+/// The assignment strategy, under Kafka's names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Assignor {
     /// See [`assign`].
@@ -27,62 +28,62 @@ pub enum Assignor {
     Range,
 }
 
-/// Pairs of classes that are compared to level them, in all. Only groups whose members subscribe
-/// to very many different sets of topics come near; theirs is then balanced less well.
+/// The most pairs of classes that are compared while balancing. Only groups with very many
+/// different subscriptions reach it, and are then balanced less well.
 const PAIRS_COMPARED_MAX: usize = 20_000;
-/// Pairs of classes that are levelled. Each costs a walk over all partitions.
-const PAIRS_LEVELLED_MAX: usize = 64;
+/// The most pairs of classes that are balanced. Each costs a pass over all partitions.
+const PAIRS_BALANCED_MAX: usize = 64;
 
-/// Who should have each partition, given who has it now. `now` names the topics and how many
-/// partitions each has; holders that are no members or do not subscribe count as none.
+/// Computes the target assignment from `current`, which also defines the topics and their
+/// partition counts. A holder that is not a member or not subscribed counts as no holder.
 #[must_use]
-pub fn assign(members: &BTreeMap<Generation, &BTreeSet<TopicName>>, now: &Plan) -> Plan {
-    let mut desk = Desk::of(members, now);
-    desk.keep(members, now);
-    desk.fill();
-    desk.level();
-    for class in 0..desk.classes.len() {
-        desk.deal(class);
+pub fn assign(members: &BTreeMap<Generation, &BTreeSet<TopicName>>, current: &Plan) -> Plan {
+    let mut state = AssignorState::of(members, current);
+    state.keep(members, current);
+    state.fill();
+    state.balance_classes();
+    for class in 0..state.classes.len() {
+        state.split_class(class);
     }
-    desk.plan(now)
+    state.plan(current)
 }
 
 /// Splits each topic into consecutive ranges, one for each subscriber in the order of `members`;
 /// the first ranges take the remainder. Topics with the same subscribers and equally many
-/// partitions are therefore co-partitioned. Of `now`, only the numbers of partitions count.
+/// partitions are therefore co-partitioned. Of `current`, only the numbers of partitions count.
 #[must_use]
-pub fn assign_ranges(members: &[(Generation, &BTreeSet<TopicName>)], now: &Plan) -> Plan {
+pub fn assign_ranges(members: &[(Generation, &BTreeSet<TopicName>)], current: &Plan) -> Plan {
     let mut plan = Plan::new();
-    for (topic, seats) in now {
+    for (topic, holders) in current {
         let subscribers = members.iter().filter(|(_, topics)| topics.contains(topic));
         let subscribers: Vec<Generation> = subscribers.map(|(joined, _)| *joined).collect();
-        let mut targets = Vec::with_capacity(seats.len());
+        let mut targets = Vec::with_capacity(holders.len());
         for (rank, joined) in subscribers.iter().enumerate() {
-            let remainder = seats.len() % subscribers.len();
-            let count = seats.len() / subscribers.len() + usize::from(rank < remainder);
+            let remainder = holders.len() % subscribers.len();
+            let count = holders.len() / subscribers.len() + usize::from(rank < remainder);
             targets.extend(std::iter::repeat_n(Some(*joined), count));
         }
-        targets.resize(seats.len(), None);
+        targets.resize(holders.len(), None);
         plan.insert(topic.clone(), targets);
     }
     plan
 }
 
-/// Members with equal subscriptions: what one of them holds each other could hold.
+/// Members with equal subscriptions, which can therefore exchange any partitions.
 struct Class<'a> {
     topics: &'a BTreeSet<TopicName>,
     members: Vec<Generation>,
-    /// Partitions that the class has, with or without a member for them yet.
+    /// The number of partitions in the class, whether or not they have a member yet.
     count: usize,
 }
 
-/// Where a partition lies while it is decided on.
+/// How far a partition has been assigned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Location {
     Nowhere,
-    /// With a class, for any of its members.
+    /// Assigned to a class, but not yet to one of its members.
     Class(usize),
-    /// With the member of this number in [`Desk::members`].
+    /// Assigned to the member at this index of [`AssignorState::members`].
     Member(usize),
 }
 
@@ -93,12 +94,12 @@ struct Member {
 
 struct Topic<'a> {
     name: &'a TopicName,
-    /// Classes that subscribe to it.
+    /// The indexes of the classes that subscribe to the topic.
     classes: Vec<usize>,
-    places: Vec<Location>,
+    locations: Vec<Location>,
 }
 
-struct Desk<'a> {
+struct AssignorState<'a> {
     classes: Vec<Class<'a>>,
     /// In the order they joined.
     members: Vec<Member>,
@@ -106,8 +107,11 @@ struct Desk<'a> {
     topics: Vec<Topic<'a>>,
 }
 
-impl<'a> Desk<'a> {
-    fn of(members: &BTreeMap<Generation, &'a BTreeSet<TopicName>>, now: &'a Plan) -> Desk<'a> {
+impl<'a> AssignorState<'a> {
+    fn of(
+        members: &BTreeMap<Generation, &'a BTreeSet<TopicName>>,
+        current: &'a Plan,
+    ) -> AssignorState<'a> {
         let mut numbers: BTreeMap<&BTreeSet<TopicName>, usize> = BTreeMap::new();
         let mut classes: Vec<Class<'a>> = Vec::new();
         let mut all = Vec::with_capacity(members.len());
@@ -119,32 +123,32 @@ impl<'a> Desk<'a> {
             classes[class].members.push(*joined);
             all.push(Member { joined: *joined, class });
         }
-        let topics = now.iter().map(|(name, seats)| {
+        let topics = current.iter().map(|(name, holders)| {
             let subscribes = |class: &usize| classes[*class].topics.contains(name);
             let classes = (0..classes.len()).filter(subscribes).collect();
-            Topic { name, classes, places: vec![Location::Nowhere; seats.len()] }
+            Topic { name, classes, locations: vec![Location::Nowhere; holders.len()] }
         });
         let topics = topics.collect();
-        Desk { classes, members: all, topics }
+        AssignorState { classes, members: all, topics }
     }
 
-    /// Each partition stays where it is, where that can be.
-    fn keep(&mut self, members: &BTreeMap<Generation, &BTreeSet<TopicName>>, now: &Plan) {
+    /// Leaves each partition with its current holder, if that is still a subscribed member.
+    fn keep(&mut self, members: &BTreeMap<Generation, &BTreeSet<TopicName>>, current: &Plan) {
         let numbers: BTreeMap<Generation, usize> = members.keys().copied().zip(0..).collect();
-        for (topic, seats) in self.topics.iter_mut().zip(now.values()) {
-            for (place, holder) in topic.places.iter_mut().zip(seats) {
+        for (topic, holders) in self.topics.iter_mut().zip(current.values()) {
+            for (location, holder) in topic.locations.iter_mut().zip(holders) {
                 let Some(number) = holder.and_then(|holder| numbers.get(&holder)) else { continue };
                 let class = self.members[*number].class;
                 if topic.classes.contains(&class) {
-                    *place = Location::Member(*number);
+                    *location = Location::Member(*number);
                     self.classes[class].count += 1;
                 }
             }
         }
     }
 
-    /// Partitions that nobody has go to the class with the fewest for each member; those that the
-    /// fewest may have go first.
+    /// Gives each unassigned partition to the class with the fewest partitions per member. Topics
+    /// with the fewest subscribers go first.
     fn fill(&mut self) {
         let mut order: Vec<usize> = (0..self.topics.len()).collect();
         order.sort_by_key(|topic| {
@@ -153,33 +157,37 @@ impl<'a> Desk<'a> {
         });
         for topic in order {
             let topic = &mut self.topics[topic];
-            for place in topic.places.iter_mut().filter(|place| **place == Location::Nowhere) {
-                let poorest = topic.classes.iter().copied().reduce(|best, other| {
-                    let (a, b) = (&self.classes[best], &self.classes[other]);
+            for location in
+                topic.locations.iter_mut().filter(|location| **location == Location::Nowhere)
+            {
+                let least_loaded = topic.classes.iter().copied().reduce(|best, other| {
+                    let a = &self.classes[best];
+                    let b = &self.classes[other];
                     let better = (b.count + 1) * a.members.len() < (a.count + 1) * b.members.len();
                     if better { other } else { best }
                 });
-                let Some(class) = poorest else { continue };
-                *place = Location::Class(class);
+                let Some(class) = least_loaded else { continue };
+                *location = Location::Class(class);
                 self.classes[class].count += 1;
             }
         }
     }
 
-    /// Moves partitions between classes that share topics, from those with many for each member.
-    fn level(&mut self) {
-        let (mut compared, mut levelled) = (0, 0);
+    /// Moves partitions from classes with many per member to other classes that subscribe to them.
+    fn balance_classes(&mut self) {
+        let mut compared = 0;
+        let mut balanced = 0;
         loop {
             let mut moved = false;
             for from in 0..self.classes.len() {
                 for to in (0..self.classes.len()).filter(|to| *to != from) {
                     compared += 1;
-                    if compared > PAIRS_COMPARED_MAX || levelled == PAIRS_LEVELLED_MAX {
+                    if compared > PAIRS_COMPARED_MAX || balanced == PAIRS_BALANCED_MAX {
                         return;
                     }
                     let surplus = self.surplus(from, to);
                     if surplus > 0 && self.shift(from, to, surplus) {
-                        levelled += 1;
+                        balanced += 1;
                         moved = true;
                     }
                 }
@@ -190,24 +198,25 @@ impl<'a> Desk<'a> {
         }
     }
 
-    /// How many partitions `from` may give to `to` before it would have fewer for each member.
+    /// How many partitions `from` can give to `to` without ending up with fewer per member.
     fn surplus(&self, from: usize, to: usize) -> usize {
-        let (from, to) = (&self.classes[from], &self.classes[to]);
+        let from = &self.classes[from];
+        let to = &self.classes[to];
         let weighed_from = from.count * to.members.len();
         let weighed_to = to.count * from.members.len();
         weighed_from.saturating_sub(weighed_to) / (from.members.len() + to.members.len())
     }
 
-    /// Gives up to `count` partitions from a class to another that subscribes to their topics:
-    /// first those that no member has, then from the members that have most.
+    /// Moves up to `count` partitions to another class that subscribes to their topics: first those
+    /// without a member, then those of the most loaded members. Returns whether any moved.
     fn shift(&mut self, from: usize, to: usize, count: usize) -> bool {
         let mut free: Vec<(usize, usize)> = Vec::new();
         let mut held: BTreeMap<usize, Vec<(usize, usize)>> = BTreeMap::new();
         let mut loads: BTreeMap<usize, usize> = BTreeMap::new();
         for (topic_number, topic) in self.topics.iter().enumerate() {
             let shared = topic.classes.contains(&to);
-            for (partition, place) in topic.places.iter().enumerate() {
-                match *place {
+            for (partition, location) in topic.locations.iter().enumerate() {
+                match *location {
                     Location::Class(class) if class == from && shared => {
                         free.push((topic_number, partition));
                     }
@@ -221,20 +230,22 @@ impl<'a> Desk<'a> {
                 }
             }
         }
-        let mut richest: BinaryHeap<(usize, usize)> =
+        let mut most_loaded: BinaryHeap<(usize, usize)> =
             held.keys().map(|member| (loads[member], *member)).collect();
         let mut moved = 0;
         while moved < count {
-            let seat = match free.pop() {
-                Some(seat) => seat,
+            let partition = match free.pop() {
+                Some(partition) => partition,
                 None => {
-                    let Some((load, member)) = richest.pop() else { break };
-                    let Some(seat) = held.get_mut(&member).and_then(Vec::pop) else { continue };
-                    richest.push((load - 1, member));
-                    seat
+                    let Some((load, member)) = most_loaded.pop() else { break };
+                    let Some(partition) = held.get_mut(&member).and_then(Vec::pop) else {
+                        continue;
+                    };
+                    most_loaded.push((load - 1, member));
+                    partition
                 }
             };
-            self.topics[seat.0].places[seat.1] = Location::Class(to);
+            self.topics[partition.0].locations[partition.1] = Location::Class(to);
             moved += 1;
         }
         self.classes[from].count -= moved;
@@ -242,9 +253,9 @@ impl<'a> Desk<'a> {
         moved > 0
     }
 
-    /// Gives each member of a class its share. Those that have most get the shares that are one
-    /// greater, so that as little as possible moves.
-    fn deal(&mut self, class: usize) {
+    /// Splits a class's partitions evenly among its members. The remainder goes to the members that
+    /// already have most, so that as little as possible moves.
+    fn split_class(&mut self, class: usize) {
         let mut free: Vec<(usize, usize)> = Vec::new();
         let mut held: BTreeMap<usize, Vec<(usize, usize)>> = BTreeMap::new();
         for (number, member) in self.members.iter().enumerate() {
@@ -253,8 +264,8 @@ impl<'a> Desk<'a> {
             }
         }
         for (topic_number, topic) in self.topics.iter().enumerate() {
-            for (partition, place) in topic.places.iter().enumerate() {
-                match place {
+            for (partition, location) in topic.locations.iter().enumerate() {
+                match location {
                     Location::Class(owner) if *owner == class => {
                         free.push((topic_number, partition))
                     }
@@ -267,8 +278,8 @@ impl<'a> Desk<'a> {
                 }
             }
         }
-        let (share, greater) =
-            (self.classes[class].count / held.len(), self.classes[class].count % held.len());
+        let share = self.classes[class].count / held.len();
+        let greater = self.classes[class].count % held.len();
         let mut order: Vec<usize> = held.keys().copied().collect();
         order.sort_by_key(|member| (Reverse(held[member].len()), *member));
         let mut wanting: Vec<(usize, usize, usize)> = Vec::new();
@@ -279,42 +290,46 @@ impl<'a> Desk<'a> {
             free.extend(excess(mine, share));
             wanting.push((share - missing, member, missing));
         }
-        self.hand_out(free, wanting);
+        self.distribute(free, wanting);
     }
 
-    /// Deals `free` partitions in turn to members that want some: (already has, member, wants).
-    fn hand_out(&mut self, mut free: Vec<(usize, usize)>, mut wanting: Vec<(usize, usize, usize)>) {
+    /// Distributes `free` partitions round-robin. `wanting` holds (current count, member, missing).
+    fn distribute(
+        &mut self,
+        mut free: Vec<(usize, usize)>,
+        mut wanting: Vec<(usize, usize, usize)>,
+    ) {
         free.sort_unstable();
         wanting.sort_unstable();
-        let mut turn: VecDeque<(usize, usize)> =
+        let mut queue: VecDeque<(usize, usize)> =
             wanting.into_iter().map(|(_, member, wants)| (member, wants)).collect();
         for (topic, partition) in free {
             let (member, wants) = loop {
-                let next = turn.pop_front().expect("shares add up to what the class has");
+                let next = queue.pop_front().expect("shares add up to what the class has");
                 if next.1 > 0 {
                     break next;
                 }
             };
-            self.topics[topic].places[partition] = Location::Member(member);
-            turn.push_back((member, wants - 1));
+            self.topics[topic].locations[partition] = Location::Member(member);
+            queue.push_back((member, wants - 1));
         }
     }
 
-    fn plan(&self, now: &Plan) -> Plan {
-        let mut plan = now.clone();
+    fn plan(&self, current: &Plan) -> Plan {
+        let mut plan = current.clone();
         for topic in &self.topics {
-            let holder = |place: &Location| match place {
+            let holder = |location: &Location| match location {
                 Location::Member(member) => Some(self.members[*member].joined),
                 Location::Nowhere | Location::Class(_) => None,
             };
-            plan.insert(topic.name.clone(), topic.places.iter().map(holder).collect());
+            plan.insert(topic.name.clone(), topic.locations.iter().map(holder).collect());
         }
         plan
     }
 }
 
-/// What a member must give up to have `share` left: of the topic it has most of, the highest
-/// partition first, so that no topic gathers with few members.
+/// The partitions that a member must give up to keep `share`. Takes the highest partition of its
+/// largest topic first, so that no topic concentrates on few members.
 fn excess(held: Vec<(usize, usize)>, share: usize) -> Vec<(usize, usize)> {
     let mut surplus = held.len().saturating_sub(share);
     if surplus == 0 {

@@ -1,4 +1,4 @@
-//! What is replicated in a coordinator's log, and its bytes; see `docs/formats/commands.md`.
+//! The commands in a group coordinator's log, and their encoding; see `docs/formats/commands.md`.
 
 use bytes::Bytes;
 
@@ -24,17 +24,17 @@ const KIND_HEARTBEAT: u8 = 5;
 const KIND_LEAVE: u8 = 6;
 const KIND_EXPIRE: u8 = 7;
 const KIND_TOPICS_CHANGED: u8 = 8;
-/// 9 to 13 are those of classic groups.
+/// Kinds 9 to 13 belong to classic groups.
 const KIND_KAFKA_HEARTBEAT: u8 = 14;
 const KIND_TOPICS_READ: u8 = 32;
 const KIND_DELETE_OFFSETS: u8 = 33;
 /// Wraps a commit of any kind, and adds the [`KafkaFields`] of its offsets.
 const KIND_KAFKA_COMMIT: u8 = 34;
-/// As [`KIND_KAFKA_HEARTBEAT`], from a member that asks for [`Assignor::Range`].
+/// As [`KIND_KAFKA_HEARTBEAT`], from a member that requests [`Assignor::Range`].
 const KIND_RANGE_HEARTBEAT: u8 = 35;
 const KIND_EXPIRE_OFFSETS: u8 = 36;
 
-/// An offset without metadata, of a topic with a name of one letter.
+/// The smallest encoded offset: no metadata, and a one-letter topic name.
 const OFFSET_BYTES_MIN: usize = 4 + 1 + 4 + 8 + 1;
 /// The [`KafkaFields`] of one offset.
 const KAFKA_FIELDS_BYTES_MAX: usize = 1 + 4 + 1 + 8;
@@ -42,44 +42,36 @@ const KAFKA_FIELDS_BYTES_MAX: usize = 1 + 4 + 1 + 8;
 /// A command of a coordinator group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum GroupCommand {
-    /// Commits offsets of one group, all or none.
+    /// Commits offsets of one group atomically.
     Commit(CommitOffsets),
-    /// Forgets a group and all its offsets.
-    Delete {
-        /// Which.
-        group: GroupName,
-    },
+    /// Deletes a group and all its offsets.
+    Delete { group: GroupName },
     /// Deletes some offsets of a group. Known since [`FeatureLevel::KAFKA`].
     DeleteOffsets(DeleteOffsets),
-    /// Forgets the offsets of all groups for a topic that was deleted, so that they are not taken
-    /// for those of a new topic of the same name.
-    ForgetTopic {
-        /// Which.
-        topic: TopicName,
-    },
-    /// A member joins, gives partitions up, or subscribes to something else.
+    /// Deletes all groups' offsets for a deleted topic, so that they are not mistaken for those of
+    /// a new topic of the same name.
+    ForgetTopic { topic: TopicName },
+    /// A member joins, releases partitions, or changes its subscription.
     Heartbeat(Heartbeat),
-    /// The same for a member that is a Kafka client.
+    /// As `Heartbeat`, for a KIP-848 consumer.
     KafkaHeartbeat(KafkaHeartbeat),
     /// A member leaves.
     Leave(LeaveGroup),
-    /// Ends the sessions of members that were silent or did not give up what they should.
+    /// Removes members that exceeded their session timeout or rebalance timeout.
     Expire(ExpireMembers),
     /// Deletes groups that have been unused for too long.
     ExpireOffsets(ExpireOffsets),
-    /// Topics came, went or grew.
+    /// Topics were created, deleted or given more partitions.
     TopicsChanged {
-        /// What is known of them.
         news: TopicUpdate,
-        /// When the leader proposed it.
+        /// The leader's clock when it proposed the command.
         time: EntryTime,
     },
-    /// As `TopicsChanged`, whose place it takes at [`FeatureLevel::TOPICS_GROW`]: also of topics
-    /// that groups have only offsets of, so that such a group misses nothing of new partitions.
+    /// Replaces `TopicsChanged` from [`FeatureLevel::TOPICS_GROW`] on. Also tracks topics for which
+    /// a group has only offsets, so that such a group misses no record of a new partition.
     TopicsRead {
-        /// What is known of them.
         news: TopicUpdate,
-        /// When the leader proposed it.
+        /// The leader's clock when it proposed the command.
         time: EntryTime,
     },
     /// About a classic group.
@@ -89,59 +81,52 @@ pub enum GroupCommand {
 /// A member leaves its group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaveGroup {
-    /// The group.
     pub group: GroupName,
-    /// Who leaves.
     pub member: MemberId,
-    /// For a moment: with an instance id it keeps its partitions until its session ends. Without
-    /// one it leaves for good.
+    /// The member will return: a static member keeps its partitions until its session ends. Ignored
+    /// for a member without an instance id.
     pub stays: bool,
-    /// When the leader proposed it.
+    /// The leader's clock when it proposed the command.
     pub time: EntryTime,
 }
 
 /// Members of one group whose sessions have ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExpireMembers {
-    /// The group.
     pub group: GroupName,
-    /// Who, and the generation each joined in: one that has joined anew stays. At most
-    /// [`GROUP_MEMBERS_MAX`].
+    /// Each member with the generation it joined in, so that one that has since rejoined stays. At
+    /// most [`GROUP_MEMBERS_MAX`].
     pub members: Vec<(MemberId, Generation)>,
-    /// When the leader proposed it.
+    /// The leader's clock when it proposed the command.
     pub time: EntryTime,
 }
 
 /// Offsets that one group commits together.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommitOffsets {
-    /// Whose.
     pub group: GroupName,
-    /// At most [`COMMIT_OFFSETS_MAX`]. Of two for one partition the later counts.
+    /// At most [`COMMIT_OFFSETS_MAX`]. If a partition appears twice, the later offset wins.
     pub offsets: Vec<OffsetCommit>,
     /// The member that commits; `None` in a group that has no members.
     pub committer: Option<Committer>,
-    /// An explicit reset: offsets may go back.
+    /// An explicit reset, which may move offsets backwards.
     pub reset: bool,
-    /// When the leader proposed it.
+    /// The leader's clock when it proposed the command.
     pub time: EntryTime,
 }
 
-/// A member, as it commits.
+/// The identity that a member sends with a commit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Committer {
-    /// Who.
     pub member: MemberId,
-    /// The last generation it was told.
+    /// The last generation that the member received.
     pub generation: Generation,
 }
 
 /// How far a group has consumed one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OffsetCommit {
-    /// The topic.
     pub topic: TopicName,
-    /// The partition of it.
     pub partition: u32,
     /// The next offset to consume; 0 if `kafka` has a negative one.
     pub offset: u64,
@@ -152,12 +137,13 @@ pub struct OffsetCommit {
 }
 
 impl GroupCommand {
-    /// The payload of the Raft entry.
+    /// Encodes the payload of the Raft entry.
     ///
     /// # Panics
-    /// If it breaks the limits that [`CommitOffsets::check`], [`Heartbeat::check`],
-    /// [`KafkaHeartbeat::check`] and [`ClassicCommand::is_valid`] know: no replica could read it
-    /// again.
+    ///
+    /// If the command fails [`CommitOffsets::check`], [`Heartbeat::check`],
+    /// [`KafkaHeartbeat::check`] or [`ClassicCommand::is_valid`], because no replica could decode
+    /// it.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut writer = Writer::default();
@@ -318,7 +304,7 @@ impl GroupCommand {
         }
     }
 
-    /// When the leader proposed it; the beginning of time for those that do not say.
+    /// The leader's clock when it proposed the command; zero for commands that carry no time.
     pub(super) fn time(&self) -> EntryTime {
         match self {
             GroupCommand::Commit(commit) => commit.time,
@@ -388,7 +374,7 @@ impl ExpireMembers {
 }
 
 impl CommitOffsets {
-    /// Size of the encoded command, or a little more.
+    /// An upper bound on the size of the encoded command.
     pub(super) fn encoded_bytes(&self) -> usize {
         let commit_bytes = |commit: &OffsetCommit| {
             let metadata_bytes = commit.metadata.as_ref().map_or(0, String::len);
@@ -396,10 +382,12 @@ impl CommitOffsets {
         };
         let offset_bytes: usize = self.offsets.iter().map(commit_bytes).sum();
         let committer = self.committer.as_ref();
-        let committer_bytes = committer.map_or(0, |it| 4 + it.member.as_str().len() + 8);
-        let kafka_bytes = match self.has_kafka_fields() {
-            true => 1 + KAFKA_FIELDS_BYTES_MAX * self.offsets.len(),
-            false => 0,
+        let committer_bytes =
+            committer.map_or(0, |committer| 4 + committer.member.as_str().len() + 8);
+        let kafka_bytes = if self.has_kafka_fields() {
+            1 + KAFKA_FIELDS_BYTES_MAX * self.offsets.len()
+        } else {
+            0
         };
         19 + self.group.as_str().len() + committer_bytes + offset_bytes + kafka_bytes
     }
@@ -436,12 +424,13 @@ impl CommitOffsets {
         let time = EntryTime(reader.u64()?);
         let reset = reader.bool()?;
         let group = GroupName::read(reader)?;
-        let committer = match by_member {
-            false => None,
-            true => Some(Committer {
+        let committer = if by_member {
+            Some(Committer {
                 member: MemberId::read(reader)?,
                 generation: Generation::read(reader)?,
-            }),
+            })
+        } else {
+            None
         };
         let count = reader.count(COMMIT_OFFSETS_MAX, OFFSET_BYTES_MIN)?;
         let mut offsets = Vec::with_capacity(count);

@@ -1,4 +1,4 @@
-//! Group offsets: how far groups have consumed, who may say so, and that it never goes back.
+//! Committed group offsets: who may commit them, and the check that they don't move backwards.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::limits::{
 use crate::time::EntryTime;
 use crate::zoo::{self, Bug};
 
-/// What one offset takes in the table's account beside its texts.
+/// The fixed overhead of an offset in the table's size accounting.
 const OFFSET_BYTES: usize = 64;
 
 /// How far a group has consumed one partition.
@@ -23,7 +23,7 @@ pub struct GroupOffset {
     pub metadata: Option<String>,
     /// The coordinator's time of the commit.
     pub committed_at: EntryTime,
-    /// What only Kafka clients commit.
+    /// The fields that only Kafka clients commit.
     pub kafka: KafkaFields,
 }
 
@@ -58,22 +58,14 @@ impl KafkaFields {
     }
 }
 
-/// Why a commit must not even be proposed.
+/// Why a commit is rejected before it is proposed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidCommit {
-    /// Too many at once.
     #[error("a commit has at most {COMMIT_OFFSETS_MAX} offsets, this one has {count}")]
-    TooManyOffsets {
-        /// As given.
-        count: usize,
-    },
-    /// Metadata is a note, not a store.
+    TooManyOffsets { count: usize },
     #[error("metadata of an offset has at most {OFFSET_METADATA_BYTES_MAX} bytes, not {bytes}")]
-    MetadataTooLong {
-        /// As given.
-        bytes: usize,
-    },
-    /// All of it must fit in one log entry.
+    MetadataTooLong { bytes: usize },
+    /// The commit does not fit in one log entry.
     #[error("a commit has at most {COMMIT_BYTES_MAX} bytes in all, this one has {bytes}")]
     TooLarge {
         /// Size of the encoded command.
@@ -82,7 +74,7 @@ pub enum InvalidCommit {
 }
 
 impl CommitOffsets {
-    /// Checks the limits. The edge asks this; apply relies on it.
+    /// Checks the limits. Call this before proposing: the log's encoding and apply rely on them.
     pub fn check(&self) -> Result<(), InvalidCommit> {
         if self.offsets.len() > COMMIT_OFFSETS_MAX {
             return Err(InvalidCommit::TooManyOffsets { count: self.offsets.len() });
@@ -108,7 +100,7 @@ impl GroupTable {
         }
     }
 
-    /// Puts a commit in force that its committer may make.
+    /// Stores the offsets of a commit whose committer has been validated.
     pub(super) fn store_offsets(
         &mut self,
         commit: &CommitOffsets,
@@ -118,15 +110,15 @@ impl GroupTable {
         let current = known.map(|group| &group.offsets);
         let mut staged: BTreeMap<(TopicName, u32), GroupOffset> = BTreeMap::new();
         for wanted in &commit.offsets {
-            let place = (wanted.topic.clone(), wanted.partition);
-            let in_force = staged.get(&place).or_else(|| current?.get(&place));
-            if let Some(in_force) = in_force
-                && wanted.offset < in_force.offset
+            let key = (wanted.topic.clone(), wanted.partition);
+            let stored = staged.get(&key).or_else(|| current?.get(&key));
+            if let Some(stored) = stored
+                && wanted.offset < stored.offset
                 && !may_go_back
                 && !zoo::is(Bug::OffsetsOverwritten)
             {
-                let committed = in_force.offset;
-                let (topic, partition) = place;
+                let committed = stored.offset;
+                let (topic, partition) = key;
                 return GroupOutcome::Regression { topic, partition, committed };
             }
             let offset = GroupOffset {
@@ -135,11 +127,11 @@ impl GroupTable {
                 committed_at: self.time_last,
                 kafka: wanted.kafka,
             };
-            staged.insert(place, offset);
+            staged.insert(key, offset);
         }
-        let freed = staged.keys().filter_map(|place| Some(account(place, current?.get(place)?)));
+        let freed = staged.keys().filter_map(|key| Some(offset_bytes(key, current?.get(key)?)));
         let freed: usize = freed.sum();
-        let added: usize = staged.iter().map(|(place, offset)| account(place, offset)).sum();
+        let added: usize = staged.iter().map(|(key, offset)| offset_bytes(key, offset)).sum();
         let name_bytes = if known.is_none() { commit.group.as_str().len() } else { 0 };
         let bytes = self.bytes - freed + added + name_bytes;
         if bytes > GROUP_TABLE_BYTES_MAX && bytes > self.bytes {
@@ -152,7 +144,7 @@ impl GroupTable {
         GroupOutcome::Committed
     }
 
-    /// Who commits: the owner of each partition, or anybody while the group has no members.
+    /// Validates the committer: it must own every partition. Anyone may commit to an empty group.
     fn may_commit(&self, commit: &CommitOffsets) -> Result<(), GroupOutcome> {
         let consumer_group = self.consumer_group(&commit.group);
         let Some(committer) = &commit.committer else {
@@ -172,12 +164,13 @@ impl GroupTable {
             return Err(GroupOutcome::MemberFenced { current });
         }
         for offset in &commit.offsets {
-            // One that got the partition later than it knew of is not the one that has it now.
+            // Reject a commit from before the member's current ownership of the partition began.
             let owns = consumer_group
                 .owner(&offset.topic, offset.partition)
                 .is_some_and(|owner| owner.member == joined && owner.since <= committer.generation);
             if !owns && !zoo::is(Bug::TwoOwners) {
-                let (topic, partition) = (offset.topic.clone(), offset.partition);
+                let topic = offset.topic.clone();
+                let partition = offset.partition;
                 return Err(GroupOutcome::NotOwner { topic, partition });
             }
         }
@@ -185,7 +178,7 @@ impl GroupTable {
     }
 }
 
-/// What one offset counts for in the table's size.
-pub(super) fn account(place: &(TopicName, u32), offset: &GroupOffset) -> usize {
-    OFFSET_BYTES + place.0.as_str().len() + offset.metadata.as_ref().map_or(0, String::len)
+/// One offset's size in the table's accounting, in bytes.
+pub(super) fn offset_bytes(key: &(TopicName, u32), offset: &GroupOffset) -> usize {
+    OFFSET_BYTES + key.0.as_str().len() + offset.metadata.as_ref().map_or(0, String::len)
 }

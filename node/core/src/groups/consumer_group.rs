@@ -1,11 +1,11 @@
-//! One group's members, and who has which partition.
+//! The members of one consumer group, and the assignment of its partitions.
 //!
-//! Each partition of a subscribed topic is a seat with a target (who should have it) and an owner
-//! (who has it). Invariant: a seat has at most one owner, since there is room for one only. An
-//! owner that is not the target is giving the partition up; it may commit until it has.
+//! Each partition of a subscribed topic has a target (the member that should own it) and an owner
+//! (the member that does). Invariant: a partition has at most one owner, by construction. An owner
+//! that is not the target is revoking the partition, and may commit until it has released it.
 //!
-//! Members are told apart by the generation they joined in: a member id that comes back after its
-//! expiry is another member. Not here: which requests may change what; see `membership.rs`.
+//! Members are identified by the generation they joined in, so a member id that returns after its
+//! expiry is a new member. Requests are validated in `membership.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,23 +15,23 @@ use crate::ids::{Generation, InstanceId, MemberId, TopicName};
 use crate::time::EntryTime;
 use crate::zoo::{self, Bug};
 
-/// What a member takes in the table's account beside its texts.
+/// The fixed overhead of a member in the table's size accounting.
 const MEMBER_BYTES: usize = 192;
-/// What one topic of a subscription, or with seats, takes beside its name.
+/// The fixed overhead of each subscribed or assigned topic.
 const TOPIC_BYTES: usize = 48;
-/// What one seat takes.
-const SEAT_BYTES: usize = 32;
+/// The size of one partition's assignment.
+const ASSIGNMENT_BYTES: usize = 32;
 
 /// Partitions by topic.
 pub type TopicPartitions = BTreeMap<TopicName, BTreeSet<u32>>;
 
-/// The members of one group and the partitions they share.
+/// The members of one group and their partition assignments.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ConsumerGroup {
     pub(super) generation: Generation,
-    /// By the generation each joined in.
+    /// The members, keyed by the generation each joined in.
     pub(super) members: BTreeMap<Generation, GroupMember>,
-    /// Follows from `members`.
+    /// An index derived from `members`.
     pub(super) ids: BTreeMap<MemberId, Generation>,
     pub(super) seats: BTreeMap<TopicName, Vec<PartitionAssignment>>,
 }
@@ -39,17 +39,16 @@ pub struct ConsumerGroup {
 /// One member of a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupMember {
-    /// What its process calls itself.
+    /// The id that the member's process chose for itself.
     pub id: MemberId,
-    /// What it said of itself.
     pub profile: MemberProfile,
-    /// What is kept of it if it is a Kafka client.
+    /// `Some` for a KIP-848 consumer.
     pub kafka: Option<KafkaMember>,
-    /// Of the last change of its assignment or subscription.
+    /// The generation in which its assignment or subscription last changed.
     pub generation: Generation,
     /// The coordinator's time when it joined.
     pub joined_at: EntryTime,
-    /// It left for a moment and keeps its partitions until its session ends.
+    /// A static member that has left temporarily, and keeps its partitions until its session ends.
     pub away: bool,
 }
 
@@ -64,50 +63,49 @@ pub struct MemberPartitions {
     pub waiting_for: TopicPartitions,
 }
 
-/// What a member says of itself with each heartbeat.
+/// The subscription and settings that a member sends with each heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberProfile {
-    /// The name that it keeps over restarts.
+    /// The id of a static member, which it keeps across restarts.
     pub instance: Option<InstanceId>,
-    /// For people: which program, where.
+    /// Describes the client program and its host, for display.
     pub client: String,
-    /// Silence after which it is expired, within [`crate::limits::SESSION_MS`].
+    /// The session timeout, within [`crate::limits::SESSION_MS`].
     pub session_ms: u32,
-    /// Time it may take to give up a partition, within [`crate::limits::REBALANCE_MS`].
+    /// How long the member may take to release a partition, within [`crate::limits::REBALANCE_MS`].
     pub rebalance_ms: u32,
-    /// What it subscribes to; empty only for a Kafka client.
+    /// The subscription. Only a KIP-848 consumer may have an empty one.
     pub topics: BTreeSet<TopicName>,
 }
 
-/// One partition, as the group shares it.
+/// The target and the current owner of one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PartitionAssignment {
-    /// The member that should have it, by the generation it joined in.
+    /// The member that should own the partition, by the generation it joined in.
     pub target: Option<Generation>,
-    /// The member that has it.
-    pub owner: Option<Hold>,
+    pub owner: Option<Ownership>,
 }
 
-/// That a member has a partition.
+/// A member's ownership of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Hold {
+pub struct Ownership {
     /// The member, by the generation it joined in.
     pub member: Generation,
-    /// The generation in which it got the partition.
+    /// The generation in which the member got the partition.
     pub since: Generation,
-    /// Of a Kafka client that is to give it up: the generation in which it was asked for it.
-    pub asked: Option<Generation>,
+    /// For a KIP-848 consumer that must release the partition: the generation that revoked it.
+    pub revoked_in: Option<Generation>,
 }
 
-impl Hold {
-    fn new(member: Generation, since: Generation) -> Hold {
-        Hold { member, since, asked: None }
+impl Ownership {
+    fn new(member: Generation, since: Generation) -> Ownership {
+        Ownership { member, since, revoked_in: None }
     }
 }
 
 impl PartitionAssignment {
-    /// The owner, where it is to keep the partition.
-    fn kept(&self) -> Option<Hold> {
+    /// The owner, if it is also the target.
+    fn kept(&self) -> Option<Ownership> {
         self.owner.filter(|owner| self.target == Some(owner.member))
     }
 
@@ -117,38 +115,39 @@ impl PartitionAssignment {
 }
 
 impl ConsumerGroup {
-    /// Of the last change of the group.
+    /// The generation of the group's last change.
     #[must_use]
     pub fn generation(&self) -> Generation {
         self.generation
     }
 
-    /// The members by the generation each joined in.
+    /// The members, keyed by the generation each joined in.
     #[must_use]
     pub fn members(&self) -> &BTreeMap<Generation, GroupMember> {
         &self.members
     }
 
-    /// Who has and who should have each partition, by topic and partition number.
+    /// The target and owner of each partition, by topic and partition number.
     #[must_use]
     pub fn seats(&self) -> &BTreeMap<TopicName, Vec<PartitionAssignment>> {
         &self.seats
     }
 
-    /// `Range` while any member asks for it: that member may rely on co-partitioning.
+    /// `Range` if any member requests it, because that member may rely on co-partitioning.
     #[must_use]
     pub fn assignor(&self) -> Assignor {
         let mut kafka = self.members.values().filter_map(|member| member.kafka.as_ref());
-        match kafka.any(|kafka| kafka.assignor == Assignor::Range) {
-            true => Assignor::Range,
-            false => Assignor::Uniform,
+        if kafka.any(|kafka| kafka.assignor == Assignor::Range) {
+            Assignor::Range
+        } else {
+            Assignor::Uniform
         }
     }
 
-    /// Every partition is with the member that should have it.
+    /// Whether every partition is owned by its target.
     #[must_use]
     pub fn is_settled(&self) -> bool {
-        self.seats.values().flatten().all(|seat| seat.kept().is_some())
+        self.seats.values().flatten().all(|assignment| assignment.kept().is_some())
     }
 
     /// A member by its id, with the generation it joined in.
@@ -167,42 +166,47 @@ impl ConsumerGroup {
         found.map(|(joined, member)| (*joined, member))
     }
 
-    /// The partitions that a member has and is to keep.
+    /// The partitions that a member owns and keeps.
     #[must_use]
     pub fn assigned(&self, member: Generation) -> TopicPartitions {
-        self.partitions(|seat| seat.kept().is_some_and(|hold| hold.member == member))
+        self.partitions(|assignment| {
+            assignment.kept().is_some_and(|ownership| ownership.member == member)
+        })
     }
 
-    /// The partitions that a member still has and is to give up.
+    /// The partitions that a member still owns and must release.
     #[must_use]
     pub fn giving_up(&self, member: Generation) -> TopicPartitions {
-        self.partitions(|seat| seat.is_given_up_by(member))
+        self.partitions(|assignment| assignment.is_given_up_by(member))
     }
 
-    /// The partitions that a member will get when their owners have given them up.
+    /// The partitions that a member will get once their owners release them.
     #[must_use]
     pub fn waiting_for(&self, member: Generation) -> TopicPartitions {
-        self.partitions(|seat| seat.target == Some(member) && seat.kept().is_none())
+        self.partitions(|assignment| {
+            assignment.target == Some(member) && assignment.kept().is_none()
+        })
     }
 
-    /// All members with their partitions, in the order of joining. Takes one pass over the seats.
+    /// All members with their partitions, in the order of joining. Takes one pass over the
+    /// assignments.
     pub fn members_with_partitions(
         &self,
     ) -> impl Iterator<Item = (&GroupMember, MemberPartitions)> {
         let mut all: BTreeMap<Generation, MemberPartitions> = BTreeMap::new();
         for (topic, seats) in &self.seats {
-            for (number, seat) in (0_u32..).zip(seats) {
+            for (number, assignment) in (0_u32..).zip(seats) {
                 let add = |partitions: &mut TopicPartitions| {
                     partitions.entry(topic.clone()).or_default().insert(number);
                 };
-                if let Some(owner) = seat.kept() {
+                if let Some(owner) = assignment.kept() {
                     add(&mut all.entry(owner.member).or_default().assigned);
                     continue;
                 }
-                if let Some(owner) = seat.owner {
+                if let Some(owner) = assignment.owner {
                     add(&mut all.entry(owner.member).or_default().giving_up);
                 }
-                if let Some(target) = seat.target {
+                if let Some(target) = assignment.target {
                     add(&mut all.entry(target).or_default().waiting_for);
                 }
             }
@@ -216,7 +220,7 @@ impl ConsumerGroup {
         for (topic, seats) in &self.seats {
             let numbers: BTreeSet<u32> = (0..)
                 .zip(seats)
-                .filter(|(_, seat)| wanted(seat))
+                .filter(|(_, assignment)| wanted(assignment))
                 .map(|(number, _)| number)
                 .collect();
             if !numbers.is_empty() {
@@ -226,11 +230,11 @@ impl ConsumerGroup {
         found
     }
 
-    /// Who has a partition.
+    /// The current owner of a partition.
     #[must_use]
-    pub fn owner(&self, topic: &TopicName, partition: u32) -> Option<Hold> {
-        let place = usize::try_from(partition).ok()?;
-        self.seats.get(topic)?.get(place)?.owner
+    pub fn owner(&self, topic: &TopicName, partition: u32) -> Option<Ownership> {
+        let index = usize::try_from(partition).ok()?;
+        self.seats.get(topic)?.get(index)?.owner
     }
 
     pub(super) fn subscribes(&self, topic: &TopicName) -> bool {
@@ -242,81 +246,84 @@ impl ConsumerGroup {
         self.members.insert(joined, member);
     }
 
-    /// Ends a membership: all it had is free.
+    /// Removes a member and frees its partitions.
     pub(super) fn remove(&mut self, joined: Generation) {
         if let Some(member) = self.members.remove(&joined) {
             self.ids.remove(&member.id);
         }
-        for seat in self.seats.values_mut().flatten() {
-            if seat.owner.is_some_and(|owner| owner.member == joined) {
-                seat.owner = None;
+        for assignment in self.seats.values_mut().flatten() {
+            if assignment.owner.is_some_and(|owner| owner.member == joined) {
+                assignment.owner = None;
             }
-            if seat.target == Some(joined) {
-                seat.target = None;
+            if assignment.target == Some(joined) {
+                assignment.target = None;
             }
         }
     }
 
-    /// Puts a new member in the place of an old one, with the partitions that the old one was to
-    /// keep. What it was giving up is free: its process has ended, or may not commit any more.
+    /// Replaces a member. The new one inherits the partitions that the old one was to keep. Those
+    /// being revoked become free, because the old process has ended or can no longer commit.
     pub(super) fn replace(&mut self, old: Generation, joined: Generation, member: GroupMember) {
-        for seat in self.seats.values_mut().flatten() {
-            if let Some(hold) = seat.owner.filter(|owner| owner.member == old) {
-                let keeps = seat.target == Some(hold.member);
-                seat.owner = keeps.then_some(Hold::new(joined, joined));
+        for assignment in self.seats.values_mut().flatten() {
+            if let Some(ownership) = assignment.owner.filter(|owner| owner.member == old) {
+                let keeps = assignment.target == Some(ownership.member);
+                assignment.owner = keeps.then_some(Ownership::new(joined, joined));
             }
-            if seat.target == Some(old) {
-                seat.target = Some(joined);
+            if assignment.target == Some(old) {
+                assignment.target = Some(joined);
             }
         }
         self.remove(old);
         self.add(joined, member);
     }
 
-    /// Whether a member that owns only `owned` has given something up.
+    /// Whether `owned` shows that the member has released a revoked partition.
     pub(super) fn gave_up(&self, member: Generation, owned: &TopicPartitions) -> bool {
         self.seats.iter().any(|(topic, seats)| {
             let owned = owned.get(topic);
-            (0..).zip(seats).any(|(number, seat): (u32, _)| {
-                seat.is_given_up_by(member) && !owned.is_some_and(|owned| owned.contains(&number))
+            (0..).zip(seats).any(|(number, assignment): (u32, _)| {
+                assignment.is_given_up_by(member)
+                    && !owned.is_some_and(|owned| owned.contains(&number))
             })
         })
     }
 
-    /// Frees what a member had to give up and does not own any more.
+    /// Frees the member's revoked partitions that are not in `owned`.
     pub(super) fn release(&mut self, member: Generation, owned: &TopicPartitions) {
         for (topic, seats) in &mut self.seats {
             let owned = owned.get(topic);
-            for (number, seat) in (0_u32..).zip(seats) {
-                if seat.is_given_up_by(member) && !owned.is_some_and(|it| it.contains(&number)) {
-                    seat.owner = None;
+            for (number, assignment) in (0_u32..).zip(seats) {
+                if assignment.is_given_up_by(member)
+                    && !owned.is_some_and(|owned| owned.contains(&number))
+                {
+                    assignment.owner = None;
                 }
             }
         }
     }
 
-    /// Frees what a member got after the last generation that it was told. It does not have that
-    /// yet, and gets it anew if it still should.
-    pub(super) fn free_untold(&mut self, member: Generation, told: Generation) {
-        for seat in self.seats.values_mut().flatten() {
-            if seat.owner.is_some_and(|owner| owner.member == member && owner.since > told) {
-                seat.owner = None;
+    /// Frees the partitions that a member got after `acked`, the last generation it received. The
+    /// member does not know of them yet, and gets them again if it is still their target.
+    pub(super) fn free_unacknowledged(&mut self, member: Generation, acked: Generation) {
+        for assignment in self.seats.values_mut().flatten() {
+            if assignment.owner.is_some_and(|owner| owner.member == member && owner.since > acked) {
+                assignment.owner = None;
             }
         }
     }
 
-    /// A topic is no more: its partitions are nobody's, at once.
+    /// Drops a deleted topic's assignments at once, without waiting for their owners.
     pub(super) fn withdraw(&mut self, topic: &TopicName) {
         self.seats.remove(topic);
     }
 
-    /// Decides anew who should have what, keeping as much as possible.
-    /// `partitions`: how many a topic has, if there is one.
+    /// Recomputes the targets, moving as little as possible. `partitions` returns a topic's
+    /// partition count, or `None` if the topic does not exist.
     pub(super) fn retarget(&mut self, partitions: impl Fn(&TopicName) -> Option<u32>) {
-        let mut now = Plan::new();
+        let mut current = Plan::new();
         for topic in self.members.values().flat_map(|member| &member.profile.topics) {
             let Some(count) = partitions(topic) else { continue };
-            if now.contains_key(topic) {
+            if current.contains_key(topic) {
                 continue;
             }
             let seats = self.seats.entry(topic.clone()).or_default();
@@ -326,72 +333,76 @@ impl ConsumerGroup {
                 let member = self.members.get(member);
                 member.is_some_and(|member| member.profile.topics.contains(topic))
             };
-            let holder = |seat: &PartitionAssignment| {
-                // Where the target is gone, the owner may keep what it was about to give up.
-                let owner = || seat.owner.map(|owner| owner.member).filter(subscribes);
-                seat.target.filter(subscribes).or_else(owner)
+            let holder = |assignment: &PartitionAssignment| {
+                // If the target is gone, the owner may keep a partition that was being revoked.
+                let owner = || assignment.owner.map(|owner| owner.member).filter(subscribes);
+                assignment.target.filter(subscribes).or_else(owner)
             };
-            now.insert(topic.clone(), seats.iter().map(holder).collect());
+            current.insert(topic.clone(), seats.iter().map(holder).collect());
         }
-        let mut plan = self.plan(&now);
+        let mut plan = self.plan(&current);
         for (topic, seats) in &mut self.seats {
             let targets = plan.remove(topic).unwrap_or_else(|| vec![None; seats.len()]);
-            for (seat, target) in seats.iter_mut().zip(targets) {
-                seat.target = target;
+            for (assignment, target) in seats.iter_mut().zip(targets) {
+                assignment.target = target;
             }
         }
     }
 
-    fn plan(&self, now: &Plan) -> Plan {
+    fn plan(&self, current: &Plan) -> Plan {
         let members = self.members.iter().map(|(joined, member)| (*joined, &member.profile.topics));
         match self.assignor() {
-            Assignor::Uniform => assignor::assign(&members.collect(), now),
+            Assignor::Uniform => assignor::assign(&members.collect(), current),
             Assignor::Range => {
-                // Members with instance ids come first, in that order, so a restart moves nothing.
+                // Static members come first, ordered by instance id, so a restart moves nothing.
                 let mut members: Vec<_> = members.collect();
                 members.sort_by_key(|(joined, _)| {
                     let GroupMember { id, profile, .. } = &self.members[joined];
                     (profile.instance.is_none(), &profile.instance, id)
                 });
-                assignor::assign_ranges(&members, now)
+                assignor::assign_ranges(&members, current)
             }
         }
     }
 
-    /// Ends a change: gives free partitions to their targets, and takes `generation` for the group
-    /// and for each member whose assignment is another than in `before`.
+    /// Completes a change: gives free partitions to their targets, and sets `generation` on the
+    /// group and on each member whose assignment differs from `before`.
     pub(super) fn settle(&mut self, generation: Generation, before: Option<&ConsumerGroup>) {
         let members = &self.members;
         let is_kafka = |member| members.get(&member).is_some_and(|member| member.kafka.is_some());
-        for seat in self.seats.values_mut().flatten() {
-            // A Kafka client that takes a place is told what it gets, and has nothing yet.
-            let is_new = |owner: &Hold| owner.member == generation && is_kafka(owner.member);
-            if seat.kept().is_none() && seat.owner.as_ref().is_some_and(is_new) {
-                seat.owner = None;
+        for assignment in self.seats.values_mut().flatten() {
+            // A KIP-848 consumer that has just taken over owns nothing yet, so has nothing to
+            // release.
+            let is_new = |owner: &Ownership| owner.member == generation && is_kafka(owner.member);
+            if assignment.kept().is_none() && assignment.owner.as_ref().is_some_and(is_new) {
+                assignment.owner = None;
             }
-            let unasked = zoo::is(Bug::TwoOwners) && seat.kept().is_none();
-            if seat.owner.is_none() || unasked {
-                seat.owner = seat.target.map(|member| Hold::new(member, generation));
+            let is_stolen = zoo::is(Bug::TwoOwners) && assignment.kept().is_none();
+            if assignment.owner.is_none() || is_stolen {
+                assignment.owner =
+                    assignment.target.map(|member| Ownership::new(member, generation));
             }
-            if let Some(owner) = &mut seat.owner {
-                let asks = seat.target != Some(owner.member) && is_kafka(owner.member);
-                owner.asked = asks.then(|| owner.asked.unwrap_or(generation));
+            if let Some(owner) = &mut assignment.owner {
+                let is_revoked = assignment.target != Some(owner.member) && is_kafka(owner.member);
+                owner.revoked_in = is_revoked.then(|| owner.revoked_in.unwrap_or(generation));
             }
         }
-        self.seats.retain(|_, seats| seats.iter().any(|seat| seat.owner.is_some()));
+        self.seats.retain(|_, seats| seats.iter().any(|assignment| assignment.owner.is_some()));
         let mut changed: BTreeSet<Generation> = BTreeSet::new();
         let none = BTreeMap::new();
         let before = before.map_or(&none, |before| &before.seats);
         for topic in before.keys().chain(self.seats.keys()) {
             let was = before.get(topic).map_or(&[][..], Vec::as_slice);
             let is = self.seats.get(topic).map_or(&[][..], Vec::as_slice);
-            for place in 0..was.len().max(is.len()) {
+            for index in 0..was.len().max(is.len()) {
                 let kept = |seats: &[PartitionAssignment]| {
-                    seats.get(place).and_then(PartitionAssignment::kept)
+                    seats.get(index).and_then(PartitionAssignment::kept)
                 };
-                let (was, is) = (kept(was), kept(is));
+                let was = kept(was);
+                let is = kept(is);
                 if was != is {
-                    changed.extend([was, is].into_iter().flatten().map(|hold| hold.member));
+                    changed
+                        .extend([was, is].into_iter().flatten().map(|ownership| ownership.member));
                 }
             }
         }
@@ -403,11 +414,11 @@ impl ConsumerGroup {
         }
     }
 
-    /// Size in the table's account.
+    /// The size in the table's accounting, in bytes.
     pub(super) fn bytes(&self) -> usize {
         let members: usize = self.members.values().map(GroupMember::bytes).sum();
         let topic_bytes = |(topic, seats): (&TopicName, &Vec<PartitionAssignment>)| {
-            TOPIC_BYTES + topic.as_str().len() + seats.len() * SEAT_BYTES
+            TOPIC_BYTES + topic.as_str().len() + seats.len() * ASSIGNMENT_BYTES
         };
         members + self.seats.iter().map(topic_bytes).sum::<usize>()
     }
@@ -416,9 +427,10 @@ impl ConsumerGroup {
 impl GroupMember {
     fn bytes(&self) -> usize {
         let profile = &self.profile;
-        let instance_bytes = profile.instance.as_ref().map_or(0, |it| it.as_str().len());
+        let instance_bytes =
+            profile.instance.as_ref().map_or(0, |instance| instance.as_str().len());
         let topic_bytes = profile.topics.iter().map(|topic| TOPIC_BYTES + topic.as_str().len());
-        // Its id stands in the index too.
+        // The id is stored twice: here and in the index.
         let texts = 2 * self.id.as_str().len() + instance_bytes + profile.client.len();
         let kafka_bytes = self.kafka.as_ref().map_or(0, KafkaMember::bytes);
         MEMBER_BYTES + texts + topic_bytes.sum::<usize>() + kafka_bytes

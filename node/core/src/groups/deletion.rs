@@ -1,35 +1,33 @@
-//! Deleting offsets of single partitions of a group, while nobody consumes them.
+//! Deletes a group's offsets for single partitions that no member consumes.
 //!
-//! Who consumes what is asked before the command is proposed, since only Kafka's clients understand
-//! what they tell each other. So the command says which members it is about, and where these have
-//! changed since, nothing happens.
+//! The proposer checks the subscriptions, because those of classic groups are opaque to apply. The
+//! command therefore records the group's generations, and has no effect if they have changed since.
 
 use super::classic::ClassicGeneration;
-use super::{GroupOutcome, GroupTable, account};
+use super::{GroupOutcome, GroupTable, offset_bytes};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::ids::{Generation, GroupName, TopicName};
 use crate::limits::COMMIT_OFFSETS_MAX;
 
-/// A topic with a name of one letter, and a partition.
-const PLACE_BYTES_MIN: usize = 4 + 1 + 4;
+/// The smallest encoded partition, with a one-letter topic name.
+const PARTITION_BYTES_MIN: usize = 4 + 1 + 4;
 
 /// Deletes offsets of a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeleteOffsets {
-    /// Whose.
     pub group: GroupName,
-    /// Who its members were when somebody looked whether they consume these partitions.
+    /// The group's membership when the proposer checked the subscriptions.
     pub seen: MembersSeen,
-    /// Which, at most [`COMMIT_OFFSETS_MAX`]; those that have none are passed over.
+    /// At most [`COMMIT_OFFSETS_MAX`]. Partitions without an offset are skipped.
     pub partitions: Vec<(TopicName, u32)>,
 }
 
-/// Tells whether the members of a group are still the same.
+/// A version of a group's membership, used to detect concurrent changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct MembersSeen {
-    /// Of members by our own protocol; 0 without them.
+    /// The consumer group's generation; 0 if there is none.
     pub generation: Generation,
-    /// Of those of a classic group; 0 without them.
+    /// The classic group's generation; 0 if there is none.
     pub classic: ClassicGeneration,
 }
 
@@ -51,7 +49,7 @@ impl DeleteOffsets {
                 generation: Generation::read(reader)?,
                 classic: ClassicGeneration(reader.u32()?),
             },
-            partitions: reader.list(COMMIT_OFFSETS_MAX, PLACE_BYTES_MIN, |reader| {
+            partitions: reader.list(COMMIT_OFFSETS_MAX, PARTITION_BYTES_MIN, |reader| {
                 Ok((TopicName::read(reader)?, reader.u32()?))
             })?,
         })
@@ -59,7 +57,7 @@ impl DeleteOffsets {
 }
 
 impl GroupTable {
-    /// Who the members of a group are.
+    /// The current version of a group's membership.
     #[must_use]
     pub fn members_seen(&self, group: &GroupName) -> MembersSeen {
         MembersSeen {
@@ -79,11 +77,12 @@ impl GroupTable {
             return GroupOutcome::MembersChanged;
         }
         let found = self.groups.get_mut(&delete.group).expect("found above");
-        let (mut offsets, mut freed) = (0, 0);
-        for place in &delete.partitions {
-            if let Some(offset) = found.offsets.remove(place) {
+        let mut offsets = 0;
+        let mut freed = 0;
+        for key in &delete.partitions {
+            if let Some(offset) = found.offsets.remove(key) {
                 offsets += 1;
-                freed += account(place, &offset);
+                freed += offset_bytes(key, &offset);
             }
         }
         self.bytes -= freed;

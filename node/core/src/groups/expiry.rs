@@ -9,10 +9,10 @@ use crate::codec::{DecodeError, Reader, Writer};
 use crate::ids::GroupName;
 use crate::time::EntryTime;
 
-/// Notes which groups have become empty, and deletes those that have expired.
+/// Records which groups have become empty, and deletes those that have expired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ExpireOffsets {
-    /// When the leader proposed it.
+    /// The leader's clock when it proposed the command.
     pub time: EntryTime,
     /// How long unused groups are kept; `None`: for ever.
     pub retention_ms: Option<u64>,
@@ -21,7 +21,7 @@ pub struct ExpireOffsets {
 /// The protocol of a group's members, or of the last ones that it had.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum GroupType {
-    /// It never had members, and only stores offsets.
+    /// The group has never had members, and only stores offsets.
     #[default]
     Simple,
     /// Kafka's classic protocol. Also a group that was empty before the table kept types.
@@ -71,7 +71,7 @@ impl GroupType {
 }
 
 impl GroupTable {
-    /// The table keeps the types of its groups, and since when they are empty. It begins to with
+    /// Whether the table tracks each group's type and since when it is empty. Tracking starts with
     /// the first command of feature level 5, such as [`ExpireOffsets`].
     #[must_use]
     pub fn tracks_usage(&self) -> bool {

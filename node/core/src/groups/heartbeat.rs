@@ -1,4 +1,4 @@
-//! What a member says with each heartbeat, and what is known of topics; with their bytes.
+//! The heartbeat command and the topic metadata that it carries, with their encoding.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -12,102 +12,86 @@ use crate::limits::{
 };
 use crate::time::EntryTime;
 
-/// A topic's name of one letter.
+/// The smallest encoded topic name.
 const NAME_BYTES_MIN: usize = 4 + 1;
-/// What it subscribes to, and what it has not given up yet of the subscription before.
+/// A member can own partitions of its current subscription and of its previous one.
 const OWNED_TOPICS_MAX: usize = 2 * SUBSCRIPTION_TOPICS_MAX;
 
-/// A member joins, or says that it is there, what it wants and what it has.
+/// A member joins, or reports its subscription and the partitions that it owns.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Heartbeat {
-    /// The group.
     pub group: GroupName,
-    /// What the member's process calls itself.
+    /// The id that the member's process chose for itself.
     pub member: MemberId,
-    /// The last that it was told; 0 joins.
+    /// The last generation that the member received; 0 to join.
     pub generation: Generation,
-    /// What it says of itself.
     pub profile: MemberProfile,
-    /// Every partition that it was assigned and has not given up.
+    /// Every assigned partition that the member has not released.
     pub owned: TopicPartitions,
-    /// The topics of its subscription, as the coordinator's leader knows them.
+    /// The metadata of the subscribed topics, as the coordinator's leader knows it.
     pub topics: TopicUpdate,
-    /// When the leader proposed it.
+    /// The leader's clock when it proposed the command.
     pub time: EntryTime,
 }
 
-/// What the metadata says of some topics.
+/// A copy of some topics' metadata. Commands carry it, because apply can't read another Raft group.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TopicUpdate {
-    /// The metadata's Raft index. A table that has later news does not listen.
+    /// The metadata group's Raft index. A table that has seen a higher one ignores the update.
     pub metadata_index: u64,
     /// At most [`TOPIC_UPDATES_MAX`]. `None`: there is no such topic.
     pub topics: BTreeMap<TopicName, Option<TopicFact>>,
 }
 
-/// What is known of a topic.
+/// The topic metadata that a coordinator needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TopicFact {
-    /// Tells it from an earlier topic of the same name.
+    /// Distinguishes the topic from an earlier one of the same name.
     pub id: TopicId,
     /// At most [`TOPIC_PARTITIONS_MAX`].
     pub partitions: u32,
 }
 
-/// Why a heartbeat must not even be proposed.
+/// Why a heartbeat is rejected before it is proposed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidHeartbeat {
-    /// A member that wants nothing is none.
     #[error("the subscription is empty; name at least one topic")]
     EmptySubscription,
-    /// Too many topics.
     #[error("a subscription has at most {SUBSCRIPTION_TOPICS_MAX} topics, this one has {count}")]
-    TooManyTopics {
-        /// As given.
-        count: usize,
-    },
-    /// More than can have been assigned.
+    TooManyTopics { count: usize },
+    /// The member claims more partitions than can have been assigned.
     #[error("{topics} topics with {partitions} partitions are more than a member can own")]
     OwnsTooMuch {
-        /// As given.
         topics: usize,
-        /// As given, in all.
+        /// The total over all topics.
         partitions: usize,
     },
-    /// The client's name is a name, not a store.
     #[error("a client's name has at most {GROUP_MEMBER_NAME_BYTES_MAX} bytes, not {bytes}")]
-    ClientTooLong {
-        /// As given.
-        bytes: usize,
-    },
-    /// Matching it would cost too much.
+    ClientTooLong { bytes: usize },
+    /// Matching the pattern would cost too much.
     #[error("a pattern of topics has at most {TOPIC_PATTERN_BYTES_MAX} bytes, not {bytes}")]
-    PatternTooLong {
-        /// As given.
-        bytes: usize,
-    },
-    /// Too soon or too late.
+    PatternTooLong { bytes: usize },
+    /// A timeout is out of bounds.
     #[error("a {which} time-out is {} to {} ms, not {ms}", .limits.start(), .limits.end())]
     TimeOut {
         /// Session or rebalance.
         which: &'static str,
-        /// As given.
         ms: u32,
-        /// What is accepted.
         limits: RangeInclusive<u32>,
     },
 }
 
 impl MemberProfile {
-    /// Checks the limits. The edge asks this; the log can't hold what breaks them.
+    /// Checks the limits. Call this before proposing: the log's encoding and apply rely on them.
     pub fn check(&self) -> Result<(), InvalidHeartbeat> {
-        match self.topics.is_empty() {
-            true => Err(InvalidHeartbeat::EmptySubscription),
-            false => self.check_limits(),
+        if self.topics.is_empty() {
+            Err(InvalidHeartbeat::EmptySubscription)
+        } else {
+            self.check_limits()
         }
     }
 
-    /// The same, where there may be no topic.
+    /// As `check`, but allows an empty subscription.
     pub(super) fn check_limits(&self) -> Result<(), InvalidHeartbeat> {
         let count = self.topics.len();
         if count > SUBSCRIPTION_TOPICS_MAX {
@@ -138,7 +122,7 @@ impl MemberProfile {
         }
     }
 
-    /// Reads what `write` wrote. There may be no topic.
+    /// Reads what `write` wrote. The subscription may be empty.
     pub(super) fn read(reader: &mut Reader) -> Result<MemberProfile, DecodeError> {
         let profile = MemberProfile {
             instance: reader.option(InstanceId::read)?,
@@ -156,7 +140,7 @@ impl MemberProfile {
 }
 
 impl Heartbeat {
-    /// Checks the limits. The edge asks this; the log can't hold what breaks them.
+    /// Checks the limits. Call this before proposing: the log's encoding and apply rely on them.
     pub fn check(&self) -> Result<(), InvalidHeartbeat> {
         self.profile.check()?;
         check_owned(&self.owned)
@@ -182,16 +166,18 @@ impl Heartbeat {
             owned: read_owned(reader)?,
             topics: TopicUpdate::read(reader)?,
         };
-        match heartbeat.profile.topics.is_empty() {
-            true => Err(reader.invalid("a member without a subscription")),
-            false => Ok(heartbeat),
+        if heartbeat.profile.topics.is_empty() {
+            Err(reader.invalid("a member without a subscription"))
+        } else {
+            Ok(heartbeat)
         }
     }
 }
 
-/// A member can own so much.
+/// Checks the limits on the partitions that a member claims to own.
 pub(super) fn check_owned(owned: &TopicPartitions) -> Result<(), InvalidHeartbeat> {
-    let (topics, partitions) = (owned.len(), owned.values().map(BTreeSet::len).sum());
+    let topics = owned.len();
+    let partitions = owned.values().map(BTreeSet::len).sum();
     if topics > OWNED_TOPICS_MAX || partitions > GROUPS_MAX {
         return Err(InvalidHeartbeat::OwnsTooMuch { topics, partitions });
     }
@@ -226,7 +212,7 @@ pub(super) fn read_owned(reader: &mut Reader) -> Result<TopicPartitions, DecodeE
     Ok(owned)
 }
 
-/// The set of `items`, which must be in order and each there once: one value, one encoding.
+/// Collects `items` into a set. They must be strictly ascending, so that a set has one encoding.
 pub(super) fn ascending<T: Ord>(
     items: Vec<T>,
     reader: &Reader,

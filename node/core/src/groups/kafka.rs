@@ -1,12 +1,12 @@
-//! Members that are Kafka clients with `group.protocol=consumer` (KIP-848). They follow the rules
-//! of this cluster's own members, and share groups with them. What differs is how they speak:
+//! KIP-848 consumers: Kafka clients with `group.protocol=consumer`. They follow the same rules as
+//! native members and can be in the same group. Their protocol differs in four ways:
 //!
-//! - A heartbeat leaves out what has not changed, so the table keeps what a member said.
-//! - What it says counts although the member may not have heard of its latest generation: it will
-//!   not say it again.
-//! - A newcomer gets an instance id only after the process before it has left.
-//! - Topics may be chosen by a pattern. The coordinator's leader finds those that match it, and
-//!   apply takes its word.
+//! - A heartbeat omits unchanged fields, so the table stores the last values.
+//! - A heartbeat counts even if the member has not received its latest generation, because the
+//!   member will not send those fields again.
+//! - A new process can take an instance id only after the previous one has left.
+//! - A subscription may be a regular expression. The coordinator's leader resolves it to topics,
+//!   and apply trusts the result.
 
 use std::collections::BTreeSet;
 
@@ -24,20 +24,20 @@ use crate::limits::{
 };
 use crate::time::EntryTime;
 
-/// Epochs that Kafka's clients can tell apart: 31 bits without 0, by which they join.
+/// The number of distinct member epochs: 31 bits, without 0, which means "join".
 const EPOCHS: u64 = 0x7fff_ffff;
 
-/// What the table keeps of a Kafka client beside its profile.
+/// The state of a KIP-848 consumer in addition to its profile.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KafkaMember {
-    /// The address that it joined from, for people.
+    /// The client's address, for display.
     pub host: String,
-    /// How it chooses topics, unless by name alone.
+    /// `None` if the member subscribes by name only.
     pub pattern: Option<TopicPattern>,
-    /// The assignor that it asks for.
+    /// The assignor that the member requests.
     pub assignor: Assignor,
-    /// The generation in which it last said something new of itself; 0: when it joined.
-    pub said_in: Generation,
+    /// The generation in which the member last changed its settings; 0 if not since it joined.
+    pub changed_in: Generation,
 }
 
 /// Topics chosen by a regular expression.
@@ -45,45 +45,44 @@ pub struct KafkaMember {
 pub struct TopicPattern {
     /// The expression, at most [`TOPIC_PATTERN_BYTES_MAX`].
     pub text: String,
-    /// Topics that the member names as well.
+    /// The topics that the member also subscribes to by name.
     pub named: BTreeSet<TopicName>,
 }
 
-/// A Kafka client joins, or says that it is there and what has changed.
+/// The heartbeat command of a KIP-848 consumer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KafkaHeartbeat {
-    /// The group.
     pub group: GroupName,
-    /// What the member's process calls itself.
+    /// The id that the member's process chose for itself.
     pub member: MemberId,
-    /// The last that it was told; 0 joins.
+    /// The last generation that the member received; 0 to join.
     pub generation: Generation,
-    /// What it says of itself, and where it says nothing, what the table has. With the topics that
-    /// match its pattern; there may be none.
+    /// The member's settings, with omitted fields filled in from the table. Includes the topics
+    /// that match its pattern, and may have no topics.
     pub profile: MemberProfile,
-    /// The address that it comes from.
+    /// The client's address, for display.
     pub host: String,
-    /// How it chooses topics, unless by name alone.
+    /// `None` if the member subscribes by name only.
     pub pattern: Option<TopicPattern>,
-    /// The assignor that it asks for.
+    /// The assignor that the member requests.
     pub assignor: Assignor,
-    /// Every partition that it was assigned and has not given up; `None`: as it said before.
+    /// Every assigned partition that the member has not released; `None` if unchanged.
     pub owned: Option<TopicPartitions>,
-    /// The topics of its subscription, as the coordinator's leader knows them.
+    /// The metadata of the subscribed topics, as the coordinator's leader knows it.
     pub topics: TopicUpdate,
-    /// When the leader proposed it.
+    /// The leader's clock when it proposed the command.
     pub time: EntryTime,
 }
 
-/// A generation as Kafka's clients are told it.
+/// Converts a generation to a Kafka member epoch, which wraps around.
 #[must_use]
 pub fn epoch_of(generation: Generation) -> i32 {
-    let place = generation.0.checked_sub(1).map_or(0, |since| since % EPOCHS + 1);
-    i32::try_from(place).expect("below 2^31")
+    let epoch = generation.0.checked_sub(1).map_or(0, |since| since % EPOCHS + 1);
+    i32::try_from(epoch).expect("below 2^31")
 }
 
-/// The generation that a member means by an epoch: the last one until its `current` that has it.
-/// Of one that it can't have had, and of a member that is not there, the epoch itself.
+/// Converts a member epoch to the latest generation up to `current` that maps to it. If there is
+/// none, as for an unknown member, returns the epoch itself.
 #[must_use]
 pub fn generation_of(epoch: i32, current: Generation) -> Generation {
     let epoch = u64::try_from(epoch).unwrap_or(0);
@@ -94,7 +93,7 @@ pub fn generation_of(epoch: i32, current: Generation) -> Generation {
 }
 
 impl KafkaHeartbeat {
-    /// Checks the limits. The edge asks this; the log can't hold what breaks them.
+    /// Checks the limits. Call this before proposing: the log's encoding and apply rely on them.
     pub fn check(&self) -> Result<(), InvalidHeartbeat> {
         self.profile.check_limits()?;
         self.owned.as_ref().map_or(Ok(()), check_owned)?;
@@ -105,8 +104,8 @@ impl KafkaHeartbeat {
         self.pattern.as_ref().map_or(Ok(()), TopicPattern::check)
     }
 
-    /// It says something of the member that the table does not have.
-    fn is_news_of(&self, member: &GroupMember) -> bool {
+    /// Whether the heartbeat changes the member's profile, pattern or assignor.
+    fn changes_settings_of(&self, member: &GroupMember) -> bool {
         let known = member.kafka.as_ref().and_then(|kafka| kafka.pattern.as_ref());
         let assignor = member.kafka.as_ref().map(|kafka| kafka.assignor).unwrap_or_default();
         member.profile != self.profile
@@ -114,8 +113,8 @@ impl KafkaHeartbeat {
             || assignor != self.assignor
     }
 
-    /// What the member may still be at work on, of all that it is to give up: it was told that it
-    /// has it, and has not said since it was asked for it that it has it no more.
+    /// The revoked partitions that the member may still be consuming: it has received their
+    /// assignment, and has not reported them released since it received their revocation.
     fn not_given_up(&self, consumer_group: &ConsumerGroup, joined: Generation) -> TopicPartitions {
         let mut kept = consumer_group.giving_up(joined);
         kept.retain(|topic, partitions| {
@@ -124,7 +123,8 @@ impl KafkaHeartbeat {
                 let has = |owned: &TopicPartitions| {
                     owned.get(topic).is_some_and(|owned| owned.contains(partition))
                 };
-                let knows = owner.asked.is_some_and(|asked| asked <= self.generation);
+                let knows =
+                    owner.revoked_in.is_some_and(|revoked_in| revoked_in <= self.generation);
                 owner.since <= self.generation && (!knows || self.owned.as_ref().is_none_or(has))
             });
             !partitions.is_empty()
@@ -136,19 +136,19 @@ impl KafkaHeartbeat {
         GroupMember {
             id: self.member.clone(),
             profile: self.profile.clone(),
-            kafka: Some(self.said(Generation(0))),
+            kafka: Some(self.kafka_member(Generation(0))),
             generation: Generation(0),
             joined_at: EntryTime::default(),
             away: false,
         }
     }
 
-    fn said(&self, said_in: Generation) -> KafkaMember {
+    fn kafka_member(&self, changed_in: Generation) -> KafkaMember {
         KafkaMember {
             host: self.host.clone(),
             pattern: self.pattern.clone(),
             assignor: self.assignor,
-            said_in,
+            changed_in,
         }
     }
 
@@ -164,7 +164,7 @@ impl KafkaHeartbeat {
         self.topics.write(writer);
     }
 
-    /// The kind of the command says which `assignor` it is.
+    /// `assignor` is encoded in the command's kind, so the caller passes it.
     pub(super) fn read(
         reader: &mut Reader,
         assignor: Assignor,
@@ -185,7 +185,7 @@ impl KafkaHeartbeat {
 }
 
 impl GroupTable {
-    /// What a Kafka client's heartbeat would do.
+    /// Determines the effect of a KIP-848 heartbeat, without changing anything.
     #[must_use]
     pub fn check_kafka_heartbeat(&self, heartbeat: &KafkaHeartbeat) -> HeartbeatResult {
         if self.classic(&heartbeat.group).is_some() {
@@ -210,7 +210,9 @@ impl GroupTable {
                 }
                 (_, Some(_)) => HeartbeatResult::Refused(GroupOutcome::InstanceFenced),
                 (true, None)
-                    if consumer_group.is_some_and(|it| it.members.len() >= GROUP_MEMBERS_MAX) =>
+                    if consumer_group.is_some_and(|consumer_group| {
+                        consumer_group.members.len() >= GROUP_MEMBERS_MAX
+                    }) =>
                 {
                     HeartbeatResult::Refused(GroupOutcome::GroupFull { limit: GROUP_MEMBERS_MAX })
                 }
@@ -219,10 +221,11 @@ impl GroupTable {
             };
         };
         let current = member.generation;
-        let is_news = heartbeat.is_news_of(member);
-        // What comes late must not bring back what the member said before.
-        let said_in = member.kafka.as_ref().map(|kafka| kafka.said_in);
-        let is_late = said_in.is_none_or(|said_in| is_news && heartbeat.generation < said_in);
+        let has_changes = heartbeat.changes_settings_of(member);
+        // A delayed heartbeat must not restore older settings.
+        let changed_in = member.kafka.as_ref().map(|kafka| kafka.changed_in);
+        let is_late =
+            changed_in.is_none_or(|changed_in| has_changes && heartbeat.generation < changed_in);
         let had = joined..=current;
         if !joins && (is_late || !had.contains(&heartbeat.generation)) {
             return HeartbeatResult::Refused(GroupOutcome::MemberFenced { current });
@@ -231,42 +234,43 @@ impl GroupTable {
             return HeartbeatResult::Refused(GroupOutcome::InstanceFenced);
         }
         let is_settled = || !member.away && consumer_group.giving_up(joined).is_empty();
-        if joins && (is_news || said_in.is_none() || !is_settled()) {
-            // It begins anew under its old id. All that it was told before is void.
+        if joins && (has_changes || changed_in.is_none() || !is_settled()) {
+            // The member rejoins under its old id, which voids its previous assignment.
             return HeartbeatResult::Changes(HeartbeatChange::TakeOver(joined));
         }
         let gave_up =
             || consumer_group.gave_up(joined, &heartbeat.not_given_up(consumer_group, joined));
-        match member.away || is_news || gave_up() {
-            true => HeartbeatResult::Changes(HeartbeatChange::Update(joined)),
-            false => HeartbeatResult::AsBefore { joined, generation: current },
+        if member.away || has_changes || gave_up() {
+            HeartbeatResult::Changes(HeartbeatChange::Update(joined))
+        } else {
+            HeartbeatResult::AsBefore { joined, generation: current }
         }
     }
 
     pub(super) fn kafka_heartbeat(&mut self, heartbeat: &KafkaHeartbeat) -> GroupOutcome {
-        let about = (&heartbeat.group, &heartbeat.topics);
         let heartbeat_result = self.check_kafka_heartbeat(heartbeat);
-        self.carry_out(
+        self.apply_heartbeat_result(
             heartbeat_result,
-            about,
+            &heartbeat.group,
+            &heartbeat.topics,
             heartbeat.newcomer(),
             |consumer_group, joined, generation| {
                 let kept = heartbeat.not_given_up(consumer_group, joined);
                 consumer_group.release(joined, &kept);
-                consumer_group.free_untold(joined, heartbeat.generation);
+                consumer_group.free_unacknowledged(joined, heartbeat.generation);
                 let member =
                     consumer_group.members.get_mut(&joined).expect("it was judged to be there");
                 member.away = false;
-                if heartbeat.is_news_of(member) {
+                if heartbeat.changes_settings_of(member) {
                     member.profile = heartbeat.profile.clone();
-                    member.kafka = Some(heartbeat.said(generation));
+                    member.kafka = Some(heartbeat.kafka_member(generation));
                     member.generation = generation;
                 }
             },
         )
     }
 
-    /// Some member is a Kafka client: only newer builds can read of it.
+    /// Whether any member is a KIP-848 consumer, which needs a newer snapshot version.
     pub(super) fn has_kafka_members(&self) -> bool {
         let mut members = self
             .consumer_groups()
@@ -276,7 +280,7 @@ impl GroupTable {
 }
 
 impl KafkaMember {
-    /// Size in the table's account, without the topics of its profile.
+    /// The size in the table's accounting, without the topics in the member's profile.
     pub(super) fn bytes(&self) -> usize {
         let pattern_bytes = self.pattern.as_ref().map_or(0, |pattern| {
             let named_bytes = |topic: &TopicName| 32 + topic.as_str().len();
@@ -288,10 +292,10 @@ impl KafkaMember {
     pub(super) fn write(&self, writer: &mut Writer) {
         writer.text(&self.host);
         writer.option(self.pattern.as_ref(), |writer, pattern| pattern.write(writer));
-        self.said_in.write(writer);
+        self.changed_in.write(writer);
     }
 
-    /// The member's flags say which `assignor` it is.
+    /// `assignor` is encoded in the member's flags, so the caller passes it.
     pub(super) fn read(
         reader: &mut Reader,
         assignor: Assignor,
@@ -300,20 +304,21 @@ impl KafkaMember {
             host: reader.text(GROUP_MEMBER_NAME_BYTES_MAX)?,
             pattern: reader.option(TopicPattern::read)?,
             assignor,
-            said_in: Generation::read(reader)?,
+            changed_in: Generation::read(reader)?,
         })
     }
 }
 
 impl TopicPattern {
     fn check(&self) -> Result<(), InvalidHeartbeat> {
-        let (bytes, count) = (self.text.len(), self.named.len());
-        match bytes > TOPIC_PATTERN_BYTES_MAX {
-            true => Err(InvalidHeartbeat::PatternTooLong { bytes }),
-            false if count > SUBSCRIPTION_TOPICS_MAX => {
-                Err(InvalidHeartbeat::TooManyTopics { count })
-            }
-            false => Ok(()),
+        let bytes = self.text.len();
+        let count = self.named.len();
+        if bytes > TOPIC_PATTERN_BYTES_MAX {
+            Err(InvalidHeartbeat::PatternTooLong { bytes })
+        } else if count > SUBSCRIPTION_TOPICS_MAX {
+            Err(InvalidHeartbeat::TooManyTopics { count })
+        } else {
+            Ok(())
         }
     }
 

@@ -1,8 +1,8 @@
-//! Joining, heartbeats, leaving, expiry and news of topics: how a table's groups change.
+//! Applies membership changes to consumer groups: joins, heartbeats, leaves, expiry, topic updates.
 //!
-//! A heartbeat is judged by one function, which the coordinator's leader asks first (most change
-//! nothing and need no log entry) and apply asks again. A change is made on copies of the rosters
-//! it concerns, and counts as a whole once the table's size is known to allow it.
+//! One function evaluates a heartbeat. The coordinator's leader calls it first, because most
+//! heartbeats change nothing and need no log entry, and apply calls it again. A change is staged on
+//! copies of the affected groups, and installed atomically if it fits the table's size limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -10,55 +10,55 @@ use std::ops::Range;
 use super::consumer_group::{ConsumerGroup, GroupMember, TopicPartitions};
 use super::{
     ExpireMembers, Group, GroupOffset, GroupOutcome, GroupTable, Heartbeat, KafkaFields,
-    LeaveGroup, TopicFact, TopicUpdate, account,
+    LeaveGroup, TopicFact, TopicUpdate, offset_bytes,
 };
 use crate::ids::{Generation, GroupName, InstanceId, TopicName};
 use crate::limits::{GROUP_MEMBERS_MAX, GROUP_TABLE_BYTES_MAX};
 use crate::time::EntryTime;
 
-/// What a topic that is known takes in the table's account beside its name.
+/// The fixed overhead of a known topic in the table's size accounting.
 const TOPIC_FACT_BYTES: usize = 64;
 
-/// What a heartbeat means for the table as it is.
+/// The effect that a heartbeat would have on the current table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HeartbeatResult {
-    /// It is refused; nothing changes.
+    /// The heartbeat is rejected.
     Refused(GroupOutcome),
-    /// It changes nothing. The member joined in `joined`, and is in `generation`.
+    /// The heartbeat changes nothing, and needs no log entry.
     AsBefore {
-        /// Tells this membership from others of the same member id.
+        /// The generation the member joined in. Distinguishes it from earlier members with its id.
         joined: Generation,
-        /// What the member is told.
+        /// The member's current generation, for the response.
         generation: Generation,
     },
-    /// It must be logged to have its effect.
+    /// The heartbeat changes the group, and must be proposed.
     Changes(HeartbeatChange),
 }
 
-/// What a heartbeat changes.
+/// The change that a heartbeat makes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HeartbeatChange {
     /// A new member.
     Join,
-    /// A new member in the place of the one that joined in this generation, whose instance id or
-    /// member id it has.
+    /// A new member replaces the one that joined in this generation, which has the same instance id
+    /// or member id.
     TakeOver(Generation),
-    /// The member that joined in this generation has another profile, gave something up, or is
-    /// back.
+    /// The member that joined in this generation changed its profile, released a partition, or
+    /// returned.
     Update(Generation),
 }
 
-/// A change that is not in force yet.
+/// A staged change that has not been installed yet.
 struct Draft {
     generation: Generation,
     metadata_index: u64,
-    /// News of topics; `None`: there is no such topic.
+    /// The changed topics; `None` for one that does not exist.
     topics: BTreeMap<TopicName, Option<TopicFact>>,
     consumer_groups: BTreeMap<GroupName, ConsumerGroup>,
 }
 
 impl GroupTable {
-    /// What a heartbeat would do.
+    /// Determines the effect of a heartbeat, without changing anything.
     #[must_use]
     pub fn hear(&self, heartbeat: &Heartbeat) -> HeartbeatResult {
         let instance = heartbeat.profile.instance.as_ref();
@@ -72,12 +72,15 @@ impl GroupTable {
             let (joined, member) = consumer_group.with_instance(instance)?;
             (member.id != heartbeat.member).then_some(joined)
         });
-        let Some((joined, member)) = consumer_group.and_then(|it| it.member(&heartbeat.member))
+        let Some((joined, member)) =
+            consumer_group.and_then(|consumer_group| consumer_group.member(&heartbeat.member))
         else {
             return match (joins, other) {
                 (true, Some(old)) => HeartbeatResult::Changes(HeartbeatChange::TakeOver(old)),
                 (true, None)
-                    if consumer_group.is_some_and(|it| it.members.len() >= GROUP_MEMBERS_MAX) =>
+                    if consumer_group.is_some_and(|consumer_group| {
+                        consumer_group.members.len() >= GROUP_MEMBERS_MAX
+                    }) =>
                 {
                     HeartbeatResult::Refused(GroupOutcome::GroupFull { limit: GROUP_MEMBERS_MAX })
                 }
@@ -94,7 +97,10 @@ impl GroupTable {
             // A member keeps the instance id it joined with.
             return HeartbeatResult::Refused(GroupOutcome::InstanceFenced);
         }
-        let gave_up = || consumer_group.is_some_and(|it| it.gave_up(joined, &heartbeat.owned));
+        let gave_up = || {
+            consumer_group
+                .is_some_and(|consumer_group| consumer_group.gave_up(joined, &heartbeat.owned))
+        };
         let is_current = heartbeat.generation == current;
         if member.away || (is_current && (member.profile != heartbeat.profile || gave_up())) {
             return HeartbeatResult::Changes(HeartbeatChange::Update(joined));
@@ -102,8 +108,8 @@ impl GroupTable {
         HeartbeatResult::AsBefore { joined, generation: current }
     }
 
-    /// Why a process that was a member a moment ago is none now. One that another process has
-    /// replaced must be fenced: after `UnknownMember` it would join again and take over in turn.
+    /// The error for a process that has just lost its membership. One that was replaced must be
+    /// fenced: after `UnknownMember` it would join again and take over in turn.
     #[must_use]
     pub fn why_removed(&self, group: &GroupName, instance: Option<&InstanceId>) -> GroupOutcome {
         let consumer_group = self.consumer_group(group).zip(instance);
@@ -116,9 +122,10 @@ impl GroupTable {
     }
 
     pub(super) fn unknown_member(&self, group: &GroupName) -> GroupOutcome {
-        match self.groups.contains_key(group) {
-            true => GroupOutcome::UnknownMember,
-            false => GroupOutcome::UnknownGroup,
+        if self.groups.contains_key(group) {
+            GroupOutcome::UnknownMember
+        } else {
+            GroupOutcome::UnknownGroup
         }
     }
 
@@ -131,19 +138,25 @@ impl GroupTable {
             joined_at: EntryTime::default(),
             away: false,
         };
-        let about = (&heartbeat.group, &heartbeat.topics);
         let heartbeat_result = self.hear(heartbeat);
-        self.carry_out(heartbeat_result, about, newcomer, |consumer_group, joined, generation| {
-            update(consumer_group, joined, generation, heartbeat);
-        })
+        self.apply_heartbeat_result(
+            heartbeat_result,
+            &heartbeat.group,
+            &heartbeat.topics,
+            newcomer,
+            |consumer_group, joined, generation| {
+                update(consumer_group, joined, generation, heartbeat);
+            },
+        )
     }
 
-    /// Does what a heartbeat was judged to do. The newcomer gets its generation and time here;
-    /// `update` changes a member that joined in one generation, in another.
-    pub(super) fn carry_out(
+    /// Applies an evaluated heartbeat. Sets the generation and join time of `newcomer`. `update` is
+    /// called with the group, the generation the member joined in, and the new generation.
+    pub(super) fn apply_heartbeat_result(
         &mut self,
         heartbeat_result: HeartbeatResult,
-        (group, news): (&GroupName, &TopicUpdate),
+        group: &GroupName,
+        news: &TopicUpdate,
         newcomer: GroupMember,
         update: impl FnOnce(&mut ConsumerGroup, Generation, Generation),
     ) -> GroupOutcome {
@@ -169,7 +182,8 @@ impl GroupTable {
         if let Err(refused) = self.install(draft) {
             return refused;
         }
-        let member = self.consumer_group(group).and_then(|it| it.member(&id));
+        let member =
+            self.consumer_group(group).and_then(|consumer_group| consumer_group.member(&id));
         let (_, member) = member.expect("it joined or was there before");
         GroupOutcome::Heard { generation: member.generation }
     }
@@ -214,8 +228,8 @@ impl GroupTable {
         self.install(draft).map_or_else(|refused| refused, |()| GroupOutcome::Expired { members })
     }
 
-    /// `with_offsets`: of topics that groups only have offsets of, it is known how many partitions
-    /// they have, too.
+    /// Applies a topic update. With `with_offsets`, the table also keeps tracking topics for which
+    /// groups have only offsets.
     pub(super) fn topics_changed(
         &mut self,
         news: &TopicUpdate,
@@ -227,8 +241,8 @@ impl GroupTable {
         if let Err(refused) = self.install(draft) {
             return refused;
         }
-        // Invariant: what somebody has partitions of stays known, or one made again under its name
-        // would be taken for it.
+        // Invariant: a topic with assigned partitions stays known. Otherwise a re-created topic of
+        // that name would be mistaken for it.
         let consumer_groups = self.groups.values().map(|group| &group.consumer_group);
         let used = consumer_groups.flat_map(|consumer_group| {
             let members = consumer_group.members.values();
@@ -238,11 +252,11 @@ impl GroupTable {
         let read = read.flat_map(Group::topics_with_offsets);
         let needed: BTreeSet<&TopicName> = used.chain(read).collect();
         self.topics.retain(|topic, _| needed.contains(topic));
-        self.bytes = self.account();
+        self.bytes = self.compute_bytes();
         GroupOutcome::TopicsLearned { groups }
     }
 
-    /// Takes a topic that was deleted from whoever has partitions of it.
+    /// Removes a deleted topic from all assignments.
     pub(super) fn withdraw_topic(&mut self, topic: &TopicName) {
         let mut draft = self.draft();
         draft.topics.insert(topic.clone(), None);
@@ -250,7 +264,7 @@ impl GroupTable {
         self.install(draft).expect("what is taken away needs no room");
     }
 
-    /// Begins a change of the groups, in the next generation.
+    /// Starts a staged change with the next generation.
     fn draft(&self) -> Draft {
         Draft {
             generation: Generation(self.generation_last.0 + 1),
@@ -260,9 +274,10 @@ impl GroupTable {
         }
     }
 
-    /// Puts a change in force, if the table has room for it.
+    /// Installs a staged change, unless it would exceed the table's size limit.
     fn install(&mut self, mut draft: Draft) -> Result<(), GroupOutcome> {
-        let (mut freed, mut added) = (0, 0);
+        let mut freed = 0;
+        let mut added = 0;
         for (name, consumer_group) in &mut draft.consumer_groups {
             let group = self.groups.get(name);
             if consumer_group.members.is_empty() {
@@ -274,8 +289,8 @@ impl GroupTable {
             freed += group.map_or(0, |group| group.consumer_group.bytes());
         }
         for (topic, fact) in &draft.topics {
-            added += if fact.is_some() { topic_account(topic) } else { 0 };
-            freed += self.topics.get(topic).map_or(0, |_| topic_account(topic));
+            added += if fact.is_some() { topic_bytes(topic) } else { 0 };
+            freed += self.topics.get(topic).map_or(0, |_| topic_bytes(topic));
         }
         if added > freed && self.bytes + added - freed > GROUP_TABLE_BYTES_MAX {
             return Err(GroupOutcome::TableFull { limit_bytes: GROUP_TABLE_BYTES_MAX });
@@ -292,7 +307,9 @@ impl GroupTable {
                 None => self.topics.remove(&topic),
             };
             match (before, fact) {
-                (Some(before), Some(fact)) if before.id != fact.id => self.forget_shared(&topic),
+                (Some(before), Some(fact)) if before.id != fact.id => {
+                    self.forget_recreated_topic(&topic)
+                }
                 (Some(before), Some(fact)) if before.partitions < fact.partitions => {
                     grown.push((topic, before.partitions..fact.partitions));
                 }
@@ -310,9 +327,9 @@ impl GroupTable {
         Ok(())
     }
 
-    /// A topic has new partitions: groups that read it read them from their first record on,
-    /// however late they notice, and whatever they do where they have no offset. A group whose
-    /// offsets don't fit into the table goes without them.
+    /// Commits offset 0 of a topic's new partitions for every group that reads the topic. These
+    /// groups then miss no record, however late they notice and whatever their offset reset policy.
+    /// A group is skipped if its new offsets don't fit in the table.
     fn begin_at_start(&mut self, topic: &TopicName, partitions: Range<u32>) {
         let start = GroupOffset {
             offset: 0,
@@ -325,10 +342,10 @@ impl GroupTable {
             if known.next().is_none() && !group.consumer_group.subscribes(topic) {
                 continue;
             }
-            let places = partitions.clone().map(|partition| (topic.clone(), partition));
-            let new = places.filter(|place| !group.offsets.contains_key(place));
-            let new: Vec<_> = new.map(|place| (place, start.clone())).collect();
-            let bytes = new.iter().map(|(place, offset)| account(place, offset)).sum::<usize>();
+            let keys = partitions.clone().map(|partition| (topic.clone(), partition));
+            let new = keys.filter(|key| !group.offsets.contains_key(key));
+            let new: Vec<_> = new.map(|key| (key, start.clone())).collect();
+            let bytes = new.iter().map(|(key, offset)| offset_bytes(key, offset)).sum::<usize>();
             if self.bytes + bytes <= GROUP_TABLE_BYTES_MAX {
                 self.bytes += bytes;
                 group.offsets.extend(new);
@@ -336,15 +353,14 @@ impl GroupTable {
         }
     }
 
-    /// A topic was made again under its name: forgets the offsets that groups with members have
-    /// for the one before.
-    fn forget_shared(&mut self, topic: &TopicName) {
+    /// Handles a re-created topic: deletes the old offsets of the groups that it is assigned in.
+    fn forget_recreated_topic(&mut self, topic: &TopicName) {
         for group in
             self.groups.values_mut().filter(|group| group.consumer_group.seats.contains_key(topic))
         {
-            group.offsets.retain(|place, offset| {
-                let keep = place.0 != *topic;
-                self.bytes -= if keep { 0 } else { account(place, offset) };
+            group.offsets.retain(|key, offset| {
+                let keep = key.0 != *topic;
+                self.bytes -= if keep { 0 } else { offset_bytes(key, offset) };
                 keep
             });
         }
@@ -352,13 +368,13 @@ impl GroupTable {
 }
 
 impl Draft {
-    /// A group's roster, to be changed.
+    /// The staged copy of a group, made on first use.
     fn consumer_group(&mut self, table: &GroupTable, group: &GroupName) -> &mut ConsumerGroup {
         let now = || table.consumer_group(group).cloned().unwrap_or_default();
         self.consumer_groups.entry(group.clone()).or_insert_with(now)
     }
 
-    /// Decides anew who should have what in a group.
+    /// Recomputes a group's target assignment.
     fn retarget(&mut self, table: &GroupTable, group: &GroupName) {
         let news = &self.topics;
         let partitions = |topic: &TopicName| {
@@ -370,7 +386,7 @@ impl Draft {
         }
     }
 
-    /// Takes news of topics in, unless the table has newer ones.
+    /// Stages a topic update, unless the table has newer metadata.
     fn learn(&mut self, table: &GroupTable, news: &TopicUpdate) {
         if news.metadata_index < table.metadata_index {
             return;
@@ -384,26 +400,28 @@ impl Draft {
         self.restage(table);
     }
 
-    /// Lets every group know that shares one of the topics that changed.
+    /// Reassigns every group that uses one of the changed topics.
     fn restage(&mut self, table: &GroupTable) {
         let mut changed: Vec<(TopicName, bool)> = Vec::with_capacity(self.topics.len());
         for (topic, fact) in &self.topics {
             let before = table.topics.get(topic);
-            let goes_on = fact.is_some_and(|fact| {
-                before.is_none_or(|it| it.id == fact.id && it.partitions <= fact.partitions)
+            let is_same_topic = fact.is_some_and(|fact| {
+                before.is_none_or(|before| {
+                    before.id == fact.id && before.partitions <= fact.partitions
+                })
             });
-            changed.push((topic.clone(), goes_on));
+            changed.push((topic.clone(), is_same_topic));
         }
         for (name, group) in &table.groups {
-            let shares = |topic: &TopicName| {
+            let uses = |topic: &TopicName| {
                 group.consumer_group.seats.contains_key(topic)
                     || group.consumer_group.subscribes(topic)
             };
-            if !changed.iter().any(|(topic, _)| shares(topic)) {
+            if !changed.iter().any(|(topic, _)| uses(topic)) {
                 continue;
             }
             let consumer_group = self.consumer_group(table, name);
-            for (topic, _) in changed.iter().filter(|(_, goes_on)| !goes_on) {
+            for (topic, _) in changed.iter().filter(|(_, is_same_topic)| !is_same_topic) {
                 consumer_group.withdraw(topic);
             }
             self.retarget(table, name);
@@ -416,22 +434,22 @@ fn update(
     consumer_group: &mut ConsumerGroup,
     joined: Generation,
     generation: Generation,
-    said: &Heartbeat,
+    heartbeat: &Heartbeat,
 ) {
     let member = consumer_group.members.get_mut(&joined).expect("it was judged to be there");
     member.away = false;
-    if member.generation != said.generation {
+    if member.generation != heartbeat.generation {
         return;
     }
-    if member.profile != said.profile {
-        member.profile = said.profile.clone();
-        // The next heartbeat must know of it, or an older subscription could come late and win.
+    if member.profile != heartbeat.profile {
+        member.profile = heartbeat.profile.clone();
+        // Bump the generation, so a delayed heartbeat can't restore the older subscription.
         member.generation = generation;
     }
-    consumer_group.release(joined, &said.owned);
+    consumer_group.release(joined, &heartbeat.owned);
 }
 
-/// What a topic that is known counts for in the table's size.
-pub(super) fn topic_account(topic: &TopicName) -> usize {
+/// A known topic's size in the table's accounting, in bytes.
+pub(super) fn topic_bytes(topic: &TopicName) -> usize {
     TOPIC_FACT_BYTES + topic.as_str().len()
 }

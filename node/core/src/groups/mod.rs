@@ -1,22 +1,21 @@
-//! Consumer groups: one coordinator's share of them. Who belongs to each group, who has which
-//! partition, and what the group has consumed; `docs/consumer-groups.md` says what is promised.
+//! The state machine of one group coordinator: members, partition assignments and committed offsets
+//! of its consumer groups. `docs/consumer-groups.md` has the guarantees.
 //!
-//! A committed group offset never goes back but by an explicit reset, and in a group with members
-//! only the owner of a partition commits for it, also across a change of the coordinator's leader:
-//! the checks are in apply. A commit counts as a whole or not at all.
+//! A committed offset moves backwards only by an explicit reset. In a group with members, only a
+//! partition's owner can commit for it. Both checks are in apply, so they also hold across a change
+//! of the coordinator's leader. A commit is atomic.
 //!
-//! The table is an ordinary replicated state with a full snapshot; its log may be purged behind
-//! it. Heartbeats that change nothing are not in the log; when a member was heard last is known
-//! only to the coordinator's leader ([`sessions`]).
+//! The table has full snapshots, so its log can be purged. Heartbeats that change nothing are not
+//! logged: only the coordinator's leader tracks session timeouts ([`sessions`]).
 //!
-//! - here: the table, what is asked of it, deleting;
+//! - here: the table, its queries, and the deletion of groups;
 //! - `commit`: group offsets; `deletion`: deleting some of them; `expiry`: unused groups;
-//! - `membership`: joining, heartbeats, leaving, expiry, topics;
-//! - `heartbeat`: what members say; `consumer_group`: one group's members and partitions;
-//! - [`kafka`]: members that are Kafka clients of the newer kind, which follow the same rules;
-//! - [`assignor`]: who should have what;
-//! - [`classic`]: groups whose members are Kafka's clients and share partitions by themselves;
-//! - `command`, `snapshot`: the bytes; `outcome`: the answers.
+//! - `membership`: joins, heartbeats, leaves, expiry of members, topic updates;
+//! - `heartbeat`: the heartbeat command; `consumer_group`: one group's members and partitions;
+//! - [`kafka`]: KIP-848 consumers, which follow the same rules;
+//! - [`assignor`]: computes the target assignment;
+//! - [`classic`]: Kafka's classic protocol, in which the clients assign partitions;
+//! - `command`, `snapshot`: encodings; `outcome`: the results of commands.
 
 pub mod assignor;
 pub mod classic;
@@ -42,16 +41,16 @@ use self::classic::{ClassicGeneration, ClassicGroup};
 pub use self::command::{
     CommitOffsets, Committer, ExpireMembers, GroupCommand, LeaveGroup, OffsetCommit,
 };
-use self::commit::account;
+use self::commit::offset_bytes;
 pub use self::commit::{GroupOffset, InvalidCommit, KafkaFields};
 pub use self::consumer_group::{
-    ConsumerGroup, GroupMember, Hold, MemberPartitions, MemberProfile, PartitionAssignment,
+    ConsumerGroup, GroupMember, MemberPartitions, MemberProfile, Ownership, PartitionAssignment,
     TopicPartitions,
 };
 pub use self::deletion::{DeleteOffsets, MembersSeen};
 pub use self::expiry::{ExpireOffsets, GroupType};
 pub use self::heartbeat::{Heartbeat, InvalidHeartbeat, TopicFact, TopicUpdate};
-use self::membership::topic_account;
+use self::membership::topic_bytes;
 pub use self::membership::{HeartbeatChange, HeartbeatResult};
 pub use self::outcome::GroupOutcome;
 use crate::features::FeatureLevel;
@@ -61,11 +60,11 @@ use crate::partition::Membership;
 use crate::position::RaftPosition;
 use crate::time::EntryTime;
 
-/// The seed of [`coordinator_of`]. Part of the protocol: with another one, groups would look for
-/// their offsets in the wrong place.
+/// The hash seed of [`coordinator_of`]. Must never change, or groups would look for their offsets
+/// on the wrong coordinator.
 const COORDINATOR_SEED: u64 = 0x7175_6970_7567_7270;
 
-/// The coordinator of a group, of `coordinator_count` (at least one) that the cluster has.
+/// Maps a consumer group to one of the cluster's `coordinator_count` coordinators.
 ///
 /// # Panics
 /// If there is no coordinator.
@@ -73,8 +72,8 @@ const COORDINATOR_SEED: u64 = 0x7175_6970_7567_7270;
 pub fn coordinator_of(group: &GroupName, coordinator_count: u32) -> GroupId {
     assert!(coordinator_count > 0, "a cluster without coordinators");
     let hash = xxh3_64_with_seed(group.as_str().as_bytes(), COORDINATOR_SEED);
-    let place = u32::try_from(hash % u64::from(coordinator_count)).expect("below a u32");
-    GroupId(GroupId::COORDINATOR_FIRST.0 + place)
+    let index = u32::try_from(hash % u64::from(coordinator_count)).expect("below a u32");
+    GroupId(GroupId::COORDINATOR_FIRST.0 + index)
 }
 
 /// The state of one coordinator group.
@@ -86,16 +85,16 @@ pub struct GroupTable {
     time_last: EntryTime,
     /// The last generation given out, to whichever group.
     generation_last: Generation,
-    /// The metadata's Raft index that `topics` are of.
+    /// The metadata group's Raft index that the topic metadata was read at.
     metadata_index: u64,
-    /// What is known of topics that members subscribe to.
+    /// The metadata of the topics that groups use.
     topics: BTreeMap<TopicName, TopicFact>,
     /// The highest generation that a classic group ever had.
     classic_last: ClassicGeneration,
     /// A command of [`FeatureLevel::KAFKA_OFFSETS`] was applied. Since then the table keeps each
     /// group's `last_type` and `empty_since`; before, they have their defaults.
     tracks_usage: bool,
-    /// Size of the table by its own account; follows from `groups` and `topics`.
+    /// The accounted size of the table, derived from `groups` and `topics`.
     bytes: usize,
 }
 
@@ -103,13 +102,13 @@ pub struct GroupTable {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 struct Group {
     offsets: BTreeMap<(TopicName, u32), GroupOffset>,
-    /// Empty, as by default, where there are no members.
+    /// Has its default value while there are no members.
     consumer_group: ConsumerGroup,
-    /// Members by Kafka's classic protocol. Invariant: then `consumer_group` has none.
+    /// The members that use Kafka's classic protocol. Invariant: if set, `consumer_group` is empty.
     classic: Option<ClassicGroup>,
     /// The protocol of its latest members.
     last_type: GroupType,
-    /// When [`ExpireOffsets`] first found it without the members that it had.
+    /// When [`ExpireOffsets`] first found the group empty after it had had members.
     empty_since: Option<EntryTime>,
 }
 
@@ -178,7 +177,7 @@ impl GroupTable {
         self.groups.keys()
     }
 
-    /// Names of the groups after this one, ascending; of all without one.
+    /// The group names after `after`, ascending; all names for `None`.
     pub fn group_names_after(&self, after: Option<&GroupName>) -> impl Iterator<Item = &GroupName> {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         self.groups.range::<GroupName, _>((start, Bound::Unbounded)).map(|(name, _)| name)
@@ -206,7 +205,8 @@ impl GroupTable {
     pub fn reads_topic(&self, group: &GroupName, topic: &TopicName) -> bool {
         let Some(group) = self.groups.get(group) else { return false };
         let first = (topic.clone(), 0);
-        let committed = group.offsets.range(first..).next().is_some_and(|((it, _), _)| it == topic);
+        let committed =
+            group.offsets.range(first..).next().is_some_and(|((name, _), _)| name == topic);
         let mut members = group.consumer_group.members().values();
         let classic = group.classic.as_ref();
         committed
@@ -214,13 +214,13 @@ impl GroupTable {
             || classic.is_some_and(|classic| classic.subscribed().contains(topic))
     }
 
-    /// The table's size by its own account, at most [`GROUP_TABLE_BYTES_MAX`].
+    /// The accounted size of the table, at most [`GROUP_TABLE_BYTES_MAX`].
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// An eighth of the table is free: there is room for what is good to know and not needed.
+    /// Whether an eighth of the table is free, so that optional data may be stored.
     #[must_use]
     pub fn has_room(&self) -> bool {
         self.bytes < GROUP_TABLE_BYTES_MAX / 8 * 7
@@ -257,14 +257,13 @@ impl GroupTable {
         self.generation_last
     }
 
-    /// What is known of topics that members subscribe to; a topic that is not there is not known
-    /// to exist.
+    /// The metadata of the topics that groups use. An absent topic is not known to exist.
     #[must_use]
     pub fn topics(&self) -> &BTreeMap<TopicName, TopicFact> {
         &self.topics
     }
 
-    /// The metadata's Raft index that [`GroupTable::topics`] are of.
+    /// The metadata group's Raft index that the topic metadata was read at.
     #[must_use]
     pub fn metadata_index(&self) -> u64 {
         self.metadata_index
@@ -275,7 +274,8 @@ impl GroupTable {
         if found.member_count() > 0 {
             return GroupOutcome::NotEmpty { members: found.member_count() };
         }
-        let freed: usize = found.offsets.iter().map(|(place, offset)| account(place, offset)).sum();
+        let freed: usize =
+            found.offsets.iter().map(|(key, offset)| offset_bytes(key, offset)).sum();
         self.bytes -= freed + group.as_str().len();
         self.groups.remove(group);
         GroupOutcome::Deleted
@@ -286,11 +286,11 @@ impl GroupTable {
         let mut offsets = 0;
         let mut freed = 0;
         for group in self.groups.values_mut() {
-            group.offsets.retain(|place, offset| {
-                let keep = place.0 != *topic;
+            group.offsets.retain(|key, offset| {
+                let keep = key.0 != *topic;
                 if !keep {
                     offsets += 1;
-                    freed += account(place, offset);
+                    freed += offset_bytes(key, offset);
                 }
                 keep
             });
@@ -300,7 +300,7 @@ impl GroupTable {
             .groups
             .iter()
             .filter(|(_, group)| group.is_empty())
-            .map(|(it, _)| it.clone())
+            .map(|(group, _)| group.clone())
             .collect();
         for group in &empty {
             self.drop_if_empty(group);
@@ -315,9 +315,9 @@ impl GroupTable {
         }
     }
 
-    /// The table's size, added up.
-    fn account(&self) -> usize {
-        let topics: usize = self.topics.keys().map(topic_account).sum();
+    /// Recomputes the accounted size of the table.
+    fn compute_bytes(&self) -> usize {
+        let topics: usize = self.topics.keys().map(topic_bytes).sum();
         let group_bytes = |(name, group): (&GroupName, &Group)| name.as_str().len() + group.bytes();
         topics + self.groups.iter().map(group_bytes).sum::<usize>()
     }
@@ -328,23 +328,24 @@ impl Group {
         self.offsets.is_empty() && self.member_count() == 0
     }
 
-    /// Goes from topic to topic, not from offset to offset: this is asked often.
+    /// Skips from topic to topic instead of visiting every offset, because it is called often.
     fn topics_with_offsets(&self) -> impl Iterator<Item = &TopicName> {
         let first = self.offsets.keys().next();
         std::iter::successors(first, |(topic, _)| {
             let behind = (Bound::Excluded((topic.clone(), u32::MAX)), Bound::Unbounded);
-            self.offsets.range(behind).next().map(|(place, _)| place)
+            self.offsets.range(behind).next().map(|(key, _)| key)
         })
         .map(|(topic, _)| topic)
     }
 
     fn member_count(&self) -> usize {
-        self.consumer_group.members.len() + self.classic.as_ref().map_or(0, |it| it.members.len())
+        self.consumer_group.members.len()
+            + self.classic.as_ref().map_or(0, |classic| classic.members.len())
     }
 
-    /// Size in the table's account, without the name.
+    /// The size in the table's accounting, without the group's name.
     fn bytes(&self) -> usize {
-        let offsets = self.offsets.iter().map(|(place, offset)| account(place, offset));
+        let offsets = self.offsets.iter().map(|(key, offset)| offset_bytes(key, offset));
         let classic_bytes = self.classic.as_ref().map_or(0, ClassicGroup::bytes);
         offsets.sum::<usize>() + self.consumer_group.bytes() + classic_bytes
     }

@@ -1,91 +1,79 @@
-//! What became of a command of a coordinator.
+//! The results of a group coordinator's commands.
 
 use super::classic::ClassicOutcome;
 use crate::ids::{Generation, TopicName};
 
-/// What became of a command.
+/// The result of applying a [`GroupCommand`](super::GroupCommand).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum GroupOutcome {
-    /// All of the commit's offsets are in force.
+    /// All offsets of the commit are stored.
     Committed,
-    /// Nothing was committed: this offset would have gone back without a reset.
+    /// The commit was rejected: it would move this partition's offset backwards without a reset.
     Regression {
-        /// Where.
         topic: TopicName,
-        /// Where.
         partition: u32,
-        /// The offset in force.
+        /// The current offset.
         committed: u64,
     },
-    /// Nothing was committed: the coordinator's table is full.
+    /// The command was rejected: the coordinator's table is full.
     TableFull {
-        /// The limit of its size.
         limit_bytes: usize,
     },
-    /// The group is forgotten.
+    /// The group was deleted.
     Deleted,
-    /// Offsets of the group are forgotten.
+    /// This many of the group's offsets were deleted.
     OffsetsDeleted {
-        /// How many there were.
         offsets: usize,
     },
-    /// Nothing was done: the group has other members by now, or others than it had.
+    /// The command was rejected: the group's membership changed after it was proposed.
     MembersChanged,
     /// There is no such group.
     UnknownGroup,
-    /// The topic's offsets are forgotten.
+    /// This many offsets of the topic were deleted.
     TopicForgotten {
-        /// How many there were.
         offsets: usize,
     },
-    /// The heartbeat is in force, or changed nothing.
+    /// The heartbeat was accepted.
     Heard {
-        /// The member's.
+        /// The member's current generation.
         generation: Generation,
     },
     /// The member has left.
     Left,
-    /// Those that were still the same members are expired.
+    /// This many members were expired. Those that had rejoined were skipped.
     Expired {
-        /// How many they were.
         members: usize,
     },
-    /// Groups that were unused for too long are deleted.
+    /// This many unused groups were deleted.
     OffsetsExpired {
-        /// How many they were.
         groups: usize,
     },
-    /// What is known of topics is up to date.
+    /// The topic update was applied, and affected this many groups.
     TopicsLearned {
-        /// How many groups it concerned.
         groups: usize,
     },
-    /// Not without being a member, and not while there are others: somebody consumes.
+    /// The command was rejected: the group has members, and the sender is not one of them.
     NotEmpty {
-        /// How many.
         members: usize,
     },
     /// The group has no such member: it left, was expired, or never joined.
     UnknownMember,
-    /// The member is another one by now than the sender was.
+    /// The sender's generation does not belong to the current member with its id.
     MemberFenced {
-        /// Its generation.
+        /// The member's current generation.
         current: Generation,
     },
     /// Another process has the instance id.
     InstanceFenced,
-    /// Nothing was committed: the member does not own this partition, or was given it anew since.
+    /// The commit was rejected: the member does not own this partition, or got it after the
+    /// commit's generation.
     NotOwner {
-        /// Where.
         topic: TopicName,
-        /// Where.
         partition: u32,
     },
-    /// Of a command about a classic group.
     Classic(ClassicOutcome),
-    /// No more members.
+    /// The group has reached its limit of members.
     GroupFull {
-        /// How many a group may have.
         limit: usize,
     },
 }

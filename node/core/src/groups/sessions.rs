@@ -1,8 +1,8 @@
-//! When each member was heard last, and whose session has ended: the memory of a coordinator's
-//! leader. Pure; time is an argument, in milliseconds of a clock that never goes back.
+//! Session and rebalance timeouts of group members, held in the memory of the coordinator's leader.
+//! The code is pure: time is an argument, in milliseconds of a monotonic clock.
 //!
-//! Nothing here is replicated and nothing here decides who owns what: a leader that forgot all of
-//! it gives everyone a full session and goes on. What it finds due becomes a command.
+//! This state is not replicated and does not decide ownership. A new leader simply gives every
+//! member a fresh session. A timeout takes effect only through a proposed command.
 
 use std::collections::BTreeMap;
 
@@ -10,85 +10,84 @@ use super::GroupTable;
 use super::consumer_group::ConsumerGroup;
 use crate::ids::{Generation, GroupName, MemberId};
 
-/// Time between two looks that counts as silence of the members. What is more is time in which
-/// this process itself stood still, and could have heard nobody.
-pub const LOOK_GAP_MAX_MS: u64 = 2_000;
+/// The longest gap between two clock readings that counts against sessions. Anything longer means
+/// that this process was paused, and could not have received heartbeats.
+pub const TICK_GAP_MAX_MS: u64 = 2_000;
 
-/// Time that this process was awake; sessions are measured by it.
+/// A clock that excludes pauses of this process. Sessions are measured by it.
 #[derive(Debug, Default)]
 pub(super) struct AwakeTime {
     awake_ms: u64,
-    looked_ms: Option<u64>,
+    last_now_ms: Option<u64>,
 }
 
-/// The sessions of one coordinator's members, from the moment this node leads it.
+/// The sessions of one coordinator's members, for one leader term.
 #[derive(Debug, Default)]
 pub struct Sessions {
     time: AwakeTime,
-    /// The table's last generation when all members were looked through.
+    /// The table's last generation at the previous full scan.
     seen: Option<Generation>,
-    /// No session ends before, as long as the members stay the same; by the same time as sessions.
+    /// The earliest deadline, in [`AwakeTime`]. Valid until the membership changes.
     first_end_ms: u64,
     groups: BTreeMap<GroupName, BTreeMap<Generation, Session>>,
 }
 
 #[derive(Debug)]
 struct Session {
-    heard_ms: u64,
-    /// The highest generation that it said it was told, where that is of interest.
-    told: Generation,
-    giving_up: Option<GivingUp>,
+    heartbeat_ms: u64,
+    /// The highest generation that the member has acknowledged, if [`Sessions::follows`] tracks it.
+    acked: Generation,
+    revocation: Option<Revocation>,
 }
 
-/// A member has partitions that it should give up.
+/// A pending revocation, which the rebalance timeout applies to.
 #[derive(Debug, Clone, Copy)]
-struct GivingUp {
-    /// Since when, or since it last gave one up.
+struct Revocation {
+    /// When the revocation began, or the member last released a partition.
     since_ms: u64,
     partitions: usize,
 }
 
 impl Sessions {
-    /// A member that joined in `joined` was heard. Unknown ones are remembered by the next look,
-    /// which begins their session.
+    /// Renews the session of the member that joined in `joined`. An unknown member is ignored: the
+    /// next scan starts its session.
     pub fn heard(&mut self, group: &GroupName, joined: Generation, now_ms: u64) {
         let awake_ms = self.time.pass(now_ms);
         let session = self.groups.get_mut(group).and_then(|members| members.get_mut(&joined));
         if let Some(session) = session {
-            session.heard_ms = awake_ms;
+            session.heartbeat_ms = awake_ms;
         }
     }
 
-    /// Notes what a member says it was told. `false`: it has said more before, so another heartbeat
-    /// has overtaken this one, and nothing that it says may count.
+    /// Records the generation that a heartbeat acknowledges. Returns `false` if the member has
+    /// acknowledged a higher one: this heartbeat was overtaken, and must be ignored.
     pub fn follows(
         &mut self,
         group: &GroupName,
         joined: Generation,
-        told: Generation,
+        acked: Generation,
         now_ms: u64,
     ) -> bool {
-        let heard_ms = self.time.pass(now_ms);
+        let heartbeat_ms = self.time.pass(now_ms);
         let members = self.groups.entry(group.clone()).or_default();
-        let new = || Session { heard_ms, told, giving_up: None };
+        let new = || Session { heartbeat_ms, acked, revocation: None };
         let session = members.entry(joined).or_insert_with(new);
-        let follows = session.told <= told;
-        session.told = session.told.max(told);
+        let follows = session.acked <= acked;
+        session.acked = session.acked.max(acked);
         follows
     }
 
-    /// Whether a look can find anybody: the members of some group have changed since the last one,
-    /// or somebody's time may be over. So what a thousand idle groups cost is not a look at each of
-    /// them with every look.
+    /// Whether a scan could find an expired member: some membership has changed since the last
+    /// scan, or a deadline may have passed. Avoids scanning thousands of idle groups on every tick.
     #[must_use]
     pub fn is_due(&mut self, table: &GroupTable, now_ms: u64) -> bool {
         let awake_ms = self.time.pass(now_ms);
         self.seen != Some(table.generation_last()) || awake_ms >= self.first_end_ms
     }
 
-    /// Looks through all members if that [is due](Sessions::is_due). Those to be expired, by group:
-    /// silent for their session time-out, or with something to give up for longer than their
-    /// rebalance time-out. They are named again by each look until they are gone.
+    /// Scans all members if a scan [is due](Sessions::is_due). Returns, by group, those that
+    /// exceeded their session timeout, or their rebalance timeout while releasing partitions. Every
+    /// scan returns them again until they are removed.
     pub fn look(
         &mut self,
         table: &GroupTable,
@@ -104,7 +103,7 @@ impl Sessions {
         for (group, consumer_group) in table.consumer_groups() {
             let sessions = self.groups.entry(group.clone()).or_default();
             sessions.retain(|joined, _| consumer_group.members().contains_key(joined));
-            let (ended, first_end_ms) = look_at(consumer_group, sessions, self.time.awake_ms);
+            let (ended, first_end_ms) = scan_group(consumer_group, sessions, self.time.awake_ms);
             self.first_end_ms = self.first_end_ms.min(first_end_ms);
             if !ended.is_empty() {
                 due.insert(group.clone(), ended);
@@ -115,43 +114,47 @@ impl Sessions {
 }
 
 impl AwakeTime {
-    /// Goes on to a time of a clock that never goes back, and tells how much of it was awake.
+    /// Advances to `now_ms` of a monotonic clock, and returns the total time without pauses.
     pub(super) fn pass(&mut self, now_ms: u64) -> u64 {
-        let passed_ms = self.looked_ms.map_or(0, |looked_ms| now_ms.saturating_sub(looked_ms));
-        self.awake_ms += passed_ms.min(LOOK_GAP_MAX_MS);
-        self.looked_ms = Some(now_ms);
+        let passed_ms =
+            self.last_now_ms.map_or(0, |last_now_ms| now_ms.saturating_sub(last_now_ms));
+        self.awake_ms += passed_ms.min(TICK_GAP_MAX_MS);
+        self.last_now_ms = Some(now_ms);
         self.awake_ms
     }
 }
 
-/// Who is to be expired, and when the first time of any member is over.
-fn look_at(
+/// Returns a group's expired members, and the earliest deadline of any member.
+fn scan_group(
     consumer_group: &ConsumerGroup,
     sessions: &mut BTreeMap<Generation, Session>,
     awake_ms: u64,
 ) -> (Vec<(MemberId, Generation)>, u64) {
     let mut to_give_up: BTreeMap<Generation, usize> = BTreeMap::new();
-    for seat in consumer_group.seats().values().flatten() {
-        if let Some(owner) = seat.owner.filter(|owner| seat.target != Some(owner.member)) {
+    for assignment in consumer_group.seats().values().flatten() {
+        if let Some(owner) =
+            assignment.owner.filter(|owner| assignment.target != Some(owner.member))
+        {
             *to_give_up.entry(owner.member).or_default() += 1;
         }
     }
-    let (mut ended, mut first_end_ms) = (Vec::new(), u64::MAX);
+    let mut ended = Vec::new();
+    let mut first_end_ms = u64::MAX;
     for (joined, member) in consumer_group.members() {
-        let new = || Session { heard_ms: awake_ms, told: Generation(0), giving_up: None };
+        let new = || Session { heartbeat_ms: awake_ms, acked: Generation(0), revocation: None };
         let session = sessions.entry(*joined).or_insert_with(new);
-        session.giving_up = match (to_give_up.get(joined), session.giving_up) {
+        session.revocation = match (to_give_up.get(joined), session.revocation) {
             (None, _) => None,
             (Some(count), Some(before)) if *count >= before.partitions => {
-                Some(GivingUp { partitions: *count, ..before })
+                Some(Revocation { partitions: *count, ..before })
             }
-            (Some(count), _) => Some(GivingUp { since_ms: awake_ms, partitions: *count }),
+            (Some(count), _) => Some(Revocation { since_ms: awake_ms, partitions: *count }),
         };
-        let silent_end_ms = session.heard_ms + u64::from(member.profile.session_ms);
-        let reluctant_end_ms = session
-            .giving_up
-            .map_or(u64::MAX, |it| it.since_ms + u64::from(member.profile.rebalance_ms));
-        let end_ms = silent_end_ms.min(reluctant_end_ms);
+        let session_end_ms = session.heartbeat_ms + u64::from(member.profile.session_ms);
+        let rebalance_end_ms = session.revocation.map_or(u64::MAX, |revocation| {
+            revocation.since_ms + u64::from(member.profile.rebalance_ms)
+        });
+        let end_ms = session_end_ms.min(rebalance_end_ms);
         first_end_ms = first_end_ms.min(end_ms);
         if awake_ms >= end_ms {
             ended.push((member.id.clone(), *joined));

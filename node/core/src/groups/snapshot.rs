@@ -1,8 +1,7 @@
-//! The bytes of a coordinator's whole state; see `docs/formats/checkpoints.md`.
+//! The snapshot encoding of a group coordinator; see `docs/formats/checkpoints.md`.
 //!
-//! A table is written in the first version that can tell all of it: 1 knows no members, 2 no
-//! Kafka clients, and 3 no expiry. So nodes of older releases read it until there is something new
-//! in it.
+//! A table is written in the lowest version that can represent it: version 1 has no members, 2 no
+//! Kafka clients, and 3 no expiry. So older releases can read it until it uses a newer feature.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +9,9 @@ use bytes::Bytes;
 
 use super::assignor::Assignor;
 use super::classic::{ClassicGeneration, ClassicGroup};
-use super::consumer_group::{ConsumerGroup, GroupMember, Hold, MemberProfile, PartitionAssignment};
+use super::consumer_group::{
+    ConsumerGroup, GroupMember, MemberProfile, Ownership, PartitionAssignment,
+};
 use super::heartbeat::TopicFact;
 use super::kafka::KafkaMember;
 use super::{Group, GroupOffset, GroupTable, GroupType, KafkaFields};
@@ -28,13 +29,13 @@ use crate::time::EntryTime;
 const OFFSETS_VERSION: u8 = 1;
 /// Offsets, members and topics.
 const MEMBERS_VERSION: u8 = 2;
-/// Kafka's classic groups and other members that are Kafka clients as well.
+/// Adds classic groups and KIP-848 consumers.
 const KAFKA_VERSION: u8 = 3;
-/// Leader epochs, negative offsets, assignors, and the usage of groups as well.
+/// Adds leader epochs, negative offsets, assignors, and the usage of groups.
 const VERSION: u8 = 4;
 
-/// What is said of a member in one byte: it is away; what is kept of a Kafka client follows;
-/// that client asks for the range assignor.
+/// A member's flags: it has left temporarily; the state of a KIP-848 consumer follows; that
+/// consumer requests the range assignor.
 const AWAY: u8 = 1;
 const KAFKA: u8 = 2;
 const RANGE: u8 = 4;
@@ -132,25 +133,27 @@ impl GroupTable {
             return Err(reader.invalid("a table that an older version could tell"));
         }
         reader.finish()?;
-        table.bytes = table.account();
+        table.bytes = table.compute_bytes();
         Ok(table)
     }
 
-    /// The first version that can tell all of it.
+    /// The lowest snapshot version that can represent the table.
     fn version(&self) -> u8 {
         let had_members = self.generation_last != Generation::default()
             || self.metadata_index != 0
             || !self.topics.is_empty();
-        match had_members {
-            _ if self.tracks_usage => VERSION,
-            _ if self.classic_last != ClassicGeneration::default() => KAFKA_VERSION,
-            _ if self.has_kafka_members() => KAFKA_VERSION,
-            true => MEMBERS_VERSION,
-            false => OFFSETS_VERSION,
+        if self.tracks_usage {
+            VERSION
+        } else if self.classic_last != ClassicGeneration::default() || self.has_kafka_members() {
+            KAFKA_VERSION
+        } else if had_members {
+            MEMBERS_VERSION
+        } else {
+            OFFSETS_VERSION
         }
     }
 
-    /// The feature level that a build must speak to read its snapshot.
+    /// The feature level that a build must support to read the table's snapshot.
     #[must_use]
     pub fn level(&self) -> FeatureLevel {
         match self.version() {
@@ -184,13 +187,15 @@ impl ConsumerGroup {
         for (topic, seats) in &self.seats {
             topic.write(writer);
             writer.count(seats.len());
-            for seat in seats {
-                writer.option(seat.target, |writer, target| target.write(writer));
-                writer.option(seat.owner, |writer, owner| {
+            for assignment in seats {
+                writer.option(assignment.target, |writer, target| target.write(writer));
+                writer.option(assignment.owner, |writer, owner| {
                     owner.member.write(writer);
                     owner.since.write(writer);
                     if version >= KAFKA_VERSION {
-                        writer.option(owner.asked, |writer, asked| asked.write(writer));
+                        writer.option(owner.revoked_in, |writer, revoked_in| {
+                            revoked_in.write(writer)
+                        });
                     }
                 });
             }
@@ -225,12 +230,17 @@ impl ConsumerGroup {
         for _ in 0..reader.count(GROUP_TABLE_ROWS_MAX, 4 + 1 + 4)? {
             let topic = TopicName::read(reader)?;
             let limit = usize::try_from(TOPIC_PARTITIONS_MAX).unwrap_or(usize::MAX);
-            let seats = reader.list(limit, 1 + 1, |reader| read_seat(reader, version))?;
-            let strangers = |seat: &PartitionAssignment| {
-                let holders = [seat.target, seat.owner.map(|owner| owner.member)];
-                holders.into_iter().flatten().any(|it| !consumer_group.members.contains_key(&it))
+            let seats = reader.list(limit, 1 + 1, |reader| read_assignment(reader, version))?;
+            let has_unknown_member = |assignment: &PartitionAssignment| {
+                let holders = [assignment.target, assignment.owner.map(|owner| owner.member)];
+                holders
+                    .into_iter()
+                    .flatten()
+                    .any(|holder| !consumer_group.members.contains_key(&holder))
             };
-            if seats.iter().any(strangers) || consumer_group.seats.insert(topic, seats).is_some() {
+            if seats.iter().any(has_unknown_member)
+                || consumer_group.seats.insert(topic, seats).is_some()
+            {
                 return Err(reader.invalid("a partition of nobody's, or a topic twice"));
             }
         }
@@ -245,9 +255,10 @@ fn read_usage(reader: &mut Reader, group: &mut Group) -> Result<(), DecodeError>
     group.last_type = GroupType::read(reader)?;
     group.empty_since = reader.option(Reader::u64)?.map(EntryTime);
     let is_in_use = group.last_type == group.type_by_members() && group.empty_since.is_none();
-    match is_in_use || group.member_count() == 0 {
-        true => Ok(()),
-        false => Err(reader.invalid("a group with members that counts as unused")),
+    if is_in_use || group.member_count() == 0 {
+        Ok(())
+    } else {
+        Err(reader.invalid("a group with members that counts as unused"))
     }
 }
 
@@ -277,13 +288,13 @@ fn read_member(reader: &mut Reader, version: u8) -> Result<GroupMember, DecodeEr
     Ok(member)
 }
 
-fn read_seat(reader: &mut Reader, version: u8) -> Result<PartitionAssignment, DecodeError> {
+fn read_assignment(reader: &mut Reader, version: u8) -> Result<PartitionAssignment, DecodeError> {
     let target = reader.option(Generation::read)?;
     let owner = reader.option(|reader| {
-        Ok(Hold {
+        Ok(Ownership {
             member: Generation::read(reader)?,
             since: Generation::read(reader)?,
-            asked: match version {
+            revoked_in: match version {
                 KAFKA_VERSION.. => reader.option(Generation::read)?,
                 _ => None,
             },
@@ -316,7 +327,7 @@ fn read_offsets(
 ) -> Result<BTreeMap<(TopicName, u32), GroupOffset>, DecodeError> {
     let mut offsets = BTreeMap::new();
     for _ in 0..reader.count(GROUP_TABLE_ROWS_MAX, 4 + 1 + 4 + 8 + 1 + 8)? {
-        let place = (TopicName::read(reader)?, reader.u32()?);
+        let key = (TopicName::read(reader)?, reader.u32()?);
         let offset = GroupOffset {
             offset: reader.u64()?,
             metadata: reader.option(|reader| reader.text(OFFSET_METADATA_BYTES_MAX))?,
@@ -326,7 +337,7 @@ fn read_offsets(
                 _ => KafkaFields::default(),
             },
         };
-        if offsets.insert(place, offset).is_some() {
+        if offsets.insert(key, offset).is_some() {
             return Err(reader.invalid("two offsets for one partition"));
         }
     }

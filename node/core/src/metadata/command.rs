@@ -1,4 +1,4 @@
-//! What is replicated in the metadata group's log, and its bytes; see `docs/formats/commands.md`.
+//! The commands in the metadata group's log, and their encoding; see `docs/formats/commands.md`.
 
 use bytes::Bytes;
 
@@ -26,21 +26,21 @@ const KIND_ALLOCATE_PRODUCER_IDS: u8 = 6;
 const KIND_REPLICAS_SETTLED: u8 = 7;
 const KIND_REPLACE_REPLICA: u8 = 8;
 const KIND_FINALIZE_LEVEL: u8 = 9;
-// What moves nodes and replicas is together; 10 to 15 were never given out.
+// The commands that move nodes and replicas start at 16; 10 to 15 are unused.
 const KIND_SET_NODE_STATE: u8 = 16;
 const KIND_PLACE_GROUP: u8 = 17;
 const KIND_REMOVE_NODE: u8 = 18;
 const KIND_SET_RACK: u8 = 19;
 const KIND_SET_KAFKA_ADDRESS: u8 = 20;
-/// A topic with settings that the first level does not have.
+/// Creates a topic that needs level 2: it indexes its keys.
 const KIND_CREATE_TOPIC_KEYED: u8 = 24;
-/// A topic with settings that came with Kafka clients.
+/// Creates a topic that needs level 3: it has a cleanup policy.
 const KIND_CREATE_TOPIC_CLEANED: u8 = 26;
 const KIND_ADD_PARTITIONS: u8 = 28;
-/// A topic with settings for events.
+/// Creates a topic that needs level 4: it has event settings.
 const KIND_CREATE_TOPIC_EVENTS: u8 = 29;
 const KIND_CHANGE_ACCESS: u8 = 30;
-/// A topic with a partitioner, or with Kafka's settings as they were set.
+/// Creates a topic that needs level 5: it has a partitioner or overrides of Kafka's settings.
 const KIND_CREATE_TOPIC_OVERRIDES: u8 = 31;
 const KIND_CONFIGURE_TOPIC: u8 = 32;
 const KIND_CONFIGURE: u8 = 33;
@@ -48,27 +48,26 @@ const KIND_CREATE_ASSIGNED_TOPIC: u8 = 34;
 const KIND_ADD_ASSIGNED_PARTITIONS: u8 = 35;
 const KIND_SET_MORE_ADDRESSES: u8 = 40;
 
-/// A command of the metadata group. Each may be proposed again after an unknown outcome: the
-/// second time changes nothing (but another block of producer ids is given out).
+/// A command of the metadata group. Every command is idempotent, so it may be retried after an
+/// unknown outcome. The exception is harmless: a retry allocates another block of producer ids.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MetadataCommand {
-    /// Makes the cluster. Once.
+    /// Creates the cluster. Succeeds only once.
     Bootstrap(Bootstrap),
-    /// A node says who it is and where, at each of its starts.
+    /// Registers a node's identity, address and version. Sent at every start.
     RegisterNode(RegisterNode),
-    /// Makes a topic and places its partitions.
+    /// Creates a topic and places its partitions.
     CreateTopic(CreateTopic),
-    /// Makes a topic on the nodes that a client chose.
+    /// Creates a topic on the nodes that a client chose.
     CreateAssignedTopic(CreateTopic, Assignment),
     /// Replaces the settings of a topic, unless they changed since the proposer read them.
     ConfigureTopic(Box<ConfigureTopic>),
-    /// The same for the settings of the cluster, a node or a consumer group.
+    /// As `ConfigureTopic`, for the cluster, a node or a consumer group.
     Configure(Configure),
-    /// Changes settings of a topic, all or none.
+    /// Changes settings of a topic atomically.
     AlterTopic {
-        /// Which.
         name: TopicName,
-        /// At most [`CONFIG_CHANGES_MAX`]; those not named stay.
+        /// At most [`CONFIG_CHANGES_MAX`]. Other settings keep their values.
         changes: Vec<ConfigChange>,
     },
     /// Gives a topic more partitions.
@@ -79,111 +78,89 @@ pub enum MetadataCommand {
     ChangeAccess(AccessChanges),
     /// Deletes a topic with all its records.
     DeleteTopic {
-        /// Which.
         name: TopicName,
-        /// Only if it still is this one, and not a later topic of the same name.
+        /// Must match, so that a later topic of the same name is not affected.
         id: TopicId,
     },
-    /// Gives out a block of producer ids.
+    /// Allocates a block of producer ids.
     AllocateProducerIds {
-        /// How many; at least 1 are given, and no more than the limit.
+        /// Clamped to between 1 and the block size limit.
         count: u32,
     },
-    /// Retiring replicas have left their Raft group and their disk, or both are lost.
+    /// Confirms that retiring replicas have left their Raft group and were deleted, or are lost.
     ReplicasSettled {
-        /// Whose.
         group: GroupId,
-        /// Which; those that are not retiring are passed over.
+        /// Replicas that are not retiring are ignored.
         gone: Vec<ReplicaId>,
     },
-    /// What a node has on its disk of one replica can't be trusted: it gets a new one there.
-    ReplaceReplica {
-        /// Whose.
-        group: GroupId,
-        /// Which.
-        lost: ReplicaId,
-        /// Where it is.
-        node: NodeUuid,
-    },
-    /// Drains a node, has it removed, or takes either back.
+    /// Replaces a damaged replica by a new one, with a new id, on the same node.
+    ReplaceReplica { group: GroupId, lost: ReplicaId, node: NodeUuid },
+    /// Starts or cancels the draining or removal of a node.
     SetNodeState {
-        /// Which.
         node: NodeUuid,
-        /// Not [`NodeState::Removed`]: that is the end of a removal.
+        /// Must not be [`NodeState::Removed`], which only `RemoveNode` sets.
         node_state: NodeState,
     },
     /// Moves replicas of a group.
     PlaceGroup(PlaceGroup),
-    /// A node that shall be removed holds nothing any more: it leaves.
-    RemoveNode {
-        /// Which.
-        node: NodeUuid,
-    },
-    /// A node says in which rack it stands.
+    /// Completes the removal of a node that no longer holds replicas.
+    RemoveNode { node: NodeUuid },
+    /// Records a node's rack.
     SetRack {
-        /// Which.
         node: NodeUuid,
-        /// `None`: in none that it was told of.
+        /// `None` if no rack is configured.
         rack: Option<RackName>,
     },
-    /// A node says where it serves Kafka clients.
+    /// Records the address at which a node serves Kafka clients.
     SetKafkaAddress {
-        /// Which.
         node: NodeUuid,
-        /// `None`: nowhere.
+        /// `None` if the node has no Kafka listener.
         address: Option<NodeAddress>,
     },
-    /// A node says what it advertises for its listeners beyond the first of each protocol.
+    /// Records a node's advertised addresses beyond the first of each protocol.
     SetMoreAddresses {
-        /// Which.
         node: NodeUuid,
-        /// They replace those from before.
+        /// Replaces the previous addresses.
         addresses: MoreAddresses,
     },
-    /// Raises the finalized feature level. Proposed only when every member speaks it.
-    FinalizeLevel {
-        /// To this.
-        level: FeatureLevel,
-    },
+    /// Raises the finalized feature level. Proposed only when every member supports it.
+    FinalizeLevel { level: FeatureLevel },
 }
 
 /// See [`MetadataCommand::Bootstrap`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bootstrap {
-    /// The new cluster's identity.
     pub cluster_id: ClusterId,
-    /// The nodes that make it. The replica ids of the metadata group are their places, from 1;
-    /// the first five are its voters.
+    /// The initial nodes. Their positions, counted from 1, are their replica ids in the metadata
+    /// group. The first five are its voters.
     pub members: Vec<NodeSpec>,
-    /// Coordinator groups the cluster will have, for ever.
+    /// The number of coordinator groups, which can never change.
     pub coordinators: u32,
 }
 
 /// See [`MetadataCommand::RegisterNode`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegisterNode {
-    /// The node.
     pub node: NodeSpec,
-    /// The node that has the label now is dead and its disk lost: take its place.
+    /// Replace the node that holds this label now, because it is dead and its disk is lost.
     pub replaces_dead: bool,
 }
 
 /// A node as it describes itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeSpec {
-    /// Identity; in its data directory.
+    /// The node's identity, stored in its data directory.
     pub uuid: NodeUuid,
-    /// What people call it.
     pub label: NodeLabel,
-    /// Where the others reach it.
+    /// The address at which other nodes reach it.
     pub address: NodeAddress,
-    /// The build it runs.
     pub version: NodeVersion,
 }
 
 impl MetadataCommand {
-    /// The first level whose builds know this command. It is proposed only where every member is
-    /// of such a build: [`MetadataState::admits`](super::MetadataState::admits).
+    /// The lowest feature level that has this command.
+    /// [`MetadataState::admits`](super::MetadataState::admits) rejects the command below that
+    /// level.
     #[must_use]
     pub fn known_since(&self) -> FeatureLevel {
         match self {
@@ -214,11 +191,12 @@ impl MetadataCommand {
         }
     }
 
-    /// The payload of the Raft entry.
+    /// Encodes the payload of the Raft entry.
     ///
     /// # Panics
-    /// Over [`NODES_MAX`] members, [`CONFIG_CHANGES_MAX`] changes or [`GROUP_REPLICAS_MAX`]
-    /// replicas: no replica could read it again.
+    ///
+    /// With more than [`NODES_MAX`] members, [`CONFIG_CHANGES_MAX`] changes or
+    /// [`GROUP_REPLICAS_MAX`] replicas, because no replica could decode it.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut writer = Writer::default();
@@ -232,7 +210,7 @@ impl MetadataCommand {
         match self {
             MetadataCommand::Bootstrap(_) => KIND_BOOTSTRAP,
             MetadataCommand::RegisterNode(_) => KIND_REGISTER_NODE,
-            // Older builds know the kind if they know all the topic's settings.
+            // Use the oldest kind that can hold the topic's settings, for older builds.
             MetadataCommand::CreateTopic(create) => match create.config.known_since() {
                 FeatureLevel::FIRST => KIND_CREATE_TOPIC,
                 FeatureLevel::KEY_INDEX => KIND_CREATE_TOPIC_KEYED,

@@ -1,15 +1,16 @@
-//! The finalized feature level: what may be proposed at it, and raising it.
+//! Checks commands against the finalized feature level, and raises that level.
 
 use super::{MetadataCommand, MetadataOutcome, MetadataState};
 use crate::features::FeatureLevel;
 use crate::ids::NodeUuid;
 
 impl MetadataState {
-    /// Whether a command may be proposed at all: every member must know it. Asked before it is
-    /// proposed, so that no member ever meets one that it can't read; and by apply again.
+    /// Checks that every member supports a command. Called before proposing, so that no member
+    /// receives an entry that it can't decode, and again in apply.
     ///
     /// # Errors
-    /// What apply would answer.
+    ///
+    /// The outcome with which apply would reject the command.
     pub fn admits(&self, command: &MetadataCommand) -> Result<(), MetadataOutcome> {
         if let MetadataCommand::FinalizeLevel { level } = command {
             return match self.members_without(*level).next() {
@@ -18,13 +19,10 @@ impl MetadataState {
             };
         }
         let needed = command.known_since();
-        match needed <= self.level {
-            true => Ok(()),
-            false => Err(MetadataOutcome::LevelTooLow { needed }),
-        }
+        if needed <= self.level { Ok(()) } else { Err(MetadataOutcome::LevelTooLow { needed }) }
     }
 
-    /// Members that don't speak a level, as they announced themselves when they last started.
+    /// The members that don't support `level`, by the version they registered at their last start.
     pub fn members_without(&self, level: FeatureLevel) -> impl Iterator<Item = NodeUuid> {
         let without =
             self.members().filter(move |(_, node)| !node.version.levels().contains(level));
@@ -32,7 +30,7 @@ impl MetadataState {
     }
 
     pub(super) fn finalize_level(&mut self, level: FeatureLevel) -> MetadataOutcome {
-        // A level is never taken back: what it brought may be stored everywhere by now.
+        // A level never decreases, because its formats may already be stored everywhere.
         self.level = self.level.max(level);
         MetadataOutcome::LevelFinalized { level: self.level }
     }

@@ -1,26 +1,24 @@
-//! What a node advertises for its listeners beyond the first of each protocol.
+//! The addresses that a node advertises beyond the first listener of each protocol.
 
 use super::{MetadataOutcome, MetadataState, NodeRecord};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::ids::{NodeAddress, NodeUuid};
 use crate::limits::LISTENERS_MAX;
 
-/// Addresses in the order of the listeners, from the second on.
+/// Addresses in the order of the listeners, starting with the second.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MoreAddresses {
-    /// Of gRPC.
     pub grpc: Vec<NodeAddress>,
-    /// Of Kafka's protocol.
     pub kafka: Vec<NodeAddress>,
 }
 
 impl NodeRecord {
-    /// One for each of its gRPC listeners.
+    /// The advertised address of each gRPC listener.
     pub fn grpc_addresses(&self) -> impl Iterator<Item = &NodeAddress> {
         [&self.address].into_iter().chain(&self.more_addresses.grpc)
     }
 
-    /// One for each of its Kafka listeners.
+    /// The advertised address of each Kafka listener.
     pub fn kafka_addresses(&self) -> impl Iterator<Item = &NodeAddress> {
         let first = self.kafka_address.iter();
         first.flat_map(move |first| [first].into_iter().chain(&self.more_addresses.kafka))

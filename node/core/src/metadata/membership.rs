@@ -1,9 +1,8 @@
-//! Applying the commands about a node's life in its cluster: draining, moving replicas away,
-//! leaving for good; and cancelling that.
+//! Applies the commands of a node's lifecycle: draining, moving replicas, removal and cancellation.
 //!
-//! A removal is a standing of the node and nothing else: whoever leads the metadata proposes the
-//! moves one by one, by the newest state, so that the next leader goes on where the last one
-//! ended. `docs/operating/scaling.md` has the whole of it.
+//! A removal is stored only as the node's state. The metadata leader derives the next moves from
+//! the current metadata, so a new leader continues where the last one stopped. See
+//! `docs/operating/scaling.md`.
 
 use std::collections::BTreeSet;
 
@@ -12,46 +11,45 @@ use crate::codec::{DecodeError, Reader, Writer};
 use crate::ids::{GroupId, NodeAddress, NodeUuid, RackName};
 use crate::limits::{METADATA_VOTERS_MAX, REMOVED_NODES_MAX};
 
-/// What a node is for, in the operator's words.
+/// A node's lifecycle state, as the operator set it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum NodeState {
-    /// It holds replicas and leads groups.
+    /// The node holds replicas and leads groups.
     #[default]
     Active,
-    /// It holds replicas and leads nothing while anybody else can.
+    /// The node holds replicas, but leads only groups that no other node can lead.
     Drained,
-    /// Its replicas go to other nodes, and then the node.
+    /// The node's replicas are being moved away, after which it is removed.
     Removing,
-    /// It belongs to the cluster no more. Its record goes when nothing of it retires any more.
+    /// The node is no longer a member. Its record is dropped once it has no retiring replicas.
     Removed,
 }
 
-/// Where the replicas of a group shall be.
+/// Reassigns the replicas of a group to other nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlaceGroup {
-    /// Whose.
     pub group: GroupId,
-    /// Where they are, as the proposer has it: a plan of yesterday is refused.
+    /// The current nodes as the proposer saw them, so that a stale plan is rejected.
     pub expected: Vec<NodeUuid>,
-    /// Where they shall be; the first should lead. As many as before, or 3 or 5 if that is more.
+    /// The new nodes, the preferred leader first. Their count stays the same, or grows to 3 or 5.
     pub nodes: Vec<NodeUuid>,
-    /// The node whose removal this is a part of. Once that is cancelled, it is refused: it may
-    /// have been on its way meanwhile.
+    /// The node whose removal this move belongs to. If the removal is cancelled while the command
+    /// is in flight, the command is rejected.
     pub removal_of: Option<NodeUuid>,
 }
 
-/// Why a group's replicas are not moved.
+/// Why a replica assignment was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PlacementError {
-    /// They are not where the proposer thought, or the removal that moved them was cancelled.
+    /// The replicas are not on the expected nodes, or the removal was cancelled.
     Changed,
-    /// The last move is not over.
+    /// The group's previous move has not finished.
     Busy,
-    /// The metadata are on every node; they can't be placed.
+    /// The metadata group is on every node, and can't be moved.
     Metadata,
-    /// A node twice, or one that takes no replicas.
+    /// A node is listed twice, or does not accept replicas.
     Node,
-    /// Fewer replicas than now, or an even number of more.
+    /// The number of replicas would shrink, or grow to something other than 3 or 5.
     Count,
 }
 
@@ -66,7 +64,7 @@ impl MetadataState {
         };
         let now = record.node_state;
         match (now, node_state) {
-            // Only the last step of a removal makes a node a removed one.
+            // Only `RemoveNode` sets this state.
             (_, NodeState::Removed) => return MetadataOutcome::UnknownNode,
             (NodeState::Removing, NodeState::Drained) => return MetadataOutcome::NodeIsRemoving,
             (NodeState::Active | NodeState::Drained, NodeState::Removing) => {
@@ -74,7 +72,7 @@ impl MetadataState {
                     return MetadataOutcome::ReplicationNotKept { group };
                 }
             }
-            (NodeState::Removing, NodeState::Active) => self.take_back(node),
+            (NodeState::Removing, NodeState::Active) => self.cancel_moves_from(node),
             _ => {}
         }
         if let Some(record) = self.nodes.get_mut(&node) {
@@ -83,14 +81,15 @@ impl MetadataState {
         MetadataOutcome::NodeStateSet
     }
 
-    /// A group that could not keep its number of replicas without `node`; the one of most replicas.
+    /// The largest group that could not keep its replication factor without `node`. Returns the
+    /// metadata group if there is no other node at all.
     #[must_use]
     pub fn would_lack_a_node(&self, node: NodeUuid) -> Option<GroupId> {
         let others = self.members().filter(|(uuid, record)| {
             *uuid != node && matches!(record.node_state, NodeState::Active | NodeState::Drained)
         });
         let others = others.count();
-        let on_it = |group: &GroupRecord| group.replicas.iter().any(|it| it.node == node);
+        let on_it = |group: &GroupRecord| group.replicas.iter().any(|replica| replica.node == node);
         let placed = self.groups.iter().filter(|(id, group)| {
             **id != GroupId::METADATA && on_it(group) && group.replicas.len() > others
         });
@@ -100,25 +99,27 @@ impl MetadataState {
         placed.max_by_key(|(_, group)| group.replicas.len()).map(|(id, _)| *id)
     }
 
-    /// Undoes the moves from a node that are under way: what was on its way instead goes again.
-    fn take_back(&mut self, node: NodeUuid) {
+    /// Cancels the moves in progress away from `node`: its replicas return, and their replacements
+    /// retire.
+    fn cancel_moves_from(&mut self, node: NodeUuid) {
         for group in self.groups.values_mut().filter(|group| !group.is_deleted()) {
             let here = |replica: &Replica| replica.node == node;
             if group.replicas.iter().any(here) {
                 continue;
             }
             let Some(left) = group.retiring.iter().position(here) else { continue };
-            // Ids only grow, so the greatest is the one that came instead.
-            let came = group.replicas.iter().enumerate().max_by_key(|(_, replica)| replica.id);
-            let Some((place, _)) = came else { continue };
+            // Ids only grow, so the replica with the highest id is the replacement.
+            let replacement =
+                group.replicas.iter().enumerate().max_by_key(|(_, replica)| replica.id);
+            let Some((index, _)) = replacement else { continue };
             let back = group.retiring.remove(left);
-            let gone = std::mem::replace(&mut group.replicas[place], back);
+            let gone = std::mem::replace(&mut group.replicas[index], back);
             group.retiring.push(gone);
         }
     }
 
     pub(super) fn place_group(&mut self, place: &PlaceGroup) -> MetadataOutcome {
-        match self.check_place(place) {
+        match self.check_placement(place) {
             Err(fault) => return MetadataOutcome::NotPlaced { fault },
             Ok(true) => return MetadataOutcome::Placed,
             Ok(false) => {}
@@ -141,12 +142,12 @@ impl MetadataState {
         let leaves = old.into_iter().filter(|replica| !place.nodes.contains(&replica.node));
         group.retiring.extend(leaves);
         group.replicas = new;
-        self.note_replication(place.group);
+        self.update_replication_factor(place.group);
         MetadataOutcome::Placed
     }
 
-    /// A topic has as many replicas as the partition that has least.
-    fn note_replication(&mut self, group: GroupId) {
+    /// Sets a topic's replication factor to the smallest replica count of its partitions.
+    fn update_replication_factor(&mut self, group: GroupId) {
         let kind = self.groups.get(&group).map(|group| group.kind);
         let Some(GroupKind::Partition { topic, .. }) = kind else { return };
         let Some(record) = self.topics.values_mut().find(|record| record.id == topic) else {
@@ -159,8 +160,8 @@ impl MetadataState {
         }
     }
 
-    /// Whether the replicas are there already.
-    fn check_place(&self, place: &PlaceGroup) -> Result<bool, PlacementError> {
+    /// Validates a move. Returns `true` if the replicas are already on the requested nodes.
+    fn check_placement(&self, place: &PlaceGroup) -> Result<bool, PlacementError> {
         if place.group == GroupId::METADATA {
             return Err(PlacementError::Metadata);
         }
@@ -199,7 +200,7 @@ impl MetadataState {
         Ok(false)
     }
 
-    /// The last step of a removal. Refused while the node holds anything but the metadata.
+    /// The last step of a removal. Rejected while the node holds any replica but the metadata's.
     pub(super) fn remove_node(&mut self, node: NodeUuid) -> MetadataOutcome {
         if self.removed.contains(&node) {
             return MetadataOutcome::NodeRemoved;
@@ -229,7 +230,7 @@ impl MetadataState {
         MetadataOutcome::NodeRemoved
     }
 
-    /// Takes a node out of the metadata group; a learner votes in its place.
+    /// Removes a node from the metadata group, and promotes a learner if a voter is missing.
     fn leave_metadata(&mut self, node: NodeUuid) {
         let leaving: BTreeSet<NodeUuid> = self
             .nodes
@@ -238,10 +239,10 @@ impl MetadataState {
             .map(|(uuid, _)| *uuid)
             .collect();
         let group = self.metadata_group();
-        let Some(place) = group.replicas.iter().position(|replica| replica.node == node) else {
+        let Some(index) = group.replicas.iter().position(|replica| replica.node == node) else {
             return;
         };
-        let left = group.replicas.remove(place);
+        let left = group.replicas.remove(index);
         group.retiring.push(left);
         let voters = group.replicas.iter().filter(|replica| replica.voter).count();
         if voters < METADATA_VOTERS_MAX
@@ -278,7 +279,7 @@ impl MetadataState {
         }
     }
 
-    /// Nodes that were removed, the latest last. They are refused for ever, as far as remembered.
+    /// The removed nodes, the latest last. A node on this list can't register again.
     #[must_use]
     pub fn removed_nodes(&self) -> &[NodeUuid] {
         &self.removed
@@ -286,7 +287,7 @@ impl MetadataState {
 }
 
 impl NodeState {
-    /// Replicas and leaderships may be given to it.
+    /// Whether the node may be made a leader.
     #[must_use]
     pub fn takes_leaderships(self) -> bool {
         self == NodeState::Active

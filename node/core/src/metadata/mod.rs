@@ -1,19 +1,18 @@
-//! The cluster's metadata: which nodes there are, which topics, and which node holds which
-//! replica of which Raft group.
+//! The cluster metadata: the nodes, the topics, and the placement of every Raft group's replicas.
 //!
-//! One replicated state on every node (at most five of them vote on it), so that each knows all
-//! of it without asking. It says what should be; nodes compare it with what they have and act.
+//! Every node has a replica of this state (at most five are voters), so all lookups are local. It
+//! is the desired state: each node reconciles its own replicas with it.
 //!
-//! Replica ids are given out here and never again. A node whose disk was lost comes back under a
-//! new uuid: each of its replicas then gets a new id in the old place, and the old one retires
-//! until the Raft group has dropped it. Where only what the disk has of one group is damaged, that
-//! one replica is replaced so.
+//! Replica ids are allocated here and never reused. A node that lost its disk returns under a new
+//! uuid. Each of its replicas then gets a new id, and the old one is "retiring" until the Raft
+//! group has removed it. A single damaged replica is replaced in the same way.
 //!
-//! - `command`, `topic_commands`, `outcome`: what is replicated, and the answers;
-//! - `nodes`, `topics`, `settings`: applying the commands about each; `membership`: a node's life;
-//! - `moves`: which replicas leave a node next, and where they go;
-//! - `levels`: the finalized feature level; `rebalance`: evening out; `listeners`: more addresses;
-//! - `placement`: who holds what; `snapshot`: the state's bytes.
+//! - `command`, `topic_commands`, `outcome`: the commands and their results;
+//! - `nodes`, `topics`, `settings`: apply the commands; `membership`: a node's lifecycle;
+//! - `moves`: plans the moves off a node that is being removed;
+//! - `levels`: the finalized feature level; `rebalance`: plans an even distribution;
+//! - `listeners`: additional addresses; `placement`: places new groups;
+//! - `snapshot`: the encoding of the state.
 
 mod command;
 mod levels;
@@ -58,7 +57,7 @@ use crate::topic_config::TopicConfig;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MetadataState {
     cluster_id: Option<ClusterId>,
-    /// Finalized; never goes back.
+    /// The finalized feature level, which never decreases.
     level: FeatureLevel,
     coordinators: u32,
     nodes: BTreeMap<NodeUuid, NodeRecord>,
@@ -70,7 +69,7 @@ pub struct MetadataState {
     settings: Settings,
     topics: BTreeMap<TopicName, TopicRecord>,
     groups: BTreeMap<GroupId, GroupRecord>,
-    /// The next partition's group.
+    /// The group id for the next new partition.
     group_next: GroupId,
     replica_next: ReplicaId,
     producer_next: u64,
@@ -81,70 +80,64 @@ pub struct MetadataState {
 /// A node that belongs to the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeRecord {
-    /// What people call it. Of the nodes that were not replaced, each has its own.
+    /// Unique among the current members.
     pub label: NodeLabel,
-    /// Where the others reach it.
+    /// The address at which other nodes reach it.
     pub address: NodeAddress,
-    /// The build it last started with.
+    /// The build that the node last started with.
     pub version: NodeVersion,
-    /// It was given up as lost, and this one has its place. The record goes when none of its
-    /// replicas retires any more.
+    /// The node that replaced this one after it was lost. This record is dropped once it has no
+    /// retiring replicas.
     pub replaced_by: Option<NodeUuid>,
-    /// What it is for.
     pub node_state: NodeState,
-    /// What may fail with it at once: its rack, room or zone.
+    /// The node's failure domain: its rack, room or zone.
     pub rack: Option<RackName>,
-    /// Where Kafka clients reach it; `None`: nowhere.
+    /// `None` if the node has no Kafka listener.
     pub kafka_address: Option<NodeAddress>,
-    /// Where clients of its other listeners reach it.
+    /// The addresses of the node's other listeners.
     pub more_addresses: MoreAddresses,
 }
 
-/// A topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicRecord {
-    /// Tells it from an earlier topic of the same name.
+    /// Distinguishes the topic from an earlier one of the same name.
     pub id: TopicId,
-    /// Replicas that each partition has, or shall have.
+    /// The number of replicas that each partition has or is being given.
     pub replication_factor: u32,
-    /// Its settings.
     pub config: TopicConfig,
     /// The Raft group of each partition, in order.
     pub partitions: Vec<GroupId>,
-    /// When it was made.
     pub created_at: EntryTime,
 }
 
-/// A Raft group and its place.
+/// A Raft group and the placement of its replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupRecord {
-    /// What it replicates.
     pub kind: GroupKind,
-    /// Who should belong to it; the first should lead it. Empty: the group is deleted, and its
-    /// record goes with the last retiring replica.
+    /// The desired replicas, the preferred leader first. Empty if the group is deleted; the record
+    /// is then dropped with the last retiring replica.
     pub replicas: Vec<Replica>,
-    /// The voters it was made with. Only they may initialize the Raft group, so that a replica
-    /// that lost its disk can never begin a second one.
+    /// The initial voters. Only they may initialize the Raft group, so that a replica that lost its
+    /// disk can never start a second one.
     pub founders: Vec<ReplicaId>,
-    /// Who should leave it, or has left it without saying so.
+    /// Replicas that must leave the group, until their departure is confirmed.
     pub retiring: Vec<Replica>,
-    /// The name that its topic had, if that was deleted at level
-    /// [`MEMBERSHIP`](FeatureLevel::MEMBERSHIP) or above.
+    /// The name of the group's deleted topic. Recorded from level
+    /// [`MEMBERSHIP`](FeatureLevel::MEMBERSHIP) on.
     pub topic_was: Option<TopicName>,
 }
 
-/// What a Raft group replicates.
+/// The state machine that a Raft group replicates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GroupKind {
-    /// This state.
+    /// The cluster metadata.
     Metadata,
-    /// Offsets of consumer groups.
+    /// Consumer groups and their offsets.
     Coordinator,
     /// One partition's log.
     Partition {
-        /// Its topic.
         topic: TopicId,
-        /// Its number in the topic.
+        /// The partition number.
         index: u32,
     },
 }
@@ -152,11 +145,10 @@ pub enum GroupKind {
 /// One copy of a group, on one disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Replica {
-    /// Its identity in the Raft group.
+    /// The replica's id in the Raft group.
     pub id: ReplicaId,
-    /// Where it is.
     pub node: NodeUuid,
-    /// It votes; otherwise it only learns.
+    /// `false` for a learner.
     pub voter: bool,
 }
 
@@ -291,7 +283,7 @@ impl MetadataState {
         changed.err().unwrap_or(MetadataOutcome::AccessChanged)
     }
 
-    /// All nodes, those that were replaced or removed and not yet forgotten too.
+    /// All nodes, including replaced or removed ones that still have a record.
     #[must_use]
     pub fn nodes(&self) -> &BTreeMap<NodeUuid, NodeRecord> {
         &self.nodes
@@ -315,7 +307,7 @@ impl MetadataState {
         &self.topics
     }
 
-    /// All Raft groups, deleted ones with retiring replicas too.
+    /// All Raft groups, including deleted ones that still have retiring replicas.
     #[must_use]
     pub fn groups(&self) -> &BTreeMap<GroupId, GroupRecord> {
         &self.groups
@@ -324,8 +316,8 @@ impl MetadataState {
     /// The group of a partition.
     #[must_use]
     pub fn partition_group(&self, topic: &TopicName, partition: u32) -> Option<GroupId> {
-        let place = usize::try_from(partition).ok()?;
-        self.topics.get(topic)?.partitions.get(place).copied()
+        let index = usize::try_from(partition).ok()?;
+        self.topics.get(topic)?.partitions.get(index).copied()
     }
 
     /// Groups of deleted topics of this name that may still commit entries. Empty for topics that
@@ -337,7 +329,7 @@ impl MetadataState {
         remains.map(|(id, _)| *id)
     }
 
-    /// What a node should hold: each group with its replica there.
+    /// The replicas assigned to a node, each with its group.
     pub fn replicas_on(
         &self,
         node: NodeUuid,
@@ -365,7 +357,7 @@ impl MetadataState {
 }
 
 impl NodeRecord {
-    /// It was neither replaced nor removed.
+    /// Whether the node was neither replaced nor removed.
     #[must_use]
     pub fn is_member(&self) -> bool {
         self.replaced_by.is_none() && self.node_state != NodeState::Removed
@@ -379,22 +371,22 @@ impl GroupRecord {
         self.replicas.first().copied()
     }
 
-    /// Deleted, with replicas that are not settled.
+    /// Whether the group is deleted, and only has retiring replicas left.
     #[must_use]
     pub fn is_deleted(&self) -> bool {
         self.replicas.is_empty()
     }
 
-    /// Enough of its replicas may be on their disks to commit entries. Once this is `false` it is
-    /// for ever, since a replica that is gone is never made again.
+    /// Whether enough replicas may still exist on disk to commit entries. Once `false`, it stays
+    /// so, because a deleted replica is never re-created.
     #[must_use]
     pub fn may_commit(&self) -> bool {
-        // Whoever its members were last, they were never fewer than its founders: what is no
-        // majority of those is none of them. Members that had left before can't outvote that.
+        // A group never has fewer members than founders, so a minority of that count is a minority
+        // of its last membership too. Replicas that left earlier can't add to a quorum.
         !self.is_deleted() || self.retiring.len() > self.founders.len() / 2
     }
 
-    /// A replica by its id, retiring ones too.
+    /// Finds a current or retiring replica by its id.
     #[must_use]
     pub fn replica(&self, id: ReplicaId) -> Option<Replica> {
         self.replicas.iter().chain(&self.retiring).find(|replica| replica.id == id).copied()

@@ -1,35 +1,33 @@
-//! Which replicas leave a node that is being removed next, and where they go.
+//! Plans the replica moves off nodes that are being removed.
 //!
-//! Pure: whoever leads the metadata asks this after every change, proposes what it says, and so
-//! does the next leader if this one dies in the middle.
+//! The plan is a pure function of the metadata. The metadata leader recomputes it after every
+//! change and proposes the moves, so a new leader continues an interrupted removal.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{GroupRecord, MetadataState, NodeRecord, NodeState, PlaceGroup};
 use crate::ids::{GroupId, NodeUuid, RackName};
 
-/// A replica's way from one node to another.
+/// The move of one replica from one node to another.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Move {
-    /// As it is to be proposed.
+    /// The command to propose.
     pub place: PlaceGroup,
-    /// From here.
     pub from: NodeUuid,
-    /// To there.
     pub to: NodeUuid,
 }
 
 impl MetadataState {
-    /// The moves that come next, at most `limit` of them: one for each group of which a node that
-    /// is being removed holds a replica, and that is not being moved already. `serves` says which
-    /// nodes can take a replica now; a group for which there is none is left for later.
+    /// The next moves, at most `limit`: one for each group that has a replica on a node being
+    /// removed and no move in progress. `serves` selects the nodes that can take a replica now; a
+    /// group without such a node is left for later.
     #[must_use]
     pub fn next_moves(&self, limit: usize, serves: impl Fn(NodeUuid) -> bool) -> Vec<Move> {
         let leaving: BTreeSet<NodeUuid> = self.leaving().map(|(uuid, _)| uuid).collect();
         self.moves_from(&leaving, limit, serves)
     }
 
-    /// The moves that removing `node` takes, as things are now.
+    /// The moves that removing `node` would need now.
     #[must_use]
     pub fn moves_of_removal(&self, node: NodeUuid, serves: impl Fn(NodeUuid) -> bool) -> Vec<Move> {
         self.moves_from(&BTreeSet::from([node]), usize::MAX, serves)
@@ -40,7 +38,7 @@ impl MetadataState {
         self.members().filter(|(_, node)| node.node_state == NodeState::Removing)
     }
 
-    /// Groups of which a replica is on its way from a node that is being removed.
+    /// The number of groups with a move in progress off a node that is being removed.
     #[must_use]
     pub fn moves_under_way(&self) -> usize {
         let leaves = |node: NodeUuid| {
@@ -67,9 +65,10 @@ impl MetadataState {
             let from = group.replicas.iter().find(|replica| leaving.contains(&replica.node));
             let Some(from) = from.map(|replica| replica.node) else { continue };
             let may = |node: NodeUuid| !leaving.contains(&node) && serves(node);
-            let Some(to) = self.place_for(group, from, &held, may) else { continue };
+            let Some(to) = self.destination_for(group, from, &held, may) else { continue };
             *held.entry(to).or_default() += 1;
-            let expected: Vec<NodeUuid> = group.replicas.iter().map(|it| it.node).collect();
+            let expected: Vec<NodeUuid> =
+                group.replicas.iter().map(|replica| replica.node).collect();
             let nodes = moved(&expected, from, to);
             let place = PlaceGroup { group: *id, expected, nodes, removal_of: Some(from) };
             moves.push(Move { place, from, to });
@@ -77,9 +76,9 @@ impl MetadataState {
         moves
     }
 
-    /// Where a replica goes: to a rack that the group's others are not in, and there to the node
-    /// that holds least.
-    fn place_for(
+    /// Chooses a replica's destination: prefers a rack that the group's other replicas are not in,
+    /// then a node that is not drained, then the one with the fewest replicas.
+    fn destination_for(
         &self,
         group: &GroupRecord,
         from: NodeUuid,
@@ -103,7 +102,7 @@ impl MetadataState {
     }
 }
 
-/// `to` in the place of `from`; but who just comes does not lead at once.
+/// Replaces `from` by `to`. The new replica has no data yet, so it is not made preferred leader.
 fn moved(nodes: &[NodeUuid], from: NodeUuid, to: NodeUuid) -> Vec<NodeUuid> {
     let mut nodes: Vec<NodeUuid> =
         nodes.iter().map(|node| if *node == from { to } else { *node }).collect();

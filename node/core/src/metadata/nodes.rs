@@ -1,4 +1,4 @@
-//! Applying the commands about nodes: making the cluster, joining it, coming back after a loss.
+//! Applies the commands about nodes: bootstrap, registration, and replacement after a lost disk.
 
 use std::collections::BTreeSet;
 
@@ -37,7 +37,7 @@ impl MetadataState {
             topic_was: None,
         };
         self.groups.insert(GroupId::METADATA, metadata);
-        // BEFORE all other groups, so that the metadata's replica ids are the members' places.
+        // BEFORE all other groups, so that the metadata's replica ids are the members' positions.
         for member in &bootstrap.members {
             self.add_node(member);
         }
@@ -61,11 +61,12 @@ impl MetadataState {
         if let Some(known) = self.nodes.get_mut(&node.uuid) {
             return match (known.replaced_by, holder) {
                 (Some(by), _) => MetadataOutcome::NodeWasReplaced { by },
-                // Also with `replaces_dead`: this node's own replicas are still where they were,
-                // and a node can't be in two places.
+                // Even with `replaces_dead`: this node still has its own replicas, and can't take
+                // over another node's as well.
                 (None, Some(by)) => MetadataOutcome::LabelTaken { by },
                 (None, None) => {
-                    let (node_state, rack) = (known.node_state, known.rack.take());
+                    let node_state = known.node_state;
+                    let rack = known.rack.take();
                     let kafka_address = known.kafka_address.take();
                     let more_addresses = std::mem::take(&mut known.more_addresses);
                     *known = NodeRecord {
@@ -98,20 +99,21 @@ impl MetadataState {
         }
     }
 
-    /// Whether another data directory has taken the place of `node`, whose replica of the metadata
-    /// group is `replica`. Metadata that lag behind never answer `true` wrongly.
+    /// Whether another data directory has replaced `node`, whose replica of the metadata group is
+    /// `replica`. Stale metadata never give a false `true`.
     #[must_use]
     pub fn was_replaced(&self, node: NodeUuid, replica: Option<ReplicaId>) -> bool {
         match self.nodes.get(&node) {
             Some(record) => record.replaced_by.is_some(),
-            // Replica ids only grow, so this state has known the node and has dropped its record.
+            // Replica ids only grow, so this state once had the node and has dropped its record.
             None => {
-                replica.is_some_and(|it| it < self.replica_next) && !self.removed.contains(&node)
+                replica.is_some_and(|replica| replica < self.replica_next)
+                    && !self.removed.contains(&node)
             }
         }
     }
 
-    /// Gives a node a new replica of a group in the place of one that it has lost.
+    /// Replaces a node's lost replica of a group by a new one on the same node.
     pub(super) fn replace_replica(
         &mut self,
         id: GroupId,
@@ -125,7 +127,7 @@ impl MetadataState {
         let Some(replica) = group.replicas.iter_mut().find(|replica| replica.node == node) else {
             return MetadataOutcome::ReplicaNotReplaced;
         };
-        // Ids only grow: an older one was replaced before, and this is the same asked again.
+        // Ids only grow, so `lost` has already been replaced and this command is a retry.
         if replica.id > lost {
             return MetadataOutcome::ReplicaReplaced { new: replica.id };
         }
@@ -138,7 +140,7 @@ impl MetadataState {
         MetadataOutcome::ReplicaReplaced { new }
     }
 
-    /// Forgets a replaced or removed node when none of its replicas retires any more.
+    /// Drops the record of a replaced or removed node once it has no retiring replicas.
     pub(super) fn forget_if_unused(&mut self, uuid: NodeUuid) {
         let gone = self.nodes.get(&uuid).is_some_and(|node| !node.is_member());
         let retires = |group: &GroupRecord| group.retiring.iter().any(|old| old.node == uuid);
@@ -147,7 +149,7 @@ impl MetadataState {
         }
     }
 
-    /// What each member holds of the groups that were placed; all hold the metadata alike.
+    /// Each member's replica and leader counts, without the metadata group, which all of them hold.
     pub(super) fn loads(&self) -> Vec<NodeLoad> {
         let mut loads: Vec<NodeLoad> = self
             .members()
@@ -159,12 +161,12 @@ impl MetadataState {
                 node_state: record.node_state,
             })
             .collect();
-        // Sorted by uuid, as the members are.
+        // `loads` is sorted by uuid, like the members.
         for group in self.groups.values().filter(|group| group.kind != GroupKind::Metadata) {
-            for (place, replica) in group.replicas.iter().enumerate() {
+            for (index, replica) in group.replicas.iter().enumerate() {
                 if let Ok(found) = loads.binary_search_by_key(&replica.node, |load| load.node) {
                     loads[found].replicas += 1;
-                    loads[found].leaders += u32::from(place == 0);
+                    loads[found].leaders += u32::from(index == 0);
                 }
             }
         }
@@ -184,9 +186,9 @@ impl MetadataState {
         let replicas =
             replication_factor(0, members, self.level).expect("the members were checked");
         let mut placement = Placement::new(self.loads());
-        for place in 0..count {
+        for index in 0..count {
             let group = self.new_group(GroupKind::Coordinator, placement.place(replicas));
-            self.groups.insert(GroupId(GroupId::COORDINATOR_FIRST.0 + place), group);
+            self.groups.insert(GroupId(GroupId::COORDINATOR_FIRST.0 + index), group);
         }
     }
 
@@ -199,7 +201,7 @@ impl MetadataState {
         metadata.replicas.push(Replica { id, node: node.uuid, voter });
     }
 
-    /// Puts `new` in every place of `old`, under new replica ids. Answers how many there were.
+    /// Moves all replicas of `old` to `new`, under new replica ids. Returns their number.
     fn replace_node(&mut self, old: NodeUuid, new: &NodeSpec) -> u32 {
         self.nodes.insert(new.uuid, record_of(new));
         if let Some(record) = self.nodes.get_mut(&old) {
@@ -237,7 +239,8 @@ fn check_bootstrap(bootstrap: &Bootstrap) -> Result<(), BootstrapProblem> {
     if !(1..=COORDINATORS_MAX).contains(&bootstrap.coordinators) {
         return Err(BootstrapProblem::Coordinators);
     }
-    let (mut labels, mut nodes) = (BTreeSet::new(), BTreeSet::new());
+    let mut labels = BTreeSet::new();
+    let mut nodes = BTreeSet::new();
     for member in &bootstrap.members {
         if !labels.insert(member.label) {
             return Err(BootstrapProblem::LabelTwice { label: member.label });
@@ -252,7 +255,7 @@ fn check_bootstrap(bootstrap: &Bootstrap) -> Result<(), BootstrapProblem> {
     }
 }
 
-/// A new cluster begins with all that its members have in common.
+/// A new cluster starts at the highest feature level that all its members support.
 fn founding_level(bootstrap: &Bootstrap) -> Option<FeatureLevel> {
     FeatureRange::highest_common(bootstrap.members.iter().map(|member| member.version.levels()))
 }

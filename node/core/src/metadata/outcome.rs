@@ -1,5 +1,5 @@
-//! What became of a metadata command. It travels back to the node that sent the command on, so it
-//! has bytes; see `docs/formats/commands.md`.
+//! The results of metadata commands. They have an encoding because the leader returns them to the
+//! node that forwarded the command; see `docs/formats/commands.md`.
 
 use bytes::Bytes;
 
@@ -10,206 +10,154 @@ use crate::ids::{ClusterId, GroupId, NodeLabel, NodeUuid, ReplicaId, TopicId};
 
 const VERSION: u8 = 1;
 
-/// What became of a metadata command. Unless said otherwise, a refused command changed nothing.
+/// The result of applying a metadata command. A rejected command changes nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MetadataOutcome {
-    /// The cluster is made, by this command or by its first copy.
+    /// The cluster was created, by this command or an earlier attempt.
     Bootstrapped,
-    /// Another cluster was made here before.
-    AlreadyBootstrapped {
-        /// That one.
-        cluster_id: ClusterId,
-    },
-    /// The cluster can't be made like this.
-    InvalidBootstrap {
-        /// Why.
-        fault: BootstrapProblem,
-    },
-    /// There is no cluster yet; everything but a bootstrap is refused.
+    /// A different cluster, with this id, already exists.
+    AlreadyBootstrapped { cluster_id: ClusterId },
+    /// The bootstrap command is invalid.
+    InvalidBootstrap { fault: BootstrapProblem },
+    /// There is no cluster yet, so only a bootstrap is accepted.
     NotBootstrapped,
-    /// A new node.
+    /// A new node was registered.
     NodeAdded,
-    /// A known node, perhaps with a new address, label or version.
+    /// A known node was updated, perhaps with a new address, label or version.
     NodeUpdated,
-    /// The node took the place of a lost one.
+    /// The node replaced a lost one.
     NodeReplaced {
-        /// The lost one.
+        /// The lost node.
         old: NodeUuid,
-        /// Replicas it gets, under new replica ids.
+        /// The number of replicas taken over, under new replica ids.
         replicas: u32,
     },
-    /// Another node has the label.
-    LabelTaken {
-        /// That one.
-        by: NodeUuid,
-    },
-    /// This node was given up as lost and replaced. It must not go on with its old disk.
-    NodeWasReplaced {
-        /// By that one.
-        by: NodeUuid,
-    },
-    /// The cluster has as many nodes as it may.
-    TooManyNodes {
-        /// The limit.
-        limit: u32,
-    },
-    /// The topic is made, by this command or by its first copy.
+    /// The node `by` already has the label.
+    LabelTaken { by: NodeUuid },
+    /// This node was replaced by the node `by`, and must not continue with its old disk.
+    NodeWasReplaced { by: NodeUuid },
+    /// The cluster has reached its limit of nodes.
+    TooManyNodes { limit: u32 },
+    /// The topic was created, by this command or an earlier attempt.
     TopicCreated,
-    /// The name is taken.
-    TopicExists {
-        /// By that one.
-        id: TopicId,
-    },
-    /// Neither 1, 3 nor 5, or more than there are nodes.
-    InvalidReplication {
-        /// As given.
-        wanted: u32,
-        /// Nodes there are.
-        nodes: u32,
-    },
-    /// None, or too many.
-    InvalidPartitions {
-        /// As given.
-        wanted: u32,
-        /// Most that one topic may have.
-        limit: u32,
-    },
-    /// The cluster has as many Raft groups as it may.
-    TooManyGroups {
-        /// The limit.
-        limit: u32,
-    },
+    /// The topic with this id already has the name.
+    TopicExists { id: TopicId },
+    /// The replication factor is not 1, 3 or 5, or exceeds the number of nodes.
+    InvalidReplication { wanted: u32, nodes: u32 },
+    /// The partition count is 0 or over the limit.
+    InvalidPartitions { wanted: u32, limit: u32 },
+    /// The cluster has reached its limit of Raft groups.
+    TooManyGroups { limit: u32 },
     /// The settings are changed.
     TopicAltered,
-    /// The topic has the partitions, by this command or by its first copy.
+    /// The partitions were added, by this command or an earlier attempt.
     PartitionsAdded,
-    /// The topic has more partitions than asked for, and keeps them.
+    /// The topic already has more partitions than requested, and can't shrink.
     FewerPartitions {
-        /// How many it has.
+        /// The current partition count.
         has: u32,
     },
-    /// The topic indexes its keys: with more partitions, keys would go to others and begin anew.
+    /// The topic indexes its keys or has unique ids, so it can't grow: keys would map to other
+    /// partitions and lose their history.
     KeysStay,
     /// All changes of users, tokens, rules and quotas were made.
     AccessChanged,
-    /// One of them is about a user that does not exist, so none was made.
+    /// An access change names a user that does not exist, so none was made.
     UnknownUser,
-    /// They would be too many.
+    /// The access tables would exceed their limit.
     AccessFull,
-    /// The settings are as wanted, by this command or by its first copy.
+    /// The settings were stored, by this command or an earlier attempt.
     Configured,
     /// The settings changed after the proposer read them.
     SettingsStale,
     /// The settings of all topics, nodes and groups would exceed their limit.
     SettingsFull,
-    /// One of the settings can be given only when a topic is made.
+    /// One of the settings can only be set when the topic is created.
     SettingFixed,
     /// The topic is deleted; its replicas retire.
     TopicDeleted,
     /// There is no such topic.
     UnknownTopic,
-    /// `first` to `first + count - 1` are the asker's, for ever.
+    /// The producer ids `first` to `first + count - 1` belong to the caller permanently.
     ProducerIds {
-        /// The first.
         first: u64,
-        /// How many; perhaps not as many as asked for.
+        /// May differ from the requested count.
         count: u32,
     },
-    /// The replicas are off the books.
+    /// The retired replicas were dropped from the group's record.
     Settled {
-        /// Replicas of the group that still retire.
+        /// The number of the group's replicas that are still retiring.
         retiring: u32,
     },
     /// There is no such group.
-    UnknownGroup {
-        /// As given.
-        group: GroupId,
-    },
-    /// The node has a new replica of the group, by this command or by its first copy.
-    ReplicaReplaced {
-        /// Its id.
-        new: ReplicaId,
-    },
-    /// The node has no such replica, or so many of the group retire that no more can.
+    UnknownGroup { group: GroupId },
+    /// The node has a new replica of the group, from this command or an earlier attempt.
+    ReplicaReplaced { new: ReplicaId },
+    /// The node has no such replica, or the group has too many retiring replicas.
     ReplicaNotReplaced,
     /// The feature level is finalized, by this command or by an earlier one.
     LevelFinalized {
-        /// The one that is; perhaps higher than asked for.
+        /// The finalized level, which may be higher than requested.
         level: FeatureLevel,
     },
-    /// A member does not speak the level.
-    LevelRefused {
-        /// That one.
-        node: NodeUuid,
-    },
-    /// The cluster's feature level is one that the node does not speak.
-    LevelNotSupported {
-        /// The cluster's.
-        level: FeatureLevel,
-    },
+    /// This member does not support the requested level.
+    LevelRefused { node: NodeUuid },
+    /// The registering node does not support the cluster's level.
+    LevelNotSupported { level: FeatureLevel },
     /// The command belongs to a level that is not finalized.
     LevelTooLow {
-        /// The command's.
+        /// The level that the command needs.
         needed: FeatureLevel,
     },
     /// There is no such node, or none any more.
     UnknownNode,
-    /// The node's standing is as wanted.
+    /// The node has the requested state.
     NodeStateSet,
-    /// Without the node this group could not keep its number of replicas; that of the metadata
-    /// stands for all: there is no other node.
+    /// Without the node, some group could not keep its replication factor.
     ReplicationNotKept {
-        /// One of those; that of most replicas.
+        /// The largest such group, or the metadata group if there is no other node at all.
         group: GroupId,
     },
-    /// The node is being removed; that is to be cancelled before.
+    /// The node is being removed, and the removal must be cancelled first.
     NodeIsRemoving,
-    /// The group's replicas are where they shall be, or on their way.
+    /// The group's replicas are on the requested nodes, or are being moved there.
     Placed,
-    /// The group's replicas stay.
-    NotPlaced {
-        /// Why.
-        fault: PlacementError,
-    },
-    /// The node belongs to the cluster no more.
+    /// The replica assignment was rejected.
+    NotPlaced { fault: PlacementError },
+    /// The node is no longer a member.
     NodeRemoved,
-    /// The node can't leave yet, or shall not leave.
+    /// The node still holds replicas, or is not being removed.
     NodeHoldsReplicas {
-        /// Groups of which it has a replica; 0: it shall not leave.
+        /// The number of groups with a replica on the node; 0 if it is not being removed.
         groups: u32,
     },
-    /// The node was removed before. It must not come back with its old disk.
+    /// The node was removed earlier, and must not return with its old disk.
     NodeWasRemoved,
-    /// The name is that of a deleted topic, and enough of its replicas may be on their disks to
-    /// acknowledge appends. The same command is taken when they are gone.
+    /// A deleted topic of this name may still have enough replicas on disk to acknowledge appends.
+    /// The command succeeds once they are gone.
     TopicNotGone,
 }
 
-/// Why a cluster can't be made of some nodes.
+/// Why a bootstrap command is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BootstrapProblem {
-    /// No node.
     NoMembers,
-    /// More than the limit.
     TooManyMembers,
-    /// Two nodes have one label.
+    /// Two nodes have the same label.
     LabelTwice {
-        /// This one.
         label: NodeLabel,
     },
-    /// One node stands there twice.
+    /// A node is listed twice.
     NodeTwice {
-        /// This one.
         node: NodeUuid,
     },
-    /// None, or more than the limit.
+    /// The number of coordinators is 0 or over the limit.
     Coordinators,
-    /// There is no feature level that all members speak.
+    /// There is no feature level that all members support.
     Levels,
 }
 
 impl MetadataOutcome {
-    /// The bytes that travel back.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut writer = Writer::with_capacity(32);

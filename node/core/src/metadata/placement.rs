@@ -1,46 +1,42 @@
-//! Which nodes hold the replicas of a new group, and which of them should lead it.
+//! Chooses the nodes and the preferred leader of each new Raft group.
 //!
-//! Even first within the topic, so that its load spreads over all nodes from the first day, and
-//! then over the whole cluster, so that many topics of one partition do not meet on one node. A
-//! node that joined empty therefore gets its fair share of each new topic, not all of it.
+//! Placement balances first within the topic, so that its load is spread over all nodes from the
+//! start. It then balances over the cluster, so that single-partition topics don't pile up on one
+//! node. A new empty node therefore gets its fair share of each new topic, not all of it.
 //!
-//! Pure and deterministic: every replica of the metadata group places alike.
+//! The result is deterministic, because every replica of the metadata group computes it.
 
 use super::NodeState;
 use crate::features::FeatureLevel;
 use crate::ids::{NodeLabel, NodeUuid};
 
-/// Replicas that a group can have: odd, because an even one more survives no loss more.
+/// The allowed replication factors. An even one tolerates no more failures than the odd one below.
 const REPLICATION_FACTORS: [u32; 3] = [1, 3, 5];
 
-/// What a node holds already.
+/// A node's current load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeLoad {
-    /// Which.
     pub node: NodeUuid,
     /// Breaks ties.
     pub label: NodeLabel,
     /// Replicas of all groups.
     pub replicas: u32,
-    /// Groups for which it is the preferred leader.
+    /// The number of groups that have it as preferred leader.
     pub leaders: u32,
-    /// A node that is being removed gets nothing, a drained one leads nothing, as far as there are
-    /// others.
+    /// A node that is being removed gets no replicas. A drained one leads only if no other can.
     pub node_state: NodeState,
 }
 
-/// A number of replicas that the nodes can't hold.
+/// A replication factor that is not allowed or that the nodes can't provide.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct InvalidReplication {
-    /// As given.
     pub wanted: u32,
-    /// Nodes there are.
     pub nodes: u32,
 }
 
-/// The replicas a group will have: 1, 3 or 5; 0 stands for 3 where there are so many nodes,
-/// else 1. Two nodes may hold 2, from level [`KAFKA`](FeatureLevel::KAFKA) on: both must then
-/// run, and each has every acknowledged record.
+/// Resolves a requested replication factor: 1, 3 or 5, or 0 for the default (3 if there are that
+/// many nodes, else 1). From level [`KAFKA`](FeatureLevel::KAFKA) on, a cluster of two nodes may
+/// use 2: both must then be up, and each has every acknowledged record.
 pub fn replication_factor(
     wanted: u32,
     nodes: u32,
@@ -64,46 +60,46 @@ pub struct Placement {
 #[derive(Debug)]
 struct Candidate {
     load: NodeLoad,
-    /// Of the groups placed here.
+    /// Counts only the groups of this placement.
     replicas_placed: u32,
     leaders_placed: u32,
 }
 
 impl Placement {
-    /// Begins with what the nodes hold.
+    /// Starts from the nodes' current loads.
     #[must_use]
     pub fn new(loads: impl IntoIterator<Item = NodeLoad>) -> Placement {
         let candidate = |load| Candidate { load, replicas_placed: 0, leaders_placed: 0 };
         Placement { nodes: loads.into_iter().map(candidate).collect() }
     }
 
-    /// The nodes of the next group, the preferred leader first; as many as there are where that
-    /// is less than `replication_factor`.
+    /// Chooses the nodes of the next group, the preferred leader first. Returns fewer than
+    /// `replication_factor` if there are not enough nodes.
     pub fn place(&mut self, replication_factor: u32) -> Vec<NodeUuid> {
         self.place_with(&[], replication_factor)
     }
 
-    /// The same, beginning with the nodes that a client chose.
+    /// As `place`, but starts with the nodes that a client chose.
     pub fn place_with(&mut self, first: &[NodeUuid], replication_factor: u32) -> Vec<NodeUuid> {
         let mut chosen: Vec<usize> = Vec::new();
         for _ in 0..replication_factor {
-            let mut free = (0..self.nodes.len()).filter(|place| {
-                !chosen.contains(place) && self.nodes[*place].load.node_state != NodeState::Removing
+            let mut free = (0..self.nodes.len()).filter(|index| {
+                !chosen.contains(index) && self.nodes[*index].load.node_state != NodeState::Removing
             });
             let next = if let Some(node) = first.get(chosen.len()) {
-                free.find(|place| self.nodes[*place].load.node == *node)
+                free.find(|index| self.nodes[*index].load.node == *node)
             } else if chosen.is_empty() {
-                free.min_by_key(|place| self.nodes[*place].leader_rank())
+                free.min_by_key(|index| self.nodes[*index].leader_rank())
             } else {
-                free.min_by_key(|place| self.nodes[*place].follower_rank())
+                free.min_by_key(|index| self.nodes[*index].follower_rank())
             };
-            let Some(place) = next else { break };
-            let node = &mut self.nodes[place];
+            let Some(index) = next else { break };
+            let node = &mut self.nodes[index];
             node.leaders_placed += u32::from(chosen.is_empty());
             node.replicas_placed += 1;
-            chosen.push(place);
+            chosen.push(index);
         }
-        chosen.into_iter().map(|place| self.nodes[place].load.node).collect()
+        chosen.into_iter().map(|index| self.nodes[index].load.node).collect()
     }
 }
 
@@ -112,8 +108,15 @@ impl Candidate {
     fn leader_rank(&self) -> impl Ord + use<> {
         let leaders = self.load.leaders + self.leaders_placed;
         let replicas = self.load.replicas + self.replicas_placed;
-        let shuns = !self.load.node_state.takes_leaderships();
-        (shuns, self.leaders_placed, leaders, self.replicas_placed, replicas, self.load.label)
+        let must_not_lead = !self.load.node_state.takes_leaderships();
+        (
+            must_not_lead,
+            self.leaders_placed,
+            leaders,
+            self.replicas_placed,
+            replicas,
+            self.load.label,
+        )
     }
 
     /// The lowest ranks follow.

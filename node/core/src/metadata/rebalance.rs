@@ -1,38 +1,38 @@
-//! Evens out replicas and leaders over the nodes: which replicas to move, and who should lead.
+//! Plans an even distribution of replicas and preferred leaders over the nodes.
 //!
-//! Pure: metadata and sizes in, new places out. In this order, each step only as far as needed:
-//! 1. more replicas, where they are asked for;
-//! 2. replicas of one group into different racks, as far as there are such;
-//! 3. as many replicas on one node as on another, but for one; of the groups that could be moved
-//!    the one that brings the two nodes' bytes nearest;
-//! 4. as many preferred leaders on one node as on another, but for one, by another order only.
+//! The plan is a pure function of the metadata and the groups' sizes. It has four steps, each of
+//! which changes only what it must:
 //!
-//! Never fewer replicas of a group than before. Planned again after it was carried out, it plans
-//! nothing.
+//! 1. Add replicas, if a higher replication factor is requested.
+//! 2. Spread each group's replicas over different racks, where possible.
+//! 3. Even out the replica counts to within one, choosing moves that best even out the bytes too.
+//! 4. Even out the preferred leaders to within one, by reordering replicas only.
+//!
+//! No group ever loses a replica. Planning again after a plan was carried out gives no changes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{MetadataState, NodeState, PlaceGroup};
 use crate::ids::{GroupId, NodeLabel, NodeUuid, RackName};
 
-/// Where the replicas of one group are, and where they shall be.
+/// The planned reassignment of one group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
-    /// As it is to be proposed.
+    /// The command to propose.
     pub place: PlaceGroup,
     /// The size of one replica, in bytes.
     pub bytes: u64,
 }
 
 impl Change {
-    /// Replicas that must be made for it.
+    /// The number of new replicas that the change creates.
     #[must_use]
     pub fn replicas_made(&self) -> usize {
         self.place.nodes.iter().filter(|node| !self.place.expected.contains(node)).count()
     }
 }
 
-/// What a plan knows of a node.
+/// A node's load as the plan so far leaves it.
 #[derive(Debug)]
 struct PlannedNode<'a> {
     label: NodeLabel,
@@ -43,15 +43,15 @@ struct PlannedNode<'a> {
 }
 
 struct Planner<'a> {
-    seats: BTreeMap<NodeUuid, PlannedNode<'a>>,
-    /// Only groups that may be changed now.
+    nodes: BTreeMap<NodeUuid, PlannedNode<'a>>,
+    /// The planned nodes of each group that may be changed now.
     groups: BTreeMap<GroupId, Vec<NodeUuid>>,
     bytes: BTreeMap<GroupId, u64>,
 }
 
-/// The changes that even the cluster out; none where it is even. `serves` says which nodes can take
-/// a replica now, `bytes` how large a group is, `replication` how many replicas each should have at
-/// least, where there are so many nodes.
+/// Plans the changes that balance the cluster. `serves` selects the nodes that can take a replica
+/// now, and `bytes` gives a group's size. `replication` is the minimum replication factor, as far
+/// as there are enough nodes.
 #[must_use]
 pub fn rebalance(
     metadata: &MetadataState,
@@ -81,13 +81,15 @@ impl<'a> Planner<'a> {
         bytes: impl Fn(GroupId) -> u64,
     ) -> Planner<'a> {
         let stays = |node_state| matches!(node_state, NodeState::Active | NodeState::Drained);
-        let seats = metadata.members().filter(|(node, it)| stays(it.node_state) && serves(*node));
-        let seat = |(node, it): (NodeUuid, &'a super::NodeRecord)| {
-            let (rack, leads) = (it.rack.as_ref(), it.node_state.takes_leaderships());
-            (node, PlannedNode { label: it.label, rack, leads, replicas: 0, bytes: 0 })
+        let members =
+            metadata.members().filter(|(node, record)| stays(record.node_state) && serves(*node));
+        let planned_node = |(node, record): (NodeUuid, &'a super::NodeRecord)| {
+            let rack = record.rack.as_ref();
+            let leads = record.node_state.takes_leaderships();
+            (node, PlannedNode { label: record.label, rack, leads, replicas: 0, bytes: 0 })
         };
         let mut planner = Planner {
-            seats: seats.map(seat).collect(),
+            nodes: members.map(planned_node).collect(),
             groups: BTreeMap::new(),
             bytes: BTreeMap::new(),
         };
@@ -98,12 +100,12 @@ impl<'a> Planner<'a> {
             let size = bytes(*id);
             planner.bytes.insert(*id, size);
             for replica in &group.replicas {
-                if let Some(seat) = planner.seats.get_mut(&replica.node) {
-                    seat.replicas += 1;
-                    seat.bytes = seat.bytes.saturating_add(size);
+                if let Some(load) = planner.nodes.get_mut(&replica.node) {
+                    load.replicas += 1;
+                    load.bytes = load.bytes.saturating_add(size);
                 }
             }
-            // One that is being moved stays as it is meant until that is over.
+            // A group with a move in progress is left alone until that finishes.
             if group.retiring.is_empty() {
                 let nodes = group.replicas.iter().map(|replica| replica.node).collect();
                 planner.groups.insert(*id, nodes);
@@ -116,41 +118,41 @@ impl<'a> Planner<'a> {
         self.bytes.get(&group).copied().unwrap_or(0)
     }
 
-    fn seat_taken(&mut self, node: NodeUuid, group: GroupId) {
+    fn add_replica(&mut self, node: NodeUuid, group: GroupId) {
         let size = self.size(group);
-        if let Some(seat) = self.seats.get_mut(&node) {
-            seat.replicas += 1;
-            seat.bytes = seat.bytes.saturating_add(size);
+        if let Some(load) = self.nodes.get_mut(&node) {
+            load.replicas += 1;
+            load.bytes = load.bytes.saturating_add(size);
         }
     }
 
-    fn seat_left(&mut self, node: NodeUuid, group: GroupId) {
+    fn remove_replica(&mut self, node: NodeUuid, group: GroupId) {
         let size = self.size(group);
-        if let Some(seat) = self.seats.get_mut(&node) {
-            seat.replicas -= 1;
-            seat.bytes = seat.bytes.saturating_sub(size);
+        if let Some(load) = self.nodes.get_mut(&node) {
+            load.replicas -= 1;
+            load.bytes = load.bytes.saturating_sub(size);
         }
     }
 
     fn rack_of(&self, node: NodeUuid) -> Option<&'a RackName> {
-        self.seats.get(&node).and_then(|seat| seat.rack)
+        self.nodes.get(&node).and_then(|load| load.rack)
     }
 
-    /// How many of `nodes` could fail without another: racks, and nodes in none.
+    /// The number of failure domains among `nodes`. A node without a rack is a domain of its own.
     fn spread(&self, nodes: &[NodeUuid]) -> usize {
         let racks: BTreeSet<&RackName> =
             nodes.iter().filter_map(|node| self.rack_of(*node)).collect();
         racks.len() + nodes.iter().filter(|node| self.rack_of(**node).is_none()).count()
     }
 
-    /// The node for one more replica of a group, `without` one of those it has.
+    /// The best node for a new replica of a group, optionally as the replacement of `without`.
     fn best_for(&self, nodes: &[NodeUuid], without: Option<NodeUuid>) -> Option<NodeUuid> {
         let stay: Vec<NodeUuid> =
             nodes.iter().copied().filter(|node| Some(*node) != without).collect();
-        let free = self.seats.iter().filter(|(node, _)| !nodes.contains(node));
-        let rank = |(node, seat): &(&NodeUuid, &PlannedNode<'_>)| {
+        let free = self.nodes.iter().filter(|(node, _)| !nodes.contains(node));
+        let rank = |(node, load): &(&NodeUuid, &PlannedNode<'_>)| {
             let more = [&stay[..], &[**node]].concat();
-            (std::cmp::Reverse(self.spread(&more)), seat.replicas, seat.bytes, seat.label)
+            (std::cmp::Reverse(self.spread(&more)), load.replicas, load.bytes, load.label)
         };
         free.min_by_key(rank).map(|(node, _)| *node)
     }
@@ -159,25 +161,25 @@ impl<'a> Planner<'a> {
         let groups: Vec<GroupId> = self.groups.keys().copied().collect();
         for group in groups {
             let before = self.groups[&group].len();
-            while self.groups[&group].len() < replication.min(self.seats.len()) {
+            while self.groups[&group].len() < replication.min(self.nodes.len()) {
                 let Some(node) = self.best_for(&self.groups[&group], None) else { break };
-                self.seat_taken(node, group);
+                self.add_replica(node, group);
                 self.groups.entry(group).or_default().push(node);
             }
-            // An even number survives no loss more than one less.
+            // An even replica count tolerates no more failures than one replica less.
             let now = self.groups[&group].len();
             if now > before
                 && now.is_multiple_of(2)
                 && let Some(node) = self.groups.get_mut(&group).and_then(Vec::pop)
             {
-                self.seat_left(node, group);
+                self.remove_replica(node, group);
             }
         }
     }
 
     fn swap(&mut self, group: GroupId, from: NodeUuid, to: NodeUuid) {
-        self.seat_left(from, group);
-        self.seat_taken(to, group);
+        self.remove_replica(from, group);
+        self.add_replica(to, group);
         for node in self.groups.entry(group).or_default() {
             if *node == from {
                 *node = to;
@@ -196,9 +198,9 @@ impl<'a> Planner<'a> {
                     let same = nodes.iter().filter(|other| self.rack_of(**other) == rack).count();
                     rack.is_some() && same > 1
                 });
-                // The fullest of those that share a rack goes.
+                // Of the replicas that share a rack, move the one on the most loaded node.
                 let from = shared.max_by_key(|node| {
-                    self.seats.get(*node).map(|seat| (seat.replicas, seat.bytes, seat.label))
+                    self.nodes.get(*node).map(|load| (load.replicas, load.bytes, load.label))
                 });
                 let Some(from) = from.copied() else { break };
                 let Some(to) = self.best_for(nodes, Some(from)) else { break };
@@ -218,11 +220,11 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// From the fullest node to the emptiest, as far as racks allow. Each swap brings two nodes
-    /// nearer, so there is an end.
+    /// The next move from the most to the least loaded node that racks allow. Each move narrows the
+    /// gap between two nodes, so the loop terminates.
     fn next_swap(&self) -> Option<(GroupId, NodeUuid, NodeUuid)> {
-        let mut order: Vec<(&NodeUuid, &PlannedNode<'_>)> = self.seats.iter().collect();
-        order.sort_by_key(|(_, seat)| (seat.replicas, seat.bytes, seat.label));
+        let mut order: Vec<(&NodeUuid, &PlannedNode<'_>)> = self.nodes.iter().collect();
+        order.sort_by_key(|(_, load)| (load.replicas, load.bytes, load.label));
         for (from, full) in order.iter().rev() {
             for (to, empty) in &order {
                 if full.replicas - empty.replicas <= 1 {
@@ -231,7 +233,7 @@ impl<'a> Planner<'a> {
                 let movable = self.groups.iter().filter(|(_, nodes)| {
                     nodes.contains(from) && !nodes.contains(to) && self.keeps_racks(nodes, from, to)
                 });
-                // What is left between the two after it.
+                // The difference in bytes between the two nodes after the move.
                 let apart = |group: &GroupId| {
                     let size = i128::from(self.size(*group));
                     let gap = i128::from(full.bytes) - i128::from(empty.bytes);
@@ -252,20 +254,20 @@ impl<'a> Planner<'a> {
         self.spread(&then) >= self.spread(nodes)
     }
 
-    /// Changes only the order of replicas: along a chain of groups from the node that should lead
-    /// most to the one that should lead least.
+    /// Evens out preferred leaders by reordering replicas, along chains of groups from nodes that
+    /// lead many to nodes that lead few.
     fn even_leaders(&mut self) {
-        self.no_leaders_where_there_should_be_none();
+        self.move_leaders_off_ineligible_nodes();
         while let Some(chain) = self.next_chain() {
             for (group, to) in chain {
-                self.lead_by(group, to);
+                self.set_leader(group, to);
             }
         }
     }
 
-    fn no_leaders_where_there_should_be_none(&mut self) {
+    fn move_leaders_off_ineligible_nodes(&mut self) {
         let leads = |planner: &Self, node: &NodeUuid| {
-            planner.seats.get(node).is_some_and(|seat| seat.leads)
+            planner.nodes.get(node).is_some_and(|load| load.leads)
         };
         let groups: Vec<GroupId> = self.groups.keys().copied().collect();
         for group in groups {
@@ -273,23 +275,23 @@ impl<'a> Planner<'a> {
             if nodes.first().is_some_and(|first| !leads(self, first))
                 && let Some(to) = nodes.iter().find(|node| leads(self, node)).copied()
             {
-                self.lead_by(group, to);
+                self.set_leader(group, to);
             }
         }
     }
 
-    fn lead_by(&mut self, group: GroupId, to: NodeUuid) {
+    fn set_leader(&mut self, group: GroupId, to: NodeUuid) {
         let nodes = self.groups.entry(group).or_default();
-        if let Some(place) = nodes.iter().position(|node| *node == to) {
-            nodes.swap(0, place);
+        if let Some(index) = nodes.iter().position(|node| *node == to) {
+            nodes.swap(0, index);
         }
     }
 
-    /// Groups to be led by the next one, so that the one that leads most leads one less, and one
-    /// that leads two less or more leads one more.
+    /// Finds a chain of leader changes, as (group, new leader), that takes one leadership from a
+    /// busy node and gives one to a node that leads at least two fewer.
     fn next_chain(&self) -> Option<Vec<(GroupId, NodeUuid)>> {
         let mut leaders: BTreeMap<NodeUuid, u32> =
-            self.seats.iter().filter(|(_, seat)| seat.leads).map(|(node, _)| (*node, 0)).collect();
+            self.nodes.iter().filter(|(_, load)| load.leads).map(|(node, _)| (*node, 0)).collect();
         for first in self.groups.values().filter_map(|nodes| nodes.first()) {
             if let Some(count) = leaders.get_mut(first) {
                 *count += 1;
@@ -301,20 +303,20 @@ impl<'a> Planner<'a> {
         order.into_iter().find_map(|(from, most)| self.chain_from(from, most, &leaders))
     }
 
-    /// Breadth first, so the shortest.
+    /// Searches breadth first, to find the shortest chain.
     fn chain_from(
         &self,
         from: NodeUuid,
         most: u32,
         leaders: &BTreeMap<NodeUuid, u32>,
     ) -> Option<Vec<(GroupId, NodeUuid)>> {
-        let mut came: BTreeMap<NodeUuid, (GroupId, NodeUuid)> = BTreeMap::new();
-        let mut line = VecDeque::from([from]);
-        while let Some(node) = line.pop_front() {
+        let mut reached_from: BTreeMap<NodeUuid, (GroupId, NodeUuid)> = BTreeMap::new();
+        let mut queue = VecDeque::from([from]);
+        while let Some(node) = queue.pop_front() {
             if leaders[&node] + 2 <= most {
                 let mut chain = Vec::new();
                 let mut at = node;
-                while let Some((group, before)) = came.get(&at) {
+                while let Some((group, before)) = reached_from.get(&at) {
                     chain.push((*group, at));
                     at = *before;
                 }
@@ -325,9 +327,12 @@ impl<'a> Planner<'a> {
                     continue;
                 }
                 for next in &nodes[1..] {
-                    if *next != from && leaders.contains_key(next) && !came.contains_key(next) {
-                        came.insert(*next, (*group, node));
-                        line.push_back(*next);
+                    if *next != from
+                        && leaders.contains_key(next)
+                        && !reached_from.contains_key(next)
+                    {
+                        reached_from.insert(*next, (*group, node));
+                        queue.push_back(*next);
                     }
                 }
             }

@@ -1,5 +1,5 @@
-//! Applying the commands that replace settings. Each names the settings that its proposer edited,
-//! so that of two concurrent changes neither is lost.
+//! Applies the commands that replace settings. Each is a compare-and-set against the settings that
+//! its proposer read, so that a concurrent change is never lost.
 
 use super::{Configure, ConfigureTopic, MetadataOutcome, MetadataState};
 use crate::limits::{SETTINGS_BYTES_MAX, SETTINGS_SCOPES_MAX};
@@ -12,17 +12,18 @@ impl MetadataState {
         &self.settings
     }
 
-    /// Stored bytes of all settings that were set, those of topics too.
+    /// The stored size of all overrides, including those of topics.
     #[must_use]
     pub fn settings_bytes(&self) -> usize {
         let of_topics = self.topics.values().map(|topic| topic.config.overrides.bytes());
         of_topics.sum::<usize>() + self.settings.bytes()
     }
 
-    /// Whether a topic can get these settings.
+    /// Validates new settings for a topic.
     ///
     /// # Errors
-    /// What apply would answer.
+    ///
+    /// The outcome with which apply would reject the command.
     pub fn may_configure_topic(&self, configure: &ConfigureTopic) -> Result<(), MetadataOutcome> {
         let topic = self.topics.get(&configure.name).filter(|topic| topic.id == configure.id);
         let current = &topic.ok_or(MetadataOutcome::UnknownTopic)?.config;
@@ -30,13 +31,14 @@ impl MetadataState {
             return Err(MetadataOutcome::SettingsStale);
         }
         current.check_change(&configure.config).map_err(|_| MetadataOutcome::SettingFixed)?;
-        self.has_room_for_settings(&current.overrides, &configure.config.overrides)
+        self.check_settings_limit(&current.overrides, &configure.config.overrides)
     }
 
-    /// Whether a scope can get these settings.
+    /// Validates new settings for a scope.
     ///
     /// # Errors
-    /// What apply would answer.
+    ///
+    /// The outcome with which apply would reject the command.
     pub fn may_configure(&self, configure: &Configure) -> Result<(), MetadataOutcome> {
         let current = self.settings.overrides(&configure.scope);
         if current != configure.expected && current != configure.overrides {
@@ -46,7 +48,7 @@ impl MetadataState {
         if is_new && self.settings.scopes().count() >= SETTINGS_SCOPES_MAX {
             return Err(MetadataOutcome::SettingsFull);
         }
-        self.has_room_for_settings(&current, &configure.overrides)
+        self.check_settings_limit(&current, &configure.overrides)
     }
 
     pub(super) fn configure_topic(&mut self, configure: &ConfigureTopic) -> MetadataOutcome {
@@ -66,8 +68,8 @@ impl MetadataState {
         MetadataOutcome::Configured
     }
 
-    /// Whether `new` fits in the place of `old`.
-    pub(super) fn has_room_for_settings(
+    /// Checks that replacing `old` by `new` stays within the size limit of all settings.
+    pub(super) fn check_settings_limit(
         &self,
         old: &Overrides,
         new: &Overrides,

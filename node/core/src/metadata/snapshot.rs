@@ -1,4 +1,4 @@
-//! The bytes of the metadata group's whole state; see `docs/formats/checkpoints.md`.
+//! The snapshot encoding of the metadata group; see `docs/formats/checkpoints.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,16 +25,16 @@ use crate::settings::Settings;
 use crate::time::EntryTime;
 use crate::topic_config::TopicConfig;
 
-/// As quipu 0.1 wrote it.
+/// The format of quipu 0.1.
 const VERSION_FIRST: u8 = 1;
-/// With the feature level; with the standings and racks of nodes, the nodes that were removed, the
-/// names of deleted topics, and the later settings of the others.
+/// Adds the feature level, node states and racks, removed nodes, the names of deleted topics, and
+/// the topics' `keys` setting.
 const VERSION_LEVELS: u8 = 2;
-/// With the addresses for Kafka clients, and the topics' settings that came with them.
+/// Adds the nodes' Kafka addresses and the topics' cleanup policies.
 const VERSION_KAFKA: u8 = 3;
-/// With the topics' settings for events, and the tables of access.
+/// Adds the topics' event settings and the access tables.
 const VERSION_EVENTS: u8 = 4;
-/// With sections at the end, each behind its tag.
+/// Adds tagged sections at the end.
 const VERSION_SECTIONS: u8 = 5;
 
 const SECTION_END: u8 = 0;
@@ -51,8 +51,8 @@ impl MetadataState {
     #[must_use]
     pub fn encode_snapshot(&self) -> Bytes {
         let mut writer = Writer::default();
-        // Below the level that brings it, the bytes are those of the builds that don't know it:
-        // no command that makes what is missing in them is admitted there.
+        // Write the format of the finalized level, so that older builds can read it. Nothing is
+        // lost: commands that set newer fields are not admitted at that level.
         let version = match self.level {
             FeatureLevel::FIRST => VERSION_FIRST,
             level if level < FeatureLevel::KAFKA => VERSION_LEVELS,
@@ -161,8 +161,8 @@ impl MetadataState {
         Ok(state)
     }
 
-    /// For the zoo: what is left of a snapshot of the metadata where versions are written anew as
-    /// a build knows them that has never heard of levels.
+    /// For a planted bug: rewrites a snapshot as a build that strips the feature levels from node
+    /// versions would.
     #[cfg(quipu_zoo)]
     #[must_use]
     pub fn snapshot_without_levels(snapshot: Bytes) -> Bytes {
@@ -175,8 +175,8 @@ impl MetadataState {
         state.encode_snapshot()
     }
 
-    /// Writes the sections that have content, ascending by tag. A new section therefore leaves the
-    /// bytes of states without it as they are.
+    /// Writes the non-empty sections, ascending by tag. A new section therefore does not change the
+    /// encoding of states that don't use it.
     fn write_sections(&self, writer: &mut Writer) {
         if self.topics.values().any(|topic| topic.config.known_since() >= FeatureLevel::SETTINGS) {
             writer.u8(SECTION_TOPIC_OVERRIDES);
@@ -246,7 +246,7 @@ impl MetadataState {
         Ok(())
     }
 
-    /// What apply relies on.
+    /// Validates the invariants that apply relies on.
     fn check(&self, reader: &Reader) -> Result<(), DecodeError> {
         if self.cluster_id.is_none() && self.level > FeatureLevel::FIRST {
             return Err(reader.invalid("a feature level without a cluster"));

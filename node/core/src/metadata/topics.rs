@@ -1,5 +1,4 @@
-//! Applying the commands about topics: making, growing, changing and deleting them, and taking
-//! replicas that have retired off the books.
+//! Applies the commands that create, grow, change and delete topics, and drops retired replicas.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -17,10 +16,11 @@ use crate::settings::Overrides;
 use crate::topic_config::ConfigChange;
 
 impl MetadataState {
-    /// The replicas that each partition of a new topic would get.
+    /// Validates a new topic, and returns its replication factor.
     ///
     /// # Errors
-    /// What apply would answer.
+    ///
+    /// The outcome with which apply would reject the command.
     pub fn may_create_topic(
         &self,
         create: &CreateTopic,
@@ -34,9 +34,9 @@ impl MetadataState {
             return Err(MetadataOutcome::InvalidPartitions { wanted, limit: TOPIC_PARTITIONS_MAX });
         }
         let replicas = self.replicas_of_new(create.replication_factor)?;
-        self.has_room_for(wanted)?;
+        self.check_group_limit(wanted)?;
         self.check_assignment(assignment, wanted, replicas)?;
-        self.has_room_for_settings(&Overrides::default(), &create.config.overrides)?;
+        self.check_settings_limit(&Overrides::default(), &create.config.overrides)?;
         Ok(replicas)
     }
 
@@ -47,7 +47,7 @@ impl MetadataState {
     ) -> MetadataOutcome {
         match self.topics.get(&create.name) {
             Some(topic) if topic.id == create.id => return MetadataOutcome::TopicCreated,
-            // What is appended by name must not get into a log that is gone.
+            // Otherwise an append to the new topic could be acknowledged by the deleted one.
             None if self.remains_of(&create.name).next().is_some() => {
                 return MetadataOutcome::TopicNotGone;
             }
@@ -70,18 +70,20 @@ impl MetadataState {
         MetadataOutcome::TopicCreated
     }
 
-    /// Whether a topic can have so many partitions.
+    /// Validates a new partition count.
     ///
     /// # Errors
-    /// What apply would answer.
+    ///
+    /// The outcome with which apply would reject the command.
     pub fn may_add_partitions(&self, add: &AddPartitions) -> Result<(), MetadataOutcome> {
         self.may_add_assigned_partitions(add, None)
     }
 
-    /// The same, on the nodes of an assignment if there is one.
+    /// Validates a new partition count, and the client's replica assignment if there is one.
     ///
     /// # Errors
-    /// What apply would answer.
+    ///
+    /// The outcome with which apply would reject the command.
     pub fn may_add_assigned_partitions(
         &self,
         add: &AddPartitions,
@@ -89,23 +91,25 @@ impl MetadataState {
     ) -> Result<(), MetadataOutcome> {
         let topic = self.topics.get(&add.name).filter(|topic| topic.id == add.id);
         let topic = topic.ok_or(MetadataOutcome::UnknownTopic)?;
-        let (wanted, limit) = (add.partitions, TOPIC_PARTITIONS_MAX);
+        let wanted = add.partitions;
+        let limit = TOPIC_PARTITIONS_MAX;
         let has = u32::try_from(topic.partitions.len()).expect("at most the limit");
         match wanted.checked_sub(has) {
             None => Err(MetadataOutcome::FewerPartitions { has }),
             Some(0) => Ok(()),
             Some(_) if wanted > limit => Err(MetadataOutcome::InvalidPartitions { wanted, limit }),
-            // A key's versions are counted where its records are.
+            // Key versions and event ids are tracked per partition, so the mapping must not change.
             Some(_) if topic.config.keys_indexed || topic.config.events.ids_unique => {
                 Err(MetadataOutcome::KeysStay)
             }
             Some(more) => {
-                // Also where a new topic could not have as many: two, once there are more nodes.
-                let (wanted, nodes) = (topic.replication_factor, self.nodes_for_new());
+                // Keep the topic's factor even if a new topic could not have it, such as 2.
+                let wanted = topic.replication_factor;
+                let nodes = self.nodes_for_new();
                 if wanted > nodes {
                     return Err(MetadataOutcome::InvalidReplication { wanted, nodes });
                 }
-                self.has_room_for(more)?;
+                self.check_group_limit(more)?;
                 self.check_assignment(assignment, more, wanted)
             }
         }
@@ -145,7 +149,7 @@ impl MetadataState {
             return MetadataOutcome::UnknownTopic;
         }
         let topic = self.topics.remove(name).expect("it was just there");
-        // Below that level no snapshot could keep it, and every replica must know the same.
+        // Below that level snapshots can't store the name, and all replicas must have equal state.
         let known = self.level >= FeatureLevel::MEMBERSHIP;
         for partition in topic.partitions {
             let group = self.groups.get_mut(&partition).expect("made with its topic");
@@ -177,34 +181,34 @@ impl MetadataState {
         MetadataOutcome::Settled { retiring }
     }
 
-    /// Nodes that may get replicas of a new partition.
+    /// The number of nodes that can take replicas of a new partition.
     fn nodes_for_new(&self) -> u32 {
         let takes = |(_, node): &(_, &NodeRecord)| node.node_state != NodeState::Removing;
         let nodes = self.members().filter(takes).count();
         u32::try_from(nodes).expect("at most NODES_MAX nodes")
     }
 
-    /// Replicas that a new topic's partitions get, where so many are wanted.
+    /// Resolves the requested replication factor of a new topic.
     fn replicas_of_new(&self, wanted: u32) -> Result<u32, MetadataOutcome> {
         replication_factor(wanted, self.nodes_for_new(), self.level).map_err(|refused| {
-            let (wanted, nodes) = (refused.wanted, refused.nodes);
+            let wanted = refused.wanted;
+            let nodes = refused.nodes;
             MetadataOutcome::InvalidReplication { wanted, nodes }
         })
     }
 
-    fn has_room_for(&self, partitions: u32) -> Result<(), MetadataOutcome> {
+    fn check_group_limit(&self, partitions: u32) -> Result<(), MetadataOutcome> {
         let groups = usize::try_from(partitions).ok().map(|more| self.groups.len() + more);
         let has_ids = self.group_next.0.checked_add(partitions).is_some();
-        match groups.is_some_and(|groups| groups <= GROUPS_MAX) && has_ids {
-            true => Ok(()),
-            false => {
-                let limit = u32::try_from(GROUPS_MAX).expect("a small constant");
-                Err(MetadataOutcome::TooManyGroups { limit })
-            }
+        if groups.is_some_and(|groups| groups <= GROUPS_MAX) && has_ids {
+            Ok(())
+        } else {
+            let limit = u32::try_from(GROUPS_MAX).expect("a small constant");
+            Err(MetadataOutcome::TooManyGroups { limit })
         }
     }
 
-    /// Refuses an assignment that does not fit so many new partitions of so many replicas.
+    /// Validates a client's assignment against the number of new partitions and their replicas.
     fn check_assignment(
         &self,
         assignment: Option<&Assignment>,
@@ -219,21 +223,22 @@ impl MetadataState {
             return Err(MetadataOutcome::NotPlaced { fault: PlacementError::Count });
         }
         let takes = |node: &NodeUuid| {
-            self.nodes
-                .get(node)
-                .is_some_and(|it| it.is_member() && it.node_state != NodeState::Removing)
+            self.nodes.get(node).is_some_and(|record| {
+                record.is_member() && record.node_state != NodeState::Removing
+            })
         };
         let is_valid = |nodes: &Vec<NodeUuid>| {
             nodes.iter().all(takes) && nodes.iter().collect::<BTreeSet<_>>().len() == nodes.len()
         };
-        match lists.iter().all(is_valid) {
-            true => Ok(()),
-            false => Err(MetadataOutcome::NotPlaced { fault: PlacementError::Node }),
+        if lists.iter().all(is_valid) {
+            Ok(())
+        } else {
+            Err(MetadataOutcome::NotPlaced { fault: PlacementError::Node })
         }
     }
 
-    /// Makes the groups of a topic's partitions with these numbers. The caller has checked the room
-    /// for them, and the assignment.
+    /// Creates the Raft groups of the partitions with these numbers. The caller must have checked
+    /// the group limit and the assignment.
     fn place_partitions(
         &mut self,
         topic: TopicId,

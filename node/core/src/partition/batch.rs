@@ -1,18 +1,18 @@
-//! One batch of an append: whether it is taken, and what that changes.
+//! Applies one batch of an append: decides whether it is accepted, and updates the state.
 
 use std::collections::BTreeSet;
 
 use super::batch_facts::{BatchFacts, batch_facts};
 use super::ids::{IdRow, IdWindow, Repeats};
 use super::producers::Verdict;
-use super::{AppendBatch, BackPointer, BatchOutcome, KeyHash, PartitionState, small};
+use super::{AppendBatch, BackPointer, BatchOutcome, KeyHash, PartitionState, to_u32};
 use crate::ids::ProducerId;
 use crate::time::EntryTime;
 use crate::zoo::{self, Bug};
 
-/// What the accepted batches of one entry changed.
+/// The changes made by the accepted batches of one entry.
 #[derive(Default)]
-pub(super) struct Trail {
+pub(super) struct EntryChanges {
     pub(super) producers: BTreeSet<ProducerId>,
     pub(super) keys: BTreeSet<KeyHash>,
     pub(super) back_pointer: BackPointer,
@@ -24,7 +24,7 @@ impl PartitionState {
         &mut self,
         batch: &AppendBatch,
         time: EntryTime,
-        trail: &mut Trail,
+        changes: &mut EntryChanges,
     ) -> BatchOutcome {
         let Some(facts) = batch_facts(&batch.bytes, batch.any_sequence) else {
             return BatchOutcome::Malformed;
@@ -34,33 +34,36 @@ impl PartitionState {
         let Some(repeats) = self.repeats_of(batch, facts, time) else {
             return BatchOutcome::Malformed;
         };
-        if let Some(outcome) = self.refusal(batch, facts, &repeats) {
+        if let Some(outcome) = self.rejection(batch, facts, &repeats) {
             return outcome;
         }
         let base_offset = self.next_offset;
         if let Some(identity) = facts.identity {
-            // Where records may be left out, sequences and offsets don't go in step. The ids then
-            // say where a retry stands, and the table of producers only counts.
+            // With deduplication, records may be skipped, so sequences and offsets don't advance
+            // together. A retry then gets its offsets from the ids, and the producer table only
+            // counts records.
             let counted = batch.ids.as_ref().map(|_| self.producers.end_of(identity.producer));
             self.producers.record(identity, counted.unwrap_or(base_offset), time);
-            trail.producers.insert(identity.producer);
+            changes.producers.insert(identity.producer);
         }
         if !repeats.are_all() {
-            self.count_keys(batch, &repeats, trail);
+            self.count_keys(batch, &repeats, changes);
             if let (Some(window), Some(ids)) = (&mut self.ids, &batch.ids) {
-                trail.id_rows.push(window.record(ids, &repeats, time));
+                changes.id_rows.push(window.record(ids, &repeats, time));
             }
-            self.next_offset += u64::from(facts.record_count - small(repeats.places.len()));
+            self.next_offset += u64::from(facts.record_count - to_u32(repeats.places.len()));
             self.chain_hash = self.chain_hash.after(base_offset, &batch.bytes);
             self.timestamp_max = self.timestamp_max.max(facts.timestamp_max);
         }
-        match repeats.places.is_empty() {
-            true => BatchOutcome::Appended { base_offset },
-            false => BatchOutcome::Repeated(repeats),
+        if repeats.places.is_empty() {
+            BatchOutcome::Appended { base_offset }
+        } else {
+            BatchOutcome::Repeated(repeats)
         }
     }
 
-    /// Which records were taken before. `None`: the ids don't fit the batch or the partition.
+    /// Finds the records with duplicate event ids. `None` if the ids don't match the batch, or are
+    /// missing in a partition that needs them.
     fn repeats_of(
         &mut self,
         batch: &AppendBatch,
@@ -77,16 +80,16 @@ impl PartitionState {
         Some(window.look_up(ids))
     }
 
-    /// What a batch is answered that changes nothing.
-    fn refusal(
+    /// The outcome of a batch that must not be appended; `None` if the batch is accepted.
+    fn rejection(
         &self,
         batch: &AppendBatch,
         facts: BatchFacts,
         repeats: &Repeats,
     ) -> Option<BatchOutcome> {
         let end_offset = self.next_offset;
-        // BEFORE the conditions: the retry of a conditional append that succeeded is a success.
-        Some(match facts.identity.map_or(Verdict::New, |it| self.producers.check(it)) {
+        // BEFORE the conditions: a retry of a successful conditional append must succeed too.
+        Some(match facts.identity.map_or(Verdict::New, |identity| self.producers.check(identity)) {
             Verdict::Duplicate { .. } if repeats.are_all() => {
                 BatchOutcome::Repeated(repeats.clone())
             }
@@ -99,27 +102,31 @@ impl PartitionState {
             }
             Verdict::UnknownProducer => BatchOutcome::UnknownProducer,
             Verdict::New if repeats.are_all() => return None,
-            Verdict::New if batch.expect_end_offset.is_some_and(|it| !is_met(it, end_offset)) => {
+            Verdict::New
+                if batch
+                    .expect_end_offset
+                    .is_some_and(|expected| !end_offset_matches(expected, end_offset)) =>
+            {
                 BatchOutcome::Conflict { end_offset }
             }
-            Verdict::New => self.keys.refusal(batch.keys.as_ref()?, facts.record_count)?,
+            Verdict::New => self.keys.rejection(batch.keys.as_ref()?, facts.record_count)?,
         })
     }
 
-    /// Counts the new records of an accepted batch, BEFORE the end of the log moves.
-    fn count_keys(&mut self, batch: &AppendBatch, repeats: &Repeats, trail: &mut Trail) {
+    /// Updates the key versions for an accepted batch. Call it BEFORE `next_offset` advances.
+    fn count_keys(&mut self, batch: &AppendBatch, repeats: &Repeats, changes: &mut EntryChanges) {
         let Some(keys) = &batch.keys else { return };
         for (offset, key) in (self.next_offset..).zip(repeats.new_of(&keys.records)) {
-            trail.keys.extend(*key);
-            trail.back_pointer.push(key.map(|key| self.keys.count(key, offset)));
+            changes.keys.extend(*key);
+            changes.back_pointer.push(key.map(|key| self.keys.count(key, offset)));
         }
     }
 }
 
 #[cfg(quipu_zoo)]
 impl PartitionState {
-    /// [`Bug::RetryCheckedEarly`]: what was appended within the last fifty records
-    /// was not yet applied when its retry was looked for.
+    /// [`Bug::RetryCheckedEarly`]: misses duplicates within the last fifty records, as if the check
+    /// had run before they were applied.
     fn overlooking_recent_retries(&self, facts: BatchFacts) -> BatchFacts {
         let verdict = facts.identity.map(|identity| self.producers.check(identity));
         match verdict {
@@ -133,7 +140,7 @@ impl PartitionState {
     }
 }
 
-/// Whether a condition holds where the log ends.
-fn is_met(expected: u64, end_offset: u64) -> bool {
+/// Whether an expected end offset matches the actual one.
+fn end_offset_matches(expected: u64, end_offset: u64) -> bool {
     expected == end_offset || zoo::is(Bug::ConditionAtLeast) && expected < end_offset
 }

@@ -1,8 +1,8 @@
-//! What apply reads of a record batch.
+//! The header fields of a record batch that apply needs.
 //!
-//! Not `BatchHeader::parse`: that is the rule for what a node takes in, and it may grow with a
-//! version (another codec, say). Apply must judge the same entry the same way on nodes of
-//! different versions, so it looks only at the fields it needs, and its rule never changes.
+//! `BatchHeader::parse` is deliberately not used: it validates client input, and may accept more in
+//! a later release (another codec, say). Apply must treat an entry identically in every release, so
+//! it reads only the fields it needs, by rules that never change.
 
 use quipu_batch::{HEADER_BYTES, LENGTH_PREFIX_BYTES, SEQUENCE_MAX};
 
@@ -10,19 +10,19 @@ use super::producers::BatchIdentity;
 use crate::ids::{ProducerEpoch, ProducerId};
 use crate::limits::BATCH_RECORDS_MAX;
 
-/// The facts of one well-formed batch.
+/// The header fields of one well-formed batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct BatchFacts {
     /// 1 to [`BATCH_RECORDS_MAX`].
     pub(super) record_count: u32,
     /// Greatest timestamp of a record, by the producer's clock.
     pub(super) timestamp_max: i64,
-    /// `None`: the producer does not ask for idempotence.
+    /// `None` if the producer is not idempotent.
     pub(super) identity: Option<BatchIdentity>,
 }
 
-/// Reads the facts; `None` where the bytes are not one whole batch. The edge checks every batch
-/// before it is proposed, so that is another node's fault, and the batch is not appended.
+/// Parses the header; `None` if the bytes are not exactly one batch. Every batch is validated
+/// before it is proposed, so that means a faulty node, and the batch is not appended.
 pub(super) fn batch_facts(batch: &[u8], any_sequence: bool) -> Option<BatchFacts> {
     let header = batch.first_chunk::<HEADER_BYTES>()?;
     let length = usize::try_from(u32::from_be_bytes(field(header, 8))).ok()?;
@@ -111,9 +111,9 @@ mod tests {
     }
 
     proptest! {
-        // What the edge lets in must never be rejected as malformed by apply.
+        // Apply must never reject as malformed a batch that passed request validation.
         #[test]
-        fn every_header_the_edge_accepts_has_facts(
+        fn every_header_that_validation_accepts_has_facts(
             at in 8_usize..61,
             value in any::<[u8; 4]>(),
             records in 1_usize..4,

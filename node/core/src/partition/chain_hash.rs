@@ -1,9 +1,9 @@
-//! A running hash over everything a partition has accepted.
+//! A running hash over all batches that a partition has accepted.
 //!
-//! Two replicas with the same chain hash at the same offset hold the same records at the same
-//! offsets, from the very first one. It is computed in apply, so an error in storing, sending or
-//! applying shows as a difference between replicas. It guards against faults, not against people
-//! who forge bytes: XXH3-128 is not a cryptographic hash.
+//! Two replicas with the same chain hash at the same offset have accepted the same records at the
+//! same offsets, from offset 0 on. Apply computes it, so an error in storage, replication or apply
+//! shows up as a difference between replicas. It detects faults, not tampering: XXH3-128 is not a
+//! cryptographic hash.
 
 use std::fmt;
 
@@ -67,11 +67,11 @@ mod tests {
     fn the_hash_covers_all_but_what_a_reader_fills_in() {
         let batch: Vec<u8> = (0..100).collect();
         let hash = ChainHash::default().after(7, &batch);
-        for place in 0..batch.len() {
+        for index in 0..batch.len() {
             let mut other = batch.clone();
-            other[place] ^= 1;
-            let filled_in = place < 8 || (12..16).contains(&place);
-            assert_eq!(ChainHash::default().after(7, &other) == hash, filled_in, "byte {place}");
+            other[index] ^= 1;
+            let filled_in = index < 8 || (12..16).contains(&index);
+            assert_eq!(ChainHash::default().after(7, &other) == hash, filled_in, "byte {index}");
         }
     }
 

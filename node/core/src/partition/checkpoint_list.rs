@@ -1,16 +1,17 @@
-//! The ladder: at which positions of the log a checkpoint is kept, and which of them go again.
+//! The checkpoint list: decides when a partition makes a checkpoint, and which old ones it drops.
 //!
-//! A rung is a checkpoint of the whole state at a position that every replica computes alike.
-//! Retention may cut the log only at a rung, so that a new replica can begin with that rung and
-//! then read every entry after it.
+//! A checkpoint is the whole state at a log position that every replica chooses identically.
+//! Retention may truncate the log only at a checkpoint, so that a new replica can start from that
+//! checkpoint and replay every later entry.
 //!
-//! Rungs are numbered from 1. Of a log that is kept for ever they would grow without end, so they
-//! thin out with age, by number alone: a rung whose number is divisible by 2^k (and by no higher
-//! power) goes when 512 * 2^k newer ones exist. At any age the distance between rungs is then
-//! below 1/256 of that age, and n rungs ever made leave about 512 + 256 * log2(n / 512).
+//! Checkpoints are numbered from 1. With unlimited retention their count would grow without bound,
+//! so they are thinned out with age, by number alone: a checkpoint whose number is divisible by 2^k
+//! (and no higher power) is dropped once 512 * 2^k newer ones exist. The distance between
+//! checkpoints then stays below 1/256 of their age, and n checkpoints leave about 512 + 256 *
+//! log2(n / 512).
 //!
-//! Invariant: what happens to a rung does not depend on the rungs below it. A replica that began
-//! with a rung never saw those, and must thin the rest like everyone else.
+//! Invariant: whether a checkpoint is dropped does not depend on older ones. A replica that started
+//! from a checkpoint never saw those, and must thin out the rest like every other replica.
 
 use std::sync::Arc;
 
@@ -18,13 +19,13 @@ use super::CheckpointSummary;
 use crate::limits::CHECKPOINTS_FINE;
 use crate::time::EntryTime;
 
-/// When a rung is due. Part of the replicated state from a partition's creation on; settings of
-/// the topic.
+/// The checkpoint intervals. Topic settings that are fixed when the partition is created, and are
+/// part of its replicated state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CheckpointLimits {
-    /// Payload bytes since the last rung (`checkpoint.bytes`).
+    /// Payload bytes since the last checkpoint (`checkpoint.bytes`).
     pub bytes: u64,
-    /// Log time since the last rung, in milliseconds (`checkpoint.ms`).
+    /// Log time since the last checkpoint, in milliseconds (`checkpoint.ms`).
     pub ms: u64,
 }
 
@@ -34,21 +35,21 @@ impl Default for CheckpointLimits {
     }
 }
 
-/// The rungs of one partition, oldest first. Never empty again after the first was made.
+/// The checkpoints of one partition, oldest first. Never empty again after the first was made.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct CheckpointList {
     pub(super) limits: CheckpointLimits,
-    /// Shared with readers, who look at it often; it changes seldom.
+    /// Shared with readers, because it is read often and rarely changes.
     pub(super) checkpoints: Arc<Vec<CheckpointSummary>>,
 }
 
-/// Where the log stands after an entry.
+/// The end of the log after an entry.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LogEnd {
     pub(super) next_offset: u64,
     pub(super) bytes_total: u64,
     pub(super) time: EntryTime,
-    /// Of the first append of all.
+    /// The time of the partition's first append.
     pub(super) time_first: EntryTime,
 }
 
@@ -57,8 +58,8 @@ impl CheckpointList {
         CheckpointList { limits, checkpoints: Arc::default() }
     }
 
-    /// Whether a rung is to be made at `end`. Not where nothing was accepted since the last one:
-    /// it would let retention cut nothing that a reader could see.
+    /// Whether a checkpoint is due at `end`. Never if no record was accepted since the last one,
+    /// because it would not let retention delete any more records.
     pub(super) fn is_due(&self, end: LogEnd) -> bool {
         let (next_offset, bytes_total, time) = match self.checkpoints.last() {
             Some(last) => (last.next_offset, last.bytes_total, last.time),
@@ -69,12 +70,13 @@ impl CheckpointList {
         end.next_offset > next_offset && (bytes >= self.limits.bytes || ms >= self.limits.ms)
     }
 
-    /// The number of the next rung.
+    /// The number of the next checkpoint.
     pub(super) fn number_next(&self) -> u64 {
         self.checkpoints.last().map_or(1, |last| last.number + 1)
     }
 
-    /// Puts a rung on top and answers the Raft indices of those that go for it.
+    /// Appends a checkpoint, and returns the Raft indices of those that are thinned out as a
+    /// result.
     pub(super) fn push(&mut self, checkpoint: CheckpointSummary, log_start: u64) -> Vec<u64> {
         assert_eq!(checkpoint.number, self.number_next());
         let checkpoints = Arc::make_mut(&mut self.checkpoints);
@@ -87,11 +89,11 @@ impl CheckpointList {
                 break;
             };
             if number.trailing_zeros() == power
-                && let Ok(place) = checkpoints.binary_search_by_key(&number, |checkpoint| checkpoint.number)
-                // The rung at the log start is what a new replica begins with.
-                && checkpoints[place].next_offset > log_start
+                && let Ok(index) = checkpoints.binary_search_by_key(&number, |kept| kept.number)
+                // Keep the checkpoint at the log start: new replicas start from it.
+                && checkpoints[index].next_offset > log_start
             {
-                removed.push(checkpoints.remove(place).position.index);
+                removed.push(checkpoints.remove(index).position.index);
             }
             let Some(next_age) = age.checked_mul(2) else { break };
             age = next_age;
@@ -99,16 +101,16 @@ impl CheckpointList {
         removed
     }
 
-    /// The rung at a Raft index.
+    /// The checkpoint at a Raft index.
     pub(super) fn find(&self, checkpoint_index: u64) -> Option<CheckpointSummary> {
-        let place = self
+        let index = self
             .checkpoints
             .binary_search_by_key(&checkpoint_index, |checkpoint| checkpoint.position.index)
             .ok()?;
-        self.checkpoints.get(place).copied()
+        self.checkpoints.get(index).copied()
     }
 
-    /// Takes away all rungs below a Raft index and answers theirs.
+    /// Removes all checkpoints below a Raft index, and returns their indices.
     pub(super) fn remove_below(&mut self, checkpoint_index: u64) -> Vec<u64> {
         let kept = self
             .checkpoints
@@ -184,7 +186,8 @@ mod tests {
     fn the_distance_between_checkpoints_stays_below_a_256th_of_their_age() {
         let checkpoint_list = checkpoint_list_of(40_000);
         for pair in checkpoint_list.checkpoints.windows(2) {
-            let (distance, age) = (pair[1].number - pair[0].number, 40_000 - pair[0].number);
+            let distance = pair[1].number - pair[0].number;
+            let age = 40_000 - pair[0].number;
             assert!(distance == 1 || distance * 256 <= age, "{distance} at the age of {age}");
         }
         assert!(

@@ -1,9 +1,9 @@
-//! What is replicated in a partition's log, and its bytes.
+//! The commands in a partition's log, and their encoding.
 //!
 //! The encoded command is the payload of the Raft entry, so the record batches inside it ARE the
-//! stored log: they are kept verbatim, one after the other, and everything about them that apply
-//! needs beside their own headers stands in a table before them. An index record points into
-//! this encoding, so that a fetch slices batches out of an entry without decoding it.
+//! stored log. They are stored verbatim and contiguously, after a table with what apply needs in
+//! addition to their headers. An index record points into this encoding, so that a fetch can slice
+//! batches out of an entry without decoding it.
 //!
 //! The layout is in `docs/formats/commands.md`.
 
@@ -25,7 +25,7 @@ const KIND_ADVANCE_START: u8 = 2;
 /// An append to a topic that indexes its keys.
 const KIND_APPEND_KEYED: u8 = 3;
 const KIND_TRIM: u8 = 4;
-/// An append to a topic that takes each event id once, without keys and with them.
+/// An append to a topic with unique event ids; the second kind also has indexed keys.
 const KIND_APPEND_UNIQUE: u8 = 5;
 const KIND_APPEND_UNIQUE_KEYED: u8 = 6;
 
@@ -43,17 +43,17 @@ const APPEND_ROW_BYTES: usize = 1 + 8 + 4;
 pub enum LogCommand {
     /// Appends batches.
     Append(Append),
-    /// Lets retention take a prefix of the log.
+    /// Moves the log start, so that retention can delete a prefix of the log.
     AdvanceStart(AdvanceStart),
-    /// Deletes the first records, because somebody asked for it. Known since
+    /// Deletes the oldest records at a client's request. Known since
     /// [`FeatureLevel::TOPICS_GROW`](crate::features::FeatureLevel::TOPICS_GROW).
     Trim(Trim),
 }
 
-/// Batches that travel in one entry; each is accepted or rejected for itself.
+/// The batches of one entry. Each is accepted or rejected on its own.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Append {
-    /// When the leader proposed it.
+    /// The leader's clock when it proposed the command.
     pub time: EntryTime,
     /// In the order they are to be applied, 1 to [`ENTRY_BATCHES_MAX`].
     pub batches: Vec<AppendBatch>,
@@ -62,40 +62,40 @@ pub struct Append {
 /// One batch of an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AppendBatch {
-    /// Append only if this is the next offset when the batch's turn comes.
+    /// Append only if this is the next offset when the batch is applied.
     pub expect_end_offset: Option<u64>,
     /// The record batch, as the producer sent it.
     pub bytes: Bytes,
-    /// Its keys, where the topic indexes them; all batches of an append have them, or none. Such
-    /// a topic is made only at a level whose builds know the command that this makes.
+    /// The key hashes, if the topic indexes its keys. Either all batches of an append have them, or
+    /// none. Such topics exist only at feature levels that have the resulting command kind.
     pub keys: Option<BatchKeys>,
-    /// Its event ids, where the topic takes each once; likewise.
+    /// The event id hashes, if the topic has unique ids. The same rules apply as for `keys`.
     pub ids: Option<BatchIds>,
     /// If the partition does not know its producer, the batch may have any sequence. Known since
     /// [`FORGOTTEN_PRODUCERS`](crate::features::FeatureLevel::FORGOTTEN_PRODUCERS).
     pub any_sequence: bool,
-    /// The leader has checked its records, so its greatest timestamp is right. Apply ignores this.
-    /// Known since the same level.
+    /// The leader has validated the records, so the header's maximum timestamp is correct. Apply
+    /// ignores this flag. Known since the same level as `any_sequence`.
     pub validated: bool,
 }
 
-/// Moves the log start to a rung.
+/// Moves the log start to a checkpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AdvanceStart {
-    /// When the leader proposed it.
+    /// The leader's clock when it proposed the command.
     pub time: EntryTime,
-    /// Raft index of the rung. 0, or any other index that is not a rung above the log start,
-    /// moves nothing; the entry's time may still make a rung due.
+    /// The Raft index of the checkpoint. An index that is not a checkpoint above the log start,
+    /// such as 0, moves nothing, but the entry's time may still trigger a new checkpoint.
     pub checkpoint_index: u64,
 }
 
 /// Deletes all records before an offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Trim {
-    /// When the leader proposed it.
+    /// The leader's clock when it proposed the command.
     pub time: EntryTime,
-    /// The first offset that can be read then. Nothing happens where the log starts there or later,
-    /// or ends before it.
+    /// The new first readable offset. Ignored if it is not above the log start, or is beyond the
+    /// end.
     pub before: u64,
 }
 
@@ -143,7 +143,8 @@ impl LogCommand {
             KIND_TRIM => LogCommand::Trim(Trim::read(&mut reader)?),
             kind => return Err(reader.unknown_kind(kind)),
         };
-        let needed = if let LogCommand::Append(it) = &command { it.version() } else { VERSION };
+        let needed =
+            if let LogCommand::Append(append) = &command { append.version() } else { VERSION };
         if version != needed {
             return Err(reader.invalid("its version does not match its flags"));
         }
@@ -151,7 +152,7 @@ impl LogCommand {
         Ok(command)
     }
 
-    /// When the leader proposed it.
+    /// The leader's clock when it proposed the command.
     #[must_use]
     pub fn time(&self) -> EntryTime {
         match self {
@@ -163,11 +164,12 @@ impl LogCommand {
 }
 
 impl Append {
-    /// The payload of the Raft entry, allocated in its full size and filled with one copy.
+    /// Encodes the payload of the Raft entry, with one allocation and one copy.
     ///
     /// # Panics
-    /// Without batches, with more than [`ENTRY_BATCHES_MAX`], or over [`ENTRY_BYTES_MAX`] bytes:
-    /// whoever collects batches for an entry asks [`AppendBatch::entry_bytes`] first.
+    ///
+    /// With no batches, more than [`ENTRY_BATCHES_MAX`], or over [`ENTRY_BYTES_MAX`] bytes. Use
+    /// [`AppendBatch::entry_bytes`] to stay below that while collecting batches.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let length = self.encoded_bytes();
@@ -219,9 +221,10 @@ impl Append {
     }
 
     fn version(&self) -> u8 {
-        match self.batches.iter().any(|batch| batch.flags() > FLAG_CONDITIONAL) {
-            true => VERSION_FLAGS,
-            false => VERSION,
+        if self.batches.iter().any(|batch| batch.flags() > FLAG_CONDITIONAL) {
+            VERSION_FLAGS
+        } else {
+            VERSION
         }
     }
 
@@ -229,7 +232,7 @@ impl Append {
         self.batches.first().is_some_and(|batch| batch.keys.is_some())
     }
 
-    /// Where each batch stands inside the payload, in the order of `batches`.
+    /// The byte range of each batch in the payload, in the order of `batches`.
     pub(super) fn ranges(&self) -> impl Iterator<Item = Range<usize>> {
         let mut start = Append::batches_end(self.batches.len(), 0);
         self.batches.iter().map(move |batch| {
@@ -271,7 +274,7 @@ impl Append {
         Ok(Append { time, batches })
     }
 
-    /// They stand behind the batches, so that a fetch finds those as in any other append.
+    /// The keys follow the batches, so that batches have the same position in every kind of append.
     fn write_keys(&self, writer: &mut Writer) {
         for batch in &self.batches {
             let keys = batch.keys.as_ref().expect("a topic indexes all of its keys or none");
@@ -311,7 +314,7 @@ impl AppendBatch {
         }
     }
 
-    /// Bytes that it takes in an entry, beside what every batch takes.
+    /// The batch's size in an entry, without the fixed-size table row.
     #[must_use]
     pub fn entry_bytes(&self) -> usize {
         self.bytes.len() + self.hash_bytes()
@@ -376,7 +379,8 @@ mod tests {
             keys in any_keys(),
             (any_sequence, validated) in any::<(bool, bool)>(),
         ) -> AppendBatch {
-            let (bytes, keys) = (bytes.into(), Some(keys));
+            let bytes = bytes.into();
+            let keys = Some(keys);
             AppendBatch { expect_end_offset, bytes, keys, ids: None, any_sequence, validated }
         }
     }
@@ -394,10 +398,7 @@ mod tests {
         let batches = proptest::collection::vec(any_batch(), 1..8);
         let append = (any::<u64>(), any::<bool>(), batches).prop_map(|(time, keyed, batches)| {
             let without = |batch| AppendBatch { keys: None, ..batch };
-            let batches = match keyed {
-                true => batches,
-                false => batches.into_iter().map(without).collect(),
-            };
+            let batches = if keyed { batches } else { batches.into_iter().map(without).collect() };
             LogCommand::Append(Append { time: EntryTime(time), batches })
         });
         let advance = (any::<u64>(), any::<u64>()).prop_map(|(time, checkpoint_index)| {
@@ -438,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_of_a_newer_build_is_told_from_a_damaged_one() {
+    fn a_command_of_a_newer_build_is_distinguished_from_a_damaged_one() {
         let newer = LogCommand::decode(Bytes::from_static(&[3, 1])).expect_err("version 3");
         assert!(newer.needs_newer_build());
         let kind = LogCommand::decode(Bytes::from_static(&[1, 9])).expect_err("kind 9");

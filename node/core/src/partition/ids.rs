@@ -1,11 +1,11 @@
-//! The event ids that a partition has taken lately, where its topic takes each only once.
+//! Deduplication by event id: the window of recent ids, in topics with `ids=unique`.
 //!
-//! As with keys, the leader puts a hash of each record's id beside the batch, so apply opens no
-//! batch. A record whose id is known gets no offset. It stays in its entry, the index record names
-//! it, and readers get the batch without it.
+//! As with keys, the leader stores a hash of each record's id next to the batch, so apply never
+//! decodes records. A record with a known id gets no offset. It stays in the entry, but the index
+//! record lists it, and readers get the batch without it.
 //!
-//! Invariant: every record has an id, so the rows follow each other without a gap up to the end of
-//! the log. The first remembered offset thus says which rows a state or a checkpoint consists of.
+//! Invariant: every record has an id, so the rows are contiguous up to the end of the log. The
+//! first remembered offset therefore determines which rows belong to a state or a checkpoint.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -23,7 +23,7 @@ const ROW_HEADER_BYTES: usize = 1 + 8 + 8 + 4;
 pub(super) const ID_ROWS_BYTES_MAX: usize =
     IDS_MAX * (4 + ROW_HEADER_BYTES) + (IDS_MAX + KEYED_RECORDS_MAX) * KeyHash::BYTES;
 
-/// What is said of a batch's event ids, beside the batch.
+/// The event ids of a batch, stored next to it in the entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BatchIds {
     /// The topic's `ids.window.ms`.
@@ -32,31 +32,31 @@ pub struct BatchIds {
     pub records: Vec<KeyHash>,
 }
 
-/// Where the records of a batch stand, of which some were taken before.
+/// The offsets of a batch's records after deduplication by event id.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Repeats {
-    /// For each record its offset, or that of the first one with its id.
+    /// Each record's offset. For a duplicate, the offset of the original.
     pub offsets: Vec<u64>,
-    /// The places in the batch of those that were taken before, ascending from 0.
+    /// The indexes of the duplicates within the batch, ascending from 0.
     pub places: Vec<u32>,
 }
 
-/// The new ids of one batch. They are stored and forgotten together.
+/// The new ids of one batch, which are stored and evicted together.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IdRow {
-    /// Offset of the first.
+    /// The offset of the record with the first id.
     pub base_offset: u64,
     time: EntryTime,
     ids: Vec<KeyHash>,
 }
 
-/// What one partition remembers.
+/// The recent event ids of one partition.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct IdWindow {
     /// The first offset whose id is remembered.
     pub(super) start: u64,
     rows: VecDeque<IdRow>,
-    /// Follows from `rows`.
+    /// An index derived from `rows`.
     offsets: BTreeMap<KeyHash, u64>,
 }
 
@@ -76,28 +76,27 @@ impl BatchIds {
 }
 
 impl Repeats {
-    /// No record of the batch is new.
+    /// Whether every record of the batch is a duplicate.
     #[must_use]
     pub fn are_all(&self) -> bool {
         !self.places.is_empty() && self.places.len() == self.offsets.len()
     }
 
-    /// The first record's offset, if the others follow it one by one.
+    /// The first record's offset, if all offsets are consecutive.
     #[must_use]
     pub fn base_offset(&self) -> Option<u64> {
         let is_dense = self.offsets.is_sorted_by(|one, next| one + 1 == *next);
         self.offsets.first().copied().filter(|_| is_dense)
     }
 
-    /// Of one item for each record of the batch, those of the new records.
+    /// Filters `items`, which has one item per record, down to those of the new records.
     pub(super) fn new_of<'a, T>(&'a self, items: &'a [T]) -> impl Iterator<Item = &'a T> {
-        let is_new = |(place, _): &(u32, _)| self.places.binary_search(place).is_err();
+        let is_new = |(index, _): &(u32, _)| self.places.binary_search(index).is_err();
         (0..).zip(items).filter(is_new).map(|(_, item)| item)
     }
 }
 
 impl IdRow {
-    /// The bytes to keep.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut writer = Writer::with_capacity(ROW_HEADER_BYTES + self.ids.len() * KeyHash::BYTES);
@@ -112,7 +111,8 @@ impl IdRow {
     pub fn decode(bytes: Bytes) -> Result<IdRow, DecodeError> {
         let mut reader = Reader::new("row of event ids", bytes);
         reader.version(ROW_VERSION)?;
-        let (base_offset, time) = (reader.u64()?, EntryTime(reader.u64()?));
+        let base_offset = reader.u64()?;
+        let time = EntryTime(reader.u64()?);
         let row = IdRow { base_offset, time, ids: read_ids(&mut reader)? };
         reader.finish().map(|()| row)
     }
@@ -136,7 +136,7 @@ impl IdWindow {
         self.rows.iter()
     }
 
-    /// Forgets the rows that are older than the window, and those that are too many.
+    /// Evicts the rows that are older than the window or exceed [`IDS_MAX`].
     pub(super) fn forget(&mut self, now: EntryTime, window_ms: u64) {
         while let Some(row) = self.rows.front()
             && (now.ms().saturating_sub(row.time.ms()) > window_ms
@@ -150,21 +150,24 @@ impl IdWindow {
         }
     }
 
-    /// Where the records of a batch would stand. Changes nothing.
+    /// Computes the offsets that a batch's records would get, without changing anything.
     pub(super) fn look_up(&self, ids: &BatchIds) -> Repeats {
-        let (mut repeats, mut own, mut next) = (Repeats::default(), BTreeMap::new(), self.end());
-        for (place, id) in (0..).zip(&ids.records) {
+        let mut repeats = Repeats::default();
+        let mut own = BTreeMap::new();
+        let mut next = self.end();
+        for (index, id) in (0..).zip(&ids.records) {
             let offset = *self.offsets.get(id).unwrap_or_else(|| own.entry(id).or_insert(next));
             repeats.offsets.push(offset);
-            match offset == next {
-                true => next += 1,
-                false => repeats.places.push(place),
+            if offset == next {
+                next += 1;
+            } else {
+                repeats.places.push(index);
             }
         }
         repeats
     }
 
-    /// Remembers the new ids of a batch, which has some.
+    /// Remembers the new ids of a batch, which must have at least one.
     pub(super) fn record(&mut self, ids: &BatchIds, repeats: &Repeats, time: EntryTime) -> IdRow {
         let new = repeats.new_of(&ids.records).copied().collect();
         let row = IdRow { base_offset: self.end(), time, ids: new };
@@ -173,7 +176,7 @@ impl IdWindow {
         row
     }
 
-    /// Puts back a stored row. Answers false where it is not the next.
+    /// Restores a stored row. Returns `false` if it does not continue the window.
     pub(super) fn restore(&mut self, row: IdRow) -> bool {
         let is_next = row.base_offset == self.end() && !row.ids.is_empty();
         if is_next {

@@ -1,8 +1,8 @@
-//! What the index keeps of one entry: where its accepted batches are and which offsets they have.
+//! The offset index: for each entry, the position and offsets of its accepted batches.
 //!
-//! Batches that apply rejected stay in the entry's payload, since a Raft entry can't be changed,
-//! but no reader ever sees them: fetch, chain hash and checks go by the index record. An entry
-//! with no accepted batch has none.
+//! Rejected batches stay in the payload, because a Raft entry is immutable. Readers never see them:
+//! fetch, chain hash and checks all follow the index record. An entry without an accepted batch has
+//! no index record.
 //!
 //! The layout is in `docs/formats/checkpoints.md`.
 
@@ -20,9 +20,9 @@ use crate::position::RaftPosition;
 use crate::time::EntryTime;
 
 const VERSION: u8 = 1;
-/// With the way back from each record to the one before it of the same key.
+/// Adds back pointers from each record to the previous one with the same key.
 const VERSION_KEYED: u8 = 2;
-/// With records that are left out, and with or without the way back.
+/// Adds the records that were skipped as duplicates. Back pointers are optional.
 const VERSION_THINNED: u8 = 3;
 const ROW_BYTES: usize = 2 + 4 + 4 + 4;
 
@@ -33,11 +33,10 @@ pub struct IndexRecord {
     pub base_offset: u64,
     /// The entry. Its term is the leader epoch of its batches.
     pub position: RaftPosition,
-    /// The log's time at this entry; never falls from one record to the next.
+    /// The log time at this entry. Never decreases from one index record to the next.
     pub time: EntryTime,
-    /// Greatest record timestamp of the partition up to and with this entry, by the producers'
-    /// clocks, in milliseconds since 1970. Never falls, so the first record at or after an event
-    /// time is found by bisection.
+    /// The greatest record timestamp up to and including this entry, by the producers' clocks, in
+    /// milliseconds since 1970. Never decreases, so a search by timestamp can use binary search.
     pub timestamp_max: i64,
     /// Chain hash after this entry's last accepted batch.
     pub chain_hash: ChainHash,
@@ -45,19 +44,19 @@ pub struct IndexRecord {
     pub payload_bytes: u32,
     /// In the order of their offsets, at least one.
     pub batches: Vec<IndexedBatch>,
-    /// From each of their records to those of its key before it.
+    /// Links from each record to earlier ones with the same key.
     pub back_pointer: BackPointer,
-    /// By a batch's place in the entry: the places of its records whose event ids were taken
-    /// before. They have no offsets, and are not counted in `records`.
+    /// The records skipped for duplicate event ids, as (batch index in the entry, record indexes).
+    /// They have no offsets, and are not counted in `records`.
     pub left_out: Vec<(u32, Vec<u32>)>,
 }
 
 /// One accepted batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IndexedBatch {
-    /// Place among all batches of the entry, from 0.
+    /// The index among all batches of the entry, from 0.
     pub position_in_entry: u32,
-    /// Records; the next batch's base offset is so much higher.
+    /// The number of records that got an offset.
     pub records: u32,
     /// Where the batch starts in the entry's payload.
     pub start: u32,
@@ -76,16 +75,16 @@ impl IndexRecord {
     /// Offset of the record before the one at `offset` that has the same key.
     #[must_use]
     pub fn previous_of_key(&self, offset: u64) -> Option<u64> {
-        self.back_pointer.record_before(self.place_of(offset)?)
+        self.back_pointer.record_before(self.index_of(offset)?)
     }
 
-    /// Offset of the milestone before the one at `offset`, of the same key.
+    /// The offset of the same key's skip point before the one at `offset`.
     #[must_use]
     pub fn previous_skip_point(&self, offset: u64) -> Option<u64> {
-        self.back_pointer.skip_point_before(self.place_of(offset)?)
+        self.back_pointer.skip_point_before(self.index_of(offset)?)
     }
 
-    fn place_of(&self, offset: u64) -> Option<usize> {
+    fn index_of(&self, offset: u64) -> Option<usize> {
         usize::try_from(offset.checked_sub(self.base_offset)?).ok()
     }
 
@@ -99,14 +98,13 @@ impl IndexRecord {
         })
     }
 
-    /// The places of the records that readers don't get of a batch. `None`: they get all.
+    /// The indexes of a batch's records that are hidden from readers; `None` if there are none.
     #[must_use]
     pub fn left_out_of(&self, batch: IndexedBatch) -> Option<&[u32]> {
         let found = self.left_out.binary_search_by_key(&batch.position_in_entry, |(of, _)| *of);
         Some(&self.left_out[found.ok()?].1)
     }
 
-    /// The bytes to keep.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let bytes = 67 + self.batches.len() * ROW_BYTES + self.back_pointer.encoded_bytes();
@@ -133,7 +131,7 @@ impl IndexRecord {
         if !self.left_out.is_empty() {
             writer.list(&self.left_out, ENTRY_BATCHES_MAX, |writer, (batch, places)| {
                 writer.u32(*batch);
-                writer.list(places, KEYED_RECORDS_MAX, |writer, place| writer.u32(*place));
+                writer.list(places, KEYED_RECORDS_MAX, |writer, index| writer.u32(*index));
             });
             writer.bool(!self.back_pointer.is_empty());
         }
@@ -188,7 +186,7 @@ impl IndexRecord {
         Ok(record)
     }
 
-    /// What later code relies on: it slices payloads and adds up offsets unchecked.
+    /// Validates the bounds that readers rely on: they slice payloads and add offsets unchecked.
     fn check(&self, reader: &Reader) -> Result<(), DecodeError> {
         if self.base_offset > OFFSET_MAX {
             return Err(reader.invalid("an offset is out of range"));
@@ -219,7 +217,7 @@ impl IndexRecord {
 }
 
 impl IndexedBatch {
-    /// Where the batch stands in the entry's payload.
+    /// The batch's byte range in the entry's payload.
     #[must_use]
     pub fn range(self) -> Range<usize> {
         let start = usize::try_from(self.start).expect("a usize has at least 32 bits");
@@ -232,7 +230,7 @@ impl IndexedBatch {
 mod tests {
     use proptest::prelude::*;
 
-    use super::super::keys::Before;
+    use super::super::keys::PreviousOffsets;
     use super::*;
 
     prop_compose! {
@@ -243,11 +241,15 @@ mod tests {
             time in any::<u64>(),
             timestamp_max in any::<i64>(),
             chain_hash in any::<[u8; 16]>(),
-            rows in proptest::collection::vec((1_u32..5, 1_u32..100, 0_u32..50, 0_u32..500), 1..9),
+            rows in proptest::collection::vec(
+                (1_u32..5, 1_u32..100, 0_u32..50, 0_u32..500),
+                1..9,
+            ),
             rest in 0_u32..100,
             keyed in any::<bool>(),
         ) -> IndexRecord {
-            let (mut position, mut end) = (0, 14);
+            let mut position = 0;
+            let mut end = 14;
             let mut batches = Vec::new();
             for (skipped, records, gap, bytes) in rows {
                 position += skipped;
@@ -261,7 +263,7 @@ mod tests {
                 let record = offset.checked_sub(2);
                 let skip_point = offset.is_multiple_of(3).then_some(offset.checked_sub(9));
                 let has_key = !offset.is_multiple_of(5);
-                back_pointer.push(has_key.then_some(Before { record, skip_point }));
+                back_pointer.push(has_key.then_some(PreviousOffsets { record, skip_point }));
             }
             IndexRecord {
                 base_offset,
@@ -299,12 +301,12 @@ mod tests {
         #[test]
         fn a_changed_byte_gives_an_error_or_a_usable_record(
             record in any_record(),
-            place in any::<prop::sample::Index>(),
+            index in any::<prop::sample::Index>(),
             value in any::<u8>(),
         ) {
             let mut bytes = record.encode().to_vec();
-            let place = place.index(bytes.len());
-            bytes[place] = value;
+            let index = index.index(bytes.len());
+            bytes[index] = value;
             if let Ok(record) = IndexRecord::decode(bytes.into()) {
                 let payload = vec![0; record.payload_bytes as usize];
                 for (_, batch) in record.batches_with_offsets() {
@@ -324,7 +326,8 @@ mod tests {
         };
         let mut back_pointer = BackPointer::default();
         for record in [None, Some(99), Some(101), None, Some(7)] {
-            back_pointer.push(Some(Before { record, skip_point: record.map(|_| Some(3)) }));
+            back_pointer
+                .push(Some(PreviousOffsets { record, skip_point: record.map(|_| Some(3)) }));
         }
         let record = IndexRecord {
             base_offset: 100,

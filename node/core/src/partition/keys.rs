@@ -1,15 +1,15 @@
-//! Which version each key has, in a partition of a topic that indexes its keys.
+//! Key versions, for optimistic concurrency control in topics that index their keys.
 //!
-//! A key's version is the number of records it ever had in its partition, so it never falls,
-//! whatever retention takes. An append may name the versions it was decided upon; here they are
-//! compared, in apply, where nobody can come between.
+//! A key's version is the number of records it has ever had in its partition, so retention never
+//! lowers it. An append may state the versions that it expects. Apply compares them, so no other
+//! append can come in between.
 //!
-//! Keys are known by a hash of 128 bits, which the leader's edge reads from the records and puts
-//! beside the batch: apply never opens a batch, so that another build's decompression can't make
-//! replicas differ. Among a million keys two of one hash are less likely than 1 in 10^26. Who
-//! makes such keys on purpose gets one version for both; whoever reads by key compares the key.
+//! Keys are identified by a 128-bit hash, which the leader computes and stores next to the batch.
+//! Apply never decodes records, so differences in decompression between builds can't make replicas
+//! diverge. Among a million keys, a collision is less likely than 1 in 10^26. Keys crafted to
+//! collide share one version, but a read by key compares the actual key.
 //!
-//! Not here: where the way back from a record of a key to the one before is kept (`back_pointer`).
+//! The links between a key's records are in `back_pointer`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,45 +25,45 @@ const TABLE_VERSION: u8 = 1;
 /// Bytes of one key in a [`KeyTable`].
 pub(super) const KEY_ROW_BYTES: usize = KeyHash::BYTES + 8 + 8 + 8;
 
-/// Each record whose version is a multiple of it is a milestone: it also leads to the milestone
-/// before. So a reader gets to any version of a long key in few steps.
+/// A record whose version is a multiple of this is a skip point: it also links to the previous skip
+/// point, so that a reader reaches any version of a long history in few steps.
 pub const SKIP_POINT_VERSIONS: u64 = 256;
 
-/// A record's key, as apply knows it: XXH3-128 (seed 0). Never zero, which stands for no key.
+/// The hash of a record's key: XXH3-128 (seed 0). Never zero, which encodes "no key".
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyHash(u128);
 
-/// What a partition remembers of one key.
+/// The current version and newest offsets of one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeyHead {
-    /// Records it ever had, at least one.
+    /// The number of records that the key has ever had, at least one.
     pub version: u64,
-    /// Offset of the newest; retention may have taken it.
+    /// The offset of the newest record, which retention may have deleted.
     pub offset_last: u64,
-    /// Offset of the newest milestone.
+    /// The offset of the newest skip point.
     pub skip_point_last: Option<u64>,
 }
 
-/// Where records lie that a new record of a key follows.
+/// The offsets that a key's new record links back to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Before {
-    /// The one before it; `None` for the first.
+pub(super) struct PreviousOffsets {
+    /// The key's previous record; `None` for its first.
     pub(super) record: Option<u64>,
-    /// If the new one is a milestone, that before it; the inner `None` for the first.
+    /// `Some` if the new record is a skip point, with the previous skip point if there is one.
     pub(super) skip_point: Option<Option<u64>>,
 }
 
-/// Keys with their heads: all of a partition, or those that changed between two places of its log.
+/// The heads of all keys of a partition, or of those that changed between two log positions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KeyTable {
     // Ordered, so that its bytes are the same on every replica.
     heads: BTreeMap<KeyHash, KeyHead>,
 }
 
-/// What is said of a batch's keys, beside the batch.
+/// The key hashes and version conditions of a batch, stored next to it in the entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BatchKeys {
-    /// Append only if each of these keys has its version when the batch's turn comes.
+    /// Append only if each of these keys has the given version when the batch is applied.
     pub expected: Vec<ExpectedVersion>,
     /// The key of each record, in order; `None` where it has none.
     pub records: Vec<Option<KeyHash>>,
@@ -72,22 +72,21 @@ pub struct BatchKeys {
 /// A condition on one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ExpectedVersion {
-    /// Which.
     pub key: KeyHash,
-    /// 0: it was never written.
+    /// 0 means that the key has never been written.
     pub version: u64,
 }
 
 impl KeyHash {
     pub(super) const BYTES: usize = 16;
 
-    /// The hash of a key; an empty key is one, too.
+    /// Hashes a key. An empty key is a valid key.
     #[must_use]
     pub fn of(key: &[u8]) -> KeyHash {
         KeyHash(xxh3_128(key).max(1))
     }
 
-    /// Its 16 bytes, big-endian.
+    /// The hash as 16 big-endian bytes.
     #[must_use]
     pub fn to_bytes(self) -> [u8; KeyHash::BYTES] {
         self.0.to_be_bytes()
@@ -108,19 +107,17 @@ impl KeyHash {
 }
 
 impl KeyTable {
-    /// What is known of a key; `None`: it was never written.
+    /// A key's head; `None` if it has never been written.
     #[must_use]
     pub fn get(&self, key: KeyHash) -> Option<KeyHead> {
         self.heads.get(&key).copied()
     }
 
-    /// Keys in it.
     #[must_use]
     pub fn len(&self) -> usize {
         self.heads.len()
     }
 
-    /// No key is in it.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.heads.is_empty()
@@ -131,13 +128,13 @@ impl KeyTable {
         self.heads.keys().copied()
     }
 
-    /// Takes in what changed later in the same log.
+    /// Merges in later changes from the same log.
     pub fn absorb(&mut self, newer: KeyTable) {
         self.heads.extend(newer.heads);
     }
 
-    /// Why the keys of a batch don't let it in; `None`: they do. Changes nothing.
-    pub(super) fn refusal(&self, keys: &BatchKeys, record_count: u32) -> Option<BatchOutcome> {
+    /// Checks a batch's version conditions and the key limit. Returns `None` if the batch passes.
+    pub(super) fn rejection(&self, keys: &BatchKeys, record_count: u32) -> Option<BatchOutcome> {
         if u32::try_from(keys.records.len()) != Ok(record_count) {
             return Some(BatchOutcome::Malformed);
         }
@@ -155,7 +152,7 @@ impl KeyTable {
     }
 
     /// Counts one more record of a key, at `offset`.
-    pub(super) fn count(&mut self, key: KeyHash, offset: u64) -> Before {
+    pub(super) fn count(&mut self, key: KeyHash, offset: u64) -> PreviousOffsets {
         let first = KeyHead { version: 0, offset_last: offset, skip_point_last: None };
         let head = self.heads.entry(key).or_insert(first);
         let record = (head.version > 0).then_some(head.offset_last);
@@ -164,7 +161,7 @@ impl KeyTable {
         head.offset_last = offset;
         let is_skip_point = head.version.is_multiple_of(SKIP_POINT_VERSIONS);
         let skip_point = is_skip_point.then(|| head.skip_point_last.replace(offset));
-        Before { record, skip_point }
+        PreviousOffsets { record, skip_point }
     }
 
     /// The keys that had a record at or after an offset.
@@ -173,7 +170,7 @@ impl KeyTable {
         KeyTable { heads: changed.map(|(key, head)| (*key, *head)).collect() }
     }
 
-    /// Whether each key lies in a log that ends at `next_offset`, as often as it says.
+    /// Whether every head is possible in a log that ends at `next_offset`.
     pub(super) fn fits(&self, next_offset: u64) -> bool {
         let fits = |head: &KeyHead| {
             let skip_points =
@@ -224,20 +221,20 @@ impl KeyTable {
         Ok(KeyTable { heads: heads.into_iter().collect() })
     }
 
-    /// One key's row: a table of this key alone.
+    /// Encodes one key's storage row, as a table that has only this key.
     pub(super) fn encode_row(&self, key: KeyHash) -> Option<Bytes> {
         let head = self.get(key)?;
         Some(KeyTable { heads: [(key, head)].into() }.encode())
     }
 }
 
-/// An offset as it is stored where there may be none: one more than it, or 0.
+/// Encodes an optional offset as the offset plus one, or 0 for `None`.
 pub(super) fn offset_or_none(offset: Option<u64>) -> u64 {
     offset.map_or(0, |offset| offset + 1)
 }
 
 impl BatchKeys {
-    /// Bytes that they take in an entry.
+    /// The encoded size in an entry.
     #[must_use]
     pub fn encoded_bytes(&self) -> usize {
         4 + self.expected.len() * (KeyHash::BYTES + 8) + 4 + self.records.len() * KeyHash::BYTES
@@ -272,7 +269,7 @@ mod tests {
     #[test]
     fn the_first_condition_that_does_not_hold_is_named_with_the_actual_version() {
         let table = table(&[("a", 0), ("b", 1), ("a", 2)]);
-        let judge = |expected: &[(&str, u64)]| table.refusal(&batch(&["a"], expected), 1);
+        let judge = |expected: &[(&str, u64)]| table.rejection(&batch(&["a"], expected), 1);
         assert_eq!(judge(&[("a", 2), ("b", 1), ("c", 0)]), None);
         let conflict = BatchOutcome::VersionConflict { place: 1, version: 1 };
         assert_eq!(judge(&[("a", 2), ("b", 0), ("c", 7)]), Some(conflict));
@@ -281,7 +278,7 @@ mod tests {
     #[test]
     fn a_key_for_each_record_or_the_batch_is_malformed() {
         let malformed = Some(BatchOutcome::Malformed);
-        assert_eq!(KeyTable::default().refusal(&batch(&["a"], &[]), 2), malformed);
+        assert_eq!(KeyTable::default().rejection(&batch(&["a"], &[]), 2), malformed);
     }
 
     #[test]
@@ -291,8 +288,8 @@ mod tests {
             full.count(KeyHash::of(&number.to_be_bytes()), number);
         }
         full.count(KeyHash::of(b"a"), OFFSET_MAX);
-        assert_eq!(full.refusal(&batch(&["a", "a"], &[("a", 1)]), 2), None);
-        assert_eq!(full.refusal(&batch(&["a", "b"], &[]), 2), Some(BatchOutcome::TooManyKeys));
+        assert_eq!(full.rejection(&batch(&["a", "a"], &[("a", 1)]), 2), None);
+        assert_eq!(full.rejection(&batch(&["a", "b"], &[]), 2), Some(BatchOutcome::TooManyKeys));
     }
 
     #[test]

@@ -1,19 +1,18 @@
-//! One partition: what its log means.
+//! The replicated state machine of one partition.
 //!
-//! Raft agrees on entries; this state machine says which of their batches count, which offsets
-//! they have, what a retry is answered, and where checkpoints stand. Every replica applies the
-//! same entries in the same order and gets the same state, byte for byte.
+//! Raft orders the entries. This state machine decides which of their batches are accepted, which
+//! offsets they get, how a retry is answered, and where checkpoints are made. Every replica applies
+//! the same entries in the same order and gets the same state, byte for byte.
 //!
-//! The records themselves are not here: they stay in the Raft entries, and an [`IndexRecord`]
-//! says where. The caller stores what [`Applied`] names, in one atomic write per entry or for
-//! several entries together.
+//! The records themselves stay in the Raft entries, and an [`IndexRecord`] locates them. The caller
+//! stores the changes listed in [`Applied`], in one atomic write for one or several entries.
 //!
-//! - `command`: what is replicated; `outcome`: what applying it did;
+//! - `command`: the replicated commands; `outcome`: their results;
 //! - `batch`, `batch_facts`, `producers`, `chain_hash`, `index_record`: the parts of an append;
-//! - `keys`, `back_pointer`: the same of keys, where the topic indexes them;
-//! - `ids`: the same of event ids, where it takes each once;
-//! - `checkpoint_list`, `retention`: checkpoints, and which prefix may go;
-//! - `persist`: the state's own bytes.
+//! - `keys`, `back_pointer`: key versions and links, if the topic indexes its keys;
+//! - `ids`: deduplication, if the topic has unique event ids;
+//! - `checkpoint_list`, `retention`: checkpoints, and which prefix may be deleted;
+//! - `persist`: the encoding of the state.
 
 mod back_pointer;
 mod batch;
@@ -34,7 +33,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub use self::back_pointer::BackPointer;
-use self::batch::Trail;
+use self::batch::EntryChanges;
 pub use self::chain_hash::ChainHash;
 pub use self::checkpoint_list::CheckpointLimits;
 use self::checkpoint_list::{CheckpointList, LogEnd};
@@ -58,16 +57,15 @@ use crate::time::EntryTime;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionState {
     next_offset: u64,
-    /// That of a rung, or 0: what is stored begins here.
+    /// The first stored offset: that of a checkpoint, or 0.
     log_start: u64,
-    /// Records before it are deleted though they are stored. 0 where none are; else above
-    /// `log_start`.
+    /// Records before this offset are deleted, but still stored. Either 0 or above `log_start`.
     trimmed: u64,
     chain_hash: ChainHash,
     applied: Option<RaftPosition>,
     membership: Option<Membership>,
     bytes_total: u64,
-    /// Of the first append; `None` before it.
+    /// The time of the first append; `None` before it.
     time_first: Option<EntryTime>,
     time_last: EntryTime,
     /// `i64::MIN` before the first record.
@@ -75,15 +73,15 @@ pub struct PartitionState {
     producers: Producers,
     /// Empty where the topic does not index its keys.
     keys: KeyTable,
-    /// `None` where the topic takes any event id, and before its first batch.
+    /// `None` if the topic does not deduplicate event ids, and before its first batch.
     ids: Option<IdWindow>,
     checkpoint_list: CheckpointList,
 }
 
-/// The members of the Raft group, as last applied. What the bytes mean is the Raft layer's.
+/// The last applied Raft membership. The bytes are opaque here; the Raft layer interprets them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Membership {
-    /// The entry that set it; `None` for one that was there from the beginning.
+    /// The entry that set it; `None` for the initial membership.
     pub position: Option<RaftPosition>,
     /// At most [`MEMBERSHIP_BYTES_MAX`].
     pub bytes: Bytes,
@@ -121,30 +119,31 @@ impl PartitionState {
         let time = self.advance_time(append.time);
         let base_offset = self.next_offset;
         let mut outcomes = Vec::with_capacity(append.batches.len());
-        let (mut indexed, mut left_out) = (Vec::new(), Vec::new());
-        let mut trail = Trail::default();
+        let mut indexed = Vec::new();
+        let mut left_out = Vec::new();
+        let mut changes = EntryChanges::default();
         for (batch, range) in append.batches.iter().zip(append.ranges()) {
             let offset = self.next_offset;
-            let outcome = self.apply_batch(batch, time, &mut trail);
+            let outcome = self.apply_batch(batch, time, &mut changes);
             if self.next_offset > offset {
                 if let BatchOutcome::Repeated(repeats) = &outcome {
-                    left_out.push((small(outcomes.len()), repeats.places.clone()));
+                    left_out.push((to_u32(outcomes.len()), repeats.places.clone()));
                 }
                 indexed.push(IndexedBatch {
-                    position_in_entry: small(outcomes.len()),
+                    position_in_entry: to_u32(outcomes.len()),
                     records: u32::try_from(self.next_offset - offset).expect("those of one batch"),
-                    start: small(range.start),
-                    bytes: small(range.len()),
+                    start: to_u32(range.start),
+                    bytes: to_u32(range.len()),
                 });
             }
             outcomes.push(outcome);
         }
-        let payload_bytes = small(append.encoded_bytes());
+        let payload_bytes = to_u32(append.encoded_bytes());
         self.bytes_total += u64::from(payload_bytes);
-        // AFTER the batches, so that a producer that comes back just now is still known.
+        // AFTER the batches, so that an idle producer that appends in this entry is still known.
         let producers_removed = self.producers.forget_idle(time);
         for forgotten in &producers_removed {
-            trail.producers.remove(forgotten);
+            changes.producers.remove(forgotten);
         }
         let index = (!indexed.is_empty()).then_some(IndexRecord {
             base_offset,
@@ -154,7 +153,7 @@ impl PartitionState {
             chain_hash: self.chain_hash,
             payload_bytes,
             batches: indexed,
-            back_pointer: trail.back_pointer,
+            back_pointer: changes.back_pointer,
             left_out,
         });
         let (checkpoint, checkpoints_removed) = self.make_checkpoint_if_due(at);
@@ -162,24 +161,24 @@ impl PartitionState {
             outcomes,
             time,
             index,
-            producers_changed: trail.producers.into_iter().collect(),
+            producers_changed: changes.producers.into_iter().collect(),
             producers_removed,
-            id_rows: trail.id_rows,
-            keys_changed: trail.keys.into_iter().collect(),
+            id_rows: changes.id_rows,
+            keys_changed: changes.keys.into_iter().collect(),
             checkpoint,
             checkpoints_removed,
             log_start_moved: None,
         }
     }
 
-    /// Applies an advance of the log start. Where the index is not that of a rung above the log
-    /// start nothing moves: the command was overtaken by another. A rung that is due by the
-    /// entry's time is made in any case, so that retention also reaches the last records of a
-    /// partition which nobody appends to any more.
+    /// Moves the log start to a checkpoint. If the index is not a checkpoint above the log start,
+    /// another command has overtaken this one, and nothing moves. A checkpoint that is due by time
+    /// is made either way, so that retention also reaches the last records of an idle partition.
     ///
-    /// The entry itself is after every rung, so at least one entry always stays in the log.
+    /// The entry itself follows every checkpoint, so at least one entry always stays in the log.
     ///
     /// # Panics
+    ///
     /// If `at` does not follow the last applied entry.
     pub fn apply_advance_start(&mut self, at: RaftPosition, advance: &AdvanceStart) -> Applied {
         self.advance_to(at);
@@ -204,9 +203,9 @@ impl PartitionState {
         applied
     }
 
-    /// Applies a deletion of the first records. What is stored of them goes with the next advance
-    /// of the log start, since a new replica must begin with a rung. It gets this command, too, or
-    /// its rung lies behind it, and so behind all that was deleted.
+    /// Deletes the oldest records logically. Their storage is freed when the log start next
+    /// advances, because a new replica must start from a checkpoint. Such a replica either replays
+    /// this command, or starts from a later checkpoint, which is past all deleted records.
     ///
     /// # Panics
     /// If `at` does not follow the last applied entry.
@@ -244,7 +243,7 @@ impl PartitionState {
         self.next_offset
     }
 
-    /// First offset still to be read.
+    /// The first readable offset.
     #[must_use]
     pub fn log_start(&self) -> u64 {
         self.log_start.max(self.trimmed)
@@ -268,13 +267,13 @@ impl PartitionState {
         self.membership.as_ref()
     }
 
-    /// Payload bytes of all appends since the beginning, with what retention took; never falls.
+    /// Payload bytes of all appends ever, including those deleted by retention. Never decreases.
     #[must_use]
     pub fn bytes_total(&self) -> u64 {
         self.bytes_total
     }
 
-    /// Payload bytes of the appends that retention has not taken.
+    /// Payload bytes of the appends that retention has not deleted.
     #[must_use]
     pub fn bytes_kept(&self) -> u64 {
         let start = self
@@ -297,25 +296,25 @@ impl PartitionState {
         self.timestamp_max
     }
 
-    /// When rungs are due.
+    /// The checkpoint intervals.
     #[must_use]
     pub fn checkpoint_limits(&self) -> CheckpointLimits {
         self.checkpoint_list.limits
     }
 
-    /// Rungs from the log start on, oldest first.
+    /// The checkpoints from the log start on, oldest first.
     #[must_use]
     pub fn checkpoints(&self) -> &[CheckpointSummary] {
         &self.checkpoint_list.checkpoints
     }
 
-    /// The same, for readers beside the one who applies; costs nothing.
+    /// The checkpoints as a shared handle for concurrent readers, without a copy.
     #[must_use]
     pub fn checkpoints_shared(&self) -> Arc<Vec<CheckpointSummary>> {
         Arc::clone(&self.checkpoint_list.checkpoints)
     }
 
-    /// The rung at the log start: what a new replica begins with. `None` while the log still
+    /// The checkpoint at the log start, which a new replica starts from. `None` while the log still
     /// starts with its first entry.
     #[must_use]
     pub fn start_checkpoint(&self) -> Option<CheckpointSummary> {
@@ -355,7 +354,7 @@ impl PartitionState {
         self.applied = Some(at);
     }
 
-    /// The log's time never goes back, even where a leader's clock did.
+    /// Advances the log time, which never decreases even if a leader's clock does.
     fn advance_time(&mut self, time: EntryTime) -> EntryTime {
         self.time_last = self.time_last.max(time);
         self.time_last
@@ -364,14 +363,15 @@ impl PartitionState {
     fn make_checkpoint_if_due(&mut self, at: RaftPosition) -> (Option<Checkpoint>, Vec<u64>) {
         let time = self.time_last;
         let time_first = *self.time_first.get_or_insert(time);
-        let (next_offset, bytes_total) = (self.next_offset, self.bytes_total);
+        let next_offset = self.next_offset;
+        let bytes_total = self.bytes_total;
         if !self.checkpoint_list.is_due(LogEnd { next_offset, bytes_total, time, time_first }) {
             return (None, Vec::new());
         }
         let number = self.checkpoint_list.number_next();
         let summary = CheckpointSummary { number, position: at, next_offset, bytes_total, time };
         let state_bytes = self.encode_as_starting_at(summary);
-        // The newest rung is never thinned out, so every replica has the same one.
+        // The newest checkpoint is never thinned out, so every replica has the same one.
         let changed_since =
             self.checkpoint_list.checkpoints.last().map_or(0, |last| last.next_offset);
         let keys_changed = self.keys.changed_since(changed_since);
@@ -380,7 +380,7 @@ impl PartitionState {
     }
 }
 
-/// Counts and places inside one entry.
-fn small(value: usize) -> u32 {
+/// Narrows a count or byte position within one entry to `u32`.
+fn to_u32(value: usize) -> u32 {
     u32::try_from(value).expect("an entry has at most ENTRY_BYTES_MAX bytes")
 }

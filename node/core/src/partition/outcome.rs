@@ -1,4 +1,4 @@
-//! What applying one entry did: the answers for its sender, and what the caller has to store.
+//! The results of applying one entry: the outcomes for its proposer, and the changes to store.
 
 use super::ids::{IdRow, Repeats};
 use super::index_record::IndexRecord;
@@ -7,60 +7,60 @@ use crate::ids::{ProducerEpoch, ProducerId};
 use crate::position::RaftPosition;
 use crate::time::EntryTime;
 
-/// What became of one batch. Only `Appended` and `Repeated` can have changed the log.
+/// The result of one batch. Only `Appended` and `Repeated` can have changed the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BatchOutcome {
-    /// Its records are in the log now.
+    /// The records were appended.
     Appended {
-        /// Offset of the first.
+        /// The offset of the first record.
         base_offset: u64,
     },
-    /// Some or all of its event ids were taken before. The other records are in the log now.
+    /// Some or all event ids were duplicates. The other records were appended.
     Repeated(Repeats),
-    /// A retry of a batch that was appended before. Answered as the first copy was.
+    /// A retry of a batch that was already appended. It succeeds like the original.
     Duplicate {
-        /// Where the first copy starts; `None`: so long ago that the place is forgotten.
+        /// The original's offset; `None` if that is no longer remembered.
         base_offset: Option<u64>,
     },
     /// The expected end offset is not the actual one.
     Conflict {
-        /// The actual end offset when the batch's turn came.
+        /// The actual end offset when the batch was applied.
         end_offset: u64,
     },
     /// An expected version of a key is not the actual one.
     VersionConflict {
-        /// Which of the batch's expectations, from 0.
+        /// The index of the failed condition in the batch, from 0.
         place: u32,
-        /// The key's actual version when the batch's turn came.
+        /// The key's actual version when the batch was applied.
         version: u64,
     },
-    /// A key of the batch is new, and the partition remembers as many as it may.
+    /// The batch has a new key, and the partition has reached its limit of keys.
     TooManyKeys,
     /// A newer session of this producer exists. Final: the sender must stop.
     Fenced {
         /// The epoch that fenced it.
         epoch_current: ProducerEpoch,
     },
-    /// A sequence is missing before this batch, or it cuts across batches already accepted.
+    /// The batch leaves a gap in the sequence, or overlaps accepted batches.
     OutOfOrder {
         /// The next sequence that will be accepted.
         sequence_expected: u32,
     },
     /// The producer is not remembered, and the batch is not at the start of its sequence.
     UnknownProducer,
-    /// Not a whole record batch. The edge lets none through, so another node is at fault.
+    /// The bytes are not a valid record batch. Requests are validated, so another node is faulty.
     Malformed,
 }
 
-/// What applying one entry changed. The caller stores it all in one atomic write, together with
-/// the [head](super::PartitionState::encode_head).
+/// The changes made by applying one entry. The caller stores them in one atomic write, together
+/// with the [head](super::PartitionState::encode_head).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Applied {
     /// One for each batch of the entry, in its order.
     pub outcomes: Vec<BatchOutcome>,
-    /// The log's time at this entry: the entry's own, or an earlier entry's where that is later.
+    /// The log time at this entry: the entry's own, or an earlier entry's if that is later.
     pub time: EntryTime,
-    /// To be kept under its base offset; `None` where no batch was accepted.
+    /// To be stored under its base offset; `None` if no batch was accepted.
     pub index: Option<IndexRecord>,
     /// Producers whose rows are to be written.
     pub producers_changed: Vec<ProducerId>,
@@ -70,59 +70,59 @@ pub struct Applied {
     pub id_rows: Vec<IdRow>,
     /// Keys whose rows are to be written.
     pub keys_changed: Vec<KeyHash>,
-    /// A rung made at this entry: its checkpoint is to be kept, and the ladder row written.
+    /// A checkpoint made at this entry. The caller stores it and rewrites the checkpoint list.
     pub checkpoint: Option<Checkpoint>,
-    /// Raft indices of rungs whose checkpoints are to be deleted; the ladder row is to be
-    /// written. These were made before this entry.
+    /// The Raft indices of earlier checkpoints to delete. The caller also rewrites the checkpoint
+    /// list.
     pub checkpoints_removed: Vec<u64>,
-    /// The log start moved: entries up to the rung, and index records below the offset, may go.
+    /// Set if the log start moved: entries up to the checkpoint, and index records below the new
+    /// start, may be deleted.
     pub log_start_moved: Option<LogStartMoved>,
 }
 
 impl Applied {
-    /// Whether the ladder row has to be written again.
+    /// Whether the checkpoint list row must be rewritten.
     #[must_use]
     pub fn checkpoint_list_changed(&self) -> bool {
         self.checkpoint.is_some() || !self.checkpoints_removed.is_empty()
     }
 }
 
-/// Where the log starts now.
+/// A move of the log start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogStartMoved {
-    /// The rung at the new log start: the checkpoint a new replica begins with. Entries up to
-    /// and with its index are not needed any more.
+    /// The checkpoint at the new log start, which new replicas start from. Entries up to and
+    /// including its index are no longer needed.
     pub checkpoint: CheckpointSummary,
-    /// The log start before.
+    /// The previous log start.
     pub from: u64,
-    /// First offset still to be read.
+    /// The first readable offset.
     pub to: u64,
 }
 
-/// A rung without its checkpoint.
+/// The position of a checkpoint, without its state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CheckpointSummary {
-    /// Counts the partition's rungs from 1.
+    /// The partition's checkpoints are numbered from 1.
     pub number: u64,
     /// The entry after which the checkpoint was made.
     pub position: RaftPosition,
-    /// The next offset there: every record before the rung has a lower one.
+    /// The next offset at the checkpoint: every earlier record has a lower one.
     pub next_offset: u64,
-    /// Payload bytes of the partition up to there, since its beginning.
+    /// The partition's total payload bytes up to the checkpoint.
     pub bytes_total: u64,
-    /// The log's time there: no entry before the rung is later.
+    /// The log time at the checkpoint: no earlier entry has a later time.
     pub time: EntryTime,
 }
 
 /// A checkpoint at a position of the log that is the same on every replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Checkpoint {
-    /// Where.
     pub summary: CheckpointSummary,
-    /// The state there, as if the log started there, for
-    /// [`from_checkpoint`](super::PartitionState::from_checkpoint). The same bytes on every
-    /// replica. Without keys: those at the rung are all that ever changed up to it.
+    /// The state at the checkpoint, as if the log started there, for
+    /// [`from_checkpoint`](super::PartitionState::from_checkpoint). Identical on every replica. Has
+    /// no keys: merge `keys_changed` of all checkpoints up to this one to get them.
     pub state_bytes: bytes::Bytes,
-    /// The keys that changed since the rung before; also of rungs that were thinned out since.
+    /// The keys that changed since the previous checkpoint, even if that one is thinned out later.
     pub keys_changed: KeyTable,
 }

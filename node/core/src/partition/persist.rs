@@ -1,9 +1,9 @@
-//! The bytes of a partition's state: as rows, of which only the changed ones are written after an
-//! entry, and as one checkpoint.
+//! The encodings of a partition's state: as rows, so that an entry rewrites only what it changed,
+//! and as a single checkpoint.
 //!
-//! Rows: the head (small, written with every entry), the ladder (written when a rung comes or
-//! goes), one row per producer and per key. They belong together: the caller writes them in one
-//! atomic batch. A checkpoint is all of them in one buffer with a checksum.
+//! The rows are the head (small, written with every entry), the checkpoint list (written when it
+//! changes), and one row per producer and per key. The caller must write them in one atomic batch.
+//! A checkpoint is all of them in one buffer with a checksum.
 //!
 //! The layouts are in `docs/formats/checkpoints.md`.
 
@@ -34,13 +34,13 @@ use crate::time::EntryTime;
 use crate::zoo::{self, Bug};
 
 const HEAD_VERSION: u8 = 1;
-/// With the records that are deleted and stored; of a partition that has such.
+/// Adds the trim offset. Used only while deleted records are still stored.
 const HEAD_TRIMMED_VERSION: u8 = 2;
-/// With those, and the first offset whose event id is remembered.
+/// Adds the first offset whose event id is remembered, and an optional trim offset.
 const HEAD_UNIQUE_VERSION: u8 = 3;
 const CHECKPOINT_LIST_VERSION: u8 = 1;
 const CHECKPOINT_VERSION: u8 = 1;
-/// A checkpoint of the first version, and the keys beside it.
+/// Wraps a version 1 checkpoint together with the key table.
 const CHECKPOINT_KEYED_VERSION: u8 = 2;
 
 const CHECKPOINT_BYTES: usize = 8 + 16 + 8 + 8 + 8;
@@ -49,7 +49,7 @@ const CHECKPOINT_LIST_BYTES_MAX: usize = 16 + CHECKPOINTS_MAX * CHECKPOINT_BYTES
 const PRODUCER_BYTES_MAX: usize = 64 + PRODUCER_BATCHES_REMEMBERED * 16;
 const KEYS_BYTES_MAX: usize = 64 + KEYS_MAX * KEY_ROW_BYTES;
 
-/// Bytes of the largest checkpoint: it travels in one message.
+/// The size of the largest checkpoint, which must fit in one message.
 pub const CHECKPOINT_BYTES_MAX: usize = HEAD_BYTES_MAX
     + CHECKPOINT_LIST_BYTES_MAX
     + PRODUCERS_MAX * (4 + PRODUCER_BYTES_MAX)
@@ -58,13 +58,13 @@ pub const CHECKPOINT_BYTES_MAX: usize = HEAD_BYTES_MAX
     + 64;
 
 impl PartitionState {
-    /// The head row: everything but the ladder and the producers.
+    /// The head row: everything but the checkpoint list, producers, keys and event ids.
     #[must_use]
     pub fn encode_head(&self) -> Bytes {
         self.encode_head_starting_at(self.log_start)
     }
 
-    /// The ladder row: what is known of each rung but its checkpoint.
+    /// The checkpoint list row: the summary of each checkpoint, without its state.
     #[must_use]
     pub fn encode_checkpoint_list(&self) -> Bytes {
         encode_checkpoints(&self.checkpoint_list.checkpoints)
@@ -82,8 +82,8 @@ impl PartitionState {
         self.keys.encode_row(key)
     }
 
-    /// The state from its rows, the producers' in any order. Where the topic indexes its keys,
-    /// [`restore_keys`](Self::restore_keys) is to follow.
+    /// Restores the state from its rows; producers may be in any order. If the topic indexes its
+    /// keys, call [`restore_keys`](Self::restore_keys) next.
     pub fn restore(
         head: Bytes,
         checkpoint_list: Bytes,
@@ -101,7 +101,7 @@ impl PartitionState {
         Ok(state)
     }
 
-    /// Takes in the keys' rows, in any order.
+    /// Restores the key rows, in any order.
     pub fn restore_keys(
         &mut self,
         rows: impl IntoIterator<Item = Bytes>,
@@ -109,9 +109,10 @@ impl PartitionState {
         for row in rows {
             self.keys.absorb(KeyTable::decode(row)?);
         }
-        match self.keys.fits(self.next_offset) {
-            true => Ok(()),
-            false => Err(invalid("a key has a record after the log's end, or too many keys")),
+        if self.keys.fits(self.next_offset) {
+            Ok(())
+        } else {
+            Err(invalid("a key has a record after the log's end, or too many keys"))
         }
     }
 
@@ -124,8 +125,8 @@ impl PartitionState {
         checkpoint_with_ids(checkpoint_with_keys(bytes, &self.keys), &ids)
     }
 
-    /// The state from what [`checkpoint`](Self::checkpoint) gave, or from a
-    /// [rung's](super::Rung) checkpoint.
+    /// Restores the state from the result of [`checkpoint`](Self::checkpoint), or from a stored
+    /// [`Checkpoint`](super::Checkpoint).
     pub fn from_checkpoint(bytes: Bytes) -> Result<PartitionState, DecodeError> {
         let (bytes, ids) = ids::split(bytes)?;
         let (checkpoint, keys) = split_checkpoint(bytes)?;
@@ -150,9 +151,9 @@ impl PartitionState {
         PartitionState::restore(head, checkpoint_list, producers)
     }
 
-    /// The checkpoint of a rung made at the present state: with the log starting here and no
-    /// other rung, as a replica that begins with it will see the log. So it is small, and the
-    /// same also on replicas that began with different rungs themselves.
+    /// Encodes the current state as a replica that starts from it sees it: the log starts here, and
+    /// there are no other checkpoints. The result is small, and identical even on replicas that
+    /// themselves started from different checkpoints.
     pub(super) fn encode_as_starting_at(&self, checkpoint: CheckpointSummary) -> Bytes {
         let head = self.encode_head_starting_at(checkpoint.next_offset);
         if zoo::is(Bug::CheckpointWithoutProducers) {
@@ -168,7 +169,7 @@ impl PartitionState {
     fn encode_head_starting_at(&self, log_start: u64) -> Bytes {
         let membership_bytes = self.membership.as_ref().map_or(0, |members| members.bytes.len());
         let mut writer = Writer::with_capacity(128 + membership_bytes);
-        // A rung lies behind all that was deleted before it was made.
+        // A checkpoint is past every record that was trimmed before it was made.
         let is_trimmed = self.trimmed > log_start;
         writer.u8(match self.ids {
             Some(_) => HEAD_UNIQUE_VERSION,
@@ -196,8 +197,8 @@ impl PartitionState {
         writer.finish()
     }
 
-    /// What apply relies on. Each part was read from bytes whose checksums held, so a breach is
-    /// a fault of the writer, or rows that do not belong together.
+    /// Validates the invariants that apply relies on. The checksums were correct, so a violation
+    /// means a bug in the writer, or rows that don't belong together.
     fn check(&self) -> Result<(), DecodeError> {
         if self.next_offset > OFFSET_MAX || self.bytes_total > OFFSET_MAX {
             return Err(invalid("an offset or total is out of range"));
@@ -261,8 +262,8 @@ impl Membership {
     }
 }
 
-/// A [rung's](super::Rung) checkpoint with the keys as they were there: what a replica begins with.
-/// Without keys it stays as it is.
+/// Combines a [`Checkpoint`](super::Checkpoint) with the keys at its position, for a new replica.
+/// Returns the checkpoint unchanged if there are no keys.
 #[must_use]
 pub fn checkpoint_with_keys(checkpoint: Bytes, keys: &KeyTable) -> Bytes {
     if keys.is_empty() {
@@ -276,7 +277,7 @@ pub fn checkpoint_with_keys(checkpoint: Bytes, keys: &KeyTable) -> Bytes {
     writer.finish_with_checksum()
 }
 
-/// The rung's own part of what [`checkpoint_with_keys`] and [`checkpoint_with_ids`] made.
+/// Strips what [`checkpoint_with_keys`] and [`checkpoint_with_ids`] added.
 pub fn checkpoint_without_keys(bytes: Bytes) -> Result<Bytes, DecodeError> {
     split_checkpoint(ids::split(bytes)?.0).map(|(checkpoint, _)| checkpoint)
 }
@@ -392,7 +393,7 @@ mod tests {
     use crate::limits::PRODUCERS_MAX;
     use crate::partition::producers::Producer;
 
-    /// A batch of one producer; only its header counts here.
+    /// A batch of one producer; only its header matters here.
     fn batch(id: u64, sequence: u32, records: u32) -> AppendBatch {
         let mut bytes = vec![0; 61];
         bytes[8..12].copy_from_slice(&49_u32.to_be_bytes());
@@ -457,7 +458,7 @@ mod tests {
     fn a_producer_evicted_by_the_entry_it_appears_in_is_removed_and_not_changed() {
         let mut state = PartitionState::new(CheckpointLimits::default());
         let mut append = |index, ids: std::ops::Range<u64>| {
-            // All at one time, so that ids decide who was idle for longest.
+            // All in one entry, so that the producer id decides which one was idle longest.
             let batches = ids.map(|id| batch(id, 0, 1)).collect();
             let append = Append { time: EntryTime(5), batches };
             state.apply_append(RaftPosition { term: 1, index }, &append)
@@ -475,7 +476,8 @@ mod tests {
     fn rows_that_do_not_belong_together_are_refused() {
         let state = state();
         let rows = || state.producer_ids().map(|id| state.encode_producer(id).expect("known"));
-        let (head, checkpoint_list) = (state.encode_head(), state.encode_checkpoint_list());
+        let head = state.encode_head();
+        let checkpoint_list = state.encode_checkpoint_list();
         assert_eq!(
             PartitionState::restore(head.clone(), checkpoint_list.clone(), rows()),
             Ok(state.clone())
@@ -499,15 +501,15 @@ mod tests {
         #[test]
         fn a_changed_row_is_refused_or_gives_a_state_that_can_go_on(
             row in 0_usize..4,
-            place in any::<Index>(),
+            index in any::<Index>(),
             value in any::<u8>(),
         ) {
             let state = state();
             let mut rows = vec![state.encode_head(), state.encode_checkpoint_list()];
             rows.extend(state.producer_ids().map(|id| state.encode_producer(id).expect("known")));
             let mut changed = rows[row].to_vec();
-            let place = place.index(changed.len());
-            changed[place] = value;
+            let index = index.index(changed.len());
+            changed[index] = value;
             rows[row] = changed.into();
             let producers = rows.split_off(2);
             if let Ok(mut state) =

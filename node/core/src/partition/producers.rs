@@ -1,15 +1,15 @@
-//! Decides whether a batch is new, a retry of one already in the log, or out of order.
+//! Idempotent producers: decides whether a batch is new, a retry, or out of order.
 //!
-//! A producer that gets no answer must be able to send the same batch again without writing it
-//! twice. It numbers its records with a sequence; each partition remembers, per producer, the
-//! last batches it accepted. The table is part of the replicated state: every replica asks
-//! `check` and `record` the same in the same order, so a new leader knows what the old one knew.
+//! A producer that gets no response must be able to resend a batch without writing it twice. It
+//! numbers its records with a sequence, and each partition remembers each producer's last accepted
+//! batches. The table is replicated state: every replica makes the same `check` and `record` calls
+//! in the same order, so deduplication survives a leader change.
 //!
-//! A retry older than what is remembered can still be told from a gap, because the number of
-//! records accepted in the epoch is kept: a sequence less than that far behind the next one was
-//! accepted once. Its offset is not known any more, and the answer says so.
+//! A retry that is older than the remembered batches can still be distinguished from a gap, because
+//! the number of records accepted in the epoch is kept: a sequence within that distance behind the
+//! next one was accepted before. It is reported as a duplicate without an offset.
 //!
-//! Not here: who gets which [`ProducerId`] (`metadata`).
+//! Each [`ProducerId`] is allocated in `metadata`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -22,7 +22,7 @@ use crate::limits::{
 use crate::time::EntryTime;
 use crate::zoo::{self, Bug};
 
-/// What the header of a batch says about its sender. Sequences are per record, not per batch.
+/// The producer fields of a batch header. Sequences count records, not batches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct BatchIdentity {
     pub(super) producer: ProducerId,
@@ -35,7 +35,7 @@ pub(super) struct BatchIdentity {
     pub(super) any_sequence: bool,
 }
 
-/// The judgement of one batch.
+/// The result of the sequence check of one batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// Not seen before and in order: append it, then call [`Producers::record`].
@@ -44,9 +44,9 @@ pub(super) enum Verdict {
     Duplicate { base_offset: Option<u64> },
     /// A newer session of this producer exists. Final: the sender must stop.
     Fenced { epoch_current: ProducerEpoch },
-    /// A sequence is missing before this batch, or it cuts across batches already accepted.
+    /// The batch leaves a gap in the sequence, or overlaps accepted batches.
     OutOfOrder { sequence_expected: u32 },
-    /// Not remembered, and not at the beginning of its sequence.
+    /// The producer is not remembered, and the batch does not start at sequence 0.
     UnknownProducer,
 }
 
@@ -55,7 +55,7 @@ pub(super) enum Verdict {
 pub(super) struct Producers {
     // Ordered, so that an encoded checkpoint is the same on every replica.
     by_id: BTreeMap<ProducerId, Producer>,
-    /// The same producers, the one idle for longest first. Follows from `by_id`.
+    /// An index derived from `by_id`, the longest idle producer first.
     by_last_use: BTreeSet<(EntryTime, ProducerId)>,
 }
 
@@ -65,7 +65,7 @@ pub(super) struct Producer {
     pub(super) epoch: ProducerEpoch,
     /// When the last batch was accepted, by the log's time.
     pub(super) last_use: EntryTime,
-    /// Records accepted in this epoch, at least those of `batches`.
+    /// The number of records accepted in this epoch, including those in `batches`.
     pub(super) epoch_records: u64,
     /// Oldest first, 1 to [`PRODUCER_BATCHES_REMEMBERED`]; adjacent batches have adjacent
     /// sequences, and offsets grow.
@@ -81,13 +81,13 @@ pub(super) struct AcceptedBatch {
 }
 
 impl Producers {
-    /// Judges a batch without changing anything.
+    /// Checks a batch's epoch and sequence, without changing anything.
     pub(super) fn check(&self, batch: BatchIdentity) -> Verdict {
         assert!(batch.record_count > 0, "batch facts have at least one record");
         assert!(batch.sequence_first <= SEQUENCE_MAX, "sequence {}", batch.sequence_first);
 
         let known = self.by_id.get(&batch.producer);
-        let epoch = known.map(|it| it.epoch).filter(|_| zoo::is(Bug::EpochIgnored));
+        let epoch = known.map(|producer| producer.epoch).filter(|_| zoo::is(Bug::EpochIgnored));
         let batch = BatchIdentity { epoch: epoch.unwrap_or(batch.epoch), ..batch };
         match known {
             None if batch.sequence_first == 0 || batch.any_sequence => Verdict::New,
@@ -137,8 +137,8 @@ impl Producers {
         assert_eq!(self.by_id.len(), self.by_last_use.len());
     }
 
-    /// Forgets producers that are idle for too long at `now`, and those past the limit, the one
-    /// idle for longest first. Each is looked up, not searched for.
+    /// Evicts producers that have been idle too long or exceed the limit, the longest idle first.
+    /// Uses the index instead of a scan.
     pub(super) fn forget_idle(&mut self, now: EntryTime) -> Vec<ProducerId> {
         let mut forgotten = Vec::new();
         while let Some(&(last_use, id)) = self.by_last_use.first() {
@@ -155,7 +155,7 @@ impl Producers {
         forgotten
     }
 
-    /// Puts back a producer read from storage. Answers false where it is there already.
+    /// Restores a producer from storage. Returns `false` if it already exists.
     pub(super) fn restore(&mut self, id: ProducerId, producer: Producer) -> bool {
         self.by_last_use.insert((producer.last_use, id));
         self.by_id.insert(id, producer).is_none()
@@ -191,8 +191,8 @@ impl Producer {
             let base_offset = newest.unwrap_or(accepted).base_offset;
             return Verdict::Duplicate { base_offset: Some(base_offset) };
         }
-        // How far the batch begins behind the next sequence. Sequences run in a circle, so one
-        // more than half of it behind is rather one ahead.
+        // How far the batch starts behind the next sequence. Sequences wrap around, so a distance
+        // of more than half the range means that the batch is ahead.
         let behind = distance(batch.sequence_first, sequence_expected);
         let remembered = distance(self.oldest().sequence_first, sequence_expected);
         let ends_before_window =
@@ -221,7 +221,7 @@ impl AcceptedBatch {
     }
 }
 
-/// Steps from one sequence forward to another, around the circle of 2^31.
+/// The forward distance between two sequences, modulo 2^31.
 fn distance(from: u32, to: u32) -> u32 {
     to.wrapping_sub(from) & SEQUENCE_MAX
 }
@@ -250,7 +250,7 @@ mod tests {
         table
     }
 
-    /// A table whose producer stands `ahead` records before the end of the sequence circle.
+    /// A table whose producer is `ahead` records before the sequence wraps around.
     fn near_wrap(ahead: u32) -> Producers {
         let mut table = Producers::default();
         let first = AcceptedBatch {
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_is_refused_and_tells_where_to_resume() {
+    fn a_gap_is_rejected_with_the_expected_sequence() {
         let table = table(&[(batch(0, 0, 3), 100)]);
         let gap = Verdict::OutOfOrder { sequence_expected: 3 };
         assert_eq!(table.check(batch(0, 4, 1)), gap);

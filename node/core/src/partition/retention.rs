@@ -1,12 +1,12 @@
-//! Which prefix of a partition may go.
+//! Retention: decides which prefix of a partition may be deleted.
 //!
-//! Only the leader asks, and what it gets is proposed as a command: replicas never cut their logs
-//! by their own clocks.
+//! Only the leader evaluates this, and it proposes the result as a command. Replicas never truncate
+//! their logs by their own clocks.
 //!
-//! A log's time never goes back. After a leader's clock was ahead and was set right, all that is
-//! appended has the time of that leader until the clocks get there, and would not grow old until
-//! then. So a replica also notes since when it has had the rungs that are ahead ([`CheckpointsAhead`]):
-//! what it has had for longer than the limit is older than the limit, whatever any clock says.
+//! Log time never decreases. After a leader's fast clock is corrected, new entries keep that future
+//! time until the clocks catch up, and would not age. So a replica also tracks how long it has held
+//! each checkpoint with a future time ([`CheckpointsAhead`]). Data held for longer than the limit
+//! is older than the limit, regardless of any clock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,53 +14,53 @@ use std::time::Duration;
 use super::{CheckpointSummary, PartitionState};
 use crate::time::EntryTime;
 
-/// How long records are kept. Either limit alone lets a record go, as in Kafka.
+/// How long records are kept. Exceeding either limit allows deletion, as in Kafka.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Retention {
-    /// Let the oldest go while at least so many payload bytes stay. `None`: no limit.
+    /// Delete the oldest records while at least this many payload bytes remain. `None`: no limit.
     pub bytes: Option<u64>,
-    /// Let go what is older than this, by entry time. `None`: no limit.
+    /// Delete records whose entry time is older than this. `None`: no limit.
     pub ms: Option<u64>,
 }
 
-/// What retention looks at.
+/// The part of a partition's state that retention decides by.
 #[derive(Debug, Clone, Copy)]
 pub struct RetainedLog<'a> {
     /// Oldest first.
     pub checkpoints: &'a [CheckpointSummary],
     /// First offset that is stored.
     pub stored_from: u64,
-    /// First offset still to be read: records before it were deleted.
+    /// The first readable offset: earlier records were trimmed.
     pub log_start: u64,
     /// Payload bytes since the partition's beginning.
     pub bytes_total: u64,
 }
 
-/// What decides whether a rung would be made by time alone.
+/// The state that decides whether a checkpoint is due by time alone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CheckpointClock {
-    /// Next offset at the last rung; 0 before the first.
+    /// The next offset at the last checkpoint; 0 before the first.
     pub checkpoint_next_offset: u64,
-    /// The log's time at the last rung, or at the first append; `None` before it.
+    /// The log time at the last checkpoint, or at the first append; `None` before that.
     pub checkpoint_ms: Option<u64>,
     /// The log's time at its last entry.
     pub last_ms: u64,
-    /// Log time after which a rung is due.
-    pub checkpoint_list_ms: u64,
+    /// The log time after which a checkpoint is due.
+    pub checkpoint_interval_ms: u64,
     /// Next offset of the log.
     pub next_offset: u64,
-    /// First offset still to be read.
+    /// The first readable offset.
     pub log_start: u64,
 }
 
 impl CheckpointClock {
-    /// Whether records would have to go which only a rung not made yet could let go. The leader
-    /// then proposes an advance of the start to nowhere (index 0), whose time makes that rung:
-    /// needed where nobody appends any more.
+    /// Whether records are due for deletion that no existing checkpoint covers. This happens in
+    /// idle partitions. The leader then proposes an advance to index 0, which moves nothing, but
+    /// whose time triggers the checkpoint.
     #[must_use]
     pub fn wants_checkpoint(self, retention: Retention, now_ms: u64) -> bool {
         let checkpoint_ms = self.checkpoint_ms.unwrap_or(u64::MAX);
-        let due = now_ms.saturating_sub(checkpoint_ms) >= self.checkpoint_list_ms;
+        let due = now_ms.saturating_sub(checkpoint_ms) >= self.checkpoint_interval_ms;
         let all_old = retention.ms.is_some_and(|ms| is_older(self.last_ms, ms, now_ms));
         let deleted = self.log_start > self.checkpoint_next_offset;
         self.next_offset > self.checkpoint_next_offset && due && (all_old || deleted)
@@ -68,7 +68,7 @@ impl CheckpointClock {
 }
 
 impl PartitionState {
-    /// What retention looks at.
+    /// The part of a partition's state that retention decides by.
     #[must_use]
     pub fn retained(&self) -> RetainedLog<'_> {
         RetainedLog {
@@ -79,7 +79,7 @@ impl PartitionState {
         }
     }
 
-    /// What decides whether a rung would be made by time alone.
+    /// The state that decides whether a checkpoint is due by time alone.
     #[must_use]
     pub fn checkpoint_clock(&self) -> CheckpointClock {
         let last = self.checkpoints().last();
@@ -90,16 +90,16 @@ impl PartitionState {
                 .or(self.time_first)
                 .map(|time| time.ms()),
             last_ms: self.time_last().ms(),
-            checkpoint_list_ms: self.checkpoint_limits().ms,
+            checkpoint_interval_ms: self.checkpoint_limits().ms,
             next_offset: self.next_offset(),
             log_start: self.log_start(),
         }
     }
 }
 
-/// Raft index of the highest rung to which the log start may move: by time, if every record
-/// before the rung is older than the limit; by bytes, if what stays is not less than the limit; and
-/// where all records before it were deleted. `None`: nothing may go.
+/// The Raft index of the highest checkpoint that the log start may move to, if any. A checkpoint
+/// qualifies if all records before it are older than the time limit or were trimmed, or if the rest
+/// of the log still has at least the size limit.
 #[must_use]
 pub fn checkpoint_to_advance_to(
     log: RetainedLog<'_>,
@@ -121,22 +121,22 @@ pub fn checkpoint_to_advance_to(
     log.checkpoints.iter().rev().find(removable).map(|checkpoint| checkpoint.position.index)
 }
 
-/// While a log's time stands still a rung is made after so many times the ladder's interval. More
-/// than one, since each moves the log's time on by one: so the clocks still catch up with it.
+/// While log time stands still, a checkpoint is forced after this many checkpoint intervals. Each
+/// one advances log time by one interval, so this must exceed 1 for the clocks to catch up.
 const AHEAD_INTERVALS: u32 = 2;
 
-/// Since when a replica has had the rungs whose time its clock has not reached. Times are those
-/// since the replica was opened, which no setting of a clock changes.
+/// Tracks how long a replica has held the checkpoints whose time is ahead of its wall clock. Times
+/// are monotonic durations since the replica was opened.
 #[derive(Debug, Clone, Default)]
 pub struct CheckpointsAhead {
-    /// By Raft index.
+    /// When each such checkpoint was first seen, by Raft index.
     had_since: BTreeMap<u64, Duration>,
-    /// Raft index of the newest rung, 0 where there is none, and since when it is that.
+    /// The Raft index of the newest checkpoint (0 if there is none), and when it was first seen.
     newest: Option<(u64, Duration)>,
 }
 
 impl CheckpointsAhead {
-    /// To be told every now and then what rungs there are.
+    /// Records the current checkpoints. Call this periodically.
     pub fn look(&mut self, checkpoints: &[CheckpointSummary], now_ms: u64, at: Duration) {
         let newest = checkpoints.last().map_or(0, |checkpoint| checkpoint.position.index);
         if self.newest.is_none_or(|(known, _)| known != newest) {
@@ -151,8 +151,8 @@ impl CheckpointsAhead {
         }
     }
 
-    /// Raft index of the highest rung above the log start that this replica has had for longer
-    /// than the limit.
+    /// The Raft index of the highest checkpoint above the log start that this replica has held for
+    /// longer than the time limit.
     #[must_use]
     pub fn checkpoint_to_advance_to(
         &self,
@@ -169,8 +169,8 @@ impl CheckpointsAhead {
         log.checkpoints.iter().rev().find(removable).map(|checkpoint| checkpoint.position.index)
     }
 
-    /// The time of a command that makes the rung which the log's own time, ahead of the clock and
-    /// standing still, does not bring. `None` where none is needed.
+    /// The time for a command that forces a checkpoint while log time is ahead of the clock and
+    /// stands still. `None` if no checkpoint is needed.
     #[must_use]
     pub fn time_for_checkpoint(
         &self,
@@ -182,17 +182,17 @@ impl CheckpointsAhead {
         retention.ms?;
         let (_, since) = self.newest?;
         let interval =
-            Duration::from_millis(clock.checkpoint_list_ms).saturating_mul(AHEAD_INTERVALS);
+            Duration::from_millis(clock.checkpoint_interval_ms).saturating_mul(AHEAD_INTERVALS);
         let due = at.saturating_sub(since) >= interval;
         let wanted =
             due && clock.last_ms > now_ms && clock.next_offset > clock.checkpoint_next_offset;
         wanted.then_some(EntryTime::from_ms(
-            clock.checkpoint_ms?.saturating_add(clock.checkpoint_list_ms),
+            clock.checkpoint_ms?.saturating_add(clock.checkpoint_interval_ms),
         ))
     }
 }
 
-/// A time from before `retention_ms` ago. A clock that is behind the log makes nothing old.
+/// Whether a time is more than `retention_ms` ago. A time in the future is never old.
 fn is_older(time_ms: u64, retention_ms: u64, now_ms: u64) -> bool {
     now_ms.checked_sub(time_ms).is_some_and(|age_ms| age_ms > retention_ms)
 }
@@ -203,7 +203,7 @@ mod tests {
     use crate::position::RaftPosition;
     use crate::time::EntryTime;
 
-    /// Three rungs: 100 bytes and one minute apart, at indices 10, 20, 30; 50 bytes follow.
+    /// Three checkpoints, 100 bytes and one minute apart, at indices 10, 20, 30; 50 bytes follow.
     fn checkpoints() -> Vec<CheckpointSummary> {
         let checkpoint = |number: u64| CheckpointSummary {
             number,
@@ -340,7 +340,7 @@ mod tests {
             checkpoint_next_offset: 5,
             checkpoint_ms: Some(HOUR_MS),
             last_ms: HOUR_MS,
-            checkpoint_list_ms: 100_000,
+            checkpoint_interval_ms: 100_000,
             next_offset: 6,
             log_start: 0,
         };
@@ -365,7 +365,7 @@ mod tests {
             checkpoint_next_offset: 5,
             checkpoint_ms: Some(60_000),
             last_ms: 90_000,
-            checkpoint_list_ms: 100_000,
+            checkpoint_interval_ms: 100_000,
             next_offset: 6,
             log_start: 0,
         };

@@ -13,103 +13,106 @@ const COMPRESSION_TYPES: [&str; 6] = ["producer", "uncompressed", "gzip", "snapp
 
 /// The settings of topics.
 pub const TOPIC: &[Definition] = &[
-    kept("cleanup.policy", "delete", Words(&["compact", "delete"]))
+    stored("cleanup.policy", "delete", Words(&["compact", "delete"]))
         .default_from("log.cleanup.policy")
         .sets(Setting::CleanupPolicy)
         .effect("With delete, retention deletes old records. Without it, all records are kept."),
-    kept("retention.ms", "-1", Long(-1))
+    stored("retention.ms", "-1", Long(-1))
         .default_from("log.retention.ms")
         .sets(Setting::RetentionMs)
         .effect("How long records are kept, in milliseconds; -1: no limit."),
-    kept("retention.bytes", "-1", Long(i64::MIN))
+    stored("retention.bytes", "-1", Long(i64::MIN))
         .default_from("log.retention.bytes")
         .sets(Setting::RetentionBytes)
         .effect("How many bytes of a partition are kept; -1: no limit."),
-    kept("max.message.bytes", "5242880", Int(0, MAX_BATCH_BYTES_MAX))
+    stored("max.message.bytes", "5242880", Int(0, MAX_BATCH_BYTES_MAX))
         .default_from("message.max.bytes")
         .sets(Setting::MaxBatchBytes)
         .effect("The largest batch of records, as it is sent."),
-    kept("message.timestamp.type", "CreateTime", Word(&TIMESTAMP_TYPES))
+    stored("message.timestamp.type", "CreateTime", Word(&TIMESTAMP_TYPES))
         .default_from("log.message.timestamp.type")
         .sets(Setting::TimestampType)
         .effect("Whether records keep the producer's timestamps or get the time of the append."),
-    kept("message.timestamp.before.max.ms", LONG_MAX, Long(0))
+    stored("message.timestamp.before.max.ms", LONG_MAX, Long(0))
         .default_from("log.message.timestamp.before.max.ms")
         .sets(Setting::TimestampBeforeMaxMs)
         .effect("How far a producer's timestamp may lie in the past, in milliseconds."),
-    kept("message.timestamp.after.max.ms", LONG_MAX, Long(0))
+    stored("message.timestamp.after.max.ms", LONG_MAX, Long(0))
         .default_from("log.message.timestamp.after.max.ms")
         .sets(Setting::TimestampAfterMaxMs)
         .effect("How far a producer's timestamp may lie in the future, in milliseconds."),
-    kept("compression.type", "producer", Word(&COMPRESSION_TYPES)).default_from("compression.type"),
-    kept("compression.gzip.level", "-1", Int(1, 9)).default_from("compression.gzip.level"),
-    kept("compression.lz4.level", "9", Int(1, 17)).default_from("compression.lz4.level"),
-    kept("compression.zstd.level", "3", Int(-131_072, 22)).default_from("compression.zstd.level"),
-    kept("min.insync.replicas", "1", Int(1, INT_MAX)).default_from("min.insync.replicas"),
-    kept("unclean.leader.election.enable", "false", Boolean)
+    stored("compression.type", "producer", Word(&COMPRESSION_TYPES))
+        .default_from("compression.type"),
+    stored("compression.gzip.level", "-1", Int(1, 9)).default_from("compression.gzip.level"),
+    stored("compression.lz4.level", "9", Int(1, 17)).default_from("compression.lz4.level"),
+    stored("compression.zstd.level", "3", Int(-131_072, 22)).default_from("compression.zstd.level"),
+    stored("min.insync.replicas", "1", Int(1, INT_MAX)).default_from("min.insync.replicas"),
+    stored("unclean.leader.election.enable", "false", Boolean)
         .default_from("unclean.leader.election.enable"),
-    kept("max.decompressed.message.bytes", "2147483639", Int(1, 2_147_483_639))
+    stored("max.decompressed.message.bytes", "2147483639", Int(1, 2_147_483_639))
         .default_from("max.decompressed.message.bytes"),
-    kept("segment.bytes", "1073741824", Int(14, INT_MAX)).default_from("log.segment.bytes"),
-    kept("segment.ms", "604800000", Long(1)).default_from("log.roll.ms"),
-    kept("segment.jitter.ms", "0", Long(0)).default_from("log.roll.jitter.ms"),
-    kept("segment.index.bytes", "10485760", Int(4, INT_MAX))
+    stored("segment.bytes", "1073741824", Int(14, INT_MAX)).default_from("log.segment.bytes"),
+    stored("segment.ms", "604800000", Long(1)).default_from("log.roll.ms"),
+    stored("segment.jitter.ms", "0", Long(0)).default_from("log.roll.jitter.ms"),
+    stored("segment.index.bytes", "10485760", Int(4, INT_MAX))
         .default_from("log.index.size.max.bytes"),
-    kept("index.interval.bytes", "4096", Int(0, INT_MAX)).default_from("log.index.interval.bytes"),
-    kept("flush.messages", LONG_MAX, Long(1)).default_from("log.flush.interval.messages"),
-    kept("flush.ms", LONG_MAX, Long(0)).default_from("log.flush.interval.ms"),
-    kept("file.delete.delay.ms", "60000", Long(0)).default_from("log.segment.delete.delay.ms"),
-    kept("preallocate", "false", Boolean).default_from("log.preallocate"),
-    kept("delete.retention.ms", "86400000", Long(0))
+    stored("index.interval.bytes", "4096", Int(0, INT_MAX))
+        .default_from("log.index.interval.bytes"),
+    stored("flush.messages", LONG_MAX, Long(1)).default_from("log.flush.interval.messages"),
+    stored("flush.ms", LONG_MAX, Long(0)).default_from("log.flush.interval.ms"),
+    stored("file.delete.delay.ms", "60000", Long(0)).default_from("log.segment.delete.delay.ms"),
+    stored("preallocate", "false", Boolean).default_from("log.preallocate"),
+    stored("delete.retention.ms", "86400000", Long(0))
         .default_from("log.cleaner.delete.retention.ms"),
-    kept("min.compaction.lag.ms", "0", Long(0)).default_from("log.cleaner.min.compaction.lag.ms"),
-    kept("max.compaction.lag.ms", LONG_MAX, Long(1))
+    stored("min.compaction.lag.ms", "0", Long(0)).default_from("log.cleaner.min.compaction.lag.ms"),
+    stored("max.compaction.lag.ms", LONG_MAX, Long(1))
         .default_from("log.cleaner.max.compaction.lag.ms"),
-    kept("min.cleanable.dirty.ratio", "0.5", Ratio).default_from("log.cleaner.min.cleanable.ratio"),
-    kept("leader.replication.throttled.replicas", "", Replicas),
-    kept("follower.replication.throttled.replicas", "", Replicas),
-    kept("remote.storage.enable", "false", Boolean),
-    kept("remote.log.copy.disable", "false", Boolean),
-    kept("remote.log.delete.on.disable", "false", Boolean),
-    kept("remote.copy.lag.ms", "0", Long(-1)).default_from("log.remote.copy.lag.ms"),
-    kept("remote.copy.lag.bytes", "-1", Long(-1)).default_from("log.remote.copy.lag.bytes"),
-    kept("local.retention.ms", "-2", Long(-2)).default_from("log.local.retention.ms"),
-    kept("local.retention.bytes", "-2", Long(-2)).default_from("log.local.retention.bytes"),
-    kept("errors.deadletterqueue.group.enable", "false", Boolean),
+    stored("min.cleanable.dirty.ratio", "0.5", Ratio)
+        .default_from("log.cleaner.min.cleanable.ratio"),
+    stored("leader.replication.throttled.replicas", "", Replicas),
+    stored("follower.replication.throttled.replicas", "", Replicas),
+    stored("remote.storage.enable", "false", Boolean),
+    stored("remote.log.copy.disable", "false", Boolean),
+    stored("remote.log.delete.on.disable", "false", Boolean),
+    stored("remote.copy.lag.ms", "0", Long(-1)).default_from("log.remote.copy.lag.ms"),
+    stored("remote.copy.lag.bytes", "-1", Long(-1)).default_from("log.remote.copy.lag.bytes"),
+    stored("local.retention.ms", "-2", Long(-2)).default_from("log.local.retention.ms"),
+    stored("local.retention.bytes", "-2", Long(-2)).default_from("log.local.retention.bytes"),
+    stored("errors.deadletterqueue.group.enable", "false", Boolean),
 ];
 
 pub(super) const AUTO_CREATE_TOPICS: Definition =
-    kept("auto.create.topics.enable", "true", Boolean)
+    stored("auto.create.topics.enable", "true", Boolean)
         .effect("Whether a Kafka client creates a topic by asking for its metadata.");
-pub(super) const PARTITIONS: Definition = kept("num.partitions", "1", Int(1, 4_096))
+pub(super) const PARTITIONS: Definition = stored("num.partitions", "1", Int(1, 4_096))
     .effect("Partitions of a new topic for which a Kafka client gives no count.");
 pub(super) const OFFSETS_RETENTION: Definition =
-    kept("offsets.retention.minutes", "-1", Int(1, INT_MAX))
+    stored("offsets.retention.minutes", "-1", Int(1, INT_MAX))
         .effect("How long a group without members keeps its offsets; -1: for ever.");
 const _: () = assert!(TOPIC_PARTITIONS_MAX == 4_096);
 
-/// The settings that only the whole cluster has.
+/// The settings that exist only cluster-wide.
 pub(super) const CLUSTER: &[Definition] = &[AUTO_CREATE_TOPICS, PARTITIONS, OFFSETS_RETENTION];
 
-/// What tools tune on running brokers. Listeners, certificates and connection limits are missing on
-/// purpose: an operator must not believe that they were changed.
+/// The broker settings that Kafka's tools change at run time. Listeners, certificates and
+/// connection limits are omitted on purpose: an operator must not believe that they were changed.
 pub(super) const NODE: &[Definition] = &[
-    kept("leader.replication.throttled.rate", LONG_MAX, Long(0)),
-    kept("follower.replication.throttled.rate", LONG_MAX, Long(0)),
-    kept("replica.alter.log.dirs.io.max.bytes.per.second", LONG_MAX, Long(0)),
-    kept("background.threads", "10", Int(1, INT_MAX)),
-    kept("num.io.threads", "8", Int(1, INT_MAX)),
-    kept("num.network.threads", "3", Int(1, INT_MAX)),
-    kept("num.replica.fetchers", "1", Int(1, INT_MAX)),
-    kept("log.cleaner.threads", "1", Int(0, INT_MAX)),
-    kept("sasl.kerberos.min.time.before.relogin", "60000", Long(i64::MIN)),
+    stored("leader.replication.throttled.rate", LONG_MAX, Long(0)),
+    stored("follower.replication.throttled.rate", LONG_MAX, Long(0)),
+    stored("replica.alter.log.dirs.io.max.bytes.per.second", LONG_MAX, Long(0)),
+    stored("background.threads", "10", Int(1, INT_MAX)),
+    stored("num.io.threads", "8", Int(1, INT_MAX)),
+    stored("num.network.threads", "3", Int(1, INT_MAX)),
+    stored("num.replica.fetchers", "1", Int(1, INT_MAX)),
+    stored("log.cleaner.threads", "1", Int(0, INT_MAX)),
+    stored("sasl.kerberos.min.time.before.relogin", "60000", Long(i64::MIN)),
 ];
 
 pub(super) const GROUP_SESSION_TIMEOUT: Definition =
-    kept("consumer.session.timeout.ms", "45000", Int(1_000, 1_800_000))
+    stored("consumer.session.timeout.ms", "45000", Int(1_000, 1_800_000))
         .effect("Silence after which a member with group.protocol=consumer is removed.");
 pub(super) const GROUP_HEARTBEAT_INTERVAL: Definition =
-    kept("consumer.heartbeat.interval.ms", "5000", Int(100, 1_800_000))
+    stored("consumer.heartbeat.interval.ms", "5000", Int(100, 1_800_000))
         .effect("Time between the heartbeats of a member with group.protocol=consumer.");
 const _: () = assert!(*SESSION_MS.start() == 1_000 && *SESSION_MS.end() == 1_800_000);
 
@@ -117,11 +120,11 @@ const _: () = assert!(*SESSION_MS.start() == 1_000 && *SESSION_MS.end() == 1_800
 pub(super) const GROUP: &[Definition] = &[
     GROUP_SESSION_TIMEOUT,
     GROUP_HEARTBEAT_INTERVAL,
-    kept("consumer.assignment.interval.ms", "1000", Int(0, INT_MAX)),
+    stored("consumer.assignment.interval.ms", "1000", Int(0, INT_MAX)),
 ];
 
 /// A setting that is stored and has no effect.
-const fn kept(name: &'static str, default: &'static str, values: Values) -> Definition {
+const fn stored(name: &'static str, default: &'static str, values: Values) -> Definition {
     Definition { name, cluster_name: None, default, values, setting: None, effect: None }
 }
 

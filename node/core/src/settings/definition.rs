@@ -1,4 +1,5 @@
-//! One setting under Kafka's name: its type, the values that it takes, and how it is edited.
+//! The definition of a setting under Kafka's name: its type, its valid values, and how it is
+//! edited.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -10,17 +11,15 @@ use crate::topic_config::{ConfigError, Setting};
 /// A setting as Kafka's tools see it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Definition {
-    /// Its name.
     pub name: &'static str,
     /// For a topic's setting, the cluster's setting that holds its default.
     pub cluster_name: Option<&'static str>,
-    /// Its value where nothing sets it. It is valid even outside the bounds of `values`.
+    /// The value if nothing sets it. It is valid even outside the bounds of `values`.
     pub default: &'static str,
-    /// What it takes.
     pub values: Values,
     /// The setting of [`TopicConfig`](crate::topic_config::TopicConfig) that gives it its effect.
     pub setting: Option<Setting>,
-    /// What it does; `None`: it is stored and has no effect.
+    /// Describes the effect; `None` if the setting is only stored.
     pub effect: Option<&'static str>,
 }
 
@@ -29,9 +28,9 @@ pub struct Definition {
 pub enum Values {
     /// `true` or `false`, in any case.
     Boolean,
-    /// A number of 32 bits, from the first to the second.
+    /// A 32-bit integer, with its minimum and maximum.
     Int(i64, i64),
-    /// A number of 64 bits, from this one.
+    /// A 64-bit integer, with its minimum.
     Long(i64),
     /// A fraction from 0 to 1.
     Ratio,
@@ -50,16 +49,15 @@ pub enum Source {
     Own,
     /// The settings of the cluster.
     Cluster,
-    /// Nothing sets it.
+    /// The built-in default.
     Default,
 }
 
-/// A change of one setting, as a client asked for it.
+/// A client's request to change one setting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Edit {
     /// Not validated yet.
     pub name: String,
-    /// What becomes of the value.
     pub kind: EditKind,
     /// Not validated yet; [`EditKind::Delete`] ignores it.
     pub value: String,
@@ -118,7 +116,7 @@ impl Definition {
         TOPIC.iter().find(|definition| definition.setting == Some(setting))
     }
 
-    /// The same under the name that the cluster has for its default.
+    /// This topic setting under the name of its cluster-wide default, if it has one.
     pub(super) fn as_cluster_default(&self) -> Option<Definition> {
         Some(Definition { name: self.cluster_name?, cluster_name: None, ..*self })
     }
@@ -143,7 +141,8 @@ impl Definition {
             Some(value) if value.len() <= SETTING_VALUE_BYTES_MAX => Ok(Some(value)),
             Some(_) => Err(ConfigError::TooLong { name: self.name }),
             None => {
-                let (value, expected) = (edit.value.clone(), self.expected());
+                let value = edit.value.clone();
+                let expected = self.expected();
                 Err(ConfigError::Value { name: self.name, value, expected })
             }
         }
@@ -269,7 +268,8 @@ mod tests {
         assert_eq!(policy("delete", "cleanup.policy-", "delete"), "");
         assert_eq!(edited("1", "segment.ms+", "1"), None);
         let items: Vec<String> = (0..4_000).map(|number| format!("{number}:1")).collect();
-        let (name, long) = ("leader.replication.throttled.replicas+", items.join(","));
+        let name = "leader.replication.throttled.replicas+";
+        let long = items.join(",");
         assert_eq!(edited(&long, name, &long), Some(long.clone()));
         assert_eq!(edited(&long, name, &long.replace(":1", ":2")), None, "too long together");
     }

@@ -27,11 +27,11 @@ use crate::limits::{
 };
 use crate::topic_config::ConfigError;
 
-/// The settings that were set, by name. A clone shares them.
+/// The explicitly set values, by name. Clones share the map.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Overrides(Arc<BTreeMap<String, String>>);
 
-/// What a set of settings applies to, apart from topics.
+/// The owner of a set of settings, other than a topic.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scope {
     /// The cluster; Kafka's tools call these the default settings of brokers.
@@ -58,7 +58,6 @@ impl Overrides {
         self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
     }
 
-    /// Nothing was set.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -170,13 +169,13 @@ impl Settings {
         self.number(&Scope::Group(group.clone()), &GROUP_SESSION_TIMEOUT)
     }
 
-    /// The heartbeat interval of such members, if the group sets one.
+    /// The heartbeat interval of members with `group.protocol=consumer`, if the group sets one.
     #[must_use]
     pub fn group_heartbeat_interval_ms(&self, group: &GroupName) -> Option<u32> {
         self.number(&Scope::Group(group.clone()), &GROUP_HEARTBEAT_INTERVAL)
     }
 
-    /// The value that holds in a scope, and where it comes from. A node inherits the cluster's.
+    /// The effective value in a scope, and its source. A node inherits the cluster's value.
     #[must_use]
     pub fn value(&self, scope: &Scope, definition: &Definition) -> (&str, Source) {
         if *scope != Scope::Cluster
@@ -197,7 +196,7 @@ impl Settings {
         }
     }
 
-    /// What was set in a scope.
+    /// The explicitly set values of a scope.
     #[must_use]
     pub fn overrides(&self, scope: &Scope) -> Overrides {
         self.0.get(scope).cloned().unwrap_or_default()
@@ -214,9 +213,14 @@ impl Settings {
         let mut next = Settings::default();
         next.set(scope, self.overrides(scope));
         for edit in edits {
-            let Some(definition) = definitions.iter().find(|it| it.name == edit.name) else {
-                let known: Vec<&str> = definitions.iter().map(|it| it.name).collect();
-                let (name, scope, known) = (edit.name.clone(), scope.clone(), known.join(", "));
+            let Some(definition) =
+                definitions.iter().find(|definition| definition.name == edit.name)
+            else {
+                let known: Vec<&str> =
+                    definitions.iter().map(|definition| definition.name).collect();
+                let name = edit.name.clone();
+                let scope = scope.clone();
+                let known = known.join(", ");
                 return Err(ConfigError::NotInScope { name, scope, known });
             };
             let value = definition.edited(next.value(scope, definition).0, edit)?;
@@ -225,7 +229,8 @@ impl Settings {
             next.set(scope, overrides);
         }
         let number = |definition| next.value(scope, definition).0.parse::<i64>().ok();
-        let (interval, timeout) = (&GROUP_HEARTBEAT_INTERVAL, &GROUP_SESSION_TIMEOUT);
+        let interval = &GROUP_HEARTBEAT_INTERVAL;
+        let timeout = &GROUP_SESSION_TIMEOUT;
         if number(interval) >= number(timeout) {
             let reason = "consumer.heartbeat.interval.ms must be less than \
                           consumer.session.timeout.ms";
@@ -236,10 +241,11 @@ impl Settings {
 
     pub(crate) fn set(&mut self, scope: &Scope, overrides: Overrides) {
         let scopes = Arc::make_mut(&mut self.0);
-        match overrides.is_empty() {
-            true => scopes.remove(scope),
-            false => scopes.insert(scope.clone(), overrides),
-        };
+        if overrides.is_empty() {
+            scopes.remove(scope);
+        } else {
+            scopes.insert(scope.clone(), overrides);
+        }
     }
 
     /// Stored bytes of all names and values.
@@ -259,7 +265,9 @@ impl Settings {
         let scopes = reader.list(SETTINGS_SCOPES_MAX, 5, |reader| {
             Ok((Scope::read(reader)?, Overrides::read(reader)?))
         })?;
-        if !scopes.is_sorted_by(|a, b| a.0 < b.0) || scopes.iter().any(|it| it.1.is_empty()) {
+        if !scopes.is_sorted_by(|a, b| a.0 < b.0)
+            || scopes.iter().any(|(_, overrides)| overrides.is_empty())
+        {
             return Err(reader.invalid("the scopes of settings are not ascending, or one is empty"));
         }
         Ok(Settings(Arc::new(scopes.into_iter().collect())))
@@ -288,9 +296,13 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_creates_topics_and_keeps_offsets_until_it_is_told_otherwise() {
-        let read = |it: &Settings| {
-            (it.auto_create_topics(), it.partitions_default(), it.offsets_retention_ms())
+    fn a_cluster_creates_topics_and_keeps_offsets_by_default() {
+        let read = |settings: &Settings| {
+            (
+                settings.auto_create_topics(),
+                settings.partitions_default(),
+                settings.offsets_retention_ms(),
+            )
         };
         assert_eq!(read(&Settings::default()), (true, 1, None));
         let pairs = [

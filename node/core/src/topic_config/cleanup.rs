@@ -1,17 +1,17 @@
-//! `cleanup.policy`: whether retention may delete records. Kafka's tools want to read it as they
-//! set it. Compaction itself is not there, so a compacted topic keeps all records.
+//! `cleanup.policy`: whether retention may delete records. Kafka's tools expect to read the value
+//! back as they set it. Compaction is not implemented, so a compacted topic keeps all records.
 
-/// What may become of old records.
+/// What happens to old records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum CleanupPolicy {
     /// Retention deletes them.
     #[default]
     Delete,
-    /// Nothing deletes them: whoever reads the latest value of a key may find it anywhere.
+    /// Nothing is deleted, because the latest value of a key may be anywhere in the log.
     Compact,
     /// Retention deletes them, as it may in Kafka.
     CompactDelete,
-    /// The same in the other order, which some tools compare as text.
+    /// `CompactDelete` in the other order, kept distinct because some tools compare the text.
     DeleteCompact,
     /// The empty list: nothing deletes them.
     Empty,
@@ -27,7 +27,7 @@ impl CleanupPolicy {
         CleanupPolicy::Empty,
     ];
 
-    /// As people write them, in the order of their numbers.
+    /// The text of each policy, in the order of their numbers.
     pub(super) const WORDS: [&str; 5] =
         ["delete", "compact", "compact,delete", "delete,compact", ""];
 
@@ -37,7 +37,7 @@ impl CleanupPolicy {
         !matches!(self, CleanupPolicy::Delete | CleanupPolicy::Empty)
     }
 
-    /// Its number where it is stored.
+    /// The stored number.
     pub(super) fn number(self) -> u8 {
         match self {
             CleanupPolicy::Delete => 0,
@@ -48,7 +48,6 @@ impl CleanupPolicy {
         }
     }
 
-    /// The policy that has a number; `None` where there is no such.
     pub(super) fn from_number(number: u8) -> Option<CleanupPolicy> {
         CleanupPolicy::ALL.into_iter().find(|policy| policy.number() == number)
     }

@@ -28,7 +28,9 @@ impl TopicConfig {
     /// the cluster has now.
     pub fn edited(&self, edits: &[Edit], cluster: &Settings) -> Result<TopicConfig, ConfigError> {
         let mut fixed = Setting::ALL.into_iter().filter(|setting| setting.is_fixed());
-        if let Some(setting) = fixed.find(|it| edits.iter().any(|edit| edit.name == it.name())) {
+        if let Some(setting) =
+            fixed.find(|setting| edits.iter().any(|edit| edit.name == setting.name()))
+        {
             return Err(ConfigError::Fixed { setting });
         }
         let mut next = self.clone();
@@ -104,7 +106,8 @@ impl TopicConfig {
 }
 
 fn default_of(setting: Setting, cluster: &Settings) -> ConfigChange {
-    let default = Definition::of_setting(setting).map(|it| cluster.topic_default(it).0);
+    let default =
+        Definition::of_setting(setting).map(|definition| cluster.topic_default(definition).0);
     let value = default.and_then(|text| setting.nearest(text));
     ConfigChange { setting, value: value.unwrap_or_else(|| TopicConfig::default().value(setting)) }
 }
@@ -129,7 +132,8 @@ mod tests {
 
     #[test]
     fn a_topic_that_indexes_keys_gets_a_partitioner_once() {
-        let (cluster, keyed) = (Settings::default(), ("keys", "indexed"));
+        let cluster = Settings::default();
+        let keyed = ("keys", "indexed");
         assert_eq!(created(&[keyed], &cluster).partitioner, Some(Partitioner::Murmur2));
         assert_eq!(created(&[keyed, ("partitioner", "none")], &cluster).partitioner, None);
         let old = TopicConfig::of_new_topic(&edits(&[keyed]), &cluster, FeatureLevel::EVENTS);
@@ -148,7 +152,8 @@ mod tests {
 
     #[test]
     fn unique_ids_stay_in_the_partitions_that_remember_them() {
-        let (cluster, unique) = (Settings::default(), ("ids", "unique"));
+        let cluster = Settings::default();
+        let unique = ("ids", "unique");
         let set =
             |config: TopicConfig, value| config.edited(&edits(&[("partitioner", value)]), &cluster);
         let refused = set(created(&[unique], &cluster), "crc32");

@@ -1,18 +1,19 @@
-//! `events`, `ids` and `ids.window.ms`: what a topic knows of its records as events.
+//! `events`, `ids` and `ids.window.ms`: the topic settings that treat records as events.
 
 use super::{ConfigChange, Setting, TopicConfig};
 use crate::codec::{DecodeError, Reader, Writer};
 
 const SETTINGS: [Setting; 3] = [Setting::Events, Setting::Ids, Setting::IdsWindowMs];
 
-/// These settings of one topic.
+/// The event settings of one topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EventSettings {
     /// `events`: each replica keeps an index of ids, causes and correlation ids. Default: no.
     pub indexed: bool,
-    /// `ids`: each event id is taken once. Fixed when the topic is made. Default: no.
+    /// `ids`: records are deduplicated by event id. Fixed at creation. Default: no.
     pub ids_unique: bool,
-    /// `ids.window.ms`: for how long. Fixed too, so all leaders say the same. Default: a day.
+    /// `ids.window.ms`: how long ids are remembered. Fixed at creation, so that all leaders use the
+    /// same value. Default: a day.
     pub ids_window_ms: u64,
 }
 

@@ -9,7 +9,8 @@ const DAY_MS: i64 = 24 * 60 * 60 * 1_000;
 const MIB: i64 = 1024 * 1024;
 /// The greatest `max.batch.bytes`.
 pub(crate) const MAX_BATCH_BYTES_MAX: i64 = 32 * MIB;
-/// The same below feature level [`SETTINGS`](crate::features::FeatureLevel::SETTINGS).
+/// The greatest `max.batch.bytes` below feature level
+/// [`SETTINGS`](crate::features::FeatureLevel::SETTINGS).
 pub(super) const MAX_BATCH_BYTES_MAX_FIRST: i64 = 8 * MIB;
 /// The values of `message.timestamp.type`, in the order of their numbers.
 pub(crate) const TIMESTAMP_TYPES: [&str; 2] = ["CreateTime", "LogAppendTime"];
@@ -17,9 +18,9 @@ pub(crate) const TIMESTAMP_TYPES: [&str; 2] = ["CreateTime", "LogAppendTime"];
 /// A setting, apart from its value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Setting {
-    /// `retention.ms`: records whose entry is older may go. -1: no limit.
+    /// `retention.ms`: records whose entry is older may be deleted. -1: no limit.
     RetentionMs,
-    /// `retention.bytes`: the oldest records may go while so much stays. -1: no limit.
+    /// `retention.bytes`: the oldest records may be deleted while this much remains. -1: no limit.
     RetentionBytes,
     /// `max.batch.bytes`.
     MaxBatchBytes,
@@ -48,7 +49,7 @@ pub enum Setting {
 }
 
 impl Setting {
-    /// All of them, in the order they are shown.
+    /// All settings, in display order.
     pub const ALL: [Setting; 14] = [
         Setting::RetentionMs,
         Setting::RetentionBytes,
@@ -66,7 +67,7 @@ impl Setting {
         Setting::TimestampAfterMaxMs,
     ];
 
-    /// Those that came with feature level 5.
+    /// The settings that feature level 5 added.
     pub(super) const FIFTH: [Setting; 4] = [
         Setting::Partitioner,
         Setting::TimestampType,
@@ -74,7 +75,7 @@ impl Setting {
         Setting::TimestampAfterMaxMs,
     ];
 
-    /// Those that the first feature level has.
+    /// The settings of feature level 1.
     pub(super) const FIRST: [Setting; 5] = [
         Setting::RetentionMs,
         Setting::RetentionBytes,
@@ -83,7 +84,7 @@ impl Setting {
         Setting::CheckpointMs,
     ];
 
-    /// As people write it.
+    /// The name that users write.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -104,7 +105,6 @@ impl Setting {
         }
     }
 
-    /// The setting of this name.
     pub fn from_name(name: &str) -> Result<Setting, ConfigError> {
         let found = Setting::ALL.into_iter().find(|setting| setting.name() == name);
         found.ok_or_else(|| ConfigError::Unknown { name: name.to_owned() })
@@ -117,7 +117,7 @@ impl Setting {
             || matches!(self, Setting::Ids | Setting::IdsWindowMs)
     }
 
-    /// Its number in stored commands.
+    /// The number that identifies the setting in stored commands.
     pub(super) fn number(self) -> u16 {
         match self {
             Setting::RetentionMs => 1,
@@ -164,7 +164,8 @@ impl Setting {
     }
 
     fn expected(self) -> String {
-        let words: Vec<&str> = self.words().iter().copied().filter(|it| !it.is_empty()).collect();
+        let words: Vec<&str> =
+            self.words().iter().copied().filter(|word| !word.is_empty()).collect();
         if let [others @ .., last] = words.as_slice() {
             return format!("{} or {last}", others.join(", "));
         }
@@ -185,7 +186,7 @@ impl Setting {
             || matches!(self, Setting::TimestampBeforeMaxMs | Setting::TimestampAfterMaxMs)
     }
 
-    /// The value of a text, or why it has none.
+    /// Parses a value, or returns an error that describes the valid ones.
     pub(super) fn read_text(self, text: &str) -> Result<i64, ConfigError> {
         self.parse(text).ok_or_else(|| ConfigError::Value {
             name: self.name(),
@@ -194,8 +195,8 @@ impl Setting {
         })
     }
 
-    /// The value for a text that Kafka's bounds allow, which are wider: any negative
-    /// `retention.bytes` means no limit, and `max.message.bytes` may be less than any batch.
+    /// Clamps a value from Kafka's wider bounds to ours: any negative `retention.bytes` means no
+    /// limit, and `max.message.bytes` may be smaller than any batch.
     pub(super) fn nearest(self, text: &str) -> Option<i64> {
         let (least, most) = self.bounds();
         self.parse(text).or_else(|| Some(text.parse::<i64>().ok()?.clamp(least, most)))

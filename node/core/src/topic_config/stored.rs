@@ -1,4 +1,4 @@
-//! The bytes of a topic's settings. Each feature level has added some behind those before.
+//! The encoding of a topic's settings. Each feature level appends its settings to the earlier ones.
 
 use super::{CleanupPolicy, ConfigChange, Setting, TopicConfig};
 use crate::codec::{DecodeError, Reader, Writer};

@@ -1,28 +1,28 @@
-//! Raft groups that can't serve, that lack a replica, or that are led by too few nodes.
+//! Health checks for Raft groups that are unavailable, under-replicated, or led by too few nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Finding, HealthIssueKind, Look, Severity, name_of, named};
+use super::{Checker, Finding, HealthIssueKind, Severity, join_names, name_of};
 use crate::cluster_report::{CAUGHT_UP_ENTRIES, ClusterReport};
 use crate::ids::{GroupId, NodeLabel, NodeUuid};
 use crate::metadata::{GroupRecord, MetadataState, NodeRecord};
 
-/// Names in one finding, where partitions in a row are one; the rest are counted.
+/// The most names that one finding lists. A run of consecutive partitions counts as one name.
 const RUNS_MAX: usize = 12;
-/// Fewer groups for each node are spread well enough by chance.
+/// With fewer groups per node than this, uneven leadership is not reported.
 const LEADERS_PER_NODE_MIN: usize = 2;
 
-/// How many groups can't serve: too few of their replicas answer, or nobody who answers leads them.
+/// Counts the unavailable groups: those without a quorum or without a responding leader.
 #[must_use]
 pub fn not_served(metadata: &MetadataState, cluster_report: &ClusterReport) -> usize {
-    let look = Look { metadata, cluster_report };
+    let checker = Checker { metadata, cluster_report };
     let groups = metadata.groups().iter().filter(|(_, group)| !group.is_deleted());
-    let serves = |id, group| look.has_majority(id, group) && cluster_report.lead(id).is_some();
+    let serves = |id, group| checker.has_majority(id, group) && cluster_report.lead(id).is_some();
     groups.filter(|(id, group)| !serves(**id, group)).count()
 }
 
-/// The names of the groups that are not seen to work without `node`; `None` if all do. Replacing
-/// the node's replicas could lose these groups for good.
+/// Returns the names of the groups that are not known to work without `node`; `None` if all are.
+/// Replacing the node's replicas could lose these groups permanently.
 #[must_use]
 pub fn groups_needing(
     metadata: &MetadataState,
@@ -31,53 +31,61 @@ pub fn groups_needing(
 ) -> Option<String> {
     let needs = |id: GroupId, group: &GroupRecord| {
         let Some((_, lead)) = cluster_report.lead(id) else {
-            return group.replicas.iter().chain(&group.retiring).any(|it| it.node == node);
+            return group
+                .replicas
+                .iter()
+                .chain(&group.retiring)
+                .any(|replica| replica.node == node);
         };
         let voters = || lead.members.iter().filter(|(_, member)| member.voter);
         let running = voters().filter(|(replica, member)| {
-            let own = cluster_report.nodes.get(&member.node).and_then(|it| it.replicas.get(&id));
+            let own =
+                cluster_report.nodes.get(&member.node).and_then(|report| report.replicas.get(&id));
             member.node != node && own.is_some_and(|own| own.runs && own.replica == **replica)
         });
         voters().any(|(_, member)| member.node == node) && running.count() < lead.majority()
     };
-    let groups = metadata.groups().iter().filter(|(id, it)| !it.is_deleted() && needs(**id, it));
+    let groups =
+        metadata.groups().iter().filter(|(id, group)| !group.is_deleted() && needs(**id, group));
     let groups: Vec<GroupId> = groups.map(|(id, _)| *id).collect();
-    (!groups.is_empty()).then(|| Look { metadata, cluster_report }.names(&groups))
+    (!groups.is_empty()).then(|| Checker { metadata, cluster_report }.names(&groups))
 }
 
-/// What is wrong with the replicas of groups that serve.
+/// Replica problems in groups that are still available.
 #[derive(Default)]
-struct Replicas {
+struct ReplicaProblems {
     lacking: Vec<GroupId>,
     behind: BTreeMap<NodeUuid, (Vec<GroupId>, u64)>,
     stopped: BTreeMap<NodeUuid, Vec<GroupId>>,
 }
 
-impl Look<'_> {
-    pub(super) fn at_groups(&self, found: &mut Vec<Finding>) {
-        let (mut given_up, mut lost, mut leaderless) = (Vec::new(), Vec::new(), Vec::new());
-        let mut replicas = Replicas::default();
+impl Checker<'_> {
+    pub(super) fn check_groups(&self, found: &mut Vec<Finding>) {
+        let mut unrecoverable = Vec::new();
+        let mut lost = Vec::new();
+        let mut leaderless = Vec::new();
+        let mut replicas = ReplicaProblems::default();
         for (id, group) in self.metadata.groups().iter().filter(|(_, group)| !group.is_deleted()) {
             let has_majority = self.has_majority(*id, group);
             let has_leader = self.cluster_report.lead(*id).is_some();
             if !(has_majority && has_leader) && self.majority_was_replaced(group) {
-                given_up.push(*id);
+                unrecoverable.push(*id);
             } else if !has_majority {
                 lost.push(*id);
             } else if !has_leader {
                 leaderless.push(*id);
             } else {
-                self.look_at_replicas(*id, group, &mut replicas);
+                self.check_replicas(*id, group, &mut replicas);
             }
         }
-        self.tell_given_up(found, &given_up);
-        self.tell_lost(found, &lost);
-        self.tell_groups(found, &leaderless, &replicas.lacking);
-        self.tell_replicas(found, replicas);
+        self.report_unrecoverable(found, &unrecoverable);
+        self.report_lost_quorum(found, &lost);
+        self.report_groups(found, &leaderless, &replicas.lacking);
+        self.report_replicas(found, replicas);
     }
 
-    /// A majority of the voters are on nodes that answer. A leader that lost the others goes on
-    /// believing that it leads, so its word is not enough.
+    /// Whether a majority of the voters are on responding nodes. A leader that has lost its quorum
+    /// still reports itself as leader, so having a leader is not enough.
     pub(super) fn has_majority(&self, id: GroupId, group: &GroupRecord) -> bool {
         self.voter_sets(id, group).iter().all(|voters| self.is_majority_answering(voters))
     }
@@ -86,7 +94,7 @@ impl Look<'_> {
         voters.iter().filter(|node| self.answers(**node)).count() > voters.len() / 2
     }
 
-    /// The members that don't answer, among the voters of a group that has no majority.
+    /// The unreachable cluster members among the voters of a group without a quorum.
     fn missing_voters(&self, id: GroupId, group: &GroupRecord) -> Vec<NodeUuid> {
         let sets = self.voter_sets(id, group).into_iter();
         let voters = sets.filter(|voters| !self.is_majority_answering(voters)).flatten();
@@ -94,7 +102,7 @@ impl Look<'_> {
         voters.filter(|node| !self.answers(*node) && is_member(*node)).collect()
     }
 
-    /// So many of its voters were in replaced data directories that the rest are no majority.
+    /// Whether so many voters were in replaced data directories that the rest are no majority.
     fn majority_was_replaced(&self, group: &GroupRecord) -> bool {
         let voters = group.replicas.iter().filter(|replica| replica.voter).count();
         2 * self.replaced_voters(group).len() >= voters
@@ -107,15 +115,15 @@ impl Look<'_> {
         nodes.filter(|node| node.replaced_by.is_some()).map(|node| node.label).collect()
     }
 
-    /// A group can't go on without what this node has.
+    /// Whether some group can't regain its quorum without this node's data.
     pub(super) fn is_needed(&self, node: NodeUuid) -> bool {
         self.metadata.groups().iter().any(|(id, group)| {
             self.missing_voters(*id, group).contains(&node) && !self.majority_was_replaced(group)
         })
     }
 
-    /// The sets of voters of which a group needs a majority. Its leader knows the one in force.
-    /// Without a leader a pending move may not have begun, so the voters before it count too.
+    /// The voter sets in which a group needs a majority. The leader knows the current one. Without
+    /// a leader, a pending move may not have started, so the voters before the move count too.
     fn voter_sets(&self, id: GroupId, group: &GroupRecord) -> Vec<Vec<NodeUuid>> {
         if let Some((_, lead)) = self.cluster_report.lead(id) {
             let voters = lead.members.values().filter(|member| member.voter);
@@ -138,16 +146,17 @@ impl Look<'_> {
         sets
     }
 
-    fn look_at_replicas(&self, id: GroupId, group: &GroupRecord, seen: &mut Replicas) {
+    fn check_replicas(&self, id: GroupId, group: &GroupRecord, seen: &mut ReplicaProblems) {
         let Some((_, lead)) = self.cluster_report.lead(id) else { return };
         let mut lacks = false;
         for replica in &group.replicas {
-            let Some(cluster_report) = self.cluster_report.nodes.get(&replica.node) else {
+            let Some(report) = self.cluster_report.nodes.get(&replica.node) else {
                 continue;
             };
-            let own = cluster_report.replicas.get(&id);
+            let own = report.replicas.get(&id);
             let runs = own.is_some_and(|own| own.runs && own.replica == replica.id);
-            let votes = lead.members.get(&replica.id).is_some_and(|it| it.voter || !replica.voter);
+            let votes =
+                lead.members.get(&replica.id).is_some_and(|member| member.voter || !replica.voter);
             if !runs {
                 seen.stopped.entry(replica.node).or_default().push(id);
             } else if !votes {
@@ -167,7 +176,7 @@ impl Look<'_> {
         }
     }
 
-    fn tell_given_up(&self, found: &mut Vec<Finding>, groups: &[GroupId]) {
+    fn report_unrecoverable(&self, found: &mut Vec<Finding>, groups: &[GroupId]) {
         if groups.is_empty() {
             return;
         }
@@ -185,7 +194,7 @@ impl Look<'_> {
         });
     }
 
-    fn tell_lost(&self, found: &mut Vec<Finding>, lost: &[GroupId]) {
+    fn report_lost_quorum(&self, found: &mut Vec<Finding>, lost: &[GroupId]) {
         if lost.is_empty() {
             return;
         }
@@ -206,12 +215,12 @@ impl Look<'_> {
             advice: format!(
                 "start nodes {}, with the data that they had, or mend the network to them; the \
                  groups go on by themselves when a majority of their replicas answers",
-                named(&silent)
+                join_names(&silent)
             ),
         });
     }
 
-    fn tell_groups(&self, found: &mut Vec<Finding>, leaderless: &[GroupId], lacking: &[GroupId]) {
+    fn report_groups(&self, found: &mut Vec<Finding>, leaderless: &[GroupId], lacking: &[GroupId]) {
         if !leaderless.is_empty() {
             found.push(Finding {
                 trouble: HealthIssueKind::Leaderless,
@@ -243,7 +252,7 @@ impl Look<'_> {
         }
     }
 
-    fn tell_replicas(&self, found: &mut Vec<Finding>, seen: Replicas) {
+    fn report_replicas(&self, found: &mut Vec<Finding>, seen: ReplicaProblems) {
         for (node, (groups, entries)) in seen.behind {
             let label = self.label(node);
             found.push(Finding {
@@ -276,8 +285,9 @@ impl Look<'_> {
         }
     }
 
-    /// Leaders move away from nodes that stop, and nothing moves them back by itself.
-    pub(super) fn at_leaders(&self, found: &mut Vec<Finding>) {
+    /// Reports uneven leadership. Leaders move away from stopped nodes, and never move back on
+    /// their own.
+    pub(super) fn check_leaders(&self, found: &mut Vec<Finding>) {
         let mut led: BTreeMap<NodeUuid, usize> = BTreeMap::new();
         for (node, record) in self.metadata.members() {
             if record.node_state.takes_leaderships() && self.answers(node) {
@@ -285,14 +295,15 @@ impl Look<'_> {
             }
         }
         for (id, group) in self.metadata.groups() {
-            // Rebalancing leaves the metadata's leader alone, and one replica has no choice.
+            // Rebalancing moves neither the metadata leader nor that of a group with one replica.
             if *id == GroupId::METADATA || group.replicas.len() < 2 {
                 continue;
             }
             let leader = self.cluster_report.lead(*id).and_then(|(node, _)| led.get_mut(&node));
             *leader.unwrap_or(&mut 0) += 1;
         }
-        let (nodes, groups) = (led.len(), led.values().sum::<usize>());
+        let nodes = led.len();
+        let groups = led.values().sum::<usize>();
         let most = led.iter().max_by_key(|(_, count)| **count);
         let least = led.iter().min_by_key(|(_, count)| **count);
         let (Some((most, most_led)), Some((least, least_led))) = (most, least) else { return };
@@ -314,14 +325,15 @@ impl Look<'_> {
         });
     }
 
-    /// Groups as people call them, those in a row as one: `flights/0-5, coordinator 2-5`.
+    /// The display names of groups, with consecutive ones merged: `flights/0-5, coordinator 2-5`.
     pub(super) fn names(&self, groups: &[GroupId]) -> String {
         let known = self.metadata.groups();
         let name = |id: &GroupId| Some(name_of(self.metadata, *id, known.get(id)?));
         let mut numbers: BTreeMap<(bool, String), BTreeSet<u32>> = BTreeMap::new();
-        let (mut names, mut others): (Vec<String>, Vec<String>) = (Vec::new(), Vec::new());
+        let mut names: Vec<String> = Vec::new();
+        let mut others: Vec<String> = Vec::new();
         for name in groups.iter().filter_map(name) {
-            let base = name.trim_end_matches(|it: char| it.is_ascii_digit());
+            let base = name.trim_end_matches(|character: char| character.is_ascii_digit());
             match name[base.len()..].parse() {
                 Ok(number) => {
                     let partitions_first = !base.ends_with('/');
@@ -339,9 +351,12 @@ impl Look<'_> {
                     _ => runs.push((number, number)),
                 }
             }
-            names.extend(runs.into_iter().map(|(first, last)| match first == last {
-                true => format!("{base}{first}"),
-                false => format!("{base}{first}-{last}"),
+            names.extend(runs.into_iter().map(|(first, last)| {
+                if first == last {
+                    format!("{base}{first}")
+                } else {
+                    format!("{base}{first}-{last}")
+                }
             }));
         }
         names.append(&mut others);

@@ -1,12 +1,13 @@
-//! Topics with `keys=indexed` that took keys in the wrong partition, as they have no partitioner.
+//! Health check for topics with `keys=indexed` and no partitioner that accepted keys in the wrong
+//! partition.
 
 use std::collections::BTreeSet;
 
-use super::{Finding, HealthIssueKind, Look, Severity};
+use super::{Checker, Finding, HealthIssueKind, Severity};
 
-impl Look<'_> {
+impl Checker<'_> {
     /// One finding for each topic.
-    pub(super) fn at_keys(&self, found: &mut Vec<Finding>) {
+    pub(super) fn check_keys(&self, found: &mut Vec<Finding>) {
         let groups: BTreeSet<_> =
             self.cluster_report.nodes.values().flat_map(|node| &node.misplaced_keys).collect();
         for (name, topic) in self.metadata.topics() {

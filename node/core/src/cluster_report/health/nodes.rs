@@ -1,6 +1,6 @@
-//! Members that don't answer: what is at their address, and what brings them back.
+//! Health check for unreachable members: what responds at their address, and how to restore them.
 
-use super::{Finding, HealthIssueKind, Look, Severity};
+use super::{Checker, Finding, HealthIssueKind, Severity};
 use crate::cluster_report::Occupant;
 use crate::ids::{GroupId, NodeLabel, NodeUuid};
 
@@ -9,12 +9,13 @@ const NO_METADATA: &str = "No node can be replaced while the metadata have no ma
     majority is lost for good, so is the cluster: save each partition from a node that has it, \
     with `quipu read T -p P --level committed --node N -o json`, and append it to a new cluster";
 
-impl Look<'_> {
-    pub(super) fn at_nodes(&self, found: &mut Vec<Finding>) {
+impl Checker<'_> {
+    pub(super) fn check_nodes(&self, found: &mut Vec<Finding>) {
         let metadata = self.metadata.groups().get(&GroupId::METADATA);
-        let can_replace = metadata.is_some_and(|it| self.has_majority(GroupId::METADATA, it));
+        let can_replace = metadata.is_some_and(|group| self.has_majority(GroupId::METADATA, group));
         for (uuid, node) in self.metadata.members().filter(|(uuid, _)| !self.answers(*uuid)) {
-            let (label, address) = (node.label, &node.address);
+            let label = node.label;
+            let address = &node.address;
             let held = self.metadata.replicas_on(uuid).count();
             let occupant = self.cluster_report.occupants.get(&uuid).copied();
             let state = match occupant {

@@ -1,19 +1,21 @@
-//! The commands that save what is left of topics with partitions that do not recover.
+//! Builds the commands that save the remaining data of topics with unrecoverable partitions.
 
-use super::{Look, named};
+use super::{Checker, join_names};
 use crate::ids::{GroupId, NodeLabel};
 
-/// Partitions named in one command.
+/// The most partitions that one command lists.
 const PARTITIONS_MAX: usize = 16;
 
-impl Look<'_> {
+impl Checker<'_> {
     /// Each command names its partitions: a read of a whole topic fails if one is unavailable.
-    pub(super) fn rescue_advice(&self, given_up: &[GroupId]) -> String {
-        let (mut others, mut remains, mut gone) = (Vec::new(), Vec::new(), Vec::new());
+    pub(super) fn rescue_advice(&self, unrecoverable: &[GroupId]) -> String {
+        let mut others = Vec::new();
+        let mut remains = Vec::new();
+        let mut gone = Vec::new();
         for (name, topic) in self.metadata.topics() {
             let mut flags = Vec::new();
             for (index, id) in topic.partitions.iter().enumerate() {
-                if !given_up.contains(id) {
+                if !unrecoverable.contains(id) {
                     flags.push(format!("-p {index}"));
                 } else if let Some(node) = self.remaining_replica(*id) {
                     remains.push(format!(
@@ -36,10 +38,10 @@ impl Look<'_> {
             steps.push(format!("No other replica has records of {}", self.names(&gone)));
         }
         if !others.is_empty() {
-            steps.push(format!("Save the other partitions of each topic: {}", named(&others)));
+            steps.push(format!("Save the other partitions of each topic: {}", join_names(&others)));
         }
         if !remains.is_empty() {
-            steps.push(format!("Save what each remaining replica has: {}", named(&remains)));
+            steps.push(format!("Save what each remaining replica has: {}", join_names(&remains)));
         }
         if !(gone.is_empty() && remains.is_empty()) {
             steps.push(
@@ -49,13 +51,17 @@ impl Look<'_> {
         steps.join(". ")
     }
 
-    /// The node with the largest replica that was not replaced. One that is down may have records.
+    /// The node with the largest replica that was not replaced. An unreachable node counts too,
+    /// because it may have records.
     fn remaining_replica(&self, id: GroupId) -> Option<NodeLabel> {
         let group = self.metadata.groups().get(&id)?;
         let replaced = self.replaced_voters(group);
         let replicas = group.replicas.iter().chain(&group.retiring).map(|replica| {
-            let own =
-                self.cluster_report.nodes.get(&replica.node).and_then(|it| it.replicas.get(&id));
+            let own = self
+                .cluster_report
+                .nodes
+                .get(&replica.node)
+                .and_then(|report| report.replicas.get(&id));
             (own.map(|own| own.bytes), self.label(replica.node))
         });
         let left = replicas.filter(|(bytes, label)| *bytes != Some(0) && !replaced.contains(label));

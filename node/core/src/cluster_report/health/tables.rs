@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Finding, HealthIssueKind, Look, Severity, name_of, named};
+use super::{Checker, Finding, HealthIssueKind, Severity, join_names, name_of};
 use crate::ids::GroupId;
 use crate::limits::{
     ACCESS_ROWS_MAX, GROUP_TABLE_BYTES_MAX, GROUPS_MAX, IDS_MAX, KEYS_MAX, NODES_MAX,
@@ -13,9 +13,9 @@ use crate::limits::{
 };
 use crate::metadata::MetadataState;
 
-/// Usage from which health warns, in percent.
+/// Health warns at this usage or above.
 const NEARLY_FULL_PERCENT: u64 = 80;
-/// Usage from which a table counts as full, in percent: ordinary writes may not fit any more.
+/// A table counts as full at this usage or above, because ordinary writes may no longer fit.
 const FULL_PERCENT: u64 = 99;
 
 /// A kind of table with a size limit.
@@ -29,13 +29,13 @@ pub enum Table {
     Nodes,
     /// Users, tokens, rules and quotas together.
     Access,
-    /// The settings that were set, in bytes.
+    /// The setting overrides, in bytes.
     Settings,
     /// The nodes and groups that have settings.
     SettingScopes,
     /// The producers that a partition remembers.
     Producers,
-    /// The keys whose versions a partition has.
+    /// The keys whose versions a partition tracks.
     Keys,
     /// The event ids that a partition remembers.
     EventIds,
@@ -44,20 +44,19 @@ pub enum Table {
 /// How full one table is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TableUsage {
-    /// Its kind.
     pub table: Table,
     /// The Raft group that replicates it.
     pub group: GroupId,
-    /// Its size, in the unit of its kind.
+    /// The current size: bytes or rows, depending on `table`.
     pub used: u64,
-    /// Its greatest size, in the same unit.
+    /// The maximum size, in the same unit.
     pub limit: u64,
 }
 
-/// What a finding says about a kind of table.
+/// The severity and texts of a finding about one kind of table.
 struct Description {
     when_full: Severity,
-    /// What a full table does.
+    /// Describes the behaviour of a full table.
     effect: &'static str,
     advice: &'static str,
 }
@@ -75,7 +74,7 @@ impl Table {
         Table::EventIds,
     ];
 
-    /// What the table holds. Nodes send this name to each other, so it never changes.
+    /// The table's display name. Nodes also send it to each other, so it must never change.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -168,7 +167,7 @@ impl Table {
 }
 
 impl TableUsage {
-    /// Whether health reports it. Nodes leave other tables out of their surveys.
+    /// Whether health warns about the table. Nodes omit all other tables from their reports.
     #[must_use]
     pub fn is_nearly_full(&self) -> bool {
         self.percent() >= NEARLY_FULL_PERCENT
@@ -190,9 +189,9 @@ fn metadata_usages(metadata: &MetadataState) -> [TableUsage; 5] {
     sizes.map(|(table, used)| table.usage(GroupId::METADATA, used))
 }
 
-impl Look<'_> {
+impl Checker<'_> {
     /// One finding for each kind of table, with the fullest tables named first.
-    pub(super) fn at_tables(&self, found: &mut Vec<Finding>) {
+    pub(super) fn check_tables(&self, found: &mut Vec<Finding>) {
         let mut by_kind: BTreeMap<Table, BTreeMap<GroupId, u64>> = BTreeMap::new();
         let reported =
             self.cluster_report.nodes.values().flat_map(|node| node.tables.iter().copied());
@@ -209,9 +208,11 @@ impl Look<'_> {
             };
             let names: Vec<String> = percents.iter().filter_map(name).collect();
             let Description { when_full, effect, advice } = table.description();
-            let (severity, state) = match percents.iter().any(|it| it.1 >= FULL_PERCENT) {
-                true => (when_full, "full"),
-                false => (Severity::Warning, "nearly full"),
+            let (severity, state) = if percents.iter().any(|(_, percent)| *percent >= FULL_PERCENT)
+            {
+                (when_full, "full")
+            } else {
+                (Severity::Warning, "nearly full")
             };
             found.push(Finding {
                 trouble: match table {
@@ -223,7 +224,7 @@ impl Look<'_> {
                 what: format!(
                     "the table of {} is {state} in {}; a full table {effect}",
                     table.name(),
-                    named(&names)
+                    join_names(&names)
                 ),
                 advice: advice.to_owned(),
             });
@@ -248,8 +249,8 @@ mod tests {
             address: NodeAddress::new(format!("host-{number}:9400")).expect("an address"),
             version: NodeVersion::new("0.2.0").expect("a version"),
         };
-        let (cluster_id, members) =
-            (ClusterId(Uuid::from_u128(7)), (1..=nodes).map(node).collect());
+        let cluster_id = ClusterId(Uuid::from_u128(7));
+        let members = (1..=nodes).map(node).collect();
         let bootstrap =
             MetadataCommand::Bootstrap(Bootstrap { cluster_id, members, coordinators: 4 });
         let mut state = MetadataState::default();
@@ -259,11 +260,14 @@ mod tests {
 
     #[test]
     fn the_tables_of_the_metadata_are_reported_without_a_survey() {
-        let figures = metadata_usages(&cluster_of(3)).map(|it| (it.used, it.limit));
+        let figures = metadata_usages(&cluster_of(3)).map(|usage| (usage.used, usage.limit));
         assert_eq!(figures, [(5, 100_000), (3, 256), (0, 50_000), (0, 16 << 20), (0, 10_000)]);
         let reported = |nodes| {
             let found = findings(&cluster_of(nodes), &ClusterReport::default());
-            found.into_iter().find(|it| it.trouble == HealthIssueKind::TableFull).map(|it| it.what)
+            found
+                .into_iter()
+                .find(|finding| finding.trouble == HealthIssueKind::TableFull)
+                .map(|finding| finding.what)
         };
         assert_eq!(reported(204), None);
         let what = reported(205).expect("a finding");

@@ -1,32 +1,31 @@
-//! How commands change classic groups, and who may commit in them.
+//! Applies commands to classic groups, and validates their offset commits.
 
 use std::collections::BTreeMap;
 
 use super::{
     AssignMembers, ClassicCommand, ClassicCommitter, ClassicGeneration, ClassicGroup,
-    CommitAsClassic, CompleteJoin, DisbandGroup, ReplaceMember,
+    CommitAsClassic, CompleteJoin, MarkGroupEmpty, ReplaceMember,
 };
 use crate::groups::{GroupOutcome, GroupTable};
 use crate::ids::GroupName;
 use crate::limits::{CLASSIC_GENERATION_MAX, GROUP_TABLE_BYTES_MAX};
 use crate::zoo::{self, Bug};
 
-/// What became of a command about a classic group, where it is not [`GroupOutcome::Committed`] or a
-/// refusal that other groups know as well.
+/// The outcomes that are specific to classic groups; the shared ones are in [`GroupOutcome`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClassicOutcome {
-    /// It is in force.
+    /// The command took effect.
     Changed,
-    /// It was made for another generation than the group's, or was in force before.
+    /// The command is for another generation, or has already been applied.
     Outdated,
-    /// Nothing was committed: the member's generation is not the group's.
+    /// The commit was rejected: the member's generation is not the group's.
     IllegalGeneration,
-    /// Nothing was committed: the members have met, and the leader has not said who gets what.
+    /// The commit was rejected: the join round is complete, but the leader has not assigned yet.
     Rebalancing,
 }
 
 impl GroupTable {
-    /// A classic group; `None` where the group has no members, or such of the other protocol.
+    /// A classic group; `None` if the group is empty or uses the other protocol.
     #[must_use]
     pub fn classic(&self, group: &GroupName) -> Option<&ClassicGroup> {
         self.groups.get(group)?.classic.as_ref()
@@ -39,10 +38,10 @@ impl GroupTable {
 
     pub(in crate::groups) fn apply_classic(&mut self, command: &ClassicCommand) -> GroupOutcome {
         match command {
-            ClassicCommand::Meet(meet) => self.meet(meet),
+            ClassicCommand::CompleteJoin(complete_join) => self.complete_join(complete_join),
             ClassicCommand::Assign(assign) => self.assign(assign),
             ClassicCommand::Replace(replace) => self.replace(replace),
-            ClassicCommand::Disband(disband) => self.disband(disband),
+            ClassicCommand::MarkEmpty(mark_empty) => self.mark_empty(mark_empty),
             ClassicCommand::Commit(CommitAsClassic { commit, committer }) => {
                 match self.may_commit_as_classic(&commit.group, committer) {
                     Ok(()) => self.store_offsets(commit, true),
@@ -52,42 +51,45 @@ impl GroupTable {
         }
     }
 
-    fn meet(&mut self, meet: &CompleteJoin) -> GroupOutcome {
-        if let Some(consumer_group) = self.consumer_group(&meet.group) {
+    fn complete_join(&mut self, complete_join: &CompleteJoin) -> GroupOutcome {
+        if let Some(consumer_group) = self.consumer_group(&complete_join.group) {
             return GroupOutcome::NotEmpty { members: consumer_group.members().len() };
         }
-        let now = self.classic(&meet.group).map(|group| group.generation).unwrap_or_default();
-        if now != meet.before {
+        let now =
+            self.classic(&complete_join.group).map(|group| group.generation).unwrap_or_default();
+        if now != complete_join.before {
             return GroupOutcome::Classic(ClassicOutcome::Outdated);
         }
-        // Of a group without members nobody remembers the generation, but none had a later one.
-        let last = match now == ClassicGeneration(0) && !zoo::is(Bug::GenerationForgotten) {
-            true => self.classic_last,
-            false => now,
+        // An empty group does not store its generation, but `classic_last` is an upper bound.
+        let last = if now == ClassicGeneration(0) && !zoo::is(Bug::GenerationForgotten) {
+            self.classic_last
+        } else {
+            now
         };
         let generation = ClassicGeneration((last.0 + 1).min(CLASSIC_GENERATION_MAX));
         let group = ClassicGroup {
             generation,
-            protocol_type: meet.protocol_type.clone(),
-            protocol: meet.protocol.clone(),
-            leader: meet.leader.clone(),
+            protocol_type: complete_join.protocol_type.clone(),
+            protocol: complete_join.protocol.clone(),
+            leader: complete_join.leader.clone(),
             assigned: false,
-            members: meet.members.clone(),
+            members: complete_join.members.clone(),
         };
-        self.put_classic(&meet.group, group)
+        self.put_classic(&complete_join.group, group)
     }
 
     fn assign(&mut self, assign: &AssignMembers) -> GroupOutcome {
         let current = |group: &&ClassicGroup| group.generation == assign.generation;
-        let Some(group) = self.classic(&assign.group).filter(current).filter(|it| !it.assigned)
+        let Some(group) =
+            self.classic(&assign.group).filter(current).filter(|group| !group.assigned)
         else {
             return GroupOutcome::Classic(ClassicOutcome::Outdated);
         };
         let mut group = group.clone();
         group.assigned = true;
-        let mut shares: BTreeMap<_, _> = assign.assignments.iter().cloned().collect();
+        let mut assignments: BTreeMap<_, _> = assign.assignments.iter().cloned().collect();
         for member in &mut group.members {
-            member.assignment = shares.remove(&member.id).unwrap_or_default();
+            member.assignment = assignments.remove(&member.id).unwrap_or_default();
         }
         self.put_classic(&assign.group, group)
     }
@@ -116,20 +118,20 @@ impl GroupTable {
         self.put_classic(&replace.group, group)
     }
 
-    fn disband(&mut self, disband: &DisbandGroup) -> GroupOutcome {
-        let current = |group: &&ClassicGroup| group.generation == disband.generation;
-        let Some(group) = self.classic(&disband.group).filter(current) else {
+    fn mark_empty(&mut self, mark_empty: &MarkGroupEmpty) -> GroupOutcome {
+        let current = |group: &&ClassicGroup| group.generation == mark_empty.generation;
+        let Some(group) = self.classic(&mark_empty.group).filter(current) else {
             return GroupOutcome::Classic(ClassicOutcome::Outdated);
         };
         self.bytes -= group.bytes();
-        if let Some(group) = self.groups.get_mut(&disband.group) {
+        if let Some(group) = self.groups.get_mut(&mark_empty.group) {
             group.classic = None;
         }
-        self.drop_if_empty(&disband.group);
+        self.drop_if_empty(&mark_empty.group);
         GroupOutcome::Classic(ClassicOutcome::Changed)
     }
 
-    /// Puts a classic group in force, if the table has room for it.
+    /// Stores a classic group, unless that would exceed the table's size limit.
     fn put_classic(&mut self, name: &GroupName, group: ClassicGroup) -> GroupOutcome {
         let name_bytes = if self.groups.contains_key(name) { 0 } else { name.as_str().len() };
         let freed = self.classic(name).map_or(0, ClassicGroup::bytes);
@@ -144,8 +146,9 @@ impl GroupTable {
         GroupOutcome::Classic(ClassicOutcome::Changed)
     }
 
-    /// Members commit while they are on their way to a meeting, but not between the meeting and the
-    /// leader's word: by then others may be told to begin where this one has not committed.
+    /// Validates a commit by a classic member. Commits are allowed while a rebalance is being
+    /// prepared, but not between the join round and the assignment: other members may then already
+    /// be starting from the committed offsets.
     pub fn may_commit_as_classic(
         &self,
         name: &GroupName,
@@ -166,9 +169,10 @@ impl GroupTable {
         if group.generation != committer.generation {
             return Err(GroupOutcome::Classic(ClassicOutcome::IllegalGeneration));
         }
-        match group.assigned {
-            true => Ok(()),
-            false => Err(GroupOutcome::Classic(ClassicOutcome::Rebalancing)),
+        if group.assigned {
+            Ok(())
+        } else {
+            Err(GroupOutcome::Classic(ClassicOutcome::Rebalancing))
         }
     }
 }

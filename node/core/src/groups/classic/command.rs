@@ -1,135 +1,127 @@
-//! Commands of classic groups, and their bytes; see `docs/formats/commands.md`.
+//! The commands of classic groups, and their encoding; see `docs/formats/commands.md`.
 //!
-//! Each names the generation that it was made for, so one that is late or comes twice changes
-//! nothing. Only the coordinator's leader makes them, one at a time for each group.
+//! Each command names its generation, so a late or duplicate one changes nothing. Only the
+//! coordinator's leader proposes them, one at a time per group.
 
 use bytes::Bytes;
 
-use super::{ClassicGeneration, ClassicMember, bytes_of, is_join_round, read_blob};
+use super::{ClassicGeneration, ClassicMember, bytes_of, is_valid_member_list, read_blob};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::groups::CommitOffsets;
 use crate::ids::{GroupName, InstanceId, MemberId};
 use crate::limits::{CLASSIC_GROUP_BYTES_MAX, GROUP_MEMBER_NAME_BYTES_MAX, GROUP_MEMBERS_MAX};
 use crate::time::EntryTime;
 
-/// The first of their kinds among the commands of a coordinator.
-const KIND_MEET: u8 = 9;
+/// These kinds share one number space with the coordinator's other commands.
+const KIND_COMPLETE_JOIN: u8 = 9;
 const KIND_ASSIGN: u8 = 10;
 const KIND_REPLACE: u8 = 11;
-const KIND_DISBAND: u8 = 12;
+const KIND_MARK_EMPTY: u8 = 12;
 const KIND_COMMIT: u8 = 13;
 
 /// A command about a classic group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ClassicCommand {
-    /// Members have met: the next generation begins.
-    Meet(CompleteJoin),
-    /// The leader has said who gets what.
+    /// Completes a join round and starts the next generation.
+    CompleteJoin(CompleteJoin),
+    /// Stores the group leader's assignment.
     Assign(AssignMembers),
-    /// A member's process was started anew and takes its place.
+    /// Replaces a static member after its process restarted.
     Replace(ReplaceMember),
-    /// The last member is gone.
-    Disband(DisbandGroup),
-    /// Offsets are committed by a member.
+    /// Empties the group after its last member has gone.
+    MarkEmpty(MarkGroupEmpty),
+    /// Commits a member's offsets.
     Commit(CommitAsClassic),
 }
 
 /// The members of a group's next generation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CompleteJoin {
-    /// The group.
     pub group: GroupName,
-    /// The generation that ends; 0 where the group has no members.
+    /// The generation that ends; 0 if the group is empty.
     pub before: ClassicGeneration,
-    /// What kind of members they are.
+    /// The protocol type, such as "consumer" or "connect".
     pub protocol_type: String,
-    /// The protocol that they have in common.
+    /// The assignment protocol that all members support.
     pub protocol: String,
-    /// Who is to say who gets what.
+    /// The member that computes the assignment.
     pub leader: MemberId,
-    /// All of them, in the order of joining.
+    /// In the order of joining.
     pub members: Vec<ClassicMember>,
 }
 
-/// Who gets what.
+/// The group leader's assignment for one generation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AssignMembers {
-    /// The group.
     pub group: GroupName,
-    /// The generation that it is for.
     pub generation: ClassicGeneration,
-    /// Members that are not named get nothing.
+    /// Members that are not listed get an empty assignment.
     pub assignments: Vec<(MemberId, Bytes)>,
 }
 
-/// A new process for a member with an instance id.
+/// Replaces a static member (one with an instance id) by its new process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplaceMember {
-    /// The group.
     pub group: GroupName,
-    /// The generation, which goes on.
+    /// The current generation, which does not change.
     pub generation: ClassicGeneration,
-    /// The id of the process before.
+    /// The member id of the previous process.
     pub old: MemberId,
-    /// The same instance; it gets what the old one had.
+    /// Has the same instance id, and inherits the old assignment.
     pub member: ClassicMember,
 }
 
 /// The end of a group's last generation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DisbandGroup {
-    /// The group.
+pub struct MarkGroupEmpty {
     pub group: GroupName,
     /// The generation that ends.
     pub generation: ClassicGeneration,
 }
 
-/// Offsets that a member of a classic group commits. They may go back.
+/// An offset commit by a member of a classic group. Offsets may move backwards.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommitAsClassic {
     /// The offsets, without a committer.
     pub commit: CommitOffsets,
-    /// Who.
     pub committer: ClassicCommitter,
 }
 
-/// A member of a classic group, as it commits.
+/// The identity that a classic member sends with a commit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClassicCommitter {
-    /// Who.
     pub member: MemberId,
-    /// Its instance id, where it says one.
     pub instance: Option<InstanceId>,
-    /// The generation that it knows of.
     pub generation: ClassicGeneration,
 }
 
 impl ClassicCommand {
-    /// The group that it is about.
     #[must_use]
     pub fn group(&self) -> &GroupName {
         match self {
-            ClassicCommand::Meet(meet) => &meet.group,
+            ClassicCommand::CompleteJoin(complete_join) => &complete_join.group,
             ClassicCommand::Assign(assign) => &assign.group,
             ClassicCommand::Replace(replace) => &replace.group,
-            ClassicCommand::Disband(disband) => &disband.group,
+            ClassicCommand::MarkEmpty(mark_empty) => &mark_empty.group,
             ClassicCommand::Commit(commit) => &commit.commit.group,
         }
     }
 
-    /// It keeps the limits, and its members could have met. Whoever proposes it asks this.
+    /// Whether the command is within the limits and its member list is consistent. The proposer
+    /// must check this.
     #[must_use]
     pub fn is_valid(&self) -> bool {
         match self {
-            ClassicCommand::Meet(meet) => {
-                let fits = bytes_of(&meet.members) <= CLASSIC_GROUP_BYTES_MAX
-                    && meet.members.len() <= GROUP_MEMBERS_MAX
-                    && meet.protocol_type.len() <= GROUP_MEMBER_NAME_BYTES_MAX;
-                let valid = meet.members.iter().all(ClassicMember::is_valid);
-                fits && valid && is_join_round(&meet.members, &meet.leader)
+            ClassicCommand::CompleteJoin(complete_join) => {
+                let fits = bytes_of(&complete_join.members) <= CLASSIC_GROUP_BYTES_MAX
+                    && complete_join.members.len() <= GROUP_MEMBERS_MAX
+                    && complete_join.protocol_type.len() <= GROUP_MEMBER_NAME_BYTES_MAX;
+                let valid = complete_join.members.iter().all(ClassicMember::is_valid);
+                fits && valid && is_valid_member_list(&complete_join.members, &complete_join.leader)
             }
             ClassicCommand::Assign(assign) => {
-                let bytes = |(id, share): &(MemberId, Bytes)| 8 + id.as_str().len() + share.len();
+                let bytes =
+                    |(id, assignment): &(MemberId, Bytes)| 8 + id.as_str().len() + assignment.len();
                 let bytes: usize = assign.assignments.iter().map(bytes).sum();
                 bytes <= CLASSIC_GROUP_BYTES_MAX && assign.assignments.len() <= GROUP_MEMBERS_MAX
             }
@@ -138,7 +130,7 @@ impl ClassicCommand {
                 let fits = replace.member.bytes() <= CLASSIC_GROUP_BYTES_MAX;
                 has_instance && fits && replace.member.is_valid()
             }
-            ClassicCommand::Disband(_) => true,
+            ClassicCommand::MarkEmpty(_) => true,
             ClassicCommand::Commit(CommitAsClassic { commit, .. }) => {
                 commit.committer.is_none() && commit.check().is_ok()
             }
@@ -148,28 +140,32 @@ impl ClassicCommand {
     pub(in crate::groups) fn time(&self) -> EntryTime {
         match self {
             ClassicCommand::Commit(commit) => commit.commit.time,
-            ClassicCommand::Meet(_)
+            ClassicCommand::CompleteJoin(_)
             | ClassicCommand::Assign(_)
             | ClassicCommand::Replace(_)
-            | ClassicCommand::Disband(_) => EntryTime::default(),
+            | ClassicCommand::MarkEmpty(_) => EntryTime::default(),
         }
     }
 
     /// Appends kind and content.
     pub(in crate::groups) fn write(&self, writer: &mut Writer) {
         match self {
-            ClassicCommand::Meet(meet) => {
-                writer.u8(KIND_MEET);
-                meet.write(writer);
+            ClassicCommand::CompleteJoin(complete_join) => {
+                writer.u8(KIND_COMPLETE_JOIN);
+                complete_join.write(writer);
             }
             ClassicCommand::Assign(assign) => {
                 writer.u8(KIND_ASSIGN);
                 assign.group.write(writer);
                 writer.u32(assign.generation.0);
-                writer.list(&assign.assignments, GROUP_MEMBERS_MAX, |writer, (member, share)| {
-                    member.write(writer);
-                    writer.bytes(share);
-                });
+                writer.list(
+                    &assign.assignments,
+                    GROUP_MEMBERS_MAX,
+                    |writer, (member, assignment)| {
+                        member.write(writer);
+                        writer.bytes(assignment);
+                    },
+                );
             }
             ClassicCommand::Replace(replace) => {
                 writer.u8(KIND_REPLACE);
@@ -178,28 +174,29 @@ impl ClassicCommand {
                 replace.old.write(writer);
                 replace.member.write(writer);
             }
-            ClassicCommand::Disband(disband) => {
-                writer.u8(KIND_DISBAND);
-                disband.group.write(writer);
-                writer.u32(disband.generation.0);
+            ClassicCommand::MarkEmpty(mark_empty) => {
+                writer.u8(KIND_MARK_EMPTY);
+                mark_empty.group.write(writer);
+                writer.u32(mark_empty.generation.0);
             }
             ClassicCommand::Commit(CommitAsClassic { commit, committer }) => {
                 writer.u8(KIND_COMMIT);
                 committer.member.write(writer);
-                writer.option(committer.instance.as_ref(), |writer, it| it.write(writer));
+                writer
+                    .option(committer.instance.as_ref(), |writer, instance| instance.write(writer));
                 writer.u32(committer.generation.0);
                 commit.write_body(None, writer);
             }
         }
     }
 
-    /// Reads the content of a kind; `None`: it is not one of these.
+    /// Reads the body of a command; `None` if `kind` is not a classic command.
     pub(in crate::groups) fn read(
         kind: u8,
         reader: &mut Reader,
     ) -> Result<Option<ClassicCommand>, DecodeError> {
         Ok(Some(match kind {
-            KIND_MEET => ClassicCommand::Meet(CompleteJoin::read(reader)?),
+            KIND_COMPLETE_JOIN => ClassicCommand::CompleteJoin(CompleteJoin::read(reader)?),
             KIND_ASSIGN => ClassicCommand::Assign(AssignMembers {
                 group: GroupName::read(reader)?,
                 generation: ClassicGeneration(reader.u32()?),
@@ -213,7 +210,7 @@ impl ClassicCommand {
                 old: MemberId::read(reader)?,
                 member: ClassicMember::read(reader)?,
             }),
-            KIND_DISBAND => ClassicCommand::Disband(DisbandGroup {
+            KIND_MARK_EMPTY => ClassicCommand::MarkEmpty(MarkGroupEmpty {
                 group: GroupName::read(reader)?,
                 generation: ClassicGeneration(reader.u32()?),
             }),
@@ -242,7 +239,7 @@ impl CompleteJoin {
     }
 
     fn read(reader: &mut Reader) -> Result<CompleteJoin, DecodeError> {
-        let meet = CompleteJoin {
+        let complete_join = CompleteJoin {
             group: GroupName::read(reader)?,
             before: ClassicGeneration(reader.u32()?),
             protocol_type: reader.text(GROUP_MEMBER_NAME_BYTES_MAX)?,
@@ -250,9 +247,10 @@ impl CompleteJoin {
             leader: MemberId::read(reader)?,
             members: reader.list(GROUP_MEMBERS_MAX, 4 + 1, ClassicMember::read)?,
         };
-        match is_join_round(&meet.members, &meet.leader) {
-            true => Ok(meet),
-            false => Err(reader.invalid("a meeting without its leader, or a member twice")),
+        if is_valid_member_list(&complete_join.members, &complete_join.leader) {
+            Ok(complete_join)
+        } else {
+            Err(reader.invalid("a meeting without its leader, or a member twice"))
         }
     }
 }

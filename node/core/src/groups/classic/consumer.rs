@@ -1,7 +1,7 @@
-//! What consumers tell each other in classic groups, as far as people want to see it: topics and
-//! partitions. Nothing depends on it, so bytes that are not understood count as none.
+//! Parses topics and partitions out of Kafka's consumer protocol, for display. No assignment
+//! depends on the result, so malformed bytes count as empty.
 //!
-//! Both texts begin with a version, and each version only adds to the end of the one before:
+//! Both messages start with a version, and later versions only append fields:
 //!
 //! ```text
 //! subscription: version i16, count i32, topics (length i16, text)
@@ -15,13 +15,13 @@ use bytes::{Buf, Bytes};
 use crate::groups::TopicPartitions;
 use crate::ids::TopicName;
 
-/// The topics that a member of a group of consumers subscribes to.
+/// The topics in a consumer's subscription.
 #[must_use]
 pub fn subscribed(metadata: &Bytes) -> BTreeSet<TopicName> {
     topics(metadata.clone()).unwrap_or_default()
 }
 
-/// The partitions that a member of a group of consumers was given.
+/// The partitions in a consumer's assignment.
 #[must_use]
 pub fn assigned(assignment: &Bytes) -> TopicPartitions {
     partitions(assignment.clone()).unwrap_or_default()
@@ -32,7 +32,7 @@ fn topics(mut rest: Bytes) -> Option<BTreeSet<TopicName>> {
     let count = rest.try_get_i32().ok()?;
     let mut found = BTreeSet::new();
     for _ in 0..count {
-        // No topic has an invalid name, and the other names still count.
+        // Skip an invalid name, which no topic can have, and keep the others.
         found.extend(topic(&name(&mut rest)?));
     }
     Some(found)
@@ -63,7 +63,7 @@ fn topic(name: &[u8]) -> Option<TopicName> {
 mod tests {
     use super::*;
 
-    /// Version 3, up to the first field that is nobody's business here.
+    /// Version 3, cut off after the first field that is not parsed.
     const SUBSCRIPTION: &[u8] = b"\0\x03\0\0\0\x02\0\x01b\0\x01a\xff\xff\xff\xff";
     const ASSIGNMENT: &[u8] =
         b"\0\x03\0\0\0\x01\0\x01a\0\0\0\x02\0\0\0\0\0\0\0\x07\xff\xff\xff\xff";

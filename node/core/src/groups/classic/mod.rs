@@ -1,14 +1,14 @@
-//! Kafka's classic groups: members meet, one of them is told about all and says who gets what, and
-//! each gets its share. What they say of themselves and what they get are bytes that only clients
-//! read, so consumers, Kafka Connect and others use the same groups.
+//! Kafka's classic group protocol: members join, the leader among them computes the assignment, and
+//! each member fetches its part. Subscriptions and assignments are opaque bytes, so consumers,
+//! Kafka Connect and other clients all use the same groups.
 //!
-//! A group is classic while it has members. Its generation is replicated before any member is told
-//! of it, so no failover takes it back, and two meetings never have the same one. When the last
-//! member is gone the group keeps its offsets, and either protocol may use it.
+//! A group is classic only while it has members. A generation is replicated before any member
+//! learns of it, so it survives failover and no two join rounds share one. An empty group keeps its
+//! offsets, and either protocol may use it next.
 //!
-//! - here: one group as replicated; `apply`: how commands change it; `command`: their bytes;
-//! - [`consumer`]: topics and partitions in what consumers say, for people;
-//! - [`join_rounds`]: who joins, syncs, leaves or is silent, in memory of the coordinator's leader.
+//! - here: the replicated state; `apply`: applies commands to it; `command`: their encoding;
+//! - [`consumer`]: parses the consumers' subscriptions and assignments, for display;
+//! - [`join_rounds`]: the rebalance protocol, in the memory of the coordinator's leader.
 
 mod apply;
 mod command;
@@ -21,7 +21,7 @@ use bytes::Bytes;
 
 pub use self::apply::ClassicOutcome;
 pub use self::command::{
-    AssignMembers, ClassicCommand, ClassicCommitter, CommitAsClassic, CompleteJoin, DisbandGroup,
+    AssignMembers, ClassicCommand, ClassicCommitter, CommitAsClassic, CompleteJoin, MarkGroupEmpty,
     ReplaceMember,
 };
 use crate::codec::{DecodeError, Reader, Writer};
@@ -32,33 +32,32 @@ use crate::limits::{
     GROUP_MEMBER_NAME_BYTES_MAX, GROUP_MEMBERS_MAX,
 };
 
-/// The protocol type of consumers; the members of other groups share something else.
+/// The protocol type of consumers. Groups of other types don't assign topic partitions.
 const CONSUMERS: &str = "consumer";
-/// What a member takes in the table's account beside its texts and bytes.
+/// The fixed overhead of a member in the table's size accounting.
 const MEMBER_BYTES: usize = 192;
-/// What one protocol of a member takes, likewise.
+/// The fixed overhead of each of a member's protocols.
 const PROTOCOL_BYTES: usize = 64;
 
-/// Counts the meetings of classic groups; 0 is that of no meeting. Kafka's clients have 31 bits for
-/// it, which last for 68 years of one meeting a second.
+/// Counts completed join rounds; 0 means none. Kafka's clients have 31 bits for it, which last 68
+/// years at one round per second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct ClassicGeneration(pub u32);
 
-/// One classic group.
+/// The replicated state of one classic group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClassicGroup {
-    /// Its generation.
     pub generation: ClassicGeneration,
-    /// What kind of members it has: "consumer", "connect".
+    /// The protocol type, such as "consumer" or "connect".
     pub protocol_type: String,
-    /// The protocol that all members know and most prefer.
+    /// The assignment protocol that all members support and most prefer.
     pub protocol: String,
-    /// The member that says who gets what.
+    /// The member that computes the assignment.
     pub leader: MemberId,
-    /// The leader has said so.
+    /// Whether the leader has sent this generation's assignment.
     pub assigned: bool,
-    /// In the order of joining. Invariant: there is one, the leader is one of them, and no two have
-    /// one id or instance id.
+    /// In the order of joining. Invariant: the leader is among them, and member ids and instance
+    /// ids are unique.
     pub members: Vec<ClassicMember>,
 }
 
@@ -67,33 +66,32 @@ pub struct ClassicGroup {
 pub struct ClassicMember {
     /// Given by the coordinator.
     pub id: MemberId,
-    /// The name that it keeps over restarts.
+    /// The id of a static member, which it keeps across restarts.
     pub instance: Option<InstanceId>,
-    /// Its client id, for people.
+    /// The client id, for display.
     pub client: String,
-    /// The address that it comes from, for people; empty where nobody has noted it.
+    /// The client's address, for display; empty if unknown.
     pub host: String,
-    /// Silence after which it is removed.
+    /// The session timeout.
     pub session_ms: u32,
-    /// Time that it may take to come to a meeting.
+    /// The rebalance timeout: how long the member may take to rejoin.
     pub rebalance_ms: u32,
-    /// What it can take part in, the best first.
+    /// The supported protocols, the preferred one first.
     pub protocols: Vec<ClassicProtocol>,
-    /// What it gets, for its own eyes; empty before [`ClassicGroup::assigned`].
+    /// Opaque to the coordinator; empty until [`ClassicGroup::assigned`] is set.
     pub assignment: Bytes,
 }
 
-/// A way of sharing that a member knows.
+/// An assignment protocol that a member supports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClassicProtocol {
-    /// As the members call it, such as "range".
+    /// For example "range".
     pub name: String,
-    /// What the member tells the leader, such as its topics.
+    /// Opaque data for the group leader, such as the subscribed topics.
     pub metadata: Bytes,
 }
 
 impl ClassicGroup {
-    /// A member by its id.
     #[must_use]
     pub fn member(&self, id: &MemberId) -> Option<&ClassicMember> {
         self.members.iter().find(|member| member.id == *id)
@@ -105,7 +103,7 @@ impl ClassicGroup {
         self.members.iter().find(|member| member.instance.as_ref() == Some(instance))
     }
 
-    /// Its members are consumers, and not those of Kafka Connect and the like.
+    /// Whether the members are consumers, as opposed to Kafka Connect workers and the like.
     #[must_use]
     pub fn is_of_consumers(&self) -> bool {
         self.protocol_type == CONSUMERS
@@ -120,22 +118,24 @@ impl ClassicGroup {
     /// Topics that a member subscribes to, if it is a consumer.
     #[must_use]
     pub fn subscribed_by(&self, member: &ClassicMember) -> BTreeSet<TopicName> {
-        match self.is_of_consumers() {
-            true => consumer::subscribed(&member.metadata(&self.protocol)),
-            false => BTreeSet::new(),
+        if self.is_of_consumers() {
+            consumer::subscribed(&member.metadata(&self.protocol))
+        } else {
+            BTreeSet::new()
         }
     }
 
     /// The partitions that a member was given, if it is a consumer.
     #[must_use]
     pub fn assigned(&self, member: &ClassicMember) -> TopicPartitions {
-        match self.is_of_consumers() {
-            true => consumer::assigned(&member.assignment),
-            false => TopicPartitions::new(),
+        if self.is_of_consumers() {
+            consumer::assigned(&member.assignment)
+        } else {
+            TopicPartitions::new()
         }
     }
 
-    /// Size in the table's account.
+    /// The size in the table's accounting, in bytes.
     pub(super) fn bytes(&self) -> usize {
         let texts = self.protocol_type.len() + self.protocol.len() + self.leader.as_str().len();
         texts + bytes_of(&self.members)
@@ -162,22 +162,23 @@ impl ClassicGroup {
         if group.generation == ClassicGeneration(0) || group.generation.0 > CLASSIC_GENERATION_MAX {
             return Err(reader.invalid("a classic group without a generation"));
         }
-        match is_join_round(&group.members, &group.leader) {
-            true => Ok(group),
-            false => Err(reader.invalid("a classic group without its leader, or a member twice")),
+        if is_valid_member_list(&group.members, &group.leader) {
+            Ok(group)
+        } else {
+            Err(reader.invalid("a classic group without its leader, or a member twice"))
         }
     }
 }
 
 impl ClassicMember {
-    /// What it tells the leader where this protocol is chosen.
+    /// The member's metadata for `protocol`.
     #[must_use]
     pub fn metadata(&self, protocol: &str) -> Bytes {
         let found = self.protocols.iter().find(|known| known.name == protocol);
         found.map(|known| known.metadata.clone()).unwrap_or_default()
     }
 
-    /// What it says can be read again from the log.
+    /// Whether the member is within the limits that decoding enforces.
     fn is_valid(&self) -> bool {
         let names = self.protocols.iter().map(|protocol| &protocol.name);
         let mut texts = names.chain([&self.client, &self.host]);
@@ -186,9 +187,11 @@ impl ClassicMember {
     }
 
     fn bytes(&self) -> usize {
-        let instance_bytes = self.instance.as_ref().map_or(0, |it| it.as_str().len());
+        let instance_bytes = self.instance.as_ref().map_or(0, |instance| instance.as_str().len());
         let texts = self.id.as_str().len() + self.client.len() + self.host.len() + instance_bytes;
-        let protocol = |it: &ClassicProtocol| PROTOCOL_BYTES + it.name.len() + it.metadata.len();
+        let protocol = |protocol: &ClassicProtocol| {
+            PROTOCOL_BYTES + protocol.name.len() + protocol.metadata.len()
+        };
         let protocol_bytes: usize = self.protocols.iter().map(protocol).sum();
         MEMBER_BYTES + texts + protocol_bytes + self.assignment.len()
     }
@@ -224,18 +227,19 @@ impl ClassicMember {
     }
 }
 
-/// Bytes of a client. They are copied: a slice would keep all of the entry or snapshot in memory.
+/// Reads opaque client bytes. Copies them, because a slice would keep the whole entry or snapshot
+/// in memory.
 fn read_blob(reader: &mut Reader) -> Result<Bytes, DecodeError> {
     Ok(Bytes::copy_from_slice(&reader.bytes(CLASSIC_GROUP_BYTES_MAX)?))
 }
 
-/// What members take, in the table's account and, at most, in a log entry.
+/// The members' size in the table's accounting, which also bounds their size in a log entry.
 fn bytes_of(members: &[ClassicMember]) -> usize {
     members.iter().map(ClassicMember::bytes).sum()
 }
 
-/// The leader is one of the members, and no two have one id or instance id.
-fn is_join_round(members: &[ClassicMember], leader: &MemberId) -> bool {
+/// Whether the leader is a member, and member ids and instance ids are unique.
+fn is_valid_member_list(members: &[ClassicMember], leader: &MemberId) -> bool {
     let mut ids: Vec<&str> = members.iter().map(|member| member.id.as_str()).collect();
     let instances = members.iter().filter_map(|member| member.instance.as_ref());
     let mut instances: Vec<&str> = instances.map(InstanceId::as_str).collect();

@@ -1,7 +1,7 @@
 //! Event ids in a partition's rows and checkpoints.
 //!
-//! A rung's own checkpoint only says which rows belong to it. They are added when a new replica
-//! needs them, so that a ladder of hundreds of rungs does not hold each id hundreds of times.
+//! A stored checkpoint only records which id rows belong to it. The rows are added when a new
+//! replica needs them, so that hundreds of checkpoints don't hold each id hundreds of times.
 
 use std::ops::Range;
 
@@ -13,7 +13,7 @@ use crate::limits::IDS_MAX;
 use crate::partition::PartitionState;
 use crate::partition::ids::{ID_ROWS_BYTES_MAX, IdRow, IdWindow};
 
-/// A checkpoint of an earlier version, and the rows of ids beside it.
+/// Wraps a checkpoint of an earlier version together with the id rows.
 const CHECKPOINT_VERSION: u8 = 3;
 
 impl PartitionState {
@@ -23,7 +23,7 @@ impl PartitionState {
         self.ids.as_ref().map_or(0..0, |ids| ids.end()..self.next_offset)
     }
 
-    /// Takes in the rows of all [missing](Self::ids_missing) ids, in order.
+    /// Restores the rows of all [missing](Self::ids_missing) ids, which must be in order.
     pub fn restore_ids(&mut self, rows: &[Bytes]) -> Result<(), DecodeError> {
         for row in rows {
             let row = IdRow::decode(row.clone())?;
@@ -41,7 +41,7 @@ impl PartitionState {
     }
 }
 
-/// A checkpoint with the rows of the ids that were remembered there. Without any it stays as it is.
+/// Combines a checkpoint with the id rows at its position. Returns it unchanged if there are none.
 #[must_use]
 pub fn checkpoint_with_ids(checkpoint: Bytes, rows: &[Bytes]) -> Bytes {
     if rows.is_empty() {

@@ -1,4 +1,4 @@
-//! The row of one producer.
+//! The encoding of one producer's storage row.
 
 use std::collections::VecDeque;
 
@@ -13,12 +13,10 @@ use crate::time::EntryTime;
 
 const PRODUCER_VERSION: u8 = 1;
 
-/// What tools are shown of a remembered producer.
+/// A remembered producer, as shown to admin tools.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProducerSummary {
-    /// Its id.
     pub id: ProducerId,
-    /// Its current epoch.
     pub epoch: ProducerEpoch,
     /// The sequence of its last accepted record.
     pub sequence_last: u32,
@@ -39,8 +37,8 @@ impl ProducerSummary {
     }
 }
 
-/// A row is written with every append of its producer, so it is kept small: sequences follow
-/// from the first, and counts and gaps take as many bytes as the largest of them needs.
+/// Every append of a producer rewrites its row, so the row is kept small: sequences are derived
+/// from the first, and counts and gaps use only as many bytes as the largest needs.
 pub(super) fn encode_producer(id: ProducerId, producer: &Producer) -> Bytes {
     let oldest = producer.batches.front().expect("a producer is made with its first batch");
     let steps = steps_of(&producer.batches);
@@ -106,7 +104,7 @@ pub(super) fn decode_producer(row: Bytes) -> Result<(ProducerId, Producer), Deco
     Ok((id, Producer { epoch, last_use, epoch_records, batches }))
 }
 
-/// One remembered batch, seen from the one before.
+/// One remembered batch, delta-encoded against the previous one.
 struct Step {
     records: u32,
     /// Offsets between the end of the batch before and this one; 0 for the first.

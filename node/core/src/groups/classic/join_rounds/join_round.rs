@@ -1,56 +1,57 @@
-//! One group's meeting: who is there, what it waits for, and how it goes on.
+//! The rebalance state machine of one classic group: members, timeouts and phase transitions.
 //!
-//! While a command is on its way nothing else changes: requests wait until it is known what became
-//! of it. So the state here is that of the table, or ahead of it by members that come and go.
+//! While a proposed command is in flight, the state is frozen and requests queue until its outcome
+//! is known. So this state equals the replicated one, except for members that are joining or
+//! leaving.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-use super::{JoinRoundError, JoinRoundState, Reply, Request, Synced, Ticket, Turn};
+use super::{JoinRoundError, JoinRoundState, Reply, Request, Step, Synced, Ticket};
 use crate::groups::GroupOutcome;
 use crate::groups::classic::{
-    ClassicCommand, ClassicGeneration, ClassicGroup, ClassicMember, CompleteJoin, DisbandGroup,
+    ClassicCommand, ClassicGeneration, ClassicGroup, ClassicMember, CompleteJoin, MarkGroupEmpty,
 };
 use crate::ids::MemberId;
 use crate::limits::GROUP_MEMBERS_MAX;
 
-/// Requests that may wait for a command, at most.
+/// The most requests that can queue behind a command in flight.
 const WAITING_MAX: usize = 4 * GROUP_MEMBERS_MAX;
 
-/// One group, as its coordinator's leader sees it.
+/// The in-memory state of one group on the coordinator's leader.
 #[derive(Debug, Default)]
 pub(super) struct JoinRound {
     pub(super) phase: Phase,
-    /// As replicated; 0 without members in the table.
+    /// The replicated generation; 0 if the replicated group is empty.
     pub(super) generation: ClassicGeneration,
     pub(super) protocol_type: String,
     pub(super) protocol: String,
     pub(super) leader: Option<MemberId>,
-    /// In the order of joining. Invariant: all know a protocol in common.
-    pub(super) guests: Vec<Guest>,
-    /// Ids that were given to members who have not joined with them, and until when they may.
-    pub(super) promised: BTreeMap<MemberId, u64>,
+    /// In the order of joining. Invariant: all members have a protocol in common.
+    pub(super) members: Vec<MemberState>,
+    /// Member ids that were handed out but not yet used to join, with their deadlines.
+    pub(super) pending_ids: BTreeMap<MemberId, u64>,
     pub(super) proposed: Option<Proposed>,
     waiting: VecDeque<(Ticket, Request)>,
-    /// Members have left, and are told once that is in force.
+    /// LeaveGroup responses that are held back until the group's emptying is applied.
     pub(super) leaving: Vec<(Ticket, Reply)>,
     due_ms: u64,
 }
 
-/// One member, as the coordinator's leader sees it.
+/// The in-memory state of one member on the coordinator's leader.
 #[derive(Debug)]
-pub(super) struct Guest {
-    /// As it last said; its assignment stands in `share`.
+pub(super) struct MemberState {
+    /// From the member's latest JoinGroup request. Its assignment is kept in `assignment` instead.
     pub(super) member: ClassicMember,
-    pub(super) share: Bytes,
+    pub(super) assignment: Bytes,
     pub(super) joining: Option<Ticket>,
     pub(super) syncing: Option<Ticket>,
-    /// It has met the others, and has not asked for its share.
-    pub(super) owes_sync: bool,
-    /// It has not been at any meeting. It may not know its id, so nobody hears it meanwhile.
+    /// The member has joined this generation, but has not sent SyncGroup yet.
+    pub(super) sync_pending: bool,
+    /// The member has not completed a join round. It may not know its id, so it can't heartbeat.
     pub(super) is_new: bool,
-    /// When it is removed, unless it is heard or waits for an answer.
+    /// The session deadline. Heartbeats extend it, and a waiting request suspends it.
     pub(super) ends_ms: u64,
 }
 
@@ -58,43 +59,44 @@ pub(super) struct Guest {
 pub(super) enum Phase {
     #[default]
     Empty,
-    /// Members are awaited, until then at most.
+    /// Waiting for the members to join, until `until_ms` at the latest.
     Preparing { until_ms: u64, first: Option<FirstJoinRound> },
-    /// Members ask for their shares, and the leader says who gets what. Who owes it is removed.
+    /// Waiting for the leader's assignment. Members that don't sync by `until_ms` are removed.
     Completing { until_ms: u64 },
-    /// Likewise for those that have not asked yet.
+    /// The assignment is known. Members that don't sync by `until_ms` are still removed.
     Stable { until_ms: u64 },
 }
 
-/// The group had no members: it is worth a moment to wait for more of them.
+/// The initial rebalance delay of a group that was empty, which lets more members arrive.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct FirstJoinRound {
     latest_ms: u64,
-    /// Somebody came since the last look.
+    /// A member has joined since the delay was last extended.
     pub(super) newcomer: bool,
 }
 
-/// A command on its way.
+/// The command in flight.
 #[derive(Debug)]
 pub(super) enum Proposed {
-    Meet,
+    CompleteJoin,
     Assign,
-    /// A new process for the member `old`, which waits for its answer.
+    /// Replaces the static member `old`. The new process waits for its response under `ticket`.
     Replace {
         old: MemberId,
         member: ClassicMember,
         ticket: Ticket,
         can_skip: bool,
     },
-    Disband,
+    MarkEmpty,
 }
 
-impl Guest {
-    pub(super) fn hear(&mut self, now_ms: u64) {
+impl MemberState {
+    pub(super) fn renew_session(&mut self, now_ms: u64) {
         self.ends_ms = now_ms + u64::from(self.member.session_ms);
     }
 
-    /// Nobody expects it to say more while it waits, unless it may not know that it is a member.
+    /// The effective session deadline. A member with a waiting request can't heartbeat, so it has
+    /// none. A new member keeps its deadline, because it may not know that it has joined.
     fn ends_ms(&self) -> u64 {
         let waits = self.joining.is_some() || self.syncing.is_some();
         if waits && !self.is_new { u64::MAX } else { self.ends_ms }
@@ -102,14 +104,14 @@ impl Guest {
 }
 
 impl JoinRound {
-    /// Goes on with a replicated group.
+    /// Rebuilds the in-memory state from a replicated group.
     pub(super) fn resume(group: &ClassicGroup, now_ms: u64) -> JoinRound {
-        let guests = group.members.iter().map(|member| Guest {
+        let members = group.members.iter().map(|member| MemberState {
             member: ClassicMember { assignment: Bytes::new(), ..member.clone() },
-            share: member.assignment.clone(),
+            assignment: member.assignment.clone(),
             joining: None,
             syncing: None,
-            owes_sync: !group.assigned && member.instance.is_none(),
+            sync_pending: !group.assigned && member.instance.is_none(),
             is_new: false,
             ends_ms: now_ms + u64::from(member.session_ms),
         });
@@ -118,14 +120,15 @@ impl JoinRound {
             protocol_type: group.protocol_type.clone(),
             protocol: group.protocol.clone(),
             leader: Some(group.leader.clone()),
-            guests: guests.collect(),
+            members: members.collect(),
             ..JoinRound::default()
         };
-        join_round.phase = match group.assigned {
-            true => Phase::Stable { until_ms: u64::MAX },
-            false => Phase::Completing { until_ms: now_ms + join_round.rebalance_ms() },
+        join_round.phase = if group.assigned {
+            Phase::Stable { until_ms: u64::MAX }
+        } else {
+            Phase::Completing { until_ms: now_ms + join_round.rebalance_ms() }
         };
-        join_round.note_due();
+        join_round.update_deadline();
         join_round
     }
 
@@ -138,319 +141,330 @@ impl JoinRound {
         }
     }
 
-    pub(super) fn is_over(&self) -> bool {
-        let is_empty = self.guests.is_empty() && self.promised.is_empty();
+    pub(super) fn is_unused(&self) -> bool {
+        let is_empty = self.members.is_empty() && self.pending_ids.is_empty();
         is_empty && self.proposed.is_none() && self.generation == ClassicGeneration::default()
     }
 
-    /// When to look at it next, or earlier: who is heard only moves it on.
+    /// A lower bound on the next deadline. Heartbeats only postpone deadlines.
     pub(super) fn due_ms(&self) -> u64 {
         self.due_ms
     }
 
-    pub(super) fn note_due(&mut self) {
+    pub(super) fn update_deadline(&mut self) {
         let phase_ms = match self.phase {
             Phase::Empty => u64::MAX,
             Phase::Preparing { until_ms, .. }
             | Phase::Completing { until_ms }
             | Phase::Stable { until_ms } => until_ms,
         };
-        let sessions = self.guests.iter().map(Guest::ends_ms);
-        let all = sessions.chain(self.promised.values().copied()).chain([phase_ms]);
+        let sessions = self.members.iter().map(MemberState::ends_ms);
+        let all = sessions.chain(self.pending_ids.values().copied()).chain([phase_ms]);
         let due_ms = all.min().unwrap_or(u64::MAX);
         self.due_ms = if self.proposed.is_some() { u64::MAX } else { due_ms };
     }
 
-    /// Takes a request now, or once the command on its way is settled.
-    pub(super) fn take(&mut self, ticket: Ticket, request: Request, turn: &mut Turn<'_>) {
+    /// Handles a request, or queues it while a command is in flight.
+    pub(super) fn take(&mut self, ticket: Ticket, request: Request, step: &mut Step<'_>) {
         match self.proposed {
-            None => self.act(ticket, request, turn),
+            None => self.dispatch(ticket, request, step),
             Some(_) if self.waiting.len() < WAITING_MAX => {
                 self.waiting.push_back((ticket, request));
             }
-            Some(_) => turn.refuse(ticket, JoinRoundError::Rebalancing),
+            Some(_) => step.reject(ticket, JoinRoundError::Rebalancing),
         }
     }
 
-    /// The longest time that any member may take to come.
+    /// The longest rebalance timeout of any member.
     pub(super) fn rebalance_ms(&self) -> u64 {
-        let times = self.guests.iter().map(|guest| u64::from(guest.member.rebalance_ms));
+        let times = self.members.iter().map(|state| u64::from(state.member.rebalance_ms));
         times.max().unwrap_or(0)
     }
 
-    /// Lets time pass.
-    pub(super) fn look(&mut self, turn: &mut Turn<'_>) {
-        let now_ms = turn.now_ms;
+    /// Processes the deadlines that have passed.
+    pub(super) fn look(&mut self, step: &mut Step<'_>) {
+        let now_ms = step.now_ms;
         if self.proposed.is_some() {
             return;
         }
-        self.promised.retain(|_, until_ms| *until_ms > now_ms);
-        let silent = self.guests.iter().filter(|guest| guest.ends_ms() <= now_ms);
-        let mut gone: Vec<MemberId> = silent.map(|guest| guest.member.id.clone()).collect();
+        self.pending_ids.retain(|_, until_ms| *until_ms > now_ms);
+        let silent = self.members.iter().filter(|state| state.ends_ms() <= now_ms);
+        let mut gone: Vec<MemberId> = silent.map(|state| state.member.id.clone()).collect();
         if let Phase::Completing { until_ms } | Phase::Stable { until_ms } = &mut self.phase
             && *until_ms <= now_ms
         {
             *until_ms = u64::MAX;
-            let late = self.guests.iter().filter(|guest| guest.owes_sync);
-            gone.extend(late.map(|guest| guest.member.id.clone()));
+            let late = self.members.iter().filter(|state| state.sync_pending);
+            gone.extend(late.map(|state| state.member.id.clone()));
         }
         for member in &gone {
-            self.remove(member, turn);
+            self.remove(member, step);
         }
         match &mut self.phase {
             Phase::Preparing { until_ms, first } if *until_ms <= now_ms => match first {
                 Some(first) if first.newcomer && now_ms < first.latest_ms => {
                     first.newcomer = false;
-                    *until_ms = (now_ms + turn.rules.first_delay_ms).min(first.latest_ms);
+                    *until_ms = (now_ms + step.rules.first_delay_ms).min(first.latest_ms);
                 }
-                _ => self.complete(turn),
+                _ => self.complete(step),
             },
-            Phase::Preparing { .. } => self.complete_if_all_came(turn),
+            Phase::Preparing { .. } => self.complete_if_all_joined(step),
             Phase::Completing { .. } | Phase::Stable { .. } if !gone.is_empty() => {
-                self.prepare(turn);
+                self.prepare(step);
             }
             Phase::Empty | Phase::Completing { .. } | Phase::Stable { .. } => {}
         }
     }
 
-    /// Removes a member. One that waits may be alive: it is told to join anew.
-    pub(super) fn remove(&mut self, member: &MemberId, turn: &mut Turn<'_>) {
-        let Some(place) = self.guests.iter().position(|guest| guest.member.id == *member) else {
+    /// Removes a member. It may still be alive, so its waiting requests get `UnknownMember`, which
+    /// makes it rejoin.
+    pub(super) fn remove(&mut self, member: &MemberId, step: &mut Step<'_>) {
+        let Some(index) = self.members.iter().position(|state| state.member.id == *member) else {
             return;
         };
-        let guest = self.guests.remove(place);
-        for ticket in [guest.joining, guest.syncing].into_iter().flatten() {
-            turn.refuse(ticket, JoinRoundError::UnknownMember);
+        let state = self.members.remove(index);
+        for ticket in [state.joining, state.syncing].into_iter().flatten() {
+            step.reject(ticket, JoinRoundError::UnknownMember);
         }
         if self.leader.as_ref() == Some(member) {
-            self.leader = self.guests.first().map(|guest| guest.member.id.clone());
+            self.leader = self.members.first().map(|state| state.member.id.clone());
         }
     }
 
-    /// Calls a meeting, or goes on with the one that is called.
-    pub(super) fn convene(&mut self, turn: &mut Turn<'_>) {
+    /// Starts a rebalance, or completes the current one if all members have joined.
+    pub(super) fn trigger_rebalance(&mut self, step: &mut Step<'_>) {
         match self.phase {
-            Phase::Preparing { .. } => self.complete_if_all_came(turn),
-            Phase::Empty | Phase::Completing { .. } | Phase::Stable { .. } => self.prepare(turn),
+            Phase::Preparing { .. } => self.complete_if_all_joined(step),
+            Phase::Empty | Phase::Completing { .. } | Phase::Stable { .. } => self.prepare(step),
         }
     }
 
-    /// Calls all members to a new meeting; they learn of it when they sync or are heard.
-    pub(super) fn prepare(&mut self, turn: &mut Turn<'_>) {
-        for guest in &mut self.guests {
-            guest.owes_sync = false;
-            if let Some(ticket) = guest.syncing.take() {
-                // It could not be heard while it waited.
-                guest.hear(turn.now_ms);
-                turn.refuse(ticket, JoinRoundError::Rebalancing);
+    /// Starts a rebalance. Members learn of it from their next SyncGroup or Heartbeat response.
+    pub(super) fn prepare(&mut self, step: &mut Step<'_>) {
+        for state in &mut self.members {
+            state.sync_pending = false;
+            if let Some(ticket) = state.syncing.take() {
+                // The member could not heartbeat while its request was waiting.
+                state.renew_session(step.now_ms);
+                step.reject(ticket, JoinRoundError::Rebalancing);
             }
         }
-        let latest_ms = turn.now_ms + self.rebalance_ms();
+        let latest_ms = step.now_ms + self.rebalance_ms();
         if let Phase::Empty = self.phase {
-            let until_ms = turn.now_ms + turn.rules.first_delay_ms;
+            let until_ms = step.now_ms + step.rules.first_delay_ms;
             let first = FirstJoinRound { latest_ms: latest_ms.max(until_ms), newcomer: false };
             self.phase = Phase::Preparing { until_ms, first: Some(first) };
         } else {
             self.phase = Phase::Preparing { until_ms: latest_ms, first: None };
-            self.complete_if_all_came(turn);
+            self.complete_if_all_joined(step);
         }
     }
 
-    fn complete_if_all_came(&mut self, turn: &mut Turn<'_>) {
+    fn complete_if_all_joined(&mut self, step: &mut Step<'_>) {
         let is_first = matches!(self.phase, Phase::Preparing { first: Some(_), .. });
-        let all_came = self.guests.iter().all(|guest| guest.joining.is_some());
-        if !is_first && all_came && self.promised.is_empty() {
-            self.complete(turn);
+        let all_joined = self.members.iter().all(|state| state.joining.is_some());
+        if !is_first && all_joined && self.pending_ids.is_empty() {
+            self.complete(step);
         }
     }
 
-    /// Ends the wait: whoever is there makes the next generation. Members with an instance id
-    /// belong to it while they are away.
-    fn complete(&mut self, turn: &mut Turn<'_>) {
-        self.guests.retain(|guest| guest.joining.is_some() || guest.member.instance.is_some());
-        if self.guests.is_empty() {
+    /// Ends the join round: the members that joined form the next generation. Static members stay
+    /// in it even if they did not join.
+    fn complete(&mut self, step: &mut Step<'_>) {
+        self.members.retain(|state| state.joining.is_some() || state.member.instance.is_some());
+        if self.members.is_empty() {
             self.leader = None;
             if self.generation == ClassicGeneration::default() {
                 self.phase = Phase::Empty;
                 return;
             }
-            let (group, generation) = (turn.group.clone(), self.generation);
-            let disband = ClassicCommand::Disband(DisbandGroup { group, generation });
-            return self.propose(disband, Proposed::Disband, turn);
+            let group = step.group.clone();
+            let generation = self.generation;
+            let mark_empty = ClassicCommand::MarkEmpty(MarkGroupEmpty { group, generation });
+            return self.propose(mark_empty, Proposed::MarkEmpty, step);
         }
-        let is_here = |guest: &&Guest| guest.joining.is_some();
-        let leads = |guest: &&Guest| Some(&guest.member.id) == self.leader.as_ref();
-        let here = || self.guests.iter().filter(is_here);
+        let is_here = |state: &&MemberState| state.joining.is_some();
+        let leads = |state: &&MemberState| Some(&state.member.id) == self.leader.as_ref();
+        let here = || self.members.iter().filter(is_here);
         let Some(leader) = here().find(leads).or_else(|| here().next()) else {
-            // Nobody could say who gets what.
-            let until_ms = turn.now_ms + self.rebalance_ms().max(turn.rules.first_delay_ms);
+            // Only absent static members are left, so there is no leader to assign.
+            let until_ms = step.now_ms + self.rebalance_ms().max(step.rules.first_delay_ms);
             self.phase = Phase::Preparing { until_ms, first: None };
             return;
         };
-        let meet = CompleteJoin {
-            group: turn.group.clone(),
+        let complete_join = CompleteJoin {
+            group: step.group.clone(),
             before: self.generation,
             protocol_type: self.protocol_type.clone(),
             protocol: self.preferred_protocol(),
             leader: leader.member.id.clone(),
-            members: self.guests.iter().map(|guest| guest.member.clone()).collect(),
+            members: self.members.iter().map(|state| state.member.clone()).collect(),
         };
-        self.propose(ClassicCommand::Meet(meet), Proposed::Meet, turn);
+        self.propose(ClassicCommand::CompleteJoin(complete_join), Proposed::CompleteJoin, step);
     }
 
     pub(super) fn propose(
         &mut self,
         command: ClassicCommand,
         proposed: Proposed,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
     ) {
         self.proposed = Some(proposed);
-        turn.effects.proposals.push(command);
+        step.effects.proposals.push(command);
     }
 
-    /// What became of the command on its way. `group`: as the table has it now.
+    /// Handles the outcome of the command in flight. `group` is the replicated state after it.
     pub(super) fn settle(
         &mut self,
         group: Option<&ClassicGroup>,
         outcome: &GroupOutcome,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
     ) {
-        // Nobody else changes the group, so the table tells whether it is in force, even where its
-        // outcome was lost and it was proposed again.
+        // Only this leader changes the group, so the table shows whether the command took effect,
+        // even if its outcome was lost and it was proposed again.
         let proposed = self.proposed.take();
-        let is_in_step = self.is_in_step(proposed.as_ref(), group);
+        let matches_replicated = self.matches_replicated(proposed.as_ref(), group);
         match (proposed, group) {
-            (proposed, group) if !is_in_step => self.begin_again(proposed, group, turn),
-            (None, _) => return,
-            (Some(Proposed::Meet), Some(group)) if group.generation != self.generation => {
-                self.met(group, turn);
+            (proposed, group) if !matches_replicated => {
+                self.reset_to_replicated(proposed, group, step)
             }
-            (Some(Proposed::Assign), Some(group)) if group.assigned => self.assigned(group, turn),
+            (None, _) => return,
+            (Some(Proposed::CompleteJoin), Some(group)) if group.generation != self.generation => {
+                self.on_join_completed(group, step);
+            }
+            (Some(Proposed::Assign), Some(group)) if group.assigned => {
+                self.on_assigned(group, step)
+            }
             (Some(Proposed::Replace { old, member, ticket, can_skip }), Some(group))
                 if group.member(&member.id).is_some() =>
             {
                 let new = member.id.clone();
-                self.replaced(&old, member, turn);
-                self.welcome_back((&old, &new), (ticket, can_skip), turn);
+                self.replace_member(&old, member, step);
+                self.reply_to_takeover(&old, &new, ticket, can_skip, step);
             }
-            (Some(Proposed::Disband), _) => {
+            (Some(Proposed::MarkEmpty), _) => {
                 self.phase = Phase::Empty;
                 self.generation = ClassicGeneration::default();
             }
-            (Some(failed), _) => self.failed(&failed, outcome, turn),
+            (Some(failed), _) => self.on_rejected(&failed, outcome, step),
         }
         for (ticket, reply) in std::mem::take(&mut self.leaving) {
-            turn.reply(ticket, reply);
+            step.reply(ticket, reply);
         }
         while self.proposed.is_none()
             && let Some((ticket, request)) = self.waiting.pop_front()
         {
-            self.act(ticket, request, turn);
+            self.dispatch(ticket, request, step);
         }
     }
 
-    /// The table has the group as it is here, or as the command on its way has made it.
-    fn is_in_step(&self, proposed: Option<&Proposed>, group: Option<&ClassicGroup>) -> bool {
+    /// Whether the replicated group matches this state, before or after the command in flight.
+    fn matches_replicated(
+        &self,
+        proposed: Option<&Proposed>,
+        group: Option<&ClassicGroup>,
+    ) -> bool {
         let generation = group.map(|group| group.generation).unwrap_or_default();
         match (proposed, group) {
-            (Some(Proposed::Disband), None) => true,
-            (Some(Proposed::Meet), Some(group)) if generation != self.generation => {
-                let guests = self.guests.iter().map(|guest| &guest.member.id);
-                group.members.iter().map(|member| &member.id).eq(guests)
+            (Some(Proposed::MarkEmpty), None) => true,
+            (Some(Proposed::CompleteJoin), Some(group)) if generation != self.generation => {
+                let members = self.members.iter().map(|state| &state.member.id);
+                group.members.iter().map(|member| &member.id).eq(members)
             }
             _ => generation == self.generation,
         }
     }
 
-    /// Goes on with what the table has. Members that wait ask again.
-    fn begin_again(
+    /// Resets this state to the replicated one. Members with waiting requests must rejoin.
+    fn reset_to_replicated(
         &mut self,
         proposed: Option<Proposed>,
         group: Option<&ClassicGroup>,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
     ) {
         if let Some(Proposed::Replace { ticket, .. }) = proposed {
-            turn.refuse(ticket, JoinRoundError::Rebalancing);
+            step.reject(ticket, JoinRoundError::Rebalancing);
         }
-        self.turn_away(&JoinRoundError::Rebalancing, turn);
-        let resumed = group.map(|group| JoinRound::resume(group, turn.now_ms));
+        self.fail_waiting(&JoinRoundError::Rebalancing, step);
+        let resumed = group.map(|group| JoinRound::resume(group, step.now_ms));
         *self = JoinRound {
-            promised: std::mem::take(&mut self.promised),
+            pending_ids: std::mem::take(&mut self.pending_ids),
             waiting: std::mem::take(&mut self.waiting),
             leaving: std::mem::take(&mut self.leaving),
             ..resumed.unwrap_or_default()
         };
     }
 
-    /// A generation begins: whoever came is told of it.
-    fn met(&mut self, group: &ClassicGroup, turn: &mut Turn<'_>) {
+    /// Starts the new generation, and responds to the waiting JoinGroup requests.
+    fn on_join_completed(&mut self, group: &ClassicGroup, step: &mut Step<'_>) {
         self.generation = group.generation;
         self.protocol.clone_from(&group.protocol);
         self.leader = Some(group.leader.clone());
-        self.phase = Phase::Completing { until_ms: turn.now_ms + self.rebalance_ms() };
-        let mut came = Vec::new();
-        for guest in &mut self.guests {
-            guest.share = Bytes::new();
-            if let Some(ticket) = guest.joining.take() {
-                guest.is_new = false;
-                guest.owes_sync = true;
-                guest.hear(turn.now_ms);
-                came.push((ticket, guest.member.id.clone()));
+        self.phase = Phase::Completing { until_ms: step.now_ms + self.rebalance_ms() };
+        let mut joined_members = Vec::new();
+        for state in &mut self.members {
+            state.assignment = Bytes::new();
+            if let Some(ticket) = state.joining.take() {
+                state.is_new = false;
+                state.sync_pending = true;
+                state.renew_session(step.now_ms);
+                joined_members.push((ticket, state.member.id.clone()));
             }
         }
-        for (ticket, member) in came {
-            turn.reply(ticket, Reply::Joined(self.joined(&member)));
+        for (ticket, member) in joined_members {
+            step.reply(ticket, Reply::Joined(self.joined(&member)));
         }
     }
 
-    /// Everybody has a share.
-    fn assigned(&mut self, group: &ClassicGroup, turn: &mut Turn<'_>) {
+    /// Makes the group stable, and responds to the waiting SyncGroup requests.
+    fn on_assigned(&mut self, group: &ClassicGroup, step: &mut Step<'_>) {
         if let Phase::Completing { until_ms } = self.phase {
             self.phase = Phase::Stable { until_ms };
         }
-        for guest in &mut self.guests {
-            let member = group.member(&guest.member.id);
-            guest.share = member.map(|it| it.assignment.clone()).unwrap_or_default();
-            if let Some(ticket) = guest.syncing.take() {
-                guest.hear(turn.now_ms);
+        for state in &mut self.members {
+            let member = group.member(&state.member.id);
+            state.assignment = member.map(|member| member.assignment.clone()).unwrap_or_default();
+            if let Some(ticket) = state.syncing.take() {
+                state.renew_session(step.now_ms);
                 let synced = Synced {
                     protocol_type: group.protocol_type.clone(),
                     protocol: group.protocol.clone(),
-                    assignment: guest.share.clone(),
+                    assignment: state.assignment.clone(),
                 };
-                turn.reply(ticket, Reply::Synced(synced));
+                step.reply(ticket, Reply::Synced(synced));
             }
         }
     }
 
-    /// The table did not take a command. Whoever waits for it is told, and the group goes on.
-    fn failed(&mut self, failed: &Proposed, outcome: &GroupOutcome, turn: &mut Turn<'_>) {
+    /// Handles a command that the table rejected: fails the waiting requests and recovers the
+    /// group.
+    fn on_rejected(&mut self, failed: &Proposed, outcome: &GroupOutcome, step: &mut Step<'_>) {
         let error = match outcome {
             GroupOutcome::NotEmpty { .. } => JoinRoundError::InconsistentProtocol,
             GroupOutcome::TableFull { .. } => JoinRoundError::GroupFull,
             _ => JoinRoundError::TooLarge,
         };
         if let Proposed::Replace { ticket, .. } = failed {
-            return turn.refuse(*ticket, error);
+            return step.reject(*ticket, error);
         }
-        self.turn_away(&error, turn);
-        self.guests.retain(|guest| !guest.is_new);
-        if self.leader.as_ref().is_none_or(|leader| self.guest(leader).is_none()) {
-            self.leader = self.guests.first().map(|guest| guest.member.id.clone());
+        self.fail_waiting(&error, step);
+        self.members.retain(|state| !state.is_new);
+        if self.leader.as_ref().is_none_or(|leader| self.member_state(leader).is_none()) {
+            self.leader = self.members.first().map(|state| state.member.id.clone());
         }
-        if self.guests.is_empty() && self.generation == ClassicGeneration::default() {
+        if self.members.is_empty() && self.generation == ClassicGeneration::default() {
             self.phase = Phase::Empty;
         } else {
-            self.prepare(turn);
+            self.prepare(step);
         }
     }
 
-    /// Answers all that wait with an error.
-    pub(super) fn turn_away(&mut self, error: &JoinRoundError, turn: &mut Turn<'_>) {
-        for guest in &mut self.guests {
-            for ticket in [guest.joining.take(), guest.syncing.take()].into_iter().flatten() {
-                guest.hear(turn.now_ms);
-                turn.refuse(ticket, error.clone());
+    /// Fails all waiting JoinGroup and SyncGroup requests.
+    pub(super) fn fail_waiting(&mut self, error: &JoinRoundError, step: &mut Step<'_>) {
+        for state in &mut self.members {
+            for ticket in [state.joining.take(), state.syncing.take()].into_iter().flatten() {
+                state.renew_session(step.now_ms);
+                step.reject(ticket, error.clone());
             }
         }
     }

@@ -1,18 +1,18 @@
-//! Meetings of classic groups: the memory of a coordinator's leader. Pure; time is an argument, in
-//! milliseconds of a clock that never goes back.
+//! The rebalance protocol of classic groups, held in the memory of the coordinator's leader. The
+//! code is pure: time is an argument, in milliseconds of a monotonic clock.
 //!
-//! Requests, passing time and what became of commands go in; answers and commands to propose come
-//! out. The states and rules are those of Kafka's coordinator. What it does otherwise: a generation
-//! is replicated before members are told of it, and a member with an instance id that is away is
-//! removed by the end of its session alone, not for missing a meeting.
+//! The inputs are requests, clock ticks and command outcomes. The outputs are responses and
+//! commands to propose. States and rules are those of Kafka's coordinator, with two differences: a
+//! generation is replicated before members learn of it, and an absent static member is removed only
+//! by its session timeout, not for missing a join round.
 //!
-//! A new leader begins with the replicated groups: members go on under the same generation, with
-//! full sessions. Who was on the way to a meeting asks again.
+//! A new leader starts from the replicated groups: members keep their generation and get fresh
+//! sessions. Members that were joining must retry.
 //!
-//! - `request`: what is asked and answered; `join_round`: how one group's meeting goes;
-//! - `floor`: who joins, syncs, leaves and is heard, and under which conditions.
+//! - `request`: requests and responses; `join_round`: one group's state machine;
+//! - `handlers`: JoinGroup, SyncGroup, LeaveGroup and Heartbeat.
 
-mod floor;
+mod handlers;
 mod join_round;
 mod request;
 
@@ -28,39 +28,39 @@ use crate::groups::{GroupOutcome, GroupTable};
 use crate::ids::GroupName;
 use crate::limits::CLASSIC_GROUPS_MAX;
 
-/// Times that the members' own settings don't say.
+/// The coordinator's own timeouts, which members can't choose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct JoinRoundRules {
-    /// How long the first member of a group waits for others, and again after each that came.
+    /// How long an empty group waits for more members after the first, and again after each new
+    /// one.
     pub first_delay_ms: u64,
-    /// How long a new member may wait for a meeting; it can't be heard meanwhile.
+    /// How long a new member may wait for its first join round, during which it can't heartbeat.
     pub newcomer_ms: u64,
 }
 
-/// What is to be done. Answers of one request come at most once.
+/// The work that the caller must carry out. Each request gets at most one response.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Effects {
-    /// To be sent.
     pub replies: Vec<(Ticket, Reply)>,
-    /// To be proposed, at most one at a time for each group. What became of it goes to
-    /// [`JoinRounds::settle`]; a command of unknown outcome is proposed again.
+    /// Commands to propose, at most one at a time per group. Pass each outcome to
+    /// [`JoinRounds::settle`]. Propose a command again if its outcome is unknown.
     pub proposals: Vec<ClassicCommand>,
 }
 
-/// Where a group stands, by Kafka's names.
+/// A group's state, under Kafka's names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum JoinRoundState {
-    /// It has no members.
+    /// The group has no members.
     Empty,
-    /// Members are awaited.
+    /// Waiting for the members to join.
     PreparingRebalance,
-    /// The leader's word is awaited.
+    /// Waiting for the leader's assignment.
     CompletingRebalance,
-    /// Everybody has a share.
+    /// Every member has an assignment.
     Stable,
 }
 
-/// The meetings of one coordinator, from the moment this node leads it.
+/// The in-memory state of all classic groups of one coordinator, for one leader term.
 #[derive(Debug)]
 pub struct JoinRounds {
     rules: JoinRoundRules,
@@ -68,26 +68,26 @@ pub struct JoinRounds {
     groups: BTreeMap<GroupName, JoinRound>,
 }
 
-/// One moment of one group: when it is, and what comes of it.
-struct Turn<'a> {
+/// The context of one state machine step: the group, the time, and the collected effects.
+struct Step<'a> {
     group: &'a GroupName,
     now_ms: u64,
     rules: JoinRoundRules,
     effects: &'a mut Effects,
 }
 
-impl Turn<'_> {
+impl Step<'_> {
     fn reply(&mut self, ticket: Ticket, reply: Reply) {
         self.effects.replies.push((ticket, reply));
     }
 
-    fn refuse(&mut self, ticket: Ticket, error: JoinRoundError) {
+    fn reject(&mut self, ticket: Ticket, error: JoinRoundError) {
         self.reply(ticket, Reply::Refused(error));
     }
 }
 
 impl JoinRounds {
-    /// Begins with the groups as they are applied, once that is all that was ever acknowledged.
+    /// Starts from the replicated groups. `table` must have applied every acknowledged command.
     #[must_use]
     pub fn open(rules: JoinRoundRules, table: &GroupTable, now_ms: u64) -> JoinRounds {
         let mut time = AwakeTime::default();
@@ -97,7 +97,7 @@ impl JoinRounds {
         JoinRounds { rules, time, groups: groups.collect() }
     }
 
-    /// Takes a request.
+    /// Handles a request. The response comes in these or later effects, under its ticket.
     pub fn ask(
         &mut self,
         table: &GroupTable,
@@ -116,16 +116,17 @@ impl JoinRounds {
             return effects;
         }
         self.groups.entry(group.clone()).or_default();
-        self.turn(group, now_ms, &mut effects, |join_round, turn| {
-            join_round.take(ticket, request, turn);
+        self.run_step(group, now_ms, &mut effects, |join_round, step| {
+            join_round.take(ticket, request, step);
         });
         effects
     }
 
-    /// Hears a member. Its session begins anew.
+    /// Handles a heartbeat: renews the member's session.
     ///
     /// # Errors
-    /// What it should do instead of going on.
+    ///
+    /// If the member is unknown or fenced, or must rejoin.
     pub fn hear(
         &mut self,
         group: &GroupName,
@@ -137,17 +138,18 @@ impl JoinRounds {
         join_round.hear(caller, awake_ms)
     }
 
-    /// Whether a member may commit, by what is not in the table yet; apply decides the rest.
+    /// Checks a committer against the in-memory state; apply makes the remaining checks.
     ///
     /// # Errors
-    /// It was removed, or another process has its place.
+    ///
+    /// If the member was removed or fenced.
     pub fn may_commit(&self, group: &GroupName, caller: &Caller) -> Result<(), JoinRoundError> {
         let Some(join_round) = self.groups.get(group) else { return Ok(()) };
         join_round.check_member(&caller.member, caller.instance.as_ref())
     }
 
-    /// Says what became of a proposal, as the table shows it. `outcome` says why, where it was
-    /// refused.
+    /// Reports that a proposal was applied. `table` shows whether it took effect, and `outcome`
+    /// gives the reason if not.
     pub fn settle(
         &mut self,
         table: &GroupTable,
@@ -156,13 +158,13 @@ impl JoinRounds {
         now_ms: u64,
     ) -> Effects {
         let mut effects = Effects::default();
-        self.turn(group, now_ms, &mut effects, |join_round, turn| {
-            join_round.settle(table.classic(group), outcome, turn);
+        self.run_step(group, now_ms, &mut effects, |join_round, step| {
+            join_round.settle(table.classic(group), outcome, step);
         });
         effects
     }
 
-    /// Lets time pass: ends sessions, and meetings that have waited for long enough.
+    /// Advances time: expires sessions, and ends join rounds that have timed out.
     pub fn look(&mut self, now_ms: u64) -> Effects {
         let mut effects = Effects::default();
         let awake_ms = self.time.pass(now_ms);
@@ -170,29 +172,28 @@ impl JoinRounds {
         let due: Vec<GroupName> =
             self.groups.iter().filter(is_due).map(|(name, _)| name.clone()).collect();
         for group in due {
-            self.turn(&group, now_ms, &mut effects, JoinRound::look);
+            self.run_step(&group, now_ms, &mut effects, JoinRound::look);
         }
         effects
     }
 
-    /// Where a group stands.
     #[must_use]
     pub fn state(&self, group: &GroupName) -> JoinRoundState {
         self.groups.get(group).map_or(JoinRoundState::Empty, JoinRound::state)
     }
 
-    fn turn(
+    fn run_step(
         &mut self,
         group: &GroupName,
         now_ms: u64,
         effects: &mut Effects,
-        act: impl FnOnce(&mut JoinRound, &mut Turn<'_>),
+        dispatch: impl FnOnce(&mut JoinRound, &mut Step<'_>),
     ) {
         let now_ms = self.time.pass(now_ms);
         let Some(join_round) = self.groups.get_mut(group) else { return };
-        act(join_round, &mut Turn { group, now_ms, rules: self.rules, effects });
-        join_round.note_due();
-        if join_round.is_over() {
+        dispatch(join_round, &mut Step { group, now_ms, rules: self.rules, effects });
+        join_round.update_deadline();
+        if join_round.is_unused() {
             self.groups.remove(group);
         }
     }

@@ -1,144 +1,135 @@
-//! What members ask for, and what they are told.
+//! The requests and responses of the classic group protocol.
 
 use bytes::Bytes;
 
 use crate::groups::classic::{ClassicGeneration, ClassicMember};
 use crate::ids::{InstanceId, MemberId};
 
-/// A request that waits for its answer, by a number that the caller chose for it.
+/// A number chosen by the caller that matches a response to its request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
-/// A request whose answer may take a while.
+/// A request whose response may be delayed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
-    /// To meet the others.
+    /// Kafka's JoinGroup.
     Join(Join),
-    /// To get a share or, as the leader, to say who gets what.
+    /// Kafka's SyncGroup.
     Sync(Sync),
-    /// To be a member no longer.
+    /// Kafka's LeaveGroup.
     Leave(Vec<Leaver>),
 }
 
-/// A member comes to a meeting.
+/// A JoinGroup request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Join {
-    /// The id that it was given; `None`: it has none.
+    /// The member id that the client already has, if any.
     pub known_as: Option<MemberId>,
-    /// What it says of itself. Its id is a new one, which it gets if it has none.
+    /// The member's settings, with a fresh id that is used if `known_as` is `None`.
     pub member: ClassicMember,
-    /// What kind of member it is.
+    /// The protocol type, such as "consumer" or "connect".
     pub protocol_type: String,
-    /// It learns its id before it joins with it, so that a lost answer leaves no member behind.
+    /// The client must get its id before it joins, so that a lost response leaves no orphaned
+    /// member.
     pub learns_id_first: bool,
-    /// As the leader, it can be told that all have their shares already.
+    /// The client understands [`Joined::skip_assignment`].
     pub can_skip: bool,
 }
 
-/// A member that has met the others asks for its share.
+/// A SyncGroup request: fetches the member's assignment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sync {
-    /// Who.
     pub caller: Caller,
-    /// The kind of members and the protocol as it knows them, where it says so.
+    /// The protocol type that the member expects, if the request has one.
     pub protocol_type: Option<String>,
-    /// Likewise.
+    /// The protocol that the member expects, if the request has one.
     pub protocol: Option<String>,
-    /// Who gets what, if it is the leader.
+    /// The assignment of every member; only the leader sends it.
     pub assignments: Vec<(MemberId, Bytes)>,
 }
 
-/// Who speaks, and the generation it speaks of.
+/// The sender of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Caller {
-    /// Its id.
     pub member: MemberId,
-    /// Its instance id, where it says one.
     pub instance: Option<InstanceId>,
-    /// The last generation that it was told.
+    /// The last generation that the member received.
     pub generation: ClassicGeneration,
 }
 
-/// Who is to leave. An operator may name the instance alone.
+/// A member to remove. An operator may give the instance id alone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leaver {
-    /// Its id.
     pub member: Option<MemberId>,
-    /// Its instance id.
     pub instance: Option<InstanceId>,
 }
 
-/// An answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reply {
-    /// The members have met.
     Joined(Joined),
-    /// The member's share.
     Synced(Synced),
-    /// Whether each has left, in the order of the request.
+    /// The result for each member, in the order of the request.
     Left(Vec<Result<(), JoinRoundError>>),
-    /// It was not done.
     Refused(JoinRoundError),
 }
 
-/// What a member is told of a meeting.
+/// A JoinGroup response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Joined {
-    /// Of the meeting.
     pub generation: ClassicGeneration,
-    /// The kind of members.
+    /// The protocol type, such as "consumer" or "connect".
     pub protocol_type: String,
-    /// The protocol chosen.
+    /// The chosen assignment protocol.
     pub protocol: String,
-    /// Who says who gets what.
+    /// The member that computes the assignment.
     pub leader: MemberId,
     /// The member's own id.
     pub member: MemberId,
-    /// For the leader: what each member says by the protocol chosen.
+    /// For the leader only: each member's metadata for the chosen protocol.
     pub members: Vec<(MemberId, Option<InstanceId>, Bytes)>,
-    /// For the leader: everybody has a share already.
+    /// For the leader only: the assignment already exists and must not be recomputed.
     pub skip_assignment: bool,
 }
 
-/// A member's share.
+/// A SyncGroup response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Synced {
-    /// The kind of members.
+    /// The protocol type, such as "consumer" or "connect".
     pub protocol_type: String,
-    /// The protocol chosen.
+    /// The chosen assignment protocol.
     pub protocol: String,
-    /// For the member's eyes.
+    /// Opaque to the coordinator.
     pub assignment: Bytes,
 }
 
-/// Why a member did not get what it asked for.
+/// Why a request was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JoinRoundError {
-    /// It is to join again with this id.
+    /// The client must join again with this id.
     #[error("join again with member id {0}")]
     MemberIdRequired(MemberId),
-    /// It was removed, or never joined: it joins without an id.
+    /// The member was removed or never joined, and must join without an id.
     #[error("the group has no such member; join again without a member id")]
     UnknownMember,
-    /// Another process has its instance id.
+    /// Another process has taken the member's instance id.
     #[error("another process has joined with this instance id")]
     InstanceFenced,
-    /// The members have met again since.
+    /// The group has moved on to another generation.
     #[error("the group is in another generation")]
     IllegalGeneration,
-    /// The members meet: it is to join again.
+    /// A rebalance is in progress, and the member must rejoin.
     #[error("the group rebalances; join again")]
     Rebalancing,
-    /// It can't share by any protocol with the members there are.
+    /// The member has no protocol in common with the group.
     #[error("the group's members use another protocol, or know none of this member's")]
     InconsistentProtocol,
-    /// The coordinator can't wait so briefly, or so long, for a silent member.
+    /// The session timeout is out of bounds.
     #[error("a session lasts from 1 s to 30 min")]
     InvalidSession,
-    /// No more members.
+    /// The group or the coordinator's table is full.
     #[error("the group has as many members as it may have, or its coordinator's table is full")]
     GroupFull,
-    /// What members say or get is more than a group may keep.
+    /// The members' metadata or assignments exceed the group's size limit.
     #[error("the group would be larger than a group may be")]
     TooLarge,
 }
