@@ -1,6 +1,6 @@
-//! Any bytes as a segment file, and as an entry in one.
+//! Parses arbitrary bytes as a segment file, and stores them as an entry in a frame.
 //!
-//! Frames that are found lie one after the other, and no entry hides the frame that it is in.
+//! Checks that parsed frames never overlap, and that no entry's content can hide its own frame.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
@@ -9,7 +9,7 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     storage::segments::entry(input);
 });
 
-/// Gives the first label its right checksum, so that mutations reach what lies behind that check.
+/// Fixes the checksum of the first label, so that mutations reach the code behind that check.
 fn with_checksum(input: &[u8]) -> Vec<u8> {
     let mut file = input.to_vec();
     let Some(changes_bytes) = input.get(44..).and_then(<[u8]>::first_chunk) else { return file };
@@ -20,7 +20,7 @@ fn with_checksum(input: &[u8]) -> Vec<u8> {
     file
 }
 
-/// The parser's parent modules need RocksDB, so these take their place.
+/// Stubs for the parser's parent modules, which would need RocksDB.
 #[expect(dead_code, reason = "only frames are parsed")]
 #[path = "../../storage/src"]
 mod storage {
@@ -69,9 +69,9 @@ mod storage {
             }
         }
 
-        /// The entry is found although one byte of a label is damaged.
+        /// Checks that the entry is found although one byte of either label is damaged.
         pub(crate) fn entry(value: &[u8]) {
-            // Random on a node, and unknown to clients.
+            // On a real node the store id is random and unknown to clients.
             let store = 0x9e37_79b9_7f4a_7c15;
             let header = Header { store, segment: Segment(1), position: 0, number: 1, synced: 0 };
             let mut batch = WriteBatch::new();

@@ -1,5 +1,4 @@
-//! The least that can stand behind a group, for tests of what this folder does with a machine: it
-//! knows how far it has applied, and nothing else.
+//! A minimal state machine for this crate's tests: its only state is the last applied position.
 
 use std::io;
 use std::sync::Arc;
@@ -21,19 +20,19 @@ pub(super) struct BareMachine {
 }
 
 impl BareMachine {
-    /// As its snapshot in the store has it.
+    /// A machine that keeps snapshots, restored from the stored one.
     pub(super) fn with_snapshots(group: GroupId, engine: Arc<dyn Engine>) -> Self {
         let mut machine = Self { group, engine, keeps_snapshots: true, applied: None };
         machine.applied = machine.stored_snapshot().expect("readable").and_then(|stored| stored.at);
         machine
     }
 
-    /// Its log is the data, and begins with the first entry.
+    /// A machine whose log is its data, like a partition's. It starts before the first entry.
     pub(super) fn without_snapshots(group: GroupId, engine: Arc<dyn Engine>) -> Self {
         Self { group, engine, keeps_snapshots: false, applied: None }
     }
 
-    /// The snapshot at a position.
+    /// Encodes the snapshot at a position.
     pub(super) fn snapshot_at(at: RaftPosition) -> Bytes {
         [at.term.to_be_bytes(), at.index.to_be_bytes()].concat().into()
     }

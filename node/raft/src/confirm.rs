@@ -1,15 +1,15 @@
-//! The read index of a leader that a majority still stands by (Raft dissertation, section 6.4).
+//! Confirms leadership with a majority, for the read index (Raft dissertation, section 6.4).
 //!
-//! The dissertation has the leader send a round of heartbeats. What they prove is that a majority
-//! had voted for nobody later when it answered, so it is enough to ask for that: the replicas
-//! answer from memory, and neither side troubles the group's core with an append.
+//! The dissertation uses a round of heartbeats. Those only prove that a majority had not voted for
+//! a later leader when it responded, so this module requests just that. Replicas respond from
+//! memory, and neither side's Raft core handles an append.
 //!
-//! Why it holds: whoever was elected before the read began had the votes of a majority by then, and
-//! one of them is in each majority that answers, the leader's own vote, as its core knows it,
-//! included. A vote is stored, and then known here, before it is given, and votes only rise; so a
-//! replica whose vote names this leader has given none to a later one. That both majorities are of
-//! configurations that overlap follows from the entry of its own term that the leader must have
-//! committed: none can have been changed behind it before.
+//! Why it is safe: a leader that was elected before the read began had the votes of a majority. One
+//! of those voters is in every majority that responds (the local replica counts with the vote that
+//! its core holds). A vote is stored and visible here BEFORE it is granted, and votes only
+//! increase, so a replica whose vote names this leader has not voted for a later one. The two
+//! majorities come from overlapping configurations, because the leader must have committed an entry
+//! of its own term, so no membership change can have bypassed it.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -27,15 +27,15 @@ use super::network::Network;
 use super::types::{Raft, StoredMembership, Types, Vote, term_of};
 use node_runtime::limits;
 
-/// What a leader knows at one moment, to be proved.
+/// A snapshot of the leader's state, which a majority has to confirm.
 struct Claim {
     vote: Vote,
     committed: RaftPosition,
     members: Arc<StoredMembership>,
 }
 
-/// The claim of the replica `own`; none if it does not lead, or has committed nothing in its term
-/// yet: then it does not know how far the leader before it had come.
+/// Returns the claim of the replica `own`. `None` if it is not the leader, or has committed nothing
+/// in its term and so does not know the previous leader's commit index.
 fn claim(own: u64, state: &RaftState<Types>) -> Option<Claim> {
     let vote = *state.vote_ref();
     let committed = state.cluster_committed()?;
@@ -45,11 +45,11 @@ fn claim(own: u64, state: &RaftState<Types>) -> Option<Claim> {
     (leads && committed.term == vote.leader_id.term).then_some(Claim { vote, committed, members })
 }
 
-/// Proves again and again that a replica leads. Clones share what they learn.
+/// Confirms that the local replica is the leader. Clones share the set of slow voters.
 #[derive(Clone)]
 pub(super) struct Confirmer {
     network: Network,
-    /// The voters that kept the last question to them waiting, or denied it: they are asked last.
+    /// Voters that were slow to respond to the last request, or rejected it. They are tried last.
     tardy: Arc<Mutex<BTreeSet<u64>>>,
 }
 
@@ -58,12 +58,12 @@ impl Confirmer {
         Self { network, tardy: Arc::default() }
     }
 
-    /// The read index, if a majority says in time that it stands by this leader. Otherwise a round
-    /// of heartbeats tells what is wrong.
+    /// Returns the read index if a majority confirms this leader in time. On `None`, the caller
+    /// falls back to a round of heartbeats, which yields the exact error.
     pub(super) async fn read_index(&self, raft: &Raft) -> Option<RaftPosition> {
         let own = self.network.replica.0;
         let (told, claimed) = oneshot::channel();
-        // Who reads may have given up before the core has time to tell.
+        // The reader may have given up by the time the core runs this.
         let tell = move |state: &RaftState<Types>| drop(told.send(claim(own, state)));
         raft.external_request(tell).await.ok()?;
         let claim = claimed.await.ok()??;
@@ -71,13 +71,14 @@ impl Confirmer {
         let mut others = self.others(&claim).into_iter();
 
         let mut confirmed = BTreeSet::from([own]);
-        // Those too of whom nothing is heard yet.
+        // The voters that have confirmed or have not responded yet.
         let mut hoped_for = confirmed.clone();
         let mut answers = FuturesUnordered::new();
         let mut hedge = pin!(tokio::time::sleep(limits::CONFIRMATION_HEDGE));
         let mut is_late = false;
         while !is_majority(configs, &confirmed) {
-            // No more than are needed, unless they keep this waiting.
+            // Contact only as many voters as a majority needs, and all others once the hedge is
+            // due.
             while is_late || !is_majority(configs, &hoped_for) {
                 let Some(voter) = others.next() else { break };
                 hoped_for.insert(voter);
@@ -104,7 +105,7 @@ impl Confirmer {
         Some(claim.committed)
     }
 
-    /// Whom to ask, in this order.
+    /// The other voters, slow ones last.
     fn others(&self, claim: &Claim) -> Vec<u64> {
         let own = self.network.replica.0;
         let mut others: Vec<u64> =
@@ -114,7 +115,7 @@ impl Confirmer {
         others
     }
 
-    /// The voter, and whether it stands by the leader.
+    /// Sends one confirmation request. Returns the voter and whether it confirmed.
     async fn ask(&self, claim: &Claim, voter: u64) -> (u64, bool) {
         let stands_by = match claim.members.get_node(&voter) {
             Some(node) => self.network.confirm(voter, node, &claim.vote).await,
@@ -124,14 +125,14 @@ impl Confirmer {
     }
 }
 
-/// Of each of the configurations that are in force.
+/// Whether `replicas` is a majority of every configuration in `configs` (two in joint consensus).
 fn is_majority(configs: &[BTreeSet<u64>], replicas: &BTreeSet<u64>) -> bool {
     configs.iter().all(|config| config.intersection(replicas).count() > config.len() / 2)
 }
 
 impl RaftGroup {
-    /// Whether this replica's vote is for that leader: given to it, or taken over when it was heard
-    /// of. A replica that has stopped is no part of a majority that works.
+    /// Whether this replica's vote names the leader and term of `request`, because it voted for
+    /// that leader or follows it. A stopped replica never confirms.
     pub fn stands_by(&self, request: &pb::ConfirmLeaderRequest) -> bool {
         let vote = self.log().vote().filter(|_| self.summary().role != Role::Stopped);
         let is_same = |vote: Vote| {

@@ -1,4 +1,4 @@
-//! Calling elections: for want of a leader, or over one that is dead.
+//! Starts elections, when a group has no leader or its leader is known to be dead.
 
 use std::sync::atomic::Ordering;
 
@@ -10,20 +10,20 @@ use super::group::RaftGroup;
 use node_runtime::limits;
 
 impl RaftGroup {
-    /// Calls an election, unless others would see no reason for one (pre-vote).
+    /// Starts an election with a pre-vote, so that it does not disturb a working leader.
     pub async fn elect(&self) {
         drop(self.raft().trigger().elect(true).await);
     }
 
-    /// Whether a replica with a shorter log has stood to follow the leader of `term`. This one then
-    /// has no reason to wait for its turn.
+    /// Whether this replica has rejected a candidate after `term` for its shorter log. If so, it
+    /// need not wait for its turn to campaign.
     pub fn outranks_a_successor_of(&self, term: u64) -> bool {
         self.outranked.load(Ordering::Relaxed) > term
     }
 
-    /// Calls an election over a leader that is known to be dead, although its lease may not have
-    /// run out. Voters take it as a transfer of leadership. Safe, since reads never trust leases;
-    /// needless elections are what it must be used sparingly for.
+    /// Starts an election against a leader that is known to be dead, although its lease may not
+    /// have expired. Voters treat it as a leadership transfer. That is safe because reads never
+    /// rely on leases, but each needless call costs an election.
     pub async fn take_over(&self) {
         let request = {
             let metrics = self.raft().metrics();
@@ -38,8 +38,8 @@ impl RaftGroup {
         };
         let handed = match request {
             Some(request) => self.raft().handle_transfer_leader(request).await,
-            // An attempt came to nothing. Whoever asks first burns no term by asking again: a
-            // replica with the shorter log would else keep the term from the one that can win.
+            // An earlier election failed. Use a pre-vote, which consumes no term: otherwise a
+            // replica with a shorter log could keep taking the term from the one that can win.
             None => return self.elect().await,
         };
         match handed {
@@ -48,14 +48,15 @@ impl RaftGroup {
                 tracing::info!(group = %self.group(), %refused, "takes over by an election");
                 drop(self.raft().trigger().elect(false).await);
             }
-            // Somebody else was elected meanwhile, or is about to be: ask before disturbing it.
+            // Another replica was or is being elected; a pre-vote does not disturb it.
             Ok(Err(TransferLeaderError::VoteChanged { .. })) => self.elect().await,
             Err(fatal) => tracing::warn!(group = %self.group(), %fatal, "can't take over"),
         }
     }
 
-    /// The first to stand may have the shorter log. Then it has lost, and with it went the term in
-    /// which the next to stand could have won. That one asks for another at once, not in its turn.
+    /// Campaigns again if this replica is still a candidate after a short wait. An earlier
+    /// candidate with a shorter log may have used up the term in which this one would have won, and
+    /// waiting for the next turn would delay failover.
     async fn elect_if_undecided(&self) {
         tokio::time::sleep(limits::ELECTION_DECIDED_WITHIN).await;
         let own_vote = {

@@ -1,11 +1,10 @@
-//! Ends a stream of entries to a replica that can't be given them any more.
+//! Ends a replication stream whose next entries have been purged from the leader's log.
 //!
-//! openraft lets a leader purge what a replica still needs once a stream to that replica has
-//! failed. A stream that was begun since may then read where nothing is any more: it sends a
-//! request without entries every 10 ms for ever, never looks whether there is something else to
-//! send, and the replica stays behind (openraft 0.10.0-alpha.37, `replication::stream_state`; found
-//! by the simulator, plan `stream-behind-the-purged-log.json`). An error ends it, and openraft
-//! begins anew with a snapshot.
+//! openraft lets a leader purge entries that a replica still needs once a stream to that replica
+//! has failed. A stream that started since then finds no entries: it sends an empty request every
+//! 10 ms forever, and the replica never catches up (openraft 0.10.0-alpha.37,
+//! `replication::stream_state`; simulator plan `stream-behind-the-purged-log.json`). Ending the
+//! stream with an error makes openraft send a snapshot.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,13 +16,12 @@ use super::types::{LogId, Types};
 
 type Request = AppendEntriesRequest<Types>;
 
-/// Whether a stream ended because the replica has fallen behind the log's beginning.
+/// Watches one stream, and records whether it was ended because its next entry is purged.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Fallen(Arc<AtomicBool>);
 
 impl Fallen {
-    /// Passes requests on, up to the first one that carries nothing because what it should carry
-    /// is purged.
+    /// Forwards requests until one is empty because the entries that it should carry are purged.
     pub(super) fn watch<S, P>(self, requests: S, is_purged: P) -> impl Stream<Item = Request> + Send
     where
         S: Stream<Item = Request> + Send + Unpin,
@@ -43,7 +41,7 @@ impl Fallen {
         )
     }
 
-    /// It ended for that.
+    /// Whether the guard has ended the stream.
     pub(super) fn is_so(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
@@ -85,9 +83,9 @@ mod tests {
 
     #[tokio::test]
     async fn one_that_has_sent_all_there_is_goes_on() {
-        // What it sends is the commit index, and the whole log is purged.
+        // The whole log is purged, and the empty requests only carry the commit index.
         assert_eq!(passed(vec![request(3, 2), request(5, 0), request(5, 0)], 5).await, (3, false));
-        // Read before it was purged.
+        // The entries were read before they were purged.
         assert_eq!(passed(vec![request(3, 2)], 9).await, (1, false));
     }
 }

@@ -1,7 +1,7 @@
-//! One replica of one Raft group, in our own words: propose, read index, members, leadership.
+//! `RaftGroup`: the local replica of one Raft group, with proposals, read index and membership.
 //!
-//! Everything outside this folder that needs consensus goes through [`RaftGroup`]; a Raft index
-//! leaves it only as a [`RaftPosition`] that callers hand back.
+//! Other crates use consensus only through [`RaftGroup`], which hides openraft's types. They see a
+//! log id as a [`RaftPosition`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,19 +29,19 @@ use super::rounds::{ReadRounds, confirmed_index};
 use super::types::{Applied, Command, Raft, ReplicaNode, Reply, Types, WriteResult, term_of};
 use node_runtime::limits;
 
-/// Why a proposal or a read index was not had.
+/// Why a proposal, a read index or another operation on a group failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RaftGroupError {
-    /// Nothing happened: this replica does not lead.
+    /// This replica is not the leader. The operation had no effect.
     #[error("this replica does not lead the group")]
     NotLeader { leader: Option<ReplicaAddr> },
-    /// Nothing happened: the leader has no fresh word from a majority.
+    /// The leader has no recent acknowledgement from a majority. The operation had no effect.
     #[error("the leader has lost touch with the majority")]
     NoQuorum,
-    /// Nothing happened: the node's disk does not keep up.
+    /// The log writer's queue stayed full until the deadline. The operation had no effect.
     #[error("this node's disk does not keep up with what is to be written")]
     Busy,
-    /// A proposal that may or may not come into effect: leadership was lost meanwhile.
+    /// The proposal may or may not be committed: leadership was lost or the deadline passed.
     #[error("leadership was lost while the outcome was open")]
     OutcomeUnknown,
     /// This replica has stopped: it was shut down, or its storage failed.
@@ -56,7 +56,7 @@ pub struct ReplicaAddr {
     pub node: NodeUuid,
 }
 
-/// What a replica does in its group.
+/// A replica's Raft state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     Leader,
@@ -77,31 +77,31 @@ pub struct GroupStatus {
     pub last_index: Option<u64>,
     pub voters: BTreeSet<ReplicaId>,
     pub members: BTreeMap<ReplicaId, NodeUuid>,
-    /// Two configurations are in force: a change of members is under way.
+    /// The group is in joint consensus: a membership change is in progress.
     pub joint: bool,
-    /// The membership in force is committed.
+    /// The effective membership is committed.
     pub members_settled: bool,
     /// On the leader: the last index each member is known to have.
     pub matched: BTreeMap<ReplicaId, Option<u64>>,
 }
 
 impl GroupStatus {
-    /// All members have everything that the leader has. Asked on the leader.
+    /// Whether every member has the leader's whole log. Meaningful only on the leader.
     pub fn all_caught_up(&self) -> bool {
         let mut members = self.members.keys();
         members.all(|member| self.matched.get(member).copied().flatten() == self.last_index)
     }
 }
 
-/// The little of a [`GroupStatus`] that is looked at all the time; costs no allocation.
+/// The part of a replica's status that hot paths need. Unlike [`GroupStatus`] it does not allocate.
 #[derive(Debug, Clone, Copy)]
 pub struct RaftSummary {
     pub role: Role,
     pub term: u64,
     pub last_index: Option<u64>,
     pub committed_index: Option<u64>,
-    /// Something of this very term is committed: before that, a new leader does not know yet how
-    /// far the one before it had committed.
+    /// An entry of the current term is committed. Until then a new leader does not know the
+    /// previous leader's commit index.
     pub committed_in_term: bool,
     pub quorum_age: Option<Duration>,
     pub sole_voter: bool,
@@ -116,9 +116,9 @@ pub(super) struct GroupParts {
     pub(super) machine: Machine,
     pub(super) network: Network,
     pub(super) notices: Notices,
-    /// Entries below it are applied and their effects can be read.
+    /// The index after the last entry that is applied and visible to readers.
     pub(super) applied_end: watch::Receiver<u64>,
-    /// A leader whose last word from a majority is older asks again before it takes a write.
+    /// If the last quorum acknowledgement is older than this, a write first waits for heartbeats.
     pub(super) quorum_fresh: Duration,
 }
 
@@ -134,15 +134,16 @@ pub struct RaftGroup {
     rounds: ReadRounds,
     confirmer: Confirmer,
     pub(super) notices: Notices,
-    /// The newest term in which it refused a candidate whose log was shorter.
+    /// The highest term in which this replica rejected a candidate for its shorter log.
     pub(super) outranked: AtomicU64,
 }
 
-/// A proposal on its way.
+/// A proposal that has been submitted to the Raft core.
 pub struct Proposed(oneshot::Receiver<WriteResult>);
 
 impl Proposed {
-    /// What applying it answered, and where it stands in the log.
+    /// Waits until the proposal is applied. Returns the state machine's result and the log
+    /// position.
     pub async fn outcome(self) -> Result<(Applied, RaftPosition), RaftGroupError> {
         match self.0.await {
             Ok(Ok(response)) => {
@@ -152,7 +153,7 @@ impl Proposed {
             Ok(Err(ClientWriteError::ForwardToLeader(forward))) => Err(failure_of(forward)),
             Ok(Err(ClientWriteError::LogEntryDiscarded(_))) => Err(RaftGroupError::OutcomeUnknown),
             Ok(Err(other)) => Err(RaftGroupError::Stopped(other.to_string())),
-            // The core is gone; whether the entry reached a majority nobody here knows.
+            // The Raft core has stopped, so it is unknown whether the entry reached a majority.
             Err(_) => Err(RaftGroupError::OutcomeUnknown),
         }
     }
@@ -181,7 +182,7 @@ impl RaftGroup {
         let GroupParts { group, replica, config, log, machine, network, notices, .. } = parts;
         let (applied_end, quorum_fresh) = (parts.applied_end, parts.quorum_fresh);
         let store = LogStore(log.clone());
-        // Of its own, since the group outlives the call that made it.
+        // A root span, because the group outlives the request that created it.
         let span = tracing::info_span!(parent: None, "raft", %group, %replica);
         let raft =
             Raft::new(replica.0, config, network.clone(), store, machine).instrument(span).await;
@@ -203,7 +204,7 @@ impl RaftGroup {
         })
     }
 
-    /// Names a replica in calls to its node.
+    /// Builds the address of a replica for requests to its node.
     pub fn target(
         cluster_id: uuid::Uuid,
         group: GroupId,
@@ -228,7 +229,7 @@ impl RaftGroup {
         &self.log
     }
 
-    /// Gives a new group its first members. Every founder may be told; it counts once.
+    /// Sets the initial members of a new group. It is idempotent, so every founder may call it.
     pub async fn initialize(
         &self,
         founders: BTreeMap<ReplicaId, ReplicaNode>,
@@ -250,14 +251,15 @@ impl RaftGroup {
         has_members || self.raft.is_initialized().await.unwrap_or(true)
     }
 
-    /// Hands a command to the leader's log. Refused at once on a replica that does not lead.
+    /// Submits a command without waiting for its commit. On a replica that is not the leader, the
+    /// outcome is an immediate error.
     pub async fn propose(&self, command: Bytes) -> Result<Proposed, RaftGroupError> {
         let (reply, receiver) = Reply::pair();
         self.raft.client_write_ff(Command(command), Some(reply)).await.map_err(stopped)?;
         Ok(Proposed(receiver))
     }
 
-    /// Proposes and waits, at most until `deadline`.
+    /// Proposes a command and waits until it is applied or `deadline` passes.
     pub async fn execute(
         &self,
         command: Bytes,
@@ -279,8 +281,8 @@ impl RaftGroup {
         summary.sole_voter || summary.quorum_age.is_some_and(|age| age < self.quorum_fresh)
     }
 
-    /// Makes sure that the leader has fresh word from a majority, as openraft wants before it
-    /// takes a write. A parked leader has none until it has asked.
+    /// Waits until this leader has a recent acknowledgement from a majority, which openraft
+    /// requires for a write. A quiesced leader has none, so this triggers heartbeats.
     pub async fn ensure_writable(&self, deadline: Instant) -> Result<(), RaftGroupError> {
         self.hold.passed().await;
         loop {
@@ -305,8 +307,8 @@ impl RaftGroup {
         }
     }
 
-    /// Up to where a replica must have applied so that a read sees all that was acknowledged
-    /// before this call. Asked on the leader, which makes sure that a majority stands by it.
+    /// Returns the position that a replica must have applied for a read to see every write that was
+    /// acknowledged before this call. Call it on the leader, which confirms its leadership first.
     pub async fn read_index(&self) -> Result<RaftPosition, RaftGroupError> {
         #[cfg(quipu_zoo)]
         if let Some(planted) = self.planted_read_index().await {
@@ -314,8 +316,8 @@ impl RaftGroup {
         }
         let confirmed = || {
             let (raft, confirmer) = (self.raft.clone(), self.confirmer.clone());
-            // Heartbeats spare the next append of a parked group its own, and tell its followers
-            // what is committed.
+            // Without a recent quorum, as in a quiesced group, use heartbeats. They also save the
+            // next append a round trip and send the commit index to the followers.
             let is_fresh = self.has_fresh_quorum(&self.summary());
             async move {
                 let confirmed = match is_fresh {
@@ -331,8 +333,8 @@ impl RaftGroup {
         self.rounds.join(None, confirmed).await
     }
 
-    /// The read index as `ask` gets it from `leader`; readers who come meanwhile share the next
-    /// question.
+    /// Gets the read index from the remote `leader` through `fetch`. Readers that arrive during one
+    /// request share the next.
     pub async fn read_index_of<A>(
         &self,
         leader: ReplicaAddr,
@@ -344,7 +346,7 @@ impl RaftGroup {
         self.rounds.join(Some(leader), ask).await
     }
 
-    /// Waits until everything up to and with `position` is applied here.
+    /// Waits until this replica has applied all entries through `position`.
     pub async fn wait_applied(
         &self,
         position: RaftPosition,
@@ -359,7 +361,7 @@ impl RaftGroup {
         }
     }
 
-    /// Entries below it are applied here.
+    /// Watches the index after the last applied entry.
     pub fn applied_end(&self) -> watch::Receiver<u64> {
         self.applied_end.clone()
     }
@@ -419,7 +421,7 @@ impl RaftGroup {
         }
     }
 
-    /// Lets the group's own timers run, or stops them: a parked group has none.
+    /// Enables or disables the election and heartbeat timers. A quiesced group runs without them.
     pub fn set_timers(&self, on: bool) {
         self.raft.runtime_config().tick(on);
     }
@@ -433,7 +435,8 @@ impl RaftGroup {
         changed_in_time(self.raft.add_learner(replica.0, node, false)).await
     }
 
-    /// Makes `voters` the voters. Members that are neither voters nor in `learners` leave.
+    /// Makes `voters` the voters. Former voters become learners if `retain` is set, and leave
+    /// otherwise.
     pub async fn set_voters(
         &self,
         voters: BTreeSet<ReplicaId>,
@@ -453,21 +456,21 @@ impl RaftGroup {
         changed_in_time(self.raft.change_membership(change, true)).await
     }
 
-    /// Has openraft take the machine's checkpoint as its snapshot, and purge the log up to it.
+    /// Triggers a snapshot of the state machine, after which openraft purges the log up to it.
     pub async fn snapshot(&self) {
         drop(self.raft.trigger().snapshot().await);
     }
 
-    /// Ends this replica's tasks. Its data stays, and nothing more is written to it.
+    /// Stops this replica's tasks. Its data stays, and nothing more is written to it.
     pub async fn shutdown(&self) {
         drop(self.raft.shutdown().await);
-        // What applies entries may be at work still.
+        // The task that applies entries may still be running.
         self.log.close();
     }
 }
 
-/// A change of members that no majority takes would be waited for without end, and whoever waits
-/// has other groups to look after. What was begun is seen and finished in a later round.
+/// Waits for a membership change, with a timeout. Without a majority it would never finish, and the
+/// caller has other groups to reconcile; a later round finishes an incomplete change.
 async fn changed_in_time<T>(
     change: impl Future<Output = Result<T, RaftError<Types, ClientWriteError<Types>>>>,
 ) -> Result<(), RaftGroupError> {

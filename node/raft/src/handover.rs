@@ -1,9 +1,9 @@
-//! Handing a leadership over while appends go on.
+//! Leadership transfer under load.
 //!
-//! openraft's leader stops taking writes when it is told to hand over, and has no way back, so it
-//! is told only when the next leader has everything. Under load that is never so by itself:
-//! therefore nothing new is proposed for a moment, until what is under way has arrived. Who waits
-//! to propose waits on, and is then sent to the new leader.
+//! An openraft leader stops accepting writes as soon as a transfer starts and can't cancel it, so
+//! the transfer must start only when the target has the whole log. Under load that never happens by
+//! itself, so proposals are paused briefly until the target has caught up. Paused callers keep
+//! waiting and are then redirected to the new leader.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::group::{GroupStatus, RaftGroup, RaftGroupError, Role, stopped};
 
-/// Holds proposals of one group back for a moment.
+/// The time until which a group's proposals are paused, if they are.
 pub(super) struct Hold(watch::Sender<Option<Instant>>);
 
 impl Default for Hold {
@@ -23,7 +23,7 @@ impl Default for Hold {
 }
 
 impl Hold {
-    /// Resolves when nothing is held back, or not any longer.
+    /// Waits until proposals are not paused.
     pub(super) async fn passed(&self) {
         let mut held = self.0.subscribe();
         loop {
@@ -39,10 +39,9 @@ impl Hold {
 }
 
 impl RaftGroup {
-    /// Hands leadership to the voter `to` as soon as it has everything, which is made sure of by
-    /// holding proposals back, at most for `within`. Fails with [`RaftGroupError::NoQuorum`] where it
-    /// does not catch up by then; nothing is changed in that case. Its election is waited for as
-    /// long again.
+    /// Transfers leadership to the voter `to`. Pauses proposals for up to `within` so that it can
+    /// catch up, and for as long again until it is elected. Fails with
+    /// [`RaftGroupError::NoQuorum`], without any change, if it does not catch up in time.
     pub async fn hand_over(&self, to: ReplicaId, within: Duration) -> Result<(), RaftGroupError> {
         let until = Instant::now() + within;
         self.hold.0.send_replace(Some(until));
@@ -50,7 +49,7 @@ impl RaftGroup {
         self.until(until, || has_all(self.status())).await;
         let handed = self.transfer_leader(to).await;
         if handed.is_ok() && to != self.replica() {
-            // A client that comes before the next leader is elected is refused, and backs off.
+            // Keep pausing, or clients would be rejected without a leader hint and back off.
             let until = Instant::now() + within;
             self.hold.0.send_replace(Some(until));
             let is_led = |status: GroupStatus| status.role != Role::Leader && status.vote_committed;
@@ -60,14 +59,14 @@ impl RaftGroup {
         handed
     }
 
-    /// Whether appends may line up here although this replica may lead no longer. They are told
-    /// the next leader as soon as there is one.
+    /// Whether a transfer is in progress. Appends may then queue here even if this replica is no
+    /// longer the leader, and are redirected once the next leader is known.
     pub fn is_handing_over(&self) -> bool {
         self.hold.0.borrow().is_some_and(|until| Instant::now() < until)
     }
 
-    /// Hands leadership to `to`, which must have everything: openraft stops taking writes at once
-    /// and has no way back but another election.
+    /// Starts the transfer, but only if `to` has the whole log: openraft stops accepting writes at
+    /// once, and only another election undoes that.
     async fn transfer_leader(&self, to: ReplicaId) -> Result<(), RaftGroupError> {
         let status = self.status();
         if status.role != Role::Leader {

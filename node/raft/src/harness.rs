@@ -1,8 +1,8 @@
-//! One replica's storage without Raft: the real log store and the real machine, driven by hand as
-//! openraft drives them, so that the power can be cut between any two of their writes.
+//! Drives a replica's real log store and state machine without Raft, in the order that openraft
+//! would, so that a test can cut the power between any two writes.
 //!
-//! `node/replica/src/harness.rs` opens one; no node uses it. It decides nothing itself: what it does at a start
-//! is what openraft does then, and everything else is handed through.
+//! Only tests use it, through `node/replica/src/harness.rs`. It imitates openraft's startup and
+//! forwards every other call.
 
 use std::io;
 use std::sync::Arc;
@@ -31,30 +31,29 @@ use node_storage::{Engine, WriteBatch};
 /// An entry of the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HarnessEntry {
-    /// Where it stands.
     pub at: RaftPosition,
     /// The encoded command; empty for a blank entry.
     pub command: Bytes,
 }
 
-/// One replica.
+/// The log store and state machine of one replica.
 pub struct ReplicaHarness {
     log: Arc<GroupLog>,
     store: LogStore,
     machine: Machine,
 }
 
-/// Resolves when an append is on stable storage, or failed.
+/// An append whose sync may still be pending.
 pub struct Appended(BoxFuture<'static, bool>);
 
 impl Appended {
-    /// Whether the append is on stable storage.
+    /// Waits for the sync, and returns whether it succeeded.
     pub async fn is_durable(self) -> bool {
         self.0.await
     }
 }
 
-/// There is nobody else to ask.
+/// An [`EntrySource`] without other replicas, so every repair fails.
 pub(super) struct Alone;
 
 impl EntrySource for Alone {
@@ -75,7 +74,7 @@ impl ReplicaHarness {
         GroupLog::open(parts).await
     }
 
-    /// Does what openraft does at a start. The machine was opened AFTER the log.
+    /// Repeats openraft's startup sequence. `state` must have been opened AFTER `log`.
     pub async fn start(log: Arc<GroupLog>, state: Box<dyn StateMachine>) -> io::Result<Self> {
         let (machine, _) = Machine::new(state, log.clone(), Box::new(|_| {}));
         let mut harness = Self { store: LogStore(log.clone()), log, machine };
@@ -130,7 +129,7 @@ impl ReplicaHarness {
         self.store.save_vote(&Vote::new(term, candidate)).await
     }
 
-    /// Appends, and does not wait.
+    /// Appends entries without waiting for their sync.
     pub async fn append(&mut self, entries: &[HarnessEntry]) -> io::Result<Appended> {
         let (sender, receiver) = Types::oneshot();
         let entries: Vec<Entry> = entries
@@ -152,7 +151,7 @@ impl ReplicaHarness {
         self.store.truncate_after(last.map(id)).await
     }
 
-    /// Learns that everything up to `committed` is committed, and applies it.
+    /// Saves the commit index, and applies all entries through it.
     pub async fn commit(&mut self, committed: RaftPosition) -> io::Result<()> {
         self.store.save_committed(Some(id(committed))).await?;
         self.apply_through(committed.index).await
@@ -173,7 +172,7 @@ impl ReplicaHarness {
         self.machine.apply(stream::iter(batch)).await
     }
 
-    /// Makes the snapshot and purges the log up to it, as after the log start moved.
+    /// Builds a snapshot and purges the log up to it, as happens after the log start has moved.
     pub async fn snapshot_and_purge(&mut self) -> io::Result<Option<RaftPosition>> {
         let Some(mut builder) = self.machine.try_create_snapshot_builder(false).await else {
             return Ok(None);
@@ -186,7 +185,7 @@ impl ReplicaHarness {
         Ok(Some(position(at)))
     }
 
-    /// Begins anew with a snapshot of another replica at `at`: what openraft does, in its order.
+    /// Installs another replica's snapshot at `at`, with the same steps as openraft.
     pub async fn install(&mut self, at: RaftPosition, data: Bytes) -> io::Result<()> {
         let stands = self.entries(at.index, at.index + 1).await?;
         let conflicts = stands.first().is_some_and(|entry| entry.at != at);

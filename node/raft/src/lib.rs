@@ -1,12 +1,17 @@
-//! Consensus. The only folder that names openraft.
+//! Raft groups and the connections between nodes. This is the only crate that uses openraft.
 //!
-//! [`RaftGroup`] is one replica of one group in our own words; `serve.rs` is what other replicas
-//! ask of it, `election` calls for a new leader, `handover` passes a leadership on under load,
-//! `reign` tells of its end, `confirm` proves that it goes on, `rounds` lets readers share a proof.
-//! Behind it: `log_store` (entries and votes through the one log writer), `machine` (what applies
-//! entries), `network` (the way to the other replicas), `wire` (sent and stored forms), `runtime`
-//! (tokio, with the environment's randomness), `types` (the one type configuration), `unanswered`
-//! (when a pipelined append counts as sent).
+//! [`open_log`] and [`open_group`] return a [`RaftGroup`], the local replica of one group, which
+//! applies committed entries to the caller's [`StateMachine`].
+//!
+//! - API: `group` (proposals, status, membership), `serve` (requests from other replicas),
+//!   `election`, `handover` (leadership transfer), `leadership` (waiting for its loss).
+//! - Linearizable reads: `confirm` (leadership check), `rounds` (batching of readers).
+//! - openraft's traits: `log_store` with its cache `tail`, `machine`, `network`, `runtime`,
+//!   `types`. `wire` has the encodings.
+//! - Replication streams: `commit_notices` (delays empty requests), `in_flight` (send times),
+//!   `purge_guard` (ends streams that need a snapshot).
+//! - [`peer`]: the gRPC connections that all groups share.
+//! - For tests and the simulator: [`harness`], [`probe`], and `planted` (planted bugs).
 
 #[cfg(test)]
 mod bare_machine;

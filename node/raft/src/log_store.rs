@@ -1,17 +1,17 @@
-//! The log of one group: entries, vote and purge point, kept by the node's one log writer.
+//! `GroupLog`: the entries, vote and purge point of one group, written by the node's log writer.
 //!
-//! An append goes into a tail in memory, where it can be read at once, and into the writer's
-//! queue; openraft hears when it is on disk. Votes, truncations and appends of all groups go
-//! through the one queue in the order they were decided: their order is what makes them safe.
-//! Nothing here waits for room in that queue: votes and heartbeats would wait with it. Who brings
-//! work waits, before openraft has it ([`GroupLog::room`]).
+//! An append goes into the in-memory tail, where it is readable at once, and into the writer's
+//! queue; openraft is notified when it is synced. Votes, truncations and appends of all groups pass
+//! through that queue in the order in which they were decided, which Raft's safety depends on.
+//! Writes here never wait for queue capacity, because votes and heartbeats would stall behind them.
+//! Instead, callers wait before they pass entries to openraft ([`GroupLog::room`]).
 //!
-//! A closed log writes nothing more, whatever is still at work on it: what is queued after it was
-//! closed, as the deletion of the group, is the last that the disk hears of it.
+//! A closed log rejects all writes, even from tasks that are still running. So a write that is
+//! queued after the close, such as the deletion of the group, is the last one for this group.
 //!
-//! The tail keeps what is not yet on disk or not yet applied, and beyond that the newest entries up
-//! to [`limits::TAIL_BYTES_MAX`], so that consumers at the end and followers that keep up never
-//! read from disk. A damaged entry is fetched again from another replica before openraft sees it.
+//! The tail keeps all entries that are not yet synced or applied, and the newest others up to
+//! [`limits::TAIL_BYTES_MAX`], so that readers and followers that keep up never read from disk. A
+//! damaged entry is fetched from another replica before openraft sees it.
 
 mod end;
 mod handle;
@@ -45,9 +45,9 @@ use node_storage::entry::{self, StoredEntry};
 use node_storage::log_writer::{LogWriter, WriteRequest};
 use node_storage::{Engine, ScanLimit, Space, StorageError, WriteBatch, keys, row};
 
-/// Where a damaged entry can be had again: another replica of the group.
+/// Fetches entries from a group's other replicas, to repair damaged ones.
 pub trait EntrySource: Send + Sync {
-    /// The entry at `index` from a replica that has it whole: the committed one, or one of `term`.
+    /// Fetches an intact entry at `index` that is committed or, if `term` is given, has that term.
     fn fetch(
         &self,
         group: GroupId,
@@ -56,16 +56,17 @@ pub trait EntrySource: Send + Sync {
     ) -> BoxFuture<'static, Option<StoredEntry>>;
 }
 
-/// What all handles of one group's log share.
+/// The Raft log of one group, shared by openraft, the state machine and readers.
 pub struct GroupLog {
     group: GroupId,
     engine: Arc<dyn Engine>,
     writer: LogWriter,
     repair: Arc<dyn EntrySource>,
-    /// Applied state is not kept beside the log (table groups): remember what was committed.
+    /// Whether to store the commit index. Table groups need it, because they rebuild their state
+    /// from the log at startup.
     keeps_committed: bool,
     tail: Mutex<Tail>,
-    /// Held while a request is queued, so that none comes after it was closed.
+    /// Locked while a request is queued, so that none is queued after the log is closed.
     gate: Mutex<Gate>,
     metrics: Arc<Metrics>,
 }
@@ -73,12 +74,12 @@ pub struct GroupLog {
 #[derive(Default)]
 struct Gate {
     closed: bool,
-    /// Damaged entries are fetched from other replicas, else they are errors.
+    /// Whether damaged entries are fetched from other replicas. Otherwise reading them fails.
     repairs: bool,
     unrepaired: Option<Unrepaired>,
 }
 
-/// An entry that is damaged and that no other replica could give when it was needed.
+/// A damaged entry was needed, and no other replica could supply it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("entry {index} of {group} is damaged and no replica could give it")]
 pub struct Unrepaired {
@@ -93,7 +94,7 @@ pub struct LogCommandBytes {
     pub bytes: Bytes,
 }
 
-/// What a group's log needs.
+/// The dependencies and settings of a [`GroupLog`].
 pub struct LogParts {
     pub group: GroupId,
     pub engine: Arc<dyn Engine>,
@@ -104,13 +105,13 @@ pub struct LogParts {
 }
 
 impl GroupLog {
-    /// Opens the log as the disk has it; damaged entries are fetched from other replicas.
+    /// Opens the stored log, and repairs damaged entries from other replicas.
     pub async fn open(parts: LogParts) -> io::Result<Arc<Self>> {
         Self::open_repairing(parts, true).await
     }
 
-    /// Opens the log. Damaged entries are errors until [`allow_repair`](Self::allow_repair), unless
-    /// it `repairs` from the start.
+    /// Opens the log. Unless `repairs` is set, damaged entries are errors until
+    /// [`allow_repair`](Self::allow_repair) is called.
     pub(super) async fn open_repairing(parts: LogParts, repairs: bool) -> io::Result<Arc<Self>> {
         let LogParts { group, engine, writer, repair, keeps_committed, metrics } = parts;
         let gate = Mutex::new(Gate { repairs, ..Gate::default() });
@@ -141,8 +142,8 @@ impl GroupLog {
         elsewhere(DiskReader::Consensus, move || read(&log)).await
     }
 
-    /// What is known of the log BEFORE its last entry is read, which may have to be repaired.
-    /// Answers the vote, and what was purged.
+    /// Loads the log's metadata, and returns the vote and the purge point. It must run BEFORE the
+    /// last entry is read, because repairing that entry needs the metadata.
     fn read_rows(&self) -> io::Result<(Option<Vote>, Option<LogId>)> {
         let vote = self.state(keys::vote(self.group))?;
         let vote = vote.map(|bytes| wire::vote_from_bytes(&bytes)).transpose().map_err(bad)?;
@@ -156,7 +157,7 @@ impl GroupLog {
         Ok((vote, purged))
     }
 
-    /// Says that everything below `end` is applied and need not be kept in memory for that.
+    /// Records that the entries below `end` are applied, so that the tail may evict them.
     pub(super) fn applied(&self, end: u64) {
         let mut tail = self.lock();
         tail.applied_end = tail.applied_end.max(end);
@@ -187,8 +188,8 @@ impl GroupLog {
         }
         let mut next = start;
         let stored_end = end.min(tail_start);
-        // A scan stops short of its limit. One more for the rest would double the waits of a
-        // follower that catches up.
+        // A scan stops just below its limit. A second scan for the remainder would double the disk
+        // waits of a follower that is catching up.
         let enough = match reader {
             DiskReader::Consensus => bytes_max.div_ceil(2),
             _ => bytes_max,
@@ -225,8 +226,8 @@ impl GroupLog {
         Ok(commands.collect())
     }
 
-    /// The entry at `index` if it is here and whole; never asks another replica, which may be
-    /// asking this one.
+    /// Reads the local copy of an entry; fails if it is damaged. It never attempts a repair,
+    /// because the other replica may be waiting for this one.
     pub(super) fn read_whole(&self, index: u64) -> io::Result<Option<StoredEntry>> {
         let mut cached = Vec::new();
         self.lock().copy(index, index + 1, 1, &mut cached);
@@ -255,7 +256,7 @@ impl GroupLog {
         let scan = move || engine.scan(Space::Log, &range, limit);
         let rows = match reader.read(scan).await {
             Ok(rows) => rows,
-            // A damaged block: find the entries around it one by one.
+            // The range has a damaged block, so read its entries one by one.
             Err(StorageError::Damaged { .. }) => {
                 return Ok(vec![self.read_or_repair(start).await?]);
             }
@@ -268,7 +269,8 @@ impl GroupLog {
         for ((key, value), index) in rows.into_iter().zip(start..) {
             let found = keys::parse_log_entry(&key).map(|(_, index)| index);
             if found != Some(index) {
-                // A hole: purged, if it is the log's beginning; else a write that went astray.
+                // The entry is missing: either it was purged, or its write was lost and needs
+                // repair.
                 if entries.is_empty() && !self.is_purged(index) {
                     entries.push(self.repair(index).await?);
                 }
@@ -290,14 +292,14 @@ impl GroupLog {
         self.lock().purged.is_some_and(|purged| index <= purged.index())
     }
 
-    /// The log reaches to `index` and has not been purged that far.
+    /// Whether `index` lies between the purge point and the end of the log.
     fn should_hold(&self, index: u64) -> bool {
         let reaches = self.lock().last.is_some_and(|last| index <= last.index());
         reaches && !self.is_purged(index)
     }
 
-    /// Queues a write that need not be waited for: it never outlives what was queued before it.
-    /// `stored` is called when it can be read.
+    /// Queues an unsynced write without waiting. It survives a crash only if all earlier writes do.
+    /// `stored` is called once it is readable.
     pub(super) fn write_later(&self, batch: WriteBatch, stored: Box<dyn FnOnce() + Send>) {
         let done = Box::new(move |result: Result<(), StorageError>| {
             // A failed write has stopped the writer, and soon the process.
@@ -313,7 +315,7 @@ impl GroupLog {
         written(self.queue(batch)).await
     }
 
-    /// Writes rows that can be made again, and waits until they can be read.
+    /// Writes rows that can be rebuilt after a crash, and waits until they are readable.
     pub async fn write_unsynced(&self, batch: WriteBatch) -> io::Result<()> {
         let (sender, receiver) = oneshot::channel();
         let done = Box::new(move |result| drop(sender.send(result)));
@@ -321,7 +323,7 @@ impl GroupLog {
         written(receiver).await
     }
 
-    /// Queues a synced write. The receiver hears of it.
+    /// Queues a synced write, and returns a receiver for its outcome.
     fn queue(&self, batch: WriteBatch) -> Queued {
         let (sender, receiver) = oneshot::channel();
         let done = Box::new(move |result| drop(sender.send(result)));
@@ -345,32 +347,31 @@ impl GroupLog {
         self.lock().vote
     }
 
-    /// The node's writer has something to do, for this group or another.
+    /// Whether the node's log writer has pending writes, for any group.
     pub(super) fn has_writes_under_way(&self) -> bool {
         self.writer.is_busy()
     }
 
-    /// Waits until the disk keeps up: for whoever brings entries, before openraft has them.
+    /// Waits until the log writer's queue has capacity. Call it before passing entries to openraft.
     pub async fn room(&self) -> Result<(), StorageError> {
         self.writer.room().await
     }
 
-    /// From now on nothing is written any more; what was queued before still is.
+    /// Rejects all further writes. Writes that are already queued still complete.
     pub fn close(&self) {
         self.gate().closed = true;
     }
 
-    /// Nothing is written any more.
     pub(super) fn is_closed(&self) -> bool {
         self.gate().closed
     }
 
-    /// From now on damaged entries are fetched again from other replicas.
+    /// Enables the repair of damaged entries from other replicas.
     pub(super) fn allow_repair(&self) {
         self.gate().repairs = true;
     }
 
-    /// What of this log is damaged and could not be had again, if that is how it is.
+    /// The damaged entry whose repair failed, unless a later repair has succeeded.
     pub fn unrepaired(&self) -> Option<Unrepaired> {
         self.gate().unrepaired
     }
@@ -379,14 +380,14 @@ impl GroupLog {
         self.gate.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds to `batch` what forgets the entries up to and with `upto`.
+    /// Purges the entries through `upto` from the tail, and adds their deletion to `batch`.
     pub(super) fn purge_in(&self, batch: &mut WriteBatch, upto: LogId) {
         let end = upto.index() + 1;
         {
             let mut tail = self.lock();
             tail.purge(end);
             tail.purged = tail.purged.max(Some(upto));
-            // By index: a snapshot also covers entries of a later term that were never committed.
+            // Compare indexes: a snapshot also replaces uncommitted entries of a later term.
             if tail.last.is_none_or(|last| last.index() < upto.index()) {
                 tail.last = Some(upto);
             }
@@ -401,17 +402,16 @@ impl GroupLog {
     }
 
     fn lock(&self) -> MutexGuard<'_, Tail> {
-        // A panic elsewhere ends the process; the tail itself is whole between statements.
         self.tail.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 #[cfg(quipu_zoo)]
 impl GroupLog {
-    /// [`Bug::RecoveryCutsShort`].
+    /// [`Bug::RecoveryCutsShort`]: truncates the log at its first damaged entry.
     async fn cut_at_first_damage(&self) -> io::Result<()> {
-        // A partition's group would not open: openraft refuses a log that ends before what is
-        // applied. The state of the others is made from the log when they open.
+        // Only for table groups, which rebuild their state from the log. A partition would not
+        // open, because openraft rejects a log that ends before the applied index.
         if !zoo::is(Bug::RecoveryCutsShort) || !self.keeps_committed {
             return Ok(());
         }

@@ -1,5 +1,5 @@
-//! A group's [`StateMachine`] as openraft sees it: when its rows are written, its readers told and
-//! its proposers answered, and what a snapshot replaces.
+//! Adapts a [`StateMachine`] to openraft. Orders the writing of rows, their visibility to readers
+//! and the responses to proposers, and builds and installs snapshots.
 
 #[cfg(test)]
 mod tests;
@@ -26,12 +26,12 @@ use node_runtime::env::{DiskReader, elsewhere};
 use node_runtime::limits;
 use node_storage::WriteBatch;
 
-/// What applies a group's entries.
+/// The implementation of openraft's `RaftStateMachine`.
 pub(crate) struct Machine {
     /// Shared with the thread that reads a snapshot.
     state: Arc<Mutex<Box<dyn StateMachine>>>,
     log: Arc<GroupLog>,
-    /// Entries below it are applied and can be read.
+    /// The index after the last entry that is applied and visible to readers.
     applied_end: watch::Sender<u64>,
     installed: Box<dyn Fn(usize) + Send + Sync>,
 }
@@ -64,7 +64,7 @@ fn stored_membership(membership: Option<Membership>) -> io::Result<StoredMembers
 }
 
 impl Machine {
-    /// `installed` is told the bytes of each snapshot that was installed.
+    /// `installed` is called with the size in bytes of each installed snapshot.
     pub(super) fn new(
         state: Box<dyn StateMachine>,
         log: Arc<GroupLog>,
@@ -81,7 +81,7 @@ impl Machine {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs what may wait for the disk.
+    /// Runs `read`, which may block on the disk, off the async runtime.
     async fn read<T: Send + 'static>(&self, read: fn(&mut dyn StateMachine) -> T) -> T {
         let state = self.state.clone();
         let read = move || read(&mut **state.lock().unwrap_or_else(PoisonError::into_inner));
@@ -106,8 +106,8 @@ impl Machine {
         Ok(Applied::Nothing)
     }
 
-    /// Queues the rows, lets readers see the effects, then answers the proposers: whoever reads
-    /// after its answer finds what it wrote.
+    /// Queues the rows, publishes the effects to readers, and only then responds to the proposers,
+    /// so that they can read their own writes.
     fn finish(&mut self, answers: &mut Answers) {
         if let Some(AppliedRows { rows, stored }) = self.state().take_rows() {
             self.log.write_later(rows, stored);
@@ -120,8 +120,7 @@ impl Machine {
     }
 
     async fn build(&mut self) -> io::Result<Option<Snapshot>> {
-        // What apply queued un-waited must be in the store, and stay there, before openraft
-        // purges the log up to it.
+        // The rows that apply has queued must be durable BEFORE openraft purges their entries.
         self.log.write_and_wait(WriteBatch::new()).await?;
         let Some((snapshot, rows)) = self.read(|state| state.snapshot()).await? else {
             return Ok(None);
@@ -133,8 +132,8 @@ impl Machine {
     }
 }
 
-/// A snapshot that is already made, or why it could not be: building one is quick, and openraft's
-/// own task would need the machine's state.
+/// A finished snapshot, or the error from building it. Building is quick, so it happens up front;
+/// openraft's builder task would otherwise need access to the state.
 pub(crate) struct Built(Result<Snapshot, String>);
 
 impl RaftSnapshotBuilder<Types> for Built {
@@ -182,7 +181,7 @@ impl RaftStateMachine<Types> for Machine {
         }
         match self.build().await {
             Ok(snapshot) => snapshot.map(|snapshot| Built(Ok(snapshot))),
-            // The replica is being closed, and needs none.
+            // The replica is shutting down and needs no snapshot.
             Err(_) if self.log.is_closed() => None,
             Err(error) => {
                 tracing::error!(%error, "no snapshot could be made");
@@ -191,8 +190,8 @@ impl RaftStateMachine<Types> for Machine {
         }
     }
 
-    /// Where openraft must have one, as for a log that is purged, it panics without a builder. An
-    /// error of the builder only ends the replica.
+    /// Always returns a builder, because openraft panics without one when it needs a snapshot, as
+    /// for a purged log. An error from the builder only stops the replica.
     async fn get_snapshot_builder(&mut self) -> Built {
         let built = self.build().await.map_err(|error| error.to_string());
         let missing = || "the log is purged, and there is nothing to make a snapshot of".to_owned();
@@ -209,7 +208,7 @@ impl RaftStateMachine<Types> for Machine {
         if self.state().applied().map(log_id_at) != meta.last_log_id {
             return Err(bad("a snapshot is not of the position it was sent for"));
         }
-        // In one write with what it replaces: never is one found without the other.
+        // The snapshot and the purge share one write, so a crash leaves both or neither.
         if zoo::is(Bug::PurgedBeforeInstalled) {
             let mut purge = WriteBatch::new();
             meta.last_log_id.iter().for_each(|last| self.log.purge_in(&mut purge, *last));

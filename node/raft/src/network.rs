@@ -1,4 +1,4 @@
-//! How one group's replica reaches another: openraft's network trait over the shared connections.
+//! Implements openraft's network traits on top of the connections that all groups share.
 
 use std::io;
 use std::sync::Arc;
@@ -34,12 +34,12 @@ use node_runtime::metrics::Metrics;
 type RpcError = RPCError<Types>;
 type AppendAnswers<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, RpcError>>;
 
-/// Makes the connections of one group.
+/// Creates the [`Route`]s of one group.
 #[derive(Clone)]
 pub(super) struct Network {
     pub(super) cluster_id: Uuid,
     pub(super) group: GroupId,
-    /// This node's own.
+    /// The local replica.
     pub(super) replica: ReplicaId,
     pub(super) peers: Arc<Peers>,
     pub(super) log: Arc<GroupLog>,
@@ -47,12 +47,12 @@ pub(super) struct Network {
     pub(super) metrics: Arc<Metrics>,
 }
 
-/// One group's way to one other replica.
+/// openraft's client for one remote replica.
 pub(super) struct Route {
     target: pb::Target,
     peers: Arc<Peers>,
     node: NodeUuid,
-    /// Where the node was when it became a member.
+    /// The node's address when it became a member; a fallback if no newer one is known.
     address: String,
     purpose: Purpose,
     log: Arc<GroupLog>,
@@ -82,7 +82,7 @@ impl Network {
 }
 
 impl Network {
-    /// Whether a replica still stands by the one that `vote` is for.
+    /// Whether the remote `replica` still follows the leader that `vote` names.
     pub(super) async fn confirm(&self, replica: u64, node: &ReplicaNode, vote: &Vote) -> bool {
         let request = pb::ConfirmLeaderRequest {
             target: Some(wire::target(self.cluster_id, self.group, ReplicaId(replica))),
@@ -107,7 +107,7 @@ impl RaftNetworkFactory<Types> for Network {
     }
 }
 
-/// What a replica lacks is purged here.
+/// The entries that the remote replica needs are purged from the leader's log.
 #[derive(Debug, thiserror::Error)]
 #[error("the entries that it lacks are purged here: it needs a snapshot")]
 struct Behind;
@@ -129,13 +129,13 @@ impl From<PeerError> for RpcError {
 }
 
 impl Route {
-    /// Asked for each call anew: openraft keeps a route for as long as its leader leads, and the
-    /// node may have moved to another address meanwhile.
+    /// Looks the link up for each call, because openraft keeps a route for a whole term and the
+    /// node's address may change meanwhile.
     fn link(&self) -> Arc<PeerLink> {
         self.peers.link(self.node, &self.address)
     }
 
-    /// Sends one heartbeat, in one call with those of other groups.
+    /// Sends one heartbeat, batched with those of other groups.
     async fn heartbeat(
         &self,
         request: &AppendEntriesRequest<Types>,
@@ -177,8 +177,8 @@ impl RaftNetworkV2<Types> for Route {
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         async move {
-            // BEFORE connecting: openraft's back-off waits inside `input`, so a connection opened
-            // first would never be backed off.
+            // Take the first request BEFORE connecting: openraft's back-off waits inside `input`,
+            // so connecting first would bypass it.
             let unanswered = Unanswered::default();
             let mut input = unanswered.requests(input);
             let Some(first) = input.next().await else {

@@ -1,10 +1,11 @@
-//! Telling followers what is committed without a message of its own, where the next entry can.
+//! Delays commit notices (empty appends that only carry the commit index), so that the next entry
+//! can carry the index instead.
 //!
-//! Whenever the commit index grows and there is no entry to send, openraft sends a request without
-//! one. It costs each end as much as an entry does, and where appends are spread over many groups
-//! there is one for each. So it is held back for a while ([`limits::COMMIT_NOTICE_HELD`]): the next
-//! request says the same. Who reads at a follower waits until that has applied what is committed,
-//! so a follower that asks for a read index is told at once.
+//! openraft sends a notice whenever the commit index grows and there is no entry to send. A notice
+//! costs both sides as much as an entry, and with appends spread over many groups there is one per
+//! append. So it is held for [`limits::COMMIT_NOTICE_HELD`], and dropped if another request
+//! follows. Reads at a follower wait for the commit index, so a read index request releases notices
+//! at once.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,10 +20,10 @@ use node_runtime::limits;
 
 type Request = AppendEntriesRequest<Types>;
 
-/// The notices of one group's leader. Clones share it.
+/// Controls the delay of one leader's commit notices. Clones share the state.
 #[derive(Debug, Clone)]
 pub(super) struct Notices {
-    /// Until then none is held back.
+    /// No notice is delayed before this time.
     hurry_until: Arc<watch::Sender<Instant>>,
 }
 
@@ -31,20 +32,20 @@ impl Notices {
         Self { hurry_until: Arc::new(watch::Sender::new(Instant::now())) }
     }
 
-    /// Those of a group whose followers all act on what is committed.
+    /// Never delays a notice. For groups whose followers all act on committed entries.
     pub(super) fn at_once() -> Self {
         let never = Instant::now() + Duration::from_secs(86_400 * 365 * 30);
         Self { hurry_until: Arc::new(watch::Sender::new(never)) }
     }
 
-    /// Somebody waits for what is committed.
+    /// Releases delayed notices and suspends the delay briefly, because a reader is waiting.
     pub(super) fn hurry(&self) {
         let until = Instant::now() + limits::COMMIT_NOTICE_HURRY;
         self.hurry_until.send_modify(|known| *known = until.max(*known));
     }
 
-    /// Passes requests on, notices later or not at all. `superseded` is called for each that is
-    /// left out. The first request opens the stream, and passes at once.
+    /// Forwards requests, but delays notices and drops those that a later request replaces, calling
+    /// `superseded` for each. The first request opens the stream and is never delayed.
     pub(super) fn hold<S, F>(
         &self,
         requests: S,
@@ -98,7 +99,7 @@ mod tests {
     use crate::wire;
     use node_storage::entry::{EntryKind, StoredEntry};
 
-    /// What says that `committed` is, with an entry behind it or without.
+    /// A request with the commit index `committed`, with or without one entry after it.
     fn request(committed: u64, has_entry: bool) -> Request {
         let stored = StoredEntry { term: 1, kind: EntryKind::Blank, payload: Bytes::new() };
         let entry = || wire::entry_from_stored(committed + 1, stored).expect("whole");
@@ -117,7 +118,7 @@ mod tests {
         superseded: Arc<AtomicU64>,
     }
 
-    /// A stream that is open, and tells when each request came out and what it says.
+    /// Opens a stream that reports the send time and commit index of each request.
     async fn held() -> Held {
         let (notices, superseded) = (Notices::new(), Arc::new(AtomicU64::new(0)));
         let (input, requests) = mpsc::unbounded_channel();

@@ -1,4 +1,4 @@
-//! Opens the replicas of this node: log, machine and core of each group, put together.
+//! Opens a local replica: assembles the log, state machine, network and openraft core of a group.
 
 use std::io;
 use std::sync::Arc;
@@ -21,13 +21,12 @@ use node_runtime::metrics::Metrics;
 use node_storage::Engine;
 use node_storage::log_writer::LogWriter;
 
-/// How long leaders and followers wait for each other.
+/// The Raft timeouts of all groups.
 #[derive(Debug, Clone, Copy)]
 pub struct RaftTiming {
-    /// Least silence of a leader after which a follower calls an election by itself; the
-    /// greatest is twice that.
+    /// The minimum election timeout; the maximum is twice that.
     pub(crate) election: Duration,
-    /// Between two heartbeats of an active group.
+    /// The heartbeat interval of an active group.
     pub heartbeat: Duration,
 }
 
@@ -37,7 +36,7 @@ impl From<&NodeConfig> for RaftTiming {
     }
 }
 
-/// What all groups of a node have in common.
+/// The resources and settings that all groups of a node share.
 #[derive(Clone)]
 pub struct GroupContext {
     pub cluster_id: Uuid,
@@ -47,7 +46,7 @@ pub struct GroupContext {
     pub repair: Arc<dyn EntrySource>,
     pub metrics: Arc<Metrics>,
     pub timing: RaftTiming,
-    /// Entries that a log keeps before its snapshot, where the log itself is not the data.
+    /// The number of entries that a table group's log keeps before its snapshot.
     pub entries_kept: u64,
 }
 
@@ -55,16 +54,16 @@ fn stopped(error: impl std::fmt::Display) -> RaftGroupError {
     RaftGroupError::Stopped(error.to_string())
 }
 
-/// How the log of a group is opened.
+/// Options for [`open_log`].
 #[derive(Debug, Clone, Copy)]
 pub struct OpenLog {
-    /// Remember what was committed, since applied state is not kept beside the log.
+    /// Store the commit index, for groups that rebuild their state from the log at startup.
     pub keeps_committed: bool,
-    /// Ask other replicas for damaged entries; else they are errors until the replica is open.
+    /// Repair damaged entries from the start. Otherwise they are errors until the replica is open.
     pub repairs: bool,
 }
 
-/// Opens the log of a group. Needed before its machine is.
+/// Opens the log of a group, which must happen before its state machine is opened.
 pub async fn open_log(
     context: &GroupContext,
     group: GroupId,
@@ -88,7 +87,8 @@ pub async fn open_group(
     log: Arc<GroupLog>,
     state: Box<dyn StateMachine>,
 ) -> Result<RaftGroup, RaftGroupError> {
-    // Where the log is the data nothing is purged but what its start has left behind, exactly.
+    // If the log is the data, its snapshot is at the log start, and the purge must reach it
+    // exactly.
     let entries_kept = if state.keeps_snapshots() { context.entries_kept } else { 0 };
     let config = config(context.timing, entries_kept)?;
     let metrics = context.metrics.clone();
@@ -98,7 +98,7 @@ pub async fn open_group(
         metrics.raft.snapshots_installed_bytes.inc_by(bytes);
     });
     let (machine, applied_end) = Machine::new(state, log.clone(), installed);
-    // Every node acts on the metadata.
+    // Every node acts on the metadata, so its commits must reach followers without delay.
     let notices = match group {
         GroupId::METADATA => Notices::at_once(),
         _ => Notices::new(),
@@ -112,7 +112,7 @@ pub async fn open_group(
         log: log.clone(),
         metrics: context.metrics.clone(),
     };
-    // Openraft's lease is the greatest election time-out, twice this.
+    // This stays within openraft's lease, which is twice the minimum election timeout.
     let quorum_fresh = limits::QUORUM_FRESH_MAX.min(context.timing.election);
     let opened = log.clone();
     let parts = GroupParts {
@@ -144,15 +144,15 @@ fn config(timing: RaftTiming, entries_kept: u64) -> Result<Arc<openraft::Config>
         max_in_snapshot_log_to_keep: entries_kept,
         purge_batch_size: 1,
         install_snapshot_timeout: ms(limits::SNAPSHOT_ANSWER_MAX),
-        // Whoever opened the group decides when its timers run (liveness.rs).
+        // The liveness layer enables the timers with `RaftGroup::set_timers`.
         enable_tick: false,
         enable_pre_vote: Some(true),
-        // A restarted leader must ask: its applied state may be older than what it acknowledged.
+        // A restarted leader must be re-elected: its applied state may lag what it acknowledged.
         enable_leader_restore: Some(false),
-        // A follower whose disk came back old, or lost what it had acknowledged, is sent all of it
-        // again. Without this its leader panics, or never sends it anything any more.
+        // Resend entries to a follower whose disk was rolled back or lost acknowledged writes.
+        // Otherwise the leader panics, or stops replicating to it.
         allow_log_reversion: Some(true),
-        // For statistics that are not built in, yet each group would have 150 kB ready for them.
+        // These statistics are not compiled in, but would still reserve 150 kB per group.
         log_stage_capacity: Some(1),
         ..openraft::Config::default()
     };

@@ -1,4 +1,4 @@
-//! Bugs of the zoo whose code would not fit into a line: see `node_core::zoo`.
+//! The planted bugs that need more than a line of code; see `node_core::zoo`.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,8 +15,8 @@ use super::types::{LogId, Types, log_id, term_of};
 use super::wire;
 
 impl RaftGroup {
-    /// The read index as [`Bug::ReadWithoutQuorum`], [`Bug::LongLease`] and
-    /// [`Bug::ReadBeforeOwnTerm`] give it.
+    /// The wrong read index of [`Bug::ReadWithoutQuorum`], [`Bug::LongLease`] and
+    /// [`Bug::ReadBeforeOwnTerm`].
     pub(super) async fn planted_read_index(&self) -> Option<Result<RaftPosition, RaftGroupError>> {
         let known = self.committed_position();
         let heard_within =
@@ -33,7 +33,7 @@ impl RaftGroup {
         None
     }
 
-    /// What this replica knows to be committed.
+    /// The last position that this replica knows to be committed.
     fn committed_position(&self) -> RaftPosition {
         let metrics = self.raft().metrics();
         let committed = metrics.borrow_watched().local_committed;
@@ -44,7 +44,7 @@ impl RaftGroup {
     }
 }
 
-/// [`Bug::TermsUncompared`]: whatever entries are at the indexes of an append, they will do.
+/// [`Bug::TermsUncompared`]: treats local entries as matching an append whatever their terms.
 pub(super) fn trusting_the_index(
     log: &GroupLog,
     mut request: AppendEntriesRequest<Types>,
@@ -67,18 +67,18 @@ pub(super) fn trusting_the_index(
     request
 }
 
-/// [`Bug::ConflictCounted`]: what was sent to one follower, to be counted whatever it answers.
+/// [`Bug::ConflictCounted`]: tracks the requests to one follower, to count conflicts as matches.
 #[derive(Clone, Default)]
 pub(super) struct Sent(Arc<Mutex<VecDeque<Option<LogId>>>>);
 
 impl Sent {
-    /// A request goes out.
+    /// Records an outgoing request.
     pub(super) fn note(&self, request: &AppendEntriesRequest<Types>) {
         let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
         self.0.lock().unwrap_or_else(PoisonError::into_inner).push_back(last);
     }
 
-    /// The answer to the first of them that has none.
+    /// Handles the response to the oldest outstanding request.
     pub(super) fn count(&self, answer: StreamAppendResult<Types>) -> StreamAppendResult<Types> {
         let last = self.0.lock().unwrap_or_else(PoisonError::into_inner).pop_front().flatten();
         match answer {

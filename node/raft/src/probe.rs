@@ -1,5 +1,5 @@
-//! What open replicas say of themselves, and what a disk holds of a group: the part of
-//! `node/replica/src/probe.rs` that knows openraft.
+//! Exposes the state of open replicas and of their disks to the simulator's checkers. This is the
+//! part of `node/replica/src/probe.rs` that needs openraft's types.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hasher as _};
@@ -13,38 +13,33 @@ use super::types::{LogId, term_of};
 use super::wire;
 use node_storage::{Engine, Space, StorageError, entry, keys, row};
 
-/// What an open replica says of itself.
+/// The in-memory state of an open replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LiveReplica {
-    /// Its group.
     pub group: u32,
-    /// Its id, unique in the group for ever.
+    /// The replica's id, which its group never reuses.
     pub replica: u64,
-    /// It leads, as far as it knows.
+    /// Whether the replica believes that it is the leader.
     pub leads: bool,
-    /// Its term.
     pub term: u64,
-    /// Index of its log's last entry, on disk or not.
+    /// The index of the last log entry, synced or not.
     pub last_index: Option<u64>,
     /// The last entry it knows to be committed.
     pub committed: Option<RaftPosition>,
-    /// The configuration in force; two sets, the old one first, while members change.
+    /// The effective voters. In joint consensus there are two sets, the old one first.
     pub voters: Vec<BTreeSet<u64>>,
-    /// Index of the entry that says so.
+    /// The index of the membership entry that set `voters`.
     pub voters_since: u64,
-    /// Its node has writes queued, or written and not yet synced: its disk may be behind what it
-    /// says.
+    /// The node has writes that are queued or unsynced, so its disk may lag this state.
     pub disk_is_behind: bool,
 }
 
-/// What a disk holds of a group.
+/// The stored state of a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DiskReplica {
-    /// The group.
     pub group: u32,
-    /// The replica that this disk holds of it.
     pub replica: u64,
-    /// Its vote, unless the row can't be read.
+    /// The stored vote, or the error from reading its row.
     pub vote: Result<Option<DiskVote>, StorageError>,
     /// The first index that is not purged.
     pub log_start: u64,
@@ -55,20 +50,18 @@ pub struct DiskReplica {
 /// A vote on a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskVote {
-    /// The term.
     pub term: u64,
     /// The candidate.
     pub replica: u64,
-    /// A majority is known to have voted so.
+    /// The candidate is known to have won the election.
     pub committed: bool,
 }
 
 /// An entry on a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskEntry {
-    /// Its term.
     pub term: u64,
-    /// A hash of all that is stored of it, the same in every process of one build.
+    /// A hash of the stored bytes, which is the same in every process of one build.
     pub hash: u64,
 }
 
@@ -91,7 +84,7 @@ pub fn look(raft: &RaftGroup) -> LiveReplica {
 }
 
 impl DiskReplica {
-    /// What the disk holds of a group, of which it has this replica.
+    /// Reads the stored state of `replica` of `group`.
     pub fn read(
         disk: &dyn Engine,
         group: GroupId,

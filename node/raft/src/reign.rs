@@ -1,5 +1,5 @@
-//! Knowing at once when a replica stops leading. Thousands of calls may wait at a node for
-//! something to happen; none of them has to wake up only to ask whether it is still the right one.
+//! Waits for changes of a replica's Raft state, above all the loss of leadership. Thousands of
+//! requests may be waiting on a node, and none has to poll whether it is still on the leader.
 
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -8,7 +8,8 @@ use tokio::time::{Instant, timeout_at};
 use super::group::RaftGroup;
 
 impl RaftGroup {
-    /// Waits until `holds`, which is asked whenever the core has news, and says whether it does.
+    /// Waits until `holds` is true, checking it whenever the Raft metrics change. Returns `false`
+    /// if the deadline passes or the core stops first.
     pub(super) async fn until(&self, deadline: Instant, holds: impl Fn() -> bool) -> bool {
         let mut news = self.raft().metrics();
         while !holds() {
@@ -19,17 +20,17 @@ impl RaftGroup {
         true
     }
 
-    /// Resolves when this replica does not lead, or has ended; [`RaftGroup::summary`] says so, too,
-    /// by then.
+    /// Resolves when this replica is not the leader or has stopped. By then [`RaftGroup::summary`]
+    /// reflects that too.
     pub async fn deposed(&self) {
-        // Changes only with leadership and members, and not with each entry.
+        // The server metrics change only with leadership and membership, not with each entry.
         let mut server = self.raft().server_metrics();
         while server.borrow_watched().state == ServerState::Leader {
             if server.changed().await.is_err() {
                 return;
             }
         }
-        // Told a moment later.
+        // The full metrics, which `summary` reads, are updated a moment later.
         let mut all = self.raft().metrics();
         while all.borrow_watched().state == ServerState::Leader {
             if all.changed().await.is_err() {

@@ -1,8 +1,8 @@
-//! Readers that ask at about the same time share one answer.
+//! Batches concurrent read index requests into rounds.
 //!
-//! A read index holds for whoever asked before the replicas were asked that proved it. So while one
-//! round of questions is under way, all further readers wait for the next, and that one serves them
-//! all: a thousand readers cost as many rounds as there is time for.
+//! A read index is valid for every read that began before its confirmation was sent. So while one
+//! round is in flight, new readers wait for the next, which serves them all. The number of rounds
+//! depends on the round-trip time and not on the number of readers.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
@@ -20,14 +20,14 @@ use node_runtime::limits;
 type Answer = Result<RaftPosition, RaftGroupError>;
 type Round = Shared<BoxFuture<'static, Answer>>;
 
-/// The rounds of one replica, with whoever proves that it leads: another replica, or, as `None`,
-/// this one. A leader that no longer answers holds up nobody who asks the next.
+/// The rounds of one replica, and the leader that they go to (`None` is the local replica). A new
+/// leader gets a new queue, so that an unresponsive old one blocks no reader.
 #[derive(Default)]
 pub(super) struct ReadRounds(Mutex<(Option<ReplicaAddr>, Arc<Line>)>);
 
 impl ReadRounds {
-    /// The answer of a round that begins after this call. `ask` is used if nobody waits for the
-    /// next round yet, and given up after [`limits::READ_INDEX_MAX`].
+    /// Returns the result of a round that starts after this call. `fetch` is used only if this
+    /// caller creates the round, and times out after [`limits::READ_INDEX_MAX`].
     pub(super) async fn join<A>(
         &self,
         leader: Option<ReplicaAddr>,
@@ -47,7 +47,7 @@ impl ReadRounds {
     }
 }
 
-/// Readers who ask the same leader: at most one round is under way, and one gathers readers.
+/// The rounds for one leader: at most one is in flight, and one collects readers.
 #[derive(Default)]
 struct Line {
     next: Arc<Mutex<Option<Round>>>,
@@ -55,7 +55,7 @@ struct Line {
 }
 
 impl Line {
-    /// A round ends when nobody waits for it any more.
+    /// Joins the next round, or creates it. A round is aborted when its last handle is dropped.
     async fn join<A>(&self, ask: impl FnOnce() -> A) -> Answer
     where
         A: Future<Output = Answer> + Send + 'static,
@@ -68,25 +68,25 @@ impl Line {
     }
 
     fn round(&self, asked: impl Future<Output = Answer> + Send + 'static) -> Round {
-        // Weak, or a round that nobody waits for would keep itself.
+        // A weak reference, or the round would keep itself alive.
         let (next, turn): (Weak<_>, _) = (Arc::downgrade(&self.next), self.turn.clone());
         let round = async move {
             let _turn = turn.lock().await;
-            // From here on it is too late to join.
+            // From here on, new readers must join the next round.
             if let Some(next) = next.upgrade() {
                 locked(&next).take();
             }
             let asked = tokio::time::timeout(limits::READ_INDEX_MAX, asked).await;
             asked.unwrap_or(Err(RaftGroupError::NoQuorum))
         };
-        // A task of its own: each of its steps would else wake all who wait for its answer.
+        // Run it as a task, or each of its steps would wake all waiting readers.
         let task = AbortOnDropHandle::new(tokio::spawn(round));
-        // It fails only where the runtime is ending.
+        // The task fails only when the runtime shuts down.
         task.map(|answer| answer.unwrap_or(Err(RaftGroupError::NoQuorum))).boxed().shared()
     }
 }
 
-/// The read index, as a round of heartbeats that begins now proves it.
+/// Gets the read index from openraft, which confirms it with a new round of heartbeats.
 pub(super) async fn confirmed_index(raft: Raft) -> Result<RaftPosition, RaftGroupError> {
     let linearizer = raft.get_read_linearizer(ReadPolicy::ReadIndex).await;
     let linearizer = linearizer.map_err(|error| match error {
@@ -116,7 +116,7 @@ mod tests {
 
     use super::*;
 
-    /// Rounds that answer how many were begun, once they are let go on.
+    /// Rounds that wait for a permit from the test, and return their number as the read index.
     #[derive(Clone)]
     struct Asked {
         rounds: Arc<ReadRounds>,
@@ -140,7 +140,7 @@ mod tests {
             self.rounds.join(None, || round).await.expect("rounds do not fail here").index
         }
 
-        /// A reader that waits.
+        /// Spawns a reader and lets it run until it blocks.
         async fn reader(&self) -> tokio::task::JoinHandle<u64> {
             let asked = self.clone();
             let reader = tokio::spawn(async move { asked.read().await });

@@ -1,8 +1,8 @@
-//! The async runtime that openraft runs on: tokio's, with randomness from [`node_runtime::env`].
+//! The async runtime for openraft: tokio, with randomness from [`node_runtime::env`].
 //!
-//! Seeded on a simulation's thread, entropy elsewhere: one type for both, so that what is simulated
-//! is what is shipped. openraft's own seeded runtime panics outside its scope. Its clock can be
-//! told to stand where something must count as older than it is (see `unanswered`).
+//! That randomness is seeded on a simulation's thread and comes from entropy elsewhere, so
+//! simulations and releases run the same type. openraft's own seeded runtime panics outside its
+//! scope. The clock can be frozen, which `in_flight` uses to backdate requests.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -16,18 +16,17 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 
 thread_local! {
-    /// What the clock says while it stands.
+    /// The time that the clock returns while it is frozen.
     static STANDS_AT: Cell<Option<Moment>> = const { Cell::new(None) };
 }
 
-/// A moment of tokio's clock, by which openraft goes.
+/// openraft's instant: tokio's clock, unless [`with_frozen_clock`] overrides it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment(TokioMoment);
 
 type TokioMoment = <TokioRuntime as AsyncRuntime>::Instant;
 
-/// Lets openraft's clock stand at `moment` on this thread while `run` runs; without one it goes on
-/// as it does.
+/// Freezes openraft's clock at `moment` on this thread during `run`. `None` leaves it as it is.
 pub(super) fn counting_as<T>(moment: Option<Moment>, run: impl FnOnce() -> T) -> T {
     struct Goes(Option<Moment>);
     impl Drop for Goes {

@@ -1,4 +1,4 @@
-//! What other replicas ask of this one: appends, votes, snapshots, leadership, read index, entries.
+//! Handles requests from other replicas: appends, votes, snapshots, transfers, read index, repairs.
 
 use std::collections::VecDeque;
 use std::io;
@@ -20,7 +20,7 @@ use node_runtime::limits;
 use node_storage::Engine;
 use node_storage::entry::StoredEntry;
 
-/// Why a call from another replica is not answered with its answer.
+/// Why a request from another replica failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
     #[error(transparent)]
@@ -29,7 +29,7 @@ pub enum ServeError {
     Raft(#[from] RaftGroupError),
     #[error("entry {0} is not known to be committed here")]
     NotCommitted(u64),
-    /// It went with the log's beginning.
+    /// The entry is before the start of the log.
     #[error("entry {0} is not kept any more")]
     Purged(u64),
     #[error("entry {0} can't be read: {1}")]
@@ -40,17 +40,18 @@ fn stopped(error: impl std::fmt::Display) -> ServeError {
     ServeError::Raft(RaftGroupError::Stopped(error.to_string()))
 }
 
-/// What a request counts for among the unanswered bytes of its stream.
+/// The semaphore permits that a request holds until its response: one per payload byte.
 fn permits_of(request: &pb::AppendEntriesRequest) -> u32 {
     let bytes: usize = request.entries.iter().map(|entry| entry.payload.len()).sum();
     u32::try_from(bytes.clamp(1, limits::APPEND_STREAM_BYTES_MAX)).unwrap_or(u32::MAX)
 }
 
 impl RaftGroup {
-    /// Answers a stream of appends, in order. A malformed request ends it. No more of it is read
-    /// while [`limits::APPEND_STREAM_BYTES_MAX`] are unanswered, or while the log writer has no
-    /// room: openraft itself takes all that comes, and a leader that is faster than this disk would
-    /// fill the memory.
+    /// Serves a stream of appends, in order. A malformed request ends the stream.
+    ///
+    /// Reading pauses while [`limits::APPEND_STREAM_BYTES_MAX`] are in flight or the log writer's
+    /// queue is full. openraft has no back-pressure, so a leader that outruns this disk would
+    /// otherwise exhaust the memory.
     pub fn serve_appends(
         &self,
         requests: impl Stream<Item = pb::AppendEntriesRequest> + Send + 'static,
@@ -65,9 +66,8 @@ impl RaftGroup {
                 if let Ok(permit) = room.acquire_many_owned(permits_of(&request)).await {
                     held.lock().unwrap_or_else(PoisonError::into_inner).push_back(permit);
                 }
-                // A disk that can't keep up holds back its leaders' streams, never the group's
-                // core, in which votes and heartbeats would wait. One that has failed is the end
-                // of the process.
+                // Wait here and not in the Raft core, where votes and heartbeats would stall too.
+                // An error means that the disk has failed and the process is about to stop.
                 if !request.entries.is_empty()
                     && let Err(error) = log.room().await
                 {
@@ -98,7 +98,7 @@ impl RaftGroup {
         })
     }
 
-    /// Answers one append, as a heartbeat is.
+    /// Serves a single append, such as a heartbeat.
     pub async fn serve_append(
         &self,
         request: pb::AppendEntriesRequest,
@@ -136,7 +136,7 @@ impl RaftGroup {
         let from = wire::vote_from_pb(request.from)?;
         let last = wire::log_id_from_pb_option(request.last)?;
         let request = TransferLeaderRequest::new(from, request.to_replica, last);
-        // A target that is not ready answers so; the leader hears of it by the election that fails.
+        // Ignore a rejection: the leader notices that no election succeeds.
         drop(self.raft().handle_transfer_leader(request).await.map_err(stopped)?);
         Ok(())
     }
@@ -148,7 +148,7 @@ impl RaftGroup {
         let vote = wire::vote_from_pb(request.vote)?;
         let membership_at = wire::log_id_from_pb_option(request.membership_log_id)?;
         let last_log_id = wire::log_id_from_pb_option(request.last)?;
-        // openraft panics on a snapshot from beyond its sender's reign; strangers' bytes must not.
+        // openraft panics on a snapshot of a later term than its sender's, so reject such input.
         if last_log_id
             .as_ref()
             .is_some_and(|last| super::types::term_of(last) > vote.leader_id.term)
@@ -171,24 +171,24 @@ impl RaftGroup {
         Ok(pb::InstallSnapshotResponse { vote: Some(wire::vote_to_pb(&response.vote)) })
     }
 
-    /// The sender of a snapshot leads this replica, whose log has the snapshot's last entry. The
-    /// snapshot has come late, and the log that follows is kept (Raft paper, figure 13, step 6):
-    /// openraft would count what is stored back to the snapshot's end, which its debug builds
-    /// refuse by a panic.
+    /// Whether the snapshot's sender is this replica's leader and the log already has its last
+    /// entry. Such a snapshot is late, and the log is kept (Raft paper, figure 13, step 6).
+    /// openraft would move its stored position back to the snapshot's end, which panics in its
+    /// debug builds.
     async fn has_from(&self, vote: &Vote, last: LogId) -> bool {
         let leads = self.raft().metrics().borrow_watched().vote == *vote;
         leads && self.log().read_one(last.index()).await.is_ok_and(|entry| entry.log_id == last)
     }
 
     pub async fn serve_read_index(&self) -> Result<pb::ReadIndexResponse, ServeError> {
-        // The asker waits until it has applied what is committed.
+        // The requesting follower waits for the commit index, so send it without delay.
         self.notices.hurry();
         let position = self.read_index().await?;
         let log_id = pb::LogId { term: position.term, index: position.index };
         Ok(pb::ReadIndexResponse { log_id: Some(log_id) })
     }
 
-    /// Gives an entry to a replica whose own copy is damaged.
+    /// Returns an entry to a replica whose own copy is damaged.
     pub fn serve_entry(
         &self,
         request: &pb::ReadEntryRequest,
@@ -201,7 +201,7 @@ impl RaftGroup {
         give(request, committed, self.log().read_whole(index))
     }
 
-    /// What this node tells the others of a group: set only while this replica leads it.
+    /// The group's leader state for node heartbeats; `None` unless this replica is the leader.
     pub fn lead(&self) -> Option<pb::GroupLead> {
         let summary = self.summary();
         if summary.role != Role::Leader {
@@ -223,8 +223,8 @@ impl RaftGroup {
     }
 }
 
-/// Gives an entry out of a log that is not open: two replicas that both wait for a repair would
-/// else wait for each other.
+/// Serves an entry from a log that is not open. Otherwise two replicas that both need a repair to
+/// open would deadlock.
 pub fn serve_stored_entry(
     engine: &dyn Engine,
     group: GroupId,
@@ -238,7 +238,8 @@ pub fn serve_stored_entry(
     give(request, committed, stored_entry(engine, group, index))
 }
 
-/// What is not committed may be another entry than the asker's, unless it is of the same term.
+/// Builds the response for a repair. An uncommitted entry is returned only if it has the requested
+/// term, because it could otherwise differ from the requester's.
 fn give(
     request: &pb::ReadEntryRequest,
     committed: bool,
@@ -255,7 +256,7 @@ fn give(
     Ok(pb::ReadEntryResponse { entry: Some(wire::stored_to_pb(index, stored)) })
 }
 
-/// The entry another replica gave for a repair.
+/// Decodes the response to a repair request into the entry's index and stored form.
 pub fn entry_for_repair(response: pb::ReadEntryResponse) -> Result<(u64, StoredEntry), Malformed> {
     let entry = wire::entry_from_pb(response.entry.ok_or(Malformed("entry"))?)?;
     Ok((entry.log_id.index(), wire::entry_to_stored(&entry)))

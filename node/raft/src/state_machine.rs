@@ -1,7 +1,7 @@
-//! What a group's entries are applied to, in our own words.
+//! `StateMachine`: the trait to which a group applies its committed entries.
 //!
-//! Raft decides the order and when something is written; what an entry means is up to the machine.
-//! `machine.rs` stands between one of these and openraft.
+//! Raft decides the order of entries and when rows are written; the state machine decides what an
+//! entry means. `machine.rs` adapts it to openraft.
 
 use std::io;
 
@@ -14,9 +14,9 @@ use node_storage::WriteBatch;
 
 /// Applies the entries of one replica, in order. An error means that the replica can't go on.
 pub trait StateMachine: Send + Sync {
-    /// Whether the state is its last snapshot with the log replayed on top, so that the log may
-    /// lose what the snapshot has. Otherwise the log itself is the data: it begins exactly where
-    /// the snapshot is, and one is made whenever it is asked for.
+    /// `true` if the state is a stored snapshot plus the replayed log, so the log may drop what the
+    /// snapshot covers. `false` if the log itself is the data: the snapshot is then exactly at the
+    /// log start, and is built on demand.
     fn keeps_snapshots(&self) -> bool;
     /// The last entry applied.
     fn applied(&self) -> Option<RaftPosition>;
@@ -26,30 +26,30 @@ pub trait StateMachine: Send + Sync {
     fn apply_blank(&mut self, at: RaftPosition);
     fn apply_membership(&mut self, at: RaftPosition, membership: Bytes);
     fn apply_command(&mut self, at: RaftPosition, command: Bytes) -> io::Result<Applied>;
-    /// The rows of what was applied since the last time. Nobody waits until they are written: the
-    /// entries are on disk, and a restart applies them again.
+    /// Takes the rows changed since the last call. Nobody waits for their write, because the
+    /// entries are on disk and a restart applies them again.
     fn take_rows(&mut self) -> Option<AppliedRows>;
-    /// Lets readers see what was applied or installed. AFTER its rows are in the writer's queue.
+    /// Makes applied or installed state visible to readers. Called AFTER its rows are queued.
     fn publish(&mut self);
 
-    /// A snapshot, and rows that must be on stable storage before it is used. `None` where there
-    /// is nothing to make one of.
+    /// Builds a snapshot, and rows that must be durable before it is used. `None` if there is no
+    /// state to snapshot.
     fn snapshot(&mut self) -> io::Result<Option<(StateSnapshot, WriteBatch)>>;
-    /// The snapshot that is kept, if there is one.
+    /// Reads the stored snapshot, if there is one.
     fn stored_snapshot(&self) -> io::Result<Option<StateSnapshot>>;
-    /// Begins anew with a snapshot of another replica. The rows must be on stable storage before
+    /// Replaces the state with another replica's snapshot. The returned rows must be durable before
     /// anything else is applied.
     fn install(&mut self, snapshot: Bytes) -> io::Result<WriteBatch>;
 }
 
-/// What applied entries changed in the store.
+/// The changes to the store that applying entries has produced.
 pub struct AppliedRows {
     pub rows: WriteBatch,
-    /// To be called when they can be read.
+    /// Called once the rows are readable.
     pub stored: Box<dyn FnOnce() + Send>,
 }
 
-/// A state, and the last entry and membership that made it.
+/// An encoded state, with the last entry and the membership that it includes.
 pub struct StateSnapshot {
     pub at: Option<RaftPosition>,
     pub membership: Option<Membership>,

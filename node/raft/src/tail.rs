@@ -1,8 +1,7 @@
-//! The newest entries of a group's log, in memory.
+//! The in-memory cache of a log's newest entries, together with its vote and bounds.
 //!
-//! Keeps what is not yet on disk or not yet applied, and beyond that the newest entries up to
-//! [`limits::TAIL_BYTES_MAX`], so that consumers at the end and followers that keep up never read
-//! from disk.
+//! It keeps all entries that are not yet synced or applied, and the newest others up to
+//! [`limits::TAIL_BYTES_MAX`], so that readers and followers that keep up never read from disk.
 
 use std::collections::VecDeque;
 
@@ -11,11 +10,11 @@ use openraft::EntryPayload;
 use super::types::{Entry, LogId, Vote, term_of};
 use node_runtime::limits;
 
-/// What is known of the newest entries without reading them.
+/// The term of the newest entries, which is known even if they are unreadable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct NewestTerm {
     pub(super) term: u64,
-    /// From this index on all entries are of it.
+    /// All entries from this index on have that term.
     pub(super) first: u64,
 }
 
@@ -24,14 +23,14 @@ pub(super) struct Tail {
     pub(super) vote: Option<Vote>,
     pub(super) purged: Option<LogId>,
     pub(super) last: Option<LogId>,
-    /// Dense, up to and with `last`. May be shorter than the log, and empty.
+    /// A contiguous suffix of the log that ends at `last`. It may be empty.
     pub(super) entries: VecDeque<Entry>,
     bytes: usize,
-    /// Entries below are on disk.
+    /// The index after the last synced entry.
     pub(super) flushed_end: u64,
-    /// Entries below are applied.
+    /// The index after the last applied entry.
     pub(super) applied_end: u64,
-    /// How often entries were taken from its end.
+    /// The number of truncations, by which a repair detects a concurrent one.
     pub(super) cuts: u64,
     pub(super) newest_term: Option<NewestTerm>,
 }
@@ -41,7 +40,7 @@ impl Tail {
         let index = entry.log_id.index();
         let follows = self.entries.back().is_none_or(|last| last.log_id.index() + 1 == index);
         if !follows {
-            // The log jumped, as it does after a snapshot.
+            // The index jumps after a snapshot was installed.
             self.entries.clear();
             self.bytes = 0;
         }
@@ -59,7 +58,7 @@ impl Tail {
         self.newest_term.filter(|newest| newest.first <= index).map(|newest| newest.term)
     }
 
-    /// Lets go of entries that are on disk and applied, oldest first, while there are too many.
+    /// Evicts synced and applied entries, oldest first, while the tail exceeds its limits.
     pub(super) fn evict(&mut self) {
         let end = self.flushed_end.min(self.applied_end);
         while self.bytes > limits::TAIL_BYTES_MAX || self.entries.len() > limits::TAIL_ENTRIES_MAX {
@@ -107,7 +106,7 @@ impl Tail {
     }
 }
 
-/// Bytes an entry holds in memory: its payload, and what every entry costs.
+/// The memory that an entry occupies: its payload plus a fixed overhead.
 pub(super) fn payload_bytes(entry: &Entry) -> usize {
     const ENTRY_BYTES: usize = 96;
     ENTRY_BYTES

@@ -1,4 +1,4 @@
-//! The one type configuration of all Raft groups, and its aliases. Not seen outside this folder.
+//! The openraft type configuration that all groups share, and aliases for its types.
 
 use std::fmt;
 
@@ -14,11 +14,11 @@ use uuid::Uuid;
 
 use super::runtime::Runtime;
 
-/// Every group has this one configuration; what differs is the machine behind it.
+/// openraft's type configuration. Groups differ only in their state machine.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Types;
 
-// By hand, since openraft's macro has no way to name another responder.
+// Written out because openraft's macro can't set a custom responder.
 impl openraft::RaftTypeConfig for Types {
     type D = Command;
     type R = Applied;
@@ -77,20 +77,20 @@ impl fmt::Display for Command {
     }
 }
 
-/// What applying an entry answered.
+/// The result of applying an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Applied {
     /// A blank or membership entry.
     Nothing,
     /// One outcome for each batch of an append.
     Batches(Vec<BatchOutcome>),
-    /// The log start was moved, or not.
+    /// Whether the log start moved.
     StartAdvanced(bool),
-    /// Where the log starts after a deletion of its first records.
+    /// The start offset after the first records were deleted.
     Trimmed(u64),
-    /// Of a coordinator group.
+    /// The outcome of a consumer group coordinator's command.
     Group(GroupOutcome),
-    /// Of the metadata group.
+    /// The outcome of a metadata command.
     Metadata(MetadataOutcome),
 }
 
@@ -100,12 +100,11 @@ impl fmt::Display for Applied {
     }
 }
 
-/// Where a replica lives.
+/// The node of a replica, as stored in the Raft membership.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ReplicaNode {
-    /// The node's identity.
     pub uuid: Uuid,
-    /// Its address when the membership was written: used only while the directory of nodes has
+    /// The node's address when the membership was written. Used only while the peer directory has
     /// none.
     pub address: String,
 }
@@ -116,8 +115,8 @@ impl fmt::Display for ReplicaNode {
     }
 }
 
-/// Answers a proposal. Unlike openraft's own it is silent when nobody waits any more, which is
-/// ordinary here: the caller's deadline passed.
+/// Sends the result of a proposal. Unlike openraft's responder it logs nothing if the receiver is
+/// gone, which is normal after the caller's deadline.
 pub struct Reply<T>(oneshot::Sender<T>);
 
 impl<T> Reply<T> {

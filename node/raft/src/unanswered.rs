@@ -1,12 +1,11 @@
-//! When a pipelined append counts as sent: no later than the oldest one before it without an
-//! answer.
+//! Backdates each pipelined append to the send time of the oldest request still in flight.
 //!
-//! openraft takes the time at which an acknowledged request was sent as proof that its sender led
-//! then; read indices and staleness are told by that. But an acknowledgement of an entry also
-//! counts for requests behind it that carry no further entry, and one is sent whenever the commit
-//! index grows. So an answer that was on its way for seconds, while others elected a new leader,
-//! counts for a request that has just been sent. Where such requests count as sent with the oldest
-//! unanswered one, an answer proves no more than it can; heartbeats prove the rest.
+//! openraft treats the send time of an acknowledged request as proof of leadership at that time,
+//! and read indexes and staleness rely on it. But the acknowledgement of an entry also counts for
+//! later requests without entries, and one of those is sent whenever the commit index grows. So a
+//! response that was delayed for seconds, while a new leader was elected, could count for a request
+//! that was just sent. With backdating, a response never proves more than it should; heartbeats
+//! keep the proof fresh.
 
 #[cfg(test)]
 mod tests;
@@ -21,31 +20,30 @@ use openraft::Instant as _;
 
 use super::runtime::{Moment, counting_as};
 
-/// The requests of one stream that are not answered yet. Clones share them.
+/// Tracks the requests of one stream that await a response. Clones share the state.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Unanswered(Arc<Mutex<Sent>>);
 
 #[derive(Debug, Default)]
 struct Sent {
-    /// When, the oldest first.
+    /// The send times, oldest first.
     at: VecDeque<Moment>,
-    /// The oldest is answered, and openraft may be about to act on it.
+    /// The oldest request has its response, but openraft may not have processed it yet.
     answered: bool,
 }
 
 impl Unanswered {
-    /// Requests on their way out.
+    /// Wraps the request stream, to backdate each request and record its send time.
     pub(super) fn requests<S>(&self, requests: S) -> Requests<S> {
         Requests { requests, unanswered: self.clone() }
     }
 
-    /// Their answers: one each, in order.
+    /// Wraps the response stream, which must yield one response per request, in order.
     pub(super) fn answers<S>(&self, answers: S) -> Answers<S> {
         Answers { answers, unanswered: self.clone() }
     }
 
-    /// A request was left out for the one after it, which has just come. That counts as sent with
-    /// the first.
+    /// Records that a delayed request was replaced by the newest one, which inherits its send time.
     pub(super) fn superseded(&self) {
         self.sent().at.pop_back();
     }
@@ -55,13 +53,13 @@ impl Unanswered {
     }
 }
 
-/// See [`Unanswered::requests`].
+/// See [`InFlight::requests`].
 pub(super) struct Requests<S> {
     requests: S,
     unanswered: Unanswered,
 }
 
-/// See [`Unanswered::answers`].
+/// See [`InFlight::responses`].
 pub(super) struct Answers<S> {
     answers: S,
     unanswered: Unanswered,
@@ -86,7 +84,8 @@ impl<S: Stream + Unpin> Stream for Answers<S> {
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<S::Item>> {
         {
             let mut sent = self.unanswered.sent();
-            // Not before: what is sent until openraft has acted on an answer may count by it.
+            // Only now has openraft processed the last response; until then it could count for new
+            // requests.
             if std::mem::take(&mut sent.answered) {
                 sent.at.pop_front();
             }

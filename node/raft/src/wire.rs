@@ -1,5 +1,5 @@
-//! Raft's types ↔ their sent and stored forms. The encodings are ours (`quipu.peer.v1` and
-//! docs/formats/storage-keys.md), because openraft's own layouts change between versions.
+//! Converts openraft's types to and from their wire and disk formats (`quipu.peer.v1` and
+//! docs/formats/storage-keys.md). openraft's own encodings are not stable across its versions.
 
 use bytes::Bytes;
 use node_core::ids::{GroupId, ReplicaId};
@@ -17,7 +17,7 @@ use super::types::{
 };
 use node_storage::entry::{EntryKind, StoredEntry};
 
-/// Bytes that another node sent, or that were stored, make no sense.
+/// A message from another node, or a stored value, is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("malformed {0}")]
 pub struct Malformed(pub &'static str);
@@ -26,7 +26,7 @@ pub(super) fn log_id_to_pb(log_id: &LogId) -> pb::LogId {
     pb::LogId { term: term_of(log_id), index: log_id.index() }
 }
 
-/// Terms and indexes of no log ever made: counting on from them would overflow.
+/// The exclusive limit of terms and indexes. No real log reaches it, and it prevents overflows.
 const NUMBER_END: u64 = 1 << 62;
 
 pub(super) fn log_id_from_pb(id: pb::LogId) -> Result<LogId, Malformed> {
@@ -61,7 +61,7 @@ pub(super) fn vote_from_pb(vote: Option<pb::Vote>) -> Result<Vote, Malformed> {
     })
 }
 
-/// A vote as it is stored: term, replica, committed.
+/// Encodes a vote for storage: term, replica, committed.
 pub(super) fn vote_to_bytes(vote: &Vote) -> Bytes {
     Bytes::from(vote_to_pb(vote).encode_to_vec())
 }

@@ -1,41 +1,34 @@
-//! A list of changes that a store makes together or not at all.
+//! `WriteBatch`: a list of changes that a store applies atomically.
 
 use bytes::Bytes;
 
 use super::{KeyRange, Space};
 
-/// Bytes counted per change on top of its key and value: what the store's own record costs.
+/// Overhead counted for each change on top of its key and value, for the store's record header.
 const CHANGE_BYTES: usize = 16;
 
-/// One change.
+/// One change of a [`WriteBatch`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Write {
     /// Sets `key` to `value`.
     Put {
-        /// Where.
         space: Space,
-        /// The key.
         key: Bytes,
-        /// Replaces any older value.
         value: Bytes,
     },
     /// Removes `key` if it is there.
     Delete {
-        /// Where.
         space: Space,
-        /// The key.
         key: Bytes,
     },
     /// Removes every key of `range`.
     DeleteRange {
-        /// Where.
         space: Space,
-        /// Half-open.
         range: KeyRange,
     },
 }
 
-/// Changes in the order in which they take effect: of two changes of one key the later one wins.
+/// An ordered list of changes. Of two changes to one key, the later one wins.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WriteBatch {
     writes: Vec<Write>,
@@ -43,7 +36,6 @@ pub struct WriteBatch {
 }
 
 impl WriteBatch {
-    /// An empty batch.
     pub fn new() -> Self {
         Self::default()
     }
@@ -75,17 +67,15 @@ impl WriteBatch {
         }
     }
 
-    /// The changes in order.
     pub fn writes(&self) -> &[Write] {
         &self.writes
     }
 
-    /// About the bytes this batch costs in the write-ahead log.
+    /// The approximate size of this batch in the write-ahead log.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// True if nothing would change.
     pub fn is_empty(&self) -> bool {
         self.writes.is_empty()
     }

@@ -1,9 +1,9 @@
-//! A Raft entry as it is stored: checksummed, versioned, and bound to its place in the log.
+//! The stored form of a Raft entry: checksummed, versioned, and bound to its group and index.
 //!
-//! The checksum covers the group and the index, which are in the key and not in the value. So a
-//! value that the disk returns under another entry's key is found like a flipped bit is. It is
-//! checked on every read, before anything else of the value is believed: what is damaged is
-//! repaired from another replica, never served.
+//! The checksum also covers the group and the index, which are in the key and not in the value. A
+//! misdirected write is therefore detected like a flipped bit. Every read verifies the checksum
+//! before it parses anything else; a damaged entry is repaired from another replica and never
+//! served.
 //!
 //! `docs/formats/storage-keys.md` has the layout and an example that a test decodes.
 
@@ -19,7 +19,7 @@ pub const ENTRY_HEADER_BYTES: usize = 4 + 1 + 1 + 8;
 const CHECKSUM_BYTES: usize = 4;
 const VERSION: u8 = 1;
 
-/// What an entry is for. The numbers are stored and never change.
+/// The type of an entry's payload. The numbers are stored and never change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum EntryKind {
@@ -32,7 +32,7 @@ pub enum EntryKind {
 }
 
 impl EntryKind {
-    /// The number it is stored and sent as.
+    /// The number that represents this kind on disk and on the wire.
     pub const fn number(self) -> u8 {
         match self {
             Self::Blank => 0,
@@ -60,51 +60,42 @@ impl TryFrom<u8> for EntryKind {
 pub struct StoredEntry {
     /// The term in which a leader proposed it.
     pub term: u64,
-    /// How to read the payload.
     pub kind: EntryKind,
     /// Opaque to storage.
     pub payload: Bytes,
 }
 
-/// A stored entry that must not be used.
+/// A stored entry failed validation and must not be used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("entry {index} of group {}: {reason}", group.0)]
 pub struct DamagedEntry {
-    /// Whose log.
     pub group: GroupId,
-    /// Which entry.
     pub index: u64,
-    /// What is wrong.
     pub reason: EntryDamage,
 }
 
-/// What is wrong with a stored entry.
+/// Why a stored entry failed validation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum EntryDamage {
-    /// Shorter than the shortest entry.
+    /// The value is shorter than an entry's header.
     #[error("{bytes} bytes are too few")]
     Truncated {
-        /// Bytes found.
         bytes: usize,
     },
-    /// Bits changed, or these bytes belong under another key.
+    /// The bytes are corrupt, or belong under another key.
     #[error("checksum {computed:#010x} instead of {stored:#010x}")]
     Checksum {
-        /// As stored.
         stored: u32,
-        /// Of the bytes found.
         computed: u32,
     },
-    /// The checksum holds, so this is no damage of the disk: a newer version wrote it.
+    /// The checksum is valid, so the disk is not at fault: a newer release wrote the entry.
     #[error("format version {version} is not known here")]
     UnknownVersion {
-        /// As stored.
         version: u8,
     },
-    /// The checksum holds and the version is ours, but no such kind was ever defined.
+    /// The checksum and the version are valid, but the kind is undefined.
     #[error("kind {kind} is not known here")]
     UnknownKind {
-        /// As stored.
         kind: u8,
     },
 }
@@ -128,7 +119,7 @@ pub fn encode(group: GroupId, index: u64, entry: &StoredEntry) -> Bytes {
     value.freeze()
 }
 
-/// The entry in `value`, which was read from `index` of `group`. The payload shares its memory.
+/// Decodes `value`, which was read from `index` of `group`. The payload is not copied.
 pub fn decode(group: GroupId, index: u64, value: Bytes) -> Result<StoredEntry, DamagedEntry> {
     let damaged = |reason| DamagedEntry { group, index, reason };
     if value.len() < ENTRY_HEADER_BYTES {
@@ -140,7 +131,7 @@ pub fn decode(group: GroupId, index: u64, value: Bytes) -> Result<StoredEntry, D
     if stored != computed {
         return Err(damaged(EntryDamage::Checksum { stored, computed }));
     }
-    // The checksum stands at the same place in every version, so what follows is as written.
+    // Every version has the checksum at the same offset, so the remaining bytes can be trusted.
     let version = rest.get_u8();
     if version != VERSION {
         return Err(damaged(EntryDamage::UnknownVersion { version }));

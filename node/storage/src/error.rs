@@ -1,27 +1,28 @@
-//! What a store answers when it can't do its work, in words that don't name the store behind it.
+//! `StorageError`: why a storage call failed, independent of the engine behind it.
 
 use std::path::{Path, PathBuf};
 
-/// Why a storage call failed. Cheap to clone: one failed sync answers many waiting writes.
+/// Why a storage call failed. It is `Clone` because one failed sync fails many waiting writes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StorageError {
-    /// Stored bytes are not what was written. Never retried: a read of one entry is repaired from
-    /// another replica, a store that doesn't open is lost.
+    /// Stored bytes differ from what was written. Retrying does not help: a damaged entry is
+    /// repaired from another replica, and a store that does not open is lost.
     #[error("stored data is damaged: {what}; {advice}")]
     Damaged {
         /// What was read and what was wrong with it.
         what: String,
-        /// What a person, or the caller, can do about it.
+        /// What the operator or the caller can do about it.
         advice: &'static str,
     },
-    /// The disk or the operating system refused. After a failed write the process must stop.
+    /// The disk or the operating system returned an error. After a failed write the process must
+    /// stop.
     #[error("storage failed: {what}")]
     Io {
         /// The operation and the system's reason.
         what: String,
     },
-    /// No space is left. Like `Io` once it comes from a write: admission control should have
-    /// refused work before this point.
+    /// No space is left. From a write it is as fatal as `Io`: admission control should have
+    /// rejected work before this point.
     #[error("the disk is full: {what}")]
     Full {
         /// The operation that found no space.
@@ -45,7 +46,7 @@ pub enum StorageError {
         /// Newest format this version reads.
         supported: u32,
     },
-    /// The writer stopped after an earlier failure, or was closed. This write was not attempted.
+    /// The log writer was closed or stopped after an earlier failure. This write was not attempted.
     #[error("the log writer has stopped: {reason}")]
     Stopped {
         /// The failure that stopped it.
@@ -53,15 +54,15 @@ pub enum StorageError {
     },
 }
 
-/// Advice for a single value: other replicas have it.
+/// Advice for a single damaged value, which other replicas still have.
 pub(super) const ADVICE_VALUE: &str = "it will be fetched again from another replica";
 
-/// Advice for a whole store. Such a disk never comes back under its old identity: it may have lost
-/// votes and entries that this node acknowledged, and others count on them.
+/// Advice for a damaged store. Such a disk must never rejoin under its old identity: it may have
+/// lost votes and entries that this node acknowledged and that others rely on.
 pub(super) const ADVICE_STORE: &str = "count this disk as lost: move its directory away, start \
      with an empty one, and let the node catch up from the others as a new replica";
 
-/// What the system said about a file.
+/// Converts an I/O error on `path`. `doing` names the operation, for example "reading".
 pub(super) fn io_error(doing: &str, path: &Path, error: &std::io::Error) -> StorageError {
     let what = format!("{doing} {}: {error}", path.display());
     match error.kind() {

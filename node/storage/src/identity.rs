@@ -1,9 +1,8 @@
-//! Who this data directory is: which node, under which label, in which cluster, in which format.
+//! The identity of a data directory: node UUID, label, cluster, feature level and store format.
 //!
-//! A disk is the node: the uuid is made with the directory and never leaves it, so a replaced
-//! disk is another node and gets other replica ids, and a copied label can't take a place that
-//! isn't its own. The identity stands in the store beside the data that it describes, written
-//! before anything else, so that neither can be found without the other.
+//! A node is identified by its disk. The UUID is created with the directory and stays with it, so a
+//! replaced disk is a new node with new replica ids, and reusing a label cannot impersonate another
+//! node. The identity is written to the store before any data, so data never exists without it.
 
 use bytes::Bytes;
 use node_core::codec::{DecodeError, Reader, Writer};
@@ -15,25 +14,25 @@ use super::{
     Durability, Engine, KeyRange, ScanLimit, Space, StorageError, WriteBatch, keys, sealed,
 };
 
-/// Format of the whole store: which spaces there are and how keys are laid out.
+/// Format version of the whole store: its key spaces and key layout.
 pub const STORE_FORMAT: u32 = 1;
 
-/// As quipu 0.1 wrote it.
+/// The identity record without a feature level, as release 0.1 writes it.
 const IDENTITY_VERSION_FIRST: u8 = 1;
-/// With the feature level. Quipu 0.1 does not open such a store, and that is the purpose.
+/// The identity record with a feature level. Release 0.1 rejects it, which prevents a downgrade.
 const IDENTITY_VERSION_LEVELS: u8 = 2;
 const STORE_FORMAT_VERSION: u8 = 1;
 
 /// The identity of an open store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeIdentity {
-    /// This disk, for ever.
+    /// Identifies this data directory permanently.
     pub node: NodeUuid,
-    /// What people call the node.
+    /// The node id that operators use.
     pub label: NodeLabel,
-    /// The cluster it belongs to; `None` until it bootstrapped or joined one.
+    /// The node's cluster; `None` until the node has bootstrapped or joined one.
     pub cluster: Option<ClusterId>,
-    /// The cluster's feature level, as far as this node has heard.
+    /// The highest finalized feature level of the cluster that this node has seen.
     pub level: FeatureLevel,
 }
 
@@ -42,15 +41,15 @@ pub struct NodeIdentity {
 pub struct ExpectedIdentity {
     /// From `--node-id`.
     pub label: NodeLabel,
-    /// The cluster it was told to be in; `None` takes the one in the directory.
+    /// The cluster that the node must belong to; `None` accepts the one in the directory.
     pub cluster: Option<ClusterId>,
-    /// Used only if the directory is empty: the uuid of a new node.
+    /// The UUID for a new node. Used only if the directory is empty.
     pub uuid_if_new: NodeUuid,
-    /// What the starting build speaks.
+    /// The feature levels that this build supports.
     pub levels: FeatureRange,
 }
 
-/// Why a directory is not the one that this node may use.
+/// Why this node may not use a data directory.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdentityError {
     /// The disk holds another cluster's data.
@@ -59,9 +58,7 @@ pub enum IdentityError {
         another --data-dir, or empty this one if its data is no longer needed"
     )]
     OtherCluster {
-        /// In the directory.
         found: ClusterId,
-        /// Asked for.
         expected: ClusterId,
     },
     /// The disk holds another node's data.
@@ -70,20 +67,16 @@ pub enum IdentityError {
         --node-id {found}, or give node {given} another --data-dir"
     )]
     OtherLabel {
-        /// In the directory.
         found: NodeLabel,
-        /// Asked for.
         given: NodeLabel,
     },
-    /// The cluster has finalized a feature level that this build does not speak.
+    /// The cluster has finalized a feature level that this build does not support.
     #[error(
         "this node's cluster has finalized feature level {finalized}, and this build speaks \
         {supported_levels}; start the node with a build that speaks it, nothing was changed"
     )]
     LevelNotSupported {
-        /// The cluster's.
         finalized: FeatureLevel,
-        /// By this build.
         supported_levels: FeatureRange,
     },
     /// The store could not be read or written.
@@ -92,8 +85,8 @@ pub enum IdentityError {
 }
 
 impl NodeIdentity {
-    /// Reads the identity of the store behind `engine`, or writes it, synced, if the store is
-    /// empty. Nothing changes if it is not the expected one.
+    /// Reads the store's identity, or writes and syncs a new one if the store is empty. A mismatch
+    /// with `expected` returns an error and changes nothing.
     pub fn open(engine: &dyn Engine, expected: ExpectedIdentity) -> Result<Self, IdentityError> {
         let format_found = check_format(engine)?;
         let key = keys::node_identity();
@@ -113,7 +106,7 @@ impl NodeIdentity {
             let (finalized, supported_levels) = (identity.level, expected.levels);
             return Err(IdentityError::LevelNotSupported { finalized, supported_levels });
         }
-        // The node may have ended in the middle of `raise_level`.
+        // The node may have crashed in the middle of `raise_level`.
         engine.reach_level(identity.level)?;
         match (identity.cluster, expected.cluster) {
             (Some(found), Some(expected)) if found != expected => {
@@ -124,8 +117,8 @@ impl NodeIdentity {
         }
     }
 
-    /// Makes this node a member of `cluster` for ever, synced before it returns. A node that
-    /// already is in another cluster refuses.
+    /// Makes this node a permanent member of `cluster`, and syncs that before it returns. Fails if
+    /// the node already belongs to another cluster.
     pub fn adopt(self, engine: &dyn Engine, cluster: ClusterId) -> Result<Self, IdentityError> {
         match self.cluster {
             Some(found) if found == cluster => return Ok(self),
@@ -139,8 +132,8 @@ impl NodeIdentity {
         Ok(identity)
     }
 
-    /// Remembers the cluster's feature level, synced before it returns: a build that does not
-    /// speak it will not open this store.
+    /// Stores and syncs the cluster's feature level. From then on, builds that do not support the
+    /// level refuse to open this store.
     pub fn raise_level(
         self,
         engine: &dyn Engine,
@@ -151,7 +144,7 @@ impl NodeIdentity {
         }
         let identity = Self { level, ..self };
         identity.keep(engine)?;
-        // AFTER the identity, which keeps older builds away from what they would misread.
+        // AFTER the identity is synced, which keeps older builds from misreading the new formats.
         engine.reach_level(level)?;
         Ok(identity)
     }
@@ -164,7 +157,7 @@ impl NodeIdentity {
 
     fn create(engine: &dyn Engine, expected: ExpectedIdentity) -> Result<Self, StorageError> {
         let ExpectedIdentity { label, cluster, uuid_if_new: node, levels } = expected;
-        // A build that has given up the first levels begins with its lowest.
+        // A build that no longer supports the first levels starts at its lowest one.
         let identity = Self { node, label, cluster, level: levels.min };
         let mut batch = WriteBatch::new();
         let key = keys::store_format();
@@ -215,7 +208,7 @@ impl NodeIdentity {
     }
 }
 
-/// Whether the store has a format this version reads; `false` if it is empty.
+/// Checks that this build can read the store's format. Returns `false` if the store is empty.
 fn check_format(engine: &dyn Engine) -> Result<bool, StorageError> {
     let key = keys::store_format();
     let Some(value) = engine.get(Space::State, &key)? else {

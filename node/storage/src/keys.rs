@@ -1,4 +1,4 @@
-//! Every key of the store. Whoever has read this file knows what a node's disk holds.
+//! The layout of every key in the store.
 //!
 //! ```text
 //! Space::Log     group u32 | index u64                      an entry of a Raft log
@@ -8,11 +8,13 @@
 //!                kind u8                                    one value per node
 //! ```
 //!
-//! Numbers are big-endian, so that the order of the keys is the order of the numbers. A range
-//! never reaches into the next group or kind: its end is its greatest key and one zero byte.
+//! Numbers are big-endian, so keys sort numerically. A range never reaches into the next group or
+//! kind: its end is its greatest key followed by a zero byte.
 //!
-//! Keys are stored: numbers of kinds are never changed and never used again.
-//! `docs/formats/storage-keys.md` says the same for readers outside this code.
+//! A log group is the Raft group of a partition; a table group holds metadata or consumer groups.
+//!
+//! Keys are stored, so the number of a kind is never changed or reused.
+//! `docs/formats/storage-keys.md` documents the same layout.
 
 use std::ops::Range;
 
@@ -27,11 +29,11 @@ const GROUP_BYTES: usize = 4;
 const NUMBER_BYTES: usize = 8;
 const HASH_BYTES: usize = 16;
 
-/// With this kind begin the rows that the log of segments keeps for itself. Nothing above the
-/// engine reads them, and `segments/rows.rs` has the rest of their keys.
+/// The first key byte of the segment log's internal rows. Nothing above the engine reads them;
+/// `segments/rows.rs` defines the rest of their keys.
 pub const SEGMENT_ROWS: u8 = 130;
 
-/// What a key of [`Space::State`] leads to. The numbers are stored.
+/// The kind of value under a key of [`Space::State`]. The numbers are stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum KeyKind {
@@ -39,35 +41,35 @@ pub enum KeyKind {
     Vote = 1,
     /// Per group: position of the last entry that openraft purged. Bytes may stay for longer.
     LastPurged = 2,
-    /// Per log group: what apply knows beside the tables: offsets, chain hash, last applied.
+    /// Per log group: the state machine's offsets, chain hash and last applied entry.
     Head = 3,
-    /// Per log group and producer id: the batches remembered of one producer.
+    /// Per log group and producer id: the producer's recent batches, for deduplication.
     Producer = 4,
-    /// Per log group and Raft index: a checkpoint at that entry, a rung of the ladder.
+    /// Per log group and Raft index: the checkpoint taken at that entry.
     Checkpoint = 5,
-    /// Per log group and base offset: which entry holds the records from there, and its times.
+    /// Per log group and base offset: the entry that holds those records, and its timestamps.
     Index = 6,
     /// Per table group: its full snapshot.
     Snapshot = 7,
     /// Per table group: position of the last entry known to be committed.
     Committed = 8,
-    /// Per group hosted here: the manifest record, from which a start finds its replicas.
+    /// Per local replica: its manifest record, by which the node finds it at startup.
     Replica = 9,
-    /// Per log group: what is known of its rungs without opening their checkpoints.
+    /// Per log group: a summary of its checkpoints, readable without opening them.
     CheckpointList = 10,
     /// Per log group and hash of a record's key: the key's version, and where its newest record is.
     RecordKey = 11,
-    /// Per log group and Raft index of a rung: record keys that changed since the rung before.
+    /// Per log group and checkpoint index: record keys changed since the previous checkpoint.
     CheckpointKeys = 12,
-    /// Per log group: record keys as they were where the log starts.
+    /// Per log group: the state of the record keys at the log start.
     StartKeys = 13,
-    /// Per group: of which term its newest entries are, and the vote at that time.
+    /// Per group: the term of its newest entries, and the vote when that was written.
     NewestTerm = 14,
-    /// Per log group and base offset: the event ids of one batch, where each is taken once.
+    /// Per log group and base offset: the event ids of one batch, if ids must be unique.
     EventIds = 15,
-    /// Per log group: which runs its event index has.
+    /// Per log group: the list of runs in its event index.
     EventCatalog = 16,
-    /// Per log group, run and greatest posting, which stand in the place of a hash: a page.
+    /// Per log group, run and greatest posting (the two fill the hash): a page of the event index.
     EventPage = 17,
     /// Per log group: the greatest timestamps that searches have found.
     TimeRanges = 18,
@@ -77,7 +79,7 @@ pub enum KeyKind {
     StoreFormat = 129,
 }
 
-/// How keys of a kind go on after the kind.
+/// The fields that follow the kind byte in a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Shape {
     Node,
@@ -167,19 +169,15 @@ impl KeyKind {
 /// Keys from `start`, inclusive, to `end`, exclusive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyRange {
-    /// The first key that belongs to it.
     pub start: Bytes,
-    /// The first key that doesn't.
     pub end: Bytes,
 }
 
 impl KeyRange {
-    /// True if no key can be in it.
     pub fn is_empty(&self) -> bool {
         self.start >= self.end
     }
 
-    /// Whether `key` is in it.
     pub fn contains(&self, key: &[u8]) -> bool {
         *self.start <= *key && *key < *self.end
     }
@@ -189,7 +187,7 @@ impl KeyRange {
     }
 }
 
-/// The least key greater than `key`: where a scan goes on, or the end of a range that holds it.
+/// The smallest key greater than `key`: where a scan resumes, or the end of a range through `key`.
 pub fn after(key: &[u8]) -> Bytes {
     let mut next = BytesMut::with_capacity(key.len() + 1);
     next.put_slice(key);
@@ -248,7 +246,7 @@ pub fn head(group: GroupId) -> Bytes {
     of_group(KeyKind::Head, group)
 }
 
-/// What is known of a log group's rungs without opening their checkpoints.
+/// Key of [`KeyKind::CheckpointList`].
 pub fn checkpoint_list(group: GroupId) -> Bytes {
     of_group(KeyKind::CheckpointList, group)
 }
@@ -268,12 +266,12 @@ pub fn checkpoint(group: GroupId, index: u64) -> Bytes {
     of_number(KeyKind::Checkpoint, group, index)
 }
 
-/// All rungs of `group`, in the order of their entries.
+/// All checkpoints of `group`, in log order.
 pub fn checkpoints(group: GroupId) -> KeyRange {
     all_of(KeyKind::Checkpoint, group)
 }
 
-/// Rungs of `group` up to and including the one at `index_last`.
+/// The checkpoints of `group` up to and including the one at `index_last`.
 pub fn checkpoints_through(group: GroupId, index_last: u64) -> KeyRange {
     numbers(KeyKind::Checkpoint, group, 0, index_last)
 }
@@ -288,13 +286,13 @@ pub fn indexes(group: GroupId) -> KeyRange {
     all_of(KeyKind::Index, group)
 }
 
-/// Index of `group` from the one with `base_offset_first` on.
+/// The index records of `group` from base offset `base_offset_first` on.
 pub fn indexes_from(group: GroupId, base_offset_first: u64) -> KeyRange {
     numbers(KeyKind::Index, group, base_offset_first, u64::MAX)
 }
 
-/// Index of `group` up to and including `base_offset_last`. The last of these holds the records
-/// at that offset.
+/// The index records of `group` up to and including `base_offset_last`. The last of them covers
+/// that offset.
 pub fn indexes_through(group: GroupId, base_offset_last: u64) -> KeyRange {
     numbers(KeyKind::Index, group, 0, base_offset_last)
 }
@@ -314,7 +312,7 @@ pub fn checkpoint_keys(group: GroupId, index: u64) -> Bytes {
     of_number(KeyKind::CheckpointKeys, group, index)
 }
 
-/// What changed up to and including the rung at `index_last`, in the order of the rungs.
+/// The [`KeyKind::CheckpointKeys`] rows up to and including `index_last`, in log order.
 pub fn checkpoint_keys_through(group: GroupId, index_last: u64) -> KeyRange {
     numbers(KeyKind::CheckpointKeys, group, 0, index_last)
 }
@@ -384,7 +382,7 @@ pub fn replica(group: GroupId) -> Bytes {
     of_group(KeyKind::Replica, group)
 }
 
-/// The manifest: one record for each group hosted here.
+/// The manifest: one record for each local replica.
 pub fn replicas() -> KeyRange {
     let first = of_group(KeyKind::Replica, GroupId(0));
     KeyRange::of_keys(first, &of_group(KeyKind::Replica, GroupId(u32::MAX)))
@@ -400,19 +398,18 @@ pub fn store_format() -> Bytes {
     of_node(KeyKind::StoreFormat)
 }
 
-/// A key of [`Space::State`], taken apart.
+/// A parsed key of [`Space::State`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StateKey {
-    /// What it leads to.
     pub kind: KeyKind,
-    /// Whose it is; `None` for what a node has once.
+    /// `None` for the keys that exist once per node.
     pub group: Option<GroupId>,
     /// Producer id, Raft index or base offset; `None` where a group has one value, or one for
     /// each hash.
     pub number: Option<u64>,
 }
 
-/// Takes a key of [`Space::State`] apart; `None` if it isn't one that this version writes.
+/// Parses a key of [`Space::State`]; `None` if this version writes no such key.
 pub fn parse_state(key: &[u8]) -> Option<StateKey> {
     let (&kind, rest) = key.split_first()?;
     let kind = KeyKind::of_number(kind)?;
@@ -435,7 +432,7 @@ pub fn parse_state(key: &[u8]) -> Option<StateKey> {
 
 /// Adds to `batch` the deletion of everything stored for `group`, its manifest record included.
 ///
-/// In one batch, hence all or nothing: no start can find a replica with half of its data.
+/// The batch is atomic, so a restart never finds a replica with only part of its data.
 pub fn delete_group(batch: &mut WriteBatch, group: GroupId) {
     for (space, range) in ranges_of_group(group) {
         batch.delete_range(space, range);
@@ -596,7 +593,7 @@ mod tests {
         }
     }
 
-    /// The bytes in the page after `name`, written as hex pairs in backquotes.
+    /// Parses the hex bytes in the row `name` of the format page's example table.
     fn bytes_on_page(name: &str) -> Vec<u8> {
         let (_, after) = PAGE.split_once(&format!("| {name} | `")).expect("the page has the row");
         let (hex, _) = after.split_once('`').expect("the backquote is closed");

@@ -1,8 +1,8 @@
-//! Deleting all that is stored of a group, and only what there is.
+//! Deletes a group's data without writing range tombstones for ranges that are empty.
 //!
-//! RocksDB goes through every deleted range of a memtable again for the first read after each
-//! write: of a thousand new replicas that delete a dozen empty ranges each, that took half of the
-//! node's memory and most of the time.
+//! RocksDB processes every range tombstone of a memtable again on the first read after each write.
+//! If a thousand new replicas each deleted a dozen empty ranges, that would take half of the node's
+//! memory and most of its time.
 
 use node_core::ids::GroupId;
 
@@ -12,7 +12,7 @@ use super::{Engine, ScanLimit, StorageError, WriteBatch};
 /// Adds to `batch` the deletion of everything stored for `group`, its manifest record included.
 ///
 /// # Errors
-/// The engine's; what can't be read because it is damaged is deleted.
+/// Returns the engine's read errors, except for damage: a damaged range is deleted.
 pub fn delete(
     engine: &dyn Engine,
     batch: &mut WriteBatch,

@@ -1,18 +1,23 @@
-//! The node's disk: one ordered store for all groups, and one writer in front of it.
+//! A node's disk: one ordered key-value store for all Raft groups, and one writer in front of it.
+//! This is the only crate that uses RocksDB.
 //!
-//! Everything the node must remember goes through [`Engine`], a small object-safe trait whose
-//! implementations pass the same tests. A node has a [`segments::SegmentEngine`], with
-//! [`rocks::RocksEngine`] for its [`Rows`]. Simulations have [`memory::MemoryEngine`] in RocksDB's
-//! place, which loses what was not synced when its power is cut, and lies, fails and forgets as
-//! disks do.
+//! Everything that a node persists goes through the [`Engine`] trait. Its calls block the thread
+//! (microseconds from a cache, milliseconds from a disk). There are three engines:
 //!
-//! Writes of consensus (votes, entries, truncations) go through [`log_writer::LogWriter`] only:
-//! it keeps the order of all groups in one queue and pays one fsync for many of them.
+//! - [`segments`]: the engine of a node, a log of segment files with a [`Rows`] store as its index.
+//! - [`rocks`]: RocksDB, the row store of a real node.
+//! - [`memory`]: replaces RocksDB in simulations, with power cuts and injected disk faults.
 //!
-//! What the bytes mean is decided elsewhere: keys in [`keys`], a stored Raft entry in [`entry`],
-//! the frame of every other value in [`sealed`]. RocksDB is named in this folder only.
+//! Raft's writes (votes, entries, truncations) go through [`log_writer`] only. It orders the writes
+//! of all groups in one queue and commits many of them with one fsync, within [`limits`].
 //!
-//! Calls of an engine block the thread (microseconds from the cache, milliseconds from a disk).
+//! The other modules define what is stored:
+//!
+//! - [`keys`]: the layout of every key; [`leftovers`] deletes those of one group.
+//! - [`entry`]: the encoding of a Raft entry.
+//! - [`sealed`] and [`row`]: the checksummed envelope of every other value.
+//! - [`identity`]: the node and cluster that a data directory belongs to.
+//! - [`manifest`]: the replicas that it holds.
 
 mod batch;
 pub mod entry;
@@ -37,16 +42,16 @@ pub use keys::KeyRange;
 use node_core::features::FeatureLevel;
 pub use writer_stats::{LogWriterStats, SYNC_LATENCY_BUCKETS};
 
-/// A part of the store with its own files and its own tuning. One write may touch both.
+/// A key space with its own files and tuning (a RocksDB column family). A batch may span both.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Space {
     /// Entries of the Raft logs: large values, written once, read in order, deleted by ranges.
     Log,
-    /// All else: votes, partition heads, indexes, checkpoints. Small values, often overwritten.
+    /// Votes, partition heads, indexes, checkpoints and the rest: small values, often overwritten.
     State,
 }
 
-/// What a power cut may take from a write that was answered.
+/// Whether a completed write survives a power cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Durability {
     /// Visible at once, and survives the end of the process. A power cut may lose it, together
@@ -56,12 +61,12 @@ pub enum Durability {
     Synced,
 }
 
-/// Where a scan stops. Whatever the limits, a scan of a range that has keys returns one.
+/// Limits the result of a scan. A scan of a non-empty range returns at least one pair regardless.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ScanLimit {
-    /// Pairs at most.
+    /// The maximum number of pairs.
     pub items: usize,
-    /// Bytes of keys and values at most; only the first pair may exceed it alone.
+    /// The maximum total size of keys and values; only the first pair may exceed it.
     pub bytes: usize,
 }
 
@@ -87,8 +92,8 @@ pub type KeyValue = (Bytes, Bytes);
 
 /// An ordered store of bytes with atomic, optionally synced writes.
 ///
-/// Keys are ordered as byte strings. A value that can't be trusted is never returned: the call
-/// answers [`StorageError::Damaged`]. A missing key is `None`, never an error.
+/// Keys are ordered as byte strings. A read that detects corruption returns
+/// [`StorageError::Damaged`], never the value. A missing key is `None`, never an error.
 pub trait Engine: Send + Sync {
     /// The value of `key`.
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StorageError>;
@@ -117,29 +122,31 @@ pub trait Engine: Send + Sync {
         self.write(batch, Durability::Buffered)
     }
 
-    /// No build below `level` will open this store again, so it may use that level's formats.
+    /// Allows the formats of `level`. The caller guarantees that no older build opens this store
+    /// again.
     fn reach_level(&self, _level: FeatureLevel) -> Result<(), StorageError> {
         Ok(())
     }
 
-    /// Bytes this store occupies on its disk, deleted ones included until they are given back.
+    /// Bytes that this store occupies on disk, including deleted data that is not reclaimed yet.
     fn bytes_used(&self) -> Result<u64, StorageError>;
 
     /// Bytes the disk has left for this store; `None` where nothing limits it.
     fn space_left(&self) -> Result<Option<u64>, StorageError>;
 
-    /// Bytes of the store's file system, for tools; `None` where that can't be told.
+    /// The size of the store's file system in bytes, for tools; `None` if it is unknown.
     fn space_total(&self) -> Option<u64> {
         None
     }
 }
 
-/// A sorted store that can do without a write-ahead log, because another log has its writes.
+/// The row store under the segment log: a sorted store that can run without a write-ahead log of
+/// its own, because the segments contain its writes.
 pub trait Rows: Engine {
-    /// From now on any end of the process may lose the writes since the last flush. What is left is
-    /// a first part of all writes, in both spaces. No later write may be `Synced`.
+    /// Turns the write-ahead log off. From now on a crash may lose the writes since the last flush;
+    /// what survives is a prefix of all writes, across both spaces. No later write may be `Synced`.
     fn give_up_log(&self);
 
-    /// Puts all earlier writes on stable storage. Other writes go on meanwhile.
+    /// Puts all earlier writes on stable storage, without blocking concurrent writes.
     fn flush(&self) -> Result<(), StorageError>;
 }

@@ -1,17 +1,16 @@
-//! The one writer of a node: the writes of all groups become one batch and one fsync.
+//! The node's single log writer: group commit of the writes of all Raft groups.
 //!
-//! A request is answered when it is on the disk (or, if it did not ask for a sync, when it is
-//! written). Requests take effect and are answered in the order in which they were submitted,
-//! whatever group they come from: that a vote is durable BEFORE the entries of its term, and a
-//! truncation BEFORE what replaces the truncated, is a safety rule of Raft. While one fsync runs
-//! the next group gathers, so the batch grows with the load by itself.
+//! A request completes when it is synced, or when it is written if it needs no sync. Requests take
+//! effect and complete in submission order, across all groups. Raft's safety depends on that: a
+//! vote is durable BEFORE the entries of its term, and a truncation BEFORE the entries that replace
+//! the truncated ones. Requests accumulate while an fsync runs, so commits grow with the load.
 //!
-//! A write or a sync that fails stops the writer for good: that request and all others get an
-//! error and [`LogWriter::failed`] resolves, so that the process can stop. Nothing is retried on
-//! a disk that said no, for the kernel may have dropped the very pages that could not be written.
+//! A failed write or sync stops the writer permanently: that request and all later ones fail, and
+//! [`LogWriter::failed`] resolves so that the process can stop. Nothing is retried, because the
+//! kernel may have dropped the pages that it could not write.
 //!
-//! Two ways to run, one loop: on a thread of its own in production, or as a task of a simulation
-//! where the sync takes simulated time and a power cut may come between write and sync.
+//! The same loop runs on a dedicated thread in production and as a task in a simulation, where a
+//! sync takes simulated time and a power cut may come between the write and the sync.
 
 #[cfg(test)]
 mod tests;
@@ -34,17 +33,15 @@ use super::limits::{
 use super::writer_stats::{Counters, LogWriterStats};
 use super::{Durability, Engine, StorageError, WriteBatch};
 
-/// Called once with the outcome of a request, on the writer's thread or task: be quick, and
-/// don't wait for the writer.
+/// Called once with the outcome of a request, on the writer's thread or task. It must be quick and
+/// must not wait for the writer.
 pub type WriteDone = Box<dyn FnOnce(Result<(), StorageError>) + Send>;
 
 /// One atomic write.
 pub struct WriteRequest {
-    /// Written as a whole or not at all.
     pub batch: WriteBatch,
-    /// Whether `done` waits until a power cut can't lose it.
+    /// Whether to sync the batch before `done` is called.
     pub sync: bool,
-    /// Gets the outcome.
     pub done: WriteDone,
 }
 
@@ -52,20 +49,20 @@ pub struct WriteRequest {
 pub struct SyncDelay(Box<dyn FnMut() -> Duration + Send>);
 
 impl SyncDelay {
-    /// The same for every sync. Even if it is zero, other tasks run before the sync.
+    /// A constant delay. Even if it is zero, other tasks run before the sync.
     pub fn fixed(delay: Duration) -> Self {
         Self(Box::new(move || delay))
     }
 
-    /// Asked before each sync, so that a simulation can draw it, or make a disk slow.
+    /// Calls `draw` before each sync, so that a simulation can randomize the delay or slow a disk.
     pub fn drawn(draw: impl FnMut() -> Duration + Send + 'static) -> Self {
         Self(Box::new(draw))
     }
 }
 
-/// The handle of the writer. Clones share it; when the last one is dropped the writer finishes
-/// what was submitted and ends. A writer on a thread has let go of its engine when that drop
-/// returns: a process that ends while RocksDB is open on some thread is aborted by it.
+/// A cloneable handle to the writer. When the last clone is dropped, the writer finishes the
+/// submitted requests and exits. For a writer on a thread, that drop waits until the engine is
+/// released, because RocksDB aborts a process that exits while it is open on another thread.
 #[derive(Clone)]
 pub struct LogWriter {
     handle: Arc<Handle>,
@@ -74,15 +71,15 @@ pub struct LogWriter {
 /// Closes the writer when no clone of [`LogWriter`] is left.
 struct Handle {
     shared: Arc<Shared>,
-    /// Of a real node.
+    /// `None` if the writer runs as a task.
     thread: Option<JoinHandle<()>>,
 }
 
 struct Shared {
     queue: Mutex<Queue>,
-    /// A request arrived, or the writer shall end.
+    /// Wakes the writer when a request arrives or the queue is closed.
     arrived: Notify,
-    /// The queue became shorter, or the writer failed.
+    /// Wakes callers that wait for capacity when the queue shrinks or the writer stops.
     freed: Notify,
     failure: watch::Sender<Option<StorageError>>,
     ended: watch::Sender<bool>,
@@ -92,15 +89,15 @@ struct Shared {
 #[derive(Default)]
 struct Queue {
     requests: VecDeque<WriteRequest>,
-    /// Of the requests that wait and of the group that is being written.
+    /// The size of the waiting requests plus the commit in progress.
     bytes: usize,
-    /// No handle is left, or `close` was called: end when the queue is empty.
+    /// The last handle was dropped or `close` was called: the writer exits once the queue is empty.
     closing: bool,
-    /// Nobody will look at the queue again.
+    /// The writer has exited, so new requests are rejected.
     ended: bool,
 }
 
-/// What goes to the disk together.
+/// The requests that share one write and one sync.
 #[derive(Default)]
 struct Group {
     batch: WriteBatch,
@@ -110,8 +107,8 @@ struct Group {
 }
 
 impl LogWriter {
-    /// Starts the writer of a real node, on a thread of its own: an fsync blocks for
-    /// milliseconds, which no runtime thread may.
+    /// Starts the writer of a real node on a dedicated thread, because an fsync blocks for too long
+    /// to run on the async runtime.
     pub fn on_thread(engine: Arc<dyn Engine>) -> Result<Self, StorageError> {
         let shared = Shared::new();
         let running = run(engine, shared.clone(), None);
@@ -126,19 +123,18 @@ impl LogWriter {
 
     /// Starts the writer of a simulated node as a task of the current tokio runtime.
     ///
-    /// Each group is staged, then the delay passes, then it is synced: a power cut
-    /// that comes before the sync loses it, as far as the engine's cut says so.
+    /// Each commit is staged, delayed and then synced, so a power cut during the delay may lose it.
     pub fn on_task(engine: Arc<dyn Engine>, delay: SyncDelay) -> Self {
         let shared = Shared::new();
         tokio::spawn(run(engine, shared.clone(), Some(delay)));
         Self { handle: Arc::new(Handle { shared, thread: None }) }
     }
 
-    /// Queues a request. Never blocks and never refuses; once the writer has stopped, `done` gets
+    /// Queues a request without blocking. If the writer has stopped, `done` gets
     /// [`StorageError::Stopped`].
     ///
-    /// The queue is bounded by callers that await [`LogWriter::room`] before they submit work
-    /// which could wait. Votes and truncations, small and few, needn't.
+    /// To keep the queue bounded, callers await [`LogWriter::room`] before they submit work that
+    /// can wait. Votes and truncations are small and rare, and need not.
     pub fn submit(&self, request: WriteRequest) {
         let shared = &self.handle.shared;
         let mut queue = shared.queue();
@@ -154,13 +150,13 @@ impl LogWriter {
         shared.arrived.notify_one();
     }
 
-    /// Waits until the queue is shorter than [`WRITER_QUEUE_BYTES_MAX`]: the back-pressure of the
-    /// disk. An error says that the writer has stopped and there will be no room again.
+    /// Applies back-pressure: waits until the queue is below [`WRITER_QUEUE_BYTES_MAX`]. Fails if
+    /// the writer has stopped.
     pub async fn room(&self) -> Result<(), StorageError> {
         let shared = &self.handle.shared;
         loop {
             let mut freed = std::pin::pin!(shared.freed.notified());
-            // Listening BEFORE looking, or a notification in between would be missed.
+            // Register BEFORE checking, or a notification in between would be missed.
             freed.as_mut().enable();
             if shared.failure().is_some() || shared.queue().ended {
                 return Err(shared.stopped());
@@ -172,8 +168,8 @@ impl LogWriter {
         }
     }
 
-    /// Resolves with the first error, and never if there is none. The process must then stop.
-    /// It holds no handle, so it doesn't keep the writer open.
+    /// Resolves with the writer's first error, after which the process must stop; otherwise never.
+    /// The future holds no handle, so it does not keep the writer open.
     pub fn failed(&self) -> impl Future<Output = StorageError> + Send + 'static {
         let mut failure = self.handle.shared.failure.subscribe();
         async move {
@@ -191,21 +187,21 @@ impl LogWriter {
         self.handle.shared.failure()
     }
 
-    /// Ends the writer after everything submitted so far is written and answered. When this
-    /// returns the writer has let go of its engine.
+    /// Stops the writer after all submitted requests have completed. The writer has released its
+    /// engine when this returns.
     pub async fn close(self) {
         let mut ended = self.handle.shared.ended.subscribe();
         self.handle.shared.close();
-        // An error means that the writer is gone, which is what is waited for.
+        // An error means that the writer is gone, which is the awaited state.
         let _ = ended.wait_for(|ended| *ended).await;
     }
 
-    /// Something waits or is being written or synced.
+    /// Whether any request is queued, being written or being synced.
     pub fn is_busy(&self) -> bool {
         self.handle.shared.queue().bytes > 0
     }
 
-    /// What the writer did so far, for the metrics.
+    /// The writer's counters, for the metrics.
     pub fn stats(&self) -> LogWriterStats {
         let shared = &self.handle.shared;
         let (requests, bytes) = {
@@ -220,10 +216,10 @@ impl Drop for Handle {
     fn drop(&mut self) {
         self.shared.close();
         if let Some(thread) = self.thread.take()
-            // A completion may be the last to hold the handle: it runs on the writer's thread.
+            // A callback on the writer's thread may drop the last handle; it can't join itself.
             && thread.thread().id() != std::thread::current().id()
         {
-            // Its only way to fail is a panic, which was printed when it happened.
+            // Joining fails only after a panic, which was already printed.
             let _ = thread.join();
         }
     }
@@ -260,7 +256,7 @@ impl Shared {
         StorageError::Stopped { reason }
     }
 
-    /// Stops the writer for good. Only the first error is kept: it is the cause of the others.
+    /// Stops the writer permanently. Only the first error is kept, since it causes the others.
     fn fail(&self, error: StorageError) {
         let first = self.failure.send_if_modified(|failure| {
             let first = failure.is_none();
@@ -277,7 +273,7 @@ impl Shared {
         self.arrived.notify_one();
     }
 
-    /// The oldest requests, as many as go into one group; `None` when the writer shall end.
+    /// Waits for requests and takes as many as fit into one commit; `None` if the writer must exit.
     async fn next_group(&self) -> Option<Group> {
         loop {
             {
@@ -286,8 +282,7 @@ impl Shared {
                     return Some(queue.take_group());
                 }
                 if queue.closing {
-                    // Under the lock: a request comes either before and is written, or after and
-                    // is answered that the writer has stopped.
+                    // Set under the lock, so that every request is either written or rejected.
                     queue.ended = true;
                     return None;
                 }
@@ -296,7 +291,7 @@ impl Shared {
         }
     }
 
-    /// Answers every request of a group, in order.
+    /// Completes every request of a commit, in order.
     fn finish(&self, group: Group, outcome: &Result<(), StorageError>) {
         if let Err(error) = outcome {
             self.fail(error.clone());
@@ -308,8 +303,8 @@ impl Shared {
         }
     }
 
-    /// A panic in a completion is a bug that leaves its group waiting for ever: it stops the
-    /// writer, loudly, but not before the others have their answers.
+    /// Runs one callback. A panic in it is a bug that would leave its Raft group waiting forever,
+    /// so it stops the writer; the other callbacks still run.
     fn answer(&self, done: WriteDone, outcome: Result<(), StorageError>) {
         if catch_unwind(AssertUnwindSafe(|| done(outcome))).is_err() {
             self.fail(StorageError::Stopped {
@@ -321,7 +316,7 @@ impl Shared {
 
 #[cfg(quipu_zoo)]
 impl Shared {
-    /// [`Bug::AckBeforeSync`]: what is to be synced is written and answered, and synced only then.
+    /// [`Bug::AckBeforeSync`]: completes a commit after its write, before its sync.
     fn acknowledge_before_sync(
         &self,
         engine: &dyn Engine,
@@ -338,7 +333,8 @@ impl Shared {
         WriteBatch::new()
     }
 
-    /// [`Bug::SyncCoversLater`]: what arrived during a sync is answered with it.
+    /// [`Bug::SyncCoversLater`]: completes requests that arrived during a sync as if it covered
+    /// them.
     fn join_later(&self, engine: &dyn Engine, group: &mut Group) {
         let mut queue = self.queue();
         if !zoo::is(Bug::SyncCoversLater) || queue.requests.is_empty() {
@@ -373,7 +369,7 @@ impl Queue {
     }
 }
 
-/// Marks the end of the loop, also when its task is dropped in the middle of a write.
+/// Marks the writer as ended, even if its task is dropped in the middle of a write.
 struct EndOnDrop(Arc<Shared>);
 
 impl Drop for EndOnDrop {
@@ -383,8 +379,8 @@ impl Drop for EndOnDrop {
             queue.ended = true;
             std::mem::take(&mut queue.requests)
         };
-        // Outside the lock: dropping a completion may run code that submits again. They are not
-        // called: a task that is dropped is a host that lost its power, and hears nothing.
+        // Outside the lock, because dropping a callback may run code that submits again. The
+        // callbacks are not called: a dropped task simulates a host that lost power.
         drop(unanswered);
         self.0.freed.notify_waiters();
         self.0.ended.send_replace(true);
@@ -392,7 +388,7 @@ impl Drop for EndOnDrop {
 }
 
 async fn run(engine: Arc<dyn Engine>, shared: Arc<Shared>, mut delay: Option<SyncDelay>) {
-    // In this order, so that the engine is let go of BEFORE the end is announced.
+    // Locals drop in reverse order, so the engine is released BEFORE the end is announced.
     let end = EndOnDrop(shared);
     let engine = engine;
     let shared = &end.0;
@@ -446,8 +442,8 @@ fn checked_write(
     checked(|| engine.write(batch, durability))
 }
 
-/// A panic of the engine becomes an error, so that it stops the process in the ordinary way
-/// instead of killing the thread that everybody waits for.
+/// Turns a panic of the engine into an error, so that the process stops in the ordinary way instead
+/// of losing the thread that all writes wait for.
 fn checked(write: impl FnOnce() -> Result<(), StorageError>) -> Result<(), StorageError> {
     catch_unwind(AssertUnwindSafe(write)).unwrap_or_else(|_| {
         Err(StorageError::Io { what: "the engine panicked during a write, a bug".to_owned() })

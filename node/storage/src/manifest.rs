@@ -1,30 +1,29 @@
-//! Which replicas this disk holds: the list from which a start brings its groups up again.
+//! The manifest: the replicas that this disk holds, which the node reopens at startup.
 //!
-//! One record per group. What a record says (replica id, kind, topic and partition, founders) is
-//! decided and encoded by whoever hosts groups; here it is a version and bytes. A record is
-//! written in the batch that makes the group and deleted in the batch that deletes its data
-//! ([`keys::delete_group`]), so that neither is ever found without the other.
+//! There is one record per group. The replica layer defines its content (replica id, kind, topic
+//! and partition, initial members); here it is a version and opaque bytes. A record is written in
+//! the batch that creates the group and deleted in the batch that deletes its data
+//! ([`keys::delete_group`]), so neither exists without the other.
 
 use bytes::Bytes;
 use node_core::ids::GroupId;
 
 use super::{Engine, ScanLimit, Space, StorageError, WriteBatch, keys, sealed};
 
-/// Records read per step, so that a node with many groups needs little memory to list them.
+/// The page size of [`list`], so that listing many groups needs little memory.
 const STEP: ScanLimit = ScanLimit::new(1024, 1 << 20);
 
-/// One group of which this disk holds a replica.
+/// The manifest record of one local replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ManifestEntry {
-    /// The group.
     pub group: GroupId,
-    /// Format of the body; from 1.
+    /// Format version of the body, starting at 1.
     pub version: u8,
-    /// What the host needs to start it.
+    /// What the replica layer needs to open the replica.
     pub body: Bytes,
 }
 
-/// Adds to `batch` the record of `group`, in place of an older one.
+/// Adds to `batch` a write of the replica's record, replacing any older one.
 pub fn put(batch: &mut WriteBatch, replica: &ManifestEntry) {
     let key = keys::replica(replica.group);
     let value = sealed::seal(&key, replica.version, &replica.body);

@@ -1,4 +1,4 @@
-//! A row of [`Space::State`]: a sealed value of the one version this node writes.
+//! Reads and writes rows of [`Space::State`]: values in the [`sealed`] envelope, with version 1.
 
 use bytes::Bytes;
 
@@ -7,13 +7,12 @@ use super::{Engine, KeyRange, ScanLimit, Space, StorageError, WriteBatch, sealed
 
 const ROW_VERSION: u8 = 1;
 
-/// Writes a row.
 pub fn put(batch: &mut WriteBatch, key: Bytes, body: &[u8]) {
     let value = sealed::seal(&key, ROW_VERSION, body);
     batch.put(Space::State, key, value);
 }
 
-/// Reads a row.
+/// Reads a row and verifies its checksum and version.
 pub fn get(engine: &dyn Engine, key: &Bytes) -> Result<Option<Bytes>, StorageError> {
     match engine.get(Space::State, key)? {
         None => Ok(None),
@@ -27,7 +26,7 @@ pub fn list(engine: &dyn Engine, range: &KeyRange) -> Result<Vec<Bytes>, Storage
     rows.into_iter().map(|(key, value)| open(&key, value)).collect()
 }
 
-/// Takes a row's value out of its seal.
+/// Verifies a value that was read from `key`, and returns its body.
 pub fn open(key: &[u8], value: Bytes) -> Result<Bytes, StorageError> {
     let damaged = |what: String| StorageError::Damaged { what, advice: ADVICE_STORE };
     let opened = sealed::open(key, value).map_err(|error| damaged(error.to_string()))?;

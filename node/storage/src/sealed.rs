@@ -1,10 +1,10 @@
-//! The frame of every value that is not a log entry: checksummed, versioned, bound to its key.
+//! The envelope of every value except log entries: a checksum, a version and a body.
 //!
-//! RocksDB checks its blocks, but only from the moment it has the bytes, and it can't know that a
-//! value stands under the wrong key. A vote that went back one term breaks consensus, so each
-//! value carries a checksum over its key, its version and its body, made by whoever encoded it.
+//! RocksDB's block checksums cover bytes only once it has them, and can't detect a value under the
+//! wrong key. A vote that goes back one term breaks consensus, so each value is "sealed" with an
+//! end-to-end checksum over its key, version and body.
 //!
-//! The version is the body's: what it means is decided where the body is encoded.
+//! The version describes the body; the code that encodes the body defines it.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -16,22 +16,20 @@ pub const SEAL_BYTES: usize = 4 + 1;
 
 const CHECKSUM_BYTES: usize = 4;
 
-/// A value whose checksum held.
+/// The content of an envelope with a valid checksum.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sealed {
-    /// Format of the body; from 1.
+    /// Format version of the body, starting at 1.
     pub version: u8,
-    /// Shares the memory of the value it came in.
+    /// A slice of the stored value, not a copy.
     pub body: Bytes,
 }
 
-/// A value that must not be used.
+/// A stored value failed validation and must not be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("value of key {key:02x?}: {reason}")]
 pub struct DamagedValue {
-    /// Where it was read.
     pub key: Bytes,
-    /// What is wrong.
     pub reason: &'static str,
 }
 
@@ -41,7 +39,7 @@ impl From<DamagedValue> for StorageError {
     }
 }
 
-/// The value to store under `key`.
+/// Wraps `body` in an envelope for storing under `key`.
 pub fn seal(key: &[u8], version: u8, body: &[u8]) -> Bytes {
     let mut value = BytesMut::with_capacity(SEAL_BYTES + body.len());
     value.put_u32(0);
@@ -52,7 +50,7 @@ pub fn seal(key: &[u8], version: u8, body: &[u8]) -> Bytes {
     value.freeze()
 }
 
-/// What was sealed in `value`, which was read from `key`.
+/// Verifies and unwraps `value`, which was read from `key`.
 pub fn open(key: &[u8], value: Bytes) -> Result<Sealed, DamagedValue> {
     let damaged = |reason| DamagedValue { key: Bytes::copy_from_slice(key), reason };
     if value.len() < SEAL_BYTES {
@@ -67,7 +65,7 @@ pub fn open(key: &[u8], value: Bytes) -> Result<Sealed, DamagedValue> {
     Ok(Sealed { version, body: rest })
 }
 
-/// Keys of one space have one length per first byte, so key and rest can't be cut differently.
+/// Needs no separator: a key's first byte determines its length, so the boundary is unambiguous.
 fn checksum(key: &[u8], rest: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(key), rest)
 }

@@ -1,28 +1,28 @@
-//! What the log writer counts, without locks: how much it wrote and how long the syncs took.
+//! Lock-free counters of the log writer: bytes written and sync latencies.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Buckets of the latency histogram.
+/// The number of buckets in the sync latency histogram.
 pub const SYNC_LATENCY_BUCKETS: usize = 25;
 
-/// Counts since the start, and the queue at this moment.
+/// The writer's totals since startup, and the current size of its queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogWriterStats {
     /// Requests that were written.
     pub requests: u64,
-    /// Groups of requests, each one atomic write.
+    /// Group commits, each one atomic write.
     pub groups: u64,
-    /// Groups that were synced.
+    /// Group commits that were synced.
     pub syncs: u64,
-    /// Bytes of all groups.
+    /// The total size of all group commits.
     pub bytes: u64,
     /// Requests that wait.
     pub queue_requests: usize,
     /// Bytes that wait or are being written.
     pub queue_bytes: usize,
-    /// Synced writes by how long they took. Bucket `i` counts those under `2^i` microseconds and
-    /// not under `2^(i-1)`; the last one also counts the slower ones (from 8.4 s).
+    /// A histogram of the latency of synced writes. Bucket `i` counts those from `2^(i-1)` to under
+    /// `2^i` microseconds; the last bucket counts everything from 8.4 s.
     pub sync_latency: [u64; SYNC_LATENCY_BUCKETS],
     /// Time that all synced writes took together.
     pub sync_time: Duration,
@@ -46,7 +46,7 @@ pub(super) struct Counters {
 }
 
 impl Counters {
-    /// Counts one group; `sync` is how long it took if it was synced.
+    /// Counts one group commit; `sync` is its duration if it was synced.
     pub(super) fn wrote(&self, requests: usize, bytes: usize, sync: Option<Duration>) {
         add(&self.groups, 1);
         add(&self.requests, count(requests));

@@ -1,9 +1,8 @@
-//! One script, all engines: what the simulator's store promises is what the real one does.
+//! Runs the same tests on every engine.
 //!
 //! A simulation proves something about a node only as far as [`MemoryEngine`] behaves like
-//! [`RocksEngine`]. Each test here runs on both, and on the log of segments.
-//! What only the simulated one can do (power cuts)
-//! is in `log_writer_cuts.rs`, what only the real one does (files) beside its code.
+//! [`RocksEngine`], so each test here runs on both and on the segment log. Behaviour specific to
+//! one engine (power cuts, real files) is tested beside that engine.
 
 use std::sync::Arc;
 
@@ -16,7 +15,7 @@ use node_storage::segments::{Directory, SegmentEngine, SegmentOptions};
 use node_storage::{Durability, Engine, KeyRange, ScanLimit, Space, WriteBatch, keys};
 use proptest::prelude::*;
 
-/// A store that can be closed and opened again, as by the end of a process.
+/// The disk of an engine, which can be reopened as after a process restart.
 trait World {
     fn open(&self) -> Box<dyn Engine>;
 }
@@ -80,7 +79,7 @@ fn indexes_in(engine: &dyn Engine, range: &KeyRange, limit: ScanLimit) -> Vec<u6
     pairs.iter().map(|(key, _)| keys::parse_log_entry(key).expect("a log key").1).collect()
 }
 
-/// Entries 1 to 9 of the group and of the groups beside it.
+/// Writes entries 1 to 9 for the group and its two neighbours.
 fn fill_three_logs(engine: &dyn Engine) {
     write(engine, Durability::Synced, |batch| {
         for group in [NEIGHBOURS[0], GROUP, NEIGHBOURS[1]] {
@@ -292,7 +291,7 @@ fn a_store_says_what_it_uses() {
     });
 }
 
-/// A change drawn at random, over few keys so that changes meet.
+/// A random change, over few keys so that changes collide.
 #[derive(Debug, Clone)]
 enum Change {
     Put { space: Space, group: u8, index: u8, size: u16 },

@@ -1,18 +1,18 @@
-//! Where a stored log ends, also when the block of its last entry can't be read.
+//! Finds the end of a stored log, even if the block of its last entry is unreadable.
 //!
-//! A replica whose log is shorter than it said can vote for a leader that lacks what was committed
-//! with it. So an end is taken only from the store's own word that nothing stands behind it; what
-//! can't be read counts as standing there.
+//! A replica whose log is shorter than it acknowledged can vote for a leader that lacks committed
+//! entries. So an index is the end only if the store confirms that nothing follows it; an
+//! unreadable block counts as holding entries.
 
 use node_core::ids::GroupId;
 
 use node_storage::{Engine, ScanLimit, Space, StorageError, keys};
 
-/// The index of the last entry on the disk, whole or damaged; `None` where there is none.
+/// The index of the last stored entry, intact or damaged; `None` if there is none.
 ///
 /// # Errors
-/// If a damaged block also covers what stands behind this log, so that its end is not known, or if
-/// the disk can't be read at all.
+/// Fails if a damaged block extends past this log, so that its end is unknown, or if the disk can't
+/// be read at all.
 pub(super) fn last_index(engine: &dyn Engine, group: GroupId) -> Result<Option<u64>, StorageError> {
     match engine.last_before(Space::Log, &keys::log(group)) {
         Ok(None) => Ok(None),
@@ -22,8 +22,7 @@ pub(super) fn last_index(engine: &dyn Engine, group: GroupId) -> Result<Option<u
     }
 }
 
-/// The greatest index from which on something stands in the log: by doubling, then by halving,
-/// since nothing stands behind an index behind which nothing stands.
+/// Finds the greatest index for which `holds_from` is true, by exponential and then binary search.
 fn last_held(
     engine: &dyn Engine,
     group: GroupId,

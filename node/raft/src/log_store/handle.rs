@@ -1,4 +1,4 @@
-//! A group's log as openraft sees it: its two storage traits.
+//! Implements openraft's `RaftLogReader` and `RaftLogStorage` for a [`GroupLog`].
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -56,8 +56,8 @@ impl RaftLogReader<Types> for LogStore {
         Box::pin(futures::stream::unfold(state, move |(log, next, mut read)| async move {
             if read.is_empty() && next < end {
                 match log.read(next, end, limits::APPLY_BYTES_MAX).await {
-                    // openraft takes the end of the stream for the end of the range: what is not
-                    // here must be an error, or it would count as applied.
+                    // openraft treats the end of the stream as the end of the range, so a missing
+                    // entry must be an error, or it would count as applied.
                     Ok(entries) if entries.is_empty() => {
                         let text = format!("entry {next} of {} is missing", log.group);
                         return Some((Err(io::Error::other(text)), (log, end, read)));
@@ -121,7 +121,7 @@ impl RaftLogStorage<Types> for LogStore {
         }
         let bytes = self.0.elsewhere(|log| log.state(keys::committed(log.group))).await?;
         let committed = bytes.map(|bytes| wire::log_id_from_bytes(&bytes)).transpose();
-        // Written un-synced: it may be newer than what a power cut left of the log.
+        // The commit index is written without a sync, so after a power cut it may exceed the log.
         let last = self.0.lock().last;
         Ok(committed.map_err(bad)?.min(last))
     }
@@ -141,7 +141,8 @@ impl RaftLogStorage<Types> for LogStore {
                 let index = entry.log_id.index();
                 let stored = wire::entry_to_stored(&entry);
                 let value = entry::encode(group, index, &stored);
-                // One copy stays, and the buffer that the entry came in can be used again.
+                // Share the encoded copy, so that the buffer in which the entry arrived can be
+                // reused.
                 if let EntryPayload::Normal(command) = &mut entry.payload {
                     command.0 = value.slice(entry::ENTRY_HEADER_BYTES..);
                 }
@@ -188,7 +189,7 @@ impl RaftLogStorage<Types> for LogStore {
             batch.delete_range(Space::Log, keys::log_from(self.0.group, start));
         }
         self.0.write_and_wait(batch).await?;
-        // An append that was queued before may have been completed meanwhile.
+        // An earlier append may have completed meanwhile and advanced `flushed_end`.
         let mut tail = self.0.lock();
         tail.flushed_end = tail.flushed_end.min(start);
         Ok(())

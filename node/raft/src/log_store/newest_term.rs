@@ -1,13 +1,13 @@
-//! Of which term the newest entries are, kept apart from them.
+//! Stores the term of a log's newest entries in a separate row, so that they can be repaired.
 //!
-//! A damaged entry has lost its term with all else, and whether it is committed nobody may know
-//! while another replica is dead. But entries of one index and one term are one entry (Raft paper,
-//! figure 3: log matching): who knows the term can have it again from any replica that has it.
+//! A damaged entry's term is unreadable, and while another replica is down nobody may know whether
+//! the entry is committed. But index and term identify an entry (Raft paper, figure 3: log
+//! matching), so with the term it can be fetched from any replica that has it.
 //!
-//! The row is written with the first entry of a term and with every vote, and costs nothing in
-//! between. A build that does not know it leaves it behind. No entry of another term gets into a
-//! log without another vote, so the vote that it was written with tells whether it still holds:
-//! unless it is a leader's that had sent no entry of its term by then, and may have since.
+//! The row is written only with the first entry of a term and with each vote. An older build does
+//! not update it, so it also records the current vote. Entries of another term can't be appended
+//! without a new vote, so the row is valid if that vote is unchanged. The exception is a vote for a
+//! leader that had not sent an entry of its own term yet, and may have since.
 
 use bytes::{BufMut, BytesMut};
 use node_core::ids::GroupId;
@@ -17,7 +17,7 @@ use crate::types::Vote;
 use crate::wire;
 use node_storage::{Engine, Space, WriteBatch, keys, row};
 
-/// Writes what is known beside `vote`, the replica's last one.
+/// Adds to `batch` a write of `newest` together with `vote`, the replica's current one.
 pub(super) fn put(
     batch: &mut WriteBatch,
     group: GroupId,
@@ -35,8 +35,8 @@ pub(super) fn put(
     row::put(batch, key, &body);
 }
 
-/// What the disk knows, if it was written beside `vote` and nothing can have been appended since
-/// but entries of the same term.
+/// Reads the row. `None` unless it was written with `vote` and only entries of its term can have
+/// been appended since.
 pub(super) fn stored(
     engine: &dyn Engine,
     group: GroupId,

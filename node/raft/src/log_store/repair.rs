@@ -1,9 +1,10 @@
-//! Gets damaged entries again from the group's other replicas, before anybody sees them.
+//! Repairs damaged entries from the group's other replicas, before any reader sees them.
 //!
-//! The others give committed entries, which are the same everywhere. This replica may be wrong
-//! about which of its own are: such an entry is taken in only where it has its place. Where the
-//! term of the damaged one is known ([`newest_term`](super::newest_term)), they also give one of
-//! that term that nobody knows to be committed.
+//! Other replicas supply committed entries, which are identical everywhere. The local log may have
+//! an uncommitted suffix that conflicts with them, so a fetched entry is accepted only if it
+//! matches the local log. If the damaged entry's term is known
+//! ([`newest_term`](super::newest_term)), they also supply an entry of that term that is not known
+//! to be committed.
 
 use std::io;
 
@@ -18,7 +19,7 @@ use node_runtime::limits;
 use node_storage::entry::{self, StoredEntry};
 use node_storage::{Engine, Space, StorageError, WriteBatch, keys, row};
 
-/// The entry at `index` as the disk has it, if it is there and whole. Needs no open log.
+/// Reads the stored entry at `index` without an open log; fails if it is damaged.
 pub(crate) fn stored_entry(
     engine: &dyn Engine,
     group: GroupId,
@@ -29,8 +30,8 @@ pub(crate) fn stored_entry(
     stored.transpose().map_err(bad)
 }
 
-/// Entries below it are committed, as far as a disk knows whose log is not open: a row that says so
-/// is written after the entries themselves, so what it speaks of was never cut off again.
+/// The index below which entries are known to be committed, read without an open log. The rows that
+/// prove it are written after the entries, so those entries were never truncated.
 pub(crate) fn committed_end(engine: &dyn Engine, group: GroupId) -> u64 {
     let row = |key| row::get(engine, &key).ok().flatten();
     let applied = || {
@@ -47,7 +48,7 @@ pub(crate) fn committed_end(engine: &dyn Engine, group: GroupId) -> u64 {
     applied().max(committed()).map_or(0, |index| index + 1)
 }
 
-/// Entries below it went with the log's beginning, as far as a disk knows whose log is not open.
+/// The index below which entries are purged, read without an open log.
 pub(crate) fn purged_end(engine: &dyn Engine, group: GroupId) -> u64 {
     let purged = row::get(engine, &keys::last_purged(group)).ok().flatten();
     let purged = purged.and_then(|bytes| wire::log_id_from_bytes(&bytes).ok());
@@ -69,7 +70,7 @@ impl GroupLog {
         self.repair(index).await
     }
 
-    /// Gets a damaged entry again from another replica, and keeps it.
+    /// Fetches a damaged entry from another replica, and stores it.
     pub(super) async fn repair(&self, index: u64) -> io::Result<Entry> {
         self.metrics.repair.corrupt.inc();
         let cuts = self.lock().cuts;
@@ -84,8 +85,8 @@ impl GroupLog {
             return Err(bad(unrepaired));
         };
         self.gate().unrepaired = None;
-        // Whoever reads an entry that was cut off meanwhile, or of a log that was closed, began to
-        // before; it is not kept.
+        // If the entry was truncated or the log was closed meanwhile, the read that started earlier
+        // still gets the entry, but it is not stored.
         if let Some(queued) = self.queue_repaired(index, &stored, cuts) {
             match written(queued).await {
                 Err(_) if self.is_closed() => {}
@@ -107,7 +108,8 @@ impl GroupLog {
             if found.as_ref().is_none_or(|found| Some(found.term) == term) {
                 return Ok(found);
             }
-            // It was overruled by what is committed there.
+            // The replica returned a committed entry of another term, which supersedes the local
+            // one.
         }
         match self.follows_what_is_committed(index).await? {
             true => Ok(self.repair.fetch(self.group, index, None).await),
@@ -115,9 +117,9 @@ impl GroupLog {
         }
     }
 
-    /// Queues the write of a repaired entry, if the log still has a place for it. Under the lock of
-    /// the tail: a truncation or purge is noted there BEFORE its deletion is queued, so this write
-    /// is either before that deletion or not made.
+    /// Queues the write of a repaired entry, unless it was purged or the log was truncated since
+    /// `truncations` was read. Truncations and purges update the tail BEFORE they queue their
+    /// deletion, so under the tail's lock this write either precedes the deletion or is skipped.
     fn queue_repaired(&self, index: u64, stored: &StoredEntry, cuts: u64) -> Option<Queued> {
         let mut batch = WriteBatch::default();
         let key = keys::log_entry(self.group, index);
@@ -131,10 +133,10 @@ impl GroupLog {
         (tail.cuts == cuts && !purged).then(|| self.queue(batch))
     }
 
-    /// Whether the committed entry at `index` has its place in this log. What is applied here is
-    /// committed; beyond that this log may be one that a later leader has overruled. Then the last
-    /// whole entry before it must be the committed one: two logs with an entry in common are the
-    /// same up to it (Raft, figure 3: log matching).
+    /// Whether the committed entry at `index` fits into this log. Applied entries are committed,
+    /// but a later leader may have superseded the rest. So the last intact entry before `index`
+    /// must equal the committed one: logs that share an entry are identical up to it (Raft, figure
+    /// 3).
     async fn follows_what_is_committed(&self, index: u64) -> io::Result<bool> {
         let (applied_end, purged_end) = {
             let tail = self.lock();
@@ -147,7 +149,8 @@ impl GroupLog {
             let committed = self.repair.fetch(self.group, before, None).await;
             return Ok(committed.is_some_and(|committed| committed.term == own.term));
         }
-        // All that lies between is damaged too, and will be the committed entries, or unknown.
+        // All entries in between are damaged too. If they reach back to the committed prefix, they
+        // will be repaired with committed entries; otherwise the answer is unknown.
         Ok(first == known_end)
     }
 }

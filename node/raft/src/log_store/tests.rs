@@ -1,4 +1,4 @@
-//! What a group's log takes in, and what it must refuse.
+//! Tests which repairs and writes a group's log accepts, and which it must reject.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +20,8 @@ const GROUP: GroupId = GroupId(1_000);
 /// The entries of the group's other replicas, by index.
 struct Others {
     entries: BTreeMap<u64, StoredEntry>,
-    /// Whether they know them to be committed. If not, they give only one of the term asked for.
+    /// Whether the entries are known to be committed. If not, only one of the requested term is
+    /// served.
     committed: bool,
 }
 
@@ -108,7 +109,7 @@ async fn a_log_is_as_long_as_it_was_when_the_block_of_its_end_can_not_be_read() 
                 let key = keys::log_entry(GROUP, index);
                 assert!(disk.damage(Space::Log, &key, Damage::Unreadable));
             }
-            // Never a shorter one: this replica may have been needed to commit its end.
+            // The log must not open shorter: its last entry may have counted toward a commit.
             let refused = open(&disk, &all[..len - 1]).await.map(drop);
             assert_eq!(refused.map_err(|error| error.kind()), Err(io::ErrorKind::InvalidData));
 
@@ -126,7 +127,7 @@ async fn a_log_that_was_overruled_does_not_take_in_a_committed_entry_behind_its_
     assert_eq!(refused.map_err(|error| error.kind()), Err(io::ErrorKind::InvalidData));
 }
 
-/// A disk on which a replica that had voted in term 9 has appended these.
+/// Returns a disk and log on which a replica has voted in term 9 and appended entries of `terms`.
 async fn appended_on(terms: &[u64]) -> (Arc<MemoryEngine>, LogStore) {
     let disk = Arc::new(MemoryEngine::new());
     let mut store = LogStore(open(&disk, &[]).await.expect("empty"));
@@ -142,7 +143,8 @@ async fn append_on(store: &mut LogStore, index: u64, term: u64) {
     store.0.write_and_wait(WriteBatch::new()).await.expect("written");
 }
 
-/// What becomes of the log if its last entry is damaged and others have these, not committed.
+/// Damages the last entry and reopens the log, with uncommitted entries of the terms `others` on
+/// the other replicas. Returns the log's terms, or `None` if it does not open.
 async fn reopened(disk: &Arc<MemoryEngine>, last: u64, others: &[u64]) -> Option<Vec<u64>> {
     let key = keys::log_entry(GROUP, last);
     assert!(disk.damage(Space::Log, &key, Damage::FlipBit { bit: 77 }));
@@ -151,7 +153,7 @@ async fn reopened(disk: &Arc<MemoryEngine>, last: u64, others: &[u64]) -> Option
     Some(terms(&log.read(0, last + 1, usize::MAX).await.expect("whole")))
 }
 
-/// As with one replica dead, and a third that can commit nothing while this one is closed.
+/// This happens when one replica is dead and the third can't commit while this one is closed.
 #[tokio::test]
 async fn the_last_entry_is_had_again_by_its_term_though_nobody_knows_it_to_be_committed() {
     let (disk, _) = appended_on(&[1, 2, 2]).await;
@@ -179,7 +181,7 @@ async fn a_known_term_is_void_after_a_vote_of_a_build_that_keeps_none() {
     assert_eq!(reopened(&disk, 2, &[1, 2, 2]).await, None);
 }
 
-/// The older build takes over between a leader's vote and its first entry.
+/// An older build runs between the vote for a leader and that leader's first entry.
 #[tokio::test]
 async fn a_known_term_is_void_once_a_leader_of_another_may_have_sent_entries() {
     let (disk, mut store) = appended_on(&[1, 2, 2]).await;
@@ -266,7 +268,7 @@ async fn a_closed_log_writes_nothing_more_whoever_is_at_work_on_it() {
     assert!(disk.get(Space::Log, &keys::log_entry(GROUP, 0)).is_ok_and(|it| it.is_some()));
 }
 
-/// Another replica that gives entry 2 only when it is told to.
+/// A replica that serves entry 2 only when the test releases it.
 struct Slow {
     entries: BTreeMap<u64, StoredEntry>,
     asked: Notify,
@@ -291,7 +293,7 @@ impl EntrySource for Arc<Slow> {
     }
 }
 
-/// Somebody reads entry 2, which is damaged, and another replica has been asked for it.
+/// Starts a read of the damaged entry 2, and returns once the repair has requested it.
 async fn read_damaged(
     disk: &Arc<MemoryEngine>,
 ) -> (Arc<GroupLog>, Arc<Slow>, JoinHandle<io::Result<Vec<Entry>>>) {
@@ -326,8 +328,8 @@ async fn a_repaired_entry_is_not_written_behind_a_truncation_or_purge_that_took_
     }
 }
 
-/// Found by simulation, seed 4272044206010: openraft logged as an error that a leader's replica was
-/// closed while a damaged entry was read for a follower.
+/// Otherwise openraft logs an error when a leader is closed while it reads a damaged entry for a
+/// follower.
 #[tokio::test]
 async fn whoever_reads_a_damaged_entry_gets_it_though_the_log_is_closed_meanwhile() {
     let disk = disk_with(&entries(&[1, 1, 1, 1]), &[2]);
@@ -343,7 +345,7 @@ async fn an_append_never_waits_for_the_disk_because_votes_would_wait_behind_it()
     let disk = Arc::new(MemoryEngine::new());
     let parts = parts(&disk, others(&[]));
     let engine: Arc<dyn Engine> = disk.clone();
-    // No sync ends.
+    // No sync finishes during the test.
     let writer = LogWriter::on_task(engine, SyncDelay::fixed(Duration::from_secs(86_400)));
     let log = GroupLog::open_repairing(LogParts { writer, ..parts }, true).await.expect("empty");
     let mut store = LogStore(log.clone());
@@ -353,7 +355,7 @@ async fn an_append_never_waits_for_the_disk_because_votes_would_wait_behind_it()
         }
     };
     assert!(tokio::time::timeout(Duration::from_secs(60), appends).await.is_ok());
-    // Who brings work waits instead.
+    // Back-pressure applies to the callers that submit entries instead.
     assert!(tokio::time::timeout(Duration::from_millis(100), log.room()).await.is_err());
 }
 

@@ -1,4 +1,4 @@
-//! A snapshot is installed, and the power is cut between any two writes.
+//! Tests snapshots: installing one across a power cut, and opening a purged log without one.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use node_storage::{Durability, Engine, KeyRange, KeyValue, ScanLimit, Space, Sto
 
 const GROUP: GroupId = GroupId(2);
 
-/// A disk whose power is cut after some writes: the rest is lost, and nobody is told.
+/// A disk that silently drops all writes after the first few, as a power cut would.
 struct CutDisk {
     memory: MemoryEngine,
     writes_left: Mutex<usize>,
@@ -65,7 +65,7 @@ impl Engine for CutDisk {
     }
 }
 
-/// A replica that keeps snapshots.
+/// Opens a replica that keeps snapshots.
 async fn open(engine: Arc<dyn Engine>) -> (Arc<GroupLog>, Machine) {
     let machine = BareMachine::with_snapshots(GROUP, engine.clone());
     open_as(machine, engine).await
@@ -105,7 +105,7 @@ async fn a_snapshot_and_the_log_it_replaces_change_together_wherever_the_power_i
         let disk = CutDisk { memory: memory.clone(), writes_left: Mutex::new(cut) };
         let (log, mut machine) = open(Arc::new(disk)).await;
         let meta = SnapshotMeta { last_log_id: Some(last), ..SnapshotMeta::default() };
-        // As openraft does both.
+        // openraft installs the snapshot and then purges the log.
         machine.install_snapshot(&meta, snapshot.clone()).await.expect("installed");
         let mut store = LogStore(log.clone());
         store.purge(last).await.expect("queued");
@@ -121,7 +121,7 @@ async fn a_snapshot_and_the_log_it_replaces_change_together_wherever_the_power_i
     assert_eq!(ends, [before, after, after, after]);
 }
 
-/// The log is purged and nothing else is there: openraft asks for a snapshot that it must have.
+/// openraft requires a snapshot for a purged log, and the state machine has none.
 #[tokio::test]
 async fn a_replica_without_the_snapshot_that_openraft_must_have_does_not_open_and_nothing_panics() {
     let memory = with_five_entries();
@@ -140,7 +140,7 @@ async fn a_replica_without_the_snapshot_that_openraft_must_have_does_not_open_an
     let refused = open_in_openraft(log, machine).await;
     assert!(refused.contains("nothing to make a snapshot of"), "{refused}");
 
-    // This one could make one now, but the node stops.
+    // This machine could build a snapshot, but the node is stopping.
     let (log, machine) = open(engine).await;
     log.close();
     let refused = open_in_openraft(log, machine).await;

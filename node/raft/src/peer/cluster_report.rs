@@ -1,4 +1,4 @@
-//! A node's survey as it travels.
+//! Converts a [`NodeReport`] to and from protobuf.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use node_core::ids::{GroupId, NodeUuid, ReplicaId};
 use quipu_proto::peer::v1 as pb;
 use uuid::Uuid;
 
-/// What this node says.
+/// Encodes the local node's report.
 pub fn write(cluster_report: &NodeReport) -> pb::SurveyResponse {
     let replicas = cluster_report.replicas.iter().map(|(group, replica)| pb::ReplicaSurvey {
         group: group.0,
@@ -52,7 +52,7 @@ fn write_lead(lead: &LeaderReport) -> pb::LeadSurvey {
     pb::LeadSurvey { term: lead.term, last_index: lead.last_index, members: members.collect() }
 }
 
-/// What another node said; `None` where it makes no sense.
+/// Decodes another node's report; `None` if it is malformed.
 pub fn read(answer: pb::SurveyResponse) -> Option<NodeReport> {
     let unreachable: Option<BTreeSet<NodeUuid>> =
         answer.unreachable.iter().map(|uuid| node_of(uuid)).collect();

@@ -1,8 +1,9 @@
-//! Asks the other node's replicas whether they still stand by a leader. Each linearizable read
-//! waits for that, and a call for each question costs both sides several times as much as one
-//! stream for all. Questions that wait together go in one message, whichever groups they are of.
+//! Sends leadership confirmation requests to one node, on a single stream for all groups.
 //!
-//! No answer is no confirmation: whoever asked has another way to find out.
+//! Every linearizable read waits for a confirmation, and a unary call for each would cost both
+//! sides several times as much. Requests that are queued together share one message.
+//!
+//! A missing response counts as "not confirmed"; the caller then falls back to heartbeats.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,7 +20,7 @@ use tonic::Status;
 use super::connection::Connection;
 use node_runtime::limits;
 
-/// The stream to one node, open from the first question on.
+/// The confirmation stream to one node, opened by the first request.
 #[derive(Default)]
 pub(super) struct Confirmations(Mutex<Option<mpsc::Sender<Question>>>);
 
@@ -28,18 +29,18 @@ struct Question {
     answer: oneshot::Sender<bool>,
 }
 
-/// The questions of one stream that are on their way.
+/// The requests of one stream that await a response.
 #[derive(Default)]
 struct Unanswered {
-    /// By message, those who wait for its answer.
+    /// The waiting callers, grouped by message, oldest first.
     askers: VecDeque<Vec<oneshot::Sender<bool>>>,
-    /// The other node has said that it takes several questions in one message.
+    /// The other node has announced that it accepts several requests in one message.
     takes_more: bool,
 }
 
 impl Confirmations {
-    /// Whether the replica says within `deadline` that it still stands by the leader. `client`
-    /// gives the connection if a stream has to be opened.
+    /// Whether the remote replica confirms the leader within `deadline`. `client` supplies the
+    /// connection if a stream has to be opened.
     pub(super) async fn ask(
         &self,
         request: pb::ConfirmLeaderRequest,
@@ -65,14 +66,14 @@ impl Confirmations {
         let client = client()?;
         let (sender, questions) = mpsc::channel(limits::CONFIRMATIONS_QUEUED_MAX);
         node_runtime::env::spawn(async move {
-            // Its end is told to those who wait by the end of their senders.
+            // Waiting callers learn of a failure when their senders are dropped.
             let _ = pass_answers(client, questions).await;
         });
         *open = Some(sender.clone());
         Some(sender)
     }
 
-    /// The next question goes by a new stream.
+    /// Drops the stream, so that the next request opens a new one.
     pub(super) fn reset(&self) {
         locked(&self.0).take();
     }
@@ -115,7 +116,7 @@ impl Unanswered {
         self.takes_more = answer.takes_more;
         let answers = std::iter::once(answer.confirmed).chain(answer.more);
         for (asker, confirmed) in self.askers.pop_front().into_iter().flatten().zip(answers) {
-            // Whoever asked may have given up.
+            // The caller may have timed out.
             let _ = asker.send(confirmed);
         }
     }

@@ -1,9 +1,9 @@
 //! One connection to another node, and the check that the right node is at its other end.
 //!
-//! A name can resolve to the wrong host, as while pods exchange addresses. So every call carries
-//! the UUID of the node that it is meant for. Any other node refuses it ([`NodeCheck`]), and the
-//! caller drops the connection; the next one resolves the name again. Older releases ignore the
-//! header; beats detect those (`liveness/beats.rs`).
+//! A name can resolve to the wrong host, for example while pods exchange addresses. So every call
+//! carries the UUID of its target node. Any other node rejects it ([`NodeCheck`]), and the caller
+//! drops the connection, so that the next call resolves the name again. Older releases ignore the
+//! header; node heartbeats detect a wrong node among those.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -40,12 +40,12 @@ pub(super) struct Connection {
     last_failure: Arc<LastFailure>,
 }
 
-/// When and why connecting to a node failed last, on any lane. All groups call a node that is gone
-/// again and again, and each call would be a connection attempt of its own.
+/// The time and cause of the last failed connection attempt to a node, on any lane. Calls fail fast
+/// with it; otherwise every call of every group to a dead node would try to connect.
 #[derive(Default)]
 pub(super) struct LastFailure(Mutex<Option<(Instant, io::ErrorKind, String)>>);
 
-/// Refuses calls that are meant for another node, and passes the others on to `S`.
+/// Server middleware that rejects calls meant for another node, and passes the others on to `S`.
 #[derive(Clone)]
 pub struct NodeCheck<S = ()> {
     inner: S,
@@ -68,7 +68,7 @@ impl Connection {
         })
     }
 
-    /// Another node has answered on it, so it must not be used again.
+    /// Whether the wrong node has responded, in which case the connection must not be used again.
     pub(super) fn reached_wrong_node(&self) -> bool {
         self.reached_wrong_node.load(Ordering::Relaxed)
     }
@@ -159,7 +159,7 @@ fn channel(
         let (network, address) = (network.clone(), address.clone());
         let last_failure = last_failure.clone();
         async move {
-            // Calls that came before the failure was known wait in line, and try one by one.
+            // Calls that were queued before the failure was known would otherwise each try in turn.
             if let Some(error) = last_failure.within(limits::CONNECT_AGAIN_IN_LINE) {
                 return Err(error);
             }
@@ -180,7 +180,7 @@ impl LastFailure {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = refused;
     }
 
-    /// The failure, if it is no older than this.
+    /// Returns the failure if it is more recent than `age`.
     pub(super) fn within(&self, age: Duration) -> Option<io::Error> {
         let refused = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (at, kind, text) = refused.as_ref()?;

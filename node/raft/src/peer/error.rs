@@ -1,44 +1,44 @@
-//! Why a call to another node failed, as far as the caller can act on it.
+//! `PeerError`: why a call to another node failed, and the status codes with a special meaning.
 
 use std::time::Duration;
 
 use node_core::cluster_report::Occupant;
 use tonic::Code;
 
-/// The code with which a node says that it does not lead the group asked for.
+/// Status code: the node does not lead the requested group.
 pub const NOT_LEADER: Code = Code::FailedPrecondition;
 
-/// The code with which a node says that its own copy of an entry is damaged.
+/// Status code: the node's own copy of the requested entry is damaged.
 pub const UNREADABLE: Code = Code::DataLoss;
 
-/// The code with which a node says that it let go of an entry with the log's beginning.
+/// Status code: the requested entry has been purged.
 pub const PURGED: Code = Code::OutOfRange;
 
-/// The code with which a node refuses a join because another data directory keeps the node id.
+/// Status code: a join is rejected because another data directory holds the node id.
 pub const LABEL_HELD: Code = Code::AlreadyExists;
 
-/// The reason of a call that reached another node than it was meant for.
+/// The error text for a call that reached the wrong node.
 pub(super) const OTHER_NODE: &str = "another node answers there";
 
-/// The same where that node belongs to no cluster.
+/// The error text for a call that reached a wrong node that belongs to no cluster.
 pub(super) const EMPTY_NODE: &str = "a node with an empty data directory answers there";
 
 /// A failed call to another node.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum PeerError {
-    /// Nobody listens there, or the connection broke: the process is probably gone.
+    /// The connection could not be opened, or broke: the process is probably gone.
     #[error("{address} can't be reached: {reason}")]
     Unreachable { address: String, reason: String },
-    /// No answer in time: the node may be gone, or slow, or the network is.
+    /// No response arrived in time: the node may be gone, or it or the network may be slow.
     #[error("{address} did not answer within {after:?}")]
     TimedOut { address: String, after: Duration },
-    /// The node answered that it will not.
+    /// The node responded with an error status.
     #[error("{address} refused: {reason}")]
     Refused { address: String, reason: String, code: Code },
 }
 
 impl PeerError {
-    /// What happened, for a message that names the address itself.
+    /// The cause without the address, for messages that already name it.
     pub fn reason(&self) -> String {
         match self {
             Self::Unreachable { reason, .. } | Self::Refused { reason, .. } => reason.clone(),
@@ -46,7 +46,7 @@ impl PeerError {
         }
     }
 
-    /// Who has answered instead of the node that was called, if anyone.
+    /// The kind of node that responded instead of the intended one, if any.
     pub fn occupant(&self) -> Option<Occupant> {
         match self {
             Self::Unreachable { reason, .. } if reason.contains(EMPTY_NODE) => {
@@ -59,7 +59,7 @@ impl PeerError {
         }
     }
 
-    /// The answer of a node that belongs to no cluster or to another one, to a beat.
+    /// Whether a node heartbeat was rejected by a node of another cluster, or of none.
     pub fn is_from_outside_the_cluster(&self) -> bool {
         matches!(self, Self::Refused { code: Code::Aborted, .. })
     }
@@ -68,7 +68,7 @@ impl PeerError {
         let address = address.to_owned();
         let reason = status.message().to_owned();
         match status.code() {
-            // The transport's own codes for a connection that failed or broke.
+            // tonic uses these codes for a connection that failed or broke.
             Code::Unavailable | Code::Unknown | Code::Cancelled => {
                 Self::Unreachable { address, reason }
             }

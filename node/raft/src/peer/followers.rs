@@ -1,4 +1,4 @@
-//! Followers for tests of a Raft leader: they answer when the test says so.
+//! Fake followers for tests of a Raft leader. The test controls when they respond.
 
 use std::io;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use node_runtime::env::{Listener, Network, Socket};
 
-/// A follower that votes for whoever asks, and answers as many appends as it may.
+/// A follower that grants every vote, and responds to as many appends as the test allows.
 #[derive(Clone)]
 pub(crate) struct Follower {
     received: Arc<AtomicU64>,
@@ -29,7 +29,7 @@ impl Follower {
         self.received.load(Ordering::Relaxed)
     }
 
-    /// It answers nothing that comes from now on.
+    /// Withholds the responses to all further appends.
     pub(crate) fn falls_silent(&self) {
         self.may_answer.send_replace(self.received());
     }
@@ -115,7 +115,7 @@ impl pb::raft_server::Raft for Follower {
     }
 }
 
-/// Leads to the followers of this process, by their places.
+/// An in-process network that connects to the two followers.
 pub(crate) struct Near(pub [Follower; 2]);
 
 impl Network for Near {

@@ -1,31 +1,31 @@
-//! Names of consumer groups, asked of another node. That is the call of quipu.v1 that clients have
-//! too, since nodes of every release answer it.
+//! Types for listing consumer groups on another node. This uses the public call of quipu.v1,
+//! because nodes of every release serve it.
 
 use node_core::ids::{GroupId, GroupName, TopicName};
 use quipu_proto::v1;
 
-/// Which groups are wanted.
+/// A request for one page of consumer group names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupsPage {
-    /// Only those of these coordinators, as the asked node has them; none means all, from any node.
+    /// List only the groups of these coordinators, from the node's local replicas. If it is empty,
+    /// the node lists all groups of the cluster.
     pub coordinators: Vec<GroupId>,
-    /// Only those behind it.
+    /// List only names that sort after this one.
     pub after: Option<GroupName>,
-    /// At most so many.
+    /// The maximum number of names.
     pub limit: u32,
-    /// Only those that read it.
+    /// List only groups that consume this topic.
     pub topic: Option<TopicName>,
 }
 
 /// A page of names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupNames {
-    /// Ascending.
+    /// The names, in ascending order.
     pub names: Vec<String>,
-    /// There are others after the last one.
+    /// More names follow the last one.
     pub more: bool,
-    /// These are only groups that read the topic asked for; a node of 0.2 does not know that
-    /// question and lists all groups.
+    /// The node applied the topic filter. Release 0.2 ignores the filter and lists all groups.
     pub of_topic: bool,
 }
 

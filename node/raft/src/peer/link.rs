@@ -1,5 +1,5 @@
-//! The connections to one other node. Every call has a deadline, because a hung peer, and a
-//! simulated network that lost a segment, never answer.
+//! `PeerLink`: the gRPC client for one other node. Every call has a deadline, because a hung peer,
+//! or a simulated network that lost a packet, never responds.
 
 mod access;
 mod admin;
@@ -33,7 +33,7 @@ type Answer<T> = Result<T, PeerError>;
 /// The connections to one node.
 pub struct PeerLink {
     address: String,
-    /// `None`: any node at the address.
+    /// The expected node; `None` accepts any node at the address.
     node: Option<NodeUuid>,
     network: Arc<dyn Network>,
     lanes: [Lane; 3],
@@ -44,7 +44,7 @@ pub struct PeerLink {
 
 type Lane = Mutex<Option<Connection>>;
 
-/// Which connection a call takes.
+/// Which of the three connections a call uses.
 #[derive(Debug, Clone, Copy)]
 enum On {
     Appends,
@@ -74,19 +74,19 @@ impl PeerLink {
         })
     }
 
-    /// "host:port".
+    /// The node's address as "host:port".
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// The failure of a call that reached another node than it was meant for.
+    /// Returns the error for a call that reached the wrong node.
     pub fn answered_by_another(&self) -> PeerError {
         let reason = OTHER_NODE.to_owned();
         PeerError::Unreachable { address: self.address.clone(), reason }
     }
 
-    /// Lets go of the connections, so that the next call makes new ones. Called when the node is
-    /// found dead: a half-open connection would delay its return by its time-out.
+    /// Drops the connections, so that the next call opens new ones. Called when the node is found
+    /// dead, because a half-open connection would delay its return until it times out.
     pub fn reset(&self) {
         for lane in &self.lanes {
             lane.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -94,7 +94,7 @@ impl PeerLink {
         self.confirmations.reset();
     }
 
-    /// The connection for a call; refused at once while the node was just found not to be there.
+    /// Returns the connection for a call, or fails fast if a connection attempt has just failed.
     fn channel(&self, on: On) -> Answer<Connection> {
         match self.last_failure.within(limits::CONNECT_AGAIN) {
             Some(error) => Err(PeerError::Unreachable {
@@ -105,7 +105,7 @@ impl PeerLink {
         }
     }
 
-    /// Beats find out whether the node is there (again), so nothing is held against them.
+    /// Like `channel`, but never fails fast: node heartbeats must detect that the node is back.
     fn channel_for_beats(&self, on: On) -> Answer<Connection> {
         let lane = match on {
             On::Appends => &self.lanes[0],
@@ -143,8 +143,8 @@ impl PeerLink {
         }
     }
 
-    /// Opens a pipelined stream of appends. Answers come in order; a peer that leaves a request
-    /// unanswered for [`limits::APPEND_ANSWER_MAX`] ends the stream with an error.
+    /// Opens a pipelined stream of appends. Responses arrive in order. The stream ends with an
+    /// error if a request gets no response within [`limits::APPEND_ANSWER_MAX`].
     pub async fn append_entries(
         self: &Arc<Self>,
         requests: impl Stream<Item = pb::AppendEntriesRequest> + Send + 'static,
@@ -254,7 +254,7 @@ impl PeerLink {
         }
     }
 
-    /// Whether the replica says in time that it still stands by the leader.
+    /// Whether the remote replica confirms the leader in time.
     pub async fn confirm_leader(&self, request: pb::ConfirmLeaderRequest) -> bool {
         let client = || self.raft(On::Control).ok();
         self.confirmations.ask(request, limits::CONFIRMATION_MAX, client).await
@@ -347,7 +347,7 @@ impl PeerLink {
         self.within(deadline, client.survey(request)).await
     }
 
-    /// Asks what the node's own replicas of coordinators say of groups, as a client could.
+    /// Lists consumer groups through the node's public API.
     pub async fn list_groups(&self, page: GroupsPage, deadline: Duration) -> Answer<GroupNames> {
         let mut client = GroupsClient::new(self.channel(On::Bulk)?)
             .max_decoding_message_size(limits::PEER_MESSAGE_BYTES_MAX);
@@ -356,7 +356,7 @@ impl PeerLink {
             .map(GroupNames::from)
     }
 
-    /// The UUIDs of the cluster's members by label, as the node tells them to clients.
+    /// Fetches the UUIDs of the cluster's members by label, through the node's public API.
     pub async fn node_uuids(&self, deadline: Duration) -> Answer<BTreeMap<u64, String>> {
         let mut client = AdminClient::new(self.channel(On::Control)?);
         let request = v1::DescribeClusterRequest::default();
@@ -383,7 +383,7 @@ impl PeerLink {
     }
 }
 
-/// Sends what is queued, all at once, one call at a time.
+/// Sends the queued heartbeats in batches, with one call in flight at a time.
 async fn send_heartbeats(link: std::sync::Weak<PeerLink>, mut queue: mpsc::Receiver<Heartbeat>) {
     while let Some(first) = queue.recv().await {
         let mut heartbeats = vec![first];
@@ -408,7 +408,7 @@ mod tests {
     use super::*;
     use node_runtime::env::{Listener, Socket};
 
-    /// Nobody listens anywhere.
+    /// A network that refuses every connection and counts the attempts.
     #[derive(Default)]
     struct Deserted(AtomicUsize);
 
@@ -437,7 +437,7 @@ mod tests {
             tokio::time::sleep(limits::QUORUM_POLL).await;
         }
         let attempts = network.0.load(Ordering::Relaxed);
-        // A few, but on a machine that was held up in between.
+        // Normally there are only a few; the bound allows for a slow machine.
         assert!((1..rounds * groups / 4).contains(&attempts), "{attempts} attempts");
     }
 

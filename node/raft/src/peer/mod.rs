@@ -1,11 +1,11 @@
-//! Node to node: who the other nodes are, and the few connections that all groups share.
+//! The directory of other nodes, and the connections to them that all groups share.
 //!
-//! Between two nodes there are three connections a direction, whatever the number of groups:
-//! appends, control (beats, heartbeats, votes, read index) and bulk (snapshots, repairs), so that
-//! no vote waits behind a megabyte of entries. Heartbeats of many groups travel in one call, and
-//! their leaders' questions for linearizable reads in one stream.
+//! A node opens three connections to each other node, however many groups they share: appends,
+//! control (node and Raft heartbeats, votes, read index) and bulk (snapshots, repairs). So no vote
+//! waits behind a megabyte of entries. The heartbeats of many groups share one call, and their
+//! leadership confirmations share one stream.
 //!
-//! Not here: what a node answers to others (`peer_server.rs`).
+//! The server side is in `node/grpc/src/peer_server.rs`.
 
 pub mod cluster_report;
 mod confirmations;
@@ -30,19 +30,19 @@ use node_runtime::env::Network;
 
 /// Every other node that this one knows, and how to reach it.
 ///
-/// An address is where a node is looked for and never who it is: it may move, and another one may
-/// answer in its place. So every call names the node that it is meant for (`connection`).
+/// An address does not identify a node: a node may move, and another may take over its address. So
+/// every call names its target node (see `connection`).
 pub struct Peers {
     network: Arc<dyn Network>,
-    // Ordered: it is walked when beats are sent.
+    // Ordered, so that iterating over the nodes is deterministic.
     known: Mutex<BTreeMap<NodeUuid, Known>>,
 }
 
 struct Known {
     link: Arc<PeerLink>,
-    /// Where the metadata say that it is.
+    /// The node's address according to the cluster metadata.
     recorded: Option<String>,
-    /// It has said itself where it is.
+    /// The node has announced its address itself.
     told: bool,
 }
 
@@ -51,13 +51,13 @@ impl Peers {
         Self { network, known: Mutex::default() }
     }
 
-    /// The link to a node; `address` is used where the directory knows none.
+    /// Returns the link to a node. `address` is used only if the node is not known yet.
     pub fn link(&self, node: NodeUuid, address: &str) -> Arc<PeerLink> {
         self.known().entry(node).or_insert_with(|| self.new_at(node, address)).link.clone()
     }
 
-    /// Sets where a node is by the metadata. Only news of theirs count: until they have the node's
-    /// new address, its own word goes before what they say.
+    /// Sets a node's address from the metadata. Only a change takes effect, so that an address that
+    /// the node has announced itself wins until the metadata catches up.
     pub fn set_recorded(&self, uuid: NodeUuid, address: &str) {
         let mut known = self.known();
         let node = known.entry(uuid).or_insert_with(|| self.new_at(uuid, address));
@@ -71,7 +71,7 @@ impl Peers {
         }
     }
 
-    /// Sets where a node is by its own word of this moment.
+    /// Sets the address that a node has just announced itself.
     pub fn set_told(&self, uuid: NodeUuid, address: &str) {
         let mut known = self.known();
         let node = known.entry(uuid).or_insert_with(|| self.new_at(uuid, address));
@@ -105,7 +105,7 @@ impl Peers {
         self.known().remove(&node);
     }
 
-    /// A link to an address of which nothing is known yet.
+    /// Creates a link to whichever node is at `address`.
     pub fn link_to(&self, address: &str) -> Arc<PeerLink> {
         PeerLink::new(self.network.clone(), address.to_owned(), None)
     }

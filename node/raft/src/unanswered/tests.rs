@@ -1,4 +1,4 @@
-//! The rule by itself, and a real leader whose followers answer when a test says so.
+//! Tests backdating in isolation, and on a real leader with fake followers.
 
 use std::time::Duration;
 
@@ -35,11 +35,11 @@ fn what_is_sent_behind_an_unanswered_request_counts_as_sent_with_it() {
     let mut answer = || answers.next().now_or_never();
 
     assert_eq!(sent_at(0), Duration::ZERO);
-    // Its answer is on its way for long, may come at any moment, and would count for this one.
+    // The first response is delayed, may arrive at any moment, and would count for this request.
     assert_eq!(sent_at(3_600), Duration::ZERO);
     answer();
     assert_eq!(sent_at(3_605), Duration::ZERO, "openraft may not have acted on it yet");
-    // Waiting for the next answer it has.
+    // Polling for the next response shows that openraft has processed the previous one.
     answer();
     assert_eq!(sent_at(3_610), Duration::from_millis(3_600));
     assert_eq!([answer(), answer()], [Some(Some(())); 2]);
@@ -48,7 +48,7 @@ fn what_is_sent_behind_an_unanswered_request_counts_as_sent_with_it() {
 
 const GROUP: GroupId = GroupId(2);
 
-/// The first of three replicas.
+/// Opens the first of three replicas.
 async fn first_replica(followers: [Follower; 2]) -> RaftGroup {
     let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new());
     let context = GroupContext {
@@ -70,8 +70,7 @@ async fn first_replica(followers: [Follower; 2]) -> RaftGroup {
     open_group(&context, (GROUP, ReplicaId(1)), log, machine).await.expect("an empty disk")
 }
 
-/// openraft tells by its clock how fresh a majority's word for a leader is, and reads and writes go
-/// by that.
+/// Reads and writes rely on the age of the last quorum acknowledgement, as openraft measures it.
 #[tokio::test(start_paused = true)]
 async fn an_answer_that_was_long_on_its_way_proves_no_leadership_of_now() {
     let followers = [Follower::new(), Follower::new()];
@@ -92,14 +91,14 @@ async fn an_answer_that_was_long_on_its_way_proves_no_leadership_of_now() {
     let proposed = group.propose(Bytes::from_static(b"a command")).await.expect("it leads");
     let on_its_way = Duration::from_millis(3_600);
     tokio::time::sleep(on_its_way).await;
-    // The majority is complete, and the second is told so: that request carries no entry.
+    // This completes the majority, and the leader sends the second follower a commit notice.
     third.answers_one();
     proposed.outcome().await.expect("committed");
     tokio::time::sleep(moment).await;
     assert!(group.summary().committed_index > committed);
     assert_eq!(second.received(), before + 2, "the entry, and that it is committed");
 
-    // An answer to what was sent 3.6 s ago.
+    // This responds to the request that was sent 3.6 s ago.
     second.answers_one();
     tokio::time::sleep(Duration::from_millis(10)).await;
     let age = group.summary().quorum_age.expect("there were answers");

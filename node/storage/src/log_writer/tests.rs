@@ -1,4 +1,4 @@
-//! Order, grouping and stopping of the log writer, on a thread and as a task.
+//! Tests the log writer's ordering, group commit and shutdown, on a thread and as a task.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
@@ -10,7 +10,7 @@ use super::*;
 use crate::memory::{MemoryEngine, MemoryFault};
 use crate::{KeyRange, KeyValue, ScanLimit, Space};
 
-/// A disk that can be held up, refuses to be written to, or panics.
+/// An engine whose writes block until the test releases them, and optionally panic.
 struct HeldDisk {
     memory: MemoryEngine,
     /// Each write waits for one message; a closed channel lets all pass.
@@ -31,7 +31,7 @@ impl HeldDisk {
         (Arc::new(disk), sender)
     }
 
-    /// Until the writer is in the middle of its `nth` write.
+    /// Waits until the writer has entered its `nth` write.
     async fn wait_for_write(&self, nth: usize) {
         while self.waiting.load(Ordering::SeqCst) < nth {
             tokio::task::yield_now().await;
@@ -87,7 +87,7 @@ fn batch(key: &str, value_bytes: usize) -> WriteBatch {
 fn submit(writer: &LogWriter, batch: WriteBatch) -> oneshot::Receiver<Result<(), StorageError>> {
     let (sender, receiver) = oneshot::channel();
     let done = Box::new(move |outcome| {
-        // The test may not care for the outcome.
+        // The test may have dropped the receiver.
         let _ = sender.send(outcome);
     });
     writer.submit(WriteRequest { batch, sync: true, done });

@@ -1,17 +1,16 @@
-//! The inside of a simulated disk: what is visible, what is durable, and what lies between.
+//! The model of a simulated disk: visible state, durable state, and the unsynced writes between.
 //!
-//! The model is a write-ahead log in front of a sorted store, as in RocksDB. Each write is one
-//! record of that log: it is there whole or not at all, and records are read in order up to the
-//! first that is not there. So a power cut leaves a first part of the un-synced records, whatever
-//! bytes were cut. If the disk kept a later record and not an earlier one, the log has a record
-//! after a bad one, and the store does not open: that is found, never passed over.
+//! It models a write-ahead log (WAL) in front of a sorted store, as in RocksDB. Each write is one
+//! atomic WAL record, and recovery replays records up to the first missing one. A power cut
+//! therefore keeps a prefix of the unsynced records. If the disk kept a later record but not an
+//! earlier one, recovery detects the hole and the store does not open.
 //!
-//! The log goes on from one file to the next, and a power cut leaves a first part of each
-//! (`unsynced`). What the newer file has is dropped when the older one lacks its end: it was never
-//! synced, for that syncs the older one first.
+//! The WAL spans up to two files, and a power cut keeps a prefix of each (see `unsynced`). If the
+//! older file lost its end, the newer file's records are dropped. They were never synced, because
+//! syncing them syncs the older file first.
 //!
-//! The one thing no log can find alone is a synced record that is missing at its very end: it
-//! looks like a record that was never written.
+//! A synced record that is missing at the very end of the WAL is undetectable: it looks like a
+//! record that was never written.
 
 use std::time::Duration;
 
@@ -28,40 +27,41 @@ use crate::{Durability, Space, StorageError, Write, WriteBatch};
 pub(super) struct Disk {
     pub(super) visible: Image,
     pub(super) durable: Image,
-    /// Visible, not durable.
+    /// Writes that are visible but not durable.
     pub(super) pending: Unsynced,
-    /// Synced as far as anybody was told, and not on the disk.
+    /// Writes that were acknowledged as synced but never reached the disk.
     lost: Vec<WriteBatch>,
-    /// Synced writes that are on the disk behind lost ones, where no log reader gets to.
+    /// The number of synced writes after a lost one. They are on disk, but recovery can't reach
+    /// them.
     behind_lost: usize,
-    /// A sync has failed: the write-ahead log has a hole, and nothing after it can become
-    /// durable, whatever later syncs answer. Until the next power cut.
+    /// A sync has failed and left a hole in the WAL. Until the next power cut nothing becomes
+    /// durable, even if later syncs succeed.
     wal_broken: bool,
-    /// Why the store doesn't open.
+    /// Why the store does not open, if it is damaged.
     refuses: Option<String>,
     pub(super) plan: FaultPlan,
     pub(super) counts: MemoryCounts,
     pub(super) ledger: Ledger,
 }
 
-/// Faults that were asked for and did not happen yet.
+/// Faults that are scheduled but have not happened yet.
 #[derive(Debug, Clone, Default)]
 pub(super) struct FaultPlan {
     pub(super) fail_next_write: Option<MemoryFault>,
     pub(super) fail_next_sync: Option<MemoryFault>,
-    /// So many reads to come fail.
+    /// The number of upcoming reads that fail.
     pub(super) fail_reads: u32,
-    /// So many syncs to come are answered and do nothing.
+    /// The number of upcoming syncs that report success but do nothing.
     pub(super) lose_syncs: u64,
-    /// The power is gone from this step on.
+    /// This step and all later ones fail, as if the power were gone.
     pub(super) dies_at_step: Option<u64>,
     pub(super) capacity_bytes: Option<u64>,
-    /// On top of what a sync takes anyway.
+    /// Added to the normal duration of each sync.
     pub(super) sync_delay: Duration,
 }
 
 impl Disk {
-    /// Whether the store can be used at all.
+    /// Fails if the store is too damaged to open.
     pub(super) fn check_opens(&self) -> Result<(), StorageError> {
         match &self.refuses {
             None => Ok(()),
@@ -69,7 +69,7 @@ impl Disk {
         }
     }
 
-    /// Counts a read of `key`, and refuses it if its block can't be read.
+    /// Records a read of a damaged `key`, and fails if its block is unreadable.
     pub(super) fn check_read(
         &mut self,
         space: Space,
@@ -94,7 +94,7 @@ impl Disk {
         Err(StorageError::Damaged { what, advice: ADVICE_VALUE })
     }
 
-    /// Whether this read, whatever it is of, is one that fails.
+    /// Fails if the store does not open or a read error is scheduled.
     pub(super) fn check_any_read(&mut self) -> Result<(), StorageError> {
         self.check_opens()?;
         if self.plan.fail_reads == 0 {
@@ -124,7 +124,7 @@ impl Disk {
         Ok(())
     }
 
-    /// A write and a sync are a step each.
+    /// Counts one step (a write or a sync), or fails if the power is gone.
     fn step(&mut self) -> Result<(), StorageError> {
         if self.plan.dies_at_step.is_some_and(|at| self.counts.steps >= at) {
             return Err(StorageError::Io { what: "the power is gone".to_owned() });
@@ -184,7 +184,7 @@ impl Disk {
     /// See [`super::MemoryEngine::cut`].
     pub(super) fn cut(&mut self, cut: PowerCut) -> usize {
         let pending = self.pending.take();
-        // After a failed sync the pages of all that was un-synced are gone.
+        // A failed sync has dropped the pages of all unsynced writes.
         let keep = if self.wal_broken { 0 } else { cut.keep_batches.min(pending.len()) };
         let lost_synced = self.lost.len();
         if lost_synced > 0 {
@@ -217,7 +217,7 @@ impl Disk {
         lost + self.cut(PowerCut { keep_batches, tear: Tear::Dropped })
     }
 
-    /// What a reader of the log makes of synced records that are not there.
+    /// Recovery detects lost synced records only if a later record survived.
     fn find_lost(&mut self, something_kept: bool) {
         let lost = count(self.lost.len());
         let detected = something_kept || self.behind_lost > 0;
@@ -230,11 +230,11 @@ impl Disk {
         }
     }
 
-    /// What else is found of the records that the cut took.
+    /// Applies `tear` to the records that the power cut has `taken`.
     fn tear(&mut self, tear: Tear, taken: &[WriteBatch]) {
         let Some((first, later)) = taken.split_first() else { return };
         match tear {
-            // A bad record with nothing behind it is an end that was cut off.
+            // A bad record with nothing after it looks like an ordinary truncated tail.
             Tear::Hole if later.is_empty() => {}
             Tear::Dropped => {}
             Tear::Hole => {
@@ -283,7 +283,7 @@ impl Disk {
         self.wal_broken = false;
     }
 
-    /// Puts another image in the place of all that is here.
+    /// Replaces the disk's whole content with `image`.
     pub(super) fn replace(&mut self, image: Image, kind: FaultKind) {
         self.ledger.of(kind).injected += 1;
         self.visible = image.clone();
@@ -295,7 +295,7 @@ impl Disk {
         self.refuses = None;
     }
 
-    /// Whether a write of `key` waits to become durable.
+    /// Whether `key` has an unsynced put.
     pub(super) fn is_pending(&self, space: Space, key: &[u8]) -> bool {
         let mut writes = self.pending.iter().flat_map(|batch| batch.writes());
         writes.any(|write| match write {

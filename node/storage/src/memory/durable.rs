@@ -1,12 +1,12 @@
-//! What a power cut would leave of a simulated disk, to be looked at while the disk is in use.
+//! A read-only view of what a simulated disk in use would hold after a power cut.
 
 use bytes::Bytes;
 
 use super::MemoryEngine;
 use crate::{Durability, Engine, KeyRange, KeyValue, ScanLimit, Space, StorageError, WriteBatch};
 
-/// The durable rows of a disk, as they stand: damage is not told, and nothing is counted. For
-/// those who watch a simulation; no node uses it.
+/// The durable rows of a disk, for the simulator's checkers. Reads return damaged values as they
+/// are, and affect no counters.
 #[derive(Debug, Clone)]
 pub struct DurableView(MemoryEngine);
 

@@ -1,7 +1,7 @@
-//! What a simulated disk can do to its owner, by name, and what became of it.
+//! The faults of a simulated disk, and statistics on their effects.
 //!
-//! A fault that was injected has shown nothing yet: the value may never have been read, the lost
-//! write may have been written over. So every fault is counted with its effect.
+//! An injected fault may test nothing: the damaged value may never be read, or a lost write may be
+//! overwritten. So each fault is counted together with its effect.
 
 use std::collections::BTreeMap;
 
@@ -10,36 +10,34 @@ use bytes::Bytes;
 use super::image::Resolved;
 use crate::{Space, StorageError, entry, keys, sealed};
 
-/// How a write, a sync or a read fails.
+/// The error with which a write or a sync fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MemoryFault {
-    /// The disk answers with an error, as EIO.
+    /// An I/O error, like EIO.
     Io,
-    /// No space is left, as ENOSPC.
+    /// No space is left, like ENOSPC.
     Full,
 }
 
-/// What happens to a stored value behind the store's back.
+/// A way to corrupt a stored value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Damage {
-    /// One bit turns; counted from the first bit of the value, modulo its length.
+    /// Flips one bit, counted from the start of the value, modulo its length.
     FlipBit {
-        /// Which.
         bit: usize,
     },
-    /// Only the first `len` bytes are left.
+    /// Keeps only the first `len` bytes.
     Truncate {
-        /// Bytes that stay.
         len: usize,
     },
-    /// Other bytes stand there, as after a misdirected write.
+    /// Replaces the value, as a misdirected write does.
     Replace(Bytes),
-    /// The block can't be read: every read that meets the key answers `Damaged`, until the key
-    /// is written again. So does RocksDB for EIO of a read and for a block whose checksum fails.
+    /// Every read that touches the key returns `Damaged`, until the key is written again. RocksDB
+    /// does the same after EIO or a block checksum mismatch.
     Unreadable,
 }
 
-/// A kind of trouble, for counting.
+/// The categories under which faults are counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum FaultKind {
     /// A value's bits changed.
@@ -52,11 +50,11 @@ pub enum FaultKind {
     Unreadable,
     /// A read failed once.
     ReadError,
-    /// A synced write was answered and never reached the disk.
+    /// A synced write was acknowledged but never reached the disk.
     LostWrite,
     /// A write failed.
     WriteError,
-    /// A sync failed, and took the un-synced writes with it.
+    /// A sync failed and dropped the unsynced writes.
     SyncError,
     /// A write found no space.
     Full,
@@ -64,11 +62,11 @@ pub enum FaultKind {
     HoleAtCut,
     /// A power cut kept half a write, which no log with checksums does.
     HalfWriteAtCut,
-    /// A power cut kept later writes without an earlier one, and nothing shows it.
+    /// A power cut kept later writes without an earlier one, undetectably.
     UnseenHoleAtCut,
-    /// Everything is gone.
+    /// The disk was replaced by an empty one.
     Wiped,
-    /// An old state of the whole disk came back.
+    /// The whole disk was reset to an older state.
     RolledBack,
 }
 
@@ -94,23 +92,23 @@ impl FaultKind {
     }
 }
 
-/// How often something happened and what became of it. What was neither met nor written over has
-/// had no effect yet.
+/// Counters for one kind of fault. A fault that was neither met nor overwritten has had no effect
+/// yet.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Effects {
-    /// Injected, or asked for and then met by an operation.
+    /// Faults that were injected. A scheduled fault counts once an operation hits it.
     pub injected: u64,
-    /// Damaged values that somebody read, or operations that were answered with an error.
+    /// Damaged values that were read, and operations that returned an error.
     pub met: u64,
-    /// Of these: the reader can tell, by an error or by the value's own checksum.
+    /// Those of `met` that the reader can detect, by an error or by the value's own checksum.
     pub detected: u64,
-    /// Damaged values in whose place the undamaged one was written again.
+    /// Damaged values that were overwritten with the original value.
     pub repaired: u64,
     /// Damaged values that were replaced by another value or deleted.
     pub written_over: u64,
 }
 
-/// Effects by kind.
+/// The [`Effects`] of each kind of fault.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Ledger(BTreeMap<FaultKind, Effects>);
 
@@ -119,7 +117,7 @@ impl Ledger {
         self.0.entry(kind).or_default()
     }
 
-    /// An operation was answered with an error.
+    /// Counts an operation that returned an error: it is injected, met and detected at once.
     pub(super) fn answered(&mut self, kind: FaultKind) {
         let effects = self.of(kind);
         effects.injected += 1;
@@ -145,9 +143,9 @@ impl Ledger {
 pub(super) struct Harm {
     pub(super) kind: FaultKind,
     pub(super) unreadable: bool,
-    /// What stood there before.
+    /// The value before it was damaged.
     pub(super) original: Bytes,
-    /// Somebody has read it.
+    /// Whether the damaged value has been read.
     pub(super) met: bool,
 }
 
@@ -161,7 +159,7 @@ impl Damage {
         }
     }
 
-    /// What becomes of `value`.
+    /// Returns the damaged form of `value`.
     pub fn of(&self, value: &Bytes) -> Bytes {
         match self {
             Self::FlipBit { bit } => {
@@ -179,7 +177,7 @@ impl Damage {
     }
 }
 
-/// Whether whoever reads this value can see that it is not what was written under this key.
+/// Whether the value's own checksum reveals the damage.
 pub(super) fn is_detectable(space: Space, key: &Bytes, value: &Bytes) -> bool {
     match space {
         Space::Log => keys::parse_log_entry(key)

@@ -1,4 +1,4 @@
-//! Keys and values of a simulated disk at one moment, and the damage that they carry.
+//! The content of a simulated disk at one moment, including which values are damaged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -8,14 +8,14 @@ use bytes::Bytes;
 use super::harm::{Damage, FaultKind, Harm};
 use crate::{KeyRange, Space, Write, WriteBatch};
 
-/// What became of a damaged value that was written to again.
+/// How a later write ended the damage of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Resolved {
-    /// It is again what it was before.
+    /// The original value was written again.
     Repaired,
-    /// Another value stands there.
+    /// A different value was written.
     Overwritten,
-    /// The key is deleted.
+    /// The key was deleted.
     Deleted,
 }
 
@@ -25,7 +25,7 @@ pub(super) struct Image {
     log: BTreeMap<Bytes, Bytes>,
     state: BTreeMap<Bytes, Bytes>,
     harmed: BTreeMap<(Space, Bytes), Harm>,
-    /// Of all keys and values.
+    /// The total size of all keys and values.
     bytes: u64,
 }
 
@@ -53,7 +53,7 @@ impl Image {
         space: Space,
         range: &KeyRange,
     ) -> impl DoubleEndedIterator<Item = (&Bytes, &Bytes)> + use<'_> {
-        // A range whose end lies before its start is empty here, and would be a panic there.
+        // `BTreeMap::range` panics if the end is before the start; such a range is empty here.
         let end = range.end.as_ref().max(range.start.as_ref());
         let bounds = (Bound::Included(range.start.as_ref()), Bound::Excluded(end));
         self.space(space).range::<[u8], _>(bounds)
@@ -71,14 +71,14 @@ impl Image {
         self.harmed.keys().cloned().collect()
     }
 
-    /// Remembers that somebody read a damaged key.
+    /// Records that a damaged key was read.
     pub(super) fn mark_met(&mut self, space: Space, key: &Bytes) {
         if let Some(harm) = self.harmed.get_mut(&(space, key.clone())) {
             harm.met = true;
         }
     }
 
-    /// Makes the changes of a batch. Answers what became of the damage it wrote over.
+    /// Applies a batch. Returns the damage that it overwrote or deleted.
     pub(super) fn apply(&mut self, batch: &WriteBatch) -> Vec<(FaultKind, Resolved)> {
         let mut resolved = Vec::new();
         for write in batch.writes() {
@@ -87,7 +87,7 @@ impl Image {
         resolved
     }
 
-    /// Makes only the first half of a batch's changes, which no write-ahead log does.
+    /// Applies only the first half of a batch, which a real write-ahead log never does.
     pub(super) fn apply_half(&mut self, batch: &WriteBatch) {
         let half = batch.writes().len() / 2;
         for write in &batch.writes()[..half] {

@@ -1,18 +1,16 @@
-//! A store in memory whose power can be cut and whose disk can lie: what a simulated node has for
-//! a disk.
+//! `MemoryEngine`: the disk of a simulated node, with power cuts and injected faults.
 //!
-//! It keeps two images. `visible` is what reads see; `durable` is what a power cut leaves. A
-//! write that is not synced waits in a list of pending batches, in order, as in the write-ahead
-//! log of a real store: a cut keeps some first part of that list and never half a batch, and a
-//! synced write makes everything before it durable. The same calls give the same bytes, so a run
-//! with one seed can be repeated.
+//! It keeps two images: `visible` is what reads see, and `durable` is what survives a power cut.
+//! Unsynced writes wait in an ordered list, as in a write-ahead log. An ordinary cut keeps a prefix
+//! of that list and never half a batch, and a synced write makes all earlier writes durable. The
+//! engine is deterministic, so a seed replays identically.
 //!
-//! Beyond that it does what disks do: fails, fills up, is slow, turns bits, loses or misdirects
-//! what it was given, comes back empty or old. `disk` is the model, `harm` names each trouble and
-//! counts what became of it, `image` is the bytes, `unsynced` the two files of the log.
+//! The disk can also fail, fill up, slow down, flip bits, lose or misdirect writes, and come back
+//! empty or outdated. `disk` is the model, `faults` defines and counts the faults, `image` holds
+//! the bytes, and `unsynced` models the two files of the write-ahead log.
 //!
-//! The handle is cheap to clone and stands for the disk, not for the process: a simulation keeps
-//! one for each host and hands it to the next start.
+//! A handle is cheap to clone and represents the disk, not the process: a simulation keeps one for
+//! each host and passes it to each restart.
 
 mod disk;
 mod durable;
@@ -37,45 +35,46 @@ use super::{
     Durability, Engine, KeyRange, KeyValue, Rows, ScanLimit, Space, StorageError, WriteBatch,
 };
 
-/// What was done so far; never reset, not even by a power cut.
+/// Operation counters. They are never reset, not even by a power cut.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct MemoryCounts {
     /// Writes that succeeded, synced or not.
     pub writes: u64,
     /// Synced writes that succeeded.
     pub syncs: u64,
-    /// Power cuts.
     pub power_cuts: u64,
-    /// Writes and syncs that were begun; a synced write is two. Where a power cut can come.
+    /// Writes and syncs that were started; a synced write counts twice. A power cut can precede
+    /// each.
     pub steps: u64,
 }
 
-/// How a power cut goes.
+/// What a power cut does to the unsynced writes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PowerCut {
-    /// Of the writes that were not synced so many survive, the oldest.
+    /// The number of oldest unsynced writes that survive.
     pub keep_batches: usize,
-    /// What else is found of the others.
+    /// What remains of the other unsynced writes.
     pub tear: Tear,
 }
 
-/// What a power cut leaves of the first write that it took.
+/// What remains of the first write that a power cut loses.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Tear {
-    /// Nothing that counts: its record is not there or is cut off, and is dropped.
+    /// Its record is missing or truncated, and recovery drops it.
     #[default]
     Dropped,
-    /// The record is bad and one after it is whole, because the disk wrote them in its own
-    /// order. The store does not open.
+    /// Its record is bad but a later one is intact, because the disk reordered them. The store does
+    /// not open.
     Hole,
-    /// Half of its changes are there and nothing shows it. No log with checksums does that: it is
-    /// here to see that a check would notice.
+    /// Half of its changes survive, undetected. No log with checksums does that; it tests that the
+    /// simulator's checkers would notice.
     HalfRecord,
-    /// It is missing, all later ones are there, and nothing shows it. No log does that either.
+    /// It is missing, all later writes survive, and nothing detects it. No real log does that
+    /// either.
     UnseenHole,
 }
 
-/// What a disk held at some time, to be put back later.
+/// A copy of a disk's durable content, for [`MemoryEngine::roll_back`].
 #[derive(Debug, Clone)]
 pub struct DiskImage(Image);
 
@@ -91,46 +90,47 @@ impl MemoryEngine {
         Self::default()
     }
 
-    /// Cuts the power: of the writes that were not synced the `keep_batches` oldest survive,
-    /// all others are gone. Returns how many were lost.
+    /// Cuts the power: the `keep_batches` oldest unsynced writes survive. Returns how many were
+    /// lost.
     ///
-    /// Whoever holds a handle can go on at once, as after a restart. Faults that were asked for
-    /// and did not happen yet are forgotten; a full or slow disk stays full or slow.
+    /// Handles remain usable, as after a restart. Scheduled faults are cancelled, but a full or
+    /// slow disk stays full or slow.
     pub fn power_cut(&self, keep_batches: usize) -> usize {
         self.cut(PowerCut { keep_batches, tear: Tear::Dropped })
     }
 
-    /// Cuts the power in a certain way. Returns how many writes are gone, lost synced ones
+    /// Cuts the power as `cut` describes. Returns how many writes are gone, lost synced ones
     /// included.
     pub fn cut(&self, cut: PowerCut) -> usize {
         self.disk().cut(cut)
     }
 
-    /// Cuts the power: each of the two logs keeps so many of its un-synced writes, the oldest. If
-    /// the older one lacks any, the store drops what the newer one kept. Returns how many are gone.
+    /// Cuts the power: each of the two log files keeps the given number of its oldest unsynced
+    /// writes. If the older file loses any, recovery drops those of the newer. Returns how many are
+    /// gone.
     pub fn cut_logs(&self, keep: LogEnds) -> usize {
         self.disk().cut_logs(keep)
     }
 
-    /// Ends the process and leaves the machine running: un-synced writes are still in the page
-    /// cache, and RocksDB makes what it finds there durable when it opens (it writes the log's
-    /// records into sorted files and syncs these). After a failed sync the pages are gone instead.
+    /// Simulates a process restart without a power cut. Unsynced writes are still in the page
+    /// cache, and RocksDB makes them durable when it opens, by flushing the log into synced SST
+    /// files. After a failed sync the pages are gone instead.
     pub fn restart_process(&self) {
         self.disk().restart_process();
     }
 
-    /// The oldest `count` un-synced writes are durable and the others gone, also after a failed
-    /// sync: for a simulation in which another store decides that, and this one is its model.
+    /// Makes the oldest `count` unsynced writes durable and drops the others, even after a failed
+    /// sync. Used when this engine models another store, which decides what survives.
     pub fn settle(&self, count: usize) {
         self.disk().settle(count);
     }
 
-    /// Batches that a power cut may lose.
+    /// The number of batches that a power cut may lose.
     pub fn pending_batches(&self) -> usize {
         self.disk().pending.count()
     }
 
-    /// The same by log.
+    /// The number of batches that a power cut may lose, for each log file.
     pub fn pending_in_logs(&self) -> LogEnds {
         self.disk().pending.ends()
     }
@@ -140,45 +140,45 @@ impl MemoryEngine {
         self.disk().plan.fail_next_write = Some(fault);
     }
 
-    /// The next synced write fails after its changes became visible. From then on nothing
-    /// becomes durable, as after a failed fsync, though later syncs succeed: whoever goes on
-    /// after the error loses data at the next power cut.
+    /// Makes the next synced write fail after its changes became visible. As after a failed fsync,
+    /// later syncs succeed but make nothing durable, so a caller that ignores the error loses data
+    /// at the next power cut.
     pub fn fail_next_sync(&self, fault: MemoryFault) {
         self.disk().plan.fail_next_sync = Some(fault);
     }
 
-    /// Writes and syncs that should have failed do not.
+    /// Cancels the scheduled failures of a write and a sync.
     pub fn forget_faults(&self) {
         let plan = &mut self.disk().plan;
         (plan.fail_next_write, plan.fail_next_sync) = (None, None);
     }
 
-    /// The next `count` reads that have anything to read answer that their block is damaged.
+    /// Makes the next `count` reads that find a key return `Damaged`.
     pub fn fail_next_reads(&self, count: u32) {
         self.disk().plan.fail_reads = count;
     }
 
-    /// The next `count` syncs that have anything to sync are answered and do nothing: what they
-    /// should have kept is gone at the next power cut. If something synced stands behind it in
-    /// the log then, the store does not open; if not, nobody can tell.
+    /// Makes the next `count` non-empty syncs report success but do nothing, so the next power cut
+    /// loses their writes. If a synced write follows them in the log, the store then does not open;
+    /// otherwise the loss is undetectable.
     pub fn lose_next_syncs(&self, count: u64) {
         self.disk().plan.lose_syncs = count;
     }
 
-    /// The power is gone before step `step` of [`MemoryCounts::steps`], counted from 0: that one
-    /// and all later ones fail. Until the next power cut.
+    /// Makes step `step` of [`MemoryCounts::steps`] (counted from 0) and all later ones fail, until
+    /// the next power cut.
     pub fn die_at_step(&self, step: u64) {
         self.disk().plan.dies_at_step = Some(step);
     }
 
-    /// Writes fail with [`StorageError::Full`] that would leave more than `bytes` of keys and
-    /// values; `None` is no limit.
+    /// Makes writes fail with [`StorageError::Full`] if keys and values would exceed `bytes`;
+    /// `None` removes the limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.disk().plan.capacity_bytes = bytes;
     }
 
-    /// Each sync takes so much longer. For whoever runs the log writer: the engine itself never
-    /// waits.
+    /// Sets an extra delay for each sync. The engine never waits itself: the simulation passes the
+    /// delay to the log writer.
     pub fn set_sync_delay(&self, delay: Duration) {
         self.disk().plan.sync_delay = delay;
     }
@@ -188,8 +188,8 @@ impl MemoryEngine {
         self.disk().plan.sync_delay
     }
 
-    /// Damages the stored value of `key`; `false` if there is none on the disk. A pending write of
-    /// the key stays whole: the damage is to what it will replace.
+    /// Damages the durable value of `key`; `false` if there is none. An unsynced write of the key
+    /// stays intact.
     pub fn damage(&self, space: Space, key: &[u8], damage: Damage) -> bool {
         let mut guard = self.disk();
         let disk = &mut *guard;
@@ -203,7 +203,7 @@ impl MemoryEngine {
         found
     }
 
-    /// A block of keys is lost: every value of `range` becomes unreadable. Returns how many.
+    /// Makes every value in `range` unreadable, like a lost block. Returns how many there are.
     pub fn damage_range(&self, space: Space, range: &KeyRange) -> usize {
         let keys: Vec<Bytes> = {
             let disk = self.disk();
@@ -212,8 +212,8 @@ impl MemoryEngine {
         keys.iter().filter(|key| self.damage(space, key, Damage::Unreadable)).count()
     }
 
-    /// The write of `from` landed where `onto` stands: `onto` has its bytes now, and where it
-    /// belongs there is nothing to be read. `false` if either has no value.
+    /// Simulates a misdirected write: `onto` gets the value of `from`, and `from` becomes
+    /// unreadable. Returns `false` if either key has no value.
     pub fn misdirect(&self, space: Space, from: &[u8], onto: &[u8]) -> bool {
         let value = {
             let disk = self.disk();
@@ -226,37 +226,36 @@ impl MemoryEngine {
         })
     }
 
-    /// The disk is replaced by an empty one.
+    /// Replaces the disk with an empty one.
     pub fn wipe(&self) {
         self.disk().replace(Image::default(), FaultKind::Wiped);
     }
 
-    /// Another disk in the same state, un-synced writes and planned faults included.
+    /// Returns an independent copy, including unsynced writes and scheduled faults.
     pub fn duplicate(&self) -> Self {
         Self { disk: Arc::new(Mutex::new(self.disk().clone())) }
     }
 
-    /// What the disk holds durably, as a copy of it would.
+    /// Copies the durable content.
     pub fn image(&self) -> DiskImage {
         DiskImage(self.disk().durable.clone())
     }
 
-    /// An older state of the disk comes back: a restored backup, a forgotten mirror.
+    /// Resets the disk to an older image, like a restored backup or a stale mirror.
     pub fn roll_back(&self, image: &DiskImage) {
         self.disk().replace(image.0.clone(), FaultKind::RolledBack);
     }
 
-    /// What was done so far.
     pub fn counts(&self) -> MemoryCounts {
         self.disk().counts
     }
 
-    /// What became of the faults so far, by kind.
+    /// The effects of the faults so far, by kind.
     pub fn effects(&self) -> BTreeMap<FaultKind, Effects> {
         self.disk().ledger.all()
     }
 
-    /// Shows every visible row to `look`, damaged ones as they stand, and counts nothing.
+    /// Calls `visit` for every visible row, damaged ones included, without affecting any counter.
     pub fn for_each_row(&self, mut look: impl FnMut(Space, &Bytes, &Bytes)) {
         let disk = self.disk();
         for space in [Space::Log, Space::State] {
@@ -350,7 +349,7 @@ impl Engine for MemoryEngine {
 }
 
 impl Rows for MemoryEngine {
-    /// Its un-synced writes are lost in the same way with and without one.
+    /// Does nothing: this engine loses unsynced writes in the same way with and without a log.
     fn give_up_log(&self) {}
 
     fn flush(&self) -> Result<(), StorageError> {

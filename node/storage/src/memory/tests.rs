@@ -1,4 +1,4 @@
-//! What the simulated disk keeps, loses and tells.
+//! Tests what the simulated disk keeps, loses and reports under each fault.
 
 use super::*;
 use crate::{keys, sealed};

@@ -1,22 +1,22 @@
-//! The un-synced ends of a simulated disk's two write-ahead logs.
+//! The unsynced tails of a simulated disk's two write-ahead log files.
 //!
-//! RocksDB begins a new log whenever a memtable is full, and takes writes there while the end of
-//! the older one may still be un-synced. A sync of the newer log syncs the older one first, and a
-//! flush syncs it too. So what is on the disk of either is a first part of its own, but a power cut
-//! may take the end of the older log and keep what the newer one has.
+//! RocksDB starts a new log file whenever a memtable is full, while the tail of the older file may
+//! still be unsynced. A sync of the newer file syncs the older one first, and so does a flush. Each
+//! file therefore keeps a prefix of its own writes, but a power cut may lose the older file's tail
+//! and keep the newer file's writes.
 
 use crate::WriteBatch;
 
-/// Writes that a log takes before the next one begins. Few, so that a simulation's power cuts meet
-/// two logs with un-synced ends; RocksDB's hold 64 MiB.
+/// Writes per log file. The number is small so that simulated power cuts often meet two unsynced
+/// tails; a RocksDB file holds 64 MiB.
 const LOG_WRITES: u32 = 2;
 
 /// A number of un-synced writes for each log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LogEnds {
-    /// In the older log, before all of the newer one.
+    /// In the older file, whose writes precede all of the newer one.
     pub older: usize,
-    /// In the log that takes writes.
+    /// In the active file.
     pub newer: usize,
 }
 
@@ -25,13 +25,13 @@ pub struct LogEnds {
 pub(super) struct Unsynced {
     older: Vec<WriteBatch>,
     newer: Vec<WriteBatch>,
-    /// Of the log that takes writes, synced ones included.
+    /// The number of writes to the active file, synced ones included.
     log_writes: u32,
 }
 
 impl Unsynced {
     pub(super) fn push(&mut self, batch: WriteBatch) {
-        // There are two at most: the next one begins when the older is synced.
+        // There are at most two files: the next one starts only when the older one is synced.
         if self.log_writes >= LOG_WRITES && self.older.is_empty() {
             self.older = std::mem::take(&mut self.newer);
             self.log_writes = 0;
@@ -48,7 +48,7 @@ impl Unsynced {
         self.older.len() + self.newer.len()
     }
 
-    /// All, oldest first; none is left.
+    /// Removes and returns all writes, oldest first.
     pub(super) fn take(&mut self) -> Vec<WriteBatch> {
         let mut all = std::mem::take(&mut self.older);
         all.append(&mut self.newer);
@@ -59,7 +59,7 @@ impl Unsynced {
         self.older.iter().chain(&self.newer)
     }
 
-    /// Cuts the end of each log off. Returns how many writes are gone.
+    /// Truncates both files. Returns how many writes are gone.
     pub(super) fn cut(&mut self, keep: LogEnds) -> usize {
         let before = self.count();
         self.older.truncate(keep.older);

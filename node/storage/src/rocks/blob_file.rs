@@ -1,9 +1,9 @@
-//! Whether all values of a blob file are whole, read without RocksDB: a compaction that meets a
-//! damaged one makes it refuse every later write.
+//! Verifies the checksums of a blob file without RocksDB, because a compaction that meets a damaged
+//! value makes RocksDB reject every later write.
 //!
-//! The format is in RocksDB's `db/blob/blob_log_format.h`: a header of 30 bytes, records, a footer
-//! of 32 bytes. A record begins with 32 bytes: the lengths of its key and its value, an expiration,
-//! a checksum of these three, and one of key and value, which follow.
+//! The format is in RocksDB's `db/blob/blob_log_format.h`: a 30-byte header, records, and a 32-byte
+//! footer. Each record has a 32-byte header (key length, value length, expiration, a checksum of
+//! these three, and a checksum of key and value), followed by the key and the value.
 
 use std::fs::File;
 use std::io::{self, BufReader, ErrorKind, Read};
@@ -14,10 +14,10 @@ const FOOTER_BYTES: usize = 32;
 const RECORD_BYTES: usize = 32;
 const MAGIC: [u8; 4] = 2_395_959_u32.to_le_bytes();
 
-/// Read at once.
 const BUFFER_BYTES: usize = 1 << 20;
 
-/// `false` also for what can't be understood, and where `goes_on` said no.
+/// Whether every record is intact. Also `false` if the file can't be parsed, or if
+/// `should_continue` returns `false`.
 pub(super) fn is_whole(path: &Path, goes_on: impl Fn() -> bool) -> io::Result<bool> {
     let file = File::open(path)?;
     let bytes = usize::try_from(file.metadata()?.len()).ok();
@@ -55,7 +55,7 @@ fn follow(file: &mut impl Read, end: usize, goes_on: impl Fn() -> bool) -> io::R
         }
         at += RECORD_BYTES + bytes;
     }
-    // The footer begins as the header does.
+    // The footer starts with the same magic number as the header.
     let mut footer = [0; MAGIC.len()];
     file.read_exact(&mut footer)?;
     Ok(at == end && footer == MAGIC)
@@ -69,7 +69,7 @@ fn body_bytes(lengths: &[u8]) -> Option<usize> {
     usize::try_from(bytes).ok()
 }
 
-/// As RocksDB stores it: CRC-32C, masked (`util/crc32c.h`).
+/// CRC-32C, masked as in RocksDB's `util/crc32c.h`.
 fn checksum(bytes: &[u8]) -> [u8; 4] {
     crc32c::crc32c(bytes).rotate_right(15).wrapping_add(0xa282_ead8).to_le_bytes()
 }

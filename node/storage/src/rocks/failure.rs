@@ -1,12 +1,12 @@
-//! What an error of RocksDB means for a node. RocksDB hands errors out as text; this is the only
-//! place that reads it.
+//! Maps RocksDB's errors to [`StorageError`]. RocksDB reports errors as text, and only this module
+//! parses it.
 
 use std::path::Path;
 
 use crate::StorageError;
 use crate::error::{ADVICE_STORE, ADVICE_VALUE};
 
-/// What was being done, and hence what a damaged or missing file means.
+/// The operation that failed, which decides what a damaged or missing file means.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Operation {
     Open,
@@ -34,8 +34,7 @@ pub(super) fn translate(operation: Operation, path: &Path, text: &str) -> Storag
     if operation == Operation::Open && says(&IN_USE) {
         return StorageError::InUse { path: path.to_owned() };
     }
-    // A file that RocksDB knows and the disk doesn't have is as bad as one with flipped bits, and
-    // so is a block that the disk can't read back (EIO). A write that fails is another matter.
+    // A missing file or an unreadable block (EIO) counts as corruption. EIO from a write does not.
     let unreadable = operation == Operation::Read && text.contains("Input/output error");
     let lost = text.starts_with("Corruption") || text.contains("No such file or directory");
     let lost = lost || unreadable;

@@ -1,4 +1,4 @@
-//! What the files in a directory say about the store that is there, before it is opened.
+//! Checks the files of a store's directory before RocksDB opens it.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -11,18 +11,18 @@ use crate::StorageError;
 use crate::error::ADVICE_STORE;
 use crate::segments::Directory;
 
-/// Files of these kinds hold data; a directory that has them has a store.
+/// A directory with any of these files contains data.
 const DATA_FILE_EXTENSIONS: [&str; 3] = ["sst", "blob", "log"];
 
-/// The file that RocksDB opens first. Without it, it would begin an empty store over the old one.
+/// The file that RocksDB opens first. Without it, RocksDB would create an empty store over the old.
 const FIRST_FILE: &str = "CURRENT";
 
-/// What is there.
+/// The state of a store's directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum StoreFiles {
-    /// A store, or nothing.
+    /// A normal store, or no store yet.
     Ordinary,
-    /// A store without a write-ahead log that has lost no write with it. One of these holds:
+    /// The store has no write-ahead log file, but has lost no write with it. One of these holds:
     ///
     /// - Its very first opening was interrupted, so it was never written to.
     /// - It has segments, so its log was empty.
@@ -31,10 +31,10 @@ pub(super) enum StoreFiles {
     NeedsEmptyLog,
 }
 
-/// Looks at the directory of a store.
+/// Classifies the directory of a store.
 ///
 /// # Errors
-/// [`StorageError::Damaged`] for data without the first file: that is no empty store.
+/// [`StorageError::Damaged`] if there are data files but no [`CURRENT_FILE`].
 pub(super) fn look(path: &Path) -> Result<StoreFiles, StorageError> {
     let failed = |error: io::Error| io_error("listing", path, &error);
     let files = match fs::read_dir(path) {
@@ -47,7 +47,7 @@ pub(super) fn look(path: &Path) -> Result<StoreFiles, StorageError> {
     for file in files {
         let name = file.map_err(failed)?.file_name();
         has_first |= name == FIRST_FILE;
-        // It is made when a store was opened, BEFORE anything is written to it.
+        // The sync marker is created after a store is opened and BEFORE its first write.
         has_note |= name == NOTE_FILE;
         let extension = Path::new(&name).extension().and_then(OsStr::to_str);
         has_log |= extension == Some("log");

@@ -1,27 +1,26 @@
-//! Which blob files are worth rewriting: a pure rule, and what it is asked about.
+//! Decides which blob files are worth rewriting to reclaim their garbage.
 //!
-//! RocksDB rewrites the oldest so many of them; what lives in those is copied, and then they go.
-//! So the question is how many of the oldest: as many as give back more than they cost, and no
-//! more than the copies have room for.
+//! RocksDB can only rewrite the N oldest blob files: it copies their live values and deletes them.
+//! This module chooses N so that the freed space outweighs the copying and the copies fit on disk.
 
 use super::options::ReclaimOptions;
 
-/// What lives may be copied where so much of the disk is left, as a part of it.
+/// A rewrite needs this many free bytes on the disk for each live byte that it copies.
 const ROOM_PER_COPY: u64 = 2;
 
-/// Where the disk is nearly full, up to so many bytes are copied for each one that comes back.
+/// On a nearly full disk, up to this many bytes are copied for each byte that is freed.
 const COPIES_WHEN_SHORT: u64 = 8;
 
-/// And less garbage than this is left where it is (4 MiB): a round costs more.
+/// On a nearly full disk, the least garbage that justifies the cost of a round (4 MiB).
 const GARBAGE_WHEN_SHORT: u64 = 4 << 20;
 
-/// One blob file, or several together.
+/// The size and garbage of one blob file, or the sum of several.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct BlobFile {
-    /// Its name is made of it. 0 for several.
+    /// The number in the file's name; 0 for a sum.
     pub(super) number: u64,
     pub(super) bytes: u64,
-    /// Bytes of it that no key leads to.
+    /// Bytes that no key refers to.
     pub(super) garbage: u64,
 }
 
@@ -39,17 +38,17 @@ impl BlobFile {
     }
 }
 
-/// What is asked of a rewriting.
+/// The thresholds that a rewrite must meet.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Terms {
-    /// Garbage below which nothing is done.
+    /// The least garbage, in bytes, that justifies a rewrite.
     garbage_min: u64,
-    /// Bytes that may be copied for each byte that comes back.
+    /// The most bytes that may be copied for each byte that is freed.
     copies_max: u64,
 }
 
 impl Terms {
-    /// `short`: space is what matters.
+    /// If space is `short`, less garbage justifies more copying.
     pub(super) fn new(options: &ReclaimOptions, short: bool) -> Self {
         let garbage_min = options.garbage_bytes_min;
         match short {
@@ -61,7 +60,7 @@ impl Terms {
         }
     }
 
-    /// Whether `garbage` may be worth a closer look.
+    /// A cheap first check: whether there is enough `garbage` to consider a rewrite.
     pub(super) fn may_pay(self, garbage: u64) -> bool {
         garbage >= self.garbage_min.max(1)
     }
@@ -75,17 +74,19 @@ impl Terms {
 /// How many of the oldest files to rewrite.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Plan {
-    /// So many.
+    /// Rewrite this many files.
     Rewrite(usize),
-    /// None is worth it.
+    /// No rewrite is worth its cost.
     Leave,
-    /// It would be worth it, and the copies have no room.
+    /// A rewrite would be worthwhile, but the copies do not fit on the disk.
     NoRoom,
 }
 
-/// `files`: oldest first. Nothing is done unless it would pay for all of them, since the keys of
-/// all are copied. Then, of all the numbers of files that pay, the greatest for which there is
-/// room; one that ends with a file which does not pay for itself is never better than less.
+/// Chooses how many of `files` (oldest first) to rewrite.
+///
+/// A rewrite copies the keys of all files, so it must be worthwhile for all files together. If so,
+/// this picks the longest worthwhile prefix whose copies fit. A prefix whose last file is not
+/// worthwhile on its own is never better than a shorter one.
 pub(super) fn plan(files: &[BlobFile], terms: Terms, space_left: u64) -> Plan {
     let mut plan = Plan::Leave;
     if !terms.pay(files.iter().copied().fold(BlobFile::default(), BlobFile::with)) {
@@ -106,8 +107,8 @@ pub(super) fn plan(files: &[BlobFile], terms: Terms, space_left: u64) -> Plan {
     plan
 }
 
-/// Reads what RocksDB says of its blob files (`rocksdb.sstables`, which ends with one line for
-/// each, oldest first). A file that it says too little of counts as full of what lives.
+/// Parses the property `rocksdb.sstables`, which ends with one line per blob file, oldest first. A
+/// file whose numbers are missing counts as entirely live.
 pub(super) fn parse(said: &str) -> Vec<BlobFile> {
     let files = said.lines().filter(|line| line.starts_with("blob_file_number: "));
     let number = |line: &str, name: &str| {
@@ -128,7 +129,7 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// Files of 64 MiB with so much garbage, in MiB.
+    /// Files of 64 MiB, each with the given MiB of garbage.
     fn files(garbage: &[u64]) -> Vec<BlobFile> {
         let file = |garbage: &u64| BlobFile { number: 1, bytes: 64 * MIB, garbage: garbage * MIB };
         garbage.iter().map(file).collect()

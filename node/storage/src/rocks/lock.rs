@@ -1,7 +1,7 @@
-//! Keeps a second process out of a store before it touches any file.
+//! Locks a store's directory against a second process before any file is touched.
 //!
-//! RocksDB's own lock comes too late for that. RocksDB renames and deletes its info logs first, and
-//! we examine the write-ahead log first. In a store that is in use, both can fail as if it were
+//! RocksDB's own lock comes too late: before it is taken, RocksDB rotates its info logs and this
+//! crate examines the write-ahead log. On a store that is in use, both can fail as if it were
 //! damaged.
 
 use std::fs::{File, TryLockError};
@@ -10,7 +10,7 @@ use std::path::Path;
 use crate::StorageError;
 use crate::error::io_error;
 
-/// A lock on the directory itself, so a store has no file for it.
+/// An advisory lock on the directory itself, so no lock file is needed.
 pub(super) struct DirectoryLock(File);
 
 impl DirectoryLock {
@@ -25,7 +25,7 @@ impl DirectoryLock {
 }
 
 impl Drop for DirectoryLock {
-    /// Closing is not enough: a child process that is just starting has a copy of the descriptor.
+    /// Unlocks explicitly, because a child process that is just starting shares the descriptor.
     fn drop(&mut self) {
         drop(self.0.unlock());
     }

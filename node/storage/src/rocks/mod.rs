@@ -1,13 +1,16 @@
-//! The rows of a real node: one RocksDB with two column families.
+//! `RocksEngine`: the row store of a real node, one RocksDB with two column families.
 //!
-//! Until the store has segments, RocksDB has all of it and a write-ahead log of its own, and keeps
-//! entries of 512 bytes and more in blob files, so that compaction moves only their keys.
+//! Until the store has segments, RocksDB holds all data and uses its own write-ahead log (WAL).
+//! Entries of 512 bytes and more then go to blob files, so that compaction moves only their keys.
 //!
-//! A store that doesn't open cleanly is not repaired: the disk counts as lost and the node
-//! comes back as a new replica. Settings are in `options`, giving back the space of deleted ranges
-//! in `reclaim` and `garbage`, that of spent write-ahead logs in `spent`, the meaning of errors in
-//! `failure`, what the files of a directory say in `files`, what may be missing at the end of the
-//! write-ahead log in `torn`, how that is read in `wal`, and who may open a store in `lock`.
+//! A store that does not open cleanly is not repaired: the disk counts as lost, and the node comes
+//! back as a new replica.
+//!
+//! - `options`: RocksDB's settings. `errors`: the meaning of its errors.
+//! - `lock`, `files`: checks of the directory before it is opened.
+//! - `torn`, `wal`: recovery from a torn WAL tail, and the WAL parser for that.
+//! - `reclaim`, `garbage`, `blob_file`: reclaiming the space of deleted ranges.
+//! - `wal_archive`: reclaiming the space of obsolete WAL files.
 
 mod blob_file;
 mod failure;
@@ -46,41 +49,42 @@ use super::{
     Durability, Engine, KeyRange, KeyValue, Rows, ScanLimit, Space, StorageError, Write, WriteBatch,
 };
 
-/// A file that is there for a moment while a store is opened.
+/// A temporary file that tests for direct I/O while a store is opened.
 const DIRECT_IO_PROBE: &str = "direct-io-probe";
 
-/// How long the jobs of RocksDB are waited for: ten seconds.
+/// The longest wait for RocksDB's background jobs: ten seconds.
 const JOBS_WAIT_MICROS_MAX: u64 = 10_000_000;
 
-/// An open store. Dropping it closes it and stops its threads; nothing is lost by that.
+/// An open store. Dropping it closes the database and stops its threads, without losing data.
 pub struct RocksEngine {
     store: Arc<Store>,
     reclaimer: Reclaimer,
-    /// Only to be dropped.
+    /// Held so that its thread stops when the engine is dropped.
     _spent: SpentLogs,
-    /// Invariant: the last field, so that it is dropped when the database is closed.
+    /// Invariant: this is the last field, so it is dropped AFTER the database is closed.
     open: Arc<()>,
 }
 
-/// The part that the reclaimer's thread uses too.
+/// The state that the engine shares with its background threads.
 struct Store {
     db: DB,
     path: PathBuf,
-    /// Held during each write, so that what is noted is what was synced.
+    /// Locked during each write, so that the marker records exactly what was synced.
     synced: Mutex<SyncedNote>,
     /// See [`RocksEngine::keep_free`].
     free_bytes_wanted: AtomicU64,
-    /// Until [`Rows::give_up_log`].
+    /// Whether writes go to the WAL; cleared by [`Rows::disable_wal`].
     has_log: AtomicBool,
     /// Invariant: after `db`, so that it is held until the database is closed.
     _lock: DirectoryLock,
 }
 
 impl RocksEngine {
-    /// Opens the store in the directory `path`, or begins one if there is none.
+    /// Opens the store in the directory `path`, or creates one if there is none.
     ///
-    /// Errors: [`StorageError::InUse`] while another process has it open,
-    /// [`StorageError::Damaged`] if it doesn't open cleanly.
+    /// # Errors
+    /// [`StorageError::InUse`] while another process has it open, and [`StorageError::Damaged`] if
+    /// it does not open cleanly.
     pub fn open(path: &Path, options: RocksOptions) -> Result<Self, StorageError> {
         fs::create_dir_all(path).map_err(|error| io_error("creating", path, &error))?;
         let lock = DirectoryLock::take(path)?;
@@ -93,7 +97,7 @@ impl RocksEngine {
                 advice: ADVICE_STORE,
             });
         }
-        // The directory's own entry in its parent must survive a power cut like its content does.
+        // Sync the parent too, or a power cut could lose the directory itself.
         if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
             let synced = fs::File::open(parent).and_then(|parent| parent.sync_all());
             synced.map_err(|error| io_error("syncing", parent, &error))?;
@@ -113,8 +117,8 @@ impl RocksEngine {
         Ok(Self { store, reclaimer, _spent: spent, open: Arc::new(()) })
     }
 
-    /// Opens the database; if it doesn't open because a power cut left a gap in what was never
-    /// synced, without what follows the gap.
+    /// Opens the database. If a power cut left a gap in the unsynced part of the WAL, truncates the
+    /// WAL at the gap and tries again.
     fn open_database(
         path: &Path,
         options: RocksOptions,
@@ -130,7 +134,7 @@ impl RocksEngine {
                 .map_err(|error| translate(Operation::Open, path, error.as_ref()))
         };
         if files == StoreFiles::NeedsEmptyLog {
-            // Makes a file of the log, without which RocksDB takes the store for damaged.
+            // This creates a WAL file, without which RocksDB considers the store damaged.
             drop(open(false)?);
         }
         let hidden = torn::may_hide_a_gap(path).map_err(|error| log_error(path, &error))?;
@@ -149,26 +153,26 @@ impl RocksEngine {
         }
     }
 
-    /// Has an owner until the database is closed. The engine's own last owner is gone before that,
-    /// since closing takes a while.
+    /// Returns a handle whose strong count drops to zero once the database is closed. The engine's
+    /// own `Arc` reaches zero too early for that, since closing takes a while.
     pub fn until_closed(&self) -> Weak<()> {
         Arc::downgrade(&self.open)
     }
 
-    /// While the disk has less left than so many bytes, space that can be given back is given back
-    /// whatever it costs. Without this call it never costs more than it frees.
+    /// Sets the free space below which garbage is reclaimed much more aggressively. By default,
+    /// reclaiming never copies more than it frees.
     pub fn keep_free(&self, bytes: u64) {
         self.store.free_bytes_wanted.store(bytes, Ordering::Relaxed);
     }
 
-    /// Until the flushes that RocksDB has begun by itself are done.
+    /// Waits for the flushes that RocksDB has started by itself.
     #[cfg(test)]
     pub(super) fn wait_for_jobs(&self) {
         self.store.wait_for_jobs();
     }
 
-    /// Gives back the space of all ranges deleted so far, at once instead of in the background.
-    /// Takes as long as copying the keys around them, and the live values if half is garbage.
+    /// Reclaims the space of all deleted ranges now instead of in the background. Blocks while it
+    /// copies the neighbouring keys, and the live values if half of the blob data is garbage.
     pub fn reclaim_now(&self) -> Result<Reclaimed, StorageError> {
         self.reclaimer.reclaim_now()
     }
@@ -205,7 +209,7 @@ impl Engine for RocksEngine {
             }
             iterator.next();
         }
-        // An iterator that met a damaged block looks as if it had reached the end.
+        // An iterator that hit a damaged block looks exhausted; only its status shows the error.
         iterator.status().map_err(|error| self.store.failed(Operation::Read, &error))?;
         Ok(pairs)
     }
@@ -268,7 +272,7 @@ impl Engine for RocksEngine {
         Ok(bytes)
     }
 
-    /// With what is coming from spent write-ahead logs.
+    /// Includes the space that obsolete WAL files are about to release.
     fn space_left(&self) -> Result<Option<u64>, StorageError> {
         let wanted = self.store.free_bytes_wanted.load(Ordering::Relaxed);
         let coming = spent::bytes_coming(&self.store.path, wanted);
@@ -292,8 +296,8 @@ impl Rows for RocksEngine {
 }
 
 impl Store {
-    /// Writes out both memtables as one. Invariant: none is ever flushed alone, which RocksDB would
-    /// do if asked: without a log, a crash would then leave half of each write.
+    /// Flushes both memtables atomically. Invariant: neither is ever flushed alone, because without
+    /// a WAL a crash would then leave half of each write.
     fn flush(&self) -> Result<(), StorageError> {
         let families = [Space::State, Space::Log].map(|space| self.family(space));
         let flushed = self.db.flush_cfs_opt(&families, &FlushOptions::default());
@@ -303,7 +307,7 @@ impl Store {
     fn wait_for_jobs(&self) {
         let mut options = WaitForCompactOptions::default();
         options.set_timeout(JOBS_WAIT_MICROS_MAX);
-        // On a busy node there always is a next job: no need to wait for the last one.
+        // A busy node always has another job, so a timeout is expected and harmless.
         let _ = self.db.wait_for_compact(&options);
     }
 
@@ -315,7 +319,7 @@ impl Store {
         translate(operation, &self.path, error.as_ref())
     }
 
-    /// Without bounds an iterator would run on into the next group.
+    /// Returns an iterator bounded to `range`, so that it cannot run into the next group.
     fn iterator(&self, space: Space, range: &KeyRange) -> DBRawIterator<'_> {
         let mut options = ReadOptions::default();
         options.set_iterate_lower_bound(range.start.as_ref());
@@ -345,7 +349,7 @@ impl Store {
         Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 
-    /// Whether the disk has less left than is wanted.
+    /// Whether the free space is below the target of [`RocksEngine::keep_free`].
     fn is_short(&self) -> Result<bool, StorageError> {
         Ok(self.space_left()? < self.free_bytes_wanted.load(Ordering::Relaxed))
     }
@@ -366,19 +370,18 @@ fn log_error(path: &Path, error: &std::io::Error) -> StorageError {
 
 fn allocated_bytes(metadata: &fs::Metadata) -> u64 {
     use std::os::unix::fs::MetadataExt;
-    // As in stat(2), whatever the block size of the file system.
+    // The unit of `st_blocks` in stat(2), whatever the file system's block size.
     const STAT_BLOCK_BYTES: u64 = 512;
     if metadata.is_file() { metadata.blocks() * STAT_BLOCK_BYTES } else { 0 }
 }
 
-/// Whether files in `path` can be written past the page cache. Asked of the file system itself,
-/// by a file that is taken away again.
+/// Tests with a temporary file whether the file system at `path` supports `O_DIRECT`.
 fn supports_direct_io(path: &Path) -> bool {
     use rustix::fs::{Mode, OFlags};
     let probe = path.join(DIRECT_IO_PROBE);
     let flags = OFlags::CREATE | OFlags::WRONLY | OFlags::DIRECT | OFlags::CLOEXEC;
     let opened = rustix::fs::open(&probe, flags, Mode::RUSR | Mode::WUSR);
-    // Left behind it would harm nothing.
+    // A leftover probe file is harmless.
     let _ = fs::remove_file(&probe);
     opened.is_ok()
 }

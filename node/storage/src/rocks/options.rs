@@ -1,4 +1,4 @@
-//! How RocksDB is set up, and what that costs in memory. Reasons and measurements are in
+//! RocksDB's settings and their memory cost. Reasons and measurements are in
 //! docs/adr/0004-storage-engine-settings.md.
 
 use std::time::Duration;
@@ -11,19 +11,18 @@ use rocksdb::{
 use super::spent::ARCHIVED_S_MAX;
 use crate::Space;
 
-/// Values of this size and more are kept outside the sorted files, where compaction of keys
-/// doesn't copy them.
+/// Values of at least this size go to blob files, so that compaction does not copy them.
 const BLOB_VALUE_BYTES_MIN: u64 = 512;
 
-/// Files that RocksDB keeps open at most. Well below 1024, the usual limit of a process, so that
-/// sockets have their part.
+/// The most files that RocksDB keeps open. Well below the usual process limit of 1024, to leave
+/// descriptors for sockets.
 const OPEN_FILES_MAX: i32 = 400;
 
-/// RocksDB's own log: five files of 8 MiB.
+/// RocksDB's info log is limited to five files of 8 MiB.
 const INFO_LOG_BYTES_MAX: usize = 8 << 20;
 const INFO_LOG_FILES_MAX: usize = 5;
 
-/// Block size of the sorted files. Larger than RocksDB's 4 KiB: log keys are read in runs.
+/// The block size of SST files. Larger than RocksDB's 4 KiB, because log keys are read in runs.
 const BLOCK_BYTES: usize = 16 << 10;
 
 const MIB: usize = 1 << 20;
@@ -31,14 +30,13 @@ const MIB: usize = 1 << 20;
 /// RocksDB's name for what [`verifying_logs`] sets.
 const VERIFY_LOGS: &str = "track_and_verify_wals";
 
-/// How a store is opened, beside its options.
+/// Settings that depend on the directory being opened.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Opening {
-    /// Flushes and compactions go past the page cache, which the file system must support. Copying
-    /// into the cache costs more than everything else in writing a record, and what is read again
-    /// soon is in memory anyway.
+    /// Use direct I/O for flushes and compactions, which the file system must support. Copying into
+    /// the page cache is the largest cost of writing a record, and recent data is in memory anyway.
     pub(super) direct: bool,
-    /// It has a write-ahead log, or is to be made.
+    /// Verify the chain of WAL files. Off only to open an existing store that has no WAL file.
     pub(super) begun: bool,
 }
 
@@ -49,33 +47,33 @@ pub(super) struct Opening {
 /// of the files too: 256 MiB with the defaults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RocksOptions {
-    /// One memtable of the log. A flush makes one blob file of about this size.
+    /// The size of one memtable of the log space. A flush makes one blob file of about this size.
     pub log_memtable_bytes: usize,
-    /// All memtables together; reached, the oldest is flushed.
+    /// The total size of all memtables at which the oldest is flushed.
     pub memtables_bytes: usize,
-    /// Blocks, indexes and filters of sorted files. Values of the log are not cached here: the
-    /// operating system and the raft layer's tail cache have them.
+    /// The cache for blocks, indexes and filters of SST files. Log values are not cached here,
+    /// since the page cache and the Raft layer's tail cache hold them.
     pub block_cache_bytes: usize,
-    /// Write-ahead logs together; reached, memtables are flushed so that the oldest can go.
+    /// The total size of the WAL files at which memtables are flushed to release the oldest file.
     pub wal_bytes_max: u64,
-    /// How the space of purged entries is given back.
+    /// When the space of purged entries is reclaimed.
     pub reclaim: ReclaimOptions,
 }
 
-/// When the space of deleted ranges is given back. Deleting a range only marks it; its bytes go
-/// when a compaction meets the mark and, for values of 512 bytes and more, when their blob file
-/// holds nothing else or is rewritten. On a disk that is nearly full none of this is waited for.
+/// When the space of deleted ranges is reclaimed. A range deletion only writes a tombstone. The
+/// bytes are freed when a compaction reaches it and, for values of 512 bytes and more, when their
+/// blob file is all garbage or is rewritten. A nearly full disk does not wait for these thresholds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReclaimOptions {
-    /// How often the deleted ranges are looked at.
+    /// How often the deleted ranges are checked.
     pub interval: Duration,
-    /// Deleted ranges are compacted when they hold about this many bytes, or as many as the
-    /// memtables that are written out for it ...
+    /// Deleted ranges are compacted once they hold about this many bytes, or as many as the
+    /// memtables that must be flushed first.
     pub deleted_bytes_min: u64,
-    /// ... or at the latest after so many intervals.
+    /// Deleted ranges are compacted after at most this many intervals, however small they are.
     pub intervals_max: u32,
-    /// Blob files are rewritten when this much of them is garbage and it is at least as much as
-    /// what lives: each live byte that is copied frees one byte or more.
+    /// Blob files are rewritten when they hold this much garbage and at least as much garbage as
+    /// live data, so that each copied byte frees at least one.
     pub garbage_bytes_min: u64,
 }
 
@@ -91,14 +89,13 @@ impl Default for RocksOptions {
     }
 }
 
-/// How many write buffers of the log there may be at once: one that is written, the others on their
-/// way to the disk.
+/// The most memtables of the log space: one active, and the others being flushed.
 const LOG_MEMTABLES_MAX: u8 = 3;
 
-/// The state's write buffer is no larger than this, nor than the log's.
+/// The largest memtable of the state space. It is also never larger than that of the log space.
 const STATE_MEMTABLE_BYTES_MAX: usize = 16 * MIB;
 
-/// Sizes of the storage engine.
+/// The node's settings for RocksDB's memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StorageConfig {
     /// Memory for blocks that were read from disk, shared by all column families.
@@ -112,8 +109,8 @@ impl From<&StorageConfig> for RocksOptions {
         let bytes = |setting| usize::try_from(setting).unwrap_or(usize::MAX);
         let buffer_bytes = bytes(config.write_buffer_bytes);
         let defaults = Self::default();
-        // Room for all buffers and the one that is begun meanwhile: where the write-ahead logs are
-        // full first, no buffer ever is.
+        // Allow WAL for all memtables and one more. Otherwise the WAL limit forces flushes before
+        // any memtable is full.
         let wal_bytes = config.write_buffer_bytes.saturating_mul(u64::from(LOG_MEMTABLES_MAX) + 1);
         Self {
             log_memtable_bytes: buffer_bytes,
@@ -147,25 +144,24 @@ impl RocksOptions {
         options.create_if_missing(true);
         options.create_missing_column_families(true);
 
-        // Only a record that was cut off at the very end of the log may be dropped. Everything
-        // else that doesn't read back is a damaged disk and must not open. RocksDB takes the end
-        // of EACH file of the log for that: see `verifying_logs`. Recycled files would blur where
-        // the end is.
+        // Only a truncated record at the very end of the WAL may be dropped; any other unreadable
+        // record means a damaged disk, and the store must not open. RocksDB allows such a record at
+        // the end of EACH file, which `verifying_logs` guards against. Recycled files would hide
+        // where the end is.
         options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
         options.set_recycle_log_file_num(0);
         options.set_track_and_verify_wals_in_manifest(true);
         options.set_paranoid_checks(true);
         options.set_max_total_wal_size(self.wal_bytes_max);
-        // Moved aside instead of deleted: their space is given back in `spent`.
+        // Archive obsolete WAL files instead of deleting them; `wal_archive` frees their space.
         options.set_wal_ttl_seconds(ARCHIVED_S_MAX);
 
-        // Without a log nothing else keeps the two column families in step.
+        // Without a WAL, only an atomic flush keeps the two column families consistent.
         options.set_atomic_flush(true);
         options.set_db_write_buffer_size(self.memtables_bytes);
         options.set_max_open_files(OPEN_FILES_MAX);
         options.set_max_background_jobs(4);
-        // Written back while a file grows, so that its last sync doesn't hold up the fsyncs of
-        // the log.
+        // Write files back incrementally, so that their final sync does not delay the log's fsyncs.
         options.set_bytes_per_sync(1 << 20);
 
         options.set_max_log_file_size(INFO_LOG_BYTES_MAX);
@@ -195,12 +191,12 @@ impl RocksOptions {
         options.set_min_blob_size(BLOB_VALUE_BYTES_MIN);
         options.set_blob_file_size(u64_of(self.log_memtable_bytes));
         options.set_blob_compression_type(DBCompressionType::None);
-        // RocksDB would copy the oldest values in EVERY compaction that meets their keys, and
-        // keys of all groups meet in every compaction. The reclaimer turns it on when it pays.
+        // RocksDB's blob GC would copy the oldest values in EVERY compaction that meets their keys,
+        // and every compaction meets keys of all groups. The reclaimer enables it when it pays off.
         options.set_enable_blob_gc(false);
 
-        // What is sorted are keys of about 40 bytes: small files keep the compaction of one
-        // group's deleted range from copying the keys of the others.
+        // SST files hold only keys of about 40 bytes. Small files keep the compaction of one
+        // group's deleted range from copying the keys of other groups.
         options.set_target_file_size_base(8 << 20);
         options.set_max_bytes_for_level_base(64 << 20);
         options
@@ -220,12 +216,13 @@ impl RocksOptions {
     }
 }
 
-/// Options with which each file of the write-ahead log notes how the one before it ended, and a
-/// store doesn't open if that is not how it ends. Without them the older file may have lost its end
-/// and the newer one is replayed all the same.
+/// Returns options with which each WAL file records how the previous one ended, and a mismatch
+/// keeps the store from opening. Without them, RocksDB replays the newer file even if the older one
+/// has lost its tail.
 fn verifying_logs() -> Options {
     let verify = !zoo::is(Bug::OlderLogUnverified);
-    // The crate has no function for it. This makes new options, so it must come BEFORE all others.
+    // The crate has no setter for this. The call returns new options, so it must come BEFORE
+    // others.
     let options = Options::default().get_options_from_string(format!("{VERIFY_LOGS}={verify}"));
     options.expect("the RocksDB that is linked has this option")
 }
@@ -234,7 +231,7 @@ fn table(cache: &Cache) -> BlockBasedOptions {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
     table.set_block_size(BLOCK_BYTES);
-    // In the cache, so that memory doesn't grow with the number of files.
+    // Keep these in the block cache, so that memory does not grow with the number of files.
     table.set_cache_index_and_filter_blocks(true);
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
     table

@@ -1,23 +1,23 @@
-//! Gives the disk the space of deleted log ranges back.
+//! Reclaims the disk space of deleted log ranges.
 //!
-//! A deleted range is only a mark in the newest file. Its entries go when a compaction brings the
-//! mark down to them, which on a quiet node may be never; and a blob file goes when nothing in it
-//! lives, which one topic that keeps everything can prevent for ever. So a thread of its own does
-//! three things, each in proportion to what it frees:
+//! A range deletion is only a tombstone in the newest file. Its entries are dropped when a
+//! compaction reaches them, which may never happen on a quiet node. A blob file is dropped when it
+//! has no live value, which one topic with unlimited retention can prevent forever. So a background
+//! thread runs rounds of three steps, each only if it frees enough:
 //!
-//! 1. It writes out the memtables, for the write-ahead logs hold the entries too.
-//! 2. It compacts the deleted ranges. That copies keys, not values.
-//! 3. It rewrites the oldest blob files where that pays: `garbage` has the rule. RocksDB's own way,
-//!    rewriting the oldest quarter in every compaction, would copy a growing part of ALL data with
-//!    every few memtables.
+//! 1. Flush the memtables, because the write-ahead logs also hold the entries.
+//! 2. Compact the deleted ranges, which copies keys but not values.
+//! 3. Rewrite the oldest blob files, as `garbage` decides. RocksDB's own policy, rewriting the
+//!    oldest quarter in every compaction, would copy a growing part of ALL data every few
+//!    memtables.
 //!
-//! It begins within a second where more was deleted than it will write, and else after some
-//! seconds, for what is in memory can't be measured; that pause doubles while rounds free less than
-//! they write. On a disk that is nearly full it waits for nothing, and looks for space whether
-//! or not something was deleted.
+//! A round starts within a second if more was deleted than the round will write. Otherwise it
+//! starts after a pause of some seconds, because deleted data in memtables can't be measured; the
+//! pause doubles while rounds free less than they write. On a nearly full disk there is no pause,
+//! and rounds run even if nothing was deleted.
 //!
-//! Nothing here is needed for correctness. Marks that a process left behind are found again when
-//! the store is opened.
+//! Correctness does not depend on this module. Tombstones left by an earlier process are found
+//! again when the store is opened.
 
 #[cfg(test)]
 mod tests;
@@ -37,26 +37,25 @@ use super::options::ReclaimOptions;
 use super::{Space, Store, blob_file, io_error};
 use crate::{KeyRange, StorageError, keys};
 
-/// Ranges of different groups are compacted together if no more bytes of keys lie between them:
-/// one file's worth, which would be copied for either of them anyway.
+/// Ranges of different groups are compacted together if at most this many bytes of keys lie between
+/// them. That is one SST file, which either compaction would copy anyway.
 const GAP_BYTES_MAX: u64 = 8 << 20;
 
-/// Deleted ranges remembered; past it they are joined into one that spans all of them.
+/// The most deleted ranges that are tracked; beyond that they are merged into one per space.
 const RANGES_MAX: usize = 65_536;
 
-/// Deleted ranges of small values are compacted if their files hold this much (4 MiB). What is
-/// less goes with the compactions that such values bring about by being overwritten.
+/// Deleted ranges of the state space are compacted only if they hold this much (4 MiB). Smaller
+/// ones are left to the compactions that frequent overwrites cause anyway.
 const STATE_BYTES_MIN: u64 = 4 << 20;
 
-/// What is deleted is worth a round if it is as much as the memtables hold, which the round writes
-/// out, and as this: the keys around it are copied (8 MiB).
+/// Deleted data triggers a round once it exceeds both the memtables, which the round flushes, and
+/// this estimate of the neighbouring keys that it copies (8 MiB).
 const PAYS_BYTES: u64 = 8 << 20;
 
-/// After a round that freed more than it wrote, little that is deleted waits for so many intervals.
+/// The pause, in intervals, after a round that freed more than it wrote.
 const PAUSE_MIN: u32 = 5;
 
-/// On a disk that is nearly full, write-ahead logs are given up where they hold so much more than
-/// the memtables that need them (16 MiB).
+/// On a nearly full disk, a round runs when the WAL files exceed the memtables by this (16 MiB).
 const SPARE_LOG_BYTES: u64 = 16 << 20;
 
 const BLOB_FILES: &str = "rocksdb.num-blob-files";
@@ -64,7 +63,7 @@ const LIVE_BLOB_BYTES: &str = "rocksdb.live-blob-file-size";
 const GARBAGE_BLOB_BYTES: &str = "rocksdb.live-blob-file-garbage-size";
 const SORTED_BYTES: &str = "rocksdb.total-sst-files-size";
 const MEMTABLE_BYTES: &str = "rocksdb.cur-size-all-mem-tables";
-/// All files of the newest version, one a line.
+/// The property that lists all current files, one per line.
 const FILES: &str = "rocksdb.sstables";
 
 /// What one round did.
@@ -86,23 +85,24 @@ struct Shared {
     options: ReclaimOptions,
     state: Mutex<State>,
     stopped: Condvar,
-    /// Only one round at a time: they would undo each other's option changes.
+    /// Serializes rounds, which would otherwise undo each other's option changes.
     round: Mutex<()>,
 }
 
-/// Start to end, disjoint as groups are: a purge of a group begins where its last one did.
+/// Deleted ranges, as a map from start to end. Successive purges of a group have the same start and
+/// so share one entry.
 type Ranges = BTreeMap<(Space, Bytes), Bytes>;
 
 struct State {
     deleted: Ranges,
-    /// Intervals since the first of them.
+    /// Intervals since the oldest pending deletion.
     intervals: u32,
-    /// Intervals for which little that is deleted waits.
+    /// Intervals that small deletions wait for a round.
     pause: u32,
-    /// Garbage for which there was no room, or that is not worth it, on a disk that is nearly
-    /// full: looked at again when it is another.
+    /// The amount of garbage when a rewrite was last skipped or failed. On a nearly full disk it is
+    /// retried only once the amount has changed.
     garbage_left: Option<u64>,
-    /// The memtables had no room on the disk.
+    /// The last round was skipped because a flush would not fit on the disk.
     no_room: bool,
     stop: bool,
 }
@@ -157,17 +157,17 @@ impl Drop for Reclaimer {
     fn drop(&mut self) {
         self.shared.state().stop = true;
         self.shared.stopped.notify_all();
-        // Ends a compaction that is under way instead of waiting for it.
+        // Cancel a running compaction instead of waiting for it.
         self.shared.store.db.cancel_all_background_work(false);
         if let Some(thread) = self.thread.take() {
-            // Its only way to fail is a panic, which was printed when it happened.
+            // Joining fails only after a panic, which was already printed.
             let _ = thread.join();
         }
     }
 }
 
-/// The files in which an earlier process left marks of deleted ranges: of a deleted topic no later
-/// purge would tell. RocksDB knows that of the newest files, where such marks are.
+/// Returns the key ranges of the SST files in which an earlier process left tombstones. After a
+/// topic was deleted, no later purge would report its range again.
 fn left_behind(store: &Store) -> Result<Ranges, StorageError> {
     let files = store.db.live_files().map_err(|error| store.failed(Operation::Read, &error))?;
     let log = Space::Log.column_family();
@@ -183,7 +183,7 @@ fn left_behind(store: &Store) -> Result<Ranges, StorageError> {
 }
 
 impl State {
-    /// One range for each space.
+    /// Merges all ranges into one per space.
     fn join_all(&mut self) {
         let mut joined: BTreeMap<Space, (Bytes, Bytes)> = BTreeMap::new();
         for ((space, start), end) in std::mem::take(&mut self.deleted) {
@@ -213,14 +213,14 @@ impl Shared {
                     rewrites = done.rewrites,
                     "gave back the space of deleted log entries"
                 ),
-                // Cut off in the middle: the next start goes on.
+                // Shutdown interrupted the round; the next start resumes the work.
                 Err(_) if self.state().stop => return,
                 Err(error) => tracing::error!(%error, "could not give back deleted space"),
             }
         }
     }
 
-    /// Waits for one interval; `false` if the thread shall end.
+    /// Waits for one interval; `false` if the thread must exit.
     fn wait(&self) -> bool {
         let until_stopped = |state: &mut State| !state.stop;
         let waited =
@@ -251,8 +251,8 @@ impl Shared {
         Ok(!ranges.is_empty() && (is_due() || self.bytes_of(&ranges) >= enough()))
     }
 
-    /// About how many bytes of entries the ranges hold on disk: their part of the sorted files,
-    /// scaled up by what the blob files hold for each byte of those.
+    /// Estimates the disk space of the entries in `ranges`: their bytes in SST files, scaled by the
+    /// ratio of all data to SST data.
     fn bytes_of(&self, ranges: &Ranges) -> u64 {
         let sorted_all = u128::from(self.number(SORTED_BYTES).max(1));
         let blobs_all = u128::from(self.number(LIVE_BLOB_BYTES));
@@ -265,14 +265,14 @@ impl Shared {
         u64::try_from(bytes).unwrap_or(u64::MAX)
     }
 
-    /// Bytes of the write-ahead logs that memtables still need.
+    /// The size of the WAL files that are not archived yet.
     fn log_bytes(&self) -> Result<u64, StorageError> {
         let path = &self.store.path;
         let files = fs::read_dir(path).map_err(|error| io_error("listing", path, &error))?;
         let logs = files.flatten().filter(|file| {
             std::path::Path::new(&file.file_name()).extension().is_some_and(|it| it == "log")
         });
-        // RocksDB moves them away at any time.
+        // RocksDB may archive a file at any time.
         Ok(logs.filter_map(|log| log.metadata().ok()).map(|log| log.len()).sum())
     }
 
@@ -280,7 +280,7 @@ impl Shared {
         [Space::State, Space::Log].map(|space| self.number_of(space, MEMTABLE_BYTES)).iter().sum()
     }
 
-    /// What the log holds that was not found to be deleted.
+    /// The size of the log space, without known garbage.
     fn held_bytes(&self) -> u64 {
         let held = [MEMTABLE_BYTES, SORTED_BYTES, LIVE_BLOB_BYTES].map(|it| self.number(it));
         held.iter().sum::<u64>().saturating_sub(self.number(GARBAGE_BLOB_BYTES))
@@ -289,7 +289,7 @@ impl Shared {
     fn round(&self) -> Result<Reclaimed, StorageError> {
         let _one_at_a_time = self.round.lock().expect("a round doesn't panic");
         let written = self.memtable_bytes();
-        // A flush that finds no space stops the store.
+        // A flush that runs out of space would stop the store.
         let no_room = written > self.store.space_left()?;
         if std::mem::replace(&mut self.state().no_room, no_room) != no_room && no_room {
             tracing::warn!("too little space is left to write out what is in memory");
@@ -303,7 +303,7 @@ impl Shared {
             state.intervals = 0;
             std::mem::take(&mut state.deleted)
         };
-        // The write-ahead logs hold the entries too, until both memtables are on disk.
+        // The WAL holds the deleted entries too, until both memtables are flushed.
         self.store.flush()?;
         let mut done = Reclaimed::default();
         for (space, start, end) in self.spans(&ranges) {
@@ -326,9 +326,8 @@ impl Shared {
         Ok(done)
     }
 
-    /// Deletes the files that nothing refers to any more. RocksDB does so at the end of each job;
-    /// but a file that another job still looked at then is left to the next job, which on a quiet
-    /// node doesn't come.
+    /// Deletes obsolete files. RocksDB does so after each job, but leaves files that were still in
+    /// use to the next job, which may never come on a quiet node.
     fn delete_files(&self) -> Result<(), StorageError> {
         self.store.wait_for_jobs();
         let swept = self
@@ -361,7 +360,7 @@ impl Shared {
         spans
     }
 
-    /// Rewrites blob files, oldest first and each at most once, while that pays.
+    /// Rewrites blob files, oldest first and each at most once, while that is worthwhile.
     fn rewrite_blobs(&self) -> Result<u32, StorageError> {
         let mut files_left = usize::try_from(self.number(BLOB_FILES)).unwrap_or(usize::MAX);
         let mut passes = 0;
@@ -403,7 +402,8 @@ impl Shared {
     fn rewrite_oldest(&self, files: usize, of: usize) -> Result<(), StorageError> {
         let log = self.store.family(Space::Log);
         let count = |files: usize| f64::from(u32::try_from(files).unwrap_or(u32::MAX));
-        // RocksDB takes a part and rounds down; the half keeps it from rounding to one too few.
+        // RocksDB takes a fraction and rounds down; adding 0.5 keeps it from taking one file too
+        // few.
         let part = (count(files) + 0.5) / count(of).max(1.0);
         let part = part.min(1.0).to_string();
         let set = |enabled: &str| {
@@ -432,18 +432,19 @@ impl Shared {
         self.store.db.compact_range_cf_opt(self.store.family(space), start, end, &options);
     }
 
-    /// Makes sure that none of the values that will be copied is damaged. Met by a compaction it
-    /// would make RocksDB refuse all writes from then on. Met here it only postpones the rewriting
-    /// until the entry is repaired.
+    /// Verifies the values that a rewrite will copy. If a compaction hit a damaged one, RocksDB
+    /// would reject all further writes; found here, it only postpones the rewrite until it is
+    /// repaired.
     fn check(&self, files: &[BlobFile], count: usize) -> Result<(), StorageError> {
-        // Some more than `count`: what is copied is a part of all files, and new ones come.
+        // Check more than `count`: RocksDB rewrites a fraction of all files, and new ones may
+        // appear.
         for file in files.iter().take(count + count / 2 + 2) {
             let path = self.store.path.join(format!("{:06}.blob", file.number));
             match blob_file::is_whole(&path, || !self.state().stop) {
                 Ok(true) => {}
-                // What is damaged may be garbage. RocksDB knows.
+                // The damaged value may be garbage; reading all live values settles that.
                 Ok(false) => return self.read_everything(),
-                // Nothing in it lived any more.
+                // The file had no live value and was deleted meanwhile.
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 Err(error) => return Err(io_error("reading", &path, &error)),
             }
@@ -473,7 +474,7 @@ impl Shared {
         sizes.into_iter().sum()
     }
 
-    /// A number that RocksDB counts for the log; 0 if it doesn't.
+    /// An integer property of the log space; 0 if it is unavailable.
     fn number(&self, property: &str) -> u64 {
         self.number_of(Space::Log, property)
     }

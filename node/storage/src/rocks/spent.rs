@@ -1,11 +1,10 @@
-//! Gives the space of spent write-ahead logs back little by little.
+//! Frees the space of obsolete write-ahead log (WAL) files gradually.
 //!
-//! A log that no memtable needs has some 50 MB. Where the file system tells the disk of each block
-//! that is free (`discard`), deleting such a file keeps the disk busy for a tenth of a second, and
-//! every sync of the newest log waits for it. So RocksDB only moves spent logs into its archive,
-//! and a thread of its own shortens them there step by step, resting in between.
+//! An obsolete WAL file has about 50 MB. On a file system mounted with `discard`, deleting it keeps
+//! the disk busy for a tenth of a second and stalls every sync of the active log. So RocksDB only
+//! moves obsolete files to its archive, where a thread truncates them in small steps with pauses.
 //!
-//! Not here: how the space of deleted entries comes back; see `reclaim`.
+//! The space of deleted entries is freed by `reclaim`.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -19,29 +18,28 @@ use tokio::time::Instant;
 use super::{Store, io_error};
 use crate::StorageError;
 
-/// Where RocksDB moves spent logs to, in the store's directory.
+/// The subdirectory to which RocksDB moves obsolete WAL files.
 const ARCHIVE: &str = "archive";
 
-/// RocksDB deletes a log itself that is still there a day after it was written.
+/// RocksDB itself deletes an archived file that is still there after a day.
 pub(super) const ARCHIVED_S_MAX: u64 = 24 * 60 * 60;
 
-/// Between two looks for spent logs.
+/// How often the archive is checked.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Given back at once: a few milliseconds of a disk that is slow at it.
+/// Bytes truncated in one step, which takes a few milliseconds on a slow disk.
 const STEP_BYTES: u64 = 2 << 20;
 
-/// Rests so many times as long as the step before took, so that the disk is there for others.
+/// The pause after a step, as a multiple of the step's duration, which leaves the disk to others.
 const RESTS_PER_STEP: u32 = 4;
 
-/// Where more logs wait than this, or the disk is nearly full, space is what matters, and nobody
-/// rests.
+/// Above this backlog, or on a nearly full disk, the steps run without pauses.
 const WAITING_BYTES_MAX: u64 = 512 << 20;
 
-/// At most this part of the free bytes that are wanted counts as coming.
+/// Space that is about to be freed counts as free only up to the free-space target divided by this.
 const COMING_PART_MAX: u64 = 8;
 
-/// The thread; ends when it is dropped. What is left then is for the next start.
+/// Owns the thread, and stops it when dropped. Remaining files are removed after the next start.
 pub(super) struct SpentLogs {
     stop: Arc<Stop>,
     thread: Option<JoinHandle<()>>,
@@ -54,7 +52,6 @@ struct Stop {
 }
 
 impl SpentLogs {
-    /// Looks after the spent logs of `store`.
     pub(super) fn start(store: Arc<Store>) -> Result<Self, StorageError> {
         let stop = Arc::<Stop>::default();
         let path = store.path.clone();
@@ -74,7 +71,7 @@ impl Drop for SpentLogs {
         *self.stop.asked() = true;
         self.stop.told.notify_all();
         if let Some(thread) = self.thread.take() {
-            // Its only way to fail is a panic, which was printed when it happened.
+            // Joining fails only after a panic, which was already printed.
             let _ = thread.join();
         }
     }
@@ -85,7 +82,7 @@ impl Stop {
         self.asked.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for so long; `false` if the thread shall end.
+    /// Sleeps for `time`; `false` if the thread must exit.
     fn rest(&self, time: Duration) -> bool {
         let waited = self.told.wait_timeout_while(self.asked(), time, |asked| !*asked);
         let (asked, _) = waited.unwrap_or_else(PoisonError::into_inner);
@@ -93,22 +90,22 @@ impl Stop {
     }
 }
 
-/// What write-ahead logs of the store in `directory` still take, and will give back within seconds:
-/// the spent ones, and all others but the newest, whose memtables are being written. Counted up to
-/// a part of the `wanted` free bytes, for it may be missing until then.
+/// Returns the bytes that WAL files will release within seconds: the archived ones, and all others
+/// except the newest, since their memtables are being flushed. The result is capped at a fraction
+/// of the `wanted` free bytes, because the space is not available yet.
 pub(super) fn bytes_coming(directory: &Path, wanted: u64) -> u64 {
-    // Where it can't be told nothing is promised.
+    // Files that can't be listed do not count.
     let spent = logs_in(&directory.join(ARCHIVE)).unwrap_or_default();
     let mut needed = logs_in(directory).unwrap_or_default();
-    // Their names are numbers that grow, of six digits and more.
+    // The names are increasing numbers of six or more digits.
     needed.sort_by_key(|(path, _)| (path.as_os_str().len(), path.clone()));
     needed.pop();
     let bytes = spent.iter().chain(&needed).map(|(_, bytes)| bytes);
     bytes.sum::<u64>().min(wanted / COMING_PART_MAX)
 }
 
-/// Whether the store in `directory` has a spent log. One is removed only AFTER a sync of the
-/// directory, which then has the log that followed it.
+/// Whether the store in `directory` has an archived WAL file. One is removed only AFTER a sync of
+/// the directory, which makes the name of its successor durable.
 pub(super) fn has_any(directory: &Path) -> bool {
     logs_in(&directory.join(ARCHIVE)).is_ok_and(|logs| !logs.is_empty())
 }
@@ -125,15 +122,15 @@ fn run(store: &Store, stop: &Stop) {
     }
 }
 
-/// Shortens all spent logs to nothing and removes them. `rest` answers whether to go on. One that
-/// can't be given back holds up no other; the last error is answered.
+/// Truncates and removes all archived files. `pause` returns whether to continue. A failure on one
+/// file does not stop the others; the last error is returned.
 fn give_back(directory: &Path, mut rest: impl FnMut(Duration) -> bool) -> io::Result<()> {
     let archive = directory.join(ARCHIVE);
     let logs = logs_in(&archive)?;
     if logs.is_empty() {
         return Ok(());
     }
-    // BEFORE they are shortened: after a power cut none may stand at its old place without its end.
+    // Sync the move BEFORE truncating, or a power cut could restore a truncated file as a live WAL.
     File::open(&archive)?.sync_all()?;
     File::open(directory)?.sync_all()?;
     let mut waiting_bytes: u64 = logs.iter().map(|(_, bytes)| bytes).sum();
@@ -149,7 +146,7 @@ fn give_back(directory: &Path, mut rest: impl FnMut(Duration) -> bool) -> io::Re
     outcome
 }
 
-/// Answers whether to go on with the next.
+/// Truncates one file step by step and removes it. Returns whether to continue with the next.
 fn shorten(
     path: &Path,
     mut bytes: u64,
@@ -173,7 +170,7 @@ fn shorten(
     Ok(true)
 }
 
-/// With their sizes, in no order.
+/// The WAL files in `directory` with their sizes, unordered.
 fn logs_in(directory: &Path) -> io::Result<Vec<(PathBuf, u64)>> {
     let files = match fs::read_dir(directory) {
         Ok(files) => files,
@@ -187,7 +184,7 @@ fn logs_in(directory: &Path) -> io::Result<Vec<(PathBuf, u64)>> {
         if path.extension().is_some_and(|extension| extension == "log") {
             match file.metadata() {
                 Ok(metadata) => logs.push((path, metadata.len())),
-                // Given back meanwhile.
+                // The file was moved or removed meanwhile.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
             }

@@ -1,4 +1,4 @@
-//! What only a store on a real disk can do: be damaged, be locked, run out of space, give it back.
+//! Tests RocksDB on a real disk: corruption, locking, and reclaiming space.
 
 use std::fs;
 use std::io::{Read, Seek, SeekFrom, Write as _};
@@ -14,7 +14,7 @@ const MIB: u64 = 1 << 20;
 pub(super) const GROUP: GroupId = GroupId(7);
 const OTHER: GroupId = GroupId(8);
 
-/// Small memtables, and nothing in the background that a test did not ask for.
+/// Options with small memtables and no background reclaiming.
 pub(super) fn small() -> RocksOptions {
     let reclaim = ReclaimOptions {
         interval: Duration::from_secs(3600),
@@ -41,7 +41,7 @@ pub(super) fn directory() -> tempfile::TempDir {
     tempfile::tempdir().expect("a temporary directory")
 }
 
-/// Bytes that no file system can make smaller, different for each entry.
+/// Incompressible bytes that differ for each entry.
 pub(super) fn entry(index: u64, size: usize) -> Bytes {
     let mut state = index.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut bytes = Vec::with_capacity(size + 8);
@@ -81,7 +81,7 @@ pub(super) fn read(
     engine.get(Space::Log, &keys::log_entry(group, index))
 }
 
-/// The log alone: a new file of the write-ahead log begins, and the older one is still needed.
+/// Flushes only the log space: a new WAL file starts while the older one is still needed.
 pub(super) fn flush_log(engine: &RocksEngine) {
     engine.store.db.flush_cf(engine.store.family(Space::Log)).expect("the disk is sound");
 }
@@ -103,7 +103,7 @@ pub(super) fn files(path: &Path, extension: &str) -> Vec<PathBuf> {
     files
 }
 
-/// Turns one bit of the byte that stands `part` of the way through the file.
+/// Flips one bit at the fraction `numerator / denominator` of the file.
 pub(super) fn flip_bit(path: &Path, numerator: u64, denominator: u64) {
     let mut file = fs::OpenOptions::new().read(true).write(true).open(path).expect("exists");
     let at = file.metadata().expect("exists").len() * numerator / denominator;
@@ -158,8 +158,8 @@ fn a_record_cut_off_at_the_end_of_the_log_is_dropped_if_it_was_not_synced() {
     }
 }
 
-/// What the simulated disk says of a restarted process: a vote that was read after a kill can't be
-/// lost by a later power cut.
+/// The simulated disk assumes this: a vote that was read after a process crash can't be lost by a
+/// later power cut.
 #[test]
 fn opening_makes_durable_what_an_earlier_process_left_un_synced() {
     let (directory, image) = (directory(), directory());
@@ -247,7 +247,7 @@ fn nothing_stands_behind_a_last_entry_that_can_not_be_read() {
     let blobs = files(directory.path(), "blob").pop().expect("entries are in a blob file");
     flip_bit(&blobs, 5, 6);
 
-    // What `node/raft/src/log_store/end.rs` finds the end of such a log by.
+    // `node/raft/src/log_store/end.rs` relies on this to find the end of such a log.
     let engine = opened(directory.path());
     let from = |index| engine.scan(Space::Log, &keys::log_from(GROUP, index), ScanLimit::items(1));
     assert!(is_damaged(&engine.last_before(Space::Log, &keys::log(GROUP))));
@@ -300,13 +300,13 @@ fn purging_most_of_a_log_gives_the_space_back() {
     purge(&engine, GROUP, 3000);
     engine.reclaim_now().expect("the disk is sound");
 
-    // RocksDB reserves the space of a whole file for the write-ahead log that it has begun.
+    // RocksDB preallocates the whole active WAL file.
     let logs = files(directory.path(), "log");
     let logs: u64 =
         logs.iter().map(|log| allocated_bytes(&fs::metadata(log).expect("exists"))).sum();
     let left = engine.bytes_used().expect("known") - logs;
     let lives = 200 * u64::try_from(size).expect("small");
-    // Beyond what lives, only the part of the blob file at the border that is deleted.
+    // Only the blob file at the purge boundary may still hold garbage.
     assert!(left < lives + 64 * MIB, "{left} bytes left of {full}");
     assert_eq!(read(&engine, GROUP, 3000), Ok(None));
     for index in 3001..=3200 {
@@ -330,7 +330,7 @@ fn the_space_of_a_purged_log_comes_back_without_being_asked_for() {
 
     let lives = 24 * (64 << 10);
     let back = || engine.bytes_used().expect("known") < lives + 16 * MIB;
-    // Polled, for at most a minute: the thread tells nobody when it is done.
+    // Poll for up to a minute, because the reclaimer does not signal completion.
     let came_back = (0..6000).any(|_| {
         std::thread::sleep(Duration::from_millis(10));
         back()
@@ -338,15 +338,15 @@ fn the_space_of_a_purged_log_comes_back_without_being_asked_for() {
     assert!(came_back, "{} bytes are left of 64 MiB", engine.bytes_used().expect("known"));
 }
 
-/// Two logs whose entries alternate, so that no blob file holds those of one only.
+/// Interleaves the entries of two logs, so that every blob file holds entries of both.
 fn alternate(engine: &RocksEngine, count: u64) {
     for index in 1..=count {
         append(engine, GROUP, index, 16 << 10, Durability::Buffered);
         if index % 4 == 0 {
             append(engine, OTHER, index, 16 << 10, Durability::Buffered);
         }
-        // Before the memtable is full. Flushes that wait for each other on a busy machine become
-        // one, with blob files of one log only, which go without being rewritten.
+        // Flush before the memtable is full. On a busy machine queued flushes merge, which yields
+        // blob files of a single log that are dropped without a rewrite.
         if index % 128 == 0 {
             flush(engine);
         }
@@ -378,7 +378,7 @@ fn a_damaged_entry_does_not_stop_the_store_when_space_is_reclaimed() {
     let directory = directory();
     let engine = opened(directory.path());
     alternate(&engine, 1024);
-    // A value of the log that stays, so that rewriting would have to copy it.
+    // This value stays live, so a rewrite would have to copy it.
     append(&engine, OTHER, 9999, 100_000, Durability::Buffered);
     flush(&engine);
     drop(engine);
@@ -407,7 +407,7 @@ fn old_write_ahead_logs_go_though_one_space_is_hardly_written() {
     let logs = files(directory.path(), "log");
     let bytes: u64 =
         logs.iter().filter_map(|log| fs::metadata(log).ok()).map(|log| log.len()).sum();
-    // The bound, and the log and the memtable that are being written.
+    // The limit, plus the active WAL file and the memtable being flushed.
     assert!(bytes < 16 * MIB + 2 * 4 * MIB, "{bytes} bytes in {} files", logs.len());
 }
 
@@ -417,7 +417,7 @@ fn dropping_the_store_stops_its_thread_at_once() {
     let engine = opened(directory.path());
     append(&engine, GROUP, 1, 100, Durability::Synced);
     purge(&engine, GROUP, 1);
-    // The reclaimer's interval is an hour.
+    // This would take an hour if it waited for the reclaimer's interval.
     drop(engine);
     opened(directory.path());
 }
@@ -428,13 +428,13 @@ fn a_spent_write_ahead_log_is_set_aside_and_not_deleted_at_once() {
     let engine = opened(directory.path());
     append(&engine, GROUP, 1, 1000, Durability::Synced);
     flush(&engine);
-    // Waits for what follows a flush.
+    // Dropping waits for the cleanup after the flush.
     drop(engine);
     let said = fs::read_to_string(directory.path().join("LOG")).expect("RocksDB's own log");
     assert!(said.contains("Move log file"), "{said}");
 }
 
-/// A process that ends, or deletes the directory, while RocksDB still closes is aborted by it.
+/// RocksDB aborts a process that exits, or deletes the directory, while it is still closing.
 #[test]
 fn a_store_counts_as_closed_when_it_can_be_opened_again() {
     let directory = directory();

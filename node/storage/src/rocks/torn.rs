@@ -1,28 +1,28 @@
-//! The end of the write-ahead log: which records may be missing there, and which may not.
+//! Recovery of RocksDB's write-ahead log (WAL): tells a torn, unsynced tail from lost data.
 //!
-//! After each sync the store notes the sequence number it reached in a small file, un-synced:
-//! what stands there after a power cut is a lower bound of what was synced, and exact if only the
-//! process ended. RocksDB drops a last record that is cut off or all zeros, synced or not; a store
-//! that ends before its note has lost what was acknowledged, and does not open.
+//! After each sync the store writes its sequence number to a small file, the sync marker, without
+//! syncing that. After a power cut the marker is a lower bound of what was synced; after a process
+//! crash it is exact. RocksDB drops a last record that is truncated or all zeros, even a synced
+//! one. A store that ends before its marker has lost acknowledged writes and does not open.
 //!
-//! RocksDB refuses a log in which anything else is wrong. But a power cut may leave two things that
-//! were never acknowledged, and many nodes that lose their power together may find one each:
+//! RocksDB rejects a WAL with any other defect. But a power cut can leave two kinds of gap in data
+//! that was never acknowledged, and on many nodes at once:
 //!
-//! - A disk writes the sectors of the last record in its own order: the file is as long as it
-//!   should be, with zeros in between.
-//! - A memtable was full, so the log went on in a new file, and the disk kept what stands there but
-//!   not the un-synced end of the file before.
+//! - The disk reordered the sectors of the last record: the file has its full length, with zeros in
+//!   between.
+//! - The WAL continued in a new file after a memtable filled up, and the disk kept the new file but
+//!   not the unsynced tail of the previous one.
 //!
-//! The log is then cut off where its first gap begins, in all files after it too. The rule, from
-//! docs/adr/0004-storage-engine-settings.md, is strict, since a record that was acknowledged must
-//! not be taken for one that never was:
+//! The WAL is then truncated at its first gap, including all later files. The conditions, from
+//! docs/adr/0004-storage-engine-settings.md, are strict, because an acknowledged record must never
+//! be mistaken for a torn one:
 //!
-//! 1. In the file with the gap no whole record begins behind it. Later files may have some: a sync
-//!    of theirs syncs this one first, and RocksDB's manifest knows its size soon after it ended.
-//! 2. Each part that doesn't read back has a sector of zeros, or the file ends there.
-//! 3. By the note nothing from the gap on was synced. Without a note nothing is cut off.
+//! 1. No intact record starts after the gap in the same file. Later files may have some: syncing
+//!    them syncs this file first, and RocksDB's manifest records its size soon after it is closed.
+//! 2. Each unreadable part contains a sector of zeros, or the file ends there.
+//! 3. The marker shows that nothing from the gap on was synced. Without a marker nothing is cut.
 //!
-//! What is cut off is set aside in files beside the log.
+//! The removed bytes are saved in files beside the WAL.
 
 #[cfg(test)]
 mod gap_tests;
@@ -36,23 +36,22 @@ use std::path::{Path, PathBuf};
 
 use super::wal::{self, LogFile};
 
-/// The file with the sequence number that was synced; RocksDB leaves names alone that are not its
-/// own.
+/// The file of the sync marker. RocksDB ignores files with names that it does not know.
 pub(super) const NOTE_FILE: &str = "SYNCED";
 /// Sequence number u64, checksum u32.
 const NOTE_BYTES: usize = 8 + 4;
 
-/// The note of how far the store is known to be synced.
+/// The sync marker: the sequence number up to which the store is known to be synced.
 pub(super) struct SyncedNote(File);
 
 impl SyncedNote {
-    /// Opens the note in the directory of a store that was just opened, where everything up to
+    /// Creates or resets the marker of a store that was just opened, in which everything up to
     /// `sequence` is on stable storage.
     pub(super) fn open(directory: &Path, sequence: u64) -> io::Result<Self> {
         let path = directory.join(NOTE_FILE);
         let file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
-        // BEFORE the note: on btrfs its sync would persist that RocksDB has moved the old log
-        // away, but not the name of the new one.
+        // Sync the directory BEFORE the marker: on btrfs the marker's sync would persist that
+        // RocksDB archived the old WAL file, but not the name of the new one.
         File::open(directory)?.sync_all()?;
         let note = Self(file);
         note.write(sequence)?;
@@ -60,8 +59,8 @@ impl SyncedNote {
         Ok(note)
     }
 
-    /// Everything up to `sequence` was synced. A note that can't be written stays what it was, a
-    /// lower bound.
+    /// Records that everything up to `sequence` is synced. If the write fails, the old value
+    /// remains a valid lower bound.
     pub(super) fn set(&self, sequence: u64) {
         if let Err(error) = self.write(sequence) {
             tracing::debug!(%error, "the note of what was synced can't be written");
@@ -77,7 +76,7 @@ impl SyncedNote {
     }
 }
 
-/// How far the store in `directory` is known to have been synced; `None` without a whole note.
+/// Reads the sync marker of the store in `directory`; `None` if it is missing or corrupt.
 pub(super) fn read_note(directory: &Path) -> Option<u64> {
     let note = fs::read(directory.join(NOTE_FILE)).ok()?;
     let (sequence, checksum) = note.split_at_checked(8)?;
@@ -85,29 +84,29 @@ pub(super) fn read_note(directory: &Path) -> Option<u64> {
     (crc32c::crc32c(sequence) == checksum).then_some(u64::from_le_bytes(sequence.try_into().ok()?))
 }
 
-/// What was found at the end of a log.
+/// The outcome of [`cut_off`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum LogEnd {
-    /// No gap that a power cut leaves. Nothing was changed.
+    /// The WAL has no gap of a kind that a power cut leaves. Nothing was changed.
     WithoutGap,
-    /// What is missing, or what follows it, was synced. Nothing was changed.
+    /// There is a gap, and data in or after it may have been synced. Nothing was changed.
     Lost {
         /// The file with the gap.
         log: PathBuf,
     },
-    /// What was never synced is cut off.
+    /// The unsynced tail was truncated.
     CutOff {
         /// The file with the gap, the last one that has records.
         log: PathBuf,
-        /// Where it ends.
+        /// The new length of that file.
         at: u64,
         /// Bytes that were cut off, those of later files included.
         bytes: u64,
     },
 }
 
-/// Whether the log has a file before which RocksDB itself would not see a gap: releases up to 0.2
-/// didn't have it note what it needs for that.
+/// Whether RocksDB could overlook a gap between two WAL files, because releases up to 0.2 wrote
+/// them without a record about their predecessor.
 pub(super) fn may_hide_a_gap(directory: &Path) -> io::Result<bool> {
     for log in wal::files(directory)?.iter().skip(1) {
         if wal::is_silent(log)? {
@@ -117,7 +116,7 @@ pub(super) fn may_hide_a_gap(directory: &Path) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Looks for the first gap of the log, and cuts off what follows it if it was never synced.
+/// Finds the first gap of the WAL, and truncates there if nothing from it on was synced.
 pub(super) fn cut_off(directory: &Path) -> io::Result<LogEnd> {
     let logs = wal::files(directory)?;
     let mut earlier: Option<LogFile> = None;
@@ -140,7 +139,7 @@ pub(super) fn cut_off(directory: &Path) -> io::Result<LogEnd> {
     Ok(LogEnd::WithoutGap)
 }
 
-/// Cuts off all that stands behind the whole records of `log`, and all of the `later` files.
+/// Truncates `log` after its last intact record, and empties the `later` files.
 fn cut_from(directory: &Path, log: &LogFile, later: &[PathBuf]) -> io::Result<LogEnd> {
     let unsynced = read_note(directory)
         .zip(log.next_sequence)
@@ -149,7 +148,7 @@ fn cut_from(directory: &Path, log: &LogFile, later: &[PathBuf]) -> io::Result<Lo
         return Ok(LogEnd::Lost { log: log.path.clone() });
     }
     let mut bytes = 0;
-    // The newest first: if this is interrupted, the gap is still found where it is.
+    // Newest first, so that an interrupted run finds the same gap again.
     for path in later.iter().rev() {
         bytes += set_aside(path, &fs::read(path)?, 0)?;
     }
@@ -158,7 +157,7 @@ fn cut_from(directory: &Path, log: &LogFile, later: &[PathBuf]) -> io::Result<Lo
     Ok(LogEnd::CutOff { log: log.path.clone(), at, bytes })
 }
 
-/// Moves what `log` has from `at` on to a file beside it. Returns how many bytes that were.
+/// Moves the bytes of `log` from `at` on to a `.torn` file beside it. Returns how many there were.
 fn set_aside(log: &Path, bytes: &[u8], at: usize) -> io::Result<u64> {
     let (kept, torn) = bytes.split_at(at.min(bytes.len()));
     if torn.is_empty() {

@@ -1,46 +1,45 @@
-//! What stands in a file of RocksDB's write-ahead log, as far as it reads back (rocksdb:
-//! db/log_format.h).
+//! A parser for RocksDB's write-ahead log (WAL) files (rocksdb: db/log_format.h), used to find
+//! gaps.
 
 use std::fs;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-/// The file is made of blocks of this size; no record's part crosses their border.
+/// A file consists of blocks of this size, and no fragment crosses a block boundary.
 const BLOCK_BYTES: usize = 32 << 10;
 /// Checksum u32, length u16, type u8, little-endian.
 const HEADER_BYTES: usize = 4 + 2 + 1;
-/// What a disk writes at once.
+/// The unit that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
 /// Sequence number u64 and count u32 begin every record.
 const RECORD_HEAD_BYTES: usize = 8 + 4;
-/// Number of the file before u64, its size u64, sequence number of its last record u64.
+/// The previous file's number u64, its size u64, and the sequence number of its last record u64.
 const PREDECESSOR_BYTES: usize = 3 * 8;
 
-/// One file of the log.
+/// One parsed WAL file.
 #[derive(Debug)]
 pub(super) struct LogFile {
     pub(super) path: PathBuf,
     pub(super) bytes: Vec<u8>,
-    /// Where the last whole record ends.
+    /// The offset at which the last intact record ends.
     pub(super) whole_end: usize,
-    /// With which sequence number goes on what follows the last whole record, as far as the file
-    /// tells.
+    /// The sequence number that follows the last intact record, if the file reveals it.
     pub(super) next_sequence: Option<u64>,
-    /// The first place that doesn't read back.
+    /// The offset of the first byte that can't be parsed.
     bad: usize,
     first_sequence: Option<u64>,
-    /// What a file after this one must say of it.
+    /// What the next file must record about this one.
     stands: Predecessor,
-    /// What it says of the one before it.
+    /// What this file records about the previous one.
     predecessor: Option<Predecessor>,
 }
 
-/// What a file of the log says of the one before it.
+/// The description of a WAL file that its successor starts with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Predecessor {
     number: u64,
     size: u64,
-    /// 0 without a record.
+    /// The sequence number of the last record; 0 if there is none.
     last_record: u64,
 }
 
@@ -51,13 +50,13 @@ enum Part {
     First,
     Middle,
     Last,
-    /// Not of a record: RocksDB's own remarks.
+    /// RocksDB's own metadata, not part of a write.
     Remark,
-    /// The remark about the file before.
+    /// The description of the previous file.
     Predecessor,
 }
 
-/// A fragment that reads back.
+/// A fragment with a valid checksum.
 struct Fragment<'a> {
     part: Part,
     payload: &'a [u8],
@@ -80,8 +79,8 @@ fn number(path: &Path) -> Option<u64> {
     is_log.then(|| path.file_stem()?.to_str()?.parse().ok()).flatten()
 }
 
-/// Whether RocksDB can't see that the file before this one lacks its end: this one has records and
-/// says nothing of it.
+/// Whether the file is not empty but lacks the description of its predecessor. RocksDB then can't
+/// detect that the previous file has lost its tail.
 pub(super) fn is_silent(path: &Path) -> io::Result<bool> {
     let mut start = Vec::new();
     let remark_bytes = u64::try_from(HEADER_BYTES + PREDECESSOR_BYTES).expect("small");
@@ -125,7 +124,7 @@ impl LogFile {
                 file.next_sequence = Some(next);
             }
         }
-        // Of a record whose first part reads back, the sequence number is its own.
+        // If the first fragment of an incomplete record is intact, it has the sequence number.
         file.next_sequence = begun.map(|(first, _)| first).or(file.next_sequence);
         let after_earlier = file.predecessor.map(|earlier| earlier.last_record + 1);
         file.next_sequence = file.next_sequence.or(after_earlier);
@@ -142,13 +141,13 @@ impl LogFile {
         }
     }
 
-    /// Whether all that doesn't read back is one torn record at the end: the parts of a single
-    /// record follow, and those that don't read back have sectors of zeros.
+    /// Whether the only defect is one torn record at the end: only fragments of a single record
+    /// follow, and each unreadable part contains a sector of zeros.
     pub(super) fn is_torn(&self) -> bool {
         self.bad < self.bytes.len() && is_torn(&self.bytes, self.bad)
     }
 
-    /// Whether it reads back, or ends in the middle of something, as RocksDB allows it.
+    /// Whether the file is intact, or merely truncated within a fragment, which RocksDB tolerates.
     pub(super) fn reads_to_its_end(&self) -> bool {
         let Some(header) = self.bytes.get(self.bad..self.bad + HEADER_BYTES) else { return true };
         let end = self.bad + HEADER_BYTES + length(header);
@@ -199,7 +198,7 @@ fn block_end(at: usize) -> usize {
     (at / BLOCK_BYTES + 1) * BLOCK_BYTES
 }
 
-/// Where the next fragment after `end` begins: a block's last bytes hold none.
+/// The offset of the fragment after `end`. A block's remainder is padding if no header fits.
 fn next_place(end: usize) -> usize {
     if block_end(end) - end < HEADER_BYTES { block_end(end) } else { end }
 }
@@ -223,7 +222,7 @@ fn is_torn(log: &[u8], bad: usize) -> bool {
             at = next_place(found.end);
             continue;
         }
-        // The header may be gone, and with it the place of the next one: look everywhere.
+        // The header with the next fragment's offset may be lost, so try every offset.
         let end = block_end(at).min(log.len());
         let resumes = (at + 1..end).find(|&place| fragment(log, place).is_some());
         let unread = at..resumes.unwrap_or(end);

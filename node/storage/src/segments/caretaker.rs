@@ -1,4 +1,4 @@
-//! The thread that takes the steps of `upkeep`, and how long it rests between them.
+//! The background thread that runs the steps of `gc` and paces them.
 
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
@@ -16,10 +16,10 @@ const REST_AFTER_ERROR: Duration = Duration::from_secs(10);
 
 const REVIEW_INTERVAL: Duration = Duration::from_secs(60);
 
-/// For each byte that was copied, so that at most 100 MB are copied in a second.
+/// The pause for each copied byte, which limits copying to 100 MB/s.
 const REST_NANOS_PER_BYTE: u64 = 10;
 
-/// Dropping it ends the thread, and waits for the step that is under way.
+/// Owns the thread. Dropping it stops the thread and waits for the current step.
 pub(super) struct Caretaker {
     stop: SyncSender<()>,
     thread: Option<JoinHandle<()>>,
@@ -38,7 +38,7 @@ impl Caretaker {
 
 impl Drop for Caretaker {
     fn drop(&mut self) {
-        // Both fail only after a panic, which was printed when it happened.
+        // Both calls fail only after a panic, which was already printed.
         let _ = self.stop.send(());
         let _ = self.thread.take().map(JoinHandle::join);
     }
@@ -57,7 +57,7 @@ fn run(store: &Store, stopped: &Receiver<()>) {
             Ok(Step::Worked) => Duration::ZERO,
             Ok(Step::Copied { bytes, is_behind }) => {
                 let rest = Duration::from_nanos(u64_of(bytes) * REST_NANOS_PER_BYTE);
-                // A copy takes long where it waits for appends, which then get as long again.
+                // A slow copy has competed with appends, so leave them the disk for as long again.
                 if is_behind { rest } else { rest.max(began.elapsed()) }
             }
             Err(error) => {

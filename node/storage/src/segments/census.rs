@@ -1,11 +1,11 @@
-//! Finds out what lives in a segment, without reading it and without holding up a write.
+//! Counts the live bytes of a segment, without reading it and without blocking writes.
 //!
-//! A write only notes which buckets it brought into the segment, and a deletion only its range.
-//! The rest is done here, later: a deletion makes the shares that it touches forget their count,
-//! and a share without a count is counted by looking at the rows of its 64 entries.
+//! A write only records which buckets (64 consecutive entries) it added to the segment, and a
+//! deletion only records its range. The rest happens here, later: a deletion invalidates the counts
+//! of the [`BucketRef`]s that it touches, and each is recounted from the rows of its 64 entries.
 //!
-//! Invariant: a count is never too small. Nothing comes to life in a segment that has ended. An
-//! entry that a repair replaced is counted until its bucket is next touched by a deletion.
+//! Invariant: a count is never too small, because a closed segment gains no live entries. An entry
+//! that a repair replaced stays counted until a deletion next touches its bucket.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -16,14 +16,15 @@ use super::rows::{Deletion, Share, ValuePointer};
 use super::{Segment, Store, usize_of};
 use crate::{Durability, KeyRange, KeyValue, ScanLimit, Space, StorageError, WriteBatch, keys};
 
-/// Rows that are in memory at once. An entry from before the segments is as large as its row.
+/// Limits the rows in memory at once. Entries written before the store had segments are inline, so
+/// rows can be large.
 const PAGE: ScanLimit = ScanLimit::new(4_096, 4 << 20);
 
-/// Deletions that one step takes in.
+/// The most pending deletions that one step processes.
 const DELETIONS_MAX: usize = 64;
 
 impl Store {
-    /// Takes in some deletions. Answers the segments that they touch; `None` if there were none.
+    /// Processes some pending deletions. Returns the affected segments; `None` if none was pending.
     pub(super) fn take_in_deletions(&self) -> Result<Option<BTreeSet<Segment>>, StorageError> {
         let limit = ScanLimit::items(DELETIONS_MAX);
         let (mut batch, mut touched) = (WriteBatch::new(), BTreeSet::new());
@@ -50,7 +51,7 @@ impl Store {
         self.rows.write(batch, Durability::Buffered).map(|()| Some(touched))
     }
 
-    /// The bytes of living entries in a segment that has ended.
+    /// Returns the bytes of live entries in a closed segment, recounting buckets as needed.
     pub(super) fn count(&self, segment: Segment) -> Result<u64, StorageError> {
         let (mut batch, mut living) = (WriteBatch::new(), 0);
         self.each_row(Space::State, Share::all_in(segment), |(key, row)| {
@@ -66,8 +67,9 @@ impl Store {
         self.rows.write(batch, Durability::Buffered).map(|()| living)
     }
 
-    /// The first living entries of a segment, about `bytes_max` of them, each with its place.
-    /// Their shares forget their counts. A damaged entry is left out: it waits for its repair.
+    /// Reads about `bytes_max` of a segment's first live entries, each with its pointer, and
+    /// invalidates the counts of their buckets. Damaged entries are skipped until they are
+    /// repaired.
     pub(super) fn gather(
         &self,
         segment: Segment,
@@ -92,7 +94,7 @@ impl Store {
         self.rows.write(batch, Durability::Buffered).map(|()| entries)
     }
 
-    /// The rows of the share's bucket that name its segment.
+    /// Returns the rows of the bucket that point into the segment.
     fn living(&self, share: Share) -> Result<Vec<(ValuePointer, KeyValue)>, StorageError> {
         let mut living = Vec::new();
         self.each_row(Space::Log, share.bucket.entries(), |row| {

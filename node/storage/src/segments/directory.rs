@@ -1,8 +1,8 @@
-//! Segments as files in the folder `segments` of a data directory.
+//! `Directory`: the segment files of a real node, in the folder `segments` of its data directory.
 //!
-//! A sync is quickest if the file system has to change none of its own records. So a new file gets
-//! its blocks ahead of the writes, and while syncs are small those blocks are written with zeros.
-//! A file that is used again needs neither.
+//! A sync is fastest if it changes no file system metadata. So a new file's blocks are
+//! preallocated, and while syncs are small they are also filled with zeros ahead of the writes. A
+//! recycled file needs neither.
 
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
@@ -24,36 +24,36 @@ const FOLDER: &str = "segments";
 const EXTENSION: &str = "seg";
 const NOTE_FILE: &str = "SYNCED";
 
-/// Files that are kept open for readers; the one that was not used for longest is closed.
+/// The size of the LRU cache of files that are open for reading.
 const OPEN_FILES_MAX: usize = 64;
 
 const PAGE_BYTES: u64 = 4 << 10;
 static ZEROS: [u8; 4 << 10] = [0; 4 << 10];
 
-/// Blocks are reserved in steps of this size, so that an idle node takes little space.
+/// Blocks are preallocated in steps of this size, so that an idle node takes little space.
 const RESERVE_BYTES: u64 = 2 << 20;
 
-/// After so many syncs in a row of less than so many bytes, zeros are written so far ahead.
+/// After this many consecutive syncs below `SMALL_SYNC_BYTES`, the next `ZEROED_BYTES` are zeroed.
 const SMALL_SYNCS_MIN: u32 = 16;
 const SMALL_SYNC_BYTES: u64 = 16 << 10;
 const ZEROED_BYTES: u64 = 256 << 10;
 
-/// The folder of a store's segments. It is made with the first of them.
+/// The folder of a store's segments. It is created with the first segment.
 pub struct Directory {
     path: PathBuf,
-    /// The one that was used last is the first.
+    /// Files that are open for reading, most recently used first.
     open: Mutex<VecDeque<(Segment, Arc<File>)>>,
     newest: Mutex<Option<Newest>>,
     note: Mutex<Option<File>>,
 }
 
-/// The file that takes writes, and how far it has come, in bytes.
+/// The file that receives appends. All positions are byte offsets.
 struct Newest {
     segment: Segment,
     file: File,
     written: u64,
     synced: u64,
-    /// Written in this life or an earlier one, if only with zeros.
+    /// The end of the initialized blocks: written before or after recycling, if only with zeros.
     filled: u64,
     reserved: u64,
     small_syncs: u32,
@@ -65,12 +65,12 @@ impl Directory {
         Self::at(data_dir.join(FOLDER))
     }
 
-    /// Whether the store in `data_dir` has begun its segments.
+    /// Whether the store in `data_dir` has started to use segments.
     pub(crate) fn exists_in(data_dir: &Path) -> bool {
         data_dir.join(FOLDER).join(NOTE_FILE).exists()
     }
 
-    /// The folder of a file and the number in its name, if it is named as a segment.
+    /// Splits a segment's path into its folder and number; `None` if the name is not a segment's.
     pub(super) fn of_file(file: &Path) -> Option<(Self, Segment)> {
         Some((Self::at(file.parent()?.to_owned()), number_of(file)?))
     }
@@ -99,7 +99,7 @@ impl Directory {
     fn close(&self, segment: Segment) {
         let mut open = locked(&self.open);
         let file = open.iter().position(|(of, _)| *of == segment).and_then(|at| open.remove(at));
-        // In this order: closing a deleted file frees its blocks, which takes long.
+        // Unlock first: closing a deleted file frees its blocks, which is slow.
         drop(open);
         drop(file);
     }
@@ -132,8 +132,7 @@ impl Directory {
         Ok(())
     }
 
-    /// A file that is gone is as bad as one with flipped bits, and so is a block that the disk
-    /// can't read back.
+    /// Converts a read error. A missing file or an unreadable block counts as corruption.
     fn read_error(&self, segment: Segment, error: &io::Error) -> StorageError {
         let path = self.path_of(segment);
         match Errno::from_io_error(error) {
@@ -201,7 +200,7 @@ impl Files for Directory {
     fn sync(&self, segment: Segment) -> Result<(), StorageError> {
         let synced = match locked(&self.newest).as_mut().filter(|it| it.segment == segment) {
             Some(newest) => newest.sync(),
-            // Of an earlier process, which may have ended before it synced the file's name.
+            // An earlier process wrote this file, and may have crashed before syncing its name.
             None => File::open(&self.path)
                 .and_then(|folder| folder.sync_all())
                 .and_then(|()| self.file(segment)?.sync_data()),
@@ -211,7 +210,7 @@ impl Files for Directory {
 
     fn uncache(&self, segment: Segment) {
         if let Ok(file) = self.file(segment) {
-            // Only what has no page cache refuses this.
+            // This fails only on file systems without a page cache.
             let _ = rustix::fs::fadvise(&file, 0, None, Advice::DontNeed);
         }
     }
@@ -242,7 +241,7 @@ impl Files for Directory {
     }
 
     fn sync_note(&self) {
-        // Not under the lock of `note`, which each synced write takes.
+        // Opens the file again to avoid the marker's lock, which each synced write takes.
         if let Err(error) = File::open(self.path.join(NOTE_FILE)).and_then(|file| file.sync_data())
         {
             tracing::debug!(%error, "the note of what was synced can't be synced");
@@ -260,7 +259,7 @@ impl Newest {
         let page_end = end.next_multiple_of(PAGE_BYTES);
         self.reserve(page_end);
         let mut slices: Vec<IoSlice<'_>> = parts.iter().map(|part| IoSlice::new(part)).collect();
-        // Of a page that is written only in part the system would first read the rest.
+        // Pad to a whole page, or the kernel would first read the rest of the page from disk.
         if page_end > self.written.next_multiple_of(PAGE_BYTES) {
             slices.push(IoSlice::new(&ZEROS[..usize_of(page_end - end)]));
         }
@@ -280,7 +279,7 @@ impl Newest {
     fn reserve(&mut self, end: u64) {
         if end > self.reserved {
             let more = end.next_multiple_of(RESERVE_BYTES) - self.reserved;
-            // Writes work without it, and say themselves if the disk is full.
+            // Preallocation is optional; the write itself reports a full disk.
             let _ = rustix::fs::fallocate(&self.file, FallocateFlags::empty(), self.reserved, more);
             self.reserved += more;
         }
@@ -292,8 +291,8 @@ impl Newest {
         if self.small_syncs >= SMALL_SYNCS_MIN && self.filled < self.written + SMALL_SYNC_BYTES {
             let end = self.filled + ZEROED_BYTES;
             self.reserve(end);
-            // Page by page: the system caches one large write as one piece, and each small sync
-            // would then deal with all of it.
+            // Page by page, because the kernel caches a large write as one unit, and each small
+            // sync would then process all of it.
             while self.filled < end {
                 self.file.write_all_at(&ZEROS, self.filled)?;
                 self.filled += PAGE_BYTES;

@@ -17,7 +17,7 @@ use super::rows::Mark;
 use super::{Files, Segment, u64_of, usize_of};
 use crate::{StorageError, sealed};
 
-/// The unit in which a disk writes, and tears.
+/// The unit that a disk writes, and that a power cut can tear.
 pub(super) const BLOCK_BYTES: u64 = 4 << 10;
 
 /// Two blocks: a nearly full last block does not fit into one together with the header.
@@ -35,7 +35,7 @@ const HEADER_BYTES: u64 = 4 + 4 + 1 + 8;
 /// Writes the slots of the newest segment.
 #[derive(Default)]
 pub(super) struct Doublewrite {
-    /// The last [`BLOCK_BYTES`] of the segment's frames, or all if they are fewer.
+    /// The last [`BLOCK_BYTES`] of the segment's frames, or all of them if there are fewer.
     tail: Vec<u8>,
     next_slot: u64,
 }
@@ -63,7 +63,7 @@ impl Doublewrite {
 
     /// Writes the bytes before `end` to the older slot. The caller syncs the file next.
     pub(super) fn write(&mut self, files: &dyn Files, end: Mark) -> Result<(), StorageError> {
-        // As much as fits into one block, and at least all that the last block has.
+        // Copy as much as fits into one block, and at least the whole last block.
         let in_last_block = end.position.saturating_sub(1) % BLOCK_BYTES + 1;
         let wanted = in_last_block.max(BLOCK_BYTES - HEADER_BYTES);
         let bytes = last_bytes(&self.tail, usize_of(wanted));
@@ -97,7 +97,7 @@ impl TailCopy {
         Ok(copies)
     }
 
-    /// The bytes of the segment that it has.
+    /// The range of the segment that this copy covers.
     pub(super) fn range(&self) -> Range<u64> {
         self.position..self.position + u64_of(self.bytes.len())
     }
@@ -112,7 +112,7 @@ impl TailCopy {
             if files.read(segment, part.clone()).is_ok_and(|found| found[..] == *copied) {
                 continue;
             }
-            // The whole block: the kernel can't write a part of one that it can't read.
+            // Write the whole block: the kernel can't partially write a block that it can't read.
             let mut bytes =
                 read_around_damage(files, segment, block..block + BLOCK_BYTES)?.to_vec();
             bytes.resize(usize_of(BLOCK_BYTES), 0);
@@ -132,7 +132,7 @@ impl TailCopy {
     }
 }
 
-/// Under the checksum, so that a reused file's earlier copies are invalid.
+/// The key for a slot's checksum. It makes a recycled file's old copies invalid.
 fn key(store: u64, segment: Segment) -> Vec<u8> {
     [store.to_be_bytes(), segment.0.to_be_bytes()].concat()
 }

@@ -1,5 +1,5 @@
-//! What the log of segments needs of a file system. Everything above this trait is the same code on
-//! a node and in a simulation.
+//! `Files`: the file system interface of the segment log. All code above this trait is the same on
+//! a real node and in a simulation.
 
 use std::fmt;
 use std::ops::Range;
@@ -8,15 +8,15 @@ use bytes::Bytes;
 
 use crate::StorageError;
 
-/// The number of a segment. A file that is used again gets a new one: no number has two lives.
+/// The number of a segment. Numbers are never reused: a recycled file gets a new one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Segment(pub u64);
 
-/// The segment files of one store, and its note of what was synced.
+/// The segment files of one store, and its sync marker (the log position of the last sync).
 ///
 /// A power cut may keep or lose each sector that was written since its file's last sync, and may
-/// destroy each block that has such a sector.
-/// A file that is missing or can't be read answers [`StorageError::Damaged`].
+/// destroy each block that has such a sector. Reading a missing or unreadable file returns
+/// [`StorageError::Damaged`].
 pub trait Files: Send + Sync {
     /// All segments, ascending.
     fn list(&self) -> Result<Vec<Segment>, StorageError>;
@@ -24,11 +24,11 @@ pub trait Files: Send + Sync {
     /// The length of a file, which may be more than was written to it.
     fn size(&self, segment: Segment) -> Result<u64, StorageError>;
 
-    /// Makes a file, or renames that of `reused` with all its bytes. It survives a power cut.
+    /// Durably creates a file, or recycles that of `reused` by renaming it with all its bytes.
     fn create(&self, segment: Segment, reused: Option<Segment>) -> Result<(), StorageError>;
 
-    /// Writes `parts` one after the other, where the last write to the newest file ended.
-    /// The first write may begin anywhere. What the file had behind them may become zeros.
+    /// Appends `parts` to the newest file. `position` must be where the previous write ended; the
+    /// first write may start anywhere. Bytes after the write may become zeros.
     fn write(&self, segment: Segment, position: u64, parts: &[&[u8]]) -> Result<(), StorageError>;
 
     /// Overwrites whole blocks of any file. They are readable afterwards.
@@ -42,25 +42,25 @@ pub trait Files: Send + Sync {
     /// Puts all that was written to a file on stable storage.
     fn sync(&self, segment: Segment) -> Result<(), StorageError>;
 
-    /// Has the next read of a synced file come from the disk.
+    /// Drops a synced file from the page cache, so that the next read comes from the disk.
     fn uncache(&self, segment: Segment);
 
-    /// The bytes of `range`; fewer where the file ends before.
+    /// Reads `range`, or less if the file ends earlier.
     fn read(&self, segment: Segment, range: Range<u64>) -> Result<Bytes, StorageError>;
 
-    /// Cuts a longer file to `bytes`.
+    /// Truncates a longer file to `bytes`.
     fn shorten(&self, segment: Segment, bytes: u64) -> Result<(), StorageError>;
 
     /// Deletes a file. A power cut may bring it back.
     fn remove(&self, segment: Segment) -> Result<(), StorageError>;
 
-    /// Replaces the note, without a sync. If that fails the note stays what it was.
+    /// Replaces the sync marker without syncing it. On failure the old marker remains.
     fn write_note(&self, note: &[u8]);
 
-    /// Puts the note on stable storage. If that fails a power cut may leave an older one.
+    /// Puts the sync marker on stable storage. On failure a power cut may leave an older one.
     fn sync_note(&self);
 
-    /// The newest note, after a power cut perhaps an older one.
+    /// Reads the sync marker, which may be outdated after a power cut.
     fn read_note(&self) -> Option<Bytes>;
 }
 

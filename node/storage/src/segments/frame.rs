@@ -1,8 +1,8 @@
-//! A frame: one write as it stands in a segment. docs/formats/segment.md has the bytes.
+//! The encoding of a frame: one write batch in a segment. See docs/formats/segment.md.
 //!
-//! A frame is its label, the large entries, and the label again. The label has every change of the
-//! write and a checksum for each large entry. So damage to an entry costs that entry, and damage to
-//! one label costs nothing.
+//! A frame consists of a label, the large entries, and a second copy of the label. The label holds
+//! the header, every change of the batch, and a checksum for each large entry. Damage to an entry
+//! therefore loses only that entry, and damage to one label loses nothing.
 
 use bytes::Bytes;
 use node_core::codec::{DecodeError, Reader, Writer};
@@ -11,13 +11,13 @@ use super::rows::{Mark, ValuePointer};
 use super::{Segment, u64_of, usize_of};
 use crate::{KeyRange, Space, Write, WriteBatch, keys};
 
-/// With which each label begins; the digit is the version.
+/// The first bytes of each label; the digit is the format version.
 const MAGIC: [u8; 4] = *b"QSF1";
 /// The magic, five u64 and two u32.
 const HEADER_BYTES: usize = 4 + 5 * 8 + 2 * 4;
 const CHECKSUM_BYTES: usize = 4;
 
-/// Of one write, so that lengths fit 32 bits. The log writer's have about 8 MiB.
+/// The largest batch, so that lengths fit 32 bits. The log writer's batches have about 8 MiB.
 pub(super) const WRITE_BYTES_MAX: usize = 1 << 30;
 
 const PUT: u8 = 1;
@@ -25,13 +25,13 @@ const DELETE: u8 = 2;
 const DELETE_RANGE: u8 = 3;
 const PLACED: u8 = 4;
 
-/// Which frame it is, and where it belongs.
+/// Identifies a frame and the position where it belongs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) store: u64,
     pub(super) segment: Segment,
     pub(super) position: u64,
-    /// Counted over all segments, from 1.
+    /// The frame's sequence number across all segments, starting at 1.
     pub(super) number: u64,
     /// The newest frame that was synced when this one was written.
     pub(super) synced: u64,
@@ -49,14 +49,15 @@ pub(super) struct Frame {
 /// One change of a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Change {
-    /// It goes to the rows as it is.
+    /// A change that is applied to the row store as it is.
     Row(Write),
-    /// An entry that stays in the segment.
+    /// A large entry that stays in the segment; its row holds only a pointer (key-value
+    /// separation).
     Placed { key: Bytes, place: ValuePointer },
 }
 
 impl Frame {
-    /// The frame of `batch`, and the entries that go between its labels.
+    /// Encodes `batch`. Returns the frame and the entries that go between its two labels.
     pub(super) fn of(
         header: Header,
         batch: &WriteBatch,
@@ -89,11 +90,11 @@ impl Frame {
         label.raw(&changes.finish());
         let mut label = Vec::from(label.finish());
         label.extend(crc32c::crc32c(&label).to_be_bytes());
-        // Read back, so that a write and its replay can't make different rows.
+        // Decode the label again, so that a write and its replay always produce the same rows.
         (Self::decode(label.into()).expect("a label that was just written is whole"), values)
     }
 
-    /// Where the log ends with this frame.
+    /// The log position just after this frame.
     pub(super) fn end(&self) -> Mark {
         let Header { store, segment, number, .. } = self.header;
         let position = self.second_label().saturating_add(u64_of(self.label.len()));
@@ -106,7 +107,7 @@ impl Frame {
         self.header.position.saturating_add(before)
     }
 
-    /// Its large entries.
+    /// The keys and pointers of the frame's large entries.
     pub(super) fn places(&self) -> impl Iterator<Item = (&Bytes, &ValuePointer)> {
         self.changes.iter().filter_map(|change| match change {
             Change::Placed { key, place } => Some((key, place)),
@@ -136,15 +137,15 @@ impl Frame {
     }
 }
 
-/// A part of a segment, in memory.
+/// A byte range of a segment, read into memory.
 pub(super) struct Stretch {
-    /// The position of its first byte.
+    /// The offset of the first byte in the segment.
     pub(super) start: u64,
     pub(super) bytes: Bytes,
 }
 
 impl Stretch {
-    /// Every frame that has a whole label here and that `is_wanted`, also behind damage.
+    /// Finds every frame with an intact label whose header `is_wanted`, skipping damaged bytes.
     pub(super) fn frames(&self, mut is_wanted: impl FnMut(&Header) -> bool) -> Vec<Frame> {
         let finder = memchr::memmem::Finder::new(&MAGIC);
         let mut frames = Vec::new();
@@ -162,7 +163,7 @@ impl Stretch {
         frames
     }
 
-    /// The entry of `key`, if it is here and whole.
+    /// Returns the entry of `key`, if it lies in this slice and its checksum is valid.
     pub(super) fn value(&self, key: &[u8], place: &ValuePointer) -> Option<Bytes> {
         let value = self.slice(place.position, usize_of(place.bytes))?;
         (ValuePointer::checksum_of(key, &value) == place.checksum).then_some(value)
@@ -188,12 +189,12 @@ impl Stretch {
         if crc32c::crc32c(checked) != u32::from_be_bytes(*checksum) {
             return None;
         }
-        // A copy, so that the frame does not keep the whole stretch in memory.
+        // Copy the label, so that the frame does not keep the whole slice in memory.
         Frame::decode(Bytes::copy_from_slice(&label)).ok()
     }
 }
 
-/// The part of a label that has a fixed length.
+/// The fixed-length start of a label.
 struct Front {
     header: Header,
     changes_bytes: u32,
@@ -214,7 +215,8 @@ impl Front {
     }
 }
 
-/// A small value that looks like a place is placed too, so that no row can be misread.
+/// Whether a value stays in the segment. That includes a small value that looks like a pointer, so
+/// that no row can be misread.
 fn is_placed(key: &[u8], value: &[u8], placed_bytes_min: usize) -> bool {
     let is_large = value.len() >= placed_bytes_min && keys::parse_log_entry(key).is_some();
     is_large || ValuePointer::in_row(key, value).is_some()

@@ -1,6 +1,7 @@
-//! `quipud --print-segment`: the frames of one segment file for people, each of them checked.
+//! `quipud --print-segment`: verifies the frames of one segment file and prints them.
 //!
-//! It reads only the file and the note beside it, so it works on a copy and beside a running node.
+//! It reads only that file and the sync marker beside it, so it works on a copy and while the node
+//! is running.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -12,21 +13,22 @@ use super::rows::Mark;
 use super::{Directory, Files, Segment};
 use crate::{Space, StorageError, Write, keys};
 
-/// Larger files are refused: a segment has 64 MiB and one frame.
+/// Larger files are rejected: a segment has at most 64 MiB plus one frame.
 const FILE_BYTES_MAX: u64 = 3 << 30;
 
-/// What a segment holds.
+/// The report on one segment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Inspection {
     /// A line for each frame and each change, and a verdict.
     pub text: String,
-    /// Places where bytes that were synced have changed.
+    /// The number of defects in bytes that are known to have been synced.
     pub damaged: usize,
 }
 
-/// Reads and checks the segment in `file`.
+/// Reads and verifies the segment in `file`.
 ///
-/// Errors: if it can't be read, or does not have the name of a segment.
+/// # Errors
+/// Fails if the file can't be read or is not named like a segment.
 pub fn file(file: &Path) -> Result<Inspection, String> {
     let refused = |reason: &dyn std::fmt::Display| format!("{}: {reason}", file.display());
     let size = std::fs::metadata(file).map_err(|error| refused(&error))?.len();
@@ -37,7 +39,7 @@ pub fn file(file: &Path) -> Result<Inspection, String> {
 }
 
 pub(super) fn inspect(files: &dyn Files, segment: Segment) -> Result<Inspection, StorageError> {
-    // BEFORE the file: a running node may sync more meanwhile.
+    // Read the marker BEFORE the file, since a running node may sync more in between.
     let note = files.read_note().and_then(Mark::of_note);
     let bytes = read_around_damage(files, segment, 0..files.size(segment)?)?;
     Ok(Inspection::of(&Stretch { start: 0, bytes }, segment, note))
@@ -48,7 +50,7 @@ impl Inspection {
         let frames = stretch.frames(|header| {
             header.segment == segment && note.is_none_or(|note| note.store == header.store)
         });
-        // A note in a later segment says nothing: this one may have ended with a power cut.
+        // A marker in a later segment proves nothing here: a power cut may have ended this segment.
         let note = note.filter(|note| note.segment == segment);
         let witnesses = frames.iter().map(|it| it.header.synced).chain(note.map(|it| it.frame));
         let synced = witnesses.max().unwrap_or(0);

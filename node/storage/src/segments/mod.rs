@@ -1,18 +1,19 @@
-//! One log of segment files for all groups. It is the write-ahead log, and the place where entries
-//! stay, so that each is written once (docs/adr/0008-values-written-once.md).
+//! `SegmentEngine`: one log of segment files for all groups. It is both the write-ahead log and the
+//! final storage of entries, so each entry is written once (docs/adr/0008-values-written-once.md).
 //!
-//! Each write becomes a frame at the end of the newest segment. A sorted store without a log of its
-//! own, the [`Rows`], has the small values and the places of the large ones. What it had not
-//! flushed when the node ended is replayed from the frames.
+//! Each write is appended to the newest segment as a frame. The row store ([`Rows`]), a sorted
+//! store without a log of its own, holds the small values and pointers to the large ones. After a
+//! crash, what it had not flushed is replayed from the frames.
 //!
-//! Until its cluster finalizes [`FeatureLevel::SEGMENTS`] a store has no segments: all writes go to
-//! the rows and their own log, where release 0.2 finds them. Those values stay where they are.
+//! Until its cluster finalizes [`FeatureLevel::SEGMENTS`], a store has no segments: all writes go
+//! to the row store and its own log, where release 0.2 can read them. Those values are never
+//! migrated.
 //!
-//! - `frame`, `rows`: the bytes, as in docs/formats/segment.md; `inspect` prints them;
-//! - `writer`, `reading`, `recovery`: a write, a read, a start;
-//! - `doublewrite`: the copy of the last block, in case a power cut tears it;
-//! - `upkeep`, `census`, `caretaker`: giving space back, finding what lives, and their thread;
-//! - `files`: the file system, real in `directory` and in memory in `simulated`.
+//! - `frame`, `rows`: the formats, as in docs/formats/segment.md; `inspect` prints them.
+//! - `writer`, `reading`, `recovery`: the write path, the read path, and startup.
+//! - `doublewrite`: a copy of the last block, in case a power cut tears it.
+//! - `gc`, `usage`, `gc_thread`: garbage collection, counting live bytes, and their thread.
+//! - `files`: the file system interface, implemented in `directory` and in `simulated`.
 
 mod caretaker;
 mod census;
@@ -48,34 +49,37 @@ use super::{
     Durability, Engine, KeyRange, KeyValue, Rows, ScanLimit, Space, StorageError, WriteBatch,
 };
 
-/// An open store. Dropping it stops its thread; nothing is lost by that.
+/// An open store. Dropping it stops its thread, without losing data.
 pub struct SegmentEngine {
-    /// Only to be dropped.
+    /// Held so that the thread stops when the engine is dropped.
     _caretaker: Option<Caretaker>,
     store: Arc<Store>,
     writes: AtomicU64,
 }
 
-/// The part that the caretaker's thread uses too.
+/// The state that the engine shares with the garbage collection thread.
 struct Store {
     rows: Arc<dyn Rows>,
     files: Arc<dyn Files>,
     options: SegmentOptions,
-    /// `None` until the store has segments. Held during each write and its sync.
+    /// `None` until the store has segments. Held during each write and its sync. It is a std mutex
+    /// because poisoning must block all writes after one has panicked.
     writer: Mutex<Option<Writer>>,
-    /// Held while `writer` is waited for, so that a busy log writer can't take it again and again.
+    /// Held while waiting for `writer`, so that a busy log writer can't starve garbage collection.
     next_in_line: Mutex<()>,
     upkeep: Mutex<Upkeep>,
-    /// Files without living values, which become the next segments.
+    /// Freed files that wait to be recycled as new segments.
     spare: Mutex<Vec<Segment>>,
-    /// How often segments were given up. A read during which it changes may have met other bytes.
+    /// The number of segments freed. If it changes during a read, the read may have seen reused
+    /// bytes.
     freeings: AtomicU64,
 }
 
 impl SegmentEngine {
-    /// Opens a store, and replays what `rows` lack.
+    /// Opens a store, and replays the frames that `rows` lacks.
     ///
-    /// Errors: [`StorageError::Damaged`] if frames that were synced can't be found.
+    /// # Errors
+    /// [`StorageError::Damaged`] if synced frames are missing.
     pub fn open(
         rows: Arc<dyn Rows>,
         files: Arc<dyn Files>,
@@ -104,13 +108,13 @@ impl SegmentEngine {
         self.store.writer().as_ref().map(|writer| writer.end().frame)
     }
 
-    /// Gives back all space that can be given back, at once instead of in the background.
+    /// Runs garbage collection until it has nothing left to do, instead of in the background.
     pub fn tend_now(&self) -> Result<(), StorageError> {
         while self.store.tend()? != Step::Idle {}
         Ok(())
     }
 
-    /// What was done to give space back since the store was opened.
+    /// What garbage collection has done since the store was opened.
     pub fn tended(&self) -> GcOutcome {
         locked(&self.store.upkeep).tended
     }
@@ -119,7 +123,7 @@ impl SegmentEngine {
         if let GcMode::EveryWrites(count) = self.store.options.gc_mode
             && self.writes.fetch_add(1, Ordering::Relaxed).is_multiple_of(count)
         {
-            // A disk that fails says so to the write that follows.
+            // If the disk is failing, the write that follows reports it.
             let _ = self.store.tend();
         }
     }
@@ -180,7 +184,7 @@ impl Engine for SegmentEngine {
             return Ok(());
         }
         if self.last_frame().is_none() {
-            // While writes go on, so that the flush which they must wait for has little left.
+            // Flush without the writer's lock first, so that the flush under the lock is short.
             self.store.rows.flush()?;
         }
         let mut writer = self.store.writer();
@@ -228,7 +232,7 @@ fn u64_of(bytes: usize) -> u64 {
     u64::try_from(bytes).expect("a usize fits 64 bits")
 }
 
-/// What is too large for memory becomes too large for any slice.
+/// Saturates, so that a length too large for memory fails the next bounds check.
 fn usize_of(bytes: impl TryInto<usize>) -> usize {
     bytes.try_into().unwrap_or(usize::MAX)
 }

@@ -1,32 +1,31 @@
-//! The sizes of a log of segments: large on a node, small in simulations.
+//! The settings of the segment log. Nodes use large sizes, and simulations small ones.
 
-/// How a store is run. It may be opened with other options each time.
+/// The settings of a store. They may change between restarts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SegmentOptions {
     /// A segment ends with the frame that reaches this size.
     pub segment_bytes: u64,
-    /// Smaller entries stay in their row, where a place would save little.
+    /// Smaller entries are stored inline in their row, where a pointer would save little.
     pub placed_bytes_min: usize,
-    /// While the disk has less left, no spare file is kept and every waste is worth rewriting.
+    /// Below this much free space, no spare file is kept and segments are rewritten sooner.
     pub free_bytes_wanted: u64,
-    /// Who gives space back.
     pub gc_mode: GcMode,
-    /// A random number, used if the store gets its first segment. Clients don't know it, so no
-    /// record can look like a frame.
+    /// The random store id, used when the first segment is created. Clients don't know it, so they
+    /// can't forge a frame inside a record.
     pub id_if_new: u64,
 }
 
-/// Who gives space back.
+/// Where garbage collection runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GcMode {
-    /// A thread of the store.
+    /// On a background thread.
     OnThread,
-    /// The caller, one step before every so many writes: a simulation has no threads.
+    /// Inline, one step before every n-th write, because a simulation has no threads.
     EveryWrites(u64),
 }
 
 impl SegmentOptions {
-    /// Those of a real node.
+    /// The settings of a real node.
     pub const fn new(id_if_new: u64) -> Self {
         Self {
             segment_bytes: 64 << 20,

@@ -1,7 +1,7 @@
-//! Reads of entries: their rows first, then the bytes at the places that the rows name.
+//! The read path: looks up the rows of entries, and follows their pointers into the segments.
 //!
-//! Entries that stand close together cost one read of the file. The operating system keeps what
-//! is new in its cache, and reads ahead of a reader that goes through a file.
+//! Entries that lie close together are fetched with one file read. Caching of recent data and
+//! read-ahead are left to the operating system.
 
 use std::sync::atomic::Ordering;
 
@@ -11,18 +11,19 @@ use super::{Store, usize_of};
 use crate::error::ADVICE_VALUE;
 use crate::{KeyRange, KeyValue, ScanLimit, Space, StorageError};
 
-/// Rows that a scan looks at first, and by what it multiplies them while it has too few.
+/// A scan first fetches `ROWS_FIRST` rows, and `ROWS_GROWTH` times more while that is too few.
 const ROWS_FIRST: usize = 16;
 const ROWS_GROWTH: usize = 8;
 
-/// Two entries are read together if no more lies between them: a page, which is read anyway.
+/// The largest gap between two entries of one file read: a page, which is read anyway.
 const GAP_BYTES_MAX: u64 = 4 << 10;
 
-/// A read that fails is repeated if segments were given up meanwhile.
+/// The most attempts for a read that fails while segments are being freed.
 const READS_MAX: u32 = 8;
 
 impl Store {
-    /// The entries of the rows that `look_up` finds.
+    /// Resolves the rows from `look_up` to entries. Retries if garbage collection may have moved
+    /// them.
     pub(super) fn entries(
         &self,
         look_up: impl Fn() -> Result<Vec<KeyValue>, StorageError>,
@@ -39,7 +40,7 @@ impl Store {
         }
     }
 
-    /// The rows of the entries that a scan returns.
+    /// Scans the rows of `range`, applying `limit` to the sizes of the entries that they point to.
     pub(super) fn rows_within(
         &self,
         range: &KeyRange,
@@ -47,9 +48,9 @@ impl Store {
     ) -> Result<Vec<KeyValue>, StorageError> {
         let mut items = limit.items.min(ROWS_FIRST);
         loop {
-            // A place counts as its entry, not as itself.
+            // The pointers themselves do not count toward the limit.
             let bytes = limit.bytes.saturating_add(items.saturating_mul(PLACE_BYTES));
-            // From the start each time, so that all rows are of one moment.
+            // Rescan from the start each time, so that all rows come from one consistent view.
             let mut rows = self.rows.scan(Space::Log, range, ScanLimit { items, bytes })?;
             let mut bytes = 0;
             let too_much = rows.iter().position(|(key, row)| {
@@ -66,7 +67,7 @@ impl Store {
         }
     }
 
-    /// Replaces each place by the entry that stands there.
+    /// Replaces each pointer with the entry that it points to.
     pub(super) fn follow_places(
         &self,
         mut rows: Vec<KeyValue>,
@@ -91,7 +92,7 @@ impl Store {
 
 fn are_close(before: ValuePointer, next: ValuePointer) -> bool {
     let gap = next.position.checked_sub(before.end());
-    // The gap stays in memory for as long as the entries do.
+    // Keep gaps small relative to the entries, because they stay in memory just as long.
     let gap_max = GAP_BYTES_MAX.min(2 * u64::from(next.bytes));
     before.segment == next.segment && gap.is_some_and(|gap| gap <= gap_max)
 }

@@ -1,15 +1,16 @@
-//! A start: replays the frames behind the rows' mark, and tells a torn end from damage.
+//! Recovery at startup: replays the frames that the row store lacks, and tells a torn tail from
+//! damage.
 //!
-//! Blocks that differ from their doublewrite copy are restored first.
-//! A frame is known to have been synced if a later frame or the note says so.
+//! Blocks that differ from their doublewrite copy are restored first. A frame is known to have been
+//! synced if a later frame or the sync marker says so.
 //!
 //! | frame | known to have been synced | not known |
 //! |---|---|---|
-//! | a label and all entries are whole | replayed | replayed |
-//! | an entry is not | replayed; a read of that entry finds the damage | the log ends here |
-//! | no label is whole | the store does not open, for it may lack a vote | the same |
+//! | a label and all entries are intact | replayed | replayed |
+//! | an entry is damaged | replayed; reading that entry reports the damage | the log ends here |
+//! | no label is intact | the store does not open, for it may lack a vote | the log ends here |
 //!
-//! The log then goes on in a new segment, so that nothing behind a torn end is ever replayed.
+//! The log then continues in a new segment, so that nothing after a torn tail is ever replayed.
 
 use std::ops::Range;
 
@@ -24,16 +25,16 @@ use super::{Files, Segment, Store, usize_of};
 use crate::error::ADVICE_STORE;
 use crate::{ScanLimit, Space, StorageError};
 
-/// A disk fails to read whole sectors.
+/// The smallest unit that a disk can fail to read.
 pub(super) const SECTOR_BYTES: u64 = 512;
 
-/// A frame with a whole label.
+/// A frame with at least one intact label.
 struct Found {
     frame: Frame,
     has_all_entries: bool,
 }
 
-/// Brings the rows up to the end of the log; `None` if the store has no segments.
+/// Replays the log into the row store, and returns its writer; `None` if there are no segments.
 pub(super) fn recover(store: &Store) -> Result<Option<Writer>, StorageError> {
     let note = store.files.read_note().and_then(Mark::of_note);
     let mark = Mark::of_rows(&*store.rows)?;
@@ -48,7 +49,7 @@ pub(super) fn recover(store: &Store) -> Result<Option<Writer>, StorageError> {
     segments.retain(|segment| *segment >= mark.segment);
     let mut found = Vec::new();
     let mut next = mark.segment;
-    // How far the log was written, by the copies of its end.
+    // How far the log was written, according to the doublewrite copies.
     let mut written = (mark.segment, 0);
     for segment in segments.iter().copied() {
         if segment == next {
@@ -91,13 +92,13 @@ pub(super) fn recover(store: &Store) -> Result<Option<Writer>, StorageError> {
         tracing::warn!(frame = frame + 1, "cut off an incomplete write, not known to be synced");
     }
     writer.begin(store, next)?;
-    // BEFORE any write: new frames take the numbers of those that were cut off.
+    // Flush BEFORE any write, because new frames reuse the numbers of those that were cut off.
     store.rows.flush()?;
     Ok(Some(writer))
 }
 
-/// Deletes those of the `flushed` segments that have no share, if the disk is nearly full: the
-/// start itself needs some space.
+/// On a nearly full disk, deletes the `flushed` segments that no bucket refers to, because recovery
+/// itself needs some space.
 fn make_room(store: &Store, flushed: &[Segment]) -> Result<(), StorageError> {
     if store.rows.space_left()?.is_none_or(|left| left >= store.options.free_bytes_wanted) {
         return Ok(());
@@ -111,9 +112,10 @@ fn make_room(store: &Store, flushed: &[Segment]) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// The page cache may have frames that the disk lacks: those of a process that was killed, which
-/// are synced now, and those of a sync that failed, which no later one writes. Segments before that
-/// of the note have neither, so a start does not wait for the disk to read them.
+/// Makes reads of `segment` come from the disk. The page cache may hold frames that the disk lacks:
+/// those of a killed process, which are synced here, and those of a failed sync, which no later
+/// sync writes. Segments before the sync marker have neither, so recovery reads them from the
+/// cache.
 fn distrust_cache(files: &dyn Files, segment: Segment) -> Result<(), StorageError> {
     files.sync(segment)?;
     files.uncache(segment);
@@ -131,7 +133,7 @@ fn frames_behind(
         Err(StorageError::Damaged { .. }) => (read_around_damage(files, segment, range)?, true),
         read => (read?, false),
     };
-    // The zeros that stand for a bad sector may happen to be what an entry has there.
+    // The zeros that replace a bad sector may happen to match the entry's checksum.
     let is_readable =
         |at: &ValuePointer| !has_bad_sectors || files.read(segment, at.position..at.end()).is_ok();
     let stretch = Stretch { start, bytes };

@@ -1,8 +1,8 @@
-//! What the log of segments keeps in its rows for itself: places, the mark, and which entries have
-//! been in which segment. docs/formats/segment.md has the bytes.
+//! The segment log's own rows: value pointers, the replay position, and which buckets of entries
+//! each segment holds. docs/formats/segment.md has the bytes.
 //!
-//! None of these rows is in a frame. Each follows from frames or from other rows, and the rows are
-//! flushed all at once, so they always fit together.
+//! None of these rows is in a frame. Each is derived from frames or from other rows, and the row
+//! store flushes atomically, so they are always consistent.
 
 use bytes::{Buf as _, Bytes};
 
@@ -17,19 +17,19 @@ const SHARE: u8 = 2;
 const HOLDER: u8 = 3;
 const DELETION: u8 = 4;
 
-/// A stored entry has its version, 1, where this has its last letter.
+/// Starts every pointer. No stored entry matches it: its fifth byte is its version, 1.
 const PLACE_TAG: &[u8] = b"place";
 pub(super) const PLACE_BYTES: usize = PLACE_TAG.len() + 8 + 8 + 4 + 4;
 
-/// Under which the note is sealed.
+/// The key under which the sync marker is sealed.
 const NOTE_KEY: &[u8] = b"synced";
 
-/// Of the key of an entry.
+/// The length of a log entry's key.
 const KEY_BYTES: usize = 12;
 /// The bits of an index that differ within a bucket.
 const WITHIN_BUCKET: u8 = 0x3f;
 
-/// Where an entry stands. It is the row of that entry.
+/// The location of an entry in a segment. It is stored in the entry's row instead of the value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ValuePointer {
     pub(super) segment: Segment,
@@ -38,7 +38,7 @@ pub(super) struct ValuePointer {
     pub(super) checksum: u32,
 }
 
-/// An end of the log: that of `frame`, or the start of the segment after it.
+/// A position in the log: the end of frame number `frame`, or the start of the next segment.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Mark {
     pub(super) store: u64,
@@ -47,14 +47,14 @@ pub(super) struct Mark {
     pub(super) frame: u64,
 }
 
-/// 64 neighbouring entries of one group, by the key of the first.
+/// 64 consecutive entries of one group, identified by the key of the first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Bucket([u8; KEY_BYTES]);
 
-/// The entries of one bucket that were written to one segment. It has a row by segment, with its
-/// living bytes, and one by bucket.
+/// Records that a segment holds entries of a bucket. It is stored as two rows: one keyed by
+/// segment, with the count of live bytes, and one keyed by bucket, for deletions to look up.
 ///
-/// Invariant: every place has its share.
+/// Invariant: every [`ValuePointer`] has a `BucketRef` for its bucket and segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Share {
     pub(super) segment: Segment,
@@ -62,7 +62,7 @@ pub(super) struct Share {
 }
 
 impl ValuePointer {
-    /// The place that a row of [`Space::Log`] names; `None` if the row is the entry itself.
+    /// Parses a row of [`Space::Log`] as a pointer; `None` if the row is the entry itself.
     pub(super) fn in_row(key: &[u8], row: &[u8]) -> Option<Self> {
         let fits = key.len() == KEY_BYTES && row.len() == PLACE_BYTES;
         let mut rest = row.strip_prefix(PLACE_TAG).filter(|_| fits)?;
@@ -86,7 +86,7 @@ impl ValuePointer {
 }
 
 impl Mark {
-    /// How far the rows have come; `None` in a store without segments.
+    /// Reads the position up to which `rows` reflects the log; `None` in a store without segments.
     pub(super) fn of_rows(rows: &dyn Engine) -> Result<Option<Self>, StorageError> {
         let key = key(MARK, &[]);
         let Some(row) = rows.get(Space::State, &key)? else { return Ok(None) };
@@ -120,7 +120,7 @@ impl Mark {
 }
 
 impl Bucket {
-    /// That of an entry's key, or the one in which another key would be sorted.
+    /// The bucket of an entry's key. Any other key maps to the bucket where it would be sorted.
     pub(super) fn of(key: &[u8]) -> Self {
         let mut first: [u8; KEY_BYTES] =
             std::array::from_fn(|at| key.get(at).copied().unwrap_or(0));
@@ -136,20 +136,20 @@ impl Bucket {
 }
 
 impl Share {
-    /// The rows of all shares in `segment`.
+    /// The key range of the references from `segment`.
     pub(super) fn all_in(segment: Segment) -> KeyRange {
         let first = |segment: Segment| key(SHARE, &[&segment.0.to_be_bytes()]);
         KeyRange { start: first(segment), end: first(segment.next()) }
     }
 
-    /// The rows of all shares that may have entries of `range`.
+    /// The key range of the references whose buckets may overlap `range`.
     pub(super) fn all_of(range: &KeyRange) -> KeyRange {
         let start = Self { segment: Segment(0), bucket: Bucket::of(&range.start) };
         let end = Self { segment: Segment(u64::MAX), bucket: Bucket::of(&range.end) };
         KeyRange { start: start.by_bucket(), end: end.by_bucket() }
     }
 
-    /// The share that one of its two rows belongs to.
+    /// Parses the key of either of the two rows.
     pub(super) fn of_key(key: &[u8]) -> Option<Self> {
         let (segment, bucket) = match key {
             [_, SHARE, rest @ ..] => rest.split_first_chunk()?,
@@ -160,7 +160,7 @@ impl Share {
         Some(Self { segment: Segment(u64::from_be_bytes(*segment)), bucket })
     }
 
-    /// The living bytes in its row by segment; `None` if they have to be counted.
+    /// Parses the live bytes in the row by segment; `None` if they must be recounted.
     pub(super) fn counted(row: &[u8]) -> Option<u64> {
         row.try_into().ok().map(u64::from_be_bytes)
     }
@@ -174,7 +174,7 @@ impl Share {
         batch.put(Space::State, self.by_segment(), Bytes::new());
     }
 
-    /// A share without living bytes is deleted.
+    /// Stores the live bytes, or deletes the reference if there are none.
     pub(super) fn set_count(self, batch: &mut WriteBatch, bytes: u64) {
         if bytes == 0 {
             batch.delete(Space::State, self.by_segment());
@@ -193,15 +193,15 @@ impl Share {
     }
 }
 
-/// Entries were deleted, and these rows of shares have not heard of it yet.
+/// A deletion of entries whose [`BucketRef`] counts have not been invalidated yet.
 pub(super) struct Deletion {
     pub(super) key: Bytes,
-    /// Invariant: its start and its end are equally long.
+    /// The affected references. Invariant: the start and the end have the same length.
     pub(super) shares: KeyRange,
 }
 
 impl Deletion {
-    /// That of change number `change` in frame number `frame`.
+    /// The deletion of `entries` by change number `change` of frame number `frame`.
     pub(super) fn new((frame, change): (u64, u32), entries: &KeyRange) -> Self {
         let key = key(DELETION, &[&frame.to_be_bytes(), &change.to_be_bytes()]);
         Self { key, shares: Share::all_of(entries) }

@@ -1,7 +1,7 @@
-//! A store with segments on a simulated disk: the real log, on files and rows in memory.
+//! `SegmentDisk`: the real segment log on simulated files and a simulated row store.
 //!
-//! The rows are a [`MemoryEngine`], which keeps any first part of its un-synced writes. So does
-//! RocksDB without a log, which flushes when it likes. The files are in `files`.
+//! The row store is a [`MemoryEngine`], which keeps an arbitrary prefix of its unsynced writes in a
+//! crash. So does RocksDB without a write-ahead log, since it may flush at any time.
 
 mod files;
 
@@ -13,7 +13,7 @@ use super::{GcMode, SegmentEngine, SegmentOptions, usize_of};
 use crate::memory::{Damage, MemoryEngine};
 use crate::{Engine as _, Space, StorageError};
 
-/// The disk, which outlives the stores that are opened on it. Clones share it.
+/// A simulated disk, which outlives the stores that are opened on it. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub struct SegmentDisk {
     /// What RocksDB would hold.
@@ -23,7 +23,7 @@ pub struct SegmentDisk {
 }
 
 impl SegmentOptions {
-    /// Those of a simulation, whose few small entries shall fill, free and rewrite segments.
+    /// Settings with which a simulation's few small entries fill, free and rewrite segments.
     pub const fn simulated(segment_bytes: u64) -> Self {
         let gc_mode = GcMode::EveryWrites(5);
         Self { segment_bytes, placed_bytes_min: 100, gc_mode, ..Self::new(0x5157_1b0a_c0de_0001) }
@@ -31,17 +31,17 @@ impl SegmentOptions {
 }
 
 impl SegmentDisk {
-    /// Opens its store, as a start of the node does.
+    /// Opens the store, as a node does at startup.
     pub fn open(&self, options: SegmentOptions) -> Result<SegmentEngine, StorageError> {
         SegmentEngine::open(Arc::new(self.rows.clone()), Arc::new(self.files.clone()), options)
     }
 
-    /// Another disk in the same state.
+    /// Returns an independent copy of the disk.
     pub fn duplicate(&self) -> Self {
         Self { rows: self.rows.duplicate(), files: self.files.duplicate() }
     }
 
-    /// Ends the process: the rows had flushed none, some or all of their writes.
+    /// Simulates a process crash: the row store keeps none, some or all of its unflushed writes.
     pub fn end_process(&self, rng: &mut fastrand::Rng) {
         let pending = self.rows.pending_batches();
         self.rows.power_cut([0, rng.usize(..=pending), pending][rng.usize(..3)]);
@@ -53,7 +53,7 @@ impl SegmentDisk {
         self.files.cut(kept, rng.u64(..));
     }
 
-    /// The files or the rows fail from one of their next `steps` steps on, until a power cut.
+    /// Makes the files or the row store fail from one of the next `steps` steps until a power cut.
     pub fn die_within(&self, steps: u64, rng: &mut fastrand::Rng) {
         match rng.bool() {
             true => self.files.die_at_step(self.files.steps() + rng.u64(..steps)),
@@ -61,7 +61,7 @@ impl SegmentDisk {
         }
     }
 
-    /// Damages an entry where it stands, in a segment or in its row; `false` if there is none.
+    /// Damages an entry where it is stored, in a segment or in its row; `false` if there is none.
     pub fn damage(&self, key: &[u8], damage: Damage) -> bool {
         let row = self.rows.get(Space::Log, key).ok().flatten();
         let Some(place) = row.and_then(|row| ValuePointer::in_row(key, &row)) else {

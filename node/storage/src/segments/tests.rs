@@ -1,4 +1,4 @@
-//! Tests of the log of segments, and what they share.
+//! Shared fixtures for the tests of the segment log.
 
 mod damage;
 mod format;
@@ -19,7 +19,7 @@ use crate::keys;
 const SEGMENT_BYTES: u64 = 16 << 10;
 const ENTRY_BYTES: usize = 1_000;
 
-/// Space is given back only where a test asks for it.
+/// Garbage collection runs only when a test calls it.
 const OPTIONS: SegmentOptions = SegmentOptions {
     segment_bytes: SEGMENT_BYTES,
     gc_mode: GcMode::EveryWrites(u64::MAX),
@@ -33,7 +33,7 @@ fn begin(options: SegmentOptions) -> (SegmentDisk, SegmentEngine) {
     (disk, engine)
 }
 
-/// Opens the store after `kill -9`: the rows lose all that they had not flushed.
+/// Reopens the store as after `kill -9`: the row store loses everything that it had not flushed.
 fn reopen(disk: &SegmentDisk) -> Result<SegmentEngine, StorageError> {
     disk.rows.power_cut(0);
     disk.open(OPTIONS)
@@ -55,7 +55,7 @@ fn entries(group: u32, indexes: Range<u64>) -> WriteBatch {
     batch
 }
 
-/// One frame for each entry.
+/// Appends each entry in a frame of its own.
 fn append(engine: &dyn Engine, group: u32, indexes: Range<u64>) {
     for index in indexes {
         engine.write(entries(group, index..index + 1), Durability::Synced).unwrap();

@@ -1,10 +1,10 @@
-//! Gives space back, in short steps: which segments are given up, and which are rewritten.
+//! Garbage collection of segments, in short steps: frees dead segments and rewrites sparse ones.
 //!
-//! At rest the segments that have ended take at most 1.25 times their living bytes and one segment.
-//! Beside them are the newest one and two spare files. What lives where is found by `census`.
+//! In the steady state, closed segments take at most 1.25 times their live bytes plus one segment.
+//! The newest segment and two spare files come on top. `usage` counts the live bytes.
 //!
-//! Invariant: a segment is given up only AFTER a flush of rows that neither name it nor would have
-//! it replayed.
+//! Invariant: a segment is freed only AFTER a flush of the row store in which no row points into it
+//! and the replay position is past it.
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -15,43 +15,43 @@ use super::{Segment, Store, locked, u64_of};
 use crate::limits::GROUP_COMMIT_BYTES_MAX;
 use crate::{Durability, Space, StorageError, WriteBatch};
 
-/// Files that wait to be used again; others are deleted.
+/// The most freed files that are kept for recycling; others are deleted.
 const SPARE_FILES_MAX: usize = 2;
 
-/// Segments may take their living bytes and this part of them: a quarter.
+/// Closed segments may exceed their live bytes by this fraction: a quarter.
 const WASTE_DIVISOR: u64 = 4;
 
-/// A file that its last frame made longer by this part is shortened before it is used again. It
-/// would else be wasteful in every life.
+/// A file whose last frame overshot the segment size by this fraction is truncated before it is
+/// recycled. Otherwise the excess would count as garbage in every later use.
 const OVERSIZE_DIVISOR: u64 = 16;
 
-/// Copied by one step, and so the most that an append waits for.
+/// The bytes that one step copies, which bounds how long an append waits for it.
 const COPY_BYTES_MAX: usize = 1 << 20;
 
-/// Where the waste is beyond its bound by so many segments, appends make it faster than it is
-/// removed. A step then copies as much as the log writer writes at once.
+/// If garbage exceeds its bound by this many segments, collection has fallen behind the appends. A
+/// step then copies as much as one group commit.
 const BEHIND_SEGMENTS: u64 = 4;
 
-/// So many segments stay in the page cache after they have ended. Pages that are used again cost
-/// far less than new ones, above all in a virtual machine.
+/// The number of closed segments that stay in the page cache. Older ones are evicted, because
+/// reusing pages costs far less than allocating new ones, above all in a virtual machine.
 const CACHED_SEGMENTS: u64 = 2;
 
-/// With less left the rows are not flushed: a flush that finds no space stops the node.
+/// The free space needed to flush the row store. A flush that runs out of space stops the node.
 const FLUSH_ROOM_BYTES: u64 = 16 << 20;
 
-/// Segments that one step counts, and files that it deletes.
+/// The most segments that one step counts, and the most files that it deletes.
 const STEP_SEGMENTS_MAX: usize = 16;
 
-/// The rows are flushed after so many segments or changes, which bounds what a start replays.
+/// The row store is flushed after this many segments or changes, which bounds replay at startup.
 const UNFLUSHED_SEGMENTS_MAX: u64 = 2;
 const UNFLUSHED_CHANGES_MAX: u64 = 100_000;
 
-/// What was done to give space back.
+/// Counters of garbage collection.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct GcOutcome {
-    /// Segments that were given up.
+    /// Segments that were freed.
     pub freed: u64,
-    /// Living entries that were copied to the end of the log.
+    /// Live entries that were copied to the end of the log.
     pub moved: u64,
 }
 
@@ -60,22 +60,23 @@ pub struct GcOutcome {
 pub(super) enum Step {
     /// There was nothing to do.
     Idle,
-    /// It counted or freed, and there may be more.
+    /// The step counted or freed segments, and there may be more to do.
     Worked,
-    /// It took the disk from appends for a moment.
+    /// The step copied entries, which competes with appends for the disk.
     Copied { bytes: usize, is_behind: bool },
 }
 
 #[derive(Default)]
 pub(super) struct Upkeep {
-    /// The segments that have ended and are not given up; `None` until one is counted.
+    /// The closed segments that are not freed yet. The usage is `None` until it is counted.
     ended: BTreeMap<Segment, Option<Usage>>,
     /// The newest segment at the last step.
     newest: Option<Segment>,
-    /// So many deletions are taken in; `None` at first, for an earlier run may have left some.
+    /// The writer's deletion count when all were last processed. It starts as `None`, because an
+    /// earlier process may have left some pending.
     deletions: Option<u64>,
     flushed: Progress,
-    /// The newest synced frame at the last idle step, and when the note was last synced.
+    /// The newest synced frame at the last idle step, and (below) at the last sync of the marker.
     synced_when_idle: u64,
     synced_in_note: u64,
     is_reviewing: bool,
@@ -89,7 +90,8 @@ struct Usage {
 }
 
 impl Usage {
-    /// Of a segment in which damage hides what lives. It is left alone until the next review.
+    /// The usage of a segment that can't be counted or copied because of damage. It looks fully
+    /// live, so the segment is left alone until the next review.
     const UNKNOWN: Self = Self { size: 1, living: 1 };
 }
 
@@ -101,7 +103,7 @@ impl Upkeep {
         let left = store.rows.space_left()?.unwrap_or(u64::MAX);
         let is_short = left < store.options.free_bytes_wanted;
         self.meet_segments(store, progress)?;
-        // Each is tried though one before it fails.
+        // Each stage runs even if an earlier one fails.
         let stages = [
             delete_spare(store, if is_short { 0 } else { SPARE_FILES_MAX }),
             self.take_in_deletions(store, progress, is_short),
@@ -110,7 +112,7 @@ impl Upkeep {
         ];
         let worked = stages.into_iter().collect::<Result<Vec<bool>, _>>()?.contains(&true);
         let slack = if is_short { 0 } else { store.options.segment_bytes };
-        // A copy that finds no space would stop the node.
+        // A copy that runs out of space would stop the node.
         let Some((segment, _)) = self.most_wasteful(slack).filter(|(_, it)| it.living < left / 2)
         else {
             if worked {
@@ -124,8 +126,8 @@ impl Upkeep {
         self.copy(store, segment, bytes_max).map(|bytes| Step::Copied { bytes, is_behind })
     }
 
-    /// Has the next step flush what is new, so that a quiet node soon depends on no label, and look
-    /// again at segments with damage, which may have been repaired.
+    /// Makes the next step flush all new rows, so that a quiet node soon needs no label for replay,
+    /// and recount damaged segments, which may have been repaired.
     pub(super) fn review(&mut self) {
         self.is_reviewing = true;
         for usage in self.ended.values_mut() {
@@ -133,8 +135,8 @@ impl Upkeep {
         }
     }
 
-    /// Syncs the note if the log was not synced since the last idle step. No later frame proves the
-    /// last sync of a quiet store, and a busy one does not pay for a second sync.
+    /// Syncs the marker if the log was not synced since the last idle step. In a quiet store no
+    /// later frame proves the last sync; a busy store is spared the second sync.
     fn sync_note_if_quiet(&mut self, store: &Store, synced: u64) {
         if synced == self.synced_when_idle && synced != self.synced_in_note {
             store.files.sync_note();
@@ -173,7 +175,7 @@ impl Upkeep {
         for segment in &touched {
             self.ended.entry(*segment).and_modify(|usage| *usage = None);
         }
-        // Appends are refused on such a disk, so the newest segment would never end.
+        // A nearly full disk rejects appends, so the newest segment would never close by itself.
         if is_short
             && let Some(writer) = &mut *store.writer()
             && touched.contains(&writer.end().segment)
@@ -199,7 +201,7 @@ impl Upkeep {
         Ok(worked)
     }
 
-    /// Flushes the rows if that is due or frees a segment.
+    /// Flushes the row store if that is due or some segment is dead, and then frees the dead ones.
     fn free(&mut self, store: &Store, progress: Progress) -> Result<bool, StorageError> {
         let dead = self.ended.iter().filter(|(_, usage)| usage.is_some_and(|it| it.living == 0));
         let dead: Vec<Segment> = dead.map(|(segment, _)| *segment).collect();
@@ -213,7 +215,7 @@ impl Upkeep {
         self.flushed = progress;
         for segment in dead {
             let size = self.ended.remove(&segment).flatten().map_or(0, |usage| usage.size);
-            // BEFORE the file can change.
+            // BEFORE the file can change, so that concurrent reads know to retry.
             store.freeings.fetch_add(1, Ordering::SeqCst);
             let usual = store.options.segment_bytes;
             if size > usual + usual / OVERSIZE_DIVISOR {
@@ -225,7 +227,8 @@ impl Upkeep {
         Ok(true)
     }
 
-    /// The segment with the smallest living part, if all together waste more than they may.
+    /// The segment with the smallest live fraction, if the total garbage exceeds its bound by
+    /// `slack`.
     fn most_wasteful(&self, slack: u64) -> Option<(Segment, Usage)> {
         let counted =
             || self.ended.iter().filter_map(|(segment, usage)| Some((*segment, (*usage)?)));
@@ -238,7 +241,7 @@ impl Upkeep {
             .min_by_key(|(_, usage)| (u128::from(usage.living) << 32) / u128::from(usage.size + 1))
     }
 
-    /// Copies some living entries of `segment` to the end of the log. Answers their bytes.
+    /// Copies some live entries of `segment` to the end of the log. Returns the bytes written.
     fn copy(
         &mut self,
         store: &Store,
@@ -256,7 +259,8 @@ impl Upkeep {
         }
         self.ended.insert(segment, None);
         let Some(writer) = &mut *store.writer() else { return Ok(0) };
-        // An entry that was deleted or replaced since it was read must not come back.
+        // Publish staged frames first: an entry deleted or replaced since it was read must not
+        // return.
         writer.write(store, &WriteBatch::new(), Durability::Buffered)?;
         let mut batch = WriteBatch::new();
         for (place, (key, value)) in entries {

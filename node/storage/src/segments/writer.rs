@@ -1,8 +1,8 @@
-//! The end of the log: a write becomes a frame, and then rows.
+//! The write path: appends each batch as a frame, and then publishes it to the row store.
 //!
-//! Invariant: a place becomes a row only AFTER its frame is synced. The rows may be flushed at any
-//! moment, and must never name bytes that a power cut can take. A frame without places becomes rows
-//! at once: they need nothing of it.
+//! Invariant: a pointer is published only AFTER its frame is synced. The row store may flush at any
+//! moment, and must never point to bytes that a power cut can lose. A frame without pointers is
+//! published at once, since its rows do not depend on it.
 //!
 //! Invariant: a segment is synced BEFORE the next one gets a frame.
 
@@ -16,25 +16,25 @@ use super::rows::{Bucket, Deletion, Mark, Share};
 use super::{Segment, Store, locked};
 use crate::{Durability, KeyRange, Space, StorageError, Write, WriteBatch, keys};
 
-/// Appends frames. After an error it refuses everything, since nobody knows what the disk has.
+/// Appends frames. After an error every call fails, because the state of the disk is unknown.
 pub(super) struct Writer {
     end: Mark,
     /// The newest frame on stable storage.
     synced: u64,
-    /// Written, and not in the rows yet.
+    /// Frames that are written but not yet published to the row store.
     staged: Vec<Frame>,
-    /// Those that are known to have a share in the newest segment.
+    /// Buckets that are known to have a [`BucketRef`] for the newest segment.
     buckets: BTreeSet<Bucket>,
-    /// `None` below its feature level.
+    /// `None` until the feature level `DOUBLEWRITE` is reached.
     doublewrite: Option<Doublewrite>,
     progress: Progress,
     failure: Option<StorageError>,
 }
 
-/// What has reached the rows since the store was opened.
+/// The writer's progress since the store was opened, for garbage collection.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Progress {
-    /// The segment that takes frames. All frames of earlier ones are in the rows.
+    /// The segment that receives frames. All frames of earlier segments are published.
     pub(super) newest: Segment,
     /// The newest frame on stable storage.
     pub(super) synced: u64,
@@ -43,7 +43,7 @@ pub(super) struct Progress {
 }
 
 impl Writer {
-    /// That of a store that gets its first segment; [`Self::take_over`] follows.
+    /// Creates a store's first segment and its writer. Call [`Self::replace_rows_wal`] next.
     pub(super) fn first(store: &Store) -> Result<Self, StorageError> {
         // An earlier attempt may have left an empty file.
         let segment = store.files.list()?.pop().unwrap_or_default().next();
@@ -51,7 +51,7 @@ impl Writer {
         Ok(Self::at(Mark { store: store.options.id_if_new, segment, position: 0, frame: 0 }))
     }
 
-    /// That of a log which is synced, and in the rows, up to `end`.
+    /// A writer for a log that is synced and published up to `end`.
     pub(super) fn at(end: Mark) -> Self {
         Self {
             end,
@@ -64,7 +64,7 @@ impl Writer {
         }
     }
 
-    /// Takes over from the rows' own log, of which the mark is the last write.
+    /// Switches from the row store's write-ahead log, whose last write is the replay position.
     pub(super) fn take_over(&mut self, store: &Store) -> Result<(), StorageError> {
         self.or_stop(|writer| {
             writer.mark(store, WriteBatch::new(), Durability::Synced)?;
@@ -145,7 +145,7 @@ impl Writer {
         })
     }
 
-    /// Makes the rows of a frame that a start has found on stable storage.
+    /// Publishes a frame that recovery has found on stable storage.
     pub(super) fn replay(&mut self, store: &Store, frame: Frame) -> Result<(), StorageError> {
         if frame.header.segment != self.end.segment {
             self.buckets.clear();
@@ -155,7 +155,7 @@ impl Writer {
         self.publish(store)
     }
 
-    /// Ends the newest segment and goes on in `segment`.
+    /// Closes the newest segment and continues in `segment`.
     pub(super) fn begin(&mut self, store: &Store, segment: Segment) -> Result<(), StorageError> {
         self.or_stop(|writer| {
             writer.sync(store)?;
@@ -211,7 +211,7 @@ impl Writer {
         self.mark(store, rows, Durability::Buffered)
     }
 
-    /// Writes `rows` together with how far they reach.
+    /// Writes `rows` atomically with the replay position that they reach.
     fn mark(
         &self,
         store: &Store,

@@ -1,4 +1,4 @@
-//! The calls to another node that are about access.
+//! Calls to another node for access control: quota usage, audit records and inspection.
 
 use quipu_proto::peer::v1 as pb;
 use quipu_proto::peer::v1::warden_client::WardenClient;

@@ -1,4 +1,5 @@
-//! Space comes back on a real disk though nobody asks for it, in each state in which it might not.
+//! Tests that background reclaiming frees space on a real disk, in the cases where RocksDB would
+//! not.
 
 use std::path::Path;
 use std::time::Duration;
@@ -14,7 +15,7 @@ const MIB: u64 = 1 << 20;
 const OTHER: GroupId = GroupId(8);
 const ENTRY_BYTES: usize = 16 << 10;
 
-/// The thread looks a hundred times a second.
+/// Opens a store whose reclaimer runs every 10 ms.
 fn opened(path: &Path) -> RocksEngine {
     let reclaim =
         ReclaimOptions { interval: Duration::from_millis(10), ..ReclaimOptions::default() };
@@ -26,15 +27,14 @@ fn flush(engine: &RocksEngine, space: Space) {
     engine.store.db.flush_cf(engine.store.family(space)).expect("the disk is sound");
 }
 
-/// As a purge, a deleted topic and a removed replica do it.
+/// Deletes a group's log, as a purge, a topic deletion or the removal of a replica does.
 fn delete(engine: &RocksEngine, group: GroupId) {
     let mut batch = WriteBatch::new();
     batch.delete_range(Space::Log, keys::log(group));
     engine.write(batch, Durability::Synced).expect("the disk is sound");
 }
 
-/// All that the store has on the disk, spent write-ahead logs too. Not what RocksDB sets aside for
-/// the newest one, behind its end.
+/// The store's size on disk, with archived WAL files but without preallocated space.
 fn disk_bytes(path: &Path) -> u64 {
     let Ok(files) = fs::read_dir(path) else { return 0 };
     let bytes = |file: fs::DirEntry| match file.metadata() {
@@ -46,7 +46,7 @@ fn disk_bytes(path: &Path) -> u64 {
     files.flatten().map(bytes).sum()
 }
 
-/// Polled, for at most a minute: the thread tells nobody when it is done.
+/// Polls for up to a minute, because the reclaimer does not signal completion.
 fn assert_falls_below(path: &Path, bytes: u64) {
     let before = disk_bytes(path);
     let fell = (0..6000).any(|_| {
@@ -68,7 +68,7 @@ fn what_is_deleted_while_it_is_in_memory_and_in_the_newest_log_comes_back() {
     assert_falls_below(directory.path(), 8 * MIB);
 }
 
-/// The tests above and below look more often, to be quick.
+/// Checks the default timing, since the other tests use a much shorter interval.
 #[test]
 fn a_real_node_waits_for_seconds_and_no_longer_than_a_minute() {
     let ReclaimOptions { interval, intervals_max, .. } = ReclaimOptions::default();
@@ -98,7 +98,7 @@ fn what_was_deleted_before_a_restart_comes_back_after_it() {
     assert_eq!(read(&engine, OTHER, 2000), Ok(Some(entry(2000, ENTRY_BYTES))));
 }
 
-/// One in five entries is deleted: to have their space, four times as much is copied.
+/// One in five entries is deleted, so freeing their space copies four times as much.
 #[test]
 fn on_a_disk_that_is_nearly_full_space_comes_back_though_it_costs_more_than_it_gives() {
     let directory = directory();
@@ -119,7 +119,7 @@ fn on_a_disk_that_is_nearly_full_space_comes_back_though_it_costs_more_than_it_g
     }
 }
 
-/// A few bytes in one memtable keep the logs of everything that was written since.
+/// A few bytes in one memtable pin all WAL files that were written since.
 #[test]
 fn on_a_disk_that_is_nearly_full_write_ahead_logs_go_though_nothing_was_deleted() {
     let directory = directory();

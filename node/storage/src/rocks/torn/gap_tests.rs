@@ -1,4 +1,4 @@
-//! A write-ahead log in two files of which the older one lost its end: what opens, and with what.
+//! Tests recovery of a write-ahead log in two files, of which the older one has lost its tail.
 
 use proptest::prelude::*;
 use rocksdb::DB;
@@ -16,8 +16,8 @@ const OLDER: u64 = 8;
 /// Entries of both files.
 const ALL: u64 = 12;
 
-/// What a power cut may find: two files of the log, with the manifest as it was before RocksDB had
-/// synced the older one in the background.
+/// A crash image with two WAL files, and the manifest from before RocksDB synced the older one in
+/// the background.
 struct TwoFiles {
     directory: tempfile::TempDir,
     older: PathBuf,
@@ -33,7 +33,7 @@ fn copy(from: &Path, to: &Path) {
     fs::copy(from, to.join(from.file_name().expect("a file"))).expect("copied");
 }
 
-/// Entries of the newer file are written `newer`.
+/// Builds the image. `newer` is the durability of the entries in the newer file.
 fn two_files(newer: Durability) -> TwoFiles {
     let (live, image) = (directory(), directory());
     let engine = opened(live.path());
@@ -72,7 +72,7 @@ impl TwoFiles {
         log.set_len(length).expect("writable");
     }
 
-    /// Entries of the older file that are whole when it has this length.
+    /// The number of intact entries in the older file when it is cut to `length`.
     fn whole(&self, length: u64) -> u64 {
         u64::try_from(self.ends.iter().filter(|end| **end <= length).count()).expect("few")
     }
@@ -103,7 +103,7 @@ fn a_store_that_lacks_the_end_of_the_older_file_and_synced_in_the_newer_one_does
     }
 }
 
-/// RocksDB alone opens such a store, unless it is told to look.
+/// RocksDB opens such a store unless WAL verification is on.
 #[test]
 fn the_setting_is_what_finds_the_hole() {
     for (begun, opens) in [(false, true), (true, false)] {
@@ -185,7 +185,7 @@ fn open_raw(path: &Path, begun: bool) -> Result<DB, rocksdb::Error> {
     DB::open_cf_descriptors(&database, path, options.column_families())
 }
 
-/// Takes the remark about the file before out of a log, as 0.2 writes it.
+/// Removes the description of the previous file from a WAL file, as release 0.2 writes it.
 fn forget_the_file_before(log: &Path) {
     const REMARK_BYTES: usize = 7 + 24;
     let bytes = fs::read(log).expect("readable");

@@ -1,4 +1,4 @@
-//! Which logs are cut off at their last record, and which are not opened.
+//! Tests which torn last records are truncated, and which keep the store from opening.
 
 use std::io::{Seek, SeekFrom, Write as _};
 use std::ops::Range;
@@ -14,7 +14,8 @@ use crate::Durability;
 /// Long enough for seven blocks.
 const LONG: usize = 200_000;
 
-/// Eight synced entries and a last one of `size` bytes. Answers where the last record lies.
+/// Writes eight synced entries and a last one of `size` bytes. Returns the WAL file and the byte
+/// range of the last record.
 fn written(directory: &Path, size: usize, last: Durability) -> (PathBuf, Range<u64>) {
     let engine = opened(directory);
     (1..=8).for_each(|index| append(&engine, GROUP, index, 1000, Durability::Synced));
@@ -34,7 +35,7 @@ fn zero(log: &Path, part: Range<u64>) {
     file.write_all(&zeros).expect("writable");
 }
 
-/// `numerator` to `numerator + 1` parts of `of`.
+/// Splits `last` into `of` equal parts and returns part number `numerator`.
 fn part(last: &Range<u64>, numerator: u64, of: u64) -> Range<u64> {
     let length = last.end - last.start;
     last.start + length * numerator / of..last.start + length * (numerator + 1) / of
@@ -102,7 +103,7 @@ fn an_un_synced_record_with_a_whole_one_behind_it_is_not_cut_off() {
     let start = fs::metadata(&log).expect("exists").len();
     append(&engine, GROUP, 9, 40_000, Durability::Buffered);
     let end = fs::metadata(&log).expect("exists").len();
-    // What is behind it may have been synced together with it.
+    // A later record may have been synced, and the torn one with it.
     append(&engine, GROUP, 10, 100, Durability::Buffered);
     drop(engine);
     zero(&log, start + 600..end - 600);
@@ -133,7 +134,7 @@ proptest! {
         let sectors = end.start / 512..end.end.div_ceil(512);
         for sector in lost {
             let sector = sectors.start + sector % (sectors.end - sectors.start);
-            // A sector that holds the end of an older record is written as a whole.
+            // A sector that also holds the end of an older record keeps those bytes.
             zero(&log, (sector * 512).max(end.start)..(sector * 512 + 512).min(end.end));
         }
         match open(directory.path()) {

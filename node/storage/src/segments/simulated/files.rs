@@ -1,9 +1,9 @@
-//! Files in memory that behave as a disk under a page cache does.
+//! Segment files in memory that behave like a disk under a page cache.
 //!
-//! A power cut keeps or loses each sector of each un-synced write. Where one is lost, the file has
-//! what it had before, which in a file that is used again are the frames of its earlier life.
-//! A block that was being written may also tear, which destroys its synced bytes too.
-//! After a sync that failed, the cache has bytes that no later sync writes, as on Linux.
+//! A power cut keeps or loses each sector of each unsynced write. A lost sector keeps its previous
+//! content, which in a recycled file is old frames. A block that was being written may also tear,
+//! which destroys its synced bytes too. After a failed sync the cache holds bytes that no later
+//! sync writes, as on Linux.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -18,23 +18,21 @@ use crate::segments::doublewrite::BLOCK_BYTES;
 use crate::segments::recovery::SECTOR_BYTES;
 use crate::segments::{Files, Segment, locked, u64_of, usize_of};
 
-/// What a write that fails leaves in its file.
+/// The number of bytes that a failing write still puts into its file.
 const FAILED_WRITE_BYTES: usize = 24;
 
 /// Which of the un-synced sectors a power cut keeps, in the order in which they were written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kept {
-    /// None.
     Nothing,
-    /// All.
     All,
-    /// Those before a drawn one.
+    /// The sectors before a random one.
     FirstPart,
-    /// Those behind a drawn one.
+    /// The sectors after a random one.
     LastPart,
-    /// All but a drawn one.
+    /// All but one random sector.
     AllButOne,
-    /// Each with this chance, in percent.
+    /// Each sector with this probability, in percent.
     Some(u8),
 }
 
@@ -45,7 +43,7 @@ pub struct MemoryFiles(Arc<Mutex<Folder>>);
 #[derive(Debug, Clone, Default)]
 struct Folder {
     files: BTreeMap<Segment, File>,
-    /// Deleted since the folder was last synced.
+    /// Files deleted since the folder was last synced. A power cut may bring them back.
     removed: Vec<(Segment, File)>,
     note: Option<Bytes>,
     durable_note: Option<Bytes>,
@@ -61,7 +59,7 @@ struct Folder {
 struct File {
     cached: Vec<u8>,
     durable: Vec<u8>,
-    /// Written and not synced; each lies within one sector.
+    /// The unsynced byte ranges; each lies within one sector.
     dirty: Vec<Range<usize>>,
     unreadable: Vec<Range<u64>>,
 }
@@ -79,7 +77,7 @@ impl Kept {
 }
 
 impl MemoryFiles {
-    /// Cuts the power. `seed` draws the sectors, and whether the note and deletions were kept.
+    /// Cuts the power. `seed` decides which sectors, deletions and sync marker survive.
     pub fn cut(&self, kept: Kept, seed: u64) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let folder = &mut *locked(&self.0);
@@ -103,8 +101,8 @@ impl MemoryFiles {
         (folder.dies_at_step, folder.fail_next_write, folder.fail_next_sync) = (None, None, None);
     }
 
-    /// Tears about half of the blocks that have un-synced sectors: each becomes zeros, noise or
-    /// unreadable. [`Self::cut`] follows. Returns how many were torn.
+    /// Tears about half of the blocks that have unsynced sectors: each becomes zeros, noise or
+    /// unreadable. Call [`Self::cut`] next. Returns how many were torn.
     pub fn tear_blocks(&self, seed: u64) -> u64 {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut torn = 0;
@@ -120,17 +118,17 @@ impl MemoryFiles {
         torn
     }
 
-    /// Creations, writes, syncs and deletions so far: where a power cut can come.
+    /// The number of operations that changed or synced a file. A power cut can precede each.
     pub fn steps(&self) -> u64 {
         locked(&self.0).steps
     }
 
-    /// How often a file was used again.
+    /// How often a file was recycled.
     pub fn reused(&self) -> u64 {
         locked(&self.0).reused
     }
 
-    /// Of all reads so far.
+    /// The total size of all reads so far.
     pub fn bytes_read(&self) -> u64 {
         locked(&self.0).bytes_read
     }
@@ -140,17 +138,17 @@ impl MemoryFiles {
         locked(&self.0).dies_at_step = Some(step);
     }
 
-    /// The next write fails after its first bytes; `None` takes that back.
+    /// Makes the next write fail after its first bytes; `None` cancels that.
     pub fn fail_next_write(&self, fault: Option<MemoryFault>) {
         locked(&self.0).fail_next_write = fault;
     }
 
-    /// The next sync fails; `None` takes that back.
+    /// Makes the next sync fail; `None` cancels that.
     pub fn fail_next_sync(&self, fault: Option<MemoryFault>) {
         locked(&self.0).fail_next_sync = fault;
     }
 
-    /// Changes synced bytes behind the store's back.
+    /// Corrupts synced bytes, on the disk and in the cache.
     pub fn change(&self, segment: Segment, range: Range<u64>, change: impl FnOnce(&mut [u8])) {
         let range = usize_of(range.start)..usize_of(range.end);
         if let Some(file) = locked(&self.0).files.get_mut(&segment) {
@@ -159,7 +157,8 @@ impl MemoryFiles {
         }
     }
 
-    /// Every read that meets `range` fails, until it is overwritten or the file is used again.
+    /// Makes every read that overlaps `range` fail, until it is overwritten or the file is
+    /// recycled.
     pub fn make_unreadable(&self, segment: Segment, range: Range<u64>) {
         locked(&self.0).files.entry(segment).and_modify(|file| file.unreadable.push(range));
     }
@@ -309,7 +308,7 @@ impl File {
         overwrite(&mut self.durable, usize_of(start), &bytes);
     }
 
-    /// Puts those dirty sectors on the disk whose number `reaches` it. None is dirty afterwards.
+    /// Writes back the dirty sectors for whose number `reaches` is true, and marks all as clean.
     fn write_back(&mut self, mut reaches: impl FnMut(usize) -> bool) {
         for (number, range) in self.dirty.drain(..).enumerate() {
             if reaches(number) {

@@ -1,4 +1,4 @@
-//! Damage and torn ends, and that neither is taken for the other.
+//! Tests that recovery never mistakes damage for a torn tail, or the reverse.
 
 use super::*;
 use crate::memory::{Damage, MemoryFault};
@@ -99,7 +99,7 @@ fn a_store_that_lacks_a_segment_to_replay_or_its_rows_does_not_open() {
 
 #[test]
 fn after_a_failed_sync_nothing_is_written_and_the_page_cache_is_not_believed() {
-    // Each frame of three segments, the first of each among them.
+    // Covers every frame of three segments, including the first of each.
     for failing in 0..40 {
         let (disk, engine) = begin(OPTIONS);
         append(&engine, 1, 0..failing);

@@ -1,4 +1,4 @@
-//! The bytes of a segment: the example of its page, and whatever else a file may hold.
+//! Tests the segment format against the examples in its documentation, and against corrupt bytes.
 
 use std::collections::BTreeMap;
 
@@ -13,14 +13,14 @@ fn frames_of(bytes: Bytes) -> Vec<Frame> {
     Stretch { start: 0, bytes }.frames(|_| true)
 }
 
-/// The bytes in the rows of the page's table that begin with `what`.
+/// Parses the hex bytes of the format page's table rows that start with `what`.
 fn on_the_page(what: &str) -> Vec<u8> {
     let rows = PAGE.lines().filter(|line| line.starts_with(&format!("| {what}")));
     let digits = rows.filter_map(|row| row.split('`').nth(1)).flat_map(str::split_whitespace);
     digits.map(|digits| u8::from_str_radix(digits, 16).unwrap()).collect()
 }
 
-/// Returns the disk and the placed entry.
+/// Writes the example of the format page. Returns the disk and the large entry.
 fn write_example(level: FeatureLevel) -> (SegmentDisk, String) {
     let (disk, engine) = begin(OPTIONS);
     engine.reach_level(level).unwrap();
@@ -66,7 +66,7 @@ fn an_entry_that_looks_like_a_place_is_read_as_it_was_written() {
     assert_eq!(engine.get(Space::Log, &key(1, 0)), Ok(Some(lookalike)));
 }
 
-/// Half of the mutations get a right checksum, so that they reach what lies behind that check.
+/// Half of the mutations get a valid checksum, so that they reach the code behind that check.
 #[test]
 fn no_bytes_make_the_parser_panic_or_find_a_frame_that_was_not_written() {
     with_seeds(100, |mut rng| {

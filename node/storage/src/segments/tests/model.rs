@@ -1,4 +1,4 @@
-//! Random appends, truncations, retention, rewriting and crashes, against a plain map.
+//! Compares the segment log with a plain map under random writes, garbage collection and crashes.
 
 use std::collections::BTreeMap;
 
@@ -52,7 +52,7 @@ impl Model {
     }
 }
 
-/// `ends` has where each group's log ends.
+/// Generates a random batch. `ends` tracks the end of each group's log.
 pub(super) fn draw_batch(ends: &mut BTreeMap<u32, u64>, rng: &mut Rng) -> WriteBatch {
     let mut batch = WriteBatch::new();
     for _ in 0..rng.usize(1..5) {
@@ -80,8 +80,8 @@ pub(super) fn draw_batch(ends: &mut BTreeMap<u32, u64>, rng: &mut Rng) -> WriteB
     batch
 }
 
-/// Writes until the disk fails, or for a while. Answers the states that a crash may leave, and
-/// whether all went well.
+/// Writes random batches until the disk fails or enough are written. Returns the states that a
+/// crash may leave, and whether every write succeeded.
 fn work(
     engine: &SegmentEngine,
     level: FeatureLevel,
@@ -134,7 +134,7 @@ fn crash_repeatedly(level: FeatureLevel, slots_bytes: u64) -> u64 {
         let (disk, mut ends) = (SegmentDisk::default(), BTreeMap::new());
         let mut engine = disk.open(options).unwrap();
         for _ in 0..20 {
-            // As a node does at each start.
+            // A node does this at each startup.
             if engine.last_frame().is_some() {
                 engine.reach_level(level).unwrap();
             }

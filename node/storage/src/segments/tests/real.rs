@@ -1,4 +1,4 @@
-//! The log on real files and the real RocksDB: what the simulated ones only claim of them.
+//! Tests the segment log on real files and RocksDB, to confirm what the simulated ones assume.
 
 use std::fs;
 use std::path::Path;
@@ -13,14 +13,14 @@ fn open(path: &Path, options: SegmentOptions) -> (Arc<RocksEngine>, SegmentEngin
     (rows.clone(), SegmentEngine::open(rows, files, options).unwrap())
 }
 
-/// What `kill -9` would leave of a store that is open and at rest.
+/// Copies an open, idle store, which gives the files that `kill -9` would leave.
 fn image_of(store: &Path) -> tempfile::TempDir {
     let image = tempfile::tempdir().unwrap();
     for folder in ["", "segments"] {
         let to = image.path().join(folder);
         fs::create_dir_all(&to).unwrap();
         for file in fs::read_dir(store.join(folder)).unwrap().flatten() {
-            // Folders are not copied, and RocksDB moves spent files away at any time.
+            // Folders are not copied, and RocksDB may archive a file at any time.
             let _ = fs::copy(file.path(), to.join(file.file_name()));
         }
     }
@@ -44,7 +44,7 @@ fn below_its_level_a_store_is_rocksdb_alone_and_what_that_has_stays_readable() {
     assert!(place(&*rows, &key(1, 19)).is_none() && place(&*rows, &key(1, 20)).is_some());
 
     let image = image_of(store.path());
-    // RocksDB has logged nothing of the rest.
+    // The later entries are not in RocksDB's write-ahead log.
     assert_log(&RocksEngine::open(image.path(), RocksOptions::default()).unwrap(), 1, 0..20);
     for _ in 0..2 {
         assert_log(&open(image.path(), OPTIONS).1, 1, 0..60);

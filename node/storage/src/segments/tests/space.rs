@@ -1,4 +1,4 @@
-//! How much disk a store takes, and how much of it a read and a start touch.
+//! Tests how much disk space a store uses, and how much a scan and recovery read.
 
 use super::*;
 
@@ -45,7 +45,7 @@ fn a_log_that_only_loses_its_beginning_is_never_copied() {
 #[test]
 fn a_deletion_gives_its_space_back_though_the_node_ends_before() {
     let (disk, engine) = begin(OPTIONS);
-    // More shares than one step takes in.
+    // More bucket references than one step processes.
     for bucket in 0..4_200 {
         append(&engine, 1, bucket * 64..bucket * 64 + 1);
     }

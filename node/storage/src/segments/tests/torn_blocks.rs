@@ -1,4 +1,5 @@
-//! Blocks that tear while they are rewritten, and damage to the last blocks after a power cut.
+//! Tests blocks that tear while they are rewritten, and damage to the last blocks after a power
+//! cut.
 
 use super::*;
 use crate::memory::MemoryFault;
