@@ -49,22 +49,22 @@ mod storage {
         mod rows;
 
         use files::Segment;
-        use frame::{Frame, Header, Stretch};
+        use frame::{Frame, Header, SegmentSlice};
         use node_core::ids::GroupId;
 
         use super::{Space, WriteBatch, keys};
 
         pub(crate) fn file(bytes: Vec<u8>) {
-            let stretch = Stretch { start: 0, bytes: bytes.into() };
+            let slice = SegmentSlice { start: 0, bytes: bytes.into() };
             let mut before = None;
-            for frame in stretch.frames(|_| true) {
+            for frame in slice.frames(|_| true) {
                 assert!(before < Some(frame.end().position), "{before:?}, {frame:?}");
                 before = Some(frame.end().position);
-                let is_at = |at| stretch.slice(at, frame.label.len()) == Some(frame.label.clone());
+                let is_at = |at| slice.slice(at, frame.label.len()) == Some(frame.label.clone());
                 assert!(is_at(frame.header.position) || is_at(frame.second_label()), "{frame:?}");
-                for (key, place) in frame.places() {
-                    let value = stretch.value(key, place);
-                    assert!(value.is_none_or(|value| value.len() == usize_of(place.bytes)));
+                for (key, pointer) in frame.pointers() {
+                    let value = slice.value(key, pointer);
+                    assert!(value.is_none_or(|value| value.len() == usize_of(pointer.bytes)));
                 }
             }
         }
@@ -81,11 +81,11 @@ mod storage {
             damaged[value.len() % frame.label.len()] ^= 1;
             for [first, second] in [[&damaged[..], &frame.label], [&frame.label, &damaged]] {
                 let bytes = [first, &values.concat(), second].concat().into();
-                let stretch = Stretch { start: 0, bytes };
-                let found = stretch.frames(|header| header.store == store);
+                let slice = SegmentSlice { start: 0, bytes };
+                let found = slice.frames(|header| header.store == store);
                 assert_eq!(found, std::slice::from_ref(&frame));
-                let (key, place) = found[0].places().next().expect("it is placed");
-                assert_eq!(stretch.value(key, place).as_deref(), Some(value));
+                let (key, pointer) = found[0].pointers().next().expect("it is placed");
+                assert_eq!(slice.value(key, pointer).as_deref(), Some(value));
             }
         }
 

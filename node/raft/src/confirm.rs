@@ -13,12 +13,13 @@
 
 use std::collections::BTreeSet;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use node_core::position::RaftPosition;
 use openraft::RaftState;
+use parking_lot::Mutex;
 use quipu_proto::peer::v1 as pb;
 use tokio::sync::oneshot;
 
@@ -50,55 +51,55 @@ fn claim(own: u64, state: &RaftState<Types>) -> Option<Claim> {
 pub(super) struct Confirmer {
     network: Network,
     /// Voters that were slow to respond to the last request, or rejected it. They are tried last.
-    tardy: Arc<Mutex<BTreeSet<u64>>>,
+    slow_voters: Arc<Mutex<BTreeSet<u64>>>,
 }
 
 impl Confirmer {
     pub(super) fn new(network: Network) -> Self {
-        Self { network, tardy: Arc::default() }
+        Self { network, slow_voters: Arc::default() }
     }
 
     /// Returns the read index if a majority confirms this leader in time. On `None`, the caller
     /// falls back to a round of heartbeats, which yields the exact error.
     pub(super) async fn read_index(&self, raft: &Raft) -> Option<RaftPosition> {
         let own = self.network.replica.0;
-        let (told, claimed) = oneshot::channel();
+        let (sender, claimed) = oneshot::channel();
         // The reader may have given up by the time the core runs this.
-        let tell = move |state: &RaftState<Types>| drop(told.send(claim(own, state)));
-        raft.external_request(tell).await.ok()?;
+        let report_claim = move |state: &RaftState<Types>| drop(sender.send(claim(own, state)));
+        raft.external_request(report_claim).await.ok()?;
         let claim = claimed.await.ok()??;
         let configs = claim.members.get_joint_config();
         let mut others = self.others(&claim).into_iter();
 
         let mut confirmed = BTreeSet::from([own]);
         // The voters that have confirmed or have not responded yet.
-        let mut hoped_for = confirmed.clone();
-        let mut answers = FuturesUnordered::new();
+        let mut candidates = confirmed.clone();
+        let mut responses = FuturesUnordered::new();
         let mut hedge = pin!(tokio::time::sleep(limits::CONFIRMATION_HEDGE));
         let mut is_late = false;
         while !is_majority(configs, &confirmed) {
             // Contact only as many voters as a majority needs, and all others once the hedge is
             // due.
-            while is_late || !is_majority(configs, &hoped_for) {
+            while is_late || !is_majority(configs, &candidates) {
                 let Some(voter) = others.next() else { break };
-                hoped_for.insert(voter);
-                answers.push(self.ask(&claim, voter));
+                candidates.insert(voter);
+                responses.push(self.confirm_with(&claim, voter));
             }
             tokio::select! {
                 biased;
-                answer = answers.next() => {
-                    let (voter, stands_by) = answer?;
-                    if stands_by {
+                response = responses.next() => {
+                    let (voter, confirms) = response?;
+                    if confirms {
                         confirmed.insert(voter);
-                        locked(&self.tardy).remove(&voter);
+                        self.slow_voters.lock().remove(&voter);
                     } else {
-                        hoped_for.remove(&voter);
-                        locked(&self.tardy).insert(voter);
+                        candidates.remove(&voter);
+                        self.slow_voters.lock().insert(voter);
                     }
                 }
                 () = &mut hedge, if !is_late => {
                     is_late = true;
-                    locked(&self.tardy).extend(hoped_for.difference(&confirmed));
+                    self.slow_voters.lock().extend(candidates.difference(&confirmed));
                 }
             }
         }
@@ -110,18 +111,18 @@ impl Confirmer {
         let own = self.network.replica.0;
         let mut others: Vec<u64> =
             claim.members.voter_ids().filter(|voter| *voter != own).collect();
-        let tardy = locked(&self.tardy);
-        others.sort_by_key(|voter| tardy.contains(voter));
+        let slow_voters = self.slow_voters.lock();
+        others.sort_by_key(|voter| slow_voters.contains(voter));
         others
     }
 
     /// Sends one confirmation request. Returns the voter and whether it confirmed.
-    async fn ask(&self, claim: &Claim, voter: u64) -> (u64, bool) {
-        let stands_by = match claim.members.get_node(&voter) {
+    async fn confirm_with(&self, claim: &Claim, voter: u64) -> (u64, bool) {
+        let confirms = match claim.members.get_node(&voter) {
             Some(node) => self.network.confirm(voter, node, &claim.vote).await,
             None => false,
         };
-        (voter, stands_by)
+        (voter, confirms)
     }
 }
 
@@ -140,10 +141,6 @@ impl RaftGroup {
         };
         vote.is_some_and(is_same)
     }
-}
-
-fn locked<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

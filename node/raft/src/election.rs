@@ -18,7 +18,7 @@ impl RaftGroup {
     /// Whether this replica has rejected a candidate after `term` for its shorter log. If so, it
     /// need not wait for its turn to campaign.
     pub fn outranks_a_successor_of(&self, term: u64) -> bool {
-        self.outranked.load(Ordering::Relaxed) > term
+        self.outranked_term.load(Ordering::Relaxed) > term
     }
 
     /// Starts an election against a leader that is known to be dead, although its lease may not

@@ -1,4 +1,4 @@
-//! `RaftGroup`: the local replica of one Raft group, with proposals, read index and membership.
+//! `RaftGroup`: the local replica of one Raft group, with proposals, read index and status.
 //!
 //! Other crates use consensus only through [`RaftGroup`], which hides openraft's types. They see a
 //! log id as a [`RaftPosition`].
@@ -19,12 +19,12 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 use tracing::Instrument;
 
+use super::commit_notices::CommitNotices;
 use super::confirm::Confirmer;
-use super::handover::Hold;
+use super::handover::ProposalPause;
 use super::log_store::{GroupLog, LogStore};
 use super::machine::Machine;
 use super::network::Network;
-use super::notices::Notices;
 use super::rounds::{ReadRounds, confirmed_index};
 use super::types::{Applied, Command, Raft, ReplicaNode, Reply, Types, WriteResult, term_of};
 use node_runtime::limits;
@@ -115,7 +115,7 @@ pub(super) struct GroupParts {
     pub(super) log: Arc<GroupLog>,
     pub(super) machine: Machine,
     pub(super) network: Network,
-    pub(super) notices: Notices,
+    pub(super) notices: CommitNotices,
     /// The index after the last entry that is applied and visible to readers.
     pub(super) applied_end: watch::Receiver<u64>,
     /// If the last quorum acknowledgement is older than this, a write first waits for heartbeats.
@@ -130,12 +130,12 @@ pub struct RaftGroup {
     log: Arc<GroupLog>,
     applied_end: watch::Receiver<u64>,
     quorum_fresh: Duration,
-    pub(super) hold: Hold,
+    pub(super) pause: ProposalPause,
     rounds: ReadRounds,
     confirmer: Confirmer,
-    pub(super) notices: Notices,
+    pub(super) notices: CommitNotices,
     /// The highest term in which this replica rejected a candidate for its shorter log.
-    pub(super) outranked: AtomicU64,
+    pub(super) outranked_term: AtomicU64,
 }
 
 /// A proposal that has been submitted to the Raft core.
@@ -150,7 +150,7 @@ impl Proposed {
                 let term = term_of(&response.log_id);
                 Ok((response.data, RaftPosition { term, index: response.log_id.index() }))
             }
-            Ok(Err(ClientWriteError::ForwardToLeader(forward))) => Err(failure_of(forward)),
+            Ok(Err(ClientWriteError::ForwardToLeader(forward))) => Err(error_of(forward)),
             Ok(Err(ClientWriteError::LogEntryDiscarded(_))) => Err(RaftGroupError::OutcomeUnknown),
             Ok(Err(other)) => Err(RaftGroupError::Stopped(other.to_string())),
             // The Raft core has stopped, so it is unknown whether the entry reached a majority.
@@ -159,7 +159,7 @@ impl Proposed {
     }
 }
 
-pub(super) fn failure_of(forward: ForwardToLeader<Types>) -> RaftGroupError {
+pub(super) fn error_of(forward: ForwardToLeader<Types>) -> RaftGroupError {
     match forward.reason {
         ForwardReason::LeaseExpired => RaftGroupError::NoQuorum,
         ForwardReason::NotLeader | ForwardReason::LeadershipTransfer => {
@@ -179,15 +179,26 @@ pub(super) fn stopped(error: impl std::fmt::Display) -> RaftGroupError {
 
 impl RaftGroup {
     pub(super) async fn open(parts: GroupParts) -> Result<Self, RaftGroupError> {
-        let GroupParts { group, replica, config, log, machine, network, notices, .. } = parts;
-        let (applied_end, quorum_fresh) = (parts.applied_end, parts.quorum_fresh);
+        let GroupParts {
+            group,
+            replica,
+            config,
+            log,
+            machine,
+            network,
+            notices,
+            applied_end,
+            quorum_fresh,
+        } = parts;
+
         let store = LogStore(log.clone());
         // A root span, because the group outlives the request that created it.
         let span = tracing::info_span!(parent: None, "raft", %group, %replica);
         let raft =
             Raft::new(replica.0, config, network.clone(), store, machine).instrument(span).await;
         let raft = raft.map_err(stopped)?;
-        let (hold, rounds) = (Hold::default(), ReadRounds::default());
+        let pause = ProposalPause::default();
+        let rounds = ReadRounds::default();
         let confirmer = Confirmer::new(network);
         Ok(Self {
             group,
@@ -196,11 +207,11 @@ impl RaftGroup {
             log,
             applied_end,
             quorum_fresh,
-            hold,
+            pause,
             rounds,
             confirmer,
             notices,
-            outranked: AtomicU64::new(0),
+            outranked_term: AtomicU64::new(0),
         })
     }
 
@@ -267,7 +278,7 @@ impl RaftGroup {
     ) -> Result<(Applied, RaftPosition), RaftGroupError> {
         self.ensure_writable(deadline).await?;
         match tokio::time::timeout_at(deadline, self.log.room()).await {
-            Ok(room) => room.map_err(stopped)?,
+            Ok(ready) => ready.map_err(stopped)?,
             Err(_) => return Err(RaftGroupError::Busy),
         }
         let proposed = self.propose(command).await?;
@@ -284,7 +295,7 @@ impl RaftGroup {
     /// Waits until this leader has a recent acknowledgement from a majority, which openraft
     /// requires for a write. A quiesced leader has none, so this triggers heartbeats.
     pub async fn ensure_writable(&self, deadline: Instant) -> Result<(), RaftGroupError> {
-        self.hold.passed().await;
+        self.pause.wait().await;
         loop {
             let summary = self.summary();
             match summary.role {
@@ -315,15 +326,13 @@ impl RaftGroup {
             return planted;
         }
         let confirmed = || {
-            let (raft, confirmer) = (self.raft.clone(), self.confirmer.clone());
+            let raft = self.raft.clone();
+            let confirmer = self.confirmer.clone();
             // Without a recent quorum, as in a quiesced group, use heartbeats. They also save the
             // next append a round trip and send the commit index to the followers.
             let is_fresh = self.has_fresh_quorum(&self.summary());
             async move {
-                let confirmed = match is_fresh {
-                    true => confirmer.read_index(&raft).await,
-                    false => None,
-                };
+                let confirmed = if is_fresh { confirmer.read_index(&raft).await } else { None };
                 match confirmed {
                     Some(position) => Ok(position),
                     None => confirmed_index(raft).await,
@@ -338,12 +347,12 @@ impl RaftGroup {
     pub async fn read_index_of<A>(
         &self,
         leader: ReplicaAddr,
-        ask: impl FnOnce() -> A,
+        fetch: impl FnOnce() -> A,
     ) -> Result<RaftPosition, RaftGroupError>
     where
         A: Future<Output = Result<RaftPosition, RaftGroupError>> + Send + 'static,
     {
-        self.rounds.join(Some(leader), ask).await
+        self.rounds.join(Some(leader), fetch).await
     }
 
     /// Waits until this replica has applied all entries through `position`.
@@ -426,36 +435,6 @@ impl RaftGroup {
         self.raft.runtime_config().tick(on);
     }
 
-    /// Adds a member that does not vote yet.
-    pub async fn add_learner(
-        &self,
-        replica: ReplicaId,
-        node: ReplicaNode,
-    ) -> Result<(), RaftGroupError> {
-        changed_in_time(self.raft.add_learner(replica.0, node, false)).await
-    }
-
-    /// Makes `voters` the voters. Former voters become learners if `retain` is set, and leave
-    /// otherwise.
-    pub async fn set_voters(
-        &self,
-        voters: BTreeSet<ReplicaId>,
-        retain: bool,
-    ) -> Result<(), RaftGroupError> {
-        let voters: BTreeSet<u64> = voters.into_iter().map(|replica| replica.0).collect();
-        changed_in_time(self.raft.change_membership(voters, retain)).await
-    }
-
-    /// Removes members that do not vote.
-    pub async fn remove_learners(
-        &self,
-        learners: BTreeSet<ReplicaId>,
-    ) -> Result<(), RaftGroupError> {
-        let learners: BTreeSet<u64> = learners.into_iter().map(|replica| replica.0).collect();
-        let change = openraft::ChangeMembers::RemoveNodes(learners);
-        changed_in_time(self.raft.change_membership(change, true)).await
-    }
-
     /// Triggers a snapshot of the state machine, after which openraft purges the log up to it.
     pub async fn snapshot(&self) {
         drop(self.raft.trigger().snapshot().await);
@@ -466,21 +445,6 @@ impl RaftGroup {
         drop(self.raft.shutdown().await);
         // The task that applies entries may still be running.
         self.log.close();
-    }
-}
-
-/// Waits for a membership change, with a timeout. Without a majority it would never finish, and the
-/// caller has other groups to reconcile; a later round finishes an incomplete change.
-async fn changed_in_time<T>(
-    change: impl Future<Output = Result<T, RaftError<Types, ClientWriteError<Types>>>>,
-) -> Result<(), RaftGroupError> {
-    match tokio::time::timeout(limits::PROPOSAL_MAX, change).await {
-        Ok(Ok(_)) => Ok(()),
-        Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))) => {
-            Err(failure_of(forward))
-        }
-        Ok(Err(error)) => Err(stopped(error)),
-        Err(_) => Err(RaftGroupError::OutcomeUnknown),
     }
 }
 

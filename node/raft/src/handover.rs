@@ -14,17 +14,17 @@ use tokio::time::Instant;
 use super::group::{GroupStatus, RaftGroup, RaftGroupError, Role, stopped};
 
 /// The time until which a group's proposals are paused, if they are.
-pub(super) struct Hold(watch::Sender<Option<Instant>>);
+pub(super) struct ProposalPause(watch::Sender<Option<Instant>>);
 
-impl Default for Hold {
+impl Default for ProposalPause {
     fn default() -> Self {
         Self(watch::Sender::new(None))
     }
 }
 
-impl Hold {
+impl ProposalPause {
     /// Waits until proposals are not paused.
-    pub(super) async fn passed(&self) {
+    pub(super) async fn wait(&self) {
         let mut held = self.0.subscribe();
         loop {
             let until = *held.borrow_and_update();
@@ -44,25 +44,25 @@ impl RaftGroup {
     /// [`RaftGroupError::NoQuorum`], without any change, if it does not catch up in time.
     pub async fn hand_over(&self, to: ReplicaId, within: Duration) -> Result<(), RaftGroupError> {
         let until = Instant::now() + within;
-        self.hold.0.send_replace(Some(until));
+        self.pause.0.send_replace(Some(until));
         let has_all = |status: GroupStatus| status.role != Role::Leader || !is_behind(&status, to);
         self.until(until, || has_all(self.status())).await;
         let handed = self.transfer_leader(to).await;
         if handed.is_ok() && to != self.replica() {
             // Keep pausing, or clients would be rejected without a leader hint and back off.
             let until = Instant::now() + within;
-            self.hold.0.send_replace(Some(until));
+            self.pause.0.send_replace(Some(until));
             let is_led = |status: GroupStatus| status.role != Role::Leader && status.vote_committed;
             self.until(until, || is_led(self.status())).await;
         }
-        self.hold.0.send_replace(None);
+        self.pause.0.send_replace(None);
         handed
     }
 
     /// Whether a transfer is in progress. Appends may then queue here even if this replica is no
     /// longer the leader, and are redirected once the next leader is known.
     pub fn is_handing_over(&self) -> bool {
-        self.hold.0.borrow().is_some_and(|until| Instant::now() < until)
+        self.pause.0.borrow().is_some_and(|until| Instant::now() < until)
     }
 
     /// Starts the transfer, but only if `to` has the whole log: openraft stops accepting writes at

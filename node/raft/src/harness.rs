@@ -1,7 +1,7 @@
 //! Drives a replica's real log store and state machine without Raft, in the order that openraft
 //! would, so that a test can cut the power between any two writes.
 //!
-//! Only tests use it, through `node/replica/src/harness.rs`. It imitates openraft's startup and
+//! No node uses it; see `node/replica/src/harness.rs`. It imitates openraft's startup and
 //! forwards every other call.
 
 use std::io;
@@ -54,9 +54,9 @@ impl Appended {
 }
 
 /// An [`EntrySource`] without other replicas, so every repair fails.
-pub(super) struct Alone;
+pub(super) struct NoReplicas;
 
-impl EntrySource for Alone {
+impl EntrySource for NoReplicas {
     fn fetch(&self, _: GroupId, _: u64, _: Option<u64>) -> BoxFuture<'static, Option<StoredEntry>> {
         Box::pin(std::future::ready(None))
     }
@@ -69,7 +69,8 @@ impl ReplicaHarness {
         group: GroupId,
         keeps_committed: bool,
     ) -> io::Result<Arc<GroupLog>> {
-        let (repair, metrics) = (Arc::new(Alone), Arc::new(Metrics::new()));
+        let repair = Arc::new(NoReplicas);
+        let metrics = Arc::new(Metrics::new());
         let parts = LogParts { group, engine, writer, repair, keeps_committed, metrics };
         GroupLog::open(parts).await
     }
@@ -136,9 +137,10 @@ impl ReplicaHarness {
             .iter()
             .map(|entry| Entry {
                 log_id: id(entry.at),
-                payload: match entry.command.is_empty() {
-                    true => EntryPayload::Blank,
-                    false => EntryPayload::Normal(Command(entry.command.clone())),
+                payload: if entry.command.is_empty() {
+                    EntryPayload::Blank
+                } else {
+                    EntryPayload::Normal(Command(entry.command.clone()))
                 },
             })
             .collect();

@@ -3,7 +3,7 @@
 //! [`open_log`] and [`open_group`] return a [`RaftGroup`], the local replica of one group, which
 //! applies committed entries to the caller's [`StateMachine`].
 //!
-//! - API: `group` (proposals, status, membership), `serve` (requests from other replicas),
+//! - API: `group` (proposals, status), `membership`, `serve` (requests from other replicas),
 //!   `election`, `handover` (leadership transfer), `leadership` (waiting for its loss).
 //! - Linearizable reads: `confirm` (leadership check), `rounds` (batching of readers).
 //! - openraft's traits: `log_store` with its cache `tail`, `machine`, `network`, `runtime`,
@@ -15,29 +15,30 @@
 
 #[cfg(test)]
 mod bare_machine;
+mod commit_notices;
 mod confirm;
 mod election;
-mod fallen;
 mod group;
 mod handover;
 pub mod harness;
+mod in_flight;
+mod leadership;
 mod log_store;
 mod machine;
+mod membership;
 mod network;
-mod notices;
 mod open;
 pub mod peer;
 #[cfg(quipu_zoo)]
 mod planted;
 pub mod probe;
-mod reign;
+mod purge_guard;
 mod rounds;
 mod runtime;
 mod serve;
 mod state_machine;
 mod tail;
 mod types;
-mod unanswered;
 mod wire;
 
 pub use group::{GroupStatus, RaftGroup, RaftGroupError, RaftSummary, ReplicaAddr, Role};

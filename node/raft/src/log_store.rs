@@ -25,7 +25,7 @@ pub(super) use repair::{committed_end, purged_end, stored_entry};
 
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -33,6 +33,7 @@ use node_core::ids::GroupId;
 #[cfg(quipu_zoo)]
 use node_core::zoo::{self, Bug};
 use openraft::EntryPayload;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use super::tail::{NewestTerm, Tail, payload_bytes};
@@ -67,12 +68,12 @@ pub struct GroupLog {
     keeps_committed: bool,
     tail: Mutex<Tail>,
     /// Locked while a request is queued, so that none is queued after the log is closed.
-    gate: Mutex<Gate>,
+    write_state: Mutex<WriteState>,
     metrics: Arc<Metrics>,
 }
 
 #[derive(Default)]
-struct Gate {
+struct WriteState {
     closed: bool,
     /// Whether damaged entries are fetched from other replicas. Otherwise reading them fails.
     repairs: bool,
@@ -114,9 +115,10 @@ impl GroupLog {
     /// [`allow_repair`](Self::allow_repair) is called.
     pub(super) async fn open_repairing(parts: LogParts, repairs: bool) -> io::Result<Arc<Self>> {
         let LogParts { group, engine, writer, repair, keeps_committed, metrics } = parts;
-        let gate = Mutex::new(Gate { repairs, ..Gate::default() });
+        let write_state = Mutex::new(WriteState { repairs, ..WriteState::default() });
         let tail = Mutex::default();
-        let log = Self { group, engine, writer, repair, keeps_committed, tail, gate, metrics };
+        let log =
+            Self { group, engine, writer, repair, keeps_committed, tail, write_state, metrics };
         let log = Arc::new(log);
         let (vote, purged) = log.elsewhere(Self::read_rows).await?;
         #[cfg(quipu_zoo)]
@@ -146,10 +148,11 @@ impl GroupLog {
     /// last entry is read, because repairing that entry needs the metadata.
     fn read_rows(&self) -> io::Result<(Option<Vote>, Option<LogId>)> {
         let vote = self.state(keys::vote(self.group))?;
-        let vote = vote.map(|bytes| wire::vote_from_bytes(&bytes)).transpose().map_err(bad)?;
+        let vote =
+            vote.map(|bytes| wire::vote_from_bytes(&bytes)).transpose().map_err(invalid_data)?;
         let purged = self.state(keys::last_purged(self.group))?;
         let purged = purged.map(|bytes| wire::log_id_from_bytes(&bytes)).transpose();
-        let purged = purged.map_err(bad)?;
+        let purged = purged.map_err(invalid_data)?;
         let newest_term = newest_term::stored(&*self.engine, self.group, vote.as_ref());
         let mut tail = self.lock();
         tail.purged = purged;
@@ -277,7 +280,9 @@ impl GroupLog {
                 break;
             }
             match entry::decode(self.group, index, value) {
-                Ok(stored) => entries.push(wire::entry_from_stored(index, stored).map_err(bad)?),
+                Ok(stored) => {
+                    entries.push(wire::entry_from_stored(index, stored).map_err(invalid_data)?);
+                }
                 Err(damaged) if entries.is_empty() => {
                     tracing::warn!(group = %self.group, index, %damaged, "stored entry damaged");
                     entries.push(self.repair(index).await?);
@@ -332,9 +337,9 @@ impl GroupLog {
     }
 
     fn submit(&self, request: WriteRequest) {
-        let gate = self.gate();
-        if gate.closed {
-            drop(gate);
+        let write_state = self.write_state();
+        if write_state.closed {
+            drop(write_state);
             let reason = format!("the log of {} is closed", self.group);
             (request.done)(Err(StorageError::Stopped { reason }));
         } else {
@@ -348,7 +353,7 @@ impl GroupLog {
     }
 
     /// Whether the node's log writer has pending writes, for any group.
-    pub(super) fn has_writes_under_way(&self) -> bool {
+    pub(super) fn has_pending_writes(&self) -> bool {
         self.writer.is_busy()
     }
 
@@ -359,25 +364,25 @@ impl GroupLog {
 
     /// Rejects all further writes. Writes that are already queued still complete.
     pub fn close(&self) {
-        self.gate().closed = true;
+        self.write_state().closed = true;
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        self.gate().closed
+        self.write_state().closed
     }
 
     /// Enables the repair of damaged entries from other replicas.
     pub(super) fn allow_repair(&self) {
-        self.gate().repairs = true;
+        self.write_state().repairs = true;
     }
 
     /// The damaged entry whose repair failed, unless a later repair has succeeded.
     pub fn unrepaired(&self) -> Option<Unrepaired> {
-        self.gate().unrepaired
+        self.write_state().unrepaired
     }
 
-    fn gate(&self) -> MutexGuard<'_, Gate> {
-        self.gate.lock().unwrap_or_else(PoisonError::into_inner)
+    fn write_state(&self) -> MutexGuard<'_, WriteState> {
+        self.write_state.lock()
     }
 
     /// Purges the entries through `upto` from the tail, and adds their deletion to `batch`.
@@ -402,7 +407,7 @@ impl GroupLog {
     }
 
     fn lock(&self) -> MutexGuard<'_, Tail> {
-        self.tail.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tail.lock()
     }
 }
 
@@ -435,6 +440,6 @@ async fn written(queued: Queued) -> io::Result<()> {
     }
 }
 
-fn bad(what: impl ToString) -> io::Error {
+fn invalid_data(what: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.to_string())
 }

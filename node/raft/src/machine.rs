@@ -5,7 +5,7 @@
 mod tests;
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
@@ -14,6 +14,7 @@ use node_core::position::RaftPosition;
 use node_core::zoo::{self, Bug};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::log_store::GroupLog;
@@ -36,9 +37,9 @@ pub(crate) struct Machine {
     installed: Box<dyn Fn(usize) + Send + Sync>,
 }
 
-type Answers = Vec<(ApplyResponder<Types>, Applied)>;
+type Responses = Vec<(ApplyResponder<Types>, Applied)>;
 
-fn bad(what: impl ToString) -> io::Error {
+fn invalid_data(what: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.to_string())
 }
 
@@ -60,7 +61,7 @@ fn as_snapshot(snapshot: StateSnapshot) -> io::Result<Snapshot> {
 fn stored_membership(membership: Option<Membership>) -> io::Result<StoredMembership> {
     let Some(membership) = membership else { return Ok(StoredMembership::default()) };
     let at = membership.position.map(log_id_at);
-    wire::stored_membership(at, &membership.bytes).map_err(bad)
+    wire::stored_membership(at, &membership.bytes).map_err(invalid_data)
 }
 
 impl Machine {
@@ -78,13 +79,13 @@ impl Machine {
     }
 
     fn state(&self) -> MutexGuard<'_, Box<dyn StateMachine>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Runs `read`, which may block on the disk, off the async runtime.
     async fn read<T: Send + 'static>(&self, read: fn(&mut dyn StateMachine) -> T) -> T {
         let state = self.state.clone();
-        let read = move || read(&mut **state.lock().unwrap_or_else(PoisonError::into_inner));
+        let read = move || read(&mut **state.lock());
         elsewhere(DiskReader::Consensus, read).await
     }
 
@@ -108,13 +109,13 @@ impl Machine {
 
     /// Queues the rows, publishes the effects to readers, and only then responds to the proposers,
     /// so that they can read their own writes.
-    fn finish(&mut self, answers: &mut Answers) {
+    fn finish(&mut self, responses: &mut Responses) {
         if let Some(AppliedRows { rows, stored }) = self.state().take_rows() {
             self.log.write_later(rows, stored);
         }
         self.state().publish();
         self.announce_applied();
-        for (responder, applied) in answers.drain(..) {
+        for (responder, applied) in responses.drain(..) {
             responder.send(applied);
         }
     }
@@ -134,9 +135,9 @@ impl Machine {
 
 /// A finished snapshot, or the error from building it. Building is quick, so it happens up front;
 /// openraft's builder task would otherwise need access to the state.
-pub(crate) struct Built(Result<Snapshot, String>);
+pub(crate) struct BuiltSnapshot(Result<Snapshot, String>);
 
-impl RaftSnapshotBuilder<Types> for Built {
+impl RaftSnapshotBuilder<Types> for BuiltSnapshot {
     type SnapshotData = Bytes;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
@@ -146,7 +147,7 @@ impl RaftSnapshotBuilder<Types> for Built {
 
 impl RaftStateMachine<Types> for Machine {
     type SnapshotData = Bytes;
-    type SnapshotBuilder = Built;
+    type SnapshotBuilder = BuiltSnapshot;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
         let state = self.state();
@@ -157,30 +158,30 @@ impl RaftStateMachine<Types> for Machine {
     where
         S: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut answers = Answers::new();
+        let mut responses = Responses::new();
         let mut unfinished = 0;
         while let Some(entry) = entries.next().await {
             let (entry, responder) = entry?;
             let applied = self.apply_entry(entry)?;
             if let Some(responder) = responder {
-                answers.push((responder, applied));
+                responses.push((responder, applied));
             }
             unfinished += 1;
             if unfinished >= limits::APPLY_ENTRIES_MAX {
-                self.finish(&mut answers);
+                self.finish(&mut responses);
                 unfinished = 0;
             }
         }
-        self.finish(&mut answers);
+        self.finish(&mut responses);
         Ok(())
     }
 
-    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Built> {
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<BuiltSnapshot> {
         if force {
             return Some(self.get_snapshot_builder().await);
         }
         match self.build().await {
-            Ok(snapshot) => snapshot.map(|snapshot| Built(Ok(snapshot))),
+            Ok(snapshot) => snapshot.map(|snapshot| BuiltSnapshot(Ok(snapshot))),
             // The replica is shutting down and needs no snapshot.
             Err(_) if self.log.is_closed() => None,
             Err(error) => {
@@ -192,10 +193,10 @@ impl RaftStateMachine<Types> for Machine {
 
     /// Always returns a builder, because openraft panics without one when it needs a snapshot, as
     /// for a purged log. An error from the builder only stops the replica.
-    async fn get_snapshot_builder(&mut self) -> Built {
+    async fn get_snapshot_builder(&mut self) -> BuiltSnapshot {
         let built = self.build().await.map_err(|error| error.to_string());
         let missing = || "the log is purged, and there is nothing to make a snapshot of".to_owned();
-        Built(built.and_then(|snapshot| snapshot.ok_or_else(missing)))
+        BuiltSnapshot(built.and_then(|snapshot| snapshot.ok_or_else(missing)))
     }
 
     async fn install_snapshot(
@@ -206,7 +207,7 @@ impl RaftStateMachine<Types> for Machine {
         let bytes = data.len();
         let mut batch = self.state().install(data)?;
         if self.state().applied().map(log_id_at) != meta.last_log_id {
-            return Err(bad("a snapshot is not of the position it was sent for"));
+            return Err(invalid_data("a snapshot is not of the position it was sent for"));
         }
         // The snapshot and the purge share one write, so a crash leaves both or neither.
         if zoo::is(Bug::PurgedBeforeInstalled) {

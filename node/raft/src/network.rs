@@ -21,18 +21,18 @@ use openraft::raft::{
 use quipu_proto::peer::v1 as pb;
 use uuid::Uuid;
 
-use super::fallen::Fallen;
+use super::commit_notices::CommitNotices;
+use super::in_flight::InFlight;
 use super::log_store::GroupLog;
-use super::notices::Notices;
+use super::purge_guard::PurgeGuard;
 use super::types::{ReplicaNode, Snapshot, Types, Vote};
-use super::unanswered::Unanswered;
-use super::wire::{self, Malformed};
+use super::wire::{self, MalformedError};
 use crate::peer::{PeerError, PeerLink, Peers};
 use node_runtime::limits;
 use node_runtime::metrics::Metrics;
 
 type RpcError = RPCError<Types>;
-type AppendAnswers<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, RpcError>>;
+type AppendResponses<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, RpcError>>;
 
 /// Creates the [`Route`]s of one group.
 #[derive(Clone)]
@@ -43,7 +43,7 @@ pub(super) struct Network {
     pub(super) replica: ReplicaId,
     pub(super) peers: Arc<Peers>,
     pub(super) log: Arc<GroupLog>,
-    pub(super) notices: Notices,
+    pub(super) notices: CommitNotices,
     pub(super) metrics: Arc<Metrics>,
 }
 
@@ -56,7 +56,7 @@ pub(super) struct Route {
     address: String,
     purpose: Purpose,
     log: Arc<GroupLog>,
-    notices: Notices,
+    notices: CommitNotices,
     metrics: Arc<Metrics>,
 }
 
@@ -110,14 +110,14 @@ impl RaftNetworkFactory<Types> for Network {
 /// The entries that the remote replica needs are purged from the leader's log.
 #[derive(Debug, thiserror::Error)]
 #[error("the entries that it lacks are purged here: it needs a snapshot")]
-struct Behind;
+struct NeedsSnapshotError;
 
 fn unreachable(error: impl std::error::Error + 'static) -> RpcError {
     RPCError::Unreachable(Unreachable::new(&error))
 }
 
-impl From<Malformed> for RpcError {
-    fn from(malformed: Malformed) -> Self {
+impl From<MalformedError> for RpcError {
+    fn from(malformed: MalformedError) -> Self {
         unreachable(malformed)
     }
 }
@@ -142,8 +142,8 @@ impl Route {
         deadline: Duration,
     ) -> Result<StreamAppendResult<Types>, RpcError> {
         let request = wire::append_to_pb(self.target.clone(), request);
-        let answer = self.link().heartbeat(request, deadline).await?;
-        Ok(wire::append_result_from_pb(answer)?)
+        let response = self.link().heartbeat(request, deadline).await?;
+        Ok(wire::append_result_from_pb(response)?)
     }
 }
 
@@ -155,10 +155,10 @@ impl RaftNetworkV2<Types> for Route {
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RpcError> {
-        let mut answers =
+        let mut responses =
             self.stream_append(futures::stream::iter([request]), option.clone()).await?;
-        match tokio::time::timeout(option.hard_ttl(), answers.next()).await {
-            Ok(Some(answer)) => Ok(match answer? {
+        match tokio::time::timeout(option.hard_ttl(), responses.next()).await {
+            Ok(Some(response)) => Ok(match response? {
                 Ok(_) => AppendEntriesResponse::Success,
                 Err(StreamAppendError::Conflict(_)) => AppendEntriesResponse::Conflict,
                 Err(StreamAppendError::HigherVote(vote)) => AppendEntriesResponse::HigherVote(vote),
@@ -172,26 +172,28 @@ impl RaftNetworkV2<Types> for Route {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<AppendAnswers<'s>, RpcError>>
+    ) -> BoxFuture<'s, Result<AppendResponses<'s>, RpcError>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         async move {
             // Take the first request BEFORE connecting: openraft's back-off waits inside `input`,
             // so connecting first would bypass it.
-            let unanswered = Unanswered::default();
-            let mut input = unanswered.requests(input);
+            let in_flight = InFlight::default();
+            let mut input = in_flight.requests(input);
             let Some(first) = input.next().await else {
                 return Ok(futures::stream::empty().boxed());
             };
             if self.purpose == Purpose::Heartbeats {
-                let answer = self.heartbeat(&first, option.hard_ttl()).await;
-                return Ok(futures::stream::iter([answer]).boxed());
+                let response = self.heartbeat(&first, option.hard_ttl()).await;
+                return Ok(futures::stream::iter([response]).boxed());
             }
-            let (target, log, fallen) = (self.target.clone(), self.log.clone(), Fallen::default());
+            let target = self.target.clone();
+            let log = self.log.clone();
+            let guard = PurgeGuard::default();
             let requests = futures::stream::iter([first]).chain(input);
-            let requests = fallen.clone().watch(requests, move |index| log.is_purged(index));
-            let sent = unanswered.clone();
+            let requests = guard.clone().watch(requests, move |index| log.is_purged(index));
+            let sent = in_flight.clone();
             let requests = self.notices.hold(requests, move || sent.superseded());
             #[cfg(quipu_zoo)]
             let sent = super::planted::Sent::default();
@@ -200,14 +202,18 @@ impl RaftNetworkV2<Types> for Route {
                 let sent = sent.clone();
                 move |request| sent.note(request)
             });
-            let requests = requests.map(move |it| wire::append_to_pb(target.clone(), &it));
-            let answers = self.link().append_entries(requests).await?;
-            let answers = answers.map(|answer| Ok(wire::append_result_from_pb(answer?)?));
+            let requests =
+                requests.map(move |request| wire::append_to_pb(target.clone(), &request));
+            let responses = self.link().append_entries(requests).await?;
+            let responses = responses.map(|response| Ok(wire::append_result_from_pb(response?)?));
             #[cfg(quipu_zoo)]
-            let answers = answers.map(move |answer| answer.map(|answer| sent.count(answer)));
-            let answers = unanswered.answers(answers.boxed());
-            let behind = move || fallen.is_so().then(|| Err(unreachable(Behind)));
-            Ok(answers.chain(futures::stream::iter(std::iter::once_with(behind).flatten())).boxed())
+            let responses =
+                responses.map(move |response| response.map(|response| sent.count(response)));
+            let responses = in_flight.responses(responses.boxed());
+            let behind = move || guard.has_tripped().then(|| Err(unreachable(NeedsSnapshotError)));
+            Ok(responses
+                .chain(futures::stream::iter(std::iter::once_with(behind).flatten()))
+                .boxed())
         }
         .boxed()
     }
@@ -240,8 +246,8 @@ impl RaftNetworkV2<Types> for Route {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         if zoo::is(Bug::LaggardForsaken) {
-            let forsaken = Unreachable::new(&io::Error::from(io::ErrorKind::TimedOut));
-            return Err(StreamingError::Unreachable(forsaken));
+            let timed_out = Unreachable::new(&io::Error::from(io::ErrorKind::TimedOut));
+            return Err(StreamingError::Unreachable(timed_out));
         }
         let membership = &snapshot.meta.last_membership;
         let request = pb::InstallSnapshotRequest {

@@ -8,11 +8,11 @@ use node_core::ids::{GroupId, ReplicaId};
 use openraft::SnapshotPolicy;
 use uuid::Uuid;
 
+use super::commit_notices::CommitNotices;
 use super::group::{GroupParts, RaftGroup, RaftGroupError};
 use super::log_store::{EntrySource, GroupLog, LogParts};
 use super::machine::Machine;
 use super::network::Network;
-use super::notices::Notices;
 use super::state_machine::StateMachine;
 use crate::peer::Peers;
 use node_runtime::config::NodeConfig;
@@ -100,8 +100,8 @@ pub async fn open_group(
     let (machine, applied_end) = Machine::new(state, log.clone(), installed);
     // Every node acts on the metadata, so its commits must reach followers without delay.
     let notices = match group {
-        GroupId::METADATA => Notices::at_once(),
-        _ => Notices::new(),
+        GroupId::METADATA => CommitNotices::at_once(),
+        _ => CommitNotices::new(),
     };
     let network = Network {
         notices: notices.clone(),
@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_times_that_are_set_are_those_of_openraft() {
+    fn the_configured_timeouts_reach_openraft() {
         let node = NodeConfig {
             election_timeout: Duration::from_secs(5),
             heartbeat: Duration::from_millis(700),

@@ -1,13 +1,14 @@
 //! The planted bugs that need more than a line of code; see `node_core::zoo`.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use node_core::position::RaftPosition;
 use node_core::zoo::{self, Bug};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::{AppendEntriesRequest, ReadPolicy, StreamAppendError, StreamAppendResult};
+use parking_lot::Mutex;
 
 use super::group::{RaftGroup, RaftGroupError};
 use super::log_store::GroupLog;
@@ -75,15 +76,15 @@ impl Sent {
     /// Records an outgoing request.
     pub(super) fn note(&self, request: &AppendEntriesRequest<Types>) {
         let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push_back(last);
+        self.0.lock().push_back(last);
     }
 
     /// Handles the response to the oldest outstanding request.
-    pub(super) fn count(&self, answer: StreamAppendResult<Types>) -> StreamAppendResult<Types> {
-        let last = self.0.lock().unwrap_or_else(PoisonError::into_inner).pop_front().flatten();
-        match answer {
+    pub(super) fn count(&self, response: StreamAppendResult<Types>) -> StreamAppendResult<Types> {
+        let last = self.0.lock().pop_front().flatten();
+        match response {
             Err(StreamAppendError::Conflict(_)) if zoo::is(Bug::ConflictCounted) => Ok(last),
-            answer => answer,
+            response => response,
         }
     }
 }

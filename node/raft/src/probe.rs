@@ -79,7 +79,7 @@ pub fn look(raft: &RaftGroup) -> LiveReplica {
         committed: metrics.local_committed.map(position),
         voters: membership.membership().get_joint_config().clone(),
         voters_since: membership.log_id().as_ref().map_or(0, LogId::index),
-        disk_is_behind: raft.log().has_writes_under_way(),
+        disk_is_behind: raft.log().has_pending_writes(),
     }
 }
 

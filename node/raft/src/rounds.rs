@@ -4,26 +4,27 @@
 //! round is in flight, new readers wait for the next, which serves them all. The number of rounds
 //! depends on the round-trip time and not on the number of readers.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use node_core::position::RaftPosition;
 use openraft::error::RaftError;
 use openraft::raft::ReadPolicy;
+use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::group::{RaftGroupError, ReplicaAddr, failure_of, stopped};
+use super::group::{RaftGroupError, ReplicaAddr, error_of, stopped};
 use super::types::{Raft, term_of};
 use node_runtime::limits;
 
-type Answer = Result<RaftPosition, RaftGroupError>;
-type Round = Shared<BoxFuture<'static, Answer>>;
+type ReadIndexResult = Result<RaftPosition, RaftGroupError>;
+type Round = Shared<BoxFuture<'static, ReadIndexResult>>;
 
 /// The rounds of one replica, and the leader that they go to (`None` is the local replica). A new
 /// leader gets a new queue, so that an unresponsive old one blocks no reader.
 #[derive(Default)]
-pub(super) struct ReadRounds(Mutex<(Option<ReplicaAddr>, Arc<Line>)>);
+pub(super) struct ReadRounds(Mutex<(Option<ReplicaAddr>, Arc<RoundQueue>)>);
 
 impl ReadRounds {
     /// Returns the result of a round that starts after this call. `fetch` is used only if this
@@ -31,58 +32,59 @@ impl ReadRounds {
     pub(super) async fn join<A>(
         &self,
         leader: Option<ReplicaAddr>,
-        ask: impl FnOnce() -> A,
-    ) -> Answer
+        fetch: impl FnOnce() -> A,
+    ) -> ReadIndexResult
     where
-        A: Future<Output = Answer> + Send + 'static,
+        A: Future<Output = ReadIndexResult> + Send + 'static,
     {
-        let line = {
-            let mut current = locked(&self.0);
+        let queue = {
+            let mut current = self.0.lock();
             if current.0 != leader {
                 *current = (leader, Arc::default());
             }
             current.1.clone()
         };
-        line.join(ask).await
+        queue.join(fetch).await
     }
 }
 
 /// The rounds for one leader: at most one is in flight, and one collects readers.
 #[derive(Default)]
-struct Line {
+struct RoundQueue {
     next: Arc<Mutex<Option<Round>>>,
     turn: Arc<tokio::sync::Mutex<()>>,
 }
 
-impl Line {
+impl RoundQueue {
     /// Joins the next round, or creates it. A round is aborted when its last handle is dropped.
-    async fn join<A>(&self, ask: impl FnOnce() -> A) -> Answer
+    async fn join<A>(&self, fetch: impl FnOnce() -> A) -> ReadIndexResult
     where
-        A: Future<Output = Answer> + Send + 'static,
+        A: Future<Output = ReadIndexResult> + Send + 'static,
     {
         let round = {
-            let mut next = locked(&self.next);
-            next.get_or_insert_with(|| self.round(ask())).clone()
+            let mut next = self.next.lock();
+            next.get_or_insert_with(|| self.round(fetch())).clone()
         };
         round.await
     }
 
-    fn round(&self, asked: impl Future<Output = Answer> + Send + 'static) -> Round {
+    fn round(&self, request: impl Future<Output = ReadIndexResult> + Send + 'static) -> Round {
         // A weak reference, or the round would keep itself alive.
-        let (next, turn): (Weak<_>, _) = (Arc::downgrade(&self.next), self.turn.clone());
+        let next = Arc::downgrade(&self.next);
+        let turn = self.turn.clone();
         let round = async move {
             let _turn = turn.lock().await;
             // From here on, new readers must join the next round.
             if let Some(next) = next.upgrade() {
-                locked(&next).take();
+                next.lock().take();
             }
-            let asked = tokio::time::timeout(limits::READ_INDEX_MAX, asked).await;
-            asked.unwrap_or(Err(RaftGroupError::NoQuorum))
+            let result = tokio::time::timeout(limits::READ_INDEX_MAX, request).await;
+            result.unwrap_or(Err(RaftGroupError::NoQuorum))
         };
         // Run it as a task, or each of its steps would wake all waiting readers.
         let task = AbortOnDropHandle::new(tokio::spawn(round));
         // The task fails only when the runtime shuts down.
-        task.map(|answer| answer.unwrap_or(Err(RaftGroupError::NoQuorum))).boxed().shared()
+        task.map(|result| result.unwrap_or(Err(RaftGroupError::NoQuorum))).boxed().shared()
     }
 }
 
@@ -93,7 +95,7 @@ pub(super) async fn confirmed_index(raft: Raft) -> Result<RaftPosition, RaftGrou
         RaftError::APIError(error) => {
             use openraft::error::LinearizableReadError as Error;
             match error {
-                Error::ForwardToLeader(forward) => failure_of(forward),
+                Error::ForwardToLeader(forward) => error_of(forward),
                 _ => RaftGroupError::NoQuorum,
             }
         }
@@ -101,10 +103,6 @@ pub(super) async fn confirmed_index(raft: Raft) -> Result<RaftPosition, RaftGrou
     })?;
     let log_id = linearizer.read_log_id().log_id();
     Ok(RaftPosition { term: term_of(log_id), index: log_id.index() })
-}
-
-fn locked<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -118,20 +116,21 @@ mod tests {
 
     /// Rounds that wait for a permit from the test, and return their number as the read index.
     #[derive(Clone)]
-    struct Asked {
+    struct Fixture {
         rounds: Arc<ReadRounds>,
         begun: Arc<AtomicU64>,
         allowed: Arc<Semaphore>,
     }
 
-    impl Asked {
+    impl Fixture {
         fn new() -> Self {
             let allowed = Arc::new(Semaphore::new(0));
             Self { rounds: Arc::default(), begun: Arc::default(), allowed }
         }
 
         async fn read(&self) -> u64 {
-            let (begun, allowed) = (self.begun.clone(), self.allowed.clone());
+            let begun = self.begun.clone();
+            let allowed = self.allowed.clone();
             let round = async move {
                 let index = begun.fetch_add(1, Ordering::Relaxed) + 1;
                 allowed.acquire().await.expect("never closed").forget();
@@ -142,8 +141,8 @@ mod tests {
 
         /// Spawns a reader and lets it run until it blocks.
         async fn reader(&self) -> tokio::task::JoinHandle<u64> {
-            let asked = self.clone();
-            let reader = tokio::spawn(async move { asked.read().await });
+            let fixture = self.clone();
+            let reader = tokio::spawn(async move { fixture.read().await });
             for _ in 0..10 {
                 tokio::task::yield_now().await;
             }
@@ -153,15 +152,15 @@ mod tests {
 
     #[tokio::test]
     async fn readers_that_come_during_a_round_share_the_next_and_never_that_one() {
-        let asked = Asked::new();
-        let first = asked.reader().await;
-        let (second, third) = (asked.reader().await, asked.reader().await);
-        assert_eq!(asked.begun.load(Ordering::Relaxed), 1, "one at a time");
-        asked.allowed.add_permits(2);
+        let fixture = Fixture::new();
+        let first = fixture.reader().await;
+        let (second, third) = (fixture.reader().await, fixture.reader().await);
+        assert_eq!(fixture.begun.load(Ordering::Relaxed), 1, "one at a time");
+        fixture.allowed.add_permits(2);
         assert_eq!(first.await.unwrap(), 1);
         assert_eq!((second.await.unwrap(), third.await.unwrap()), (2, 2));
-        asked.allowed.add_permits(1);
-        assert_eq!(asked.read().await, 3, "a round serves nobody who comes after it");
+        fixture.allowed.add_permits(1);
+        assert_eq!(fixture.read().await, 3, "a round serves nobody who comes after it");
     }
 
     #[tokio::test]
@@ -173,7 +172,8 @@ mod tests {
             }
             Ok(RaftPosition { term: 1, index: 7 })
         };
-        let (mut reader, mut polls) = (std::pin::pin!(rounds.join(None, || steps)), 0);
+        let mut reader = std::pin::pin!(rounds.join(None, || steps));
+        let mut polls = 0;
         let counted = std::future::poll_fn(|context| {
             polls += 1;
             reader.as_mut().poll(context)
@@ -183,37 +183,37 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_leader_that_does_not_answer_holds_up_nobody_who_asks_the_next() {
-        let asked = Asked::new();
-        let waiting = asked.reader().await;
+    async fn an_unresponsive_leader_blocks_no_reader_of_the_next() {
+        let fixture = Fixture::new();
+        let waiting = fixture.reader().await;
         let next = ReplicaAddr { replica: ReplicaId(2), node: NodeUuid(uuid::Uuid::nil()) };
         let given = RaftPosition { term: 2, index: 7 };
-        let answer = asked.rounds.join(Some(next), || async move { Ok(given) }).await;
-        assert_eq!(answer, Ok(given));
+        let result = fixture.rounds.join(Some(next), || async move { Ok(given) }).await;
+        assert_eq!(result, Ok(given));
         waiting.abort();
     }
 
     #[tokio::test]
     async fn a_reader_that_gives_up_holds_up_nobody() {
-        let asked = Asked::new();
-        let first = asked.reader().await;
-        let second = asked.reader().await;
+        let fixture = Fixture::new();
+        let first = fixture.reader().await;
+        let second = fixture.reader().await;
         first.abort();
         assert!(first.await.unwrap_err().is_cancelled());
-        asked.allowed.add_permits(1);
+        fixture.allowed.add_permits(1);
         assert_eq!(second.await.unwrap(), 2);
     }
 
     #[tokio::test]
     async fn a_round_goes_on_for_those_who_still_wait() {
-        let asked = Asked::new();
-        let first = asked.reader().await;
-        let (second, third) = (asked.reader().await, asked.reader().await);
-        asked.allowed.add_permits(1);
+        let fixture = Fixture::new();
+        let first = fixture.reader().await;
+        let (second, third) = (fixture.reader().await, fixture.reader().await);
+        fixture.allowed.add_permits(1);
         assert_eq!(first.await.unwrap(), 1);
         second.abort();
         assert!(second.await.unwrap_err().is_cancelled());
-        asked.allowed.add_permits(1);
+        fixture.allowed.add_permits(1);
         assert_eq!(third.await.unwrap(), 2);
     }
 }

@@ -17,36 +17,36 @@ use rand::rngs::StdRng;
 
 thread_local! {
     /// The time that the clock returns while it is frozen.
-    static STANDS_AT: Cell<Option<Moment>> = const { Cell::new(None) };
+    static FROZEN_AT: Cell<Option<RaftInstant>> = const { Cell::new(None) };
 }
 
 /// openraft's instant: tokio's clock, unless [`with_frozen_clock`] overrides it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Moment(TokioMoment);
+pub struct RaftInstant(TokioInstant);
 
-type TokioMoment = <TokioRuntime as AsyncRuntime>::Instant;
+type TokioInstant = <TokioRuntime as AsyncRuntime>::Instant;
 
 /// Freezes openraft's clock at `moment` on this thread during `run`. `None` leaves it as it is.
-pub(super) fn counting_as<T>(moment: Option<Moment>, run: impl FnOnce() -> T) -> T {
-    struct Goes(Option<Moment>);
-    impl Drop for Goes {
+pub(super) fn with_frozen_clock<T>(moment: Option<RaftInstant>, run: impl FnOnce() -> T) -> T {
+    struct RestoreClock(Option<RaftInstant>);
+    impl Drop for RestoreClock {
         fn drop(&mut self) {
-            STANDS_AT.set(self.0);
+            FROZEN_AT.set(self.0);
         }
     }
-    let before = STANDS_AT.get();
-    let _goes = Goes(before);
-    STANDS_AT.set(moment.or(before));
+    let before = FROZEN_AT.get();
+    let _restore = RestoreClock(before);
+    FROZEN_AT.set(moment.or(before));
     run()
 }
 
-impl openraft::Instant for Moment {
+impl openraft::Instant for RaftInstant {
     fn now() -> Self {
-        STANDS_AT.get().unwrap_or_else(|| Self(TokioMoment::now()))
+        FROZEN_AT.get().unwrap_or_else(|| Self(TokioInstant::now()))
     }
 }
 
-impl Add<Duration> for Moment {
+impl Add<Duration> for RaftInstant {
     type Output = Self;
 
     fn add(self, duration: Duration) -> Self {
@@ -54,13 +54,13 @@ impl Add<Duration> for Moment {
     }
 }
 
-impl AddAssign<Duration> for Moment {
+impl AddAssign<Duration> for RaftInstant {
     fn add_assign(&mut self, duration: Duration) {
         self.0 += duration;
     }
 }
 
-impl Sub<Duration> for Moment {
+impl Sub<Duration> for RaftInstant {
     type Output = Self;
 
     fn sub(self, duration: Duration) -> Self {
@@ -68,13 +68,13 @@ impl Sub<Duration> for Moment {
     }
 }
 
-impl SubAssign<Duration> for Moment {
+impl SubAssign<Duration> for RaftInstant {
     fn sub_assign(&mut self, duration: Duration) {
         self.0 -= duration;
     }
 }
 
-impl Sub for Moment {
+impl Sub for RaftInstant {
     type Output = Duration;
 
     fn sub(self, earlier: Self) -> Duration {
@@ -90,7 +90,7 @@ impl AsyncRuntime for Runtime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::JoinHandle<T>;
     type Sleep = <TokioRuntime as AsyncRuntime>::Sleep;
-    type Instant = Moment;
+    type Instant = RaftInstant;
     type TimeoutError = <TokioRuntime as AsyncRuntime>::TimeoutError;
     type Timeout<R, T: Future<Output = R> + OptionalSend> =
         <TokioRuntime as AsyncRuntime>::Timeout<R, T>;

@@ -2,20 +2,21 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::{Stream, StreamExt};
 use node_core::ids::GroupId;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::TransferLeaderRequest;
+use parking_lot::Mutex;
 use quipu_proto::peer::v1 as pb;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::group::{RaftGroup, RaftGroupError, Role};
 use super::log_store::{committed_end, purged_end, stored_entry};
 use super::types::{LogId, Snapshot, SnapshotMeta, Vote};
-use super::wire::{self, Malformed};
+use super::wire::{self, MalformedError};
 use node_runtime::limits;
 use node_storage::Engine;
 use node_storage::entry::StoredEntry;
@@ -24,7 +25,7 @@ use node_storage::entry::StoredEntry;
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
     #[error(transparent)]
-    Malformed(#[from] Malformed),
+    Malformed(#[from] MalformedError),
     #[error(transparent)]
     Raft(#[from] RaftGroupError),
     #[error("entry {0} is not known to be committed here")]
@@ -56,15 +57,17 @@ impl RaftGroup {
         &self,
         requests: impl Stream<Item = pb::AppendEntriesRequest> + Send + 'static,
     ) -> impl Stream<Item = Result<pb::AppendEntriesResponse, ServeError>> + Send + 'static {
-        let room = Arc::new(Semaphore::new(limits::APPEND_STREAM_BYTES_MAX));
-        let unanswered: Arc<Mutex<VecDeque<OwnedSemaphorePermit>>> = Arc::default();
-        let held = unanswered.clone();
+        let permits = Arc::new(Semaphore::new(limits::APPEND_STREAM_BYTES_MAX));
+        let in_flight: Arc<Mutex<VecDeque<OwnedSemaphorePermit>>> = Arc::default();
+        let held = in_flight.clone();
         let log = self.log().clone();
         let requests = requests.then(move |request| {
-            let (room, held, log) = (room.clone(), held.clone(), log.clone());
+            let permits = permits.clone();
+            let held = held.clone();
+            let log = log.clone();
             async move {
-                if let Ok(permit) = room.acquire_many_owned(permits_of(&request)).await {
-                    held.lock().unwrap_or_else(PoisonError::into_inner).push_back(permit);
+                if let Ok(permit) = permits.acquire_many_owned(permits_of(&request)).await {
+                    held.lock().push_back(permit);
                 }
                 // Wait here and not in the Raft core, where votes and heartbeats would stall too.
                 // An error means that the disk has failed and the process is about to stop.
@@ -89,9 +92,9 @@ impl RaftGroup {
             let log = self.log().clone();
             move |request| super::planted::trusting_the_index(&log, request)
         });
-        self.raft().stream_append(requests).map(move |answer| {
-            drop(unanswered.lock().unwrap_or_else(PoisonError::into_inner).pop_front());
-            match answer {
+        self.raft().stream_append(requests).map(move |response| {
+            drop(in_flight.lock().pop_front());
+            match response {
                 Ok(result) => Ok(wire::append_result_to_pb(result)),
                 Err(fatal) => Err(stopped(fatal)),
             }
@@ -104,8 +107,8 @@ impl RaftGroup {
         request: pb::AppendEntriesRequest,
     ) -> Result<pb::AppendEntriesResponse, ServeError> {
         let requests = futures::stream::iter([request]);
-        let mut answers = std::pin::pin!(self.serve_appends(requests));
-        answers.next().await.unwrap_or(Err(ServeError::Malformed(Malformed("append"))))
+        let mut responses = std::pin::pin!(self.serve_appends(requests));
+        responses.next().await.unwrap_or(Err(ServeError::Malformed(MalformedError("append"))))
     }
 
     pub async fn serve_vote(
@@ -114,7 +117,8 @@ impl RaftGroup {
     ) -> Result<pb::VoteResponse, ServeError> {
         let pre_vote = request.pre_vote;
         let request = wire::vote_request_from_pb(request)?;
-        let (theirs, term) = (request.last_log_id, request.vote.leader_id.term);
+        let theirs = request.last_log_id;
+        let term = request.vote.leader_id.term;
         let response = if pre_vote {
             self.raft().pre_vote(request).await
         } else {
@@ -124,7 +128,7 @@ impl RaftGroup {
         if !response.vote_granted && theirs < response.last_log_id {
             let group = self.group();
             tracing::debug!(%group, "a vote is refused: the candidate's log is shorter");
-            self.outranked.fetch_max(term, Ordering::Relaxed);
+            self.outranked_term.fetch_max(term, Ordering::Relaxed);
         }
         Ok(wire::vote_response_to_pb(&response))
     }
@@ -153,10 +157,10 @@ impl RaftGroup {
             .as_ref()
             .is_some_and(|last| super::types::term_of(last) > vote.leader_id.term)
         {
-            return Err(Malformed("snapshot: newer than its leader").into());
+            return Err(MalformedError("snapshot: newer than its leader").into());
         }
         if let Some(last) = last_log_id
-            && self.has_from(&vote, last).await
+            && self.already_has_snapshot(&vote, last).await
         {
             return Ok(pb::InstallSnapshotResponse { vote: Some(wire::vote_to_pb(&vote)) });
         }
@@ -175,7 +179,7 @@ impl RaftGroup {
     /// entry. Such a snapshot is late, and the log is kept (Raft paper, figure 13, step 6).
     /// openraft would move its stored position back to the snapshot's end, which panics in its
     /// debug builds.
-    async fn has_from(&self, vote: &Vote, last: LogId) -> bool {
+    async fn already_has_snapshot(&self, vote: &Vote, last: LogId) -> bool {
         let leads = self.raft().metrics().borrow_watched().vote == *vote;
         leads && self.log().read_one(last.index()).await.is_ok_and(|entry| entry.log_id == last)
     }
@@ -198,7 +202,7 @@ impl RaftGroup {
             return Err(ServeError::Purged(index));
         }
         let committed = *self.applied_end().borrow() > index;
-        give(request, committed, self.log().read_whole(index))
+        entry_response(request, committed, self.log().read_whole(index))
     }
 
     /// The group's leader state for node heartbeats; `None` unless this replica is the leader.
@@ -213,10 +217,12 @@ impl RaftGroup {
             term: summary.term,
             replica: self.replica().0,
             commit: summary.committed_index.unwrap_or(0),
-            quorum_age_ms: match summary.committed_in_term {
-                true if summary.sole_voter => Some(0),
-                true => age,
-                false => None,
+            quorum_age_ms: if !summary.committed_in_term {
+                None
+            } else if summary.sole_voter {
+                Some(0)
+            } else {
+                age
             },
             in_sync: Vec::new(),
         })
@@ -235,12 +241,12 @@ pub fn serve_stored_entry(
         return Err(ServeError::Purged(index));
     }
     let committed = committed_end(engine, group) > index;
-    give(request, committed, stored_entry(engine, group, index))
+    entry_response(request, committed, stored_entry(engine, group, index))
 }
 
 /// Builds the response for a repair. An uncommitted entry is returned only if it has the requested
 /// term, because it could otherwise differ from the requester's.
-fn give(
+fn entry_response(
     request: &pb::ReadEntryRequest,
     committed: bool,
     stored: io::Result<Option<StoredEntry>>,
@@ -257,7 +263,9 @@ fn give(
 }
 
 /// Decodes the response to a repair request into the entry's index and stored form.
-pub fn entry_for_repair(response: pb::ReadEntryResponse) -> Result<(u64, StoredEntry), Malformed> {
-    let entry = wire::entry_from_pb(response.entry.ok_or(Malformed("entry"))?)?;
+pub fn entry_for_repair(
+    response: pb::ReadEntryResponse,
+) -> Result<(u64, StoredEntry), MalformedError> {
+    let entry = wire::entry_from_pb(response.entry.ok_or(MalformedError("entry"))?)?;
     Ok((entry.log_id.index(), wire::entry_to_stored(&entry)))
 }

@@ -31,7 +31,7 @@ pub(super) struct Tail {
     /// The index after the last applied entry.
     pub(super) applied_end: u64,
     /// The number of truncations, by which a repair detects a concurrent one.
-    pub(super) cuts: u64,
+    pub(super) truncations: u64,
     pub(super) newest_term: Option<NewestTerm>,
 }
 

@@ -20,7 +20,7 @@ use node_storage::entry::{EntryKind, StoredEntry};
 /// A message from another node, or a stored value, is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("malformed {0}")]
-pub struct Malformed(pub &'static str);
+pub struct MalformedError(pub &'static str);
 
 pub(super) fn log_id_to_pb(log_id: &LogId) -> pb::LogId {
     pb::LogId { term: term_of(log_id), index: log_id.index() }
@@ -29,15 +29,17 @@ pub(super) fn log_id_to_pb(log_id: &LogId) -> pb::LogId {
 /// The exclusive limit of terms and indexes. No real log reaches it, and it prevents overflows.
 const NUMBER_END: u64 = 1 << 62;
 
-pub(super) fn log_id_from_pb(id: pb::LogId) -> Result<LogId, Malformed> {
+pub(super) fn log_id_from_pb(id: pb::LogId) -> Result<LogId, MalformedError> {
     if id.term < NUMBER_END && id.index < NUMBER_END {
         Ok(log_id(id.term, id.index))
     } else {
-        Err(Malformed("log id: out of range"))
+        Err(MalformedError("log id: out of range"))
     }
 }
 
-pub(super) fn log_id_from_pb_option(id: Option<pb::LogId>) -> Result<Option<LogId>, Malformed> {
+pub(super) fn log_id_from_pb_option(
+    id: Option<pb::LogId>,
+) -> Result<Option<LogId>, MalformedError> {
     id.map(log_id_from_pb).transpose()
 }
 
@@ -49,10 +51,10 @@ pub(super) fn vote_to_pb(vote: &Vote) -> pb::Vote {
     }
 }
 
-pub(super) fn vote_from_pb(vote: Option<pb::Vote>) -> Result<Vote, Malformed> {
-    let vote = vote.ok_or(Malformed("vote"))?;
+pub(super) fn vote_from_pb(vote: Option<pb::Vote>) -> Result<Vote, MalformedError> {
+    let vote = vote.ok_or(MalformedError("vote"))?;
     if vote.term >= NUMBER_END {
-        return Err(Malformed("vote: its term is out of range"));
+        return Err(MalformedError("vote: its term is out of range"));
     }
     Ok(if vote.committed {
         Vote::new_committed(vote.term, vote.replica)
@@ -66,8 +68,8 @@ pub(super) fn vote_to_bytes(vote: &Vote) -> Bytes {
     Bytes::from(vote_to_pb(vote).encode_to_vec())
 }
 
-pub(super) fn vote_from_bytes(bytes: &[u8]) -> Result<Vote, Malformed> {
-    let vote = pb::Vote::decode(bytes).map_err(|_| Malformed("stored vote"))?;
+pub(super) fn vote_from_bytes(bytes: &[u8]) -> Result<Vote, MalformedError> {
+    let vote = pb::Vote::decode(bytes).map_err(|_| MalformedError("stored vote"))?;
     vote_from_pb(Some(vote))
 }
 
@@ -75,8 +77,8 @@ pub(super) fn log_id_to_bytes(log_id: &LogId) -> Bytes {
     Bytes::from(log_id_to_pb(log_id).encode_to_vec())
 }
 
-pub(super) fn log_id_from_bytes(bytes: &[u8]) -> Result<LogId, Malformed> {
-    let id = pb::LogId::decode(bytes).map_err(|_| Malformed("stored log id"))?;
+pub(super) fn log_id_from_bytes(bytes: &[u8]) -> Result<LogId, MalformedError> {
+    let id = pb::LogId::decode(bytes).map_err(|_| MalformedError("stored log id"))?;
     log_id_from_pb(id)
 }
 
@@ -93,21 +95,21 @@ pub(super) fn membership_to_bytes(membership: &Membership) -> Bytes {
     Bytes::from(message.encode_to_vec())
 }
 
-pub(super) fn membership_from_bytes(bytes: &[u8]) -> Result<Membership, Malformed> {
-    let message = pb::Membership::decode(bytes).map_err(|_| Malformed("membership"))?;
+pub(super) fn membership_from_bytes(bytes: &[u8]) -> Result<Membership, MalformedError> {
+    let message = pb::Membership::decode(bytes).map_err(|_| MalformedError("membership"))?;
     let configs = message.configs.into_iter().map(|config| config.voters.into_iter().collect());
     let mut nodes = std::collections::BTreeMap::new();
     for node in message.nodes {
-        let uuid = Uuid::from_slice(&node.uuid).map_err(|_| Malformed("membership"))?;
+        let uuid = Uuid::from_slice(&node.uuid).map_err(|_| MalformedError("membership"))?;
         nodes.insert(node.replica, ReplicaNode { uuid, address: node.address });
     }
-    Membership::new(configs.collect(), nodes).map_err(|_| Malformed("membership"))
+    Membership::new(configs.collect(), nodes).map_err(|_| MalformedError("membership"))
 }
 
 pub(super) fn stored_membership(
     position: Option<LogId>,
     bytes: &[u8],
-) -> Result<StoredMembership, Malformed> {
+) -> Result<StoredMembership, MalformedError> {
     Ok(StoredMembership::new(position, membership_from_bytes(bytes)?))
 }
 
@@ -123,7 +125,7 @@ pub(super) fn entry_to_stored(entry: &Entry) -> StoredEntry {
     StoredEntry { term: term_of(&entry.log_id), kind, payload }
 }
 
-pub(super) fn entry_from_stored(index: u64, stored: StoredEntry) -> Result<Entry, Malformed> {
+pub(super) fn entry_from_stored(index: u64, stored: StoredEntry) -> Result<Entry, MalformedError> {
     let payload = match stored.kind {
         EntryKind::Blank => EntryPayload::Blank,
         EntryKind::Command => EntryPayload::Normal(Command(stored.payload)),
@@ -144,11 +146,11 @@ fn entry_to_pb(entry: &Entry) -> pb::Entry {
     stored_to_pb(entry.log_id.index(), entry_to_stored(entry))
 }
 
-pub(super) fn entry_from_pb(entry: pb::Entry) -> Result<Entry, Malformed> {
-    let id = entry.id.ok_or(Malformed("entry"))?;
+pub(super) fn entry_from_pb(entry: pb::Entry) -> Result<Entry, MalformedError> {
+    let id = entry.id.ok_or(MalformedError("entry"))?;
     log_id_from_pb(id)?;
-    let kind = u8::try_from(entry.kind).map_err(|_| Malformed("entry kind"))?;
-    let kind = EntryKind::try_from(kind).map_err(|_| Malformed("entry kind"))?;
+    let kind = u8::try_from(entry.kind).map_err(|_| MalformedError("entry kind"))?;
+    let kind = EntryKind::try_from(kind).map_err(|_| MalformedError("entry kind"))?;
     entry_from_stored(id.index, StoredEntry { term: id.term, kind, payload: entry.payload })
 }
 
@@ -172,7 +174,7 @@ pub(super) fn append_to_pb(
 
 pub(super) fn append_from_pb(
     request: pb::AppendEntriesRequest,
-) -> Result<AppendEntriesRequest<Types>, Malformed> {
+) -> Result<AppendEntriesRequest<Types>, MalformedError> {
     let mut request = AppendEntriesRequest {
         vote: vote_from_pb(request.vote)?,
         prev_log_id: log_id_from_pb_option(request.prev)?,
@@ -186,7 +188,7 @@ pub(super) fn append_from_pb(
     let first = request.prev_log_id.as_ref().map_or(0, |prev| prev.index() + 1);
     let mut at = first..;
     let dense = request.entries.iter().all(|entry: &Entry| at.next() == Some(entry.log_id.index()));
-    if dense { Ok(request) } else { Err(Malformed("entries: their indexes have a gap")) }
+    if dense { Ok(request) } else { Err(MalformedError("entries: their indexes have a gap")) }
 }
 
 pub(super) fn append_result_to_pb(result: StreamAppendResult<Types>) -> pb::AppendEntriesResponse {
@@ -205,16 +207,16 @@ pub(super) fn append_result_to_pb(result: StreamAppendResult<Types>) -> pb::Appe
 
 pub(super) fn append_result_from_pb(
     response: pb::AppendEntriesResponse,
-) -> Result<StreamAppendResult<Types>, Malformed> {
+) -> Result<StreamAppendResult<Types>, MalformedError> {
     use pb::append_entries_response::Status;
     let log_id = log_id_from_pb_option(response.log_id)?;
     Ok(match Status::try_from(response.status) {
         Ok(Status::Matched | Status::Partial) => Ok(log_id),
         Ok(Status::Conflict) => {
-            Err(StreamAppendError::Conflict(log_id.ok_or(Malformed("append answer"))?))
+            Err(StreamAppendError::Conflict(log_id.ok_or(MalformedError("append answer"))?))
         }
         Ok(Status::HigherVote) => Err(StreamAppendError::HigherVote(vote_from_pb(response.vote)?)),
-        Err(_) => return Err(Malformed("append answer")),
+        Err(_) => return Err(MalformedError("append answer")),
     })
 }
 
@@ -234,7 +236,7 @@ pub(super) fn vote_request_to_pb(
 
 pub(super) fn vote_request_from_pb(
     request: pb::VoteRequest,
-) -> Result<VoteRequest<Types>, Malformed> {
+) -> Result<VoteRequest<Types>, MalformedError> {
     Ok(VoteRequest {
         vote: vote_from_pb(request.vote)?,
         last_log_id: log_id_from_pb_option(request.last)?,
@@ -252,7 +254,7 @@ pub(super) fn vote_response_to_pb(response: &VoteResponse<Types>) -> pb::VoteRes
 
 pub(super) fn vote_response_from_pb(
     response: pb::VoteResponse,
-) -> Result<VoteResponse<Types>, Malformed> {
+) -> Result<VoteResponse<Types>, MalformedError> {
     let last = log_id_from_pb_option(response.last)?;
     Ok(VoteResponse::new(vote_from_pb(response.vote)?, last, response.granted))
 }
@@ -289,7 +291,7 @@ mod tests {
             entries: vec![entry(5), entry(7)],
             ..Default::default()
         };
-        let gap = Malformed("entries: their indexes have a gap");
+        let gap = MalformedError("entries: their indexes have a gap");
         assert_eq!(append_from_pb(request).err(), Some(gap));
     }
 
@@ -323,8 +325,8 @@ mod tests {
             assert!(vote_request_from_pb(request).is_err());
             let response = pb::VoteResponse { vote: vote(end), ..Default::default() };
             assert!(vote_response_from_pb(response).is_err());
-            let answer = pb::AppendEntriesResponse { log_id: id(1, end), ..Default::default() };
-            assert!(append_result_from_pb(answer).is_err());
+            let response = pb::AppendEntriesResponse { log_id: id(1, end), ..Default::default() };
+            assert!(append_result_from_pb(response).is_err());
         }
         let request = append(id(1, NUMBER_END - 2), None, vec![entry(id(1, NUMBER_END - 1))]);
         assert!(append_from_pb(request).is_ok());

@@ -11,21 +11,11 @@ const CHANGE_BYTES: usize = 16;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Write {
     /// Sets `key` to `value`.
-    Put {
-        space: Space,
-        key: Bytes,
-        value: Bytes,
-    },
+    Put { space: Space, key: Bytes, value: Bytes },
     /// Removes `key` if it is there.
-    Delete {
-        space: Space,
-        key: Bytes,
-    },
+    Delete { space: Space, key: Bytes },
     /// Removes every key of `range`.
-    DeleteRange {
-        space: Space,
-        range: KeyRange,
-    },
+    DeleteRange { space: Space, range: KeyRange },
 }
 
 /// An ordered list of changes. Of two changes to one key, the later one wins.

@@ -68,7 +68,7 @@ pub struct StoredEntry {
 /// A stored entry failed validation and must not be used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("entry {index} of group {}: {reason}", group.0)]
-pub struct DamagedEntry {
+pub struct DamagedEntryError {
     pub group: GroupId,
     pub index: u64,
     pub reason: EntryDamage,
@@ -79,29 +79,20 @@ pub struct DamagedEntry {
 pub enum EntryDamage {
     /// The value is shorter than an entry's header.
     #[error("{bytes} bytes are too few")]
-    Truncated {
-        bytes: usize,
-    },
+    Truncated { bytes: usize },
     /// The bytes are corrupt, or belong under another key.
     #[error("checksum {computed:#010x} instead of {stored:#010x}")]
-    Checksum {
-        stored: u32,
-        computed: u32,
-    },
+    Checksum { stored: u32, computed: u32 },
     /// The checksum is valid, so the disk is not at fault: a newer release wrote the entry.
     #[error("format version {version} is not known here")]
-    UnknownVersion {
-        version: u8,
-    },
+    UnknownVersion { version: u8 },
     /// The checksum and the version are valid, but the kind is undefined.
     #[error("kind {kind} is not known here")]
-    UnknownKind {
-        kind: u8,
-    },
+    UnknownKind { kind: u8 },
 }
 
-impl From<DamagedEntry> for StorageError {
-    fn from(damaged: DamagedEntry) -> Self {
+impl From<DamagedEntryError> for StorageError {
+    fn from(damaged: DamagedEntryError) -> Self {
         Self::Damaged { what: damaged.to_string(), advice: ADVICE_VALUE }
     }
 }
@@ -120,8 +111,8 @@ pub fn encode(group: GroupId, index: u64, entry: &StoredEntry) -> Bytes {
 }
 
 /// Decodes `value`, which was read from `index` of `group`. The payload is not copied.
-pub fn decode(group: GroupId, index: u64, value: Bytes) -> Result<StoredEntry, DamagedEntry> {
-    let damaged = |reason| DamagedEntry { group, index, reason };
+pub fn decode(group: GroupId, index: u64, value: Bytes) -> Result<StoredEntry, DamagedEntryError> {
+    let damaged = |reason| DamagedEntryError { group, index, reason };
     if value.len() < ENTRY_HEADER_BYTES {
         return Err(damaged(EntryDamage::Truncated { bytes: value.len() }));
     }
@@ -144,8 +135,8 @@ pub fn decode(group: GroupId, index: u64, value: Bytes) -> Result<StoredEntry, D
 
 fn checksum(group: GroupId, index: u64, rest: &[u8]) -> u32 {
     let of_group = crc32c::crc32c(&group.0.to_be_bytes());
-    let of_place = crc32c::crc32c_append(of_group, &index.to_be_bytes());
-    crc32c::crc32c_append(of_place, rest)
+    let of_index = crc32c::crc32c_append(of_group, &index.to_be_bytes());
+    crc32c::crc32c_append(of_index, rest)
 }
 
 #[cfg(test)]
@@ -176,7 +167,7 @@ mod tests {
         }
 
         #[test]
-        fn bytes_of_strangers_never_panic(value in prop::collection::vec(any::<u8>(), 0..64)) {
+        fn arbitrary_bytes_never_panic(value in prop::collection::vec(any::<u8>(), 0..64)) {
             prop_assert!(decode(GROUP, 1, value.into()).is_err());
         }
     }

@@ -57,28 +57,19 @@ pub enum IdentityError {
         "this data directory belongs to cluster {found}, not to {expected}; give the node \
         another --data-dir, or empty this one if its data is no longer needed"
     )]
-    OtherCluster {
-        found: ClusterId,
-        expected: ClusterId,
-    },
+    OtherCluster { found: ClusterId, expected: ClusterId },
     /// The disk holds another node's data.
     #[error(
         "this data directory belongs to node {found}, not to node {given}; start it with \
         --node-id {found}, or give node {given} another --data-dir"
     )]
-    OtherLabel {
-        found: NodeLabel,
-        given: NodeLabel,
-    },
+    OtherLabel { found: NodeLabel, given: NodeLabel },
     /// The cluster has finalized a feature level that this build does not support.
     #[error(
         "this node's cluster has finalized feature level {finalized}, and this build speaks \
         {supported_levels}; start the node with a build that speaks it, nothing was changed"
     )]
-    LevelNotSupported {
-        finalized: FeatureLevel,
-        supported_levels: FeatureRange,
-    },
+    LevelNotSupported { finalized: FeatureLevel, supported_levels: FeatureRange },
     /// The store could not be read or written.
     #[error(transparent)]
     Storage(#[from] StorageError),
@@ -99,12 +90,13 @@ impl NodeIdentity {
         let sealed = sealed::open(&key, value).map_err(|found| damaged(found.to_string()))?;
         let identity = Self::decode(sealed)?;
         if identity.label != expected.label {
-            let (found, given) = (identity.label, expected.label);
-            return Err(IdentityError::OtherLabel { found, given });
+            return Err(IdentityError::OtherLabel { found: identity.label, given: expected.label });
         }
         if !expected.levels.contains(identity.level) {
-            let (finalized, supported_levels) = (identity.level, expected.levels);
-            return Err(IdentityError::LevelNotSupported { finalized, supported_levels });
+            return Err(IdentityError::LevelNotSupported {
+                finalized: identity.level,
+                supported_levels: expected.levels,
+            });
         }
         // The node may have crashed in the middle of `raise_level`.
         engine.reach_level(identity.level)?;
@@ -128,7 +120,7 @@ impl NodeIdentity {
             None => {}
         }
         let identity = Self { cluster: Some(cluster), ..self };
-        identity.keep(engine)?;
+        identity.persist(engine)?;
         Ok(identity)
     }
 
@@ -143,13 +135,13 @@ impl NodeIdentity {
             return Ok(self);
         }
         let identity = Self { level, ..self };
-        identity.keep(engine)?;
+        identity.persist(engine)?;
         // AFTER the identity is synced, which keeps older builds from misreading the new formats.
         engine.reach_level(level)?;
         Ok(identity)
     }
 
-    fn keep(&self, engine: &dyn Engine) -> Result<(), StorageError> {
+    fn persist(&self, engine: &dyn Engine) -> Result<(), StorageError> {
         let mut batch = WriteBatch::new();
         self.put(&mut batch);
         engine.write(batch, Durability::Synced)
@@ -188,8 +180,10 @@ impl NodeIdentity {
             IDENTITY_VERSION_FIRST => false,
             IDENTITY_VERSION_LEVELS => true,
             newer => {
-                let (found, supported) = (newer.into(), IDENTITY_VERSION_LEVELS.into());
-                return Err(StorageError::NewerFormat { found, supported });
+                return Err(StorageError::NewerFormat {
+                    found: newer.into(),
+                    supported: IDENTITY_VERSION_LEVELS.into(),
+                });
             }
         };
         let read = |body: Bytes| -> Result<Self, DecodeError> {
@@ -197,10 +191,8 @@ impl NodeIdentity {
             let node = NodeUuid::read(&mut reader)?;
             let label = NodeLabel::read(&mut reader)?;
             let cluster = reader.option(ClusterId::read)?;
-            let level = match has_level {
-                true => FeatureLevel::read(&mut reader)?,
-                false => FeatureLevel::FIRST,
-            };
+            let level =
+                if has_level { FeatureLevel::read(&mut reader)? } else { FeatureLevel::FIRST };
             reader.finish()?;
             Ok(Self { node, label, cluster, level })
         };
@@ -278,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_build_that_does_not_speak_the_finalized_level_is_refused_and_told_why() {
+    fn a_build_without_the_finalized_level_is_rejected_with_the_reason() {
         let engine = MemoryEngine::new();
         let fresh = NodeIdentity::open(&engine, expected(1, None, 11)).expect("empty store");
         let raised = fresh.raise_level(&engine, FeatureLevel(2)).expect("memory");
@@ -303,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn another_label_is_refused_and_told_what_to_do() {
+    fn another_label_is_rejected_with_advice() {
         let engine = MemoryEngine::new();
         NodeIdentity::open(&engine, expected(1, None, 11)).expect("empty store");
         let refused = NodeIdentity::open(&engine, expected(2, None, 0)).expect_err("node 1's");

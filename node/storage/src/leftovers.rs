@@ -41,7 +41,8 @@ mod tests {
 
     #[test]
     fn ranges_that_hold_something_are_deleted_and_no_others() {
-        let (engine, group) = (MemoryEngine::new(), GroupId(7));
+        let engine = MemoryEngine::new();
+        let group = GroupId(7);
         let left = |engine: &MemoryEngine| {
             let mut batch = WriteBatch::new();
             delete(engine, &mut batch, group).expect("it can be read");

@@ -145,7 +145,7 @@ pub trait Engine: Send + Sync {
 pub trait Rows: Engine {
     /// Turns the write-ahead log off. From now on a crash may lose the writes since the last flush;
     /// what survives is a prefix of all writes, across both spaces. No later write may be `Synced`.
-    fn give_up_log(&self);
+    fn disable_wal(&self);
 
     /// Puts all earlier writes on stable storage, without blocking concurrent writes.
     fn flush(&self) -> Result<(), StorageError>;

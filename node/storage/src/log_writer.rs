@@ -18,12 +18,13 @@ mod tests;
 use std::collections::VecDeque;
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 #[cfg(quipu_zoo)]
 use node_core::zoo::{self, Bug};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -99,7 +100,7 @@ struct Queue {
 
 /// The requests that share one write and one sync.
 #[derive(Default)]
-struct Group {
+struct Commit {
     batch: WriteBatch,
     sync: bool,
     done: Vec<WriteDone>,
@@ -141,7 +142,7 @@ impl LogWriter {
         if queue.ended {
             drop(queue);
             let stopped = shared.stopped();
-            shared.answer(request.done, Err(stopped));
+            shared.run_callback(request.done, Err(stopped));
             return;
         }
         queue.bytes += request.queue_bytes();
@@ -244,7 +245,7 @@ impl Shared {
     }
 
     fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().expect("no code that holds this lock can panic")
+        self.queue.lock()
     }
 
     fn failure(&self) -> Option<StorageError> {
@@ -274,12 +275,12 @@ impl Shared {
     }
 
     /// Waits for requests and takes as many as fit into one commit; `None` if the writer must exit.
-    async fn next_group(&self) -> Option<Group> {
+    async fn next_commit(&self) -> Option<Commit> {
         loop {
             {
                 let mut queue = self.queue();
                 if !queue.requests.is_empty() {
-                    return Some(queue.take_group());
+                    return Some(queue.take_commit());
                 }
                 if queue.closing {
                     // Set under the lock, so that every request is either written or rejected.
@@ -292,20 +293,20 @@ impl Shared {
     }
 
     /// Completes every request of a commit, in order.
-    fn finish(&self, group: Group, outcome: &Result<(), StorageError>) {
+    fn finish(&self, commit: Commit, outcome: &Result<(), StorageError>) {
         if let Err(error) = outcome {
             self.fail(error.clone());
         }
-        self.queue().bytes -= group.queue_bytes;
+        self.queue().bytes -= commit.queue_bytes;
         self.freed.notify_waiters();
-        for done in group.done {
-            self.answer(done, outcome.clone());
+        for done in commit.done {
+            self.run_callback(done, outcome.clone());
         }
     }
 
     /// Runs one callback. A panic in it is a bug that would leave its Raft group waiting forever,
     /// so it stops the writer; the other callbacks still run.
-    fn answer(&self, done: WriteDone, outcome: Result<(), StorageError>) {
+    fn run_callback(&self, done: WriteDone, outcome: Result<(), StorageError>) {
         if catch_unwind(AssertUnwindSafe(|| done(outcome))).is_err() {
             self.fail(StorageError::Stopped {
                 reason: "a completion panicked, which is a bug".to_owned(),
@@ -321,51 +322,51 @@ impl Shared {
         &self,
         engine: &dyn Engine,
         batch: WriteBatch,
-        group: &mut Group,
+        commit: &mut Commit,
     ) -> WriteBatch {
-        if !group.sync || !zoo::is(Bug::AckBeforeSync) {
+        if !commit.sync || !zoo::is(Bug::AckBeforeSync) {
             return batch;
         }
         let written = checked_write(engine, batch, Durability::Buffered);
-        for done in std::mem::take(&mut group.done) {
-            self.answer(done, written.clone());
+        for done in std::mem::take(&mut commit.done) {
+            self.run_callback(done, written.clone());
         }
         WriteBatch::new()
     }
 
     /// [`Bug::SyncCoversLater`]: completes requests that arrived during a sync as if it covered
     /// them.
-    fn join_later(&self, engine: &dyn Engine, group: &mut Group) {
+    fn join_later(&self, engine: &dyn Engine, commit: &mut Commit) {
         let mut queue = self.queue();
         if !zoo::is(Bug::SyncCoversLater) || queue.requests.is_empty() {
             return;
         }
-        let mut later = queue.take_group();
+        let mut later = queue.take_commit();
         drop(queue);
         if checked_write(engine, later.batch, Durability::Buffered).is_ok() {
-            group.queue_bytes += later.queue_bytes;
-            group.done.append(&mut later.done);
+            commit.queue_bytes += later.queue_bytes;
+            commit.done.append(&mut later.done);
         }
     }
 }
 
 impl Queue {
-    fn take_group(&mut self) -> Group {
-        let mut group = Group::default();
+    fn take_commit(&mut self) -> Commit {
+        let mut commit = Commit::default();
         while let Some(request) = self.requests.front() {
-            let bytes = group.batch.bytes() + request.batch.bytes();
+            let bytes = commit.batch.bytes() + request.batch.bytes();
             let full =
-                bytes > GROUP_COMMIT_BYTES_MAX || group.done.len() >= GROUP_COMMIT_REQUESTS_MAX;
-            if full && !group.done.is_empty() {
+                bytes > GROUP_COMMIT_BYTES_MAX || commit.done.len() >= GROUP_COMMIT_REQUESTS_MAX;
+            if full && !commit.done.is_empty() {
                 break;
             }
             let request = self.requests.pop_front().expect("looked at above");
-            group.queue_bytes += request.queue_bytes();
-            group.sync |= request.sync;
-            group.done.push(request.done);
-            group.batch.append(request.batch);
+            commit.queue_bytes += request.queue_bytes();
+            commit.sync |= request.sync;
+            commit.done.push(request.done);
+            commit.batch.append(request.batch);
         }
-        group
+        commit
     }
 }
 
@@ -374,14 +375,14 @@ struct EndOnDrop(Arc<Shared>);
 
 impl Drop for EndOnDrop {
     fn drop(&mut self) {
-        let unanswered = {
+        let abandoned = {
             let mut queue = self.0.queue();
             queue.ended = true;
             std::mem::take(&mut queue.requests)
         };
         // Outside the lock, because dropping a callback may run code that submits again. The
         // callbacks are not called: a dropped task simulates a host that lost power.
-        drop(unanswered);
+        drop(abandoned);
         self.0.freed.notify_waiters();
         self.0.ended.send_replace(true);
     }
@@ -392,24 +393,24 @@ async fn run(engine: Arc<dyn Engine>, shared: Arc<Shared>, mut delay: Option<Syn
     let end = EndOnDrop(shared);
     let engine = engine;
     let shared = &end.0;
-    while let Some(mut group) = shared.next_group().await {
-        let batch = std::mem::take(&mut group.batch);
+    while let Some(mut commit) = shared.next_commit().await {
+        let batch = std::mem::take(&mut commit.batch);
         #[cfg(quipu_zoo)]
-        let batch = shared.acknowledge_before_sync(&*engine, batch, &mut group);
+        let batch = shared.acknowledge_before_sync(&*engine, batch, &mut commit);
         let bytes = batch.bytes();
         let started = Instant::now();
         let outcome = if shared.failure().is_some() {
             Err(shared.stopped())
         } else {
-            write(&*engine, batch, group.sync, delay.as_mut()).await
+            write(&*engine, batch, commit.sync, delay.as_mut()).await
         };
         #[cfg(quipu_zoo)]
-        shared.join_later(&*engine, &mut group);
+        shared.join_later(&*engine, &mut commit);
         if outcome.is_ok() {
-            let sync = group.sync.then(|| started.elapsed());
-            shared.counters.wrote(group.done.len(), bytes, sync);
+            let sync = commit.sync.then(|| started.elapsed());
+            shared.counters.wrote(commit.done.len(), bytes, sync);
         }
-        shared.finish(group, &outcome);
+        shared.finish(commit, &outcome);
     }
 }
 

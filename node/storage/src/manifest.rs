@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn the_list_has_every_hosted_group_once_and_in_order() {
+    fn the_list_has_every_local_replica_once_and_in_order() {
         let engine = MemoryEngine::new();
         let mut batch = WriteBatch::new();
         let groups: Vec<u32> = (0..3000).chain([u32::MAX]).collect();
@@ -83,10 +83,7 @@ mod tests {
         engine.write(batch, Durability::Synced).expect("memory");
 
         let listed = list(&engine).expect("undamaged");
-        assert_eq!(
-            listed.iter().map(|local_replica| local_replica.group.0).collect::<Vec<_>>(),
-            groups
-        );
+        assert_eq!(listed.iter().map(|entry| entry.group.0).collect::<Vec<_>>(), groups);
     }
 
     #[test]

@@ -28,13 +28,13 @@ pub struct Sealed {
 /// A stored value failed validation and must not be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("value of key {key:02x?}: {reason}")]
-pub struct DamagedValue {
+pub struct DamagedValueError {
     pub key: Bytes,
     pub reason: &'static str,
 }
 
-impl From<DamagedValue> for StorageError {
-    fn from(damaged: DamagedValue) -> Self {
+impl From<DamagedValueError> for StorageError {
+    fn from(damaged: DamagedValueError) -> Self {
         Self::Damaged { what: damaged.to_string(), advice: ADVICE_VALUE }
     }
 }
@@ -51,8 +51,8 @@ pub fn seal(key: &[u8], version: u8, body: &[u8]) -> Bytes {
 }
 
 /// Verifies and unwraps `value`, which was read from `key`.
-pub fn open(key: &[u8], value: Bytes) -> Result<Sealed, DamagedValue> {
-    let damaged = |reason| DamagedValue { key: Bytes::copy_from_slice(key), reason };
+pub fn open(key: &[u8], value: Bytes) -> Result<Sealed, DamagedValueError> {
+    let damaged = |reason| DamagedValueError { key: Bytes::copy_from_slice(key), reason };
     if value.len() < SEAL_BYTES {
         return Err(damaged("too few bytes"));
     }
@@ -87,7 +87,7 @@ mod tests {
         }
 
         #[test]
-        fn bytes_of_strangers_never_panic(value in prop::collection::vec(any::<u8>(), 0..32)) {
+        fn arbitrary_bytes_never_panic(value in prop::collection::vec(any::<u8>(), 0..32)) {
             let _ = open(b"key", value.into());
         }
     }

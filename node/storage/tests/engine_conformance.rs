@@ -16,7 +16,7 @@ use node_storage::{Durability, Engine, KeyRange, ScanLimit, Space, WriteBatch, k
 use proptest::prelude::*;
 
 /// The disk of an engine, which can be reopened as after a process restart.
-trait World {
+trait Backend {
     fn open(&self) -> Box<dyn Engine>;
 }
 
@@ -26,31 +26,31 @@ struct Rocks(tempfile::TempDir);
 
 struct Segments(tempfile::TempDir);
 
-impl World for Memory {
+impl Backend for Memory {
     fn open(&self) -> Box<dyn Engine> {
         self.0.restart_process();
         Box::new(self.0.clone())
     }
 }
 
-impl World for Rocks {
+impl Backend for Rocks {
     fn open(&self) -> Box<dyn Engine> {
         Box::new(RocksEngine::open(self.0.path(), RocksOptions::default()).expect("opens"))
     }
 }
 
-impl World for Segments {
+impl Backend for Segments {
     fn open(&self) -> Box<dyn Engine> {
         let rows = RocksEngine::open(self.0.path(), RocksOptions::default()).expect("opens");
         let files = Arc::new(Directory::of_store(self.0.path()));
-        let options = SegmentOptions { placed_bytes_min: 1, ..SegmentOptions::new(7) };
+        let options = SegmentOptions { separated_bytes_min: 1, ..SegmentOptions::new(7) };
         let engine = SegmentEngine::open(Arc::new(rows), files, options).expect("opens");
         engine.reach_level(FeatureLevel::SEGMENTS).expect("the disk is sound");
         Box::new(engine)
     }
 }
 
-fn on_each(script: impl Fn(&dyn World)) {
+fn on_each(script: impl Fn(&dyn Backend)) {
     script(&Segments(tempfile::tempdir().expect("a temporary directory")));
     script(&Memory(MemoryEngine::new()));
     script(&Rocks(tempfile::tempdir().expect("a temporary directory")));
@@ -92,8 +92,8 @@ fn fill_three_logs(engine: &dyn Engine) {
 
 #[test]
 fn a_value_is_read_as_it_was_last_written() {
-    on_each(|world| {
-        let engine = world.open();
+    on_each(|backend| {
+        let engine = backend.open();
         let key = value("key");
         assert_eq!(engine.get(Space::State, &key), Ok(None));
         write(&*engine, Durability::Buffered, |batch| {
@@ -110,8 +110,8 @@ fn a_value_is_read_as_it_was_last_written() {
 
 #[test]
 fn small_and_large_values_come_back_whole() {
-    on_each(|world| {
-        let engine = world.open();
+    on_each(|backend| {
+        let engine = backend.open();
         let sizes = [0, 1, 511, 512, 513, 100_000, 5_000_000];
         write(&*engine, Durability::Synced, |batch| {
             for (index, size) in (1..).zip(sizes) {
@@ -120,7 +120,7 @@ fn small_and_large_values_come_back_whole() {
             }
         });
         drop(engine);
-        let engine = world.open();
+        let engine = backend.open();
         for (index, size) in (1..).zip(sizes) {
             let found = engine.get(Space::Log, &keys::log_entry(GROUP, index));
             assert_eq!(found.expect("undamaged").expect("written").len(), size);
@@ -130,8 +130,8 @@ fn small_and_large_values_come_back_whole() {
 
 #[test]
 fn a_scan_is_ascending_and_half_open() {
-    on_each(|world| {
-        let engine = world.open();
+    on_each(|backend| {
+        let engine = backend.open();
         fill_three_logs(&*engine);
         let part = keys::log_entries(GROUP, 3, 6);
         assert_eq!(indexes_in(&*engine, &part, EVERYTHING), [3, 4, 5]);
@@ -145,8 +145,8 @@ fn a_scan_is_ascending_and_half_open() {
 
 #[test]
 fn a_scan_stops_at_its_limits_but_not_before_the_first_pair() {
-    on_each(|world| {
-        let engine = world.open();
+    on_each(|backend| {
+        let engine = backend.open();
         fill_three_logs(&*engine);
         let log = keys::log(GROUP);
         let pair_bytes = 12 + "entry".len();
@@ -160,8 +160,8 @@ fn a_scan_stops_at_its_limits_but_not_before_the_first_pair() {
 
 #[test]
 fn no_read_and_no_deletion_crosses_into_another_group() {
-    on_each(|world| {
-        let engine = world.open();
+    on_each(|backend| {
+        let engine = backend.open();
         fill_three_logs(&*engine);
         let all: Vec<u64> = (1..=9).collect();
         assert_eq!(indexes_in(&*engine, &keys::log(GROUP), EVERYTHING), all);
@@ -181,8 +181,8 @@ fn no_read_and_no_deletion_crosses_into_another_group() {
 
 #[test]
 fn the_greatest_key_of_a_range_is_found() {
-    on_each(|world| {
-        let engine = world.open();
+    on_each(|backend| {
+        let engine = backend.open();
         fill_three_logs(&*engine);
         let last = |range: &KeyRange| {
             let found = engine.last_before(Space::Log, range).expect("undamaged");
@@ -201,8 +201,8 @@ fn the_greatest_key_of_a_range_is_found() {
 
 #[test]
 fn changes_of_one_batch_take_effect_in_order() {
-    on_each(|world| {
-        let engine = world.open();
+    on_each(|backend| {
+        let engine = backend.open();
         write(&*engine, Durability::Synced, |batch| {
             batch.put(Space::State, value("a"), value("deleted"));
             batch.put(Space::State, value("b"), value("kept"));
@@ -219,8 +219,8 @@ fn changes_of_one_batch_take_effect_in_order() {
 
 #[test]
 fn truncating_and_writing_the_same_indexes_again_leaves_the_new_entries() {
-    on_each(|world| {
-        let engine = world.open();
+    on_each(|backend| {
+        let engine = backend.open();
         fill_three_logs(&*engine);
         write(&*engine, Durability::Synced, |batch| {
             batch.delete_range(Space::Log, keys::log_from(GROUP, 5));
@@ -237,8 +237,8 @@ fn truncating_and_writing_the_same_indexes_again_leaves_the_new_entries() {
 
 #[test]
 fn what_was_written_is_there_after_reopening_synced_or_not() {
-    on_each(|world| {
-        let engine = world.open();
+    on_each(|backend| {
+        let engine = backend.open();
         fill_three_logs(&*engine);
         write(&*engine, Durability::Buffered, |batch| {
             batch.delete_range(Space::Log, keys::log_through(GROUP, 4));
@@ -247,7 +247,7 @@ fn what_was_written_is_there_after_reopening_synced_or_not() {
         engine.write(WriteBatch::new(), Durability::Synced).expect("syncs what came before");
         drop(engine);
 
-        let engine = world.open();
+        let engine = backend.open();
         assert_eq!(indexes_in(&*engine, &keys::log(GROUP), EVERYTHING), [5, 6, 7, 8, 9]);
         assert_eq!(engine.get(Space::State, &keys::vote(GROUP)), Ok(Some(value("vote"))));
     });
@@ -255,21 +255,21 @@ fn what_was_written_is_there_after_reopening_synced_or_not() {
 
 #[test]
 fn a_process_that_ends_loses_nothing_that_was_written() {
-    on_each(|world| {
-        let engine = world.open();
+    on_each(|backend| {
+        let engine = backend.open();
         write(&*engine, Durability::Buffered, |batch| {
             batch.put(Space::State, keys::vote(GROUP), value("never synced"));
         });
         drop(engine);
-        let engine = world.open();
+        let engine = backend.open();
         assert_eq!(engine.get(Space::State, &keys::vote(GROUP)), Ok(Some(value("never synced"))));
     });
 }
 
 #[test]
 fn an_empty_batch_changes_nothing_and_succeeds() {
-    on_each(|world| {
-        let engine = world.open();
+    on_each(|backend| {
+        let engine = backend.open();
         for durability in [Durability::Buffered, Durability::Synced] {
             assert_eq!(engine.write(WriteBatch::new(), durability), Ok(()));
         }
@@ -279,8 +279,8 @@ fn an_empty_batch_changes_nothing_and_succeeds() {
 
 #[test]
 fn a_store_says_what_it_uses() {
-    on_each(|world| {
-        let engine = world.open();
+    on_each(|backend| {
+        let engine = backend.open();
         let before = engine.bytes_used().expect("known");
         write(&*engine, Durability::Synced, |batch| {
             let entry = Bytes::from(vec![7; 1 << 20]);
@@ -302,11 +302,11 @@ enum Change {
 
 fn any_change() -> impl Strategy<Value = Change> {
     let space = prop_oneof![Just(Space::Log), Just(Space::State)];
-    let place = (space, 0..3_u8, 0..8_u8);
+    let pointer = (space, 0..3_u8, 0..8_u8);
     prop_oneof![
-        4 => (place.clone(), 0..1000_u16)
+        4 => (pointer.clone(), 0..1000_u16)
             .prop_map(|((space, group, index), size)| Change::Put { space, group, index, size }),
-        2 => place.prop_map(|(space, group, index)| Change::Delete { space, group, index }),
+        2 => pointer.prop_map(|(space, group, index)| Change::Delete { space, group, index }),
         1 => (0..3_u8, 0..8_u8).prop_map(|(group, index)| Change::DeleteFrom { group, index }),
         1 => (0..3_u8, 0..8_u8).prop_map(|(group, index)| Change::DeleteThrough { group, index }),
     ]

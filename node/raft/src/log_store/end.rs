@@ -31,7 +31,8 @@ fn last_held(
     if !holds_from(engine, group, 0)? {
         return Ok(None);
     }
-    let (mut held, mut free) = (0, 1);
+    let mut held = 0;
+    let mut free = 1;
     while holds_from(engine, group, free)? {
         held = free;
         free = free.checked_mul(2).ok_or_else(|| damaged.clone())?;

@@ -12,7 +12,7 @@ use openraft::EntryPayload;
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 
-use super::{GroupLog, bad, newest_term};
+use super::{GroupLog, invalid_data, newest_term};
 use crate::types::{Entry, LogId, Types, Vote};
 use crate::wire;
 use node_runtime::limits;
@@ -123,7 +123,7 @@ impl RaftLogStorage<Types> for LogStore {
         let committed = bytes.map(|bytes| wire::log_id_from_bytes(&bytes)).transpose();
         // The commit index is written without a sync, so after a power cut it may exceed the log.
         let last = self.0.lock().last;
-        Ok(committed.map_err(bad)?.min(last))
+        Ok(committed.map_err(invalid_data)?.min(last))
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> Result<(), io::Error>
@@ -180,7 +180,7 @@ impl RaftLogStorage<Types> for LogStore {
             }
             tail.truncate(start);
             tail.last = last;
-            tail.cuts += 1;
+            tail.truncations += 1;
             if tail.newest_term != known {
                 newest_term::put(&mut batch, self.0.group, tail.newest_term, tail.vote.as_ref());
             }

@@ -45,10 +45,7 @@ pub(super) fn stored(
     let body = row::get(engine, &keys::newest_term(group)).ok().flatten()?;
     let (first, rest) = body.split_first_chunk()?;
     let (term, beside) = rest.split_first_chunk()?;
-    let beside = match beside.is_empty() {
-        true => None,
-        false => Some(wire::vote_from_bytes(beside).ok()?),
-    };
+    let beside = if beside.is_empty() { None } else { Some(wire::vote_from_bytes(beside).ok()?) };
     let newest = NewestTerm { term: u64::from_be_bytes(*term), first: u64::from_be_bytes(*first) };
     let next_is_of_another_term =
         vote.is_some_and(|vote| vote.committed && vote.leader_id.term != newest.term);

@@ -11,7 +11,7 @@ use std::io;
 use node_core::ids::GroupId;
 use node_core::partition::PartitionState;
 
-use super::{GroupLog, Queued, Unrepaired, bad, newest_term, written};
+use super::{GroupLog, Queued, Unrepaired, invalid_data, newest_term, written};
 use crate::types::Entry;
 use crate::wire;
 use node_runtime::env::{DiskReader, beside_tasks};
@@ -27,7 +27,7 @@ pub(crate) fn stored_entry(
 ) -> io::Result<Option<StoredEntry>> {
     let value = engine.get(Space::Log, &keys::log_entry(group, index)).map_err(io::Error::other)?;
     let stored = value.map(|value| entry::decode(group, index, value));
-    stored.transpose().map_err(bad)
+    stored.transpose().map_err(invalid_data)
 }
 
 /// The index below which entries are known to be committed, read without an open log. The rows that
@@ -35,7 +35,8 @@ pub(crate) fn stored_entry(
 pub(crate) fn committed_end(engine: &dyn Engine, group: GroupId) -> u64 {
     let row = |key| row::get(engine, &key).ok().flatten();
     let applied = || {
-        let (head, checkpoint_list) = (row(keys::head(group))?, row(keys::checkpoint_list(group))?);
+        let head = row(keys::head(group))?;
+        let checkpoint_list = row(keys::checkpoint_list(group))?;
         PartitionState::restore(head, checkpoint_list, [])
             .ok()?
             .applied()
@@ -61,7 +62,7 @@ impl GroupLog {
         match beside_tasks(DiskReader::Consensus, get).await {
             Ok(Some(value)) => {
                 if let Ok(stored) = entry::decode(self.group, index, value) {
-                    return wire::entry_from_stored(index, stored).map_err(bad);
+                    return wire::entry_from_stored(index, stored).map_err(invalid_data);
                 }
             }
             Ok(None) | Err(StorageError::Damaged { .. }) => {}
@@ -73,21 +74,18 @@ impl GroupLog {
     /// Fetches a damaged entry from another replica, and stores it.
     pub(super) async fn repair(&self, index: u64) -> io::Result<Entry> {
         self.metrics.repair.corrupt.inc();
-        let cuts = self.lock().cuts;
-        let asks = self.gate().repairs;
-        let had = match asks {
-            true => self.ask_others(index).await?,
-            false => None,
-        };
-        let Some(stored) = had else {
+        let truncations = self.lock().truncations;
+        let may_repair = self.write_state().repairs;
+        let fetched = if may_repair { self.fetch_from_others(index).await? } else { None };
+        let Some(stored) = fetched else {
             let unrepaired = Unrepaired { group: self.group, index };
-            self.gate().unrepaired = Some(unrepaired);
-            return Err(bad(unrepaired));
+            self.write_state().unrepaired = Some(unrepaired);
+            return Err(invalid_data(unrepaired));
         };
-        self.gate().unrepaired = None;
+        self.write_state().unrepaired = None;
         // If the entry was truncated or the log was closed meanwhile, the read that started earlier
         // still gets the entry, but it is not stored.
-        if let Some(queued) = self.queue_repaired(index, &stored, cuts) {
+        if let Some(queued) = self.queue_repaired(index, &stored, truncations) {
             match written(queued).await {
                 Err(_) if self.is_closed() => {}
                 kept => {
@@ -98,10 +96,10 @@ impl GroupLog {
                 }
             }
         }
-        wire::entry_from_stored(index, stored).map_err(bad)
+        wire::entry_from_stored(index, stored).map_err(invalid_data)
     }
 
-    async fn ask_others(&self, index: u64) -> io::Result<Option<StoredEntry>> {
+    async fn fetch_from_others(&self, index: u64) -> io::Result<Option<StoredEntry>> {
         let term = self.lock().known_term(index);
         if term.is_some() {
             let found = self.repair.fetch(self.group, index, term).await;
@@ -111,16 +109,17 @@ impl GroupLog {
             // The replica returned a committed entry of another term, which supersedes the local
             // one.
         }
-        match self.follows_what_is_committed(index).await? {
-            true => Ok(self.repair.fetch(self.group, index, None).await),
-            false => Ok(None),
+        if self.matches_committed_log(index).await? {
+            Ok(self.repair.fetch(self.group, index, None).await)
+        } else {
+            Ok(None)
         }
     }
 
     /// Queues the write of a repaired entry, unless it was purged or the log was truncated since
     /// `truncations` was read. Truncations and purges update the tail BEFORE they queue their
     /// deletion, so under the tail's lock this write either precedes the deletion or is skipped.
-    fn queue_repaired(&self, index: u64, stored: &StoredEntry, cuts: u64) -> Option<Queued> {
+    fn queue_repaired(&self, index: u64, stored: &StoredEntry, truncations: u64) -> Option<Queued> {
         let mut batch = WriteBatch::default();
         let key = keys::log_entry(self.group, index);
         batch.put(Space::Log, key, entry::encode(self.group, index, stored));
@@ -130,14 +129,14 @@ impl GroupLog {
             newest_term::put(&mut batch, self.group, None, None);
         }
         let purged = tail.purged.is_some_and(|purged| index <= purged.index());
-        (tail.cuts == cuts && !purged).then(|| self.queue(batch))
+        (tail.truncations == truncations && !purged).then(|| self.queue(batch))
     }
 
     /// Whether the committed entry at `index` fits into this log. Applied entries are committed,
     /// but a later leader may have superseded the rest. So the last intact entry before `index`
     /// must equal the committed one: logs that share an entry are identical up to it (Raft, figure
     /// 3).
-    async fn follows_what_is_committed(&self, index: u64) -> io::Result<bool> {
+    async fn matches_committed_log(&self, index: u64) -> io::Result<bool> {
         let (applied_end, purged_end) = {
             let tail = self.lock();
             (tail.applied_end, tail.purged.map_or(0, |purged| purged.index() + 1))

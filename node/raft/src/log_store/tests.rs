@@ -120,7 +120,7 @@ async fn a_log_is_as_long_as_it_was_when_the_block_of_its_end_can_not_be_read() 
 }
 
 #[tokio::test]
-async fn a_log_that_was_overruled_does_not_take_in_a_committed_entry_behind_its_own() {
+async fn a_conflicting_log_is_not_repaired_with_a_committed_entry() {
     // A later leader committed other entries at 2 and 3, and this replica does not know it yet.
     let disk = disk_with(&entries(&[1, 1, 1, 1]), &[3]);
     let refused = open(&disk, &[1, 1, 3, 3]).await.map(drop);
@@ -155,7 +155,7 @@ async fn reopened(disk: &Arc<MemoryEngine>, last: u64, others: &[u64]) -> Option
 
 /// This happens when one replica is dead and the third can't commit while this one is closed.
 #[tokio::test]
-async fn the_last_entry_is_had_again_by_its_term_though_nobody_knows_it_to_be_committed() {
+async fn an_uncommitted_last_entry_is_repaired_by_its_term() {
     let (disk, _) = appended_on(&[1, 2, 2]).await;
     assert_eq!(reopened(&disk, 2, &[1, 2, 3]).await, None, "of another term it is another one");
     let (disk, _) = appended_on(&[1, 2, 2]).await;
@@ -207,7 +207,7 @@ async fn an_applied_entry_is_repaired_without_looking_at_those_before_it() {
 }
 
 #[tokio::test]
-async fn a_missing_entry_is_an_error_to_whoever_applies_the_log_and_never_its_end() {
+async fn a_missing_entry_fails_the_apply_stream_instead_of_ending_it() {
     let mut stored = entries(&[1, 1, 1, 1]);
     stored.remove(&2);
     let disk = disk_with(&stored, &[]);
@@ -220,7 +220,7 @@ async fn a_missing_entry_is_an_error_to_whoever_applies_the_log_and_never_its_en
 }
 
 #[tokio::test]
-async fn a_missing_entry_is_had_again_from_another_replica() {
+async fn a_missing_entry_is_repaired_from_another_replica() {
     let mut stored = entries(&[1, 1, 1, 1]);
     stored.remove(&2);
     let disk = disk_with(&stored, &[]);
@@ -229,7 +229,7 @@ async fn a_missing_entry_is_had_again_from_another_replica() {
 }
 
 #[tokio::test]
-async fn what_is_damaged_is_an_error_at_once_where_nobody_shall_be_asked() {
+async fn damage_is_an_error_while_repairs_are_disabled() {
     let disk = disk_with(&entries(&[1, 1]), &[1]);
     let others = others(&[1, 1]);
     let opened = GroupLog::open_repairing(parts(&disk, others.clone()), false).await.map(drop);
@@ -245,7 +245,7 @@ async fn what_is_damaged_is_an_error_at_once_where_nobody_shall_be_asked() {
 }
 
 #[tokio::test]
-async fn a_closed_log_writes_nothing_more_whoever_is_at_work_on_it() {
+async fn a_closed_log_rejects_every_write() {
     let disk = disk_with(&entries(&[1]), &[]);
     let log = open(&disk, &[]).await.expect("whole");
     let writer = log.writer.clone();
@@ -265,14 +265,14 @@ async fn a_closed_log_writes_nothing_more_whoever_is_at_work_on_it() {
     assert_eq!(disk.get(Space::State, &keys::vote(GROUP)), Ok(None));
     assert_eq!(disk.get(Space::State, &keys::last_purged(GROUP)), Ok(None));
     assert_eq!(disk.get(Space::Log, &keys::log_entry(GROUP, 1)), Ok(None));
-    assert!(disk.get(Space::Log, &keys::log_entry(GROUP, 0)).is_ok_and(|it| it.is_some()));
+    assert!(disk.get(Space::Log, &keys::log_entry(GROUP, 0)).is_ok_and(|value| value.is_some()));
 }
 
 /// A replica that serves entry 2 only when the test releases it.
 struct Slow {
     entries: BTreeMap<u64, StoredEntry>,
-    asked: Notify,
-    go_on: Notify,
+    requested: Notify,
+    release: Notify,
 }
 
 impl EntrySource for Arc<Slow> {
@@ -285,8 +285,8 @@ impl EntrySource for Arc<Slow> {
         let slow = self.clone();
         Box::pin(async move {
             if index == 2 {
-                slow.asked.notify_one();
-                slow.go_on.notified().await;
+                slow.requested.notify_one();
+                slow.release.notified().await;
             }
             slow.entries.get(&index).cloned()
         })
@@ -297,13 +297,14 @@ impl EntrySource for Arc<Slow> {
 async fn read_damaged(
     disk: &Arc<MemoryEngine>,
 ) -> (Arc<GroupLog>, Arc<Slow>, JoinHandle<io::Result<Vec<Entry>>>) {
-    let (asked, go_on) = (Notify::new(), Notify::new());
-    let slow = Arc::new(Slow { entries: entries(&[1, 1, 1, 1]), asked, go_on });
+    let requested = Notify::new();
+    let release = Notify::new();
+    let slow = Arc::new(Slow { entries: entries(&[1, 1, 1, 1]), requested, release });
     let log = GroupLog::open_repairing(parts(disk, Arc::new(slow.clone())), true);
     let log = log.await.expect("its last entry is whole");
     let reader = log.clone();
     let reading = tokio::spawn(async move { reader.read(2, 3, 1).await });
-    slow.asked.notified().await;
+    slow.requested.notified().await;
     (log, slow, reading)
 }
 
@@ -319,7 +320,7 @@ async fn a_repaired_entry_is_not_written_behind_a_truncation_or_purge_that_took_
         } else {
             store.truncate_after(Some(log_id(1, 1))).await.expect("written");
         }
-        slow.go_on.notify_one();
+        slow.release.notify_one();
 
         let read = reading.await.expect("it ends").expect("whoever began before gets it");
         assert_eq!(terms(&read), [1]);
@@ -331,11 +332,11 @@ async fn a_repaired_entry_is_not_written_behind_a_truncation_or_purge_that_took_
 /// Otherwise openraft logs an error when a leader is closed while it reads a damaged entry for a
 /// follower.
 #[tokio::test]
-async fn whoever_reads_a_damaged_entry_gets_it_though_the_log_is_closed_meanwhile() {
+async fn a_read_of_a_damaged_entry_succeeds_if_the_log_closes_meanwhile() {
     let disk = disk_with(&entries(&[1, 1, 1, 1]), &[2]);
     let (log, slow, reading) = read_damaged(&disk).await;
     log.close();
-    slow.go_on.notify_one();
+    slow.release.notify_one();
     let read = reading.await.expect("it ends").expect("it is had from another replica");
     assert_eq!(terms(&read), [1]);
 }

@@ -1,6 +1,5 @@
 //! Tests snapshots: installing one across a power cut, and opening a purged log without one.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use node_core::ids::GroupId;
@@ -9,7 +8,7 @@ use openraft::storage::RaftLogStorage;
 
 use super::*;
 use crate::bare_machine::BareMachine;
-use crate::harness::Alone;
+use crate::harness::NoReplicas;
 use crate::log_store::{LogParts, LogStore};
 use node_runtime::metrics::Metrics;
 use node_storage::entry::{self, EntryKind, StoredEntry};
@@ -48,7 +47,7 @@ impl Engine for CutDisk {
     }
 
     fn write(&self, batch: WriteBatch, _: Durability) -> Result<(), StorageError> {
-        let mut left = self.writes_left.lock().expect("whole");
+        let mut left = self.writes_left.lock();
         if !batch.is_empty() && *left > 0 {
             *left -= 1;
             self.memory.write(batch, Durability::Synced)?;
@@ -76,7 +75,7 @@ async fn open_as(state: BareMachine, engine: Arc<dyn Engine>) -> (Arc<GroupLog>,
         group: GROUP,
         engine: engine.clone(),
         writer: LogWriter::on_task(engine.clone(), SyncDelay::fixed(Duration::ZERO)),
-        repair: Arc::new(Alone),
+        repair: Arc::new(NoReplicas),
         keeps_committed: true,
         metrics: Arc::new(Metrics::new()),
     };
@@ -86,7 +85,8 @@ async fn open_as(state: BareMachine, engine: Arc<dyn Engine>) -> (Arc<GroupLog>,
 }
 
 fn with_five_entries() -> MemoryEngine {
-    let (memory, mut entries) = (MemoryEngine::new(), WriteBatch::new());
+    let memory = MemoryEngine::new();
+    let mut entries = WriteBatch::new();
     for index in 0..5 {
         let stored = StoredEntry { term: 1, kind: EntryKind::Blank, payload: Bytes::new() };
         let value = entry::encode(GROUP, index, &stored);
@@ -98,7 +98,8 @@ fn with_five_entries() -> MemoryEngine {
 
 #[tokio::test]
 async fn a_snapshot_and_the_log_it_replaces_change_together_wherever_the_power_is_cut() {
-    let (last, snapshot) = (log_id(2, 9), BareMachine::snapshot_at(position(&log_id(2, 9))));
+    let last = log_id(2, 9);
+    let snapshot = BareMachine::snapshot_at(position(&log_id(2, 9)));
     let mut ends = Vec::new();
     for cut in 0..4 {
         let memory = with_five_entries();

@@ -11,23 +11,23 @@ use quipu_proto::peer::v1 as pb;
 use uuid::Uuid;
 
 /// Encodes the local node's report.
-pub fn write(cluster_report: &NodeReport) -> pb::SurveyResponse {
-    let replicas = cluster_report.replicas.iter().map(|(group, replica)| pb::ReplicaSurvey {
+pub fn write(report: &NodeReport) -> pb::SurveyResponse {
+    let replicas = report.replicas.iter().map(|(group, replica)| pb::ReplicaSurvey {
         group: group.0,
         replica: replica.replica.0,
         runs: replica.runs,
         bytes: replica.bytes,
         time_ahead_ms: replica.time_ahead_ms,
-        leads: replica.leads.as_ref().map(write_lead),
+        leads: replica.leads.as_ref().map(write_leader),
     });
     pb::SurveyResponse {
-        disk_free_bytes: cluster_report.disk_free_bytes,
-        disk_reserve_bytes: cluster_report.disk_reserve_bytes,
-        sync_p99_us: cluster_report.sync_p99_us,
-        unreachable: cluster_report.unreachable.iter().map(|node| Bytes::from(*node)).collect(),
+        disk_free_bytes: report.disk_free_bytes,
+        disk_reserve_bytes: report.disk_reserve_bytes,
+        sync_p99_us: report.sync_p99_us,
+        unreachable: report.unreachable.iter().map(|node| Bytes::from(*node)).collect(),
         replicas: replicas.collect(),
-        tables: cluster_report.tables.iter().map(write_table).collect(),
-        misplaced_keys: cluster_report.misplaced_keys.iter().map(|group| group.0).collect(),
+        tables: report.tables.iter().map(write_table).collect(),
+        misplaced_keys: report.misplaced_keys.iter().map(|group| group.0).collect(),
     }
 }
 
@@ -42,7 +42,7 @@ fn read_table(usage: &pb::TableUsage) -> Option<TableUsage> {
     Some(TableUsage { table, group: GroupId(usage.group), used: usage.used, limit: usage.limit })
 }
 
-fn write_lead(lead: &LeaderReport) -> pb::LeadSurvey {
+fn write_leader(lead: &LeaderReport) -> pb::LeadSurvey {
     let members = lead.members.iter().map(|(replica, member)| pb::MemberSurvey {
         replica: replica.0,
         node: Bytes::from(member.node),
@@ -53,13 +53,13 @@ fn write_lead(lead: &LeaderReport) -> pb::LeadSurvey {
 }
 
 /// Decodes another node's report; `None` if it is malformed.
-pub fn read(answer: pb::SurveyResponse) -> Option<NodeReport> {
+pub fn read(response: pb::SurveyResponse) -> Option<NodeReport> {
     let unreachable: Option<BTreeSet<NodeUuid>> =
-        answer.unreachable.iter().map(|uuid| node_of(uuid)).collect();
+        response.unreachable.iter().map(|uuid| node_of(uuid)).collect();
     let mut replicas = BTreeMap::new();
-    for replica in answer.replicas {
+    for replica in response.replicas {
         let leads = match replica.leads {
-            Some(lead) => Some(read_lead(&lead)?),
+            Some(lead) => Some(read_leader(&lead)?),
             None => None,
         };
         let read = ReplicaReport {
@@ -72,23 +72,24 @@ pub fn read(answer: pb::SurveyResponse) -> Option<NodeReport> {
         replicas.insert(GroupId(replica.group), read);
     }
     Some(NodeReport {
-        disk_free_bytes: answer.disk_free_bytes,
-        disk_reserve_bytes: answer.disk_reserve_bytes,
-        sync_p99_us: answer.sync_p99_us,
+        disk_free_bytes: response.disk_free_bytes,
+        disk_reserve_bytes: response.disk_reserve_bytes,
+        sync_p99_us: response.sync_p99_us,
         clock_skew_ms: None,
         unreachable: unreachable?,
         replicas,
-        tables: answer.tables.iter().filter_map(read_table).collect(),
-        misplaced_keys: answer.misplaced_keys.into_iter().map(GroupId).collect(),
+        tables: response.tables.iter().filter_map(read_table).collect(),
+        misplaced_keys: response.misplaced_keys.into_iter().map(GroupId).collect(),
     })
 }
 
-fn read_lead(lead: &pb::LeadSurvey) -> Option<LeaderReport> {
+fn read_leader(lead: &pb::LeadSurvey) -> Option<LeaderReport> {
     let members: Option<BTreeMap<ReplicaId, ReplicaProgress>> = lead
         .members
         .iter()
         .map(|member| {
-            let (node, matched) = (node_of(&member.node)?, member.matched_index);
+            let node = node_of(&member.node)?;
+            let matched = member.matched_index;
             Some((
                 ReplicaId(member.replica),
                 ReplicaProgress { node, voter: member.voter, matched },
@@ -107,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn a_report_survives_a_round_trip() {
         let node = NodeUuid(Uuid::from_u128(7));
         let member = ReplicaProgress { node, voter: true, matched: None };
         let lead =
@@ -119,7 +120,7 @@ mod tests {
             time_ahead_ms: 5,
             leads: Some(lead),
         };
-        let cluster_report = NodeReport {
+        let report = NodeReport {
             disk_free_bytes: Some(1),
             disk_reserve_bytes: 2,
             sync_p99_us: None,
@@ -129,11 +130,11 @@ mod tests {
             tables: vec![TableUsage { table: Table::Groups, group: GroupId(2), used: 8, limit: 9 }],
             misplaced_keys: [GroupId(1_000)].into(),
         };
-        assert_eq!(read(write(&cluster_report)), Some(cluster_report));
-        let bad = pb::SurveyResponse {
+        assert_eq!(read(write(&report)), Some(report));
+        let malformed = pb::SurveyResponse {
             unreachable: vec![Bytes::from_static(b"no uuid")],
             ..pb::SurveyResponse::default()
         };
-        assert_eq!(read(bad), None);
+        assert_eq!(read(malformed), None);
     }
 }

@@ -6,10 +6,11 @@
 //! A missing response counts as "not confirmed"; the caller then falls back to heartbeats.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use parking_lot::Mutex;
 use quipu_proto::peer::v1 as pb;
 use quipu_proto::peer::v1::raft_client::RaftClient;
 use tokio::sync::{mpsc, oneshot};
@@ -22,18 +23,18 @@ use node_runtime::limits;
 
 /// The confirmation stream to one node, opened by the first request.
 #[derive(Default)]
-pub(super) struct Confirmations(Mutex<Option<mpsc::Sender<Question>>>);
+pub(super) struct Confirmations(Mutex<Option<mpsc::Sender<QueuedRequest>>>);
 
-struct Question {
+struct QueuedRequest {
     request: pb::ConfirmLeaderRequest,
-    answer: oneshot::Sender<bool>,
+    reply: oneshot::Sender<bool>,
 }
 
 /// The requests of one stream that await a response.
 #[derive(Default)]
-struct Unanswered {
+struct InFlight {
     /// The waiting callers, grouped by message, oldest first.
-    askers: VecDeque<Vec<oneshot::Sender<bool>>>,
+    waiters: VecDeque<Vec<oneshot::Sender<bool>>>,
     /// The other node has announced that it accepts several requests in one message.
     takes_more: bool,
 }
@@ -41,33 +42,33 @@ struct Unanswered {
 impl Confirmations {
     /// Whether the remote replica confirms the leader within `deadline`. `client` supplies the
     /// connection if a stream has to be opened.
-    pub(super) async fn ask(
+    pub(super) async fn confirm(
         &self,
         request: pb::ConfirmLeaderRequest,
         deadline: Duration,
         client: impl FnOnce() -> Option<RaftClient<Connection>>,
     ) -> bool {
-        let (answer, answered) = oneshot::channel();
-        let Some(questions) = self.questions(client) else { return false };
-        if questions.try_send(Question { request, answer }).is_err() {
+        let (reply, replied) = oneshot::channel();
+        let Some(queue) = self.sender(client) else { return false };
+        if queue.try_send(QueuedRequest { request, reply }).is_err() {
             return false;
         }
-        matches!(timeout(deadline, answered).await, Ok(Ok(true)))
+        matches!(timeout(deadline, replied).await, Ok(Ok(true)))
     }
 
-    fn questions(
+    fn sender(
         &self,
         client: impl FnOnce() -> Option<RaftClient<Connection>>,
-    ) -> Option<mpsc::Sender<Question>> {
-        let mut open = locked(&self.0);
-        if let Some(questions) = open.as_ref().filter(|questions| !questions.is_closed()) {
-            return Some(questions.clone());
+    ) -> Option<mpsc::Sender<QueuedRequest>> {
+        let mut open = self.0.lock();
+        if let Some(queue) = open.as_ref().filter(|queue| !queue.is_closed()) {
+            return Some(queue.clone());
         }
         let client = client()?;
-        let (sender, questions) = mpsc::channel(limits::CONFIRMATIONS_QUEUED_MAX);
+        let (sender, queue) = mpsc::channel(limits::CONFIRMATIONS_QUEUED_MAX);
         node_runtime::env::spawn(async move {
             // Waiting callers learn of a failure when their senders are dropped.
-            let _ = pass_answers(client, questions).await;
+            let _ = run_stream(client, queue).await;
         });
         *open = Some(sender.clone());
         Some(sender)
@@ -75,84 +76,82 @@ impl Confirmations {
 
     /// Drops the stream, so that the next request opens a new one.
     pub(super) fn reset(&self) {
-        locked(&self.0).take();
+        self.0.lock().take();
     }
 }
 
-async fn pass_answers(
+async fn run_stream(
     mut client: RaftClient<Connection>,
-    questions: mpsc::Receiver<Question>,
+    queue: mpsc::Receiver<QueuedRequest>,
 ) -> Result<(), Status> {
-    let unanswered = Arc::new(Mutex::new(Unanswered::default()));
-    let asked = unanswered.clone();
-    let waiting = ReceiverStream::new(questions).ready_chunks(limits::CONFIRMATIONS_AT_ONCE);
-    let requests = waiting.flat_map(move |all| futures::stream::iter(locked(&asked).ask(all)));
-    let mut answers = client.confirm_leader(requests).await?.into_inner();
-    while let Some(answer) = answers.message().await? {
-        locked(&unanswered).answer(answer);
+    let in_flight = Arc::new(Mutex::new(InFlight::default()));
+    let sending = in_flight.clone();
+    let waiting = ReceiverStream::new(queue).ready_chunks(limits::CONFIRMATIONS_AT_ONCE);
+    let requests = waiting.flat_map(move |all| futures::stream::iter(sending.lock().enqueue(all)));
+    let mut replies = client.confirm_leader(requests).await?.into_inner();
+    while let Some(reply) = replies.message().await? {
+        in_flight.lock().complete(reply);
     }
     Ok(())
 }
 
-impl Unanswered {
-    fn ask(&mut self, questions: Vec<Question>) -> Vec<pb::ConfirmLeaderRequest> {
+impl InFlight {
+    fn enqueue(&mut self, queue: Vec<QueuedRequest>) -> Vec<pb::ConfirmLeaderRequest> {
         let mut messages: Vec<pb::ConfirmLeaderRequest> = Vec::new();
-        for Question { request, answer } in questions {
-            match messages.last_mut().zip(self.askers.back_mut()).filter(|_| self.takes_more) {
-                Some((message, askers)) => {
+        for QueuedRequest { request, reply } in queue {
+            match messages.last_mut().zip(self.waiters.back_mut()).filter(|_| self.takes_more) {
+                Some((message, waiters)) => {
                     message.more.push(request);
-                    askers.push(answer);
+                    waiters.push(reply);
                 }
                 None => {
                     messages.push(request);
-                    self.askers.push_back(vec![answer]);
+                    self.waiters.push_back(vec![reply]);
                 }
             }
         }
         messages
     }
 
-    fn answer(&mut self, answer: pb::ConfirmLeaderResponse) {
-        self.takes_more = answer.takes_more;
-        let answers = std::iter::once(answer.confirmed).chain(answer.more);
-        for (asker, confirmed) in self.askers.pop_front().into_iter().flatten().zip(answers) {
+    fn complete(&mut self, reply: pb::ConfirmLeaderResponse) {
+        self.takes_more = reply.takes_more;
+        let replies = std::iter::once(reply.confirmed).chain(reply.more);
+        for (waiter, confirmed) in self.waiters.pop_front().into_iter().flatten().zip(replies) {
             // The caller may have timed out.
-            let _ = asker.send(confirmed);
+            let _ = waiter.send(confirmed);
         }
     }
-}
-
-fn locked<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn three_questions() -> (Vec<Question>, Vec<oneshot::Receiver<bool>>) {
-        let question = |term| {
-            let (answer, answered) = oneshot::channel();
+    fn three_requests() -> (Vec<QueuedRequest>, Vec<oneshot::Receiver<bool>>) {
+        let queued = |term| {
+            let (reply, replied) = oneshot::channel();
             let request = pb::ConfirmLeaderRequest { term, ..Default::default() };
-            (Question { request, answer }, answered)
+            (QueuedRequest { request, reply }, replied)
         };
-        (1..=3).map(question).unzip()
+        (1..=3).map(queued).unzip()
     }
 
     #[test]
-    fn questions_share_a_message_once_the_other_node_takes_that_and_each_gets_its_own_answer() {
-        let answer =
+    fn requests_are_batched_once_the_peer_supports_it_and_get_their_own_responses() {
+        let reply =
             |confirmed, more| pb::ConfirmLeaderResponse { confirmed, more, takes_more: true };
-        let mut unanswered = Unanswered::default();
-        let ((first, single), (second, shared)) = (three_questions(), three_questions());
-        assert_eq!(unanswered.ask(first).len(), 3);
-        unanswered.answer(answer(true, Vec::new()));
-        let [message] = &unanswered.ask(second)[..] else { panic!("more than one message") };
+        let mut in_flight = InFlight::default();
+        let (first, single) = three_requests();
+        let (second, shared) = three_requests();
+        assert_eq!(in_flight.enqueue(first).len(), 3);
+        in_flight.complete(reply(true, Vec::new()));
+        let [message] = &in_flight.enqueue(second)[..] else { panic!("more than one message") };
         assert_eq!([message.term, message.more[0].term, message.more[1].term], [1, 2, 3]);
-        unanswered.answer(answer(false, Vec::new()));
-        unanswered.answer(answer(true, Vec::new()));
-        unanswered.answer(answer(false, vec![false, true]));
-        let heard = single.into_iter().chain(shared).map(|mut it| it.try_recv().unwrap());
-        assert_eq!(heard.collect::<Vec<_>>(), [true, false, true, false, false, true]);
+        in_flight.complete(reply(false, Vec::new()));
+        in_flight.complete(reply(true, Vec::new()));
+        in_flight.complete(reply(false, vec![false, true]));
+        let results =
+            single.into_iter().chain(shared).map(|mut receiver| receiver.try_recv().unwrap());
+        assert_eq!(results.collect::<Vec<_>>(), [true, false, true, false, false, true]);
     }
 }

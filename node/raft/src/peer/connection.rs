@@ -6,8 +6,8 @@
 //! header; node heartbeats detect a wrong node among those.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use futures::future::{BoxFuture, Either, Ready, ready};
 use http::{HeaderValue, Request, Response};
 use hyper_util::rt::TokioIo;
 use node_core::ids::NodeUuid;
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 use tonic::Status;
 use tonic::body::Body;
@@ -88,7 +89,8 @@ impl Service<Request<Body>> for Connection {
             request.headers_mut().insert(NODE_HEADER, node.clone());
         }
         let response = self.channel.call(request);
-        let (is_wrong, last_failure) = (self.reached_wrong_node.clone(), self.last_failure.clone());
+        let is_wrong = self.reached_wrong_node.clone();
+        let last_failure = self.last_failure.clone();
         Box::pin(async move {
             let response = response.await?;
             if let Some(why) = response.headers().get(WRONG_NODE_HEADER) {
@@ -153,10 +155,12 @@ fn channel(
         .http2_keep_alive_interval(limits::KEEP_ALIVE_INTERVAL)
         .keep_alive_timeout(limits::KEEP_ALIVE_ANSWER_MAX)
         .keep_alive_while_idle(true);
-    let (network, address) = (network.clone(), address.to_owned());
+    let network = network.clone();
+    let address = address.to_owned();
     let last_failure = last_failure.clone();
     let connector = tower::service_fn(move |_: http::Uri| {
-        let (network, address) = (network.clone(), address.clone());
+        let network = network.clone();
+        let address = address.clone();
         let last_failure = last_failure.clone();
         async move {
             // Calls that were queued before the failure was known would otherwise each try in turn.
@@ -177,12 +181,12 @@ fn channel(
 impl LastFailure {
     fn note(&self, error: Option<&io::Error>) {
         let refused = error.map(|error| (Instant::now(), error.kind(), error.to_string()));
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = refused;
+        *self.0.lock() = refused;
     }
 
     /// Returns the failure if it is more recent than `age`.
     pub(super) fn within(&self, age: Duration) -> Option<io::Error> {
-        let refused = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let refused = self.0.lock();
         let (at, kind, text) = refused.as_ref()?;
         (at.elapsed() < age).then(|| io::Error::new(*kind, text.clone()))
     }

@@ -17,12 +17,12 @@ use node_runtime::env::{Listener, Network, Socket};
 #[derive(Clone)]
 pub(crate) struct Follower {
     received: Arc<AtomicU64>,
-    may_answer: watch::Sender<u64>,
+    responses_allowed: watch::Sender<u64>,
 }
 
 impl Follower {
     pub(crate) fn new() -> Self {
-        Self { received: Arc::default(), may_answer: watch::Sender::new(u64::MAX) }
+        Self { received: Arc::default(), responses_allowed: watch::Sender::new(u64::MAX) }
     }
 
     pub(crate) fn received(&self) -> u64 {
@@ -30,38 +30,38 @@ impl Follower {
     }
 
     /// Withholds the responses to all further appends.
-    pub(crate) fn falls_silent(&self) {
-        self.may_answer.send_replace(self.received());
+    pub(crate) fn stop_responding(&self) {
+        self.responses_allowed.send_replace(self.received());
     }
 
-    pub(crate) fn answers_one(&self) {
-        self.may_answer.send_modify(|count| *count += 1);
+    pub(crate) fn respond_once(&self) {
+        self.responses_allowed.send_modify(|count| *count += 1);
     }
 }
 
-type Answer<T> = Result<Response<T>, Status>;
-type Answers<T> = BoxStream<'static, Result<T, Status>>;
+type RpcResult<T> = Result<Response<T>, Status>;
+type Responses<T> = BoxStream<'static, Result<T, Status>>;
 
-fn not_here<T>() -> Answer<T> {
+fn unsupported<T>() -> RpcResult<T> {
     Err(Status::unavailable("this follower only votes and appends"))
 }
 
 #[tonic::async_trait]
 impl pb::raft_server::Raft for Follower {
-    type AppendEntriesStream = Answers<pb::AppendEntriesResponse>;
-    type ConfirmLeaderStream = Answers<pb::ConfirmLeaderResponse>;
+    type AppendEntriesStream = Responses<pb::AppendEntriesResponse>;
+    type ConfirmLeaderStream = Responses<pb::ConfirmLeaderResponse>;
 
     async fn append_entries(
         &self,
         request: Request<Streaming<pb::AppendEntriesRequest>>,
-    ) -> Answer<Self::AppendEntriesStream> {
+    ) -> RpcResult<Self::AppendEntriesStream> {
         let follower = self.clone();
-        let answers = request.into_inner().map(move |request| {
-            let (mut may_answer, request) = (follower.may_answer.subscribe(), request);
-            let place = follower.received.fetch_add(1, Ordering::Relaxed);
+        let responses = request.into_inner().map(move |request| {
+            let mut responses_allowed = follower.responses_allowed.subscribe();
+            let sequence = follower.received.fetch_add(1, Ordering::Relaxed);
             async move {
                 let request = request?;
-                drop(may_answer.wait_for(|count| place < *count).await);
+                drop(responses_allowed.wait_for(|count| sequence < *count).await);
                 let last = request.entries.last().and_then(|entry| entry.id);
                 Ok(pb::AppendEntriesResponse {
                     status: pb::append_entries_response::Status::Matched.into(),
@@ -70,10 +70,10 @@ impl pb::raft_server::Raft for Follower {
                 })
             }
         });
-        Ok(Response::new(answers.buffered(64).boxed()))
+        Ok(Response::new(responses.buffered(64).boxed()))
     }
 
-    async fn vote(&self, request: Request<pb::VoteRequest>) -> Answer<pb::VoteResponse> {
+    async fn vote(&self, request: Request<pb::VoteRequest>) -> RpcResult<pb::VoteResponse> {
         let vote = request.into_inner().vote;
         Ok(Response::new(pb::VoteResponse { vote, granted: true, last: None }))
     }
@@ -81,44 +81,50 @@ impl pb::raft_server::Raft for Follower {
     async fn heartbeats(
         &self,
         _: Request<pb::HeartbeatsRequest>,
-    ) -> Answer<pb::HeartbeatsResponse> {
-        not_here()
+    ) -> RpcResult<pb::HeartbeatsResponse> {
+        unsupported()
     }
 
     async fn confirm_leader(
         &self,
         _: Request<Streaming<pb::ConfirmLeaderRequest>>,
-    ) -> Answer<Self::ConfirmLeaderStream> {
-        not_here()
+    ) -> RpcResult<Self::ConfirmLeaderStream> {
+        unsupported()
     }
 
     async fn transfer_leader(
         &self,
         _: Request<pb::TransferLeaderRequest>,
-    ) -> Answer<pb::TransferLeaderResponse> {
-        not_here()
+    ) -> RpcResult<pb::TransferLeaderResponse> {
+        unsupported()
     }
 
     async fn install_snapshot(
         &self,
         _: Request<pb::InstallSnapshotRequest>,
-    ) -> Answer<pb::InstallSnapshotResponse> {
-        not_here()
+    ) -> RpcResult<pb::InstallSnapshotResponse> {
+        unsupported()
     }
 
-    async fn read_index(&self, _: Request<pb::ReadIndexRequest>) -> Answer<pb::ReadIndexResponse> {
-        not_here()
+    async fn read_index(
+        &self,
+        _: Request<pb::ReadIndexRequest>,
+    ) -> RpcResult<pb::ReadIndexResponse> {
+        unsupported()
     }
 
-    async fn read_entry(&self, _: Request<pb::ReadEntryRequest>) -> Answer<pb::ReadEntryResponse> {
-        not_here()
+    async fn read_entry(
+        &self,
+        _: Request<pb::ReadEntryRequest>,
+    ) -> RpcResult<pb::ReadEntryResponse> {
+        unsupported()
     }
 }
 
 /// An in-process network that connects to the two followers.
-pub(crate) struct Near(pub [Follower; 2]);
+pub(crate) struct InProcessNetwork(pub [Follower; 2]);
 
-impl Network for Near {
+impl Network for InProcessNetwork {
     fn listen(&self, _: String) -> BoxFuture<'static, io::Result<Listener>> {
         std::future::ready(Err(io::ErrorKind::Unsupported.into())).boxed()
     }

@@ -41,7 +41,7 @@ impl From<GroupsPage> for v1::ListGroupsRequest {
 }
 
 impl From<v1::ListGroupsResponse> for GroupNames {
-    fn from(told: v1::ListGroupsResponse) -> Self {
-        Self { names: told.groups, more: told.more, of_topic: told.of_topic }
+    fn from(response: v1::ListGroupsResponse) -> Self {
+        Self { names: response.groups, more: response.more, of_topic: response.of_topic }
     }
 }

@@ -5,13 +5,14 @@ mod access;
 mod admin;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use node_core::ids::NodeUuid;
+use parking_lot::Mutex;
 use quipu_proto::peer::v1 as pb;
 use quipu_proto::peer::v1::peer_client::PeerClient;
 use quipu_proto::peer::v1::raft_client::RaftClient;
@@ -28,7 +29,7 @@ use super::groups::{GroupNames, GroupsPage};
 use node_runtime::env::Network;
 use node_runtime::limits;
 
-type Answer<T> = Result<T, PeerError>;
+type PeerResult<T> = Result<T, PeerError>;
 
 /// The connections to one node.
 pub struct PeerLink {
@@ -46,7 +47,7 @@ type Lane = Mutex<Option<Connection>>;
 
 /// Which of the three connections a call uses.
 #[derive(Debug, Clone, Copy)]
-enum On {
+enum LaneKind {
     Appends,
     Control,
     Bulk,
@@ -54,7 +55,7 @@ enum On {
 
 struct Heartbeat {
     request: pb::AppendEntriesRequest,
-    answer: oneshot::Sender<Answer<pb::AppendEntriesResponse>>,
+    reply: oneshot::Sender<PeerResult<pb::AppendEntriesResponse>>,
 }
 
 impl PeerLink {
@@ -89,31 +90,31 @@ impl PeerLink {
     /// dead, because a half-open connection would delay its return until it times out.
     pub fn reset(&self) {
         for lane in &self.lanes {
-            lane.lock().unwrap_or_else(PoisonError::into_inner).take();
+            lane.lock().take();
         }
         self.confirmations.reset();
     }
 
     /// Returns the connection for a call, or fails fast if a connection attempt has just failed.
-    fn channel(&self, on: On) -> Answer<Connection> {
+    fn channel(&self, kind: LaneKind) -> PeerResult<Connection> {
         match self.last_failure.within(limits::CONNECT_AGAIN) {
             Some(error) => Err(PeerError::Unreachable {
                 address: self.address.clone(),
                 reason: error.to_string(),
             }),
-            None => self.channel_for_beats(on),
+            None => self.channel_without_fail_fast(kind),
         }
     }
 
     /// Like `channel`, but never fails fast: node heartbeats must detect that the node is back.
-    fn channel_for_beats(&self, on: On) -> Answer<Connection> {
-        let lane = match on {
-            On::Appends => &self.lanes[0],
-            On::Control => &self.lanes[1],
-            On::Bulk => &self.lanes[2],
+    fn channel_without_fail_fast(&self, kind: LaneKind) -> PeerResult<Connection> {
+        let lane = match kind {
+            LaneKind::Appends => &self.lanes[0],
+            LaneKind::Control => &self.lanes[1],
+            LaneKind::Bulk => &self.lanes[2],
         };
-        let mut lane = lane.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(channel) = lane.as_ref().filter(|it| !it.reached_wrong_node()) {
+        let mut lane = lane.lock();
+        if let Some(channel) = lane.as_ref().filter(|channel| !channel.reached_wrong_node()) {
             return Ok(channel.clone());
         }
         let channel = Connection::new(&self.network, &self.address, self.node, &self.last_failure)?;
@@ -121,21 +122,21 @@ impl PeerLink {
         Ok(channel)
     }
 
-    fn raft(&self, on: On) -> Answer<RaftClient<Connection>> {
-        Ok(RaftClient::new(self.channel(on)?)
+    fn raft(&self, kind: LaneKind) -> PeerResult<RaftClient<Connection>> {
+        Ok(RaftClient::new(self.channel(kind)?)
             .max_decoding_message_size(limits::PEER_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(limits::PEER_MESSAGE_BYTES_MAX))
     }
 
-    fn peer(&self) -> Answer<PeerClient<Connection>> {
-        Ok(PeerClient::new(self.channel(On::Control)?))
+    fn peer(&self) -> PeerResult<PeerClient<Connection>> {
+        Ok(PeerClient::new(self.channel(LaneKind::Control)?))
     }
 
     async fn within<T>(
         &self,
         deadline: Duration,
         call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
-    ) -> Answer<T> {
+    ) -> PeerResult<T> {
         match timeout(deadline, call).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => Err(PeerError::of_status(&self.address, &status)),
@@ -148,24 +149,25 @@ impl PeerLink {
     pub async fn append_entries(
         self: &Arc<Self>,
         requests: impl Stream<Item = pb::AppendEntriesRequest> + Send + 'static,
-    ) -> Answer<BoxStream<'static, Answer<pb::AppendEntriesResponse>>> {
+    ) -> PeerResult<BoxStream<'static, PeerResult<pb::AppendEntriesResponse>>> {
         let sent = Arc::new(AtomicU64::new(0));
         let counter = sent.clone();
         let requests = requests.inspect(move |_| {
             counter.fetch_add(1, Ordering::Relaxed);
         });
-        let mut client = self.raft(On::Appends)?;
-        let answers =
+        let mut client = self.raft(LaneKind::Appends)?;
+        let replies =
             self.within(limits::APPEND_ANSWER_MAX, client.append_entries(requests)).await?;
-        let state = Some((answers, 0_u64));
+        let state = Some((replies, 0_u64));
         let link = self.clone();
-        let answers = futures::stream::unfold(state, move |state| {
-            let (link, sent) = (link.clone(), sent.clone());
+        let replies = futures::stream::unfold(state, move |state| {
+            let link = link.clone();
+            let sent = sent.clone();
             async move {
-                let (mut answers, received) = state?;
+                let (mut replies, received) = state?;
                 loop {
-                    return match timeout(limits::APPEND_ANSWER_MAX, answers.message()).await {
-                        Ok(Ok(Some(answer))) => Some((Ok(answer), Some((answers, received + 1)))),
+                    return match timeout(limits::APPEND_ANSWER_MAX, replies.message()).await {
+                        Ok(Ok(Some(reply))) => Some((Ok(reply), Some((replies, received + 1)))),
                         Ok(Ok(None)) => None,
                         Ok(Err(status)) => {
                             Some((Err(PeerError::of_status(&link.address, &status)), None))
@@ -180,7 +182,7 @@ impl PeerLink {
                 }
             }
         });
-        Ok(answers.boxed())
+        Ok(replies.boxed())
     }
 
     /// Sends a heartbeat, together with those of other groups that are due at the same time.
@@ -188,15 +190,15 @@ impl PeerLink {
         self: &Arc<Self>,
         request: pb::AppendEntriesRequest,
         deadline: Duration,
-    ) -> Answer<pb::AppendEntriesResponse> {
-        let (answer, answered) = oneshot::channel();
+    ) -> PeerResult<pb::AppendEntriesResponse> {
+        let (reply, replied) = oneshot::channel();
         let queue = self.heartbeat_queue();
         let sent = async {
-            drop(queue.send(Heartbeat { request, answer }).await);
-            answered.await
+            drop(queue.send(Heartbeat { request, reply }).await);
+            replied.await
         };
         match timeout(deadline, sent).await {
-            Ok(Ok(answer)) => answer,
+            Ok(Ok(reply)) => reply,
             Ok(Err(_)) | Err(_) => {
                 Err(PeerError::TimedOut { address: self.address.clone(), after: deadline })
             }
@@ -204,7 +206,7 @@ impl PeerLink {
     }
 
     fn heartbeat_queue(self: &Arc<Self>) -> mpsc::Sender<Heartbeat> {
-        let mut heartbeats = self.heartbeats.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut heartbeats = self.heartbeats.lock();
         if let Some(queue) = heartbeats.as_ref()
             && !queue.is_closed()
         {
@@ -217,10 +219,10 @@ impl PeerLink {
     }
 
     async fn heartbeats(&self, heartbeats: Vec<Heartbeat>) {
-        let (requests, answers): (Vec<_>, Vec<_>) =
-            heartbeats.into_iter().map(|beat| (beat.request, beat.answer)).unzip();
+        let (requests, replies): (Vec<_>, Vec<_>) =
+            heartbeats.into_iter().map(|heartbeat| (heartbeat.request, heartbeat.reply)).unzip();
         let request = pb::HeartbeatsRequest { heartbeats: requests };
-        let result = match self.raft(On::Control) {
+        let result = match self.raft(LaneKind::Control) {
             Ok(mut client) => {
                 self.within(limits::HEARTBEATS_ANSWER_MAX, client.heartbeats(request)).await
             }
@@ -228,13 +230,13 @@ impl PeerLink {
         };
         match result {
             Ok(response) => {
-                for (answer, result) in answers.into_iter().zip(response.results) {
-                    drop(answer.send(self.heartbeat_result(result)));
+                for (reply, result) in replies.into_iter().zip(response.results) {
+                    drop(reply.send(self.heartbeat_result(result)));
                 }
             }
             Err(error) => {
-                for answer in answers {
-                    drop(answer.send(Err(error.clone())));
+                for reply in replies {
+                    drop(reply.send(Err(error.clone())));
                 }
             }
         }
@@ -243,7 +245,7 @@ impl PeerLink {
     fn heartbeat_result(
         &self,
         result: pb::heartbeats_response::Result,
-    ) -> Answer<pb::AppendEntriesResponse> {
+    ) -> PeerResult<pb::AppendEntriesResponse> {
         match result.response {
             Some(response) => Ok(response),
             None => Err(PeerError::Refused {
@@ -256,16 +258,16 @@ impl PeerLink {
 
     /// Whether the remote replica confirms the leader in time.
     pub async fn confirm_leader(&self, request: pb::ConfirmLeaderRequest) -> bool {
-        let client = || self.raft(On::Control).ok();
-        self.confirmations.ask(request, limits::CONFIRMATION_MAX, client).await
+        let client = || self.raft(LaneKind::Control).ok();
+        self.confirmations.confirm(request, limits::CONFIRMATION_MAX, client).await
     }
 
     pub async fn vote(
         &self,
         request: pb::VoteRequest,
         deadline: Duration,
-    ) -> Answer<pb::VoteResponse> {
-        let mut client = self.raft(On::Control)?;
+    ) -> PeerResult<pb::VoteResponse> {
+        let mut client = self.raft(LaneKind::Control)?;
         self.within(deadline, client.vote(request)).await
     }
 
@@ -273,8 +275,8 @@ impl PeerLink {
         &self,
         request: pb::TransferLeaderRequest,
         deadline: Duration,
-    ) -> Answer<pb::TransferLeaderResponse> {
-        let mut client = self.raft(On::Control)?;
+    ) -> PeerResult<pb::TransferLeaderResponse> {
+        let mut client = self.raft(LaneKind::Control)?;
         self.within(deadline, client.transfer_leader(request)).await
     }
 
@@ -282,8 +284,8 @@ impl PeerLink {
         &self,
         request: pb::InstallSnapshotRequest,
         deadline: Duration,
-    ) -> Answer<pb::InstallSnapshotResponse> {
-        let mut client = self.raft(On::Bulk)?;
+    ) -> PeerResult<pb::InstallSnapshotResponse> {
+        let mut client = self.raft(LaneKind::Bulk)?;
         self.within(deadline, client.install_snapshot(request)).await
     }
 
@@ -291,8 +293,8 @@ impl PeerLink {
         &self,
         request: pb::ReadIndexRequest,
         deadline: Duration,
-    ) -> Answer<pb::ReadIndexResponse> {
-        let mut client = self.raft(On::Control)?;
+    ) -> PeerResult<pb::ReadIndexResponse> {
+        let mut client = self.raft(LaneKind::Control)?;
         self.within(deadline, client.read_index(request)).await
     }
 
@@ -300,12 +302,12 @@ impl PeerLink {
         &self,
         request: pb::ReadEntryRequest,
         deadline: Duration,
-    ) -> Answer<pb::ReadEntryResponse> {
-        let mut client = self.raft(On::Bulk)?;
+    ) -> PeerResult<pb::ReadEntryResponse> {
+        let mut client = self.raft(LaneKind::Bulk)?;
         self.within(deadline, client.read_entry(request)).await
     }
 
-    pub async fn hello(&self, deadline: Duration) -> Answer<pb::HelloResponse> {
+    pub async fn hello(&self, deadline: Duration) -> PeerResult<pb::HelloResponse> {
         let mut client = self.peer()?;
         self.within(deadline, client.hello(pb::HelloRequest {})).await
     }
@@ -314,7 +316,7 @@ impl PeerLink {
         &self,
         request: pb::AdoptRequest,
         deadline: Duration,
-    ) -> Answer<pb::AdoptResponse> {
+    ) -> PeerResult<pb::AdoptResponse> {
         let mut client = self.peer()?;
         self.within(deadline, client.adopt(request)).await
     }
@@ -323,7 +325,7 @@ impl PeerLink {
         &self,
         request: pb::JoinRequest,
         deadline: Duration,
-    ) -> Answer<pb::JoinResponse> {
+    ) -> PeerResult<pb::JoinResponse> {
         let mut client = self.peer()?;
         self.within(deadline, client.join(request)).await
     }
@@ -332,8 +334,8 @@ impl PeerLink {
         &self,
         request: pb::BeatRequest,
         deadline: Duration,
-    ) -> Answer<pb::BeatResponse> {
-        let mut client = PeerClient::new(self.channel_for_beats(On::Control)?);
+    ) -> PeerResult<pb::BeatResponse> {
+        let mut client = PeerClient::new(self.channel_without_fail_fast(LaneKind::Control)?);
         self.within(deadline, client.beat(request)).await
     }
 
@@ -341,15 +343,19 @@ impl PeerLink {
         &self,
         request: pb::SurveyRequest,
         deadline: Duration,
-    ) -> Answer<pb::SurveyResponse> {
-        let client = PeerClient::new(self.channel(On::Bulk)?);
+    ) -> PeerResult<pb::SurveyResponse> {
+        let client = PeerClient::new(self.channel(LaneKind::Bulk)?);
         let mut client = client.max_decoding_message_size(limits::PEER_MESSAGE_BYTES_MAX);
         self.within(deadline, client.survey(request)).await
     }
 
     /// Lists consumer groups through the node's public API.
-    pub async fn list_groups(&self, page: GroupsPage, deadline: Duration) -> Answer<GroupNames> {
-        let mut client = GroupsClient::new(self.channel(On::Bulk)?)
+    pub async fn list_groups(
+        &self,
+        page: GroupsPage,
+        deadline: Duration,
+    ) -> PeerResult<GroupNames> {
+        let mut client = GroupsClient::new(self.channel(LaneKind::Bulk)?)
             .max_decoding_message_size(limits::PEER_MESSAGE_BYTES_MAX);
         self.within(deadline, client.list_groups(v1::ListGroupsRequest::from(page)))
             .await
@@ -357,8 +363,8 @@ impl PeerLink {
     }
 
     /// Fetches the UUIDs of the cluster's members by label, through the node's public API.
-    pub async fn node_uuids(&self, deadline: Duration) -> Answer<BTreeMap<u64, String>> {
-        let mut client = AdminClient::new(self.channel(On::Control)?);
+    pub async fn node_uuids(&self, deadline: Duration) -> PeerResult<BTreeMap<u64, String>> {
+        let mut client = AdminClient::new(self.channel(LaneKind::Control)?);
         let request = v1::DescribeClusterRequest::default();
         let cluster = self.within(deadline, client.describe_cluster(request)).await?;
         Ok(cluster.nodes.into_iter().map(|node| (node.node_id, node.uuid)).collect())
@@ -368,8 +374,8 @@ impl PeerLink {
         &self,
         request: pb::MeasurePositionsRequest,
         deadline: Duration,
-    ) -> Answer<pb::MeasurePositionsResponse> {
-        let mut client = PeerClient::new(self.channel(On::Bulk)?);
+    ) -> PeerResult<pb::MeasurePositionsResponse> {
+        let mut client = PeerClient::new(self.channel(LaneKind::Bulk)?);
         self.within(deadline, client.measure_positions(request)).await
     }
 
@@ -377,7 +383,7 @@ impl PeerLink {
         &self,
         request: pb::ProposeMetadataRequest,
         deadline: Duration,
-    ) -> Answer<pb::ProposeMetadataResponse> {
+    ) -> PeerResult<pb::ProposeMetadataResponse> {
         let mut client = self.peer()?;
         self.within(deadline, client.propose_metadata(request)).await
     }
@@ -410,9 +416,9 @@ mod tests {
 
     /// A network that refuses every connection and counts the attempts.
     #[derive(Default)]
-    struct Deserted(AtomicUsize);
+    struct UnreachableNetwork(AtomicUsize);
 
-    impl Network for Deserted {
+    impl Network for UnreachableNetwork {
         fn listen(&self, _: String) -> BoxFuture<'static, io::Result<Listener>> {
             std::future::ready(Err(io::ErrorKind::Unsupported.into())).boxed()
         }
@@ -425,14 +431,14 @@ mod tests {
 
     #[tokio::test]
     async fn calls_of_many_groups_to_a_node_that_is_gone_cost_few_connection_attempts() {
-        let network = Arc::new(Deserted::default());
+        let network = Arc::new(UnreachableNetwork::default());
         let link = PeerLink::new(network.clone(), "gone:1".to_owned(), None);
         let (rounds, groups) = (20, 50);
         for _ in 0..rounds {
-            let asks = (0..groups)
+            let calls = (0..groups)
                 .map(|_| link.read_index(pb::ReadIndexRequest::default(), limits::READ_INDEX_MAX));
-            for answer in join_all(asks).await {
-                assert!(matches!(answer, Err(PeerError::Unreachable { .. })), "{answer:?}");
+            for reply in join_all(calls).await {
+                assert!(matches!(reply, Err(PeerError::Unreachable { .. })), "{reply:?}");
             }
             tokio::time::sleep(limits::QUORUM_POLL).await;
         }
@@ -442,14 +448,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn every_beat_to_a_node_that_is_gone_is_an_attempt_of_its_own() {
-        let network = Arc::new(Deserted::default());
+    async fn every_node_heartbeat_to_a_dead_node_tries_to_connect() {
+        let network = Arc::new(UnreachableNetwork::default());
         let link = PeerLink::new(network.clone(), "gone:1".to_owned(), None);
-        for beat in 1..=5 {
-            let answer =
-                link.beat(pb::BeatRequest::default(), limits::NODE_HEARTBEAT_TIMEOUT).await;
-            assert!(matches!(answer, Err(PeerError::Unreachable { .. })), "{answer:?}");
-            assert_eq!(network.0.load(Ordering::Relaxed), beat);
+        for attempt in 1..=5 {
+            let reply = link.beat(pb::BeatRequest::default(), limits::NODE_HEARTBEAT_TIMEOUT).await;
+            assert!(matches!(reply, Err(PeerError::Unreachable { .. })), "{reply:?}");
+            assert_eq!(network.0.load(Ordering::Relaxed), attempt);
             tokio::time::sleep(limits::NODE_HEARTBEAT_RETRY).await;
         }
     }

@@ -17,9 +17,10 @@ mod groups;
 mod link;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use node_core::ids::NodeUuid;
+use parking_lot::{Mutex, MutexGuard};
 
 pub use connection::NodeCheck;
 pub use error::{LABEL_HELD, NOT_LEADER, PURGED, PeerError, UNREADABLE};
@@ -35,15 +36,15 @@ use node_runtime::env::Network;
 pub struct Peers {
     network: Arc<dyn Network>,
     // Ordered, so that iterating over the nodes is deterministic.
-    known: Mutex<BTreeMap<NodeUuid, Known>>,
+    known: Mutex<BTreeMap<NodeUuid, KnownPeer>>,
 }
 
-struct Known {
+struct KnownPeer {
     link: Arc<PeerLink>,
     /// The node's address according to the cluster metadata.
     recorded: Option<String>,
     /// The node has announced its address itself.
-    told: bool,
+    announced: bool,
 }
 
 impl Peers {
@@ -61,12 +62,12 @@ impl Peers {
     pub fn set_recorded(&self, uuid: NodeUuid, address: &str) {
         let mut known = self.known();
         let node = known.entry(uuid).or_insert_with(|| self.new_at(uuid, address));
-        let is_news = match &node.recorded {
+        let has_changed = match &node.recorded {
             Some(recorded) => recorded != address,
-            None => !node.told,
+            None => !node.announced,
         };
         node.recorded = Some(address.to_owned());
-        if is_news {
+        if has_changed {
             self.point(node, uuid, address);
         }
     }
@@ -75,16 +76,16 @@ impl Peers {
     pub fn set_told(&self, uuid: NodeUuid, address: &str) {
         let mut known = self.known();
         let node = known.entry(uuid).or_insert_with(|| self.new_at(uuid, address));
-        node.told = true;
+        node.announced = true;
         self.point(node, uuid, address);
     }
 
-    fn new_at(&self, uuid: NodeUuid, address: &str) -> Known {
+    fn new_at(&self, uuid: NodeUuid, address: &str) -> KnownPeer {
         let link = PeerLink::new(self.network.clone(), address.to_owned(), Some(uuid));
-        Known { link, recorded: None, told: false }
+        KnownPeer { link, recorded: None, announced: false }
     }
 
-    fn point(&self, node: &mut Known, uuid: NodeUuid, address: &str) {
+    fn point(&self, node: &mut KnownPeer, uuid: NodeUuid, address: &str) {
         if node.link.address() != address {
             node.link = self.new_at(uuid, address).link;
         }
@@ -110,7 +111,7 @@ impl Peers {
         PeerLink::new(self.network.clone(), address.to_owned(), None)
     }
 
-    fn known(&self) -> MutexGuard<'_, BTreeMap<NodeUuid, Known>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn known(&self) -> MutexGuard<'_, BTreeMap<NodeUuid, KnownPeer>> {
+        self.known.lock()
     }
 }

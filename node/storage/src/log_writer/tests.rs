@@ -63,7 +63,7 @@ impl Engine for HeldDisk {
 
     fn write(&self, batch: WriteBatch, durability: Durability) -> Result<(), StorageError> {
         self.waiting.fetch_add(1, Ordering::SeqCst);
-        let _ = self.pass.lock().expect("one writer").recv();
+        let _ = self.pass.lock().recv();
         assert!(!self.panics, "a bug in the engine");
         self.memory.write(batch, durability)
     }
@@ -107,7 +107,7 @@ fn is_stopped(outcome: &Result<(), StorageError>) -> bool {
 }
 
 #[tokio::test]
-async fn an_answered_request_survives_a_power_cut() {
+async fn a_completed_request_survives_a_power_cut() {
     for thread in [false, true] {
         let disk = MemoryEngine::new();
         let writer = if thread { on_thread(Arc::new(disk.clone())) } else { on_task(&disk) };
@@ -118,7 +118,7 @@ async fn an_answered_request_survives_a_power_cut() {
 }
 
 #[tokio::test]
-async fn a_power_cut_between_write_and_sync_loses_the_batch_and_nobody_was_told() {
+async fn a_power_cut_before_the_sync_loses_only_an_unacknowledged_batch() {
     let disk = MemoryEngine::new();
     let slow = SyncDelay::fixed(Duration::from_secs(3600));
     let writer = LogWriter::on_task(Arc::new(disk.clone()), slow);
@@ -132,7 +132,7 @@ async fn a_power_cut_between_write_and_sync_loses_the_batch_and_nobody_was_told(
 }
 
 #[tokio::test]
-async fn answers_come_in_the_order_of_submission_synced_or_not() {
+async fn requests_complete_in_submission_order_synced_or_not() {
     for thread in [false, true] {
         let disk = MemoryEngine::new();
         let writer = if thread { on_thread(Arc::new(disk.clone())) } else { on_task(&disk) };
@@ -253,21 +253,21 @@ async fn a_panicking_engine_is_a_failed_write() {
 }
 
 #[tokio::test]
-async fn room_waits_while_the_queue_is_full() {
+async fn callers_wait_for_capacity_while_the_queue_is_full() {
     let (disk, pass) = HeldDisk::new(false);
     let writer = on_thread(disk.clone());
     assert_eq!(writer.room().await, Ok(()));
     let outcome = submit(&writer, batch("key", WRITER_QUEUE_BYTES_MAX));
-    let room = tokio::spawn({
+    let waiting = tokio::spawn({
         let writer = writer.clone();
         async move { writer.room().await }
     });
     disk.wait_for_write(1).await;
     tokio::task::yield_now().await;
-    assert!(!room.is_finished(), "what is being written still counts");
+    assert!(!waiting.is_finished(), "what is being written still counts");
     drop(pass);
     assert_eq!(outcome.await, Ok(Ok(())));
-    assert_eq!(room.await.expect("no panic"), Ok(()));
+    assert_eq!(waiting.await.expect("no panic"), Ok(()));
 }
 
 #[tokio::test]

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use node_core::zoo::{self, Bug};
 
-use super::harm::{FaultKind, Ledger, MemoryFault};
+use super::faults::{FaultKind, FaultStats, MemoryFault};
 use super::image::{Image, pair_bytes};
 use super::unsynced::{LogEnds, Unsynced};
 use super::{MemoryCounts, PowerCut, Tear};
@@ -38,10 +38,10 @@ pub(super) struct Disk {
     /// durable, even if later syncs succeed.
     wal_broken: bool,
     /// Why the store does not open, if it is damaged.
-    refuses: Option<String>,
+    open_error: Option<String>,
     pub(super) plan: FaultPlan,
     pub(super) counts: MemoryCounts,
-    pub(super) ledger: Ledger,
+    pub(super) stats: FaultStats,
 }
 
 /// Faults that are scheduled but have not happened yet.
@@ -63,7 +63,7 @@ pub(super) struct FaultPlan {
 impl Disk {
     /// Fails if the store is too damaged to open.
     pub(super) fn check_opens(&self) -> Result<(), StorageError> {
-        match &self.refuses {
+        match &self.open_error {
             None => Ok(()),
             Some(what) => Err(StorageError::Damaged { what: what.clone(), advice: ADVICE_STORE }),
         }
@@ -75,15 +75,17 @@ impl Disk {
         space: Space,
         key: &bytes::Bytes,
     ) -> Result<(), StorageError> {
-        let Some(harm) = self.visible.harm_of(space, key) else { return Ok(()) };
-        let (kind, unreadable, first) = (harm.kind, harm.unreadable, !harm.met);
+        let Some(corruption) = self.visible.corruption_of(space, key) else { return Ok(()) };
+        let kind = corruption.kind;
+        let unreadable = corruption.unreadable;
+        let first = !corruption.met;
         if first {
             let value = self.visible.space(space).get(key);
             let detected = unreadable
-                || value.is_some_and(|value| super::harm::is_detectable(space, key, value));
+                || value.is_some_and(|value| super::faults::is_detectable(space, key, value));
             self.visible.mark_met(space, key);
             self.durable.mark_met(space, key);
-            let effects = self.ledger.of(kind);
+            let effects = self.stats.of(kind);
             effects.met += 1;
             effects.detected += u64::from(detected);
         }
@@ -101,7 +103,7 @@ impl Disk {
             return Ok(());
         }
         self.plan.fail_reads -= 1;
-        self.ledger.answered(FaultKind::ReadError);
+        self.stats.returned_error(FaultKind::ReadError);
         let what = "a block can't be read because a simulation said so".to_owned();
         Err(StorageError::Damaged { what, advice: ADVICE_VALUE })
     }
@@ -114,7 +116,7 @@ impl Disk {
         self.check_opens()?;
         if !batch.is_empty() {
             self.step()?;
-            self.take_in(batch)?;
+            self.accept(batch)?;
         }
         if durability == Durability::Synced {
             self.step()?;
@@ -133,16 +135,16 @@ impl Disk {
         Ok(())
     }
 
-    fn take_in(&mut self, batch: WriteBatch) -> Result<(), StorageError> {
+    fn accept(&mut self, batch: WriteBatch) -> Result<(), StorageError> {
         if let Some(fault) = self.plan.fail_next_write.take() {
-            self.ledger.answered(fault.kind(FaultKind::WriteError));
+            self.stats.returned_error(fault.kind(FaultKind::WriteError));
             return Err(fault.during("a write"));
         }
         let put = batch.writes().iter().map(put_bytes).sum::<u64>();
         // Deletions need no space, so that a full disk can be emptied.
         let too_much = |capacity| put > 0 && self.visible.bytes() + put > capacity;
         if self.plan.capacity_bytes.is_some_and(too_much) {
-            self.ledger.answered(FaultKind::Full);
+            self.stats.returned_error(FaultKind::Full);
             return Err(MemoryFault::Full.during("a write"));
         }
         self.visible.apply(&batch);
@@ -152,7 +154,7 @@ impl Disk {
 
     fn sync(&mut self) -> Result<(), StorageError> {
         if let Some(fault) = self.plan.fail_next_sync.take() {
-            self.ledger.answered(fault.kind(FaultKind::SyncError));
+            self.stats.returned_error(fault.kind(FaultKind::SyncError));
             self.wal_broken = true;
             return Err(fault.during("a sync"));
         }
@@ -162,7 +164,7 @@ impl Disk {
         }
         if self.plan.lose_syncs > 0 {
             self.plan.lose_syncs -= 1;
-            self.ledger.of(FaultKind::LostWrite).injected += count(self.pending.count());
+            self.stats.of(FaultKind::LostWrite).injected += count(self.pending.count());
             self.lost.append(&mut self.pending.take());
         } else if self.lost.is_empty() {
             for batch in self.pending.take() {
@@ -177,7 +179,7 @@ impl Disk {
 
     fn make_durable(&mut self, batch: &WriteBatch) {
         for (kind, resolved) in self.durable.apply(batch) {
-            self.ledger.resolved(kind, resolved);
+            self.stats.resolved(kind, resolved);
         }
     }
 
@@ -200,9 +202,8 @@ impl Disk {
         self.lost.clear();
         self.behind_lost = 0;
         self.wal_broken = false;
-        let (capacity, delay) = (self.plan.capacity_bytes, self.plan.sync_delay);
-        self.plan =
-            FaultPlan { capacity_bytes: capacity, sync_delay: delay, ..FaultPlan::default() };
+        let FaultPlan { capacity_bytes, sync_delay, .. } = self.plan;
+        self.plan = FaultPlan { capacity_bytes, sync_delay, ..FaultPlan::default() };
         self.counts.power_cuts += 1;
         lost_synced + pending.len() - keep
     }
@@ -221,12 +222,12 @@ impl Disk {
     fn find_lost(&mut self, something_kept: bool) {
         let lost = count(self.lost.len());
         let detected = something_kept || self.behind_lost > 0;
-        let effects = self.ledger.of(FaultKind::LostWrite);
+        let effects = self.stats.of(FaultKind::LostWrite);
         effects.met += lost;
         if detected {
             effects.detected += lost;
             let what = format!("the write-ahead log lacks {lost} records before its end");
-            self.refuses = Some(what);
+            self.open_error = Some(what);
         }
     }
 
@@ -238,16 +239,16 @@ impl Disk {
             Tear::Hole if later.is_empty() => {}
             Tear::Dropped => {}
             Tear::Hole => {
-                self.ledger.answered(FaultKind::HoleAtCut);
+                self.stats.returned_error(FaultKind::HoleAtCut);
                 let what = "the write-ahead log has a whole record behind a broken one";
-                self.refuses = Some(what.to_owned());
+                self.open_error = Some(what.to_owned());
             }
             Tear::HalfRecord => {
-                self.ledger.of(FaultKind::HalfWriteAtCut).injected += 1;
+                self.stats.of(FaultKind::HalfWriteAtCut).injected += 1;
                 self.durable.apply_half(first);
             }
             Tear::UnseenHole => {
-                self.ledger.of(FaultKind::UnseenHoleAtCut).injected += 1;
+                self.stats.of(FaultKind::UnseenHoleAtCut).injected += 1;
                 for batch in later {
                     self.make_durable(batch);
                 }
@@ -266,7 +267,7 @@ impl Disk {
                 self.make_durable(&batch);
             }
         } else {
-            self.ledger.of(FaultKind::LostWrite).repaired += count(self.lost.len());
+            self.stats.of(FaultKind::LostWrite).repaired += count(self.lost.len());
             self.durable = self.visible.clone();
             self.pending.take();
             self.lost.clear();
@@ -285,14 +286,14 @@ impl Disk {
 
     /// Replaces the disk's whole content with `image`.
     pub(super) fn replace(&mut self, image: Image, kind: FaultKind) {
-        self.ledger.of(kind).injected += 1;
+        self.stats.of(kind).injected += 1;
         self.visible = image.clone();
         self.durable = image;
         self.pending.take();
         self.lost.clear();
         self.behind_lost = 0;
         self.wal_broken = false;
-        self.refuses = None;
+        self.open_error = None;
     }
 
     /// Whether `key` has an unsynced put.

@@ -5,7 +5,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::harm::{Damage, FaultKind, Harm};
+use super::faults::{Corruption, Damage, FaultKind};
 use crate::{KeyRange, Space, Write, WriteBatch};
 
 /// How a later write ended the damage of a value.
@@ -24,7 +24,7 @@ pub(super) enum Resolved {
 pub(super) struct Image {
     log: BTreeMap<Bytes, Bytes>,
     state: BTreeMap<Bytes, Bytes>,
-    harmed: BTreeMap<(Space, Bytes), Harm>,
+    corruptions: BTreeMap<(Space, Bytes), Corruption>,
     /// The total size of all keys and values.
     bytes: u64,
 }
@@ -60,21 +60,21 @@ impl Image {
     }
 
     /// The damage of a key, if it has any.
-    pub(super) fn harm_of(&self, space: Space, key: &[u8]) -> Option<&Harm> {
-        if self.harmed.is_empty() {
+    pub(super) fn corruption_of(&self, space: Space, key: &[u8]) -> Option<&Corruption> {
+        if self.corruptions.is_empty() {
             return None;
         }
-        self.harmed.get(&(space, Bytes::copy_from_slice(key)))
+        self.corruptions.get(&(space, Bytes::copy_from_slice(key)))
     }
 
     pub(super) fn harmed_keys(&self) -> BTreeSet<(Space, Bytes)> {
-        self.harmed.keys().cloned().collect()
+        self.corruptions.keys().cloned().collect()
     }
 
     /// Records that a damaged key was read.
     pub(super) fn mark_met(&mut self, space: Space, key: &Bytes) {
-        if let Some(harm) = self.harmed.get_mut(&(space, key.clone())) {
-            harm.met = true;
+        if let Some(corruption) = self.corruptions.get_mut(&(space, key.clone())) {
+            corruption.met = true;
         }
     }
 
@@ -98,23 +98,24 @@ impl Image {
     fn apply_one(&mut self, write: &Write, resolved: &mut Vec<(FaultKind, Resolved)>) {
         match write {
             Write::Put { space, key, value } => {
-                if let Some(harm) = self.remove(*space, key) {
-                    let whole = harm.original == *value;
-                    let now = if whole { Resolved::Repaired } else { Resolved::Overwritten };
-                    resolved.push((harm.kind, now));
+                if let Some(corruption) = self.remove(*space, key) {
+                    let is_original = corruption.original == *value;
+                    let now = if is_original { Resolved::Repaired } else { Resolved::Overwritten };
+                    resolved.push((corruption.kind, now));
                 }
                 self.insert(*space, key.clone(), value.clone());
             }
             Write::Delete { space, key } => {
-                let harm = self.remove(*space, key);
-                resolved.extend(harm.map(|harm| (harm.kind, Resolved::Deleted)));
+                let corruption = self.remove(*space, key);
+                resolved.extend(corruption.map(|corruption| (corruption.kind, Resolved::Deleted)));
             }
             Write::DeleteRange { space, range } => {
                 let keys: Vec<Bytes> =
                     self.pairs(*space, range).map(|(key, _)| key.clone()).collect();
                 for key in keys {
-                    let harm = self.remove(*space, &key);
-                    resolved.extend(harm.map(|harm| (harm.kind, Resolved::Deleted)));
+                    let corruption = self.remove(*space, &key);
+                    resolved
+                        .extend(corruption.map(|corruption| (corruption.kind, Resolved::Deleted)));
                 }
             }
         }
@@ -125,10 +126,10 @@ impl Image {
         self.space_mut(space).insert(key, value);
     }
 
-    fn remove(&mut self, space: Space, key: &[u8]) -> Option<Harm> {
+    fn remove(&mut self, space: Space, key: &[u8]) -> Option<Corruption> {
         let (key, value) = self.space_mut(space).remove_entry(key)?;
         self.bytes -= pair_bytes(&key, &value);
-        self.harmed.remove(&(space, key))
+        self.corruptions.remove(&(space, key))
     }
 
     /// Damages the value of `key`; `false` if there is none.
@@ -136,12 +137,15 @@ impl Image {
         let Some((key, value)) = self.space(space).get_key_value(key) else {
             return false;
         };
-        let (key, value) = (key.clone(), value.clone());
+        let key = key.clone();
+        let value = value.clone();
         let known = self.remove(space, &key);
-        let original = known.map_or_else(|| value.clone(), |harm| harm.original);
-        let (kind, unreadable) = (damage.kind(), *damage == Damage::Unreadable);
+        let original = known.map_or_else(|| value.clone(), |corruption| corruption.original);
+        let kind = damage.kind();
+        let unreadable = *damage == Damage::Unreadable;
         self.insert(space, key.clone(), damage.of(&value));
-        self.harmed.insert((space, key), Harm { kind, unreadable, original, met: false });
+        self.corruptions
+            .insert((space, key), Corruption { kind, unreadable, original, met: false });
         true
     }
 }

@@ -14,21 +14,22 @@
 
 mod disk;
 mod durable;
-mod harm;
+mod faults;
 mod image;
 #[cfg(test)]
 mod tests;
 mod unsynced;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use self::disk::Disk;
 pub use self::durable::DurableView;
-pub use self::harm::{Damage, Effects, FaultKind, MemoryFault};
+pub use self::faults::{Damage, Effects, FaultKind, MemoryFault};
 use self::image::Image;
 pub use self::unsynced::LogEnds;
 use super::{
@@ -150,7 +151,8 @@ impl MemoryEngine {
     /// Cancels the scheduled failures of a write and a sync.
     pub fn forget_faults(&self) {
         let plan = &mut self.disk().plan;
-        (plan.fail_next_write, plan.fail_next_sync) = (None, None);
+        plan.fail_next_write = None;
+        plan.fail_next_sync = None;
     }
 
     /// Makes the next `count` reads that find a key return `Damaged`.
@@ -198,7 +200,7 @@ impl MemoryEngine {
             if !disk.is_pending(space, key) {
                 disk.visible.damage(space, key, &damage);
             }
-            disk.ledger.of(damage.kind()).injected += 1;
+            disk.stats.of(damage.kind()).injected += 1;
         }
         found
     }
@@ -217,8 +219,8 @@ impl MemoryEngine {
     pub fn misdirect(&self, space: Space, from: &[u8], onto: &[u8]) -> bool {
         let value = {
             let disk = self.disk();
-            let stands = disk.durable.space(space).contains_key(onto);
-            disk.durable.space(space).get(from).filter(|_| stands).cloned()
+            let exists = disk.durable.space(space).contains_key(onto);
+            disk.durable.space(space).get(from).filter(|_| exists).cloned()
         };
         value.is_some_and(|value| {
             self.damage(space, onto, Damage::Replace(value))
@@ -252,15 +254,15 @@ impl MemoryEngine {
 
     /// The effects of the faults so far, by kind.
     pub fn effects(&self) -> BTreeMap<FaultKind, Effects> {
-        self.disk().ledger.all()
+        self.disk().stats.all()
     }
 
     /// Calls `visit` for every visible row, damaged ones included, without affecting any counter.
-    pub fn for_each_row(&self, mut look: impl FnMut(Space, &Bytes, &Bytes)) {
+    pub fn for_each_row(&self, mut visit: impl FnMut(Space, &Bytes, &Bytes)) {
         let disk = self.disk();
         for space in [Space::Log, Space::State] {
             for (key, value) in disk.visible.space(space) {
-                look(space, key, value);
+                visit(space, key, value);
             }
         }
     }
@@ -271,7 +273,7 @@ impl MemoryEngine {
     }
 
     fn disk(&self) -> MutexGuard<'_, Disk> {
-        self.disk.lock().expect("no call panics while it changes the disk")
+        self.disk.lock()
     }
 }
 
@@ -350,7 +352,7 @@ impl Engine for MemoryEngine {
 
 impl Rows for MemoryEngine {
     /// Does nothing: this engine loses unsynced writes in the same way with and without a log.
-    fn give_up_log(&self) {}
+    fn disable_wal(&self) {}
 
     fn flush(&self) -> Result<(), StorageError> {
         self.write(WriteBatch::new(), Durability::Synced)

@@ -15,7 +15,7 @@ fn read(engine: &MemoryEngine, key: &[u8]) -> Option<Bytes> {
 }
 
 #[test]
-fn a_power_cut_keeps_what_was_synced_and_a_first_part_of_the_rest() {
+fn a_power_cut_keeps_synced_writes_and_a_prefix_of_the_rest() {
     for keep in 0..=3 {
         let engine = MemoryEngine::new();
         engine.write(put(b"a", b"synced"), Durability::Synced).expect("memory");
@@ -108,8 +108,8 @@ fn does_not_open(engine: &MemoryEngine) -> bool {
     let read = engine.get(Space::State, b"a").map(drop);
     let write = engine.write(put(b"z", b"z"), Durability::Buffered);
     [read, write].iter().all(|done| {
-        let advice = |advice: &str| advice.contains("count this disk as lost");
-        matches!(done, Err(StorageError::Damaged { advice: it, .. }) if advice(it))
+        let is_lost = |advice: &str| advice.contains("count this disk as lost");
+        matches!(done, Err(StorageError::Damaged { advice, .. }) if is_lost(advice))
     })
 }
 
@@ -265,7 +265,7 @@ fn a_misdirected_write_is_missing_where_it_belongs_and_foreign_where_it_is() {
 }
 
 #[test]
-fn a_failing_read_is_damage_to_whoever_reads_and_passes() {
+fn a_read_error_is_reported_as_damage_once() {
     let engine = two_pending();
     engine.fail_next_reads(1);
     assert_eq!(engine.get(Space::State, b"missing"), Ok(None), "there is nothing to read");
@@ -305,7 +305,7 @@ fn nothing_of_the_newer_log_is_there_without_the_end_of_the_older_one() {
         let kept = if older == 2 { 2 + newer } else { older };
         assert_eq!(lost, 4 - kept, "{older} and {newer} kept");
         let there = [b"a", b"b", b"c", b"d"].map(|key| read(&engine, key).is_some());
-        assert_eq!(there, [0, 1, 2, 3].map(|place| place < kept), "{older} and {newer} kept");
+        assert_eq!(there, [0, 1, 2, 3].map(|index| index < kept), "{older} and {newer} kept");
         assert!(read(&engine, b"2").is_some());
     }
 }

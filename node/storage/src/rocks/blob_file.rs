@@ -18,20 +18,24 @@ const BUFFER_BYTES: usize = 1 << 20;
 
 /// Whether every record is intact. Also `false` if the file can't be parsed, or if
 /// `should_continue` returns `false`.
-pub(super) fn is_whole(path: &Path, goes_on: impl Fn() -> bool) -> io::Result<bool> {
+pub(super) fn is_intact(path: &Path, should_continue: impl Fn() -> bool) -> io::Result<bool> {
     let file = File::open(path)?;
     let bytes = usize::try_from(file.metadata()?.len()).ok();
     let Some(end) = bytes.and_then(|bytes| bytes.checked_sub(FOOTER_BYTES)) else {
         return Ok(false);
     };
     let mut file = BufReader::with_capacity(BUFFER_BYTES, file);
-    match follow(&mut file, end, goes_on) {
+    match verify(&mut file, end, should_continue) {
         Err(error) if error.kind() == ErrorKind::UnexpectedEof => Ok(false),
-        followed => followed,
+        verified => verified,
     }
 }
 
-fn follow(file: &mut impl Read, end: usize, goes_on: impl Fn() -> bool) -> io::Result<bool> {
+fn verify(
+    file: &mut impl Read,
+    end: usize,
+    should_continue: impl Fn() -> bool,
+) -> io::Result<bool> {
     let mut header = [0; HEADER_BYTES];
     file.read_exact(&mut header)?;
     if !header.starts_with(&MAGIC) {
@@ -45,7 +49,8 @@ fn follow(file: &mut impl Read, end: usize, goes_on: impl Fn() -> bool) -> io::R
         let (lengths, sums) = record.split_at(24);
         let (of_lengths, of_body) = sums.split_at(4);
         let bytes = body_bytes(lengths).filter(|bytes| *bytes <= end - at);
-        let Some(bytes) = bytes.filter(|_| goes_on() && checksum(lengths) == of_lengths) else {
+        let Some(bytes) = bytes.filter(|_| should_continue() && checksum(lengths) == of_lengths)
+        else {
             return Ok(false);
         };
         body.resize(bytes, 0);
@@ -90,18 +95,18 @@ mod tests {
         engine.store.db.flush_cf(engine.store.family(Space::Log)).expect("the disk is sound");
         drop(engine);
         let file = files(directory.path(), "blob").pop().expect("the values are in it");
-        let is_whole = || is_whole(&file, || true).expect("readable");
-        assert!(is_whole());
+        let is_intact = || is_intact(&file, || true).expect("readable");
+        assert!(is_intact());
         for part in 1..=19 {
             flip_bit(&file, part, 20);
-            assert!(!is_whole(), "{part}/20");
+            assert!(!is_intact(), "{part}/20");
             flip_bit(&file, part, 20);
         }
-        assert!(is_whole());
+        assert!(is_intact());
         let whole = fs::read(&file).expect("readable");
         for len in [0, 31, 62, 63, 500, whole.len() - 1] {
             fs::write(&file, &whole[..len]).expect("writable");
-            assert!(!is_whole(), "{len} bytes of {}", whole.len());
+            assert!(!is_intact(), "{len} bytes of {}", whole.len());
         }
     }
 }

@@ -5,8 +5,8 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use super::torn::NOTE_FILE;
-use super::{io_error, spent};
+use super::torn::MARKER_FILE;
+use super::{io_error, wal_archive};
 use crate::StorageError;
 use crate::error::ADVICE_STORE;
 use crate::segments::Directory;
@@ -15,7 +15,7 @@ use crate::segments::Directory;
 const DATA_FILE_EXTENSIONS: [&str; 3] = ["sst", "blob", "log"];
 
 /// The file that RocksDB opens first. Without it, RocksDB would create an empty store over the old.
-const FIRST_FILE: &str = "CURRENT";
+const CURRENT_FILE: &str = "CURRENT";
 
 /// The state of a store's directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,33 +35,38 @@ pub(super) enum StoreFiles {
 ///
 /// # Errors
 /// [`StorageError::Damaged`] if there are data files but no [`CURRENT_FILE`].
-pub(super) fn look(path: &Path) -> Result<StoreFiles, StorageError> {
+pub(super) fn classify(path: &Path) -> Result<StoreFiles, StorageError> {
     let failed = |error: io::Error| io_error("listing", path, &error);
     let files = match fs::read_dir(path) {
         Ok(files) => files,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(StoreFiles::Ordinary),
         Err(error) => return Err(failed(error)),
     };
-    let (mut has_first, mut has_note, mut data_file) = (false, false, None);
-    let mut has_log = false;
+    let mut has_current = false;
+    let mut has_marker = false;
+    let mut data_file = None;
+    let mut has_wal = false;
     for file in files {
         let name = file.map_err(failed)?.file_name();
-        has_first |= name == FIRST_FILE;
+        has_current |= name == CURRENT_FILE;
         // The sync marker is created after a store is opened and BEFORE its first write.
-        has_note |= name == NOTE_FILE;
+        has_marker |= name == MARKER_FILE;
         let extension = Path::new(&name).extension().and_then(OsStr::to_str);
-        has_log |= extension == Some("log");
+        has_wal |= extension == Some("log");
         if extension.is_some_and(|extension| DATA_FILE_EXTENSIONS.contains(&extension)) {
             data_file = Some(name);
         }
     }
     match data_file {
-        Some(name) if !has_first => Err(StorageError::Damaged {
-            what: format!("{} has {} but no {FIRST_FILE}", path.display(), name.display()),
+        Some(name) if !has_current => Err(StorageError::Damaged {
+            what: format!("{} has {} but no {CURRENT_FILE}", path.display(), name.display()),
             advice: ADVICE_STORE,
         }),
-        None if has_first && !has_note => Ok(StoreFiles::NeedsEmptyLog),
-        _ if has_first && !has_log && (Directory::exists_in(path) || spent::has_any(path)) => {
+        None if has_current && !has_marker => Ok(StoreFiles::NeedsEmptyLog),
+        _ if has_current
+            && !has_wal
+            && (Directory::exists_in(path) || wal_archive::has_any(path)) =>
+        {
             Ok(StoreFiles::NeedsEmptyLog)
         }
         _ => Ok(StoreFiles::Ordinary),

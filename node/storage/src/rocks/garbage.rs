@@ -6,7 +6,7 @@
 use super::options::ReclaimOptions;
 
 /// A rewrite needs this many free bytes on the disk for each live byte that it copies.
-const ROOM_PER_COPY: u64 = 2;
+const FREE_BYTES_PER_COPY: u64 = 2;
 
 /// On a nearly full disk, up to this many bytes are copied for each byte that is freed.
 const COPIES_WHEN_SHORT: u64 = 8;
@@ -25,7 +25,7 @@ pub(super) struct BlobFile {
 }
 
 impl BlobFile {
-    fn lives(self) -> u64 {
+    fn live_bytes(self) -> u64 {
         self.bytes.saturating_sub(self.garbage)
     }
 
@@ -40,34 +40,32 @@ impl BlobFile {
 
 /// The thresholds that a rewrite must meet.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Terms {
+pub(super) struct Thresholds {
     /// The least garbage, in bytes, that justifies a rewrite.
     garbage_min: u64,
     /// The most bytes that may be copied for each byte that is freed.
     copies_max: u64,
 }
 
-impl Terms {
+impl Thresholds {
     /// If space is `short`, less garbage justifies more copying.
     pub(super) fn new(options: &ReclaimOptions, short: bool) -> Self {
         let garbage_min = options.garbage_bytes_min;
-        match short {
-            false => Self { garbage_min, copies_max: 1 },
-            true => Self {
-                garbage_min: garbage_min.min(GARBAGE_WHEN_SHORT),
-                copies_max: COPIES_WHEN_SHORT,
-            },
+        if short {
+            Self { garbage_min: garbage_min.min(GARBAGE_WHEN_SHORT), copies_max: COPIES_WHEN_SHORT }
+        } else {
+            Self { garbage_min, copies_max: 1 }
         }
     }
 
     /// A cheap first check: whether there is enough `garbage` to consider a rewrite.
-    pub(super) fn may_pay(self, garbage: u64) -> bool {
+    pub(super) fn may_be_worthwhile(self, garbage: u64) -> bool {
         garbage >= self.garbage_min.max(1)
     }
 
-    fn pay(self, files: BlobFile) -> bool {
-        self.may_pay(files.garbage)
-            && files.lives() <= files.garbage.saturating_mul(self.copies_max)
+    fn is_worthwhile(self, files: BlobFile) -> bool {
+        self.may_be_worthwhile(files.garbage)
+            && files.live_bytes() <= files.garbage.saturating_mul(self.copies_max)
     }
 }
 
@@ -79,7 +77,7 @@ pub(super) enum Plan {
     /// No rewrite is worth its cost.
     Leave,
     /// A rewrite would be worthwhile, but the copies do not fit on the disk.
-    NoRoom,
+    NoSpace,
 }
 
 /// Chooses how many of `files` (oldest first) to rewrite.
@@ -87,21 +85,23 @@ pub(super) enum Plan {
 /// A rewrite copies the keys of all files, so it must be worthwhile for all files together. If so,
 /// this picks the longest worthwhile prefix whose copies fit. A prefix whose last file is not
 /// worthwhile on its own is never better than a shorter one.
-pub(super) fn plan(files: &[BlobFile], terms: Terms, space_left: u64) -> Plan {
+pub(super) fn plan(files: &[BlobFile], thresholds: Thresholds, space_left: u64) -> Plan {
     let mut plan = Plan::Leave;
-    if !terms.pay(files.iter().copied().fold(BlobFile::default(), BlobFile::with)) {
+    if !thresholds.is_worthwhile(files.iter().copied().fold(BlobFile::default(), BlobFile::with)) {
         return plan;
     }
     let mut sum = BlobFile::default();
     for (number, file) in (1..).zip(files) {
         sum = sum.with(*file);
-        if file.lives() > file.garbage.saturating_mul(terms.copies_max) || !terms.pay(sum) {
+        if file.live_bytes() > file.garbage.saturating_mul(thresholds.copies_max)
+            || !thresholds.is_worthwhile(sum)
+        {
             continue;
         }
-        if sum.lives() <= space_left / ROOM_PER_COPY {
+        if sum.live_bytes() <= space_left / FREE_BYTES_PER_COPY {
             plan = Plan::Rewrite(number);
         } else if plan == Plan::Leave {
-            plan = Plan::NoRoom;
+            plan = Plan::NoSpace;
         }
     }
     plan
@@ -109,8 +109,8 @@ pub(super) fn plan(files: &[BlobFile], terms: Terms, space_left: u64) -> Plan {
 
 /// Parses the property `rocksdb.sstables`, which ends with one line per blob file, oldest first. A
 /// file whose numbers are missing counts as entirely live.
-pub(super) fn parse(said: &str) -> Vec<BlobFile> {
-    let files = said.lines().filter(|line| line.starts_with("blob_file_number: "));
+pub(super) fn parse(text: &str) -> Vec<BlobFile> {
+    let files = text.lines().filter(|line| line.starts_with("blob_file_number: "));
     let number = |line: &str, name: &str| {
         let (_, rest) = line.split_once(name)?;
         rest.split_whitespace().next()?.parse::<u64>().ok()
@@ -135,14 +135,14 @@ mod tests {
         garbage.iter().map(file).collect()
     }
 
-    fn terms(short: bool) -> Terms {
+    fn thresholds(short: bool) -> Thresholds {
         let options = ReclaimOptions { garbage_bytes_min: 100 * MIB, ..ReclaimOptions::default() };
-        Terms::new(&options, short)
+        Thresholds::new(&options, short)
     }
 
     #[test]
     fn the_oldest_files_are_rewritten_while_each_copied_byte_frees_one() {
-        let plan = |garbage: &[u64]| plan(&files(garbage), terms(false), 1 << 40);
+        let plan = |garbage: &[u64]| plan(&files(garbage), thresholds(false), 1 << 40);
         assert_eq!(plan(&[64, 10]), Plan::Leave, "less than is worth a round");
         assert_eq!(plan(&[64, 64, 0, 0]), Plan::Rewrite(2), "what lives is left where it is");
         assert_eq!(plan(&[64, 0, 64, 0]), Plan::Rewrite(3));
@@ -152,7 +152,7 @@ mod tests {
 
     #[test]
     fn where_the_disk_is_nearly_full_less_garbage_is_worth_more_copies() {
-        let plan = |garbage: &[u64]| plan(&files(garbage), terms(true), 1 << 40);
+        let plan = |garbage: &[u64]| plan(&files(garbage), thresholds(true), 1 << 40);
         assert_eq!(plan(&[16, 8, 8, 0]), Plan::Rewrite(3));
         assert_eq!(plan(&[16, 8, 0, 0]), Plan::Leave, "nine bytes to copy for one");
         assert_eq!(plan(&[3]), Plan::Leave);
@@ -160,10 +160,10 @@ mod tests {
 
     #[test]
     fn no_more_is_rewritten_than_the_copies_have_room_for() {
-        let plan = |space_left| plan(&files(&[60, 40, 40, 40]), terms(true), space_left * MIB);
+        let plan = |space_left| plan(&files(&[60, 40, 40, 40]), thresholds(true), space_left * MIB);
         assert_eq!(plan(1_000), Plan::Rewrite(4));
         assert_eq!(plan(110), Plan::Rewrite(3), "52 MiB live in them");
         assert_eq!(plan(8), Plan::Rewrite(1), "a file that is nearly empty always finds room");
-        assert_eq!(plan(7), Plan::NoRoom);
+        assert_eq!(plan(7), Plan::NoSpace);
     }
 }

@@ -13,37 +13,38 @@
 //! - `wal_archive`: reclaiming the space of obsolete WAL files.
 
 mod blob_file;
-mod failure;
+mod errors;
 mod files;
 mod garbage;
 mod lock;
 mod options;
 mod reclaim;
-mod spent;
 #[cfg(test)]
 mod tests;
 mod torn;
 mod wal;
+mod wal_archive;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rocksdb::{
     ColumnFamily, DB, DBRawIterator, FlushOptions, ReadOptions, WaitForCompactOptions, WriteOptions,
 };
 
-use self::failure::{Operation, translate};
+use self::errors::{Operation, translate};
 use self::files::StoreFiles;
 use self::lock::DirectoryLock;
 use self::options::Opening;
 pub use self::options::{ReclaimOptions, RocksOptions, StorageConfig};
 pub use self::reclaim::Reclaimed;
 use self::reclaim::Reclaimer;
-use self::spent::SpentLogs;
-use self::torn::{LogEnd, SyncedNote};
+use self::torn::{LogEnd, SyncMarker};
+use self::wal_archive::ArchiveCleaner;
 use super::error::{ADVICE_STORE, io_error};
 use super::{
     Durability, Engine, KeyRange, KeyValue, Rows, ScanLimit, Space, StorageError, Write, WriteBatch,
@@ -60,7 +61,7 @@ pub struct RocksEngine {
     store: Arc<Store>,
     reclaimer: Reclaimer,
     /// Held so that its thread stops when the engine is dropped.
-    _spent: SpentLogs,
+    _archive_cleaner: ArchiveCleaner,
     /// Invariant: this is the last field, so it is dropped AFTER the database is closed.
     open: Arc<()>,
 }
@@ -70,11 +71,11 @@ struct Store {
     db: DB,
     path: PathBuf,
     /// Locked during each write, so that the marker records exactly what was synced.
-    synced: Mutex<SyncedNote>,
+    synced: Mutex<SyncMarker>,
     /// See [`RocksEngine::keep_free`].
     free_bytes_wanted: AtomicU64,
     /// Whether writes go to the WAL; cleared by [`Rows::disable_wal`].
-    has_log: AtomicBool,
+    has_wal: AtomicBool,
     /// Invariant: after `db`, so that it is held until the database is closed.
     _lock: DirectoryLock,
 }
@@ -88,9 +89,9 @@ impl RocksEngine {
     pub fn open(path: &Path, options: RocksOptions) -> Result<Self, StorageError> {
         fs::create_dir_all(path).map_err(|error| io_error("creating", path, &error))?;
         let lock = DirectoryLock::take(path)?;
-        let db = Self::open_database(path, options, files::look(path)?)?;
+        let db = Self::open_database(path, options, files::classify(path)?)?;
         let found = db.latest_sequence_number();
-        if let Some(synced) = torn::read_note(path).filter(|synced| found < *synced) {
+        if let Some(synced) = torn::read_marker(path).filter(|synced| found < *synced) {
             let path = path.display();
             return Err(StorageError::Damaged {
                 what: format!("{path} was synced up to write {synced} and ends at {found}"),
@@ -102,19 +103,19 @@ impl RocksEngine {
             let synced = fs::File::open(parent).and_then(|parent| parent.sync_all());
             synced.map_err(|error| io_error("syncing", parent, &error))?;
         }
-        let synced = SyncedNote::open(path, found);
+        let synced = SyncMarker::open(path, found);
         let synced = synced.map_err(|error| io_error("noting what is synced in", path, &error))?;
         let store = Arc::new(Store {
             db,
             path: path.to_owned(),
             synced: Mutex::new(synced),
             free_bytes_wanted: AtomicU64::new(0),
-            has_log: AtomicBool::new(true),
+            has_wal: AtomicBool::new(true),
             _lock: lock,
         });
         let reclaimer = Reclaimer::start(Arc::clone(&store), options.reclaim)?;
-        let spent = SpentLogs::start(store.clone())?;
-        Ok(Self { store, reclaimer, _spent: spent, open: Arc::new(()) })
+        let archive_cleaner = ArchiveCleaner::start(store.clone())?;
+        Ok(Self { store, reclaimer, _archive_cleaner: archive_cleaner, open: Arc::new(()) })
     }
 
     /// Opens the database. If a power cut left a gap in the unsynced part of the WAL, truncates the
@@ -128,8 +129,8 @@ impl RocksEngine {
         if !direct {
             tracing::info!(path = %path.display(), "no direct I/O here: writing costs more");
         }
-        let open = |begun| {
-            let database = options.database(Opening { direct, begun });
+        let open = |verify_wals| {
+            let database = options.database(Opening { direct, verify_wals });
             DB::open_cf_descriptors(&database, path, options.column_families())
                 .map_err(|error| translate(Operation::Open, path, error.as_ref()))
         };
@@ -233,22 +234,22 @@ impl Engine for RocksEngine {
 
     fn write(&self, batch: WriteBatch, durability: Durability) -> Result<(), StorageError> {
         let synced = durability == Durability::Synced;
-        let has_log = self.store.has_log.load(Ordering::SeqCst);
-        assert!(has_log || !synced, "rows without a log can't be synced, only flushed");
-        let note = self.store.synced.lock().unwrap_or_else(PoisonError::into_inner);
+        let has_wal = self.store.has_wal.load(Ordering::SeqCst);
+        assert!(has_wal || !synced, "rows without a log can't be synced, only flushed");
+        let marker = self.store.synced.lock();
         let written = if batch.is_empty() {
             if synced { self.store.db.flush_wal(true) } else { Ok(()) }
         } else {
             let mut options = WriteOptions::default();
             options.set_sync(synced);
-            options.disable_wal(!has_log);
+            options.disable_wal(!has_wal);
             self.store.db.write_opt(self.store.to_rocksdb(&batch), &options)
         };
         written.map_err(|error| self.store.failed(Operation::Write, &error))?;
         if synced {
-            note.set(self.store.db.latest_sequence_number());
+            marker.set(self.store.db.latest_sequence_number());
         }
-        drop(note);
+        drop(marker);
         for write in batch.writes() {
             if let Write::DeleteRange { space, range } = write {
                 self.reclaimer.deleted(*space, range);
@@ -275,8 +276,8 @@ impl Engine for RocksEngine {
     /// Includes the space that obsolete WAL files are about to release.
     fn space_left(&self) -> Result<Option<u64>, StorageError> {
         let wanted = self.store.free_bytes_wanted.load(Ordering::Relaxed);
-        let coming = spent::bytes_coming(&self.store.path, wanted);
-        Ok(Some(self.store.space_left()?.saturating_add(coming)))
+        let being_freed = wal_archive::bytes_being_freed(&self.store.path, wanted);
+        Ok(Some(self.store.space_left()?.saturating_add(being_freed)))
     }
 
     fn space_total(&self) -> Option<u64> {
@@ -286,8 +287,8 @@ impl Engine for RocksEngine {
 }
 
 impl Rows for RocksEngine {
-    fn give_up_log(&self) {
-        self.store.has_log.store(false, Ordering::SeqCst);
+    fn disable_wal(&self) {
+        self.store.has_wal.store(false, Ordering::SeqCst);
     }
 
     fn flush(&self) -> Result<(), StorageError> {

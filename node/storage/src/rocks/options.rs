@@ -8,7 +8,7 @@ use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode, Options,
 };
 
-use super::spent::ARCHIVED_S_MAX;
+use super::wal_archive::ARCHIVED_S_MAX;
 use crate::Space;
 
 /// Values of at least this size go to blob files, so that compaction does not copy them.
@@ -37,7 +37,7 @@ pub(super) struct Opening {
     /// the page cache is the largest cost of writing a record, and recent data is in memory anyway.
     pub(super) direct: bool,
     /// Verify the chain of WAL files. Off only to open an existing store that has no WAL file.
-    pub(super) begun: bool,
+    pub(super) verify_wals: bool,
 }
 
 /// The settings that a deployment may want to change; everything else is fixed in this file.
@@ -136,10 +136,7 @@ impl Default for ReclaimOptions {
 impl RocksOptions {
     /// Options of the whole store.
     pub(super) fn database(&self, opening: Opening) -> Options {
-        let mut options = match opening.begun {
-            true => verifying_logs(),
-            false => Options::default(),
-        };
+        let mut options = if opening.verify_wals { verifying_logs() } else { Options::default() };
         options.set_use_direct_io_for_flush_and_compaction(opening.direct);
         options.create_if_missing(true);
         options.create_missing_column_families(true);

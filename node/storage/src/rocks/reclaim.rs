@@ -25,14 +25,15 @@ mod tests;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use rocksdb::{BottommostLevelCompaction, CompactOptions, Range, ReadOptions};
 
-use super::failure::Operation;
-use super::garbage::{self, BlobFile, Plan, Terms};
+use super::errors::Operation;
+use super::garbage::{self, BlobFile, Plan, Thresholds};
 use super::options::ReclaimOptions;
 use super::{Space, Store, blob_file, io_error};
 use crate::{KeyRange, StorageError, keys};
@@ -50,7 +51,7 @@ const STATE_BYTES_MIN: u64 = 4 << 20;
 
 /// Deleted data triggers a round once it exceeds both the memtables, which the round flushes, and
 /// this estimate of the neighbouring keys that it copies (8 MiB).
-const PAYS_BYTES: u64 = 8 << 20;
+const ROUND_COST_BYTES: u64 = 8 << 20;
 
 /// The pause, in intervals, after a round that freed more than it wrote.
 const PAUSE_MIN: u32 = 5;
@@ -103,20 +104,20 @@ struct State {
     /// retried only once the amount has changed.
     garbage_left: Option<u64>,
     /// The last round was skipped because a flush would not fit on the disk.
-    no_room: bool,
+    no_space: bool,
     stop: bool,
 }
 
 impl Reclaimer {
     pub(super) fn start(store: Arc<Store>, options: ReclaimOptions) -> Result<Self, StorageError> {
         let path = store.path.clone();
-        let deleted = left_behind(&store)?;
+        let deleted = leftover_tombstones(&store)?;
         let state = State {
             deleted,
             intervals: 0,
             pause: PAUSE_MIN,
             garbage_left: None,
-            no_room: false,
+            no_space: false,
             stop: false,
         };
         let shared = Arc::new(Shared {
@@ -168,11 +169,11 @@ impl Drop for Reclaimer {
 
 /// Returns the key ranges of the SST files in which an earlier process left tombstones. After a
 /// topic was deleted, no later purge would report its range again.
-fn left_behind(store: &Store) -> Result<Ranges, StorageError> {
+fn leftover_tombstones(store: &Store) -> Result<Ranges, StorageError> {
     let files = store.db.live_files().map_err(|error| store.failed(Operation::Read, &error))?;
     let log = Space::Log.column_family();
     let marked =
-        files.into_iter().filter(|it| it.column_family_name == log && it.num_deletions > 0);
+        files.into_iter().filter(|file| file.column_family_name == log && file.num_deletions > 0);
     let mut ranges = Ranges::new();
     for file in marked {
         let (Some(start), Some(end)) = (file.start_key, file.end_key) else { continue };
@@ -197,7 +198,7 @@ impl State {
 
 impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no code that holds this lock can panic")
+        self.state.lock()
     }
 
     fn run(&self) {
@@ -223,9 +224,8 @@ impl Shared {
     /// Waits for one interval; `false` if the thread must exit.
     fn wait(&self) -> bool {
         let until_stopped = |state: &mut State| !state.stop;
-        let waited =
-            self.stopped.wait_timeout_while(self.state(), self.options.interval, until_stopped);
-        let (mut state, _) = waited.expect("no code that holds this lock can panic");
+        let mut state = self.state();
+        self.stopped.wait_while_for(&mut state, until_stopped, self.options.interval);
         state.intervals = state.intervals.saturating_add(1);
         !state.stop
     }
@@ -241,12 +241,13 @@ impl Shared {
         };
         if short {
             let garbage = self.number(GARBAGE_BLOB_BYTES);
-            let pays = Terms::new(&self.options, short).may_pay(garbage);
+            let is_worthwhile = Thresholds::new(&self.options, short).may_be_worthwhile(garbage);
             return Ok(!ranges.is_empty()
-                || (pays && garbage_left != Some(garbage))
+                || (is_worthwhile && garbage_left != Some(garbage))
                 || self.log_bytes()? > self.memtable_bytes() + SPARE_LOG_BYTES);
         }
-        let enough = || self.options.deleted_bytes_min.min(self.memtable_bytes().max(PAYS_BYTES));
+        let enough =
+            || self.options.deleted_bytes_min.min(self.memtable_bytes().max(ROUND_COST_BYTES));
         let is_due = || intervals >= pause.min(self.options.intervals_max);
         Ok(!ranges.is_empty() && (is_due() || self.bytes_of(&ranges) >= enough()))
     }
@@ -270,7 +271,9 @@ impl Shared {
         let path = &self.store.path;
         let files = fs::read_dir(path).map_err(|error| io_error("listing", path, &error))?;
         let logs = files.flatten().filter(|file| {
-            std::path::Path::new(&file.file_name()).extension().is_some_and(|it| it == "log")
+            std::path::Path::new(&file.file_name())
+                .extension()
+                .is_some_and(|extension| extension == "log")
         });
         // RocksDB may archive a file at any time.
         Ok(logs.filter_map(|log| log.metadata().ok()).map(|log| log.len()).sum())
@@ -282,19 +285,20 @@ impl Shared {
 
     /// The size of the log space, without known garbage.
     fn held_bytes(&self) -> u64 {
-        let held = [MEMTABLE_BYTES, SORTED_BYTES, LIVE_BLOB_BYTES].map(|it| self.number(it));
+        let held =
+            [MEMTABLE_BYTES, SORTED_BYTES, LIVE_BLOB_BYTES].map(|property| self.number(property));
         held.iter().sum::<u64>().saturating_sub(self.number(GARBAGE_BLOB_BYTES))
     }
 
     fn round(&self) -> Result<Reclaimed, StorageError> {
-        let _one_at_a_time = self.round.lock().expect("a round doesn't panic");
+        let _one_at_a_time = self.round.lock();
         let written = self.memtable_bytes();
         // A flush that runs out of space would stop the store.
-        let no_room = written > self.store.space_left()?;
-        if std::mem::replace(&mut self.state().no_room, no_room) != no_room && no_room {
+        let no_space = written > self.store.space_left()?;
+        if std::mem::replace(&mut self.state().no_space, no_space) != no_space && no_space {
             tracing::warn!("too little space is left to write out what is in memory");
         }
-        if no_room {
+        if no_space {
             return Ok(Reclaimed::default());
         }
         let held = self.held_bytes();
@@ -365,23 +369,21 @@ impl Shared {
         let mut files_left = usize::try_from(self.number(BLOB_FILES)).unwrap_or(usize::MAX);
         let mut passes = 0;
         while files_left > 0 && !self.state().stop {
-            let terms = Terms::new(&self.options, self.store.is_short()?);
+            let thresholds = Thresholds::new(&self.options, self.store.is_short()?);
             let garbage = self.number(GARBAGE_BLOB_BYTES);
-            let files = match terms.may_pay(garbage) {
-                true => self.blob_files()?,
-                false => Vec::new(),
-            };
-            let count = match garbage::plan(&files, terms, self.store.space_left()?) {
+            let files =
+                if thresholds.may_be_worthwhile(garbage) { self.blob_files()? } else { Vec::new() };
+            let count = match garbage::plan(&files, thresholds, self.store.space_left()?) {
                 Plan::Rewrite(count) => count.min(files_left),
                 nothing => {
-                    if nothing == Plan::NoRoom {
+                    if nothing == Plan::NoSpace {
                         tracing::warn!("too little space is left to rewrite blob files");
                     }
-                    self.leave(garbage);
+                    self.skip_garbage(garbage);
                     break;
                 }
             };
-            self.check(&files, count).inspect_err(|_| self.leave(garbage))?;
+            self.check(&files, count).inspect_err(|_| self.skip_garbage(garbage))?;
             self.rewrite_oldest(count, files.len())?;
             files_left -= count;
             passes += 1;
@@ -389,14 +391,14 @@ impl Shared {
         Ok(passes)
     }
 
-    fn leave(&self, garbage: u64) {
+    fn skip_garbage(&self, garbage: u64) {
         self.state().garbage_left = Some(garbage);
     }
 
     fn blob_files(&self) -> Result<Vec<BlobFile>, StorageError> {
-        let said = self.store.db.property_value_cf(self.store.family(Space::Log), FILES);
-        let said = said.map_err(|error| self.store.failed(Operation::Read, &error))?;
-        Ok(garbage::parse(&said.unwrap_or_default()))
+        let text = self.store.db.property_value_cf(self.store.family(Space::Log), FILES);
+        let text = text.map_err(|error| self.store.failed(Operation::Read, &error))?;
+        Ok(garbage::parse(&text.unwrap_or_default()))
     }
 
     fn rewrite_oldest(&self, files: usize, of: usize) -> Result<(), StorageError> {
@@ -440,7 +442,7 @@ impl Shared {
         // appear.
         for file in files.iter().take(count + count / 2 + 2) {
             let path = self.store.path.join(format!("{:06}.blob", file.number));
-            match blob_file::is_whole(&path, || !self.state().stop) {
+            match blob_file::is_intact(&path, || !self.state().stop) {
                 Ok(true) => {}
                 // The damaged value may be garbage; reading all live values settles that.
                 Ok(false) => return self.read_everything(),

@@ -175,9 +175,10 @@ fn opening_makes_durable_what_an_earlier_process_left_un_synced() {
         // As if nothing of any write-ahead log had reached the disk.
         let is_log = file.extension().is_some_and(|extension| extension == "log");
         let copy = image.path().join(file.file_name().expect("a file"));
-        match is_log {
-            true => drop(fs::File::create(copy).expect("writable")),
-            false => drop(fs::copy(&file, copy).expect("copied")),
+        if is_log {
+            fs::File::create(copy).expect("writable");
+        } else {
+            fs::copy(&file, copy).expect("copied");
         }
     }
     drop(engine);
@@ -305,9 +306,9 @@ fn purging_most_of_a_log_gives_the_space_back() {
     let logs: u64 =
         logs.iter().map(|log| allocated_bytes(&fs::metadata(log).expect("exists"))).sum();
     let left = engine.bytes_used().expect("known") - logs;
-    let lives = 200 * u64::try_from(size).expect("small");
+    let live_bytes = 200 * u64::try_from(size).expect("small");
     // Only the blob file at the purge boundary may still hold garbage.
-    assert!(left < lives + 64 * MIB, "{left} bytes left of {full}");
+    assert!(left < live_bytes + 64 * MIB, "{left} bytes left of {full}");
     assert_eq!(read(&engine, GROUP, 3000), Ok(None));
     for index in 3001..=3200 {
         assert_eq!(read(&engine, GROUP, index), Ok(Some(entry(index, size))));
@@ -328,8 +329,8 @@ fn the_space_of_a_purged_log_comes_back_without_being_asked_for() {
     flush(&engine);
     purge(&engine, GROUP, 1000);
 
-    let lives = 24 * (64 << 10);
-    let back = || engine.bytes_used().expect("known") < lives + 16 * MIB;
+    let live_bytes = 24 * (64 << 10);
+    let back = || engine.bytes_used().expect("known") < live_bytes + 16 * MIB;
     // Poll for up to a minute, because the reclaimer does not signal completion.
     let came_back = (0..6000).any(|_| {
         std::thread::sleep(Duration::from_millis(10));
@@ -366,8 +367,12 @@ fn a_log_that_keeps_everything_does_not_keep_the_space_of_its_neighbour() {
 
     assert!(done.compactions == 1 && done.rewrites >= 1, "{done:?}");
     let left = engine.bytes_used().expect("known");
-    let lives = 16 * MIB;
-    assert!(left < 3 * lives, "{left} bytes hold {lives} live ones of once {}", 5 * lives);
+    let live_bytes = 16 * MIB;
+    assert!(
+        left < 3 * live_bytes,
+        "{left} bytes hold {live_bytes} live ones of once {}",
+        5 * live_bytes
+    );
     for index in (4..=count).step_by(4) {
         assert_eq!(read(&engine, OTHER, index), Ok(Some(entry(index, 16 << 10))));
     }
@@ -423,15 +428,15 @@ fn dropping_the_store_stops_its_thread_at_once() {
 }
 
 #[test]
-fn a_spent_write_ahead_log_is_set_aside_and_not_deleted_at_once() {
+fn an_obsolete_write_ahead_log_is_archived_instead_of_deleted() {
     let directory = directory();
     let engine = opened(directory.path());
     append(&engine, GROUP, 1, 1000, Durability::Synced);
     flush(&engine);
     // Dropping waits for the cleanup after the flush.
     drop(engine);
-    let said = fs::read_to_string(directory.path().join("LOG")).expect("RocksDB's own log");
-    assert!(said.contains("Move log file"), "{said}");
+    let text = fs::read_to_string(directory.path().join("LOG")).expect("RocksDB's own log");
+    assert!(text.contains("Move log file"), "{text}");
 }
 
 /// RocksDB aborts a process that exits, or deletes the directory, while it is still closing.

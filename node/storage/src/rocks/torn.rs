@@ -37,26 +37,26 @@ use std::path::{Path, PathBuf};
 use super::wal::{self, LogFile};
 
 /// The file of the sync marker. RocksDB ignores files with names that it does not know.
-pub(super) const NOTE_FILE: &str = "SYNCED";
+pub(super) const MARKER_FILE: &str = "SYNCED";
 /// Sequence number u64, checksum u32.
-const NOTE_BYTES: usize = 8 + 4;
+const MARKER_BYTES: usize = 8 + 4;
 
 /// The sync marker: the sequence number up to which the store is known to be synced.
-pub(super) struct SyncedNote(File);
+pub(super) struct SyncMarker(File);
 
-impl SyncedNote {
+impl SyncMarker {
     /// Creates or resets the marker of a store that was just opened, in which everything up to
     /// `sequence` is on stable storage.
     pub(super) fn open(directory: &Path, sequence: u64) -> io::Result<Self> {
-        let path = directory.join(NOTE_FILE);
+        let path = directory.join(MARKER_FILE);
         let file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
         // Sync the directory BEFORE the marker: on btrfs the marker's sync would persist that
         // RocksDB archived the old WAL file, but not the name of the new one.
         File::open(directory)?.sync_all()?;
-        let note = Self(file);
-        note.write(sequence)?;
-        note.0.sync_all()?;
-        Ok(note)
+        let marker = Self(file);
+        marker.write(sequence)?;
+        marker.0.sync_all()?;
+        Ok(marker)
     }
 
     /// Records that everything up to `sequence` is synced. If the write fails, the old value
@@ -68,18 +68,18 @@ impl SyncedNote {
     }
 
     fn write(&self, sequence: u64) -> io::Result<()> {
-        let mut note = [0; NOTE_BYTES];
-        note[..8].copy_from_slice(&sequence.to_le_bytes());
-        let checksum = crc32c::crc32c(&note[..8]);
-        note[8..].copy_from_slice(&checksum.to_le_bytes());
-        self.0.write_all_at(&note, 0)
+        let mut marker = [0; MARKER_BYTES];
+        marker[..8].copy_from_slice(&sequence.to_le_bytes());
+        let checksum = crc32c::crc32c(&marker[..8]);
+        marker[8..].copy_from_slice(&checksum.to_le_bytes());
+        self.0.write_all_at(&marker, 0)
     }
 }
 
 /// Reads the sync marker of the store in `directory`; `None` if it is missing or corrupt.
-pub(super) fn read_note(directory: &Path) -> Option<u64> {
-    let note = fs::read(directory.join(NOTE_FILE)).ok()?;
-    let (sequence, checksum) = note.split_at_checked(8)?;
+pub(super) fn read_marker(directory: &Path) -> Option<u64> {
+    let marker = fs::read(directory.join(MARKER_FILE)).ok()?;
+    let (sequence, checksum) = marker.split_at_checked(8)?;
     let checksum = u32::from_le_bytes(checksum.try_into().ok()?);
     (crc32c::crc32c(sequence) == checksum).then_some(u64::from_le_bytes(sequence.try_into().ok()?))
 }
@@ -109,7 +109,7 @@ pub(super) enum LogEnd {
 /// them without a record about their predecessor.
 pub(super) fn may_hide_a_gap(directory: &Path) -> io::Result<bool> {
     for log in wal::files(directory)?.iter().skip(1) {
-        if wal::is_silent(log)? {
+        if wal::lacks_predecessor(log)? {
             return Ok(true);
         }
     }
@@ -120,16 +120,16 @@ pub(super) fn may_hide_a_gap(directory: &Path) -> io::Result<bool> {
 pub(super) fn cut_off(directory: &Path) -> io::Result<LogEnd> {
     let logs = wal::files(directory)?;
     let mut earlier: Option<LogFile> = None;
-    for (place, path) in logs.iter().enumerate() {
+    for (index, path) in logs.iter().enumerate() {
         let mut log = LogFile::read(path)?;
         if let Some(earlier) = earlier.take() {
             if !log.follows(&earlier) {
-                return cut_from(directory, &earlier, &logs[place..]);
+                return cut_from(directory, &earlier, &logs[index..]);
             }
             log.next_sequence = log.next_sequence.or(earlier.next_sequence);
         }
         if log.is_torn() {
-            return cut_from(directory, &log, &logs[place + 1..]);
+            return cut_from(directory, &log, &logs[index + 1..]);
         }
         if !log.reads_to_its_end() {
             return Ok(LogEnd::WithoutGap);
@@ -141,7 +141,7 @@ pub(super) fn cut_off(directory: &Path) -> io::Result<LogEnd> {
 
 /// Truncates `log` after its last intact record, and empties the `later` files.
 fn cut_from(directory: &Path, log: &LogFile, later: &[PathBuf]) -> io::Result<LogEnd> {
-    let unsynced = read_note(directory)
+    let unsynced = read_marker(directory)
         .zip(log.next_sequence)
         .is_some_and(|(synced, next_sequence)| next_sequence > synced);
     if !unsynced {
@@ -152,8 +152,8 @@ fn cut_from(directory: &Path, log: &LogFile, later: &[PathBuf]) -> io::Result<Lo
     for path in later.iter().rev() {
         bytes += set_aside(path, &fs::read(path)?, 0)?;
     }
-    bytes += set_aside(&log.path, &log.bytes, log.whole_end)?;
-    let at = u64::try_from(log.whole_end.min(log.bytes.len())).expect("a usize fits 64 bits");
+    bytes += set_aside(&log.path, &log.bytes, log.intact_end)?;
+    let at = u64::try_from(log.intact_end.min(log.bytes.len())).expect("a usize fits 64 bits");
     Ok(LogEnd::CutOff { log: log.path.clone(), at, bytes })
 }
 

@@ -22,14 +22,14 @@ pub(super) struct LogFile {
     pub(super) path: PathBuf,
     pub(super) bytes: Vec<u8>,
     /// The offset at which the last intact record ends.
-    pub(super) whole_end: usize,
+    pub(super) intact_end: usize,
     /// The sequence number that follows the last intact record, if the file reveals it.
     pub(super) next_sequence: Option<u64>,
     /// The offset of the first byte that can't be parsed.
-    bad: usize,
+    parsed_end: usize,
     first_sequence: Option<u64>,
     /// What the next file must record about this one.
-    stands: Predecessor,
+    description: Predecessor,
     /// What this file records about the previous one.
     predecessor: Option<Predecessor>,
 }
@@ -51,7 +51,7 @@ enum Part {
     Middle,
     Last,
     /// RocksDB's own metadata, not part of a write.
-    Remark,
+    Metadata,
     /// The description of the previous file.
     Predecessor,
 }
@@ -81,12 +81,12 @@ fn number(path: &Path) -> Option<u64> {
 
 /// Whether the file is not empty but lacks the description of its predecessor. RocksDB then can't
 /// detect that the previous file has lost its tail.
-pub(super) fn is_silent(path: &Path) -> io::Result<bool> {
+pub(super) fn lacks_predecessor(path: &Path) -> io::Result<bool> {
     let mut start = Vec::new();
-    let remark_bytes = u64::try_from(HEADER_BYTES + PREDECESSOR_BYTES).expect("small");
-    fs::File::open(path)?.take(remark_bytes).read_to_end(&mut start)?;
-    let is_remark = fragment(&start, 0).is_some_and(|found| found.part == Part::Predecessor);
-    Ok(!start.is_empty() && !is_remark)
+    let description_bytes = u64::try_from(HEADER_BYTES + PREDECESSOR_BYTES).expect("small");
+    fs::File::open(path)?.take(description_bytes).read_to_end(&mut start)?;
+    let has_description = fragment(&start, 0).is_some_and(|found| found.part == Part::Predecessor);
+    Ok(!start.is_empty() && !has_description)
 }
 
 impl LogFile {
@@ -96,36 +96,36 @@ impl LogFile {
         let number = number(path).ok_or_else(|| io::Error::other("not a file of the log"))?;
         let mut file = Self {
             path: path.to_owned(),
-            whole_end: 0,
+            intact_end: 0,
             next_sequence: None,
-            bad: 0,
+            parsed_end: 0,
             first_sequence: None,
-            stands: Predecessor { number, size, last_record: 0 },
+            description: Predecessor { number, size, last_record: 0 },
             predecessor: None,
             bytes: Vec::new(),
         };
-        let mut begun = None;
-        while let Some(found) = fragment(&bytes, file.bad) {
+        let mut open_record = None;
+        while let Some(found) = fragment(&bytes, file.parsed_end) {
             if matches!(found.part, Part::Whole | Part::First) {
-                file.whole_end = file.bad;
-                begun = sequences(found.payload);
+                file.intact_end = file.parsed_end;
+                open_record = sequences(found.payload);
             }
-            file.bad = next_place(found.end);
+            file.parsed_end = next_offset(found.end);
             if found.part == Part::Predecessor {
                 file.predecessor = Predecessor::decode(found.payload);
             }
             if matches!(found.part, Part::Middle | Part::First) {
                 continue;
             }
-            file.whole_end = file.bad;
-            if let Some((first, next)) = begun.take() {
+            file.intact_end = file.parsed_end;
+            if let Some((first, next)) = open_record.take() {
                 file.first_sequence.get_or_insert(first);
-                file.stands.last_record = first;
+                file.description.last_record = first;
                 file.next_sequence = Some(next);
             }
         }
         // If the first fragment of an incomplete record is intact, it has the sequence number.
-        file.next_sequence = begun.map(|(first, _)| first).or(file.next_sequence);
+        file.next_sequence = open_record.map(|(first, _)| first).or(file.next_sequence);
         let after_earlier = file.predecessor.map(|earlier| earlier.last_record + 1);
         file.next_sequence = file.next_sequence.or(after_earlier);
         file.bytes = bytes;
@@ -135,7 +135,7 @@ impl LogFile {
     /// Whether nothing is missing between `earlier`, the file before this one, and this one.
     pub(super) fn follows(&self, earlier: &Self) -> bool {
         match (self.predecessor, self.first_sequence, earlier.next_sequence) {
-            (Some(predecessor), ..) => predecessor == earlier.stands,
+            (Some(predecessor), ..) => predecessor == earlier.description,
             (None, Some(first), Some(next)) => first == next,
             (None, ..) => true,
         }
@@ -144,14 +144,16 @@ impl LogFile {
     /// Whether the only defect is one torn record at the end: only fragments of a single record
     /// follow, and each unreadable part contains a sector of zeros.
     pub(super) fn is_torn(&self) -> bool {
-        self.bad < self.bytes.len() && is_torn(&self.bytes, self.bad)
+        self.parsed_end < self.bytes.len() && is_torn(&self.bytes, self.parsed_end)
     }
 
     /// Whether the file is intact, or merely truncated within a fragment, which RocksDB tolerates.
     pub(super) fn reads_to_its_end(&self) -> bool {
-        let Some(header) = self.bytes.get(self.bad..self.bad + HEADER_BYTES) else { return true };
-        let end = self.bad + HEADER_BYTES + length(header);
-        end <= block_end(self.bad) && end > self.bytes.len()
+        let Some(header) = self.bytes.get(self.parsed_end..self.parsed_end + HEADER_BYTES) else {
+            return true;
+        };
+        let end = self.parsed_end + HEADER_BYTES + length(header);
+        end <= block_end(self.parsed_end) && end > self.bytes.len()
     }
 }
 
@@ -177,7 +179,7 @@ fn fragment(log: &[u8], at: usize) -> Option<Fragment<'_>> {
         2 => Part::First,
         3 => Part::Middle,
         4 => Part::Last,
-        9 | 10 => Part::Remark,
+        9 | 10 => Part::Metadata,
         130 => Part::Predecessor,
         _ => return None,
     };
@@ -199,7 +201,7 @@ fn block_end(at: usize) -> usize {
 }
 
 /// The offset of the fragment after `end`. A block's remainder is padding if no header fits.
-fn next_place(end: usize) -> usize {
+fn next_offset(end: usize) -> usize {
     if block_end(end) - end < HEADER_BYTES { block_end(end) } else { end }
 }
 
@@ -211,20 +213,21 @@ fn sequences(payload: &[u8]) -> Option<(u64, u64)> {
     Some((first, first.checked_add(u64::from(count))?))
 }
 
-fn is_torn(log: &[u8], bad: usize) -> bool {
-    let (mut at, mut ended) = (bad, false);
+fn is_torn(log: &[u8], parsed_end: usize) -> bool {
+    let mut at = parsed_end;
+    let mut ended = false;
     while at < log.len() {
         if let Some(found) = fragment(log, at) {
             if ended || !matches!(found.part, Part::Middle | Part::Last) {
                 return false;
             }
             ended = found.part == Part::Last;
-            at = next_place(found.end);
+            at = next_offset(found.end);
             continue;
         }
         // The header with the next fragment's offset may be lost, so try every offset.
         let end = block_end(at).min(log.len());
-        let resumes = (at + 1..end).find(|&place| fragment(log, place).is_some());
+        let resumes = (at + 1..end).find(|&offset| fragment(log, offset).is_some());
         let unread = at..resumes.unwrap_or(end);
         if ended || !has_zero_sector(log, &unread) {
             return false;

@@ -10,19 +10,20 @@ use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rustix::fs::{Advice, FallocateFlags};
 use rustix::io::{Errno, retry_on_intr};
 
-use super::{Files, Segment, locked, u64_of, usize_of};
+use super::{Files, Segment, u64_of, usize_of};
 use crate::StorageError;
 use crate::error::{ADVICE_VALUE, io_error};
 
 const FOLDER: &str = "segments";
 const EXTENSION: &str = "seg";
-const NOTE_FILE: &str = "SYNCED";
+const MARKER_FILE: &str = "SYNCED";
 
 /// The size of the LRU cache of files that are open for reading.
 const OPEN_FILES_MAX: usize = 64;
@@ -43,12 +44,12 @@ pub struct Directory {
     path: PathBuf,
     /// Files that are open for reading, most recently used first.
     open: Mutex<VecDeque<(Segment, Arc<File>)>>,
-    newest: Mutex<Option<Newest>>,
-    note: Mutex<Option<File>>,
+    newest: Mutex<Option<ActiveFile>>,
+    marker: Mutex<Option<File>>,
 }
 
 /// The file that receives appends. All positions are byte offsets.
-struct Newest {
+struct ActiveFile {
     segment: Segment,
     file: File,
     written: u64,
@@ -67,7 +68,7 @@ impl Directory {
 
     /// Whether the store in `data_dir` has started to use segments.
     pub(crate) fn exists_in(data_dir: &Path) -> bool {
-        data_dir.join(FOLDER).join(NOTE_FILE).exists()
+        data_dir.join(FOLDER).join(MARKER_FILE).exists()
     }
 
     /// Splits a segment's path into its folder and number; `None` if the name is not a segment's.
@@ -76,7 +77,7 @@ impl Directory {
     }
 
     fn at(path: PathBuf) -> Self {
-        Self { path, open: Mutex::default(), newest: Mutex::default(), note: Mutex::default() }
+        Self { path, open: Mutex::default(), newest: Mutex::default(), marker: Mutex::default() }
     }
 
     fn path_of(&self, segment: Segment) -> PathBuf {
@@ -84,7 +85,7 @@ impl Directory {
     }
 
     fn file(&self, segment: Segment) -> io::Result<Arc<File>> {
-        let mut open = locked(&self.open);
+        let mut open = self.open.lock();
         let known = open.iter().position(|(of, _)| *of == segment).and_then(|at| open.remove(at));
         // Opened under the lock, so that no file stays open after it was deleted.
         let file = match known {
@@ -97,7 +98,7 @@ impl Directory {
     }
 
     fn close(&self, segment: Segment) {
-        let mut open = locked(&self.open);
+        let mut open = self.open.lock();
         let file = open.iter().position(|(of, _)| *of == segment).and_then(|at| open.remove(at));
         // Unlock first: closing a deleted file frees its blocks, which is slow.
         drop(open);
@@ -107,11 +108,11 @@ impl Directory {
     fn make(&self, segment: Segment, reused: Option<Segment>) -> io::Result<()> {
         let writable =
             |path| OpenOptions::new().write(true).create(true).truncate(false).open(path);
-        let mut note = locked(&self.note);
-        if note.is_none() {
+        let mut marker = self.marker.lock();
+        if marker.is_none() {
             fs::create_dir_all(&self.path)?;
             File::open(self.path.join(".."))?.sync_all()?;
-            *note = Some(writable(self.path.join(NOTE_FILE))?);
+            *marker = Some(writable(self.path.join(MARKER_FILE))?);
         }
         if let Some(reused) = reused {
             fs::rename(self.path_of(reused), self.path_of(segment))?;
@@ -120,7 +121,7 @@ impl Directory {
         let file = writable(self.path_of(segment))?;
         File::open(&self.path)?.sync_all()?;
         let size = file.metadata()?.len();
-        *locked(&self.newest) = Some(Newest {
+        *self.newest.lock() = Some(ActiveFile {
             segment,
             file,
             written: 0,
@@ -171,10 +172,11 @@ impl Files for Directory {
     }
 
     fn write(&self, segment: Segment, position: u64, parts: &[&[u8]]) -> Result<(), StorageError> {
-        let mut newest = locked(&self.newest);
+        let mut newest = self.newest.lock();
         let newest = newest.as_mut().expect("a file is created before it is written");
         if newest.written == 0 {
-            (newest.written, newest.synced) = (position, position);
+            newest.written = position;
+            newest.synced = position;
         }
         assert_eq!((segment, position), (newest.segment, newest.written), "a log only grows");
         newest.append(parts).map_err(|error| io_error("writing to", &self.path_of(segment), &error))
@@ -187,7 +189,7 @@ impl Files for Directory {
         blocks: &[u8],
     ) -> Result<(), StorageError> {
         let write = |file: &File| file.write_all_at(blocks, position);
-        let written = match locked(&self.newest).as_ref().filter(|it| it.segment == segment) {
+        let written = match self.newest.lock().as_ref().filter(|newest| newest.segment == segment) {
             Some(newest) => write(&newest.file),
             None => OpenOptions::new()
                 .write(true)
@@ -198,7 +200,7 @@ impl Files for Directory {
     }
 
     fn sync(&self, segment: Segment) -> Result<(), StorageError> {
-        let synced = match locked(&self.newest).as_mut().filter(|it| it.segment == segment) {
+        let synced = match self.newest.lock().as_mut().filter(|newest| newest.segment == segment) {
             Some(newest) => newest.sync(),
             // An earlier process wrote this file, and may have crashed before syncing its name.
             None => File::open(&self.path)
@@ -220,7 +222,7 @@ impl Files for Directory {
         read.map_err(|error| self.read_error(segment, &error))
     }
 
-    fn shorten(&self, segment: Segment, bytes: u64) -> Result<(), StorageError> {
+    fn truncate(&self, segment: Segment, bytes: u64) -> Result<(), StorageError> {
         let path = self.path_of(segment);
         let cut = OpenOptions::new().write(true).open(&path).and_then(|file| file.set_len(bytes));
         cut.map_err(|error| io_error("shortening", &path, &error))
@@ -233,27 +235,29 @@ impl Files for Directory {
         Ok(())
     }
 
-    fn write_note(&self, note: &[u8]) {
-        if let Some(Err(error)) = locked(&self.note).as_ref().map(|file| file.write_all_at(note, 0))
+    fn write_marker(&self, marker: &[u8]) {
+        if let Some(Err(error)) =
+            self.marker.lock().as_ref().map(|file| file.write_all_at(marker, 0))
         {
             tracing::debug!(%error, "the note of what was synced can't be written");
         }
     }
 
-    fn sync_note(&self) {
+    fn sync_marker(&self) {
         // Opens the file again to avoid the marker's lock, which each synced write takes.
-        if let Err(error) = File::open(self.path.join(NOTE_FILE)).and_then(|file| file.sync_data())
+        if let Err(error) =
+            File::open(self.path.join(MARKER_FILE)).and_then(|file| file.sync_data())
         {
             tracing::debug!(%error, "the note of what was synced can't be synced");
         }
     }
 
-    fn read_note(&self) -> Option<Bytes> {
-        File::open(self.path.join(NOTE_FILE)).and_then(|file| read_at(&file, 0..PAGE_BYTES)).ok()
+    fn read_marker(&self) -> Option<Bytes> {
+        File::open(self.path.join(MARKER_FILE)).and_then(|file| read_at(&file, 0..PAGE_BYTES)).ok()
     }
 }
 
-impl Newest {
+impl ActiveFile {
     fn append(&mut self, parts: &[&[u8]]) -> io::Result<()> {
         let end = self.written + parts.iter().map(|part| u64_of(part.len())).sum::<u64>();
         let page_end = end.next_multiple_of(PAGE_BYTES);
@@ -263,7 +267,8 @@ impl Newest {
         if page_end > self.written.next_multiple_of(PAGE_BYTES) {
             slices.push(IoSlice::new(&ZEROS[..usize_of(page_end - end)]));
         }
-        let (mut rest, mut position) = (&mut slices[..], self.written);
+        let mut rest = &mut slices[..];
+        let mut position = self.written;
         while position < end {
             let count = retry_on_intr(|| rustix::io::pwritev(&self.file, rest, position))?;
             if count == 0 {
@@ -272,7 +277,8 @@ impl Newest {
             IoSlice::advance_slices(&mut rest, count);
             position += u64_of(count);
         }
-        (self.written, self.filled) = (end, self.filled.max(page_end));
+        self.written = end;
+        self.filled = self.filled.max(page_end);
         Ok(())
     }
 

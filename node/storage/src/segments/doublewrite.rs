@@ -13,7 +13,7 @@ use std::ops::Range;
 use bytes::{Buf as _, Bytes};
 
 use super::recovery::read_around_damage;
-use super::rows::Mark;
+use super::rows::LogPosition;
 use super::{Files, Segment, u64_of, usize_of};
 use crate::{StorageError, sealed};
 
@@ -62,7 +62,11 @@ impl Doublewrite {
     }
 
     /// Writes the bytes before `end` to the older slot. The caller syncs the file next.
-    pub(super) fn write(&mut self, files: &dyn Files, end: Mark) -> Result<(), StorageError> {
+    pub(super) fn write(
+        &mut self,
+        files: &dyn Files,
+        end: LogPosition,
+    ) -> Result<(), StorageError> {
         // Copy as much as fits into one block, and at least the whole last block.
         let in_last_block = end.position.saturating_sub(1) % BLOCK_BYTES + 1;
         let wanted = in_last_block.max(BLOCK_BYTES - HEADER_BYTES);
@@ -105,7 +109,9 @@ impl TailCopy {
     /// Rewrites and syncs each block of `segment` that differs from this copy.
     pub(super) fn restore(&self, files: &dyn Files, segment: Segment) -> Result<(), StorageError> {
         let Range { start, end } = self.range();
-        for block in (start / BLOCK_BYTES..end.div_ceil(BLOCK_BYTES)).map(|it| it * BLOCK_BYTES) {
+        for block in
+            (start / BLOCK_BYTES..end.div_ceil(BLOCK_BYTES)).map(|number| number * BLOCK_BYTES)
+        {
             let part = start.max(block)..end.min(block + BLOCK_BYTES);
             let from = |origin: u64| usize_of(part.start - origin)..usize_of(part.end - origin);
             let copied = &self.bytes[from(start)];
@@ -127,7 +133,8 @@ impl TailCopy {
     fn decode(key: &[u8], mut slot: Bytes) -> Option<Self> {
         let length = usize_of(slot.try_get_u32().ok()?);
         slot.truncate(length);
-        let mut body = sealed::open(key, slot).ok().filter(|it| it.version == VERSION)?.body;
+        let mut body =
+            sealed::open(key, slot).ok().filter(|opened| opened.version == VERSION)?.body;
         Some(Self { position: body.try_get_u64().ok()?, bytes: body })
     }
 }

@@ -49,19 +49,19 @@ pub trait Files: Send + Sync {
     fn read(&self, segment: Segment, range: Range<u64>) -> Result<Bytes, StorageError>;
 
     /// Truncates a longer file to `bytes`.
-    fn shorten(&self, segment: Segment, bytes: u64) -> Result<(), StorageError>;
+    fn truncate(&self, segment: Segment, bytes: u64) -> Result<(), StorageError>;
 
     /// Deletes a file. A power cut may bring it back.
     fn remove(&self, segment: Segment) -> Result<(), StorageError>;
 
     /// Replaces the sync marker without syncing it. On failure the old marker remains.
-    fn write_note(&self, note: &[u8]);
+    fn write_marker(&self, marker: &[u8]);
 
     /// Puts the sync marker on stable storage. On failure a power cut may leave an older one.
-    fn sync_note(&self);
+    fn sync_marker(&self);
 
     /// Reads the sync marker, which may be outdated after a power cut.
-    fn read_note(&self) -> Option<Bytes>;
+    fn read_marker(&self) -> Option<Bytes>;
 }
 
 impl Segment {

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use node_core::codec::{DecodeError, Reader, Writer};
 
-use super::rows::{Mark, ValuePointer};
+use super::rows::{LogPosition, ValuePointer};
 use super::{Segment, u64_of, usize_of};
 use crate::{KeyRange, Space, Write, WriteBatch, keys};
 
@@ -23,7 +23,7 @@ pub(super) const WRITE_BYTES_MAX: usize = 1 << 30;
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
 const DELETE_RANGE: u8 = 3;
-const PLACED: u8 = 4;
+const SEPARATED: u8 = 4;
 
 /// Identifies a frame and the position where it belongs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,7 +53,7 @@ pub(super) enum Change {
     Row(Write),
     /// A large entry that stays in the segment; its row holds only a pointer (key-value
     /// separation).
-    Placed { key: Bytes, place: ValuePointer },
+    Separated { key: Bytes, pointer: ValuePointer },
 }
 
 impl Frame {
@@ -61,16 +61,16 @@ impl Frame {
     pub(super) fn of(
         header: Header,
         batch: &WriteBatch,
-        placed_bytes_min: usize,
+        separated_bytes_min: usize,
     ) -> (Self, Vec<&[u8]>) {
         let mut changes = Writer::with_capacity(512);
         let mut values: Vec<&[u8]> = Vec::new();
         for write in batch.writes() {
             match write {
                 Write::Put { space: Space::Log, key, value }
-                    if is_placed(key, value, placed_bytes_min) =>
+                    if is_separated(key, value, separated_bytes_min) =>
                 {
-                    changes.u8(PLACED);
+                    changes.u8(SEPARATED);
                     changes.bytes(key);
                     changes.count(value.len());
                     changes.u32(ValuePointer::checksum_of(key, value));
@@ -95,10 +95,10 @@ impl Frame {
     }
 
     /// The log position just after this frame.
-    pub(super) fn end(&self) -> Mark {
+    pub(super) fn end(&self) -> LogPosition {
         let Header { store, segment, number, .. } = self.header;
         let position = self.second_label().saturating_add(u64_of(self.label.len()));
-        Mark { store, segment, position, frame: number }
+        LogPosition { store, segment, position, frame: number }
     }
 
     /// The position of its second label.
@@ -108,26 +108,28 @@ impl Frame {
     }
 
     /// The keys and pointers of the frame's large entries.
-    pub(super) fn places(&self) -> impl Iterator<Item = (&Bytes, &ValuePointer)> {
+    pub(super) fn pointers(&self) -> impl Iterator<Item = (&Bytes, &ValuePointer)> {
         self.changes.iter().filter_map(|change| match change {
-            Change::Placed { key, place } => Some((key, place)),
+            Change::Separated { key, pointer } => Some((key, pointer)),
             Change::Row(_) => None,
         })
     }
 
     fn decode(label: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new("label of a frame", label.clone());
-        let Front { header, values_bytes, .. } = Front::read(&mut reader)?;
+        let LabelPrefix { header, values_bytes, .. } = LabelPrefix::read(&mut reader)?;
         let mut position = header.position.saturating_add(u64_of(label.len()));
         let mut changes = Vec::new();
         while reader.remaining() > CHECKSUM_BYTES {
             changes.push(match reader.u8()? {
-                PLACED => {
+                SEPARATED => {
                     let key = reader.bytes(WRITE_BYTES_MAX)?;
-                    let (bytes, checksum) = (reader.u32()?, reader.u32()?);
-                    let place = ValuePointer { segment: header.segment, position, bytes, checksum };
-                    position = place.end();
-                    Change::Placed { key, place }
+                    let bytes = reader.u32()?;
+                    let checksum = reader.u32()?;
+                    let pointer =
+                        ValuePointer { segment: header.segment, position, bytes, checksum };
+                    position = pointer.end();
+                    Change::Separated { key, pointer }
                 }
                 kind => Change::Row(read_row(&mut reader, kind)?),
             });
@@ -138,13 +140,13 @@ impl Frame {
 }
 
 /// A byte range of a segment, read into memory.
-pub(super) struct Stretch {
+pub(super) struct SegmentSlice {
     /// The offset of the first byte in the segment.
     pub(super) start: u64,
     pub(super) bytes: Bytes,
 }
 
-impl Stretch {
+impl SegmentSlice {
     /// Finds every frame with an intact label whose header `is_wanted`, skipping damaged bytes.
     pub(super) fn frames(&self, mut is_wanted: impl FnMut(&Header) -> bool) -> Vec<Frame> {
         let finder = memchr::memmem::Finder::new(&MAGIC);
@@ -164,9 +166,9 @@ impl Stretch {
     }
 
     /// Returns the entry of `key`, if it lies in this slice and its checksum is valid.
-    pub(super) fn value(&self, key: &[u8], place: &ValuePointer) -> Option<Bytes> {
-        let value = self.slice(place.position, usize_of(place.bytes))?;
-        (ValuePointer::checksum_of(key, &value) == place.checksum).then_some(value)
+    pub(super) fn value(&self, key: &[u8], pointer: &ValuePointer) -> Option<Bytes> {
+        let value = self.slice(pointer.position, usize_of(pointer.bytes))?;
+        (ValuePointer::checksum_of(key, &value) == pointer.checksum).then_some(value)
     }
 
     pub(super) fn slice(&self, position: u64, bytes: usize) -> Option<Bytes> {
@@ -178,10 +180,11 @@ impl Stretch {
     fn frame_at(&self, at: usize, is_wanted: impl FnOnce(&Header) -> bool) -> Option<Frame> {
         let position = self.start + u64_of(at);
         let mut reader = Reader::new("label of a frame", self.slice(position, HEADER_BYTES)?);
-        let front = Front::read(&mut reader).ok().filter(|front| is_wanted(&front.header))?;
-        let bytes = usize_of(front.changes_bytes).checked_add(HEADER_BYTES + CHECKSUM_BYTES)?;
-        let behind = position.checked_sub(front.header.position)?;
-        if behind != 0 && behind != u64_of(bytes) + u64::from(front.values_bytes) {
+        let prefix =
+            LabelPrefix::read(&mut reader).ok().filter(|prefix| is_wanted(&prefix.header))?;
+        let bytes = usize_of(prefix.changes_bytes).checked_add(HEADER_BYTES + CHECKSUM_BYTES)?;
+        let behind = position.checked_sub(prefix.header.position)?;
+        if behind != 0 && behind != u64_of(bytes) + u64::from(prefix.values_bytes) {
             return None;
         }
         let label = self.slice(position, bytes)?;
@@ -195,13 +198,13 @@ impl Stretch {
 }
 
 /// The fixed-length start of a label.
-struct Front {
+struct LabelPrefix {
     header: Header,
     changes_bytes: u32,
     values_bytes: u32,
 }
 
-impl Front {
+impl LabelPrefix {
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
         reader.array::<{ MAGIC.len() }>()?;
         let header = Header {
@@ -217,8 +220,8 @@ impl Front {
 
 /// Whether a value stays in the segment. That includes a small value that looks like a pointer, so
 /// that no row can be misread.
-fn is_placed(key: &[u8], value: &[u8], placed_bytes_min: usize) -> bool {
-    let is_large = value.len() >= placed_bytes_min && keys::parse_log_entry(key).is_some();
+fn is_separated(key: &[u8], value: &[u8], separated_bytes_min: usize) -> bool {
+    let is_large = value.len() >= separated_bytes_min && keys::parse_log_entry(key).is_some();
     is_large || ValuePointer::in_row(key, value).is_some()
 }
 

@@ -7,9 +7,9 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use super::doublewrite::FRAMES_START;
-use super::frame::{Change, Frame, Stretch};
+use super::frame::{Change, Frame, SegmentSlice};
 use super::recovery::read_around_damage;
-use super::rows::Mark;
+use super::rows::LogPosition;
 use super::{Directory, Files, Segment};
 use crate::{Space, StorageError, Write, keys};
 
@@ -40,22 +40,23 @@ pub fn file(file: &Path) -> Result<Inspection, String> {
 
 pub(super) fn inspect(files: &dyn Files, segment: Segment) -> Result<Inspection, StorageError> {
     // Read the marker BEFORE the file, since a running node may sync more in between.
-    let note = files.read_note().and_then(Mark::of_note);
+    let marker = files.read_marker().and_then(LogPosition::of_marker);
     let bytes = read_around_damage(files, segment, 0..files.size(segment)?)?;
-    Ok(Inspection::of(&Stretch { start: 0, bytes }, segment, note))
+    Ok(Inspection::of(&SegmentSlice { start: 0, bytes }, segment, marker))
 }
 
 impl Inspection {
-    fn of(stretch: &Stretch, segment: Segment, note: Option<Mark>) -> Self {
-        let frames = stretch.frames(|header| {
-            header.segment == segment && note.is_none_or(|note| note.store == header.store)
+    fn of(slice: &SegmentSlice, segment: Segment, marker: Option<LogPosition>) -> Self {
+        let frames = slice.frames(|header| {
+            header.segment == segment && marker.is_none_or(|marker| marker.store == header.store)
         });
         // A marker in a later segment proves nothing here: a power cut may have ended this segment.
-        let note = note.filter(|note| note.segment == segment);
-        let witnesses = frames.iter().map(|it| it.header.synced).chain(note.map(|it| it.frame));
-        let synced = witnesses.max().unwrap_or(0);
+        let marker = marker.filter(|marker| marker.segment == segment);
+        let sync_proofs =
+            frames.iter().map(|frame| frame.header.synced).chain(marker.map(|marker| marker.frame));
+        let synced = sync_proofs.max().unwrap_or(0);
         let mut found = Self::default();
-        let mut end = Mark::default();
+        let mut end = LogPosition::default();
         if frames.first().is_some_and(|first| first.header.position == FRAMES_START) {
             found.line(&format!("doublewrite slots up to byte {FRAMES_START}"));
             end.position = FRAMES_START;
@@ -63,39 +64,43 @@ impl Inspection {
         for frame in &frames {
             if frame.header.position > end.position {
                 let what = format!("no frame from byte {} on", end.position);
-                found.flaw(&what, frame.header.number <= synced.saturating_add(1));
+                found.defect(&what, frame.header.number <= synced.saturating_add(1));
             }
-            found.frame(stretch, frame, frame.header.number <= synced);
+            found.frame(slice, frame, frame.header.number <= synced);
             end = frame.end();
         }
-        if note.is_some_and(|note| note.position > end.position) {
-            found.flaw(&format!("no frame from byte {} on", end.position), true);
+        if marker.is_some_and(|marker| marker.position > end.position) {
+            found.defect(&format!("no frame from byte {} on", end.position), true);
         }
-        let (count, bytes, damaged) = (frames.len(), end.position, found.damaged);
+        let count = frames.len();
+        let bytes = end.position;
+        let damaged = found.damaged;
         found.line(&format!("{segment}: frames {count}, bytes {bytes}, damaged {damaged}"));
         found
     }
 
-    fn frame(&mut self, stretch: &Stretch, frame: &Frame, was_synced: bool) {
+    fn frame(&mut self, slice: &SegmentSlice, frame: &Frame, was_synced: bool) {
         let header = frame.header;
-        let (number, position, synced) = (header.number, header.position, header.synced);
+        let number = header.number;
+        let position = header.position;
+        let synced = header.synced;
         self.line(&format!("frame {number} at byte {position}, after the sync of frame {synced}"));
         for at in [position, frame.second_label()] {
-            if stretch.slice(at, frame.label.len()).as_ref() != Some(&frame.label) {
-                self.flaw(&format!("the label at byte {at}"), was_synced);
+            if slice.slice(at, frame.label.len()).as_ref() != Some(&frame.label) {
+                self.defect(&format!("the label at byte {at}"), was_synced);
             }
         }
         for change in &frame.changes {
             self.line(&format!("  {}", describe(change)));
-            if let Change::Placed { key, place } = change
-                && stretch.value(key, place).is_none()
+            if let Change::Separated { key, pointer } = change
+                && slice.value(key, pointer).is_none()
             {
-                self.flaw(&name(Space::Log, key), was_synced);
+                self.defect(&name(Space::Log, key), was_synced);
             }
         }
     }
 
-    fn flaw(&mut self, what: &str, was_synced: bool) {
+    fn defect(&mut self, what: &str, was_synced: bool) {
         self.damaged += usize::from(was_synced);
         let kind = if was_synced { "DAMAGED" } else { "TORN, not known to have been synced" };
         self.line(&format!("{kind}: {what}"));
@@ -108,12 +113,12 @@ impl Inspection {
 
 fn describe(change: &Change) -> String {
     match change {
-        Change::Placed { key, place } => {
+        Change::Separated { key, pointer } => {
             format!(
                 "put {}: {} bytes at byte {}",
                 name(Space::Log, key),
-                place.bytes,
-                place.position
+                pointer.bytes,
+                pointer.position
             )
         }
         Change::Row(Write::Put { space, key, value }) => {

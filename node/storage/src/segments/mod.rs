@@ -15,12 +15,12 @@
 //! - `gc`, `usage`, `gc_thread`: garbage collection, counting live bytes, and their thread.
 //! - `files`: the file system interface, implemented in `directory` and in `simulated`.
 
-mod caretaker;
-mod census;
 mod directory;
 mod doublewrite;
 mod files;
 mod frame;
+mod gc;
+mod gc_thread;
 pub mod inspect;
 mod options;
 mod reading;
@@ -29,21 +29,22 @@ mod rows;
 pub mod simulated;
 #[cfg(test)]
 mod tests;
-mod upkeep;
+mod usage;
 mod writer;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use node_core::features::FeatureLevel;
+use parking_lot::Mutex;
 
-use self::caretaker::Caretaker;
 pub use self::directory::Directory;
 pub use self::files::{Files, Segment};
+pub use self::gc::GcOutcome;
+use self::gc::{GarbageCollector, Step};
+use self::gc_thread::GcThread;
 pub use self::options::{GcMode, SegmentOptions};
-pub use self::upkeep::GcOutcome;
-use self::upkeep::{Step, Upkeep};
 use self::writer::Writer;
 use super::{
     Durability, Engine, KeyRange, KeyValue, Rows, ScanLimit, Space, StorageError, WriteBatch,
@@ -52,7 +53,7 @@ use super::{
 /// An open store. Dropping it stops its thread, without losing data.
 pub struct SegmentEngine {
     /// Held so that the thread stops when the engine is dropped.
-    _caretaker: Option<Caretaker>,
+    _gc_thread: Option<GcThread>,
     store: Arc<Store>,
     writes: AtomicU64,
 }
@@ -64,15 +65,15 @@ struct Store {
     options: SegmentOptions,
     /// `None` until the store has segments. Held during each write and its sync. It is a std mutex
     /// because poisoning must block all writes after one has panicked.
-    writer: Mutex<Option<Writer>>,
+    writer: std::sync::Mutex<Option<Writer>>,
     /// Held while waiting for `writer`, so that a busy log writer can't starve garbage collection.
-    next_in_line: Mutex<()>,
-    upkeep: Mutex<Upkeep>,
+    writer_turnstile: Mutex<()>,
+    gc: Mutex<GarbageCollector>,
     /// Freed files that wait to be recycled as new segments.
     spare: Mutex<Vec<Segment>>,
     /// The number of segments freed. If it changes during a read, the read may have seen reused
     /// bytes.
-    freeings: AtomicU64,
+    segments_freed: AtomicU64,
 }
 
 impl SegmentEngine {
@@ -89,18 +90,18 @@ impl SegmentEngine {
             rows,
             files,
             options,
-            writer: Mutex::default(),
-            next_in_line: Mutex::default(),
-            upkeep: Mutex::default(),
+            writer: std::sync::Mutex::default(),
+            writer_turnstile: Mutex::default(),
+            gc: Mutex::default(),
             spare: Mutex::default(),
-            freeings: AtomicU64::new(0),
+            segments_freed: AtomicU64::new(0),
         });
         *store.writer() = recovery::recover(&store)?;
-        let caretaker = match options.gc_mode {
-            GcMode::OnThread => Some(Caretaker::start(store.clone())?),
+        let gc_thread = match options.gc_mode {
+            GcMode::OnThread => Some(GcThread::start(store.clone())?),
             GcMode::EveryWrites(_) => None,
         };
-        Ok(Self { _caretaker: caretaker, store, writes: AtomicU64::new(0) })
+        Ok(Self { _gc_thread: gc_thread, store, writes: AtomicU64::new(0) })
     }
 
     /// The number of the newest frame; `None` while the store has no segments.
@@ -109,22 +110,22 @@ impl SegmentEngine {
     }
 
     /// Runs garbage collection until it has nothing left to do, instead of in the background.
-    pub fn tend_now(&self) -> Result<(), StorageError> {
-        while self.store.tend()? != Step::Idle {}
+    pub fn collect_garbage(&self) -> Result<(), StorageError> {
+        while self.store.gc_step()? != Step::Idle {}
         Ok(())
     }
 
     /// What garbage collection has done since the store was opened.
     pub fn tended(&self) -> GcOutcome {
-        locked(&self.store.upkeep).tended
+        self.store.gc.lock().outcome
     }
 
-    fn tend_in_turn(&self) {
+    fn gc_step_if_due(&self) {
         if let GcMode::EveryWrites(count) = self.store.options.gc_mode
             && self.writes.fetch_add(1, Ordering::Relaxed).is_multiple_of(count)
         {
             // If the disk is failing, the write that follows reports it.
-            let _ = self.store.tend();
+            let _ = self.store.gc_step();
         }
     }
 }
@@ -164,7 +165,7 @@ impl Engine for SegmentEngine {
     }
 
     fn write(&self, batch: WriteBatch, durability: Durability) -> Result<(), StorageError> {
-        self.tend_in_turn();
+        self.gc_step_if_due();
         match &mut *self.store.writer() {
             Some(writer) => writer.write(&self.store, &batch, durability),
             None => self.store.rows.write(batch, durability),
@@ -172,7 +173,7 @@ impl Engine for SegmentEngine {
     }
 
     fn stage(&self, batch: WriteBatch) -> Result<(), StorageError> {
-        self.tend_in_turn();
+        self.gc_step_if_due();
         match &mut *self.store.writer() {
             Some(writer) => writer.stage(&self.store, &batch),
             None => self.store.rows.stage(batch),
@@ -189,7 +190,7 @@ impl Engine for SegmentEngine {
         }
         let mut writer = self.store.writer();
         if writer.is_none() {
-            writer.insert(Writer::first(&self.store)?).take_over(&self.store)?;
+            writer.insert(Writer::first(&self.store)?).replace_rows_wal(&self.store)?;
         }
         match writer.as_mut().filter(|_| level >= FeatureLevel::DOUBLEWRITE) {
             Some(writer) => writer.enable_doublewrite(&self.store),
@@ -214,18 +215,14 @@ impl Engine for SegmentEngine {
 }
 
 impl Store {
-    fn writer(&self) -> MutexGuard<'_, Option<Writer>> {
-        let _next = locked(&self.next_in_line);
+    fn writer(&self) -> std::sync::MutexGuard<'_, Option<Writer>> {
+        let _next = self.writer_turnstile.lock();
         self.writer.lock().expect("a store takes no write after one has panicked")
     }
 
-    fn tend(&self) -> Result<Step, StorageError> {
-        locked(&self.upkeep).step(self)
+    fn gc_step(&self) -> Result<Step, StorageError> {
+        self.gc.lock().step(self)
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn u64_of(bytes: usize) -> u64 {

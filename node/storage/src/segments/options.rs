@@ -6,7 +6,7 @@ pub struct SegmentOptions {
     /// A segment ends with the frame that reaches this size.
     pub segment_bytes: u64,
     /// Smaller entries are stored inline in their row, where a pointer would save little.
-    pub placed_bytes_min: usize,
+    pub separated_bytes_min: usize,
     /// Below this much free space, no spare file is kept and segments are rewritten sooner.
     pub free_bytes_wanted: u64,
     pub gc_mode: GcMode,
@@ -29,7 +29,7 @@ impl SegmentOptions {
     pub const fn new(id_if_new: u64) -> Self {
         Self {
             segment_bytes: 64 << 20,
-            placed_bytes_min: 512,
+            separated_bytes_min: 512,
             free_bytes_wanted: 0,
             gc_mode: GcMode::OnThread,
             id_if_new,

@@ -5,8 +5,8 @@
 
 use std::sync::atomic::Ordering;
 
-use super::frame::Stretch;
-use super::rows::{PLACE_BYTES, ValuePointer};
+use super::frame::SegmentSlice;
+use super::rows::{POINTER_BYTES, ValuePointer};
 use super::{Store, usize_of};
 use crate::error::ADVICE_VALUE;
 use crate::{KeyRange, KeyValue, ScanLimit, Space, StorageError};
@@ -30,9 +30,9 @@ impl Store {
     ) -> Result<Vec<KeyValue>, StorageError> {
         let mut reads = 1;
         loop {
-            let freeings = self.freeings.load(Ordering::SeqCst);
-            let entries = self.follow_places(look_up()?);
-            let may_have_moved = freeings != self.freeings.load(Ordering::SeqCst);
+            let segments_freed = self.segments_freed.load(Ordering::SeqCst);
+            let entries = self.follow_pointers(look_up()?);
+            let may_have_moved = segments_freed != self.segments_freed.load(Ordering::SeqCst);
             if entries.is_ok() || !may_have_moved || reads == READS_MAX {
                 return entries;
             }
@@ -49,14 +49,14 @@ impl Store {
         let mut items = limit.items.min(ROWS_FIRST);
         loop {
             // The pointers themselves do not count toward the limit.
-            let bytes = limit.bytes.saturating_add(items.saturating_mul(PLACE_BYTES));
+            let bytes = limit.bytes.saturating_add(items.saturating_mul(POINTER_BYTES));
             // Rescan from the start each time, so that all rows come from one consistent view.
             let mut rows = self.rows.scan(Space::Log, range, ScanLimit { items, bytes })?;
             let mut bytes = 0;
             let too_much = rows.iter().position(|(key, row)| {
                 bytes += key.len();
-                bytes +=
-                    ValuePointer::in_row(key, row).map_or(row.len(), |place| usize_of(place.bytes));
+                bytes += ValuePointer::in_row(key, row)
+                    .map_or(row.len(), |pointer| usize_of(pointer.bytes));
                 bytes > limit.bytes
             });
             if too_much.is_some() || rows.len() < items || items == limit.items {
@@ -68,20 +68,23 @@ impl Store {
     }
 
     /// Replaces each pointer with the entry that it points to.
-    pub(super) fn follow_places(
+    pub(super) fn follow_pointers(
         &self,
         mut rows: Vec<KeyValue>,
     ) -> Result<Vec<KeyValue>, StorageError> {
-        let placed =
+        let separated =
             rows.iter_mut().filter_map(|row| Some((ValuePointer::in_row(&row.0, &row.1)?, row)));
-        let mut placed: Vec<(ValuePointer, &mut KeyValue)> = placed.collect();
-        for run in placed.chunk_by_mut(|(before, _), (next, _)| are_close(*before, *next)) {
-            let (ValuePointer { segment, position: start, .. }, last) =
-                (run[0].0, run[run.len() - 1].0);
-            let stretch = Stretch { start, bytes: self.files.read(segment, start..last.end())? };
-            for (place, (key, row)) in run {
-                *row = stretch.value(key, place).ok_or_else(|| StorageError::Damaged {
-                    what: format!("the entry at byte {} of {segment} has changed", place.position),
+        let mut separated: Vec<(ValuePointer, &mut KeyValue)> = separated.collect();
+        for run in separated.chunk_by_mut(|(before, _), (next, _)| are_close(*before, *next)) {
+            let ValuePointer { segment, position: start, .. } = run[0].0;
+            let last = run[run.len() - 1].0;
+            let slice = SegmentSlice { start, bytes: self.files.read(segment, start..last.end())? };
+            for (pointer, (key, row)) in run {
+                *row = slice.value(key, pointer).ok_or_else(|| StorageError::Damaged {
+                    what: format!(
+                        "the entry at byte {} of {segment} has changed",
+                        pointer.position
+                    ),
                     advice: ADVICE_VALUE,
                 })?;
             }

@@ -18,8 +18,8 @@ use bytes::Bytes;
 use node_core::zoo::{self, Bug};
 
 use super::doublewrite::TailCopy;
-use super::frame::{Frame, Header, Stretch};
-use super::rows::{Mark, Share, ValuePointer};
+use super::frame::{Frame, Header, SegmentSlice};
+use super::rows::{BucketRef, LogPosition, ValuePointer};
 use super::writer::Writer;
 use super::{Files, Segment, Store, usize_of};
 use crate::error::ADVICE_STORE;
@@ -36,31 +36,36 @@ struct Found {
 
 /// Replays the log into the row store, and returns its writer; `None` if there are no segments.
 pub(super) fn recover(store: &Store) -> Result<Option<Writer>, StorageError> {
-    let note = store.files.read_note().and_then(Mark::of_note);
-    let mark = Mark::of_rows(&*store.rows)?;
-    if note.is_some_and(|note| mark.is_none_or(|mark| mark.store != note.store)) {
+    let marker = store.files.read_marker().and_then(LogPosition::of_marker);
+    let replay_from = LogPosition::of_rows(&*store.rows)?;
+    if marker.is_some_and(|marker| {
+        replay_from.is_none_or(|replay_from| replay_from.store != marker.store)
+    }) {
         return Err(lost("the segments belong to other RocksDB files than these".to_owned()));
     }
-    let Some(mark) = mark else { return Ok(None) };
-    store.rows.give_up_log();
+    let Some(replay_from) = replay_from else { return Ok(None) };
+    store.rows.disable_wal();
 
     let mut segments = store.files.list()?;
-    make_room(store, &segments[..segments.partition_point(|it| *it < mark.segment)])?;
-    segments.retain(|segment| *segment >= mark.segment);
+    free_unused_segments(
+        store,
+        &segments[..segments.partition_point(|segment| *segment < replay_from.segment)],
+    )?;
+    segments.retain(|segment| *segment >= replay_from.segment);
     let mut found = Vec::new();
-    let mut next = mark.segment;
+    let mut next = replay_from.segment;
     // How far the log was written, according to the doublewrite copies.
-    let mut written = (mark.segment, 0);
+    let mut written = (replay_from.segment, 0);
     for segment in segments.iter().copied() {
         if segment == next {
-            if note.is_none_or(|note| note.segment <= segment) {
-                distrust_cache(&*store.files, segment)?;
+            if marker.is_none_or(|marker| marker.segment <= segment) {
+                bypass_cache(&*store.files, segment)?;
             }
-            for copy in TailCopy::read_all(&*store.files, mark.store, segment)? {
+            for copy in TailCopy::read_all(&*store.files, replay_from.store, segment)? {
                 copy.restore(&*store.files, segment)?;
                 written = written.max((segment, copy.range().end));
             }
-            found.extend(frames_behind(&*store.files, mark, segment)?);
+            found.extend(frames_after(&*store.files, replay_from, segment)?);
             next = segment.next();
         }
     }
@@ -68,20 +73,24 @@ pub(super) fn recover(store: &Store) -> Result<Option<Writer>, StorageError> {
         return Err(lost(format!("{next} is missing")));
     }
 
-    let witnesses = found.iter().map(|it| it.frame.header.synced).chain(note.map(|it| it.frame));
-    let synced = witnesses.max().unwrap_or(0);
-    let (mut writer, mut is_cut_off) = (Writer::at(mark), false);
+    let sync_proofs = found
+        .iter()
+        .map(|found| found.frame.header.synced)
+        .chain(marker.map(|marker| marker.frame));
+    let synced = sync_proofs.max().unwrap_or(0);
+    let mut writer = Writer::at(replay_from);
+    let mut is_cut_off = false;
     for Found { frame, has_all_entries } in found {
         let number = frame.header.number;
         let follows = number == writer.end().frame + 1
-            || (zoo::is(Bug::FrameOfEarlierLife) && frame.header.segment < mark.segment);
+            || (zoo::is(Bug::FrameOfEarlierLife) && frame.header.segment < replay_from.segment);
         if !follows || (!has_all_entries && number > synced) {
             is_cut_off = true;
             break;
         }
         writer.replay(store, frame)?;
     }
-    let Mark { segment, position, frame, .. } = writer.end();
+    let LogPosition { segment, position, frame, .. } = writer.end();
     if frame < synced {
         return Err(lost(format!(
             "the log was synced up to frame {synced} and can be read up to frame {frame}, which \
@@ -91,7 +100,7 @@ pub(super) fn recover(store: &Store) -> Result<Option<Writer>, StorageError> {
     if is_cut_off || (segment, position) < written {
         tracing::warn!(frame = frame + 1, "cut off an incomplete write, not known to be synced");
     }
-    writer.begin(store, next)?;
+    writer.roll_to(store, next)?;
     // Flush BEFORE any write, because new frames reuse the numbers of those that were cut off.
     store.rows.flush()?;
     Ok(Some(writer))
@@ -99,13 +108,14 @@ pub(super) fn recover(store: &Store) -> Result<Option<Writer>, StorageError> {
 
 /// On a nearly full disk, deletes the `flushed` segments that no bucket refers to, because recovery
 /// itself needs some space.
-fn make_room(store: &Store, flushed: &[Segment]) -> Result<(), StorageError> {
+fn free_unused_segments(store: &Store, flushed: &[Segment]) -> Result<(), StorageError> {
     if store.rows.space_left()?.is_none_or(|left| left >= store.options.free_bytes_wanted) {
         return Ok(());
     }
     for segment in flushed {
-        let shares = store.rows.scan(Space::State, &Share::all_in(*segment), ScanLimit::items(1));
-        if shares.is_ok_and(|shares| shares.is_empty()) {
+        let bucket_refs =
+            store.rows.scan(Space::State, &BucketRef::all_in(*segment), ScanLimit::items(1));
+        if bucket_refs.is_ok_and(|bucket_refs| bucket_refs.is_empty()) {
             store.files.remove(*segment)?;
         }
     }
@@ -116,18 +126,18 @@ fn make_room(store: &Store, flushed: &[Segment]) -> Result<(), StorageError> {
 /// those of a killed process, which are synced here, and those of a failed sync, which no later
 /// sync writes. Segments before the sync marker have neither, so recovery reads them from the
 /// cache.
-fn distrust_cache(files: &dyn Files, segment: Segment) -> Result<(), StorageError> {
+fn bypass_cache(files: &dyn Files, segment: Segment) -> Result<(), StorageError> {
     files.sync(segment)?;
     files.uncache(segment);
     Ok(())
 }
 
-fn frames_behind(
+fn frames_after(
     files: &dyn Files,
-    mark: Mark,
+    replay_from: LogPosition,
     segment: Segment,
 ) -> Result<Vec<Found>, StorageError> {
-    let start = if segment == mark.segment { mark.position } else { 0 };
+    let start = if segment == replay_from.segment { replay_from.position } else { 0 };
     let range = start..files.size(segment)?.max(start);
     let (bytes, has_bad_sectors) = match files.read(segment, range.clone()) {
         Err(StorageError::Damaged { .. }) => (read_around_damage(files, segment, range)?, true),
@@ -136,14 +146,14 @@ fn frames_behind(
     // The zeros that replace a bad sector may happen to match the entry's checksum.
     let is_readable =
         |at: &ValuePointer| !has_bad_sectors || files.read(segment, at.position..at.end()).is_ok();
-    let stretch = Stretch { start, bytes };
-    let is_of_this_life = |header: &Header| {
-        header.store == mark.store
+    let slice = SegmentSlice { start, bytes };
+    let is_current = |header: &Header| {
+        header.store == replay_from.store
             && (header.segment == segment || zoo::is(Bug::FrameOfEarlierLife))
     };
-    let found = stretch.frames(is_of_this_life).into_iter().map(|frame| {
+    let found = slice.frames(is_current).into_iter().map(|frame| {
         let has_all_entries =
-            frame.places().all(|(key, at)| stretch.value(key, at).is_some() && is_readable(at));
+            frame.pointers().all(|(key, at)| slice.value(key, at).is_some() && is_readable(at));
         Found { frame, has_all_entries }
     });
     Ok(found.collect())

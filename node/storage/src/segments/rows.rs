@@ -1,6 +1,8 @@
 //! The segment log's own rows: value pointers, the replay position, and which buckets of entries
 //! each segment holds. docs/formats/segment.md has the bytes.
 //!
+//! That page calls a pointer a "place", a [`LogPosition`] a "mark" and the sync marker the "note".
+//!
 //! None of these rows is in a frame. Each is derived from frames or from other rows, and the row
 //! store flushes atomically, so they are always consistent.
 
@@ -12,17 +14,17 @@ use crate::{Engine, KeyRange, Space, StorageError, WriteBatch, keys, sealed};
 
 const VERSION: u8 = 1;
 
-const MARK: u8 = 1;
-const SHARE: u8 = 2;
-const HOLDER: u8 = 3;
+const REPLAY_POSITION: u8 = 1;
+const REF_BY_SEGMENT: u8 = 2;
+const REF_BY_BUCKET: u8 = 3;
 const DELETION: u8 = 4;
 
 /// Starts every pointer. No stored entry matches it: its fifth byte is its version, 1.
-const PLACE_TAG: &[u8] = b"place";
-pub(super) const PLACE_BYTES: usize = PLACE_TAG.len() + 8 + 8 + 4 + 4;
+const POINTER_TAG: &[u8] = b"place";
+pub(super) const POINTER_BYTES: usize = POINTER_TAG.len() + 8 + 8 + 4 + 4;
 
 /// The key under which the sync marker is sealed.
-const NOTE_KEY: &[u8] = b"synced";
+const MARKER_KEY: &[u8] = b"synced";
 
 /// The length of a log entry's key.
 const KEY_BYTES: usize = 12;
@@ -40,7 +42,7 @@ pub(super) struct ValuePointer {
 
 /// A position in the log: the end of frame number `frame`, or the start of the next segment.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Mark {
+pub(super) struct LogPosition {
     pub(super) store: u64,
     pub(super) segment: Segment,
     pub(super) position: u64,
@@ -56,7 +58,7 @@ pub(super) struct Bucket([u8; KEY_BYTES]);
 ///
 /// Invariant: every [`ValuePointer`] has a `BucketRef` for its bucket and segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Share {
+pub(super) struct BucketRef {
     pub(super) segment: Segment,
     pub(super) bucket: Bucket,
 }
@@ -64,16 +66,19 @@ pub(super) struct Share {
 impl ValuePointer {
     /// Parses a row of [`Space::Log`] as a pointer; `None` if the row is the entry itself.
     pub(super) fn in_row(key: &[u8], row: &[u8]) -> Option<Self> {
-        let fits = key.len() == KEY_BYTES && row.len() == PLACE_BYTES;
-        let mut rest = row.strip_prefix(PLACE_TAG).filter(|_| fits)?;
-        let (segment, position) = (Segment(rest.get_u64()), rest.get_u64());
+        let fits = key.len() == KEY_BYTES && row.len() == POINTER_BYTES;
+        let mut rest = row.strip_prefix(POINTER_TAG).filter(|_| fits)?;
+        let segment = Segment(rest.get_u64());
+        let position = rest.get_u64();
         Some(Self { segment, position, bytes: rest.get_u32(), checksum: rest.get_u32() })
     }
 
     pub(super) fn to_row(self) -> Bytes {
-        let (segment, position) = (self.segment.0.to_be_bytes(), self.position.to_be_bytes());
-        let (bytes, checksum) = (self.bytes.to_be_bytes(), self.checksum.to_be_bytes());
-        [PLACE_TAG, &segment, &position, &bytes, &checksum].concat().into()
+        let segment = self.segment.0.to_be_bytes();
+        let position = self.position.to_be_bytes();
+        let bytes = self.bytes.to_be_bytes();
+        let checksum = self.checksum.to_be_bytes();
+        [POINTER_TAG, &segment, &position, &bytes, &checksum].concat().into()
     }
 
     pub(super) fn end(self) -> u64 {
@@ -85,26 +90,26 @@ impl ValuePointer {
     }
 }
 
-impl Mark {
+impl LogPosition {
     /// Reads the position up to which `rows` reflects the log; `None` in a store without segments.
     pub(super) fn of_rows(rows: &dyn Engine) -> Result<Option<Self>, StorageError> {
-        let key = key(MARK, &[]);
+        let key = key(REPLAY_POSITION, &[]);
         let Some(row) = rows.get(Space::State, &key)? else { return Ok(None) };
         let what = "the row that says where to replay the segments can't be read".to_owned();
         Self::open(&key, row).map(Some).ok_or(StorageError::Damaged { what, advice: ADVICE_STORE })
     }
 
     pub(super) fn put(self, batch: &mut WriteBatch) {
-        let key = key(MARK, &[]);
+        let key = key(REPLAY_POSITION, &[]);
         batch.put(Space::State, key.clone(), self.seal(&key));
     }
 
-    pub(super) fn of_note(note: Bytes) -> Option<Self> {
-        Self::open(NOTE_KEY, note)
+    pub(super) fn of_marker(marker: Bytes) -> Option<Self> {
+        Self::open(MARKER_KEY, marker)
     }
 
-    pub(super) fn to_note(self) -> Bytes {
-        self.seal(NOTE_KEY)
+    pub(super) fn to_marker(self) -> Bytes {
+        self.seal(MARKER_KEY)
     }
 
     fn seal(self, key: &[u8]) -> Bytes {
@@ -113,7 +118,7 @@ impl Mark {
     }
 
     fn open(key: &[u8], row: Bytes) -> Option<Self> {
-        let mut body = sealed::open(key, row).ok().filter(|it| it.version == VERSION)?.body;
+        let mut body = sealed::open(key, row).ok().filter(|opened| opened.version == VERSION)?.body;
         let mut next = || body.try_get_u64().ok();
         Some(Self { store: next()?, segment: Segment(next()?), position: next()?, frame: next()? })
     }
@@ -135,10 +140,10 @@ impl Bucket {
     }
 }
 
-impl Share {
+impl BucketRef {
     /// The key range of the references from `segment`.
     pub(super) fn all_in(segment: Segment) -> KeyRange {
-        let first = |segment: Segment| key(SHARE, &[&segment.0.to_be_bytes()]);
+        let first = |segment: Segment| key(REF_BY_SEGMENT, &[&segment.0.to_be_bytes()]);
         KeyRange { start: first(segment), end: first(segment.next()) }
     }
 
@@ -152,8 +157,10 @@ impl Share {
     /// Parses the key of either of the two rows.
     pub(super) fn of_key(key: &[u8]) -> Option<Self> {
         let (segment, bucket) = match key {
-            [_, SHARE, rest @ ..] => rest.split_first_chunk()?,
-            [_, HOLDER, rest @ ..] => rest.split_last_chunk().map(|(first, last)| (last, first))?,
+            [_, REF_BY_SEGMENT, rest @ ..] => rest.split_first_chunk()?,
+            [_, REF_BY_BUCKET, rest @ ..] => {
+                rest.split_last_chunk().map(|(first, last)| (last, first))?
+            }
             _ => return None,
         };
         let bucket = Bucket(bucket.try_into().ok()?);
@@ -167,10 +174,10 @@ impl Share {
 
     pub(super) fn add(self, batch: &mut WriteBatch) {
         batch.put(Space::State, self.by_bucket(), Bytes::new());
-        self.forget_count(batch);
+        self.invalidate_count(batch);
     }
 
-    pub(super) fn forget_count(self, batch: &mut WriteBatch) {
+    pub(super) fn invalidate_count(self, batch: &mut WriteBatch) {
         batch.put(Space::State, self.by_segment(), Bytes::new());
     }
 
@@ -185,26 +192,26 @@ impl Share {
     }
 
     fn by_segment(self) -> Bytes {
-        key(SHARE, &[&self.segment.0.to_be_bytes(), &self.bucket.0])
+        key(REF_BY_SEGMENT, &[&self.segment.0.to_be_bytes(), &self.bucket.0])
     }
 
     fn by_bucket(self) -> Bytes {
-        key(HOLDER, &[&self.bucket.0, &self.segment.0.to_be_bytes()])
+        key(REF_BY_BUCKET, &[&self.bucket.0, &self.segment.0.to_be_bytes()])
     }
 }
 
 /// A deletion of entries whose [`BucketRef`] counts have not been invalidated yet.
-pub(super) struct Deletion {
+pub(super) struct PendingDeletion {
     pub(super) key: Bytes,
     /// The affected references. Invariant: the start and the end have the same length.
-    pub(super) shares: KeyRange,
+    pub(super) bucket_refs: KeyRange,
 }
 
-impl Deletion {
+impl PendingDeletion {
     /// The deletion of `entries` by change number `change` of frame number `frame`.
-    pub(super) fn new((frame, change): (u64, u32), entries: &KeyRange) -> Self {
+    pub(super) fn new(frame: u64, change: u32, entries: &KeyRange) -> Self {
         let key = key(DELETION, &[&frame.to_be_bytes(), &change.to_be_bytes()]);
-        Self { key, shares: Share::all_of(entries) }
+        Self { key, bucket_refs: BucketRef::all_of(entries) }
     }
 
     pub(super) fn all() -> KeyRange {
@@ -212,11 +219,15 @@ impl Deletion {
     }
 
     pub(super) fn of_row(key: Bytes, mut row: Bytes) -> Self {
-        Self { key, shares: KeyRange { start: row.split_to(row.len() / 2), end: row } }
+        Self { key, bucket_refs: KeyRange { start: row.split_to(row.len() / 2), end: row } }
     }
 
     pub(super) fn put(self, batch: &mut WriteBatch) {
-        batch.put(Space::State, self.key, [self.shares.start, self.shares.end].concat().into());
+        batch.put(
+            Space::State,
+            self.key,
+            [self.bucket_refs.start, self.bucket_refs.end].concat().into(),
+        );
     }
 }
 

@@ -26,7 +26,12 @@ impl SegmentOptions {
     /// Settings with which a simulation's few small entries fill, free and rewrite segments.
     pub const fn simulated(segment_bytes: u64) -> Self {
         let gc_mode = GcMode::EveryWrites(5);
-        Self { segment_bytes, placed_bytes_min: 100, gc_mode, ..Self::new(0x5157_1b0a_c0de_0001) }
+        Self {
+            segment_bytes,
+            separated_bytes_min: 100,
+            gc_mode,
+            ..Self::new(0x5157_1b0a_c0de_0001)
+        }
     }
 }
 
@@ -55,26 +60,27 @@ impl SegmentDisk {
 
     /// Makes the files or the row store fail from one of the next `steps` steps until a power cut.
     pub fn die_within(&self, steps: u64, rng: &mut fastrand::Rng) {
-        match rng.bool() {
-            true => self.files.die_at_step(self.files.steps() + rng.u64(..steps)),
-            false => self.rows.die_at_step(self.rows.counts().steps + rng.u64(..steps)),
+        if rng.bool() {
+            self.files.die_at_step(self.files.steps() + rng.u64(..steps));
+        } else {
+            self.rows.die_at_step(self.rows.counts().steps + rng.u64(..steps));
         }
     }
 
     /// Damages an entry where it is stored, in a segment or in its row; `false` if there is none.
     pub fn damage(&self, key: &[u8], damage: Damage) -> bool {
         let row = self.rows.get(Space::Log, key).ok().flatten();
-        let Some(place) = row.and_then(|row| ValuePointer::in_row(key, &row)) else {
+        let Some(pointer) = row.and_then(|row| ValuePointer::in_row(key, &row)) else {
             return self.rows.damage(Space::Log, key, damage);
         };
-        let range = place.position..place.end();
+        let range = pointer.position..pointer.end();
         if damage == Damage::Unreadable {
-            self.files.make_unreadable(place.segment, range);
+            self.files.make_unreadable(pointer.segment, range);
             return true;
         }
-        self.files.change(place.segment, range, |bytes| {
+        self.files.change(pointer.segment, range, |bytes| {
             let mut damaged = damage.of(&bytes.to_vec().into()).to_vec();
-            damaged.resize(usize_of(place.bytes), 0xdd);
+            damaged.resize(usize_of(pointer.bytes), 0xdd);
             bytes.copy_from_slice(&damaged);
         });
         true

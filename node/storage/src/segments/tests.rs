@@ -76,7 +76,7 @@ fn assert_log(engine: &dyn Engine, group: u32, indexes: Range<u64>) {
     assert!(found == expected, "group {group}: {} entries for {}", found.len(), expected.len());
 }
 
-fn place(rows: &dyn Engine, key: &[u8]) -> Option<ValuePointer> {
+fn pointer(rows: &dyn Engine, key: &[u8]) -> Option<ValuePointer> {
     ValuePointer::in_row(key, &rows.get(Space::Log, key).unwrap()?)
 }
 

@@ -12,13 +12,13 @@ use node_core::zoo::{self, Bug};
 
 use super::doublewrite::{Doublewrite, FRAMES_START};
 use super::frame::{Change, Frame, Header, WRITE_BYTES_MAX};
-use super::rows::{Bucket, Deletion, Mark, Share};
-use super::{Segment, Store, locked};
+use super::rows::{Bucket, BucketRef, LogPosition, PendingDeletion};
+use super::{Segment, Store};
 use crate::{Durability, KeyRange, Space, StorageError, Write, WriteBatch, keys};
 
 /// Appends frames. After an error every call fails, because the state of the disk is unknown.
 pub(super) struct Writer {
-    end: Mark,
+    end: LogPosition,
     /// The newest frame on stable storage.
     synced: u64,
     /// Frames that are written but not yet published to the row store.
@@ -48,11 +48,11 @@ impl Writer {
         // An earlier attempt may have left an empty file.
         let segment = store.files.list()?.pop().unwrap_or_default().next();
         store.files.create(segment, None)?;
-        Ok(Self::at(Mark { store: store.options.id_if_new, segment, position: 0, frame: 0 }))
+        Ok(Self::at(LogPosition { store: store.options.id_if_new, segment, position: 0, frame: 0 }))
     }
 
     /// A writer for a log that is synced and published up to `end`.
-    pub(super) fn at(end: Mark) -> Self {
+    pub(super) fn at(end: LogPosition) -> Self {
         Self {
             end,
             synced: end.frame,
@@ -65,11 +65,11 @@ impl Writer {
     }
 
     /// Switches from the row store's write-ahead log, whose last write is the replay position.
-    pub(super) fn take_over(&mut self, store: &Store) -> Result<(), StorageError> {
-        self.or_stop(|writer| {
-            writer.mark(store, WriteBatch::new(), Durability::Synced)?;
+    pub(super) fn replace_rows_wal(&mut self, store: &Store) -> Result<(), StorageError> {
+        self.unless_failed(|writer| {
+            writer.write_rows(store, WriteBatch::new(), Durability::Synced)?;
             store.rows.flush()?;
-            store.rows.give_up_log();
+            store.rows.disable_wal();
             Ok(())
         })
     }
@@ -78,14 +78,14 @@ impl Writer {
     pub(super) fn enable_doublewrite(&mut self, store: &Store) -> Result<(), StorageError> {
         if self.doublewrite.is_none() {
             if self.end.position > 0 {
-                self.begin(store, self.end.segment.next())?;
+                self.roll_to(store, self.end.segment.next())?;
             }
             self.doublewrite = Some(Doublewrite::default());
         }
         Ok(())
     }
 
-    pub(super) fn end(&self) -> Mark {
+    pub(super) fn end(&self) -> LogPosition {
         self.end
     }
 
@@ -102,9 +102,9 @@ impl Writer {
         durability: Durability,
     ) -> Result<(), StorageError> {
         self.stage(store, batch)?;
-        self.or_stop(|writer| {
-            let has_places = writer.staged.iter().any(|frame| frame.places().next().is_some());
-            if durability == Durability::Synced || has_places {
+        self.unless_failed(|writer| {
+            let has_pointers = writer.staged.iter().any(|frame| frame.pointers().next().is_some());
+            if durability == Durability::Synced || has_pointers {
                 writer.sync(store)?;
             }
             writer.publish(store)
@@ -118,18 +118,18 @@ impl Writer {
                 format!("a write has {} bytes; the most is {WRITE_BYTES_MAX}", batch.bytes());
             return Err(StorageError::Io { what });
         }
-        self.or_stop(|writer| {
+        self.unless_failed(|writer| {
             if batch.is_empty() {
                 return Ok(());
             }
             if writer.end.position >= store.options.segment_bytes {
-                writer.begin(store, writer.end.segment.next())?;
+                writer.roll_to(store, writer.end.segment.next())?;
             }
-            let Mark { store: id, segment, position, frame: last } = writer.end;
+            let LogPosition { store: id, segment, position, frame: last } = writer.end;
             let position = position.max(writer.doublewrite.as_ref().map_or(0, |_| FRAMES_START));
             let header =
                 Header { store: id, segment, position, number: last + 1, synced: writer.synced };
-            let (frame, values) = Frame::of(header, batch, store.options.placed_bytes_min);
+            let (frame, values) = Frame::of(header, batch, store.options.separated_bytes_min);
             let label: &[&[u8]] = &[&frame.label];
             let parts = [label, &values, label].concat();
             store.files.write(segment, position, &parts)?;
@@ -138,10 +138,7 @@ impl Writer {
             }
             writer.end = frame.end();
             writer.staged.push(frame);
-            match zoo::is(Bug::PlacesBeforeValues) {
-                true => writer.publish(store),
-                false => Ok(()),
-            }
+            if zoo::is(Bug::PlacesBeforeValues) { writer.publish(store) } else { Ok(()) }
         })
     }
 
@@ -150,22 +147,23 @@ impl Writer {
         if frame.header.segment != self.end.segment {
             self.buckets.clear();
         }
-        (self.end, self.synced) = (frame.end(), frame.header.number);
+        self.end = frame.end();
+        self.synced = frame.header.number;
         self.staged.push(frame);
         self.publish(store)
     }
 
     /// Closes the newest segment and continues in `segment`.
-    pub(super) fn begin(&mut self, store: &Store, segment: Segment) -> Result<(), StorageError> {
-        self.or_stop(|writer| {
+    pub(super) fn roll_to(&mut self, store: &Store, segment: Segment) -> Result<(), StorageError> {
+        self.unless_failed(|writer| {
             writer.sync(store)?;
             writer.publish(store)?;
-            let reused = locked(&store.spare).pop();
+            let reused = store.spare.lock().pop();
             store.files.create(segment, reused)?;
-            writer.end = Mark { segment, position: 0, ..writer.end };
+            writer.end = LogPosition { segment, position: 0, ..writer.end };
             writer.buckets.clear();
             writer.doublewrite = writer.doublewrite.as_ref().map(|_| Doublewrite::default());
-            writer.mark(store, WriteBatch::new(), Durability::Buffered)
+            writer.write_rows(store, WriteBatch::new(), Durability::Buffered)
         })
     }
 
@@ -176,7 +174,7 @@ impl Writer {
             }
             store.files.sync(self.end.segment)?;
             self.synced = self.end.frame;
-            store.files.write_note(&self.end.to_note());
+            store.files.write_marker(&self.end.to_marker());
         }
         Ok(())
     }
@@ -191,16 +189,17 @@ impl Writer {
             for (change, number) in frame.changes.into_iter().zip(0..) {
                 self.progress.changes += 1;
                 match change {
-                    Change::Placed { key, place } => {
+                    Change::Separated { key, pointer } => {
                         let bucket = Bucket::of(&key);
                         if self.buckets.insert(bucket) {
-                            Share { segment: place.segment, bucket }.add(&mut rows);
+                            BucketRef { segment: pointer.segment, bucket }.add(&mut rows);
                         }
-                        rows.put(Space::Log, key, place.to_row());
+                        rows.put(Space::Log, key, pointer.to_row());
                     }
                     Change::Row(write) => {
                         if let Some(entries) = deleted_entries(&write) {
-                            Deletion::new((frame.header.number, number), &entries).put(&mut rows);
+                            PendingDeletion::new(frame.header.number, number, &entries)
+                                .put(&mut rows);
                             self.progress.deletions += 1;
                         }
                         rows.push(write);
@@ -208,11 +207,11 @@ impl Writer {
                 }
             }
         }
-        self.mark(store, rows, Durability::Buffered)
+        self.write_rows(store, rows, Durability::Buffered)
     }
 
     /// Writes `rows` atomically with the replay position that they reach.
-    fn mark(
+    fn write_rows(
         &self,
         store: &Store,
         mut rows: WriteBatch,
@@ -222,7 +221,7 @@ impl Writer {
         store.rows.write(rows, durability)
     }
 
-    fn or_stop(
+    fn unless_failed(
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {

@@ -3,25 +3,25 @@
 use quipu_proto::peer::v1 as pb;
 use quipu_proto::peer::v1::warden_client::WardenClient;
 
-use super::{Answer, On, PeerLink};
+use super::{LaneKind, PeerLink, PeerResult};
 use node_runtime::limits::ACCESS_CALL_WITHIN;
 
 impl PeerLink {
-    pub async fn share_usage(&self, request: pb::ShareUsageRequest) -> Answer<()> {
-        let mut client = WardenClient::new(self.channel(On::Control)?);
+    pub async fn share_usage(&self, request: pb::ShareUsageRequest) -> PeerResult<()> {
+        let mut client = WardenClient::new(self.channel(LaneKind::Control)?);
         self.within(ACCESS_CALL_WITHIN, client.share_usage(request)).await.map(drop)
     }
 
-    pub async fn store_audit(&self, request: pb::StoreAuditRequest) -> Answer<()> {
-        let mut client = WardenClient::new(self.channel(On::Bulk)?);
+    pub async fn store_audit(&self, request: pb::StoreAuditRequest) -> PeerResult<()> {
+        let mut client = WardenClient::new(self.channel(LaneKind::Bulk)?);
         self.within(ACCESS_CALL_WITHIN, client.store_audit(request)).await.map(drop)
     }
 
     pub async fn inspect_access(
         &self,
         request: pb::InspectAccessRequest,
-    ) -> Answer<pb::InspectAccessResponse> {
-        let mut client = WardenClient::new(self.channel(On::Control)?);
+    ) -> PeerResult<pb::InspectAccessResponse> {
+        let mut client = WardenClient::new(self.channel(LaneKind::Control)?);
         self.within(ACCESS_CALL_WITHIN, client.inspect_access(request)).await
     }
 }

@@ -137,7 +137,7 @@ fn on_a_disk_that_is_nearly_full_write_ahead_logs_go_though_nothing_was_deleted(
 }
 
 #[test]
-fn what_rocksdb_says_of_its_blob_files_is_understood() {
+fn the_blob_file_list_of_rocksdb_is_parsed() {
     let directory = directory();
     let engine = opened(directory.path());
     for file in 0..2 {

@@ -35,7 +35,8 @@ fn copy(from: &Path, to: &Path) {
 
 /// Builds the image. `newer` is the durability of the entries in the newer file.
 fn two_files(newer: Durability) -> TwoFiles {
-    let (live, image) = (directory(), directory());
+    let live = directory();
+    let image = directory();
     let engine = opened(live.path());
     let older = files(live.path(), "log").pop().expect("there is a write-ahead log");
     let mut ends = Vec::new();
@@ -57,7 +58,7 @@ fn two_files(newer: Durability) -> TwoFiles {
     let log = files(live.path(), "log").pop().expect("there is a write-ahead log");
     assert_ne!(log, older, "a flush begins a new file");
     copy(&log, image.path());
-    copy(&live.path().join(NOTE_FILE), image.path());
+    copy(&live.path().join(MARKER_FILE), image.path());
     let older = image.path().join(older.file_name().expect("a file"));
     TwoFiles { directory: image, older, ends }
 }
@@ -105,11 +106,11 @@ fn a_store_that_lacks_the_end_of_the_older_file_and_synced_in_the_newer_one_does
 
 /// RocksDB opens such a store unless WAL verification is on.
 #[test]
-fn the_setting_is_what_finds_the_hole() {
-    for (begun, opens) in [(false, true), (true, false)] {
+fn only_wal_verification_detects_the_gap() {
+    for (verify_wals, opens) in [(false, true), (true, false)] {
         let store = two_files(Buffered);
         store.cut_older(length(&store.older) - 1);
-        assert_eq!(open_raw(store.path(), begun).is_ok(), opens);
+        assert_eq!(open_raw(store.path(), verify_wals).is_ok(), opens);
     }
 }
 
@@ -124,7 +125,7 @@ fn a_file_of_which_sectors_are_zeros_loses_its_last_record_and_the_newer_file() 
 }
 
 #[test]
-fn the_files_of_a_release_that_did_not_note_the_file_before_are_looked_at_too() {
+fn gaps_are_found_in_files_without_a_predecessor_record() {
     for (cut, newer) in [(false, Buffered), (false, Synced), (true, Buffered), (true, Synced)] {
         let store = two_files(newer);
         let log = files(store.path(), "log").pop().expect("there is a write-ahead log");
@@ -148,7 +149,7 @@ fn a_store_whose_first_opening_was_interrupted_is_opened() {
         fs::remove_file(log).expect("deletable");
     }
     assert!(is_damaged(&open(directory.path())), "it was opened once, and may have had data");
-    fs::remove_file(directory.path().join(NOTE_FILE)).expect("deletable");
+    fs::remove_file(directory.path().join(MARKER_FILE)).expect("deletable");
     let engine = opened(directory.path());
     append(&engine, GROUP, 1, 1000, Synced);
     drop(engine);
@@ -170,28 +171,27 @@ fn a_store_that_has_archived_its_log_and_lost_the_new_one_opens_unless_that_was_
         for log in files(directory.path(), "log") {
             fs::remove_file(log).expect("deletable");
         }
-        match is_new_log_synced {
-            true => assert!(is_damaged(&open(directory.path()))),
-            false => {
-                assert_eq!(read(&opened(directory.path()), GROUP, 1), Ok(Some(entry(1, 1000))))
-            }
+        if is_new_log_synced {
+            assert!(is_damaged(&open(directory.path())));
+        } else {
+            assert_eq!(read(&opened(directory.path()), GROUP, 1), Ok(Some(entry(1, 1000))));
         }
     }
 }
 
-fn open_raw(path: &Path, begun: bool) -> Result<DB, rocksdb::Error> {
+fn open_raw(path: &Path, verify_wals: bool) -> Result<DB, rocksdb::Error> {
     let options: RocksOptions = small();
-    let database = options.database(Opening { direct: false, begun });
+    let database = options.database(Opening { direct: false, verify_wals });
     DB::open_cf_descriptors(&database, path, options.column_families())
 }
 
 /// Removes the description of the previous file from a WAL file, as release 0.2 writes it.
 fn forget_the_file_before(log: &Path) {
-    const REMARK_BYTES: usize = 7 + 24;
+    const DESCRIPTION_BYTES: usize = 7 + 24;
     let bytes = fs::read(log).expect("readable");
     assert_eq!(bytes[6], 130, "the remark comes first");
     assert!(bytes.len() < 32 << 10, "what moves stays in its block");
-    fs::write(log, &bytes[REMARK_BYTES..]).expect("writable");
+    fs::write(log, &bytes[DESCRIPTION_BYTES..]).expect("writable");
 }
 
 proptest! {
@@ -201,12 +201,12 @@ proptest! {
     fn wherever_the_older_file_ends_the_store_has_no_hole(
         part in 0..=1000_u64,
         newer_is_synced in any::<bool>(),
-        has_note in any::<bool>(),
+        has_marker in any::<bool>(),
     ) {
         let newer = if newer_is_synced { Synced } else { Buffered };
         let store = two_files(newer);
-        if !has_note {
-            fs::remove_file(store.path().join(NOTE_FILE)).expect("exists");
+        if !has_marker {
+            fs::remove_file(store.path().join(MARKER_FILE)).expect("exists");
         }
         let full = length(&store.older);
         let kept = full * part / 1000;
@@ -217,7 +217,7 @@ proptest! {
         if kept == full {
             drop(outcome);
             assert_has_the_first(store.path(), ALL);
-        } else if lost_nothing_synced && has_note {
+        } else if lost_nothing_synced && has_marker {
             prop_assert!(outcome.is_ok(), "an honest power cut, {kept} of {full} bytes");
             drop(outcome);
             assert_has_the_first(store.path(), whole);

@@ -80,13 +80,13 @@ fn a_synced_record_that_lost_sectors_is_damage() {
 }
 
 #[test]
-fn without_the_note_of_what_was_synced_nothing_is_cut_off() {
-    for note in [None, Some(b"garbage".as_slice())] {
+fn without_the_marker_of_what_was_synced_nothing_is_cut_off() {
+    for marker in [None, Some(b"garbage".as_slice())] {
         let directory = directory();
         let (log, last) = written(directory.path(), LONG, Durability::Buffered);
         zero(&log, part(&last, 1, 3));
-        let path = directory.path().join(NOTE_FILE);
-        match note {
+        let path = directory.path().join(MARKER_FILE);
+        match marker {
             None => fs::remove_file(path).expect("exists"),
             Some(garbage) => fs::write(path, garbage).expect("writable"),
         }
@@ -123,7 +123,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
-    fn whatever_sectors_are_lost_no_synced_entry_is(
+    fn lost_sectors_never_drop_a_synced_entry_silently(
         size in prop_oneof![20..2_000_usize, 2_000..120_000_usize],
         lost in prop::collection::vec(0..300_u64, 1..6),
         synced in any::<bool>(),

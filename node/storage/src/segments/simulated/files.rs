@@ -7,16 +7,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use crate::StorageError;
 use crate::error::ADVICE_VALUE;
 use crate::memory::MemoryFault;
 use crate::segments::doublewrite::BLOCK_BYTES;
 use crate::segments::recovery::SECTOR_BYTES;
-use crate::segments::{Files, Segment, locked, u64_of, usize_of};
+use crate::segments::{Files, Segment, u64_of, usize_of};
 
 /// The number of bytes that a failing write still puts into its file.
 const FAILED_WRITE_BYTES: usize = 24;
@@ -45,8 +46,8 @@ struct Folder {
     files: BTreeMap<Segment, File>,
     /// Files deleted since the folder was last synced. A power cut may bring them back.
     removed: Vec<(Segment, File)>,
-    note: Option<Bytes>,
-    durable_note: Option<Bytes>,
+    marker: Option<Bytes>,
+    durable_marker: Option<Bytes>,
     steps: u64,
     reused: u64,
     bytes_read: u64,
@@ -80,25 +81,27 @@ impl MemoryFiles {
     /// Cuts the power. `seed` decides which sectors, deletions and sync marker survive.
     pub fn cut(&self, kept: Kept, seed: u64) {
         let mut rng = fastrand::Rng::with_seed(seed);
-        let folder = &mut *locked(&self.0);
+        let folder = &mut *self.0.lock();
         folder.files.extend(folder.removed.drain(..).filter(|_| rng.bool()));
         for file in folder.files.values_mut() {
-            let drawn = rng.usize(..file.dirty.len().max(1));
+            let chosen = rng.usize(..file.dirty.len().max(1));
             file.write_back(|sector| match kept {
                 Kept::Nothing => false,
                 Kept::All => true,
-                Kept::FirstPart => sector < drawn,
-                Kept::LastPart => sector > drawn,
-                Kept::AllButOne => sector != drawn,
+                Kept::FirstPart => sector < chosen,
+                Kept::LastPart => sector > chosen,
+                Kept::AllButOne => sector != chosen,
                 Kept::Some(percent) => rng.u8(..100) < percent,
             });
             file.cached.clone_from(&file.durable);
         }
         if kept != Kept::Nothing && rng.bool() {
-            folder.durable_note = folder.note.clone();
+            folder.durable_marker = folder.marker.clone();
         }
-        folder.note = folder.durable_note.clone();
-        (folder.dies_at_step, folder.fail_next_write, folder.fail_next_sync) = (None, None, None);
+        folder.marker = folder.durable_marker.clone();
+        folder.dies_at_step = None;
+        folder.fail_next_write = None;
+        folder.fail_next_sync = None;
     }
 
     /// Tears about half of the blocks that have unsynced sectors: each becomes zeros, noise or
@@ -106,7 +109,7 @@ impl MemoryFiles {
     pub fn tear_blocks(&self, seed: u64) -> u64 {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut torn = 0;
-        for file in locked(&self.0).files.values_mut() {
+        for file in self.0.lock().files.values_mut() {
             let blocks: BTreeSet<u64> = file.dirty.iter().map(block_of).collect();
             for block in blocks {
                 if rng.bool() {
@@ -120,38 +123,38 @@ impl MemoryFiles {
 
     /// The number of operations that changed or synced a file. A power cut can precede each.
     pub fn steps(&self) -> u64 {
-        locked(&self.0).steps
+        self.0.lock().steps
     }
 
     /// How often a file was recycled.
     pub fn reused(&self) -> u64 {
-        locked(&self.0).reused
+        self.0.lock().reused
     }
 
     /// The total size of all reads so far.
     pub fn bytes_read(&self) -> u64 {
-        locked(&self.0).bytes_read
+        self.0.lock().bytes_read
     }
 
     /// Step number `step`, counted from 0, fails, and so do all later ones until a power cut.
     pub fn die_at_step(&self, step: u64) {
-        locked(&self.0).dies_at_step = Some(step);
+        self.0.lock().dies_at_step = Some(step);
     }
 
     /// Makes the next write fail after its first bytes; `None` cancels that.
     pub fn fail_next_write(&self, fault: Option<MemoryFault>) {
-        locked(&self.0).fail_next_write = fault;
+        self.0.lock().fail_next_write = fault;
     }
 
     /// Makes the next sync fail; `None` cancels that.
     pub fn fail_next_sync(&self, fault: Option<MemoryFault>) {
-        locked(&self.0).fail_next_sync = fault;
+        self.0.lock().fail_next_sync = fault;
     }
 
     /// Corrupts synced bytes, on the disk and in the cache.
     pub fn change(&self, segment: Segment, range: Range<u64>, change: impl FnOnce(&mut [u8])) {
         let range = usize_of(range.start)..usize_of(range.end);
-        if let Some(file) = locked(&self.0).files.get_mut(&segment) {
+        if let Some(file) = self.0.lock().files.get_mut(&segment) {
             change(&mut file.durable[range.clone()]);
             file.cached[range.clone()].copy_from_slice(&file.durable[range]);
         }
@@ -160,25 +163,25 @@ impl MemoryFiles {
     /// Makes every read that overlaps `range` fail, until it is overwritten or the file is
     /// recycled.
     pub fn make_unreadable(&self, segment: Segment, range: Range<u64>) {
-        locked(&self.0).files.entry(segment).and_modify(|file| file.unreadable.push(range));
+        self.0.lock().files.entry(segment).and_modify(|file| file.unreadable.push(range));
     }
 
     pub(super) fn duplicate(&self) -> Self {
-        Self(Arc::new(Mutex::new(locked(&self.0).clone())))
+        Self(Arc::new(Mutex::new(self.0.lock().clone())))
     }
 }
 
 impl Files for MemoryFiles {
     fn list(&self) -> Result<Vec<Segment>, StorageError> {
-        Ok(locked(&self.0).files.keys().copied().collect())
+        Ok(self.0.lock().files.keys().copied().collect())
     }
 
     fn size(&self, segment: Segment) -> Result<u64, StorageError> {
-        Ok(u64_of(locked(&self.0).file(segment)?.cached.len()))
+        Ok(u64_of(self.0.lock().file(segment)?.cached.len()))
     }
 
     fn create(&self, segment: Segment, reused: Option<Segment>) -> Result<(), StorageError> {
-        let mut folder = locked(&self.0);
+        let mut folder = self.0.lock();
         folder.step()?;
         let old = reused.and_then(|reused| folder.files.remove(&reused));
         folder.reused += u64::from(old.is_some());
@@ -188,9 +191,10 @@ impl Files for MemoryFiles {
     }
 
     fn write(&self, segment: Segment, position: u64, parts: &[&[u8]]) -> Result<(), StorageError> {
-        let mut folder = locked(&self.0);
+        let mut folder = self.0.lock();
         folder.step()?;
-        let (mut bytes, fault) = (parts.concat(), folder.fail_next_write.take());
+        let mut bytes = parts.concat();
+        let fault = folder.fail_next_write.take();
         if fault.is_some() {
             bytes.truncate(FAILED_WRITE_BYTES);
         }
@@ -204,7 +208,7 @@ impl Files for MemoryFiles {
         position: u64,
         blocks: &[u8],
     ) -> Result<(), StorageError> {
-        let mut folder = locked(&self.0);
+        let mut folder = self.0.lock();
         folder.step()?;
         let file = folder.file(segment)?;
         file.write(position, blocks);
@@ -214,7 +218,7 @@ impl Files for MemoryFiles {
     }
 
     fn sync(&self, segment: Segment) -> Result<(), StorageError> {
-        let mut folder = locked(&self.0);
+        let mut folder = self.0.lock();
         folder.step()?;
         let fault = folder.fail_next_sync.take();
         folder.file(segment)?.write_back(|_| fault.is_none());
@@ -222,11 +226,11 @@ impl Files for MemoryFiles {
     }
 
     fn uncache(&self, segment: Segment) {
-        locked(&self.0).files.entry(segment).and_modify(|it| it.cached.clone_from(&it.durable));
+        self.0.lock().files.entry(segment).and_modify(|file| file.cached.clone_from(&file.durable));
     }
 
     fn read(&self, segment: Segment, range: Range<u64>) -> Result<Bytes, StorageError> {
-        let mut folder = locked(&self.0);
+        let mut folder = self.0.lock();
         folder.bytes_read += range.end - range.start;
         let file = folder.file(segment)?;
         if file.unreadable.iter().any(|bad| bad.start < range.end && range.start < bad.end) {
@@ -237,8 +241,8 @@ impl Files for MemoryFiles {
         Ok(Bytes::copy_from_slice(&file.cached[within(range.start)..within(range.end)]))
     }
 
-    fn shorten(&self, segment: Segment, bytes: u64) -> Result<(), StorageError> {
-        let mut folder = locked(&self.0);
+    fn truncate(&self, segment: Segment, bytes: u64) -> Result<(), StorageError> {
+        let mut folder = self.0.lock();
         folder.step()?;
         let file = folder.file(segment)?;
         file.cached.truncate(usize_of(bytes));
@@ -247,23 +251,23 @@ impl Files for MemoryFiles {
     }
 
     fn remove(&self, segment: Segment) -> Result<(), StorageError> {
-        let folder = &mut *locked(&self.0);
+        let folder = &mut *self.0.lock();
         folder.step()?;
         folder.removed.extend(folder.files.remove_entry(&segment));
         Ok(())
     }
 
-    fn write_note(&self, note: &[u8]) {
-        locked(&self.0).note = Some(Bytes::copy_from_slice(note));
+    fn write_marker(&self, marker: &[u8]) {
+        self.0.lock().marker = Some(Bytes::copy_from_slice(marker));
     }
 
-    fn sync_note(&self) {
-        let folder = &mut *locked(&self.0);
-        folder.durable_note.clone_from(&folder.note);
+    fn sync_marker(&self) {
+        let folder = &mut *self.0.lock();
+        folder.durable_marker.clone_from(&folder.marker);
     }
 
-    fn read_note(&self) -> Option<Bytes> {
-        locked(&self.0).note.clone()
+    fn read_marker(&self) -> Option<Bytes> {
+        self.0.lock().marker.clone()
     }
 }
 

@@ -8,37 +8,38 @@ const FIRST: Segment = Segment(1);
 fn three_frames() -> (SegmentDisk, Vec<ValuePointer>) {
     let (disk, engine) = begin(OPTIONS);
     append(&engine, 1, 0..3);
-    let places = (0..3).map(|index| place(&disk.rows, &key(1, index)).unwrap()).collect();
-    (disk, places)
+    let pointers = (0..3).map(|index| pointer(&disk.rows, &key(1, index)).unwrap()).collect();
+    (disk, pointers)
 }
 
 #[test]
 fn a_flipped_bit_anywhere_costs_at_most_the_entry_that_it_is_in() {
-    let (whole, places) = three_frames();
+    let (whole, pointers) = three_frames();
     for at in 0..whole.files.size(FIRST).unwrap() {
         let disk = whole.duplicate();
         disk.files.change(FIRST, at..at + 1, |byte| byte[0] ^= 1 << (at % 8));
         assert_eq!(inspect::inspect(&disk.files, FIRST).unwrap().damaged, 1, "byte {at}");
         let engine = reopen(&disk).unwrap();
-        for (place, index) in places.iter().zip(0..) {
+        for (pointer, index) in pointers.iter().zip(0..) {
             let read = engine.get(Space::Log, &key(1, index));
-            match (place.position..place.end()).contains(&at) {
-                true => assert!(is_damaged(&read), "byte {at}"),
-                false => assert_eq!(read, Ok(Some(entry(1, index))), "byte {at}"),
+            if (pointer.position..pointer.end()).contains(&at) {
+                assert!(is_damaged(&read), "byte {at}");
+            } else {
+                assert_eq!(read, Ok(Some(entry(1, index))), "byte {at}");
             }
         }
     }
 }
 
 #[test]
-fn a_later_frame_proves_a_sync_where_the_note_is_lost() {
+fn a_later_frame_proves_a_sync_where_the_marker_is_lost() {
     for damage in [Damage::FlipBit { bit: 9 }, Damage::Unreadable] {
         let (disk, engine) = begin(OPTIONS);
         engine.write(entries(1, 0..5), Durability::Synced).unwrap();
         append(&engine, 2, 0..1);
         assert!(disk.damage(&key(1, 2), damage));
         disk.files.cut(Kept::Nothing, 1);
-        assert_eq!(disk.files.read_note(), None);
+        assert_eq!(disk.files.read_marker(), None);
         let engine = reopen(&disk).unwrap();
         assert!(is_damaged(&engine.get(Space::Log, &key(1, 2))));
         append(&engine, 1, 2..3);
@@ -64,7 +65,7 @@ fn a_synced_frame_without_a_label_is_never_taken_for_the_end() {
 }
 
 #[test]
-fn what_stood_behind_a_torn_frame_never_comes_back() {
+fn frames_after_a_torn_frame_are_never_replayed() {
     let mut ends = std::collections::BTreeSet::new();
     for seed in 0..50 {
         let (disk, engine) = begin(OPTIONS);
@@ -111,7 +112,7 @@ fn after_a_failed_sync_nothing_is_written_and_the_page_cache_is_not_believed() {
 }
 
 #[test]
-fn a_start_syncs_only_the_segment_of_the_note() {
+fn a_start_syncs_only_the_segment_of_the_marker() {
     let (disk, engine) = begin(OPTIONS);
     append(&engine, 1, 0..40);
     assert_eq!(disk.files.list().unwrap().len(), 3);
@@ -129,12 +130,12 @@ fn a_damaged_entry_keeps_its_segment_and_holds_up_no_other() {
     }
     assert!(disk.damage(&key(1, 0), Damage::FlipBit { bit: 3 }));
     delete(&engine, keys::log(GroupId(2)));
-    engine.tend_now().unwrap();
+    engine.collect_garbage().unwrap();
     assert!(engine.tended().freed >= 12, "{:?}", engine.tended());
     assert!(is_damaged(&engine.get(Space::Log, &key(1, 0))));
     append(&engine, 1, 0..1);
-    locked(&engine.store.upkeep).review();
-    engine.tend_now().unwrap();
+    engine.store.gc.lock().review();
+    engine.collect_garbage().unwrap();
     assert_eq!(engine.store.count(FIRST), Ok(0), "the repair lets it go");
     assert_log(&engine, 1, 0..20);
 }

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use super::model::{draw_batch, with_seeds};
 use super::*;
-use crate::segments::frame::{Frame, Stretch};
+use crate::segments::frame::{Frame, SegmentSlice};
 
 const PAGE: &str = include_str!("../../../../../docs/formats/segment.md");
 const FIRST: Segment = Segment(1);
 
 fn frames_of(bytes: Bytes) -> Vec<Frame> {
-    Stretch { start: 0, bytes }.frames(|_| true)
+    SegmentSlice { start: 0, bytes }.frames(|_| true)
 }
 
 /// Parses the hex bytes of the format page's table rows that start with `what`.
@@ -39,7 +39,7 @@ fn the_example_of_the_page_is_what_is_written_and_printed() {
     let file = disk.files.read(FIRST, 0..10_000).unwrap();
     assert_eq!(file, [&label, value.as_bytes(), &label].concat());
     assert_eq!(disk.rows.get(Space::Log, &key(1000, 7)), Ok(Some(on_the_page("place").into())));
-    assert_eq!(disk.files.read_note().unwrap(), on_the_page("note"));
+    assert_eq!(disk.files.read_marker().unwrap(), on_the_page("note"));
     let printed = inspect::inspect(&disk.files, FIRST).unwrap().text;
     assert!(PAGE.contains(&printed), "{printed}");
 }
@@ -57,7 +57,7 @@ fn the_slot_of_the_page_is_what_is_written() {
 }
 
 #[test]
-fn an_entry_that_looks_like_a_place_is_read_as_it_was_written() {
+fn an_entry_that_looks_like_a_pointer_is_read_as_it_was_written() {
     let (_, engine) = begin(OPTIONS);
     let lookalike = Bytes::from(on_the_page("place"));
     let mut batch = WriteBatch::new();
@@ -78,7 +78,8 @@ fn no_bytes_make_the_parser_panic_or_find_a_frame_that_was_not_written() {
         let written = frames_of(whole.files.read(FIRST, 0..size).unwrap());
         assert_eq!(written.len(), 3);
         for _ in 0..100 {
-            let (disk, is_forged) = (whole.duplicate(), rng.bool());
+            let disk = whole.duplicate();
+            let is_forged = rng.bool();
             let frame = &written[rng.usize(..3)];
             let start = if rng.bool() { frame.header.position } else { frame.second_label() };
             disk.files.change(FIRST, start..start + u64_of(frame.label.len()), |label| {
@@ -92,7 +93,7 @@ fn no_bytes_make_the_parser_panic_or_find_a_frame_that_was_not_written() {
                     *checksum = crc32c::crc32c(checked).to_be_bytes();
                 }
             });
-            disk.files.shorten(FIRST, rng.u64(..3 * size)).unwrap();
+            disk.files.truncate(FIRST, rng.u64(..3 * size)).unwrap();
             let found = frames_of(disk.files.read(FIRST, 0..size).unwrap());
             assert!(is_forged || found.iter().all(|frame| written.contains(frame)));
             inspect::inspect(&disk.files, FIRST).unwrap();

@@ -13,8 +13,8 @@ const GROUPS: u32 = 3;
 
 /// Runs `test` with seeds from 0 on, or with those of `SEEDS=FIRST..END`.
 pub(super) fn with_seeds(count: u64, mut test: impl FnMut(Rng)) {
-    let asked = std::env::var("SEEDS").unwrap_or(format!("0..{count}"));
-    let (first, end) = asked.split_once("..").expect("SEEDS=FIRST..END");
+    let seeds = std::env::var("SEEDS").unwrap_or(format!("0..{count}"));
+    let (first, end) = seeds.split_once("..").expect("SEEDS=FIRST..END");
     for seed in first.parse::<u64>().unwrap()..end.parse().unwrap() {
         let run = std::panic::AssertUnwindSafe(|| test(Rng::with_seed(seed)));
         assert!(
@@ -114,24 +114,27 @@ fn work(
 }
 
 #[test]
-fn every_crash_leaves_a_first_part_of_the_writes_with_all_that_were_synced() {
+fn every_crash_leaves_a_prefix_with_all_synced_writes() {
     crash_repeatedly(FeatureLevel::SEGMENTS, 0);
 }
 
 #[test]
-fn with_doublewrite_so_does_every_crash_that_tears_blocks() {
+fn with_doublewrite_torn_blocks_lose_no_synced_write() {
     assert!(crash_repeatedly(FeatureLevel::DOUBLEWRITE, FRAMES_START) > 0);
 }
 
 /// Returns how many blocks were torn, which happens only at the level that protects them.
 fn crash_repeatedly(level: FeatureLevel, slots_bytes: u64) -> u64 {
-    let (mut moved, mut reused, mut torn) = (0, 0, 0);
+    let mut moved = 0;
+    let mut reused = 0;
+    let mut torn = 0;
     with_seeds(40, |mut rng| {
         let rng = &mut rng;
         let gc_mode = GcMode::EveryWrites(rng.u64(1..9));
         let segment_bytes = slots_bytes + rng.u64(2_000..20_000);
         let options = SegmentOptions { segment_bytes, gc_mode, ..OPTIONS };
-        let (disk, mut ends) = (SegmentDisk::default(), BTreeMap::new());
+        let disk = SegmentDisk::default();
+        let mut ends = BTreeMap::new();
         let mut engine = disk.open(options).unwrap();
         for _ in 0..20 {
             // A node does this at each startup.

@@ -41,7 +41,7 @@ fn below_its_level_a_store_is_rocksdb_alone_and_what_that_has_stays_readable() {
     append(&engine, 1, 10..20);
     engine.reach_level(FeatureLevel::SEGMENTS).unwrap();
     append(&engine, 1, 20..60);
-    assert!(place(&*rows, &key(1, 19)).is_none() && place(&*rows, &key(1, 20)).is_some());
+    assert!(pointer(&*rows, &key(1, 19)).is_none() && pointer(&*rows, &key(1, 20)).is_some());
 
     let image = image_of(store.path());
     // The later entries are not in RocksDB's write-ahead log.
@@ -52,12 +52,12 @@ fn below_its_level_a_store_is_rocksdb_alone_and_what_that_has_stays_readable() {
 }
 
 #[test]
-fn a_store_opens_whole_without_its_last_block_its_note_and_its_write_ahead_log() {
+fn a_store_opens_whole_without_its_last_block_its_marker_and_its_write_ahead_log() {
     let store = tempfile::tempdir().unwrap();
     let (rows, engine) = open(store.path(), SegmentOptions { segment_bytes: 1 << 20, ..OPTIONS });
     engine.reach_level(FeatureLevel::DOUBLEWRITE).unwrap();
     append(&engine, 1, 0..20);
-    let last = place(&*rows, &key(1, 19)).unwrap();
+    let last = pointer(&*rows, &key(1, 19)).unwrap();
 
     let image = image_of(store.path());
     fs::write(image.path().join("segments/SYNCED"), []).unwrap();
@@ -78,7 +78,7 @@ fn rocksdb_without_a_log_flushes_both_spaces_when_one_is_full() {
     let store = tempfile::tempdir().unwrap();
     let options = RocksOptions { log_memtable_bytes: 1 << 20, ..RocksOptions::default() };
     let rows = RocksEngine::open(store.path(), options).unwrap();
-    rows.give_up_log();
+    rows.disable_wal();
     let head = keys::head(GroupId(1));
     for index in 0..1_500_u64 {
         let mut batch = entries(1, index..index + 1);
@@ -121,7 +121,7 @@ fn reads_writes_and_rewriting_go_on_side_by_side() {
         }
     };
     std::thread::scope(|scope| {
-        scope.spawn(|| until_over(&|| assert!(engine.store.tend().is_ok())));
+        scope.spawn(|| until_over(&|| assert!(engine.store.gc_step().is_ok())));
         scope.spawn(|| until_over(&|| assert_log(&engine, 0, 0..50)));
         let writer = scope.spawn(|| {
             for round in 0..ROUNDS {

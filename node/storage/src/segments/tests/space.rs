@@ -3,7 +3,8 @@
 use super::*;
 
 fn bytes_in_files(disk: &SegmentDisk) -> u64 {
-    let sizes = disk.files.list().unwrap().into_iter().map(|it| disk.files.size(it).unwrap());
+    let sizes =
+        disk.files.list().unwrap().into_iter().map(|segment| disk.files.size(segment).unwrap());
     sizes.sum()
 }
 
@@ -21,9 +22,10 @@ fn one_partition_that_keeps_everything_among_a_thousand_keeps_no_waste() {
                 kept += 1;
             }
         }
-        engine.tend_now().unwrap();
-        let (used, living) = (bytes_in_files(&disk), (999 + kept) * u64_of(ENTRY_BYTES));
-        assert!(used <= living * 13 / 10 + 4 * SEGMENT_BYTES, "{used} bytes for {living}");
+        engine.collect_garbage().unwrap();
+        let used = bytes_in_files(&disk);
+        let live = (999 + kept) * u64_of(ENTRY_BYTES);
+        assert!(used <= live * 13 / 10 + 4 * SEGMENT_BYTES, "{used} bytes for {live}");
     }
     assert!(disk.files.reused() > 0 && engine.tended().moved > 0);
     assert_log(&engine, 0, 0..kept);
@@ -36,7 +38,7 @@ fn a_log_that_only_loses_its_beginning_is_never_copied() {
     for end in (105..600).step_by(5) {
         engine.write(entries(1, end - 5..end), Durability::Synced).unwrap();
         delete(&engine, keys::log_entries(GroupId(1), 0, end - 100));
-        engine.tend_now().unwrap();
+        engine.collect_garbage().unwrap();
     }
     assert_eq!(engine.tended().moved, 0);
     assert!(disk.files.reused() > 20);
@@ -49,10 +51,10 @@ fn a_deletion_gives_its_space_back_though_the_node_ends_before() {
     for bucket in 0..4_200 {
         append(&engine, 1, bucket * 64..bucket * 64 + 1);
     }
-    engine.tend_now().unwrap();
+    engine.collect_garbage().unwrap();
     delete(&engine, keys::log(GroupId(1)));
     disk.rows.flush().unwrap();
-    reopen(&disk).unwrap().tend_now().unwrap();
+    reopen(&disk).unwrap().collect_garbage().unwrap();
     assert_eq!(disk.files.list().unwrap().len(), 3, "the newest and two spare ones");
     let mut rows = 0;
     disk.rows.for_each_row(|_, _, _| rows += 1);
@@ -65,7 +67,7 @@ fn a_disk_that_is_nearly_full_keeps_nothing_that_is_dead() {
     disk.rows.set_capacity(Some(100 << 20));
     append(&engine, 1, 0..100);
     delete(&engine, keys::log_through(GroupId(1), 98));
-    engine.tend_now().unwrap();
+    engine.collect_garbage().unwrap();
     assert!(bytes_in_files(&disk) < 2 * u64_of(ENTRY_BYTES), "{}", bytes_in_files(&disk));
     assert_log(&engine, 1, 99..100);
 }
@@ -75,7 +77,7 @@ fn a_start_on_a_full_disk_deletes_the_spare_files() {
     let (disk, engine) = begin(OPTIONS);
     append(&engine, 1, 0..50);
     delete(&engine, keys::log_entries(GroupId(1), 0, 30));
-    engine.tend_now().unwrap();
+    engine.collect_garbage().unwrap();
     assert_eq!(disk.files.list().unwrap()[0], Segment(1));
     disk.rows.set_capacity(Some(1 << 20));
     let engine = disk.open(SegmentOptions { free_bytes_wanted: 2 << 20, ..OPTIONS }).unwrap();
@@ -88,11 +90,11 @@ fn a_start_reads_only_the_last_of_as_many_segments_as_100_gb_fill() {
     let (disk, engine) = begin(OPTIONS);
     for segment in 0..1_500 {
         engine.write(entries(1, segment * 16..(segment + 1) * 16), Durability::Synced).unwrap();
-        engine.store.tend().unwrap();
+        engine.store.gc_step().unwrap();
     }
     assert_eq!(disk.files.list().unwrap().len(), 1_500);
     let engine = reopen(&disk).unwrap();
-    engine.tend_now().unwrap();
+    engine.collect_garbage().unwrap();
     assert!(disk.files.bytes_read() <= 3 * SEGMENT_BYTES, "{}", disk.files.bytes_read());
     assert_log(&engine, 1, 0..1_500 * 16);
 }
@@ -115,7 +117,7 @@ fn a_read_follows_an_entry_that_is_moved_away_under_it() {
     delete(&engine, keys::log(GroupId(2)));
     let read = engine.store.entries(|| {
         let row = disk.rows.get(Space::Log, &key(1, 0))?.unwrap();
-        engine.tend_now()?;
+        engine.collect_garbage()?;
         Ok(vec![(key(1, 0), row)])
     });
     assert!(!disk.files.list().unwrap().contains(&Segment(1)));

@@ -71,11 +71,14 @@ fn no_bad_block_after_a_cut_drops_a_small_write_in_silence() {
         let (whole, _engine) = with_entries(FeatureLevel::DOUBLEWRITE, count);
         whole.files.cut(Kept::Nothing, 0);
         let blocks = whole.files.size(FIRST).unwrap().div_ceil(BLOCK_BYTES);
-        for (block, is_unreadable) in (0..blocks).flat_map(|it| [(it, false), (it, true)]) {
-            let (disk, start) = (whole.duplicate(), block * BLOCK_BYTES);
-            match is_unreadable {
-                true => disk.files.make_unreadable(FIRST, start..start + BLOCK_BYTES),
-                false => zero_block(&disk, start),
+        for (block, is_unreadable) in (0..blocks).flat_map(|block| [(block, false), (block, true)])
+        {
+            let disk = whole.duplicate();
+            let start = block * BLOCK_BYTES;
+            if is_unreadable {
+                disk.files.make_unreadable(FIRST, start..start + BLOCK_BYTES);
+            } else {
+                zero_block(&disk, start);
             }
             let must_be_repaired = start < FRAMES_START || block + 1 == blocks;
             let reads = reopen(&disk).and_then(|engine| {
@@ -89,16 +92,16 @@ fn no_bad_block_after_a_cut_drops_a_small_write_in_silence() {
 }
 
 #[test]
-fn a_quiet_store_syncs_its_note_so_damage_to_a_large_last_write_is_reported() {
+fn a_quiet_store_syncs_its_marker_so_damage_to_a_large_last_write_is_reported() {
     for level in [FeatureLevel::SEGMENTS, FeatureLevel::DOUBLEWRITE] {
         let (disk, engine) = with_entries(level, 0);
         engine.write(entries(1, 0..30), Durability::Synced).unwrap();
-        engine.tend_now().unwrap();
+        engine.collect_garbage().unwrap();
         let busy = disk.duplicate();
         busy.files.cut(Kept::Nothing, 0);
-        assert_eq!(busy.files.read_note(), None, "a busy store syncs once for each write");
-        engine.tend_now().unwrap();
-        let damaged = place(&disk.rows, &key(1, 10)).unwrap().position;
+        assert_eq!(busy.files.read_marker(), None, "a busy store syncs once for each write");
+        engine.collect_garbage().unwrap();
+        let damaged = pointer(&disk.rows, &key(1, 10)).unwrap().position;
         disk.files.cut(Kept::Nothing, 0);
         zero_block(&disk, damaged / BLOCK_BYTES * BLOCK_BYTES);
         assert!(is_damaged(&reopen(&disk).unwrap().get(Space::Log, &key(1, 10))));
@@ -120,10 +123,10 @@ fn an_unsynced_entry_of_zeros_in_an_unreadable_block_is_cut_off() {
 #[test]
 fn slots_begin_with_their_level_in_a_segment_of_their_own() {
     let (disk, engine) = with_entries(FeatureLevel::ACCESS, 1);
-    assert!(place(&disk.rows, &key(1, 0)).unwrap().position < BLOCK_BYTES);
+    assert!(pointer(&disk.rows, &key(1, 0)).unwrap().position < BLOCK_BYTES);
     engine.reach_level(FeatureLevel::DOUBLEWRITE).unwrap();
     append(&engine, 1, 1..2);
-    let second = place(&disk.rows, &key(1, 1)).unwrap();
+    let second = pointer(&disk.rows, &key(1, 1)).unwrap();
     assert!(second.segment == Segment(2) && second.position > FRAMES_START, "{second:?}");
     disk.files.fail_next_sync(Some(MemoryFault::Io));
     assert!(engine.write(entries(1, 2..3), Durability::Synced).is_err());

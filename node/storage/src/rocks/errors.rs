@@ -27,11 +27,11 @@ pub(super) fn translate(operation: Operation, path: &Path, text: &str) -> Storag
         Operation::Write => "writing to",
     };
     let what = format!("{doing} {}: {text}", path.display());
-    let says = |words: &[&str]| words.iter().any(|word| text.contains(word));
-    if says(&FULL) {
+    let mentions = |words: &[&str]| words.iter().any(|word| text.contains(word));
+    if mentions(&FULL) {
         return StorageError::Full { what };
     }
-    if operation == Operation::Open && says(&IN_USE) {
+    if operation == Operation::Open && mentions(&IN_USE) {
         return StorageError::InUse { path: path.to_owned() };
     }
     // A missing file or an unreadable block (EIO) counts as corruption. EIO from a write does not.

@@ -12,35 +12,36 @@ mod tests;
 
 use std::collections::VecDeque;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures::{Stream, StreamExt};
 use openraft::Instant as _;
+use parking_lot::{Mutex, MutexGuard};
 
-use super::runtime::{Moment, counting_as};
+use super::runtime::{RaftInstant, with_frozen_clock};
 
 /// Tracks the requests of one stream that await a response. Clones share the state.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Unanswered(Arc<Mutex<Sent>>);
+pub(super) struct InFlight(Arc<Mutex<Sent>>);
 
 #[derive(Debug, Default)]
 struct Sent {
     /// The send times, oldest first.
-    at: VecDeque<Moment>,
+    at: VecDeque<RaftInstant>,
     /// The oldest request has its response, but openraft may not have processed it yet.
-    answered: bool,
+    responded: bool,
 }
 
-impl Unanswered {
+impl InFlight {
     /// Wraps the request stream, to backdate each request and record its send time.
     pub(super) fn requests<S>(&self, requests: S) -> Requests<S> {
-        Requests { requests, unanswered: self.clone() }
+        Requests { requests, in_flight: self.clone() }
     }
 
     /// Wraps the response stream, which must yield one response per request, in order.
-    pub(super) fn answers<S>(&self, answers: S) -> Answers<S> {
-        Answers { answers, unanswered: self.clone() }
+    pub(super) fn responses<S>(&self, responses: S) -> Responses<S> {
+        Responses { responses, in_flight: self.clone() }
     }
 
     /// Records that a delayed request was replaced by the newest one, which inherits its send time.
@@ -49,50 +50,51 @@ impl Unanswered {
     }
 
     fn sent(&self) -> MutexGuard<'_, Sent> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
 /// See [`InFlight::requests`].
 pub(super) struct Requests<S> {
     requests: S,
-    unanswered: Unanswered,
+    in_flight: InFlight,
 }
 
 /// See [`InFlight::responses`].
-pub(super) struct Answers<S> {
-    answers: S,
-    unanswered: Unanswered,
+pub(super) struct Responses<S> {
+    responses: S,
+    in_flight: InFlight,
 }
 
 impl<S: Stream + Unpin> Stream for Requests<S> {
     type Item = S::Item;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<S::Item>> {
-        let (now, oldest) = (Moment::now(), self.unanswered.sent().at.front().copied());
-        let polled = counting_as(oldest, || self.requests.poll_next_unpin(cx));
+        let now = RaftInstant::now();
+        let oldest = self.in_flight.sent().at.front().copied();
+        let polled = with_frozen_clock(oldest, || self.requests.poll_next_unpin(cx));
         if let Poll::Ready(Some(_)) = &polled {
-            self.unanswered.sent().at.push_back(now);
+            self.in_flight.sent().at.push_back(now);
         }
         polled
     }
 }
 
-impl<S: Stream + Unpin> Stream for Answers<S> {
+impl<S: Stream + Unpin> Stream for Responses<S> {
     type Item = S::Item;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<S::Item>> {
         {
-            let mut sent = self.unanswered.sent();
+            let mut sent = self.in_flight.sent();
             // Only now has openraft processed the last response; until then it could count for new
             // requests.
-            if std::mem::take(&mut sent.answered) {
+            if std::mem::take(&mut sent.responded) {
                 sent.at.pop_front();
             }
         }
-        let polled = self.answers.poll_next_unpin(cx);
+        let polled = self.responses.poll_next_unpin(cx);
         if let Poll::Ready(Some(_)) = &polled {
-            self.unanswered.sent().answered = true;
+            self.in_flight.sent().responded = true;
         }
         polled
     }

@@ -11,7 +11,7 @@ use std::mem::take;
 use std::sync::atomic::Ordering;
 
 use super::writer::Progress;
-use super::{Segment, Store, locked, u64_of};
+use super::{Segment, Store, u64_of};
 use crate::limits::GROUP_COMMIT_BYTES_MAX;
 use crate::{Durability, Space, StorageError, WriteBatch};
 
@@ -37,7 +37,7 @@ const BEHIND_SEGMENTS: u64 = 4;
 const CACHED_SEGMENTS: u64 = 2;
 
 /// The free space needed to flush the row store. A flush that runs out of space stops the node.
-const FLUSH_ROOM_BYTES: u64 = 16 << 20;
+const FLUSH_FREE_BYTES_MIN: u64 = 16 << 20;
 
 /// The most segments that one step counts, and the most files that it deletes.
 const STEP_SEGMENTS_MAX: usize = 16;
@@ -67,58 +67,61 @@ pub(super) enum Step {
 }
 
 #[derive(Default)]
-pub(super) struct Upkeep {
+pub(super) struct GarbageCollector {
     /// The closed segments that are not freed yet. The usage is `None` until it is counted.
-    ended: BTreeMap<Segment, Option<Usage>>,
+    closed: BTreeMap<Segment, Option<Usage>>,
     /// The newest segment at the last step.
     newest: Option<Segment>,
     /// The writer's deletion count when all were last processed. It starts as `None`, because an
     /// earlier process may have left some pending.
     deletions: Option<u64>,
     flushed: Progress,
-    /// The newest synced frame at the last idle step, and (below) at the last sync of the marker.
+    /// The newest synced frame at the last idle step.
     synced_when_idle: u64,
-    synced_in_note: u64,
+    /// The newest synced frame when the marker was last synced.
+    synced_in_marker: u64,
     is_reviewing: bool,
-    pub(super) tended: GcOutcome,
+    pub(super) outcome: GcOutcome,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Usage {
     size: u64,
-    living: u64,
+    live: u64,
 }
 
 impl Usage {
     /// The usage of a segment that can't be counted or copied because of damage. It looks fully
     /// live, so the segment is left alone until the next review.
-    const UNKNOWN: Self = Self { size: 1, living: 1 };
+    const UNKNOWN: Self = Self { size: 1, live: 1 };
 }
 
-impl Upkeep {
+impl GarbageCollector {
     pub(super) fn step(&mut self, store: &Store) -> Result<Step, StorageError> {
-        let Some(progress) = store.writer().as_ref().map(|it| it.progress()).transpose()? else {
+        let Some(progress) = store.writer().as_ref().map(|writer| writer.progress()).transpose()?
+        else {
             return Ok(Step::Idle);
         };
         let left = store.rows.space_left()?.unwrap_or(u64::MAX);
         let is_short = left < store.options.free_bytes_wanted;
-        self.meet_segments(store, progress)?;
+        self.track_closed_segments(store, progress)?;
         // Each stage runs even if an earlier one fails.
         let stages = [
             delete_spare(store, if is_short { 0 } else { SPARE_FILES_MAX }),
-            self.take_in_deletions(store, progress, is_short),
+            self.process_deletions(store, progress, is_short),
             self.count(store),
-            if left < FLUSH_ROOM_BYTES { Ok(false) } else { self.free(store, progress) },
+            if left < FLUSH_FREE_BYTES_MIN { Ok(false) } else { self.free(store, progress) },
         ];
         let worked = stages.into_iter().collect::<Result<Vec<bool>, _>>()?.contains(&true);
         let slack = if is_short { 0 } else { store.options.segment_bytes };
         // A copy that runs out of space would stop the node.
-        let Some((segment, _)) = self.most_wasteful(slack).filter(|(_, it)| it.living < left / 2)
+        let Some((segment, _)) =
+            self.most_wasteful(slack).filter(|(_, usage)| usage.live < left / 2)
         else {
             if worked {
                 return Ok(Step::Worked);
             }
-            self.sync_note_if_quiet(store, progress.synced);
+            self.sync_marker_if_quiet(store, progress.synced);
             return Ok(Step::Idle);
         };
         let is_behind = self.most_wasteful(slack * BEHIND_SEGMENTS).is_some();
@@ -130,22 +133,26 @@ impl Upkeep {
     /// and recount damaged segments, which may have been repaired.
     pub(super) fn review(&mut self) {
         self.is_reviewing = true;
-        for usage in self.ended.values_mut() {
+        for usage in self.closed.values_mut() {
             usage.take_if(|usage| *usage == Usage::UNKNOWN);
         }
     }
 
     /// Syncs the marker if the log was not synced since the last idle step. In a quiet store no
     /// later frame proves the last sync; a busy store is spared the second sync.
-    fn sync_note_if_quiet(&mut self, store: &Store, synced: u64) {
-        if synced == self.synced_when_idle && synced != self.synced_in_note {
-            store.files.sync_note();
-            self.synced_in_note = synced;
+    fn sync_marker_if_quiet(&mut self, store: &Store, synced: u64) {
+        if synced == self.synced_when_idle && synced != self.synced_in_marker {
+            store.files.sync_marker();
+            self.synced_in_marker = synced;
         }
         self.synced_when_idle = synced;
     }
 
-    fn meet_segments(&mut self, store: &Store, progress: Progress) -> Result<(), StorageError> {
+    fn track_closed_segments(
+        &mut self,
+        store: &Store,
+        progress: Progress,
+    ) -> Result<(), StorageError> {
         let mut segments = match self.newest {
             Some(known) => (known.0..progress.newest.0).map(Segment).collect(),
             None => store.files.list()?,
@@ -154,12 +161,12 @@ impl Upkeep {
         for segment in segments.iter().filter(|_| self.newest.is_some()) {
             store.files.uncache(Segment(segment.0.saturating_sub(CACHED_SEGMENTS)));
         }
-        self.ended.extend(segments.into_iter().map(|segment| (segment, None)));
+        self.closed.extend(segments.into_iter().map(|segment| (segment, None)));
         self.newest = Some(progress.newest);
         Ok(())
     }
 
-    fn take_in_deletions(
+    fn process_deletions(
         &mut self,
         store: &Store,
         progress: Progress,
@@ -168,12 +175,12 @@ impl Upkeep {
         if self.deletions == Some(progress.deletions) {
             return Ok(false);
         }
-        let Some(touched) = store.take_in_deletions()? else {
+        let Some(touched) = store.process_deletions()? else {
             self.deletions = Some(progress.deletions);
             return Ok(false);
         };
         for segment in &touched {
-            self.ended.entry(*segment).and_modify(|usage| *usage = None);
+            self.closed.entry(*segment).and_modify(|usage| *usage = None);
         }
         // A nearly full disk rejects appends, so the newest segment would never close by itself.
         if is_short
@@ -181,18 +188,18 @@ impl Upkeep {
             && touched.contains(&writer.end().segment)
             && writer.end().position >= store.options.segment_bytes / WASTE_DIVISOR
         {
-            writer.begin(store, writer.end().segment.next())?;
+            writer.roll_to(store, writer.end().segment.next())?;
         }
         Ok(true)
     }
 
     fn count(&mut self, store: &Store) -> Result<bool, StorageError> {
         let mut worked = false;
-        let uncounted = self.ended.iter_mut().filter(|(_, usage)| usage.is_none());
+        let uncounted = self.closed.iter_mut().filter(|(_, usage)| usage.is_none());
         for (segment, usage) in uncounted.take(STEP_SEGMENTS_MAX) {
             let counted = store.count(*segment);
-            *usage = match counted.and_then(|living| Ok((store.files.size(*segment)?, living))) {
-                Ok((size, living)) => Some(Usage { size, living }),
+            *usage = match counted.and_then(|live| Ok((store.files.size(*segment)?, live))) {
+                Ok((size, live)) => Some(Usage { size, live }),
                 Err(StorageError::Damaged { .. }) => Some(Usage::UNKNOWN),
                 Err(error) => return Err(error),
             };
@@ -203,7 +210,8 @@ impl Upkeep {
 
     /// Flushes the row store if that is due or some segment is dead, and then frees the dead ones.
     fn free(&mut self, store: &Store, progress: Progress) -> Result<bool, StorageError> {
-        let dead = self.ended.iter().filter(|(_, usage)| usage.is_some_and(|it| it.living == 0));
+        let dead =
+            self.closed.iter().filter(|(_, usage)| usage.is_some_and(|usage| usage.live == 0));
         let dead: Vec<Segment> = dead.map(|(segment, _)| *segment).collect();
         let changes_max = if take(&mut self.is_reviewing) { 1 } else { UNFLUSHED_CHANGES_MAX };
         let is_due = progress.newest.0 >= self.flushed.newest.0 + UNFLUSHED_SEGMENTS_MAX
@@ -214,15 +222,15 @@ impl Upkeep {
         store.rows.flush()?;
         self.flushed = progress;
         for segment in dead {
-            let size = self.ended.remove(&segment).flatten().map_or(0, |usage| usage.size);
+            let size = self.closed.remove(&segment).flatten().map_or(0, |usage| usage.size);
             // BEFORE the file can change, so that concurrent reads know to retry.
-            store.freeings.fetch_add(1, Ordering::SeqCst);
+            store.segments_freed.fetch_add(1, Ordering::SeqCst);
             let usual = store.options.segment_bytes;
             if size > usual + usual / OVERSIZE_DIVISOR {
-                store.files.shorten(segment, usual)?;
+                store.files.truncate(segment, usual)?;
             }
-            locked(&store.spare).push(segment);
-            self.tended.freed += 1;
+            store.spare.lock().push(segment);
+            self.outcome.freed += 1;
         }
         Ok(true)
     }
@@ -231,14 +239,14 @@ impl Upkeep {
     /// `slack`.
     fn most_wasteful(&self, slack: u64) -> Option<(Segment, Usage)> {
         let counted =
-            || self.ended.iter().filter_map(|(segment, usage)| Some((*segment, (*usage)?)));
+            || self.closed.iter().filter_map(|(segment, usage)| Some((*segment, (*usage)?)));
         let size: u64 = counted().map(|(_, usage)| usage.size).sum();
-        let living: u64 = counted().map(|(_, usage)| usage.living).sum();
-        if size <= living + living / WASTE_DIVISOR + slack {
+        let live: u64 = counted().map(|(_, usage)| usage.live).sum();
+        if size <= live + live / WASTE_DIVISOR + slack {
             return None;
         }
         counted()
-            .min_by_key(|(_, usage)| (u128::from(usage.living) << 32) / u128::from(usage.size + 1))
+            .min_by_key(|(_, usage)| (u128::from(usage.live) << 32) / u128::from(usage.size + 1))
     }
 
     /// Copies some live entries of `segment` to the end of the log. Returns the bytes written.
@@ -248,34 +256,34 @@ impl Upkeep {
         segment: Segment,
         bytes_max: usize,
     ) -> Result<usize, StorageError> {
-        let entries = match store.gather(segment, bytes_max) {
+        let entries = match store.read_live_entries(segment, bytes_max) {
             Err(StorageError::Damaged { .. }) => Vec::new(),
             gathered => gathered?,
         };
         if entries.is_empty() && store.count(segment) != Ok(0) {
-            self.ended.insert(segment, Some(Usage::UNKNOWN));
+            self.closed.insert(segment, Some(Usage::UNKNOWN));
             tracing::warn!(%segment, "a damaged entry keeps this segment until a read repairs it");
             return Ok(0);
         }
-        self.ended.insert(segment, None);
+        self.closed.insert(segment, None);
         let Some(writer) = &mut *store.writer() else { return Ok(0) };
         // Publish staged frames first: an entry deleted or replaced since it was read must not
         // return.
         writer.write(store, &WriteBatch::new(), Durability::Buffered)?;
         let mut batch = WriteBatch::new();
-        for (place, (key, value)) in entries {
-            if store.rows.get(Space::Log, &key)? == Some(place.to_row()) {
+        for (pointer, (key, value)) in entries {
+            if store.rows.get(Space::Log, &key)? == Some(pointer.to_row()) {
                 batch.put(Space::Log, key, value);
             }
         }
-        self.tended.moved += u64_of(batch.writes().len());
+        self.outcome.moved += u64_of(batch.writes().len());
         writer.write(store, &batch, Durability::Synced).map(|()| batch.bytes())
     }
 }
 
 fn delete_spare(store: &Store, kept: usize) -> Result<bool, StorageError> {
     let surplus: Vec<Segment> = {
-        let mut spare = locked(&store.spare);
+        let mut spare = store.spare.lock();
         let count = spare.len().saturating_sub(kept).min(STEP_SEGMENTS_MAX);
         spare.drain(..count).collect()
     };

@@ -11,9 +11,9 @@ impl RaftGroup {
     /// Waits until `holds` is true, checking it whenever the Raft metrics change. Returns `false`
     /// if the deadline passes or the core stops first.
     pub(super) async fn until(&self, deadline: Instant, holds: impl Fn() -> bool) -> bool {
-        let mut news = self.raft().metrics();
+        let mut metrics = self.raft().metrics();
         while !holds() {
-            if !matches!(timeout_at(deadline, news.changed()).await, Ok(Ok(()))) {
+            if !matches!(timeout_at(deadline, metrics.changed()).await, Ok(Ok(()))) {
                 return false;
             }
         }

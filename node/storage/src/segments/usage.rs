@@ -12,7 +12,7 @@ use std::ops::ControlFlow;
 
 use node_core::zoo::{self, Bug};
 
-use super::rows::{Deletion, Share, ValuePointer};
+use super::rows::{BucketRef, PendingDeletion, ValuePointer};
 use super::{Segment, Store, usize_of};
 use crate::{Durability, KeyRange, KeyValue, ScanLimit, Space, StorageError, WriteBatch, keys};
 
@@ -25,21 +25,23 @@ const DELETIONS_MAX: usize = 64;
 
 impl Store {
     /// Processes some pending deletions. Returns the affected segments; `None` if none was pending.
-    pub(super) fn take_in_deletions(&self) -> Result<Option<BTreeSet<Segment>>, StorageError> {
+    pub(super) fn process_deletions(&self) -> Result<Option<BTreeSet<Segment>>, StorageError> {
         let limit = ScanLimit::items(DELETIONS_MAX);
-        let (mut batch, mut touched) = (WriteBatch::new(), BTreeSet::new());
-        for (key, row) in self.rows.scan(Space::State, &Deletion::all(), limit)? {
-            let mut deletion = Deletion::of_row(key, row);
-            let page = self.rows.scan(Space::State, &deletion.shares, PAGE)?;
-            for share in page.iter().filter_map(|(key, _)| Share::of_key(key)) {
-                match zoo::is(Bug::LiveSegmentReused) {
-                    true => share.set_count(&mut batch, 0),
-                    false => share.forget_count(&mut batch),
+        let mut batch = WriteBatch::new();
+        let mut touched = BTreeSet::new();
+        for (key, row) in self.rows.scan(Space::State, &PendingDeletion::all(), limit)? {
+            let mut deletion = PendingDeletion::of_row(key, row);
+            let page = self.rows.scan(Space::State, &deletion.bucket_refs, PAGE)?;
+            for bucket_ref in page.iter().filter_map(|(key, _)| BucketRef::of_key(key)) {
+                if zoo::is(Bug::LiveSegmentReused) {
+                    bucket_ref.set_count(&mut batch, 0);
+                } else {
+                    bucket_ref.invalidate_count(&mut batch);
                 }
-                touched.insert(share.segment);
+                touched.insert(bucket_ref.segment);
             }
             if let Some((last, _)) = page.get(PAGE.items - 1) {
-                deletion.shares.start = last.clone();
+                deletion.bucket_refs.start = last.clone();
                 deletion.put(&mut batch);
                 break;
             }
@@ -53,38 +55,43 @@ impl Store {
 
     /// Returns the bytes of live entries in a closed segment, recounting buckets as needed.
     pub(super) fn count(&self, segment: Segment) -> Result<u64, StorageError> {
-        let (mut batch, mut living) = (WriteBatch::new(), 0);
-        self.each_row(Space::State, Share::all_in(segment), |(key, row)| {
-            if let Some(bytes) = Share::counted(&row) {
-                living += bytes;
-            } else if let Some(share) = Share::of_key(&key) {
-                let bytes = self.living(share)?.iter().map(|(at, _)| u64::from(at.bytes)).sum();
-                share.set_count(&mut batch, bytes);
-                living += bytes;
+        let mut batch = WriteBatch::new();
+        let mut live = 0;
+        self.each_row(Space::State, BucketRef::all_in(segment), |(key, row)| {
+            if let Some(bytes) = BucketRef::counted(&row) {
+                live += bytes;
+            } else if let Some(bucket_ref) = BucketRef::of_key(&key) {
+                let bytes = self.live(bucket_ref)?.iter().map(|(at, _)| u64::from(at.bytes)).sum();
+                bucket_ref.set_count(&mut batch, bytes);
+                live += bytes;
             }
             Ok(ControlFlow::Continue(()))
         })?;
-        self.rows.write(batch, Durability::Buffered).map(|()| living)
+        self.rows.write(batch, Durability::Buffered).map(|()| live)
     }
 
     /// Reads about `bytes_max` of a segment's first live entries, each with its pointer, and
     /// invalidates the counts of their buckets. Damaged entries are skipped until they are
     /// repaired.
-    pub(super) fn gather(
+    pub(super) fn read_live_entries(
         &self,
         segment: Segment,
         bytes_max: usize,
     ) -> Result<Vec<(ValuePointer, KeyValue)>, StorageError> {
-        let (mut batch, mut entries, mut bytes) = (WriteBatch::new(), Vec::new(), 0);
-        self.each_row(Space::State, Share::all_in(segment), |(key, _)| {
-            let Some(share) = Share::of_key(&key) else { return Ok(ControlFlow::Continue(())) };
-            share.forget_count(&mut batch);
-            for (place, row) in self.living(share)? {
-                match self.follow_places(vec![row]) {
+        let mut batch = WriteBatch::new();
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        self.each_row(Space::State, BucketRef::all_in(segment), |(key, _)| {
+            let Some(bucket_ref) = BucketRef::of_key(&key) else {
+                return Ok(ControlFlow::Continue(()));
+            };
+            bucket_ref.invalidate_count(&mut batch);
+            for (pointer, row) in self.live(bucket_ref)? {
+                match self.follow_pointers(vec![row]) {
                     Err(StorageError::Damaged { .. }) => continue,
-                    read => entries.extend(read?.pop().map(|entry| (place, entry))),
+                    read => entries.extend(read?.pop().map(|entry| (pointer, entry))),
                 }
-                bytes += usize_of(place.bytes);
+                bytes += usize_of(pointer.bytes);
                 if bytes >= bytes_max {
                     return Ok(ControlFlow::Break(()));
                 }
@@ -95,29 +102,29 @@ impl Store {
     }
 
     /// Returns the rows of the bucket that point into the segment.
-    fn living(&self, share: Share) -> Result<Vec<(ValuePointer, KeyValue)>, StorageError> {
-        let mut living = Vec::new();
-        self.each_row(Space::Log, share.bucket.entries(), |row| {
-            let place =
-                ValuePointer::in_row(&row.0, &row.1).filter(|it| it.segment == share.segment);
-            living.extend(place.map(|place| (place, row)));
+    fn live(&self, bucket_ref: BucketRef) -> Result<Vec<(ValuePointer, KeyValue)>, StorageError> {
+        let mut live = Vec::new();
+        self.each_row(Space::Log, bucket_ref.bucket.entries(), |row| {
+            let pointer = ValuePointer::in_row(&row.0, &row.1)
+                .filter(|pointer| pointer.segment == bucket_ref.segment);
+            live.extend(pointer.map(|pointer| (pointer, row)));
             Ok(ControlFlow::Continue(()))
         })?;
-        Ok(living)
+        Ok(live)
     }
 
     fn each_row(
         &self,
         space: Space,
         mut range: KeyRange,
-        mut look: impl FnMut(KeyValue) -> Result<ControlFlow<()>, StorageError>,
+        mut visit: impl FnMut(KeyValue) -> Result<ControlFlow<()>, StorageError>,
     ) -> Result<(), StorageError> {
         loop {
             let page = self.rows.scan(space, &range, PAGE)?;
             let Some((last, _)) = page.last() else { return Ok(()) };
             range.start = keys::after(last);
             for row in page {
-                if look(row)?.is_break() {
+                if visit(row)?.is_break() {
                     return Ok(());
                 }
             }

@@ -9,9 +9,9 @@ use uuid::Uuid;
 
 use super::*;
 use crate::bare_machine::BareMachine;
-use crate::harness::Alone;
+use crate::harness::NoReplicas;
 use crate::peer::Peers;
-use crate::peer::followers::{Follower, Near};
+use crate::peer::followers::{Follower, InProcessNetwork};
 use crate::{
     GroupContext, OpenLog, RaftGroup, RaftTiming, ReplicaNode, Role, open_group, open_log,
 };
@@ -22,27 +22,27 @@ use node_storage::log_writer::{LogWriter, SyncDelay};
 use node_storage::memory::MemoryEngine;
 
 #[test]
-fn what_is_sent_behind_an_unanswered_request_counts_as_sent_with_it() {
-    let unanswered = Unanswered::default();
-    let mut sent = unanswered.requests(stream::repeat_with(Moment::now));
-    let mut answers = unanswered.answers(stream::repeat(()));
-    let start = Moment::now();
+fn a_request_is_backdated_to_the_oldest_one_in_flight() {
+    let in_flight = InFlight::default();
+    let mut sent = in_flight.requests(stream::repeat_with(RaftInstant::now));
+    let mut responses = in_flight.responses(stream::repeat(()));
+    let start = RaftInstant::now();
     let mut sent_at = |ms| {
         let at = start + Duration::from_millis(ms);
-        let counts_as = counting_as(Some(at), || sent.next().now_or_never());
+        let counts_as = with_frozen_clock(Some(at), || sent.next().now_or_never());
         counts_as.flatten().expect("there is always one") - start
     };
-    let mut answer = || answers.next().now_or_never();
+    let mut response = || responses.next().now_or_never();
 
     assert_eq!(sent_at(0), Duration::ZERO);
     // The first response is delayed, may arrive at any moment, and would count for this request.
     assert_eq!(sent_at(3_600), Duration::ZERO);
-    answer();
+    response();
     assert_eq!(sent_at(3_605), Duration::ZERO, "openraft may not have acted on it yet");
     // Polling for the next response shows that openraft has processed the previous one.
-    answer();
+    response();
     assert_eq!(sent_at(3_610), Duration::from_millis(3_600));
-    assert_eq!([answer(), answer()], [Some(Some(())); 2]);
+    assert_eq!([response(), response()], [Some(Some(())); 2]);
     assert_eq!(sent_at(3_620), Duration::from_millis(3_610), "the last is not acted on");
 }
 
@@ -55,8 +55,8 @@ async fn first_replica(followers: [Follower; 2]) -> RaftGroup {
         cluster_id: Uuid::from_u128(7),
         engine: engine.clone(),
         writer: LogWriter::on_task(engine.clone(), SyncDelay::fixed(Duration::from_millis(1))),
-        peers: Arc::new(Peers::new(Arc::new(Near(followers)))),
-        repair: Arc::new(Alone),
+        peers: Arc::new(Peers::new(Arc::new(InProcessNetwork(followers)))),
+        repair: Arc::new(NoReplicas),
         metrics: Arc::new(Metrics::new()),
         timing: RaftTiming {
             election: Duration::from_secs(1),
@@ -72,7 +72,7 @@ async fn first_replica(followers: [Follower; 2]) -> RaftGroup {
 
 /// Reads and writes rely on the age of the last quorum acknowledgement, as openraft measures it.
 #[tokio::test(start_paused = true)]
-async fn an_answer_that_was_long_on_its_way_proves_no_leadership_of_now() {
+async fn a_delayed_response_does_not_prove_current_leadership() {
     let followers = [Follower::new(), Follower::new()];
     let [second, third] = followers.clone();
     let group = first_replica(followers).await;
@@ -85,21 +85,22 @@ async fn an_answer_that_was_long_on_its_way_proves_no_leadership_of_now() {
     tokio::time::sleep(moment).await;
     assert_eq!((group.summary().role, group.summary().committed_in_term), (Role::Leader, true));
 
-    second.falls_silent();
-    third.falls_silent();
-    let (before, committed) = (second.received(), group.summary().committed_index);
+    second.stop_responding();
+    third.stop_responding();
+    let before = second.received();
+    let committed = group.summary().committed_index;
     let proposed = group.propose(Bytes::from_static(b"a command")).await.expect("it leads");
     let on_its_way = Duration::from_millis(3_600);
     tokio::time::sleep(on_its_way).await;
     // This completes the majority, and the leader sends the second follower a commit notice.
-    third.answers_one();
+    third.respond_once();
     proposed.outcome().await.expect("committed");
     tokio::time::sleep(moment).await;
     assert!(group.summary().committed_index > committed);
     assert_eq!(second.received(), before + 2, "the entry, and that it is committed");
 
     // This responds to the request that was sent 3.6 s ago.
-    second.answers_one();
+    second.respond_once();
     tokio::time::sleep(Duration::from_millis(10)).await;
     let age = group.summary().quorum_age.expect("there were answers");
     assert!(age >= on_its_way, "an old answer counts as one of {age:?} ago");

@@ -22,12 +22,12 @@ type Request = AppendEntriesRequest<Types>;
 
 /// Controls the delay of one leader's commit notices. Clones share the state.
 #[derive(Debug, Clone)]
-pub(super) struct Notices {
+pub(super) struct CommitNotices {
     /// No notice is delayed before this time.
     hurry_until: Arc<watch::Sender<Instant>>,
 }
 
-impl Notices {
+impl CommitNotices {
     pub(super) fn new() -> Self {
         Self { hurry_until: Arc::new(watch::Sender::new(Instant::now())) }
     }
@@ -112,7 +112,7 @@ mod tests {
     }
 
     struct Held {
-        notices: Notices,
+        notices: CommitNotices,
         input: mpsc::UnboundedSender<Request>,
         output: mpsc::UnboundedReceiver<(Duration, u64)>,
         superseded: Arc<AtomicU64>,
@@ -120,7 +120,8 @@ mod tests {
 
     /// Opens a stream that reports the send time and commit index of each request.
     async fn held() -> Held {
-        let (notices, superseded) = (Notices::new(), Arc::new(AtomicU64::new(0)));
+        let notices = CommitNotices::new();
+        let superseded = Arc::new(AtomicU64::new(0));
         let (input, requests) = mpsc::unbounded_channel();
         let (sender, mut output) = mpsc::unbounded_channel();
         let count = superseded.clone();
@@ -145,8 +146,8 @@ mod tests {
         held.input.send(request(1, false)).expect("open");
         tokio::time::sleep(limits::COMMIT_NOTICE_HELD / 2).await;
         held.input.send(request(2, true)).expect("open");
-        let told = held.output.recv().await;
-        assert_eq!(told, Some((limits::COMMIT_NOTICE_HELD / 2, 2)));
+        let sent = held.output.recv().await;
+        assert_eq!(sent, Some((limits::COMMIT_NOTICE_HELD / 2, 2)));
         assert_eq!(held.superseded.load(Ordering::Relaxed), 1);
     }
 
@@ -162,7 +163,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn nobody_who_waits_for_it_is_kept_waiting() {
+    async fn notices_are_not_delayed_while_a_reader_waits() {
         let mut held = held().await;
         held.input.send(request(1, false)).expect("open");
         tokio::task::yield_now().await;

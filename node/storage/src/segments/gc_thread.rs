@@ -7,25 +7,25 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::upkeep::Step;
-use super::{Store, locked, u64_of};
+use super::gc::Step;
+use super::{Store, u64_of};
 use crate::StorageError;
 
-const REST_WHEN_IDLE: Duration = Duration::from_millis(250);
-const REST_AFTER_ERROR: Duration = Duration::from_secs(10);
+const PAUSE_WHEN_IDLE: Duration = Duration::from_millis(250);
+const PAUSE_AFTER_ERROR: Duration = Duration::from_secs(10);
 
 const REVIEW_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The pause for each copied byte, which limits copying to 100 MB/s.
-const REST_NANOS_PER_BYTE: u64 = 10;
+const PAUSE_NANOS_PER_BYTE: u64 = 10;
 
 /// Owns the thread. Dropping it stops the thread and waits for the current step.
-pub(super) struct Caretaker {
+pub(super) struct GcThread {
     stop: SyncSender<()>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Caretaker {
+impl GcThread {
     pub(super) fn start(store: Arc<Store>) -> Result<Self, StorageError> {
         let (stop, stopped) = mpsc::sync_channel(1);
         let thread = std::thread::Builder::new().name("quipu-segments".to_owned());
@@ -36,7 +36,7 @@ impl Caretaker {
     }
 }
 
-impl Drop for Caretaker {
+impl Drop for GcThread {
     fn drop(&mut self) {
         // Both calls fail only after a panic, which was already printed.
         let _ = self.stop.send(());
@@ -45,24 +45,25 @@ impl Drop for Caretaker {
 }
 
 fn run(store: &Store, stopped: &Receiver<()>) {
-    let (mut rest, mut reviewed) = (REST_WHEN_IDLE, Instant::now());
-    while stopped.recv_timeout(rest) == Err(RecvTimeoutError::Timeout) {
+    let mut pause = PAUSE_WHEN_IDLE;
+    let mut reviewed = Instant::now();
+    while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
         let began = Instant::now();
         if began >= reviewed + REVIEW_INTERVAL {
-            locked(&store.upkeep).review();
+            store.gc.lock().review();
             reviewed = began;
         }
-        rest = match store.tend() {
-            Ok(Step::Idle) => REST_WHEN_IDLE,
+        pause = match store.gc_step() {
+            Ok(Step::Idle) => PAUSE_WHEN_IDLE,
             Ok(Step::Worked) => Duration::ZERO,
             Ok(Step::Copied { bytes, is_behind }) => {
-                let rest = Duration::from_nanos(u64_of(bytes) * REST_NANOS_PER_BYTE);
+                let pause = Duration::from_nanos(u64_of(bytes) * PAUSE_NANOS_PER_BYTE);
                 // A slow copy has competed with appends, so leave them the disk for as long again.
-                if is_behind { rest } else { rest.max(began.elapsed()) }
+                if is_behind { pause } else { pause.max(began.elapsed()) }
             }
             Err(error) => {
                 tracing::error!(%error, "could not give back the space of deleted entries");
-                REST_AFTER_ERROR
+                PAUSE_AFTER_ERROR
             }
         };
     }

@@ -23,13 +23,9 @@ pub enum MemoryFault {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Damage {
     /// Flips one bit, counted from the start of the value, modulo its length.
-    FlipBit {
-        bit: usize,
-    },
+    FlipBit { bit: usize },
     /// Keeps only the first `len` bytes.
-    Truncate {
-        len: usize,
-    },
+    Truncate { len: usize },
     /// Replaces the value, as a misdirected write does.
     Replace(Bytes),
     /// Every read that touches the key returns `Damaged`, until the key is written again. RocksDB
@@ -110,15 +106,15 @@ pub struct Effects {
 
 /// The [`Effects`] of each kind of fault.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Ledger(BTreeMap<FaultKind, Effects>);
+pub(super) struct FaultStats(BTreeMap<FaultKind, Effects>);
 
-impl Ledger {
+impl FaultStats {
     pub(super) fn of(&mut self, kind: FaultKind) -> &mut Effects {
         self.0.entry(kind).or_default()
     }
 
     /// Counts an operation that returned an error: it is injected, met and detected at once.
-    pub(super) fn answered(&mut self, kind: FaultKind) {
+    pub(super) fn returned_error(&mut self, kind: FaultKind) {
         let effects = self.of(kind);
         effects.injected += 1;
         effects.met += 1;
@@ -140,7 +136,7 @@ impl Ledger {
 
 /// The damage of one stored value.
 #[derive(Debug, Clone)]
-pub(super) struct Harm {
+pub(super) struct Corruption {
     pub(super) kind: FaultKind,
     pub(super) unreadable: bool,
     /// The value before it was damaged.

@@ -18,9 +18,9 @@ type Request = AppendEntriesRequest<Types>;
 
 /// Watches one stream, and records whether it was ended because its next entry is purged.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Fallen(Arc<AtomicBool>);
+pub(super) struct PurgeGuard(Arc<AtomicBool>);
 
-impl Fallen {
+impl PurgeGuard {
     /// Forwards requests until one is empty because the entries that it should carry are purged.
     pub(super) fn watch<S, P>(self, requests: S, is_purged: P) -> impl Stream<Item = Request> + Send
     where
@@ -29,20 +29,20 @@ impl Fallen {
     {
         futures::stream::unfold(
             (requests, is_purged, self),
-            async |(mut requests, is_purged, it)| {
+            async |(mut requests, is_purged, guard)| {
                 let request: Request = requests.next().await?;
                 let next = request.prev_log_id.as_ref().map_or(0, |prev: &LogId| prev.index() + 1);
                 if request.entries.is_empty() && is_purged(next) {
-                    it.0.store(true, Ordering::Relaxed);
+                    guard.0.store(true, Ordering::Relaxed);
                     return None;
                 }
-                Some((request, (requests, is_purged, it)))
+                Some((request, (requests, is_purged, guard)))
             },
         )
     }
 
     /// Whether the guard has ended the stream.
-    pub(super) fn is_so(&self) -> bool {
+    pub(super) fn has_tripped(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 }
@@ -68,21 +68,21 @@ mod tests {
     }
 
     async fn passed(requests: Vec<Request>, purged: u64) -> (usize, bool) {
-        let fallen = Fallen::default();
+        let guard = PurgeGuard::default();
         let requests = futures::stream::iter(requests);
-        let passed = fallen.clone().watch(requests, |index| index <= purged).count().await;
-        (passed, fallen.is_so())
+        let passed = guard.clone().watch(requests, |index| index <= purged).count().await;
+        (passed, guard.has_tripped())
     }
 
     #[tokio::test]
-    async fn a_stream_whose_entries_are_purged_ends_for_that() {
+    async fn a_stream_ends_when_its_next_entries_are_purged() {
         let stuck = || vec![request(3, 2), request(5, 0), request(5, 0)];
         assert_eq!(passed(stuck(), 9).await, (1, true));
         assert_eq!(passed(stuck(), 6).await, (1, true));
     }
 
     #[tokio::test]
-    async fn one_that_has_sent_all_there_is_goes_on() {
+    async fn a_stream_that_has_sent_every_entry_stays_open() {
         // The whole log is purged, and the empty requests only carry the commit index.
         assert_eq!(passed(vec![request(3, 2), request(5, 0), request(5, 0)], 5).await, (3, false));
         // The entries were read before they were purged.

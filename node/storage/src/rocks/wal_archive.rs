@@ -9,10 +9,11 @@
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::{Store, io_error};
@@ -25,33 +26,33 @@ const ARCHIVE: &str = "archive";
 pub(super) const ARCHIVED_S_MAX: u64 = 24 * 60 * 60;
 
 /// How often the archive is checked.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Bytes truncated in one step, which takes a few milliseconds on a slow disk.
 const STEP_BYTES: u64 = 2 << 20;
 
 /// The pause after a step, as a multiple of the step's duration, which leaves the disk to others.
-const RESTS_PER_STEP: u32 = 4;
+const PAUSE_FACTOR: u32 = 4;
 
 /// Above this backlog, or on a nearly full disk, the steps run without pauses.
 const WAITING_BYTES_MAX: u64 = 512 << 20;
 
 /// Space that is about to be freed counts as free only up to the free-space target divided by this.
-const COMING_PART_MAX: u64 = 8;
+const BEING_FREED_DIVISOR: u64 = 8;
 
 /// Owns the thread, and stops it when dropped. Remaining files are removed after the next start.
-pub(super) struct SpentLogs {
+pub(super) struct ArchiveCleaner {
     stop: Arc<Stop>,
     thread: Option<JoinHandle<()>>,
 }
 
 #[derive(Default)]
 struct Stop {
-    asked: Mutex<bool>,
-    told: Condvar,
+    requested: Mutex<bool>,
+    wake: Condvar,
 }
 
-impl SpentLogs {
+impl ArchiveCleaner {
     pub(super) fn start(store: Arc<Store>) -> Result<Self, StorageError> {
         let stop = Arc::<Stop>::default();
         let path = store.path.clone();
@@ -66,10 +67,10 @@ impl SpentLogs {
     }
 }
 
-impl Drop for SpentLogs {
+impl Drop for ArchiveCleaner {
     fn drop(&mut self) {
-        *self.stop.asked() = true;
-        self.stop.told.notify_all();
+        *self.stop.requested() = true;
+        self.stop.wake.notify_all();
         if let Some(thread) = self.thread.take() {
             // Joining fails only after a panic, which was already printed.
             let _ = thread.join();
@@ -78,30 +79,30 @@ impl Drop for SpentLogs {
 }
 
 impl Stop {
-    fn asked(&self) -> MutexGuard<'_, bool> {
-        self.asked.lock().unwrap_or_else(PoisonError::into_inner)
+    fn requested(&self) -> MutexGuard<'_, bool> {
+        self.requested.lock()
     }
 
     /// Sleeps for `time`; `false` if the thread must exit.
-    fn rest(&self, time: Duration) -> bool {
-        let waited = self.told.wait_timeout_while(self.asked(), time, |asked| !*asked);
-        let (asked, _) = waited.unwrap_or_else(PoisonError::into_inner);
-        !*asked
+    fn pause(&self, time: Duration) -> bool {
+        let mut requested = self.requested();
+        self.wake.wait_while_for(&mut requested, |requested| !*requested, time);
+        !*requested
     }
 }
 
 /// Returns the bytes that WAL files will release within seconds: the archived ones, and all others
 /// except the newest, since their memtables are being flushed. The result is capped at a fraction
 /// of the `wanted` free bytes, because the space is not available yet.
-pub(super) fn bytes_coming(directory: &Path, wanted: u64) -> u64 {
+pub(super) fn bytes_being_freed(directory: &Path, wanted: u64) -> u64 {
     // Files that can't be listed do not count.
-    let spent = logs_in(&directory.join(ARCHIVE)).unwrap_or_default();
+    let archive_cleaner = logs_in(&directory.join(ARCHIVE)).unwrap_or_default();
     let mut needed = logs_in(directory).unwrap_or_default();
     // The names are increasing numbers of six or more digits.
     needed.sort_by_key(|(path, _)| (path.as_os_str().len(), path.clone()));
     needed.pop();
-    let bytes = spent.iter().chain(&needed).map(|(_, bytes)| bytes);
-    bytes.sum::<u64>().min(wanted / COMING_PART_MAX)
+    let bytes = archive_cleaner.iter().chain(&needed).map(|(_, bytes)| bytes);
+    bytes.sum::<u64>().min(wanted / BEING_FREED_DIVISOR)
 }
 
 /// Whether the store in `directory` has an archived WAL file. One is removed only AFTER a sync of
@@ -111,12 +112,12 @@ pub(super) fn has_any(directory: &Path) -> bool {
 }
 
 fn run(store: &Store, stop: &Stop) {
-    let rest = |time| match store.is_short() {
-        Ok(true) => stop.rest(Duration::ZERO),
-        _ => stop.rest(time),
+    let pause = |time| match store.is_short() {
+        Ok(true) => stop.pause(Duration::ZERO),
+        _ => stop.pause(time),
     };
-    while stop.rest(LOOK_INTERVAL) {
-        if let Err(error) = give_back(&store.path, rest) {
+    while stop.pause(POLL_INTERVAL) {
+        if let Err(error) = clean_archive(&store.path, pause) {
             tracing::warn!(%error, "a spent write-ahead log takes space for longer");
         }
     }
@@ -124,7 +125,7 @@ fn run(store: &Store, stop: &Stop) {
 
 /// Truncates and removes all archived files. `pause` returns whether to continue. A failure on one
 /// file does not stop the others; the last error is returned.
-fn give_back(directory: &Path, mut rest: impl FnMut(Duration) -> bool) -> io::Result<()> {
+fn clean_archive(directory: &Path, mut pause: impl FnMut(Duration) -> bool) -> io::Result<()> {
     let archive = directory.join(ARCHIVE);
     let logs = logs_in(&archive)?;
     if logs.is_empty() {
@@ -137,7 +138,7 @@ fn give_back(directory: &Path, mut rest: impl FnMut(Duration) -> bool) -> io::Re
     let mut outcome = Ok(());
     for (path, bytes) in logs {
         waiting_bytes -= bytes;
-        match shorten(&path, bytes, waiting_bytes, &mut rest) {
+        match truncate(&path, bytes, waiting_bytes, &mut pause) {
             Ok(true) => {}
             Ok(false) => break,
             Err(error) => outcome = Err(error),
@@ -147,22 +148,23 @@ fn give_back(directory: &Path, mut rest: impl FnMut(Duration) -> bool) -> io::Re
 }
 
 /// Truncates one file step by step and removes it. Returns whether to continue with the next.
-fn shorten(
+fn truncate(
     path: &Path,
     mut bytes: u64,
     others_bytes: u64,
-    rest: &mut impl FnMut(Duration) -> bool,
+    pause: &mut impl FnMut(Duration) -> bool,
 ) -> io::Result<bool> {
     let log = OpenOptions::new().write(true).open(path)?;
     while bytes > 0 {
-        let begun = Instant::now();
+        let started = Instant::now();
         bytes = bytes.saturating_sub(STEP_BYTES);
         log.set_len(bytes)?;
-        let time = match others_bytes + bytes > WAITING_BYTES_MAX {
-            true => Duration::ZERO,
-            false => begun.elapsed() * RESTS_PER_STEP,
+        let time = if others_bytes + bytes > WAITING_BYTES_MAX {
+            Duration::ZERO
+        } else {
+            started.elapsed() * PAUSE_FACTOR
         };
-        if !rest(time) {
+        if !pause(time) {
             return Ok(false);
         }
     }
@@ -207,11 +209,11 @@ mod tests {
     }
 
     #[test]
-    fn a_spent_log_goes_step_by_step_with_a_rest_after_each() {
+    fn an_archived_log_is_truncated_in_steps_with_pauses() {
         let (directory, log) = store_with_log(2 * STEP_BYTES + 1);
         let mut sizes = Vec::new();
         let size = || fs::metadata(&log).unwrap().len();
-        give_back(directory.path(), |_| {
+        clean_archive(directory.path(), |_| {
             sizes.push(size());
             true
         })
@@ -221,39 +223,39 @@ mod tests {
     }
 
     #[test]
-    fn what_all_logs_but_the_newest_take_is_coming_but_no_more_than_may_be_missing() {
+    fn all_logs_but_the_newest_count_as_being_freed_up_to_a_cap() {
         let (directory, _) = store_with_log(1_000);
         for (name, bytes) in [("999999.log", 200), ("1000000.log", 5_000)] {
             File::create(directory.path().join(name)).unwrap().set_len(bytes).unwrap();
         }
-        assert_eq!(bytes_coming(directory.path(), 16_000), 1_200);
-        assert_eq!(bytes_coming(directory.path(), 4_000), 500);
-        assert_eq!(bytes_coming(&directory.path().join("none"), 4_000), 0);
+        assert_eq!(bytes_being_freed(directory.path(), 16_000), 1_200);
+        assert_eq!(bytes_being_freed(directory.path(), 4_000), 500);
+        assert_eq!(bytes_being_freed(&directory.path().join("none"), 4_000), 0);
     }
 
     #[test]
-    fn a_log_that_can_not_be_given_back_holds_up_no_other() {
+    fn a_log_that_can_not_be_removed_blocks_no_other() {
         let (directory, log) = store_with_log(1);
         let archive = directory.path().join(ARCHIVE);
         for name in ["000001.log", "000009.log"] {
             fs::create_dir(archive.join(name)).unwrap();
         }
-        give_back(directory.path(), |_| true).unwrap_err();
+        clean_archive(directory.path(), |_| true).unwrap_err();
         assert!(!log.exists());
     }
 
     #[test]
-    fn what_is_left_at_a_stop_is_given_back_after_the_next_start() {
+    fn an_interrupted_cleanup_resumes_after_a_restart() {
         let (directory, log) = store_with_log(3 * STEP_BYTES);
-        give_back(directory.path(), |_| false).unwrap();
+        clean_archive(directory.path(), |_| false).unwrap();
         assert_eq!(fs::metadata(&log).unwrap().len(), 2 * STEP_BYTES);
-        give_back(directory.path(), |_| true).unwrap();
+        clean_archive(directory.path(), |_| true).unwrap();
         assert!(!log.exists());
     }
 
     #[test]
     fn a_store_without_an_archive_has_nothing_to_give_back() {
         let directory = tempfile::tempdir().unwrap();
-        give_back(directory.path(), |_| panic!("there is nothing to rest from")).unwrap();
+        clean_archive(directory.path(), |_| panic!("there is nothing to rest from")).unwrap();
     }
 }
