@@ -3,6 +3,9 @@
 //! Checks that parsed frames never overlap, and that no entry's content can hide its own frame.
 #![no_main]
 
+// The included files import these from the crate root.
+use storage::{Engine, KeyRange, Space, StorageError, Write, WriteBatch, error, keys, sealed};
+
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     storage::segments::file(input.to_vec());
     storage::segments::file(with_checksum(input));
@@ -25,13 +28,13 @@ fn with_checksum(input: &[u8]) -> Vec<u8> {
 #[path = "../../storage/src"]
 mod storage {
     mod batch;
-    mod error;
-    mod keys;
-    mod sealed;
+    pub(crate) mod error;
+    pub(crate) mod keys;
+    pub(crate) mod sealed;
 
-    use batch::{Write, WriteBatch};
-    use error::StorageError;
-    use keys::KeyRange;
+    pub(crate) use batch::{Write, WriteBatch};
+    pub(crate) use error::StorageError;
+    pub(crate) use keys::KeyRange;
 
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub enum Space {
@@ -39,7 +42,7 @@ mod storage {
         State,
     }
 
-    trait Engine {
+    pub(crate) trait Engine {
         fn get(&self, space: Space, key: &[u8]) -> Result<Option<bytes::Bytes>, StorageError>;
     }
 
