@@ -1,18 +1,18 @@
-//! How a node comes to belong to a cluster: it forms one with others, or it joins one.
+//! Cluster bootstrap: how a node forms a cluster with other nodes, or joins an existing one.
 //!
-//! A fresh node waits. `InitCluster`, sent to one of several fresh nodes, makes them a cluster:
-//! that node asks who the others are, has each of them adopt the cluster's id and the list of
-//! members, and adopts both itself. Every step may be repeated. A fresh node that was told whom to
-//! join asks those until one takes it in (`join`). What a node once adopted it keeps for ever.
+//! A fresh node waits. The node that receives `InitCluster` sends `Hello` to the listed nodes, has
+//! each of them adopt the cluster id and the list of founders (initial members), and then adopts
+//! both itself. Every step is idempotent. A fresh node with `--join` contacts those nodes until one
+//! admits it (`join`). A node never changes the cluster that it has adopted.
 //!
-//! Who a node is its data directory says, and never its address: that is where it is looked for.
+//! A node's identity is the UUID in its data directory. Its address is only a way to reach it.
 //!
-//! Invariant: a cluster's id is derived from the UUIDs of its founders ([`cluster_of`]). A
+//! Invariant: a cluster's id is derived from the UUIDs of its founders ([`derive_cluster_id`]). A
 //! founder's replica id is its position among them, so a node on an empty directory, which has a
 //! new UUID, can never adopt an existing cluster and vote under a founder's id. The sender and the
 //! receiver of `Adopt` both check this, since either may run an older release.
 
-mod failure;
+mod error;
 mod join;
 mod replacement;
 
@@ -31,7 +31,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 use uuid::Uuid;
 
-pub use self::failure::BootstrapError;
+pub use self::error::BootstrapError;
 use crate::member::{LocalReplica, Member, NodeContext, ReplicaKind};
 use node_raft::ReplicaNode;
 use node_runtime::http::Readiness;
@@ -40,38 +40,38 @@ use node_runtime::version::Release;
 use node_storage::identity::NodeIdentity;
 use node_storage::{Durability, WriteBatch, manifest};
 
-/// A node's way into a cluster, and the member it then is.
+/// A node's bootstrap state, and its [`Member`] once it belongs to a cluster.
 pub struct ClusterBootstrap {
     node_ctx: NodeContext,
     /// Held while the identity changes, so that two adoptions can't interleave.
     identity: Mutex<NodeIdentity>,
     member: watch::Sender<Option<Arc<Member>>>,
-    /// Whether the node serves, and what it waits for where it does not.
+    /// Whether the node serves requests, and if not, why.
     readiness: watch::Sender<Readiness>,
-    /// Nodes that it was told to join and that did not help, and why; the last time.
-    no_help: std::sync::Mutex<Vec<String>>,
+    /// The errors of the latest round of contacting the `--join` nodes, for the readiness message.
+    join_errors: parking_lot::Mutex<Vec<String>>,
     /// The disk belonged to a cluster when the node started.
     resumes: bool,
     started: Instant,
 }
 
-/// One founding member, as everybody has it.
+/// One founder (initial member) of a cluster.
 struct Founder {
     uuid: Uuid,
     label: u64,
     address: String,
 }
 
-/// What the nodes named in `InitCluster` have answered.
+/// The combined `Hello` responses of the nodes listed in `InitCluster`.
 #[derive(Default)]
-struct Answers {
+struct Discovery {
     /// Sorted by label.
     founders: Vec<Founder>,
-    /// The cluster that some of them belong to, and the address of the first such node.
+    /// The cluster that some nodes already belong to, and the address of the first such node.
     cluster: Option<(ClusterId, String)>,
-    /// The addresses of those that belong to none.
+    /// The addresses of the nodes that belong to no cluster.
     fresh: Vec<String>,
-    /// One of them has that cluster's metadata and hears other members.
+    /// At least one node has that cluster's metadata and sees other live members.
     is_running: bool,
 }
 
@@ -82,25 +82,27 @@ impl ClusterBootstrap {
         readiness: watch::Sender<Readiness>,
     ) -> Arc<Self> {
         let resumes = identity.cluster.is_some();
-        let (identity, member) = (Mutex::new(identity), watch::Sender::new(None));
-        let no_help = std::sync::Mutex::default();
+        let identity = Mutex::new(identity);
+        let member = watch::Sender::new(None);
+        let join_errors = parking_lot::Mutex::default();
         Arc::new(Self {
             node_ctx,
             identity,
             member,
             readiness,
-            no_help,
+            join_errors,
             resumes,
             started: Instant::now(),
         })
     }
 
-    /// The member this node is; `None` while it belongs to no cluster.
+    /// Returns `None` while the node belongs to no cluster.
     pub fn member(&self) -> Option<Arc<Member>> {
         self.member.borrow().clone()
     }
 
-    /// The node belongs to a cluster already, even while it is not a member again yet.
+    /// Whether the data directory belonged to a cluster at startup. True even before the [`Member`]
+    /// is open.
     pub fn resumes(&self) -> bool {
         self.resumes
     }
@@ -109,7 +111,7 @@ impl ClusterBootstrap {
         self.member.subscribe()
     }
 
-    /// Takes up the work of a member if the disk belongs to a cluster already.
+    /// Opens the [`Member`] if the data directory already belongs to a cluster.
     pub async fn resume(&self) -> Result<(), BootstrapError> {
         let identity = self.identity.lock().await;
         if let Some(cluster) = identity.cluster {
@@ -130,8 +132,8 @@ impl ClusterBootstrap {
         Ok(())
     }
 
-    /// Keeps the cluster's feature level on the disk, where it is one that this build speaks.
-    pub(crate) async fn keep_level(&self, level: FeatureLevel) -> Result<(), BootstrapError> {
+    /// Stores the finalized feature level on disk. Fails if this build does not support it.
+    pub(crate) async fn persist_level(&self, level: FeatureLevel) -> Result<(), BootstrapError> {
         self.check_supported(level)?;
         let mut identity = self.identity.lock().await;
         if identity.level < level {
@@ -145,29 +147,30 @@ impl ClusterBootstrap {
 
     fn check_supported(&self, finalized: FeatureLevel) -> Result<(), BootstrapError> {
         let Release { build, levels: supported } = self.node_ctx.config.release.clone();
-        match supported.contains(finalized) {
-            true => Ok(()),
-            false => Err(BootstrapError::LevelNotSupported { finalized, build, supported }),
+        if supported.contains(finalized) {
+            Ok(())
+        } else {
+            Err(BootstrapError::LevelNotSupported { finalized, build, supported })
         }
     }
 
-    /// How this node's build and its levels stand in the metadata.
+    /// This node's build and supported feature levels, in the format of the metadata.
     fn version(&self) -> String {
         let announced = self.node_ctx.config.release.announced();
         announced.map_or_else(|_| String::new(), |version| version.to_string())
     }
 
-    /// Says who this node is.
+    /// Builds the `Hello` response: this node's identity, cluster and live peers.
     pub async fn hello(&self) -> pb::HelloResponse {
         let NodeIdentity { cluster, level, .. } = *self.identity.lock().await;
         pb::HelloResponse {
             node_uuid: Bytes::copy_from_slice(self.node_ctx.me.0.as_bytes()),
             node_id: self.node_ctx.label.0,
             address: self.node_ctx.config.advertise.to_string(),
-            cluster_id: cluster.map_or_else(Bytes::new, |it| bytes_of(it.0)),
+            cluster_id: cluster.map_or_else(Bytes::new, |id| bytes_of(id.0)),
             version: self.version(),
             level: level.0.into(),
-            members: self.member().map(|member| heard_members(&member)).unwrap_or_default(),
+            members: self.member().map(|member| live_members(&member)).unwrap_or_default(),
             checks_replacements: true,
         }
     }
@@ -186,14 +189,15 @@ impl ClusterBootstrap {
                 return Err(BootstrapError::AlreadyFormed { cluster, address: address.clone() });
             }
             let empty = self.empty_members(&metadata).await;
-            return match empty.is_empty() {
-                true => Ok(cluster),
-                false => Err(BootstrapError::EmptyMembers { cluster, empty }),
+            return if empty.is_empty() {
+                Ok(cluster)
+            } else {
+                Err(BootstrapError::EmptyMembers { cluster, empty })
             };
         }
-        let Answers { founders, cluster: found, fresh, is_running } =
-            self.ask_all(&addresses).await?;
-        let derived = cluster_of(founders.iter().map(|founder| founder.uuid));
+        let Discovery { founders, cluster: found, fresh, is_running } =
+            self.discover(&addresses).await?;
+        let derived = derive_cluster_id(founders.iter().map(|founder| founder.uuid));
         let found = match found {
             Some((cluster, _)) if is_running && fresh.is_empty() => return Ok(cluster),
             Some(found) => Some(found),
@@ -215,58 +219,60 @@ impl ClusterBootstrap {
         };
         for founder in founders.iter().filter(|founder| founder.uuid != self.node_ctx.me.0) {
             let link = self.node_ctx.peers.link_to(&founder.address);
-            link.adopt(request.clone(), limits::HELLO_MAX).await.map_err(|error| {
-                let (address, reason) = (founder.address.clone(), error.reason());
+            link.adopt(request.clone(), limits::HELLO_TIMEOUT).await.map_err(|error| {
+                let address = founder.address.clone();
+                let reason = error.reason();
                 BootstrapError::Unreachable { address, reason }
             })?;
         }
-        // AFTER the others, so that a repeat finds their cluster and goes on with it.
+        // Adopt AFTER the other nodes, so that a retry finds their cluster and completes it.
         self.adopt(&request).await?;
         Ok(cluster)
     }
 
-    /// The addresses of members at which a node on an empty data directory answers instead.
+    /// The member addresses at which a node with an empty data directory responds instead.
     async fn empty_members(&self, metadata: &MetadataState) -> Vec<String> {
-        let mut asked = Vec::new();
+        let mut candidates = Vec::new();
         for (uuid, node) in metadata.members().filter(|(uuid, _)| *uuid != self.node_ctx.me) {
             let address = node.address.to_string();
-            asked.push(async move {
+            candidates.push(async move {
                 let link = self.node_ctx.peers.link_to(&address);
-                let hello = link.hello(limits::HELLO_MAX).await.ok()?;
+                let hello = link.hello(limits::HELLO_TIMEOUT).await.ok()?;
                 let is_other = uuid_of(&hello.node_uuid) != Some(uuid.0);
                 (is_other && hello.cluster_id.is_empty()).then_some(address)
             });
         }
-        let mut empty: Vec<String> = join_all(asked).await.into_iter().flatten().collect();
+        let mut empty: Vec<String> = join_all(candidates).await.into_iter().flatten().collect();
         empty.sort();
         empty
     }
 
-    /// The cluster of a node in `--join` that is not among `asked`, and that node's address.
-    /// Nodes on empty directories must not form a second cluster beside it.
-    async fn cluster_to_join(&self, asked: &[String]) -> Option<(ClusterId, String)> {
+    /// The cluster and address of a `--join` node that is not among `candidates`. Nodes with empty
+    /// directories must not form a second cluster next to that one.
+    async fn cluster_to_join(&self, candidates: &[String]) -> Option<(ClusterId, String)> {
         let others = self.node_ctx.config.join.iter().map(ToString::to_string);
-        let others: Vec<String> = others.filter(|address| !asked.contains(address)).collect();
-        let answers = others.into_iter().map(|address| async move {
+        let others: Vec<String> = others.filter(|address| !candidates.contains(address)).collect();
+        let responses = others.into_iter().map(|address| async move {
             let hello =
-                self.node_ctx.peers.link_to(&address).hello(limits::HELLO_MAX).await.ok()?;
+                self.node_ctx.peers.link_to(&address).hello(limits::HELLO_TIMEOUT).await.ok()?;
             Some((ClusterId(uuid_of(&hello.cluster_id)?), address))
         });
-        join_all(answers).await.into_iter().flatten().next()
+        join_all(responses).await.into_iter().flatten().next()
     }
 
-    /// Asks each address who is there.
-    async fn ask_all(&self, addresses: &[String]) -> Result<Answers, BootstrapError> {
+    /// Sends `Hello` to each address and checks that the nodes can form one cluster.
+    async fn discover(&self, addresses: &[String]) -> Result<Discovery, BootstrapError> {
         if addresses.is_empty() {
             return Err(BootstrapError::NoAddresses);
         }
-        let mut answers = Answers::default();
-        let Answers { founders, cluster, fresh, is_running } = &mut answers;
+        let mut responses = Discovery::default();
+        let Discovery { founders, cluster, fresh, is_running } = &mut responses;
         for address in addresses {
             let address = address.clone();
             let link = self.node_ctx.peers.link_to(&address);
-            let hello = link.hello(limits::HELLO_MAX).await.map_err(|error| {
-                let (address, reason) = (address.clone(), error.reason());
+            let hello = link.hello(limits::HELLO_TIMEOUT).await.map_err(|error| {
+                let address = address.clone();
+                let reason = error.reason();
                 BootstrapError::Unreachable { address, reason }
             })?;
             let uuid = uuid_of(&hello.node_uuid).ok_or(BootstrapError::Malformed("node uuid"))?;
@@ -275,7 +281,8 @@ impl ClusterBootstrap {
                 return Err(BootstrapError::SameNode { first, second: address });
             }
             if let Some(same) = founders.iter().find(|founder| founder.label == hello.node_id) {
-                let (label, first) = (hello.node_id, same.address.clone());
+                let label = hello.node_id;
+                let first = same.address.clone();
                 return Err(BootstrapError::SameLabel { label, first, second: address });
             }
             if let Some(found) = uuid_of(&hello.cluster_id).map(ClusterId) {
@@ -286,10 +293,11 @@ impl ClusterBootstrap {
             } else {
                 fresh.push(address.clone());
             }
-            // The node's own word counts: it is what the others will be told. Itself this node may
-            // not reach there, as behind a translated address.
+            // The other nodes will use the advertised address, so check that it works. Skip this
+            // node, which may not reach its own address behind NAT.
             if hello.address != address && uuid != self.node_ctx.me.0 {
-                let (label, told) = (hello.node_id, hello.address.clone());
+                let label = hello.node_id;
+                let told = hello.address.clone();
                 self.check_address(NodeUuid(uuid), label, told).await?;
             }
             founders.push(Founder { uuid, label: hello.node_id, address: hello.address });
@@ -299,16 +307,16 @@ impl ClusterBootstrap {
             return Err(BootstrapError::NotIncluded { address });
         }
         founders.sort_by_key(|founder| founder.label);
-        Ok(answers)
+        Ok(responses)
     }
 
-    /// Adopts a cluster as one of its founding members. The same again changes nothing; another
-    /// cluster, or other members, are refused.
+    /// Adopts a cluster as one of its founders. Repeating the request changes nothing; a different
+    /// cluster or different founders are rejected.
     pub async fn adopt(&self, request: &pb::AdoptRequest) -> Result<(), BootstrapError> {
         let cluster = uuid_of(&request.cluster_id).map(ClusterId);
         let cluster = cluster.ok_or(BootstrapError::Malformed("cluster id"))?;
         let local_replica = self.founding_record(request)?;
-        let derived = cluster_of(local_replica.founders.iter().map(|(_, node)| node.uuid));
+        let derived = derive_cluster_id(local_replica.founders.iter().map(|(_, node)| node.uuid));
         if derived != cluster && !zoo::is(Bug::EmptyDiskFounds) {
             return Err(BootstrapError::NotFounder { cluster });
         }
@@ -331,7 +339,7 @@ impl ClusterBootstrap {
         self.become_member(cluster).await
     }
 
-    /// This node's replica of the metadata group, as a founding member: its place in the list.
+    /// This founder's replica of the metadata group. Its id is the node's position in the list.
     fn founding_record(&self, request: &pb::AdoptRequest) -> Result<LocalReplica, BootstrapError> {
         let mut founders = Vec::new();
         let mut uuids = BTreeSet::new();
@@ -346,24 +354,25 @@ impl ClusterBootstrap {
         }
         let mine = founders.iter().find(|(_, node)| node.uuid == self.node_ctx.me.0);
         let replica = mine.ok_or(BootstrapError::Malformed("members: this node is missing"))?.0;
-        let (group, kind) = (GroupId::METADATA, ReplicaKind::Metadata);
+        let group = GroupId::METADATA;
+        let kind = ReplicaKind::Metadata;
         Ok(LocalReplica { group, replica, kind, founders, since: 0 })
     }
 }
 
-/// The id of the cluster that these nodes form: the same whichever of them is asked, so that two
-/// requests at once make one cluster. As random as the nodes' own ids are.
-fn cluster_of(founders: impl Iterator<Item = Uuid>) -> ClusterId {
+/// Derives the cluster id from the founders' random UUIDs. It does not depend on their order, so
+/// concurrent `InitCluster` requests to different nodes form the same cluster.
+fn derive_cluster_id(founders: impl Iterator<Item = Uuid>) -> ClusterId {
     let mixed = founders.fold(0, |mixed, founder| mixed ^ founder.as_u128());
     ClusterId(uuid::Builder::from_random_bytes(mixed.to_be_bytes()).into_uuid())
 }
 
-/// Other members that answer this node, where they do.
-fn heard_members(member: &Member) -> Vec<pb::Member> {
+/// The other members that this node considers alive, with their current addresses.
+fn live_members(member: &Member) -> Vec<pb::Member> {
     let metadata = member.metadata();
     let others = metadata.members().filter(|(node, _)| *node != member.me());
-    let heard = others.filter(|(node, _)| member.liveness().is_alive(*node));
-    let told = heard.filter_map(|(node, record)| {
+    let alive = others.filter(|(node, _)| member.liveness().is_alive(*node));
+    let told = alive.filter_map(|(node, record)| {
         let address = member.peer(node)?.address().to_owned();
         Some(pb::Member { node_uuid: bytes_of(node.0), node_id: record.label.0, address })
     });

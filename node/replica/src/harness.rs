@@ -1,5 +1,5 @@
-//! A replica's storage without Raft, for `quipu-sim cuts` only: the real log, and the real machine
-//! of a partition or of a coordinator behind it.
+//! A replica's storage without Raft, for `quipu-sim cuts` only: the real log with the real state
+//! machine of a partition or a coordinator.
 
 use std::io;
 use std::sync::Arc;
@@ -14,18 +14,18 @@ pub use node_raft::harness::{Appended, HarnessEntry, ReplicaHarness};
 use node_storage::Engine;
 use node_storage::log_writer::LogWriter;
 
-/// What the replica is of.
+/// The kind of state machine behind the log.
 #[derive(Debug, Clone, Copy)]
 pub enum HarnessKind {
-    /// A log group: its entries are the data.
+    /// A partition, whose data is its log entries.
     Partition(CheckpointLimits),
-    /// A table group: its snapshot is the data.
+    /// A table, whose data is its snapshot.
     Coordinator,
 }
 
-/// Opens the replica as the disk has it, and does what openraft does at a start: a log that
-/// ends before what is applied (a snapshot was installed, and its log was not purged yet) is
-/// purged up to there; a table applies what it knows to be committed.
+/// Opens the stored replica and recovers it as openraft does at startup. A log that ends before the
+/// applied position (a snapshot was installed, but the log not yet purged) is purged up to that
+/// position. A table applies the entries that it knows to be committed.
 pub async fn open(
     engine: Arc<dyn Engine>,
     writer: LogWriter,

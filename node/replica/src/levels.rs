@@ -1,8 +1,8 @@
-//! A node and its cluster's feature level: whether every member speaks a level, and what follows on
+//! Feature levels: checks that every member supports a level before finalizing it, and reacts on
 //! this node when one is finalized.
 //!
-//! Which commands a level admits is decided in `node_core`; here is what needs asking other nodes,
-//! the disk, or the end of the process.
+//! `node_core` decides which commands a level allows. This module has the parts that contact other
+//! nodes, write to disk or stop the process.
 
 use std::sync::Arc;
 
@@ -35,7 +35,8 @@ pub enum LevelError {
     Raft(#[from] RaftGroupError),
 }
 
-/// Raises the finalized level, if every member speaks it and says so now.
+/// Raises the finalized level if every member responds and supports it. Without `level`, uses the
+/// highest level that all members support.
 pub async fn finalize(
     member: &Member,
     level: Option<FeatureLevel>,
@@ -50,7 +51,7 @@ pub async fn finalize(
         return Ok(level);
     }
     for (uuid, record) in metadata.members() {
-        // What it runs at this moment counts, too: its record may be of a start before.
+        // Also check the running version: the record may predate the member's last restart.
         let now = if uuid == member.me() {
             member.release().announced().ok()
         } else {
@@ -70,48 +71,54 @@ pub async fn finalize(
         MetadataOutcome::LevelRefused { node } => {
             let record = member.metadata().nodes().get(&node).cloned();
             let label = record.as_ref().map_or(NodeLabel(0), |record| record.label);
-            let build = record.map_or_else(String::new, |it| it.version.build().to_owned());
+            let build = record.map_or_else(String::new, |record| record.version.build().to_owned());
             Err(LevelError::NotSupported { label, build, level })
         }
         other => Err(RaftGroupError::Stopped(format!("the metadata answered {other:?}")).into()),
     }
 }
 
-/// The highest level that every member speaks, by their records.
+/// The highest level that every member supports, according to the metadata.
 pub fn highest(metadata: &MetadataState) -> Option<FeatureLevel> {
     let ranges = metadata.members().map(|(_, record)| record.version.levels());
     node_core::features::FeatureRange::highest_common(ranges)
 }
 
 impl Member {
-    /// What another member announces at this moment; `None` where it does not answer.
+    /// The version that another member runs now; `None` if it does not respond.
     async fn announced_by(&self, uuid: node_core::ids::NodeUuid) -> Option<NodeVersion> {
         let link = self.peer(uuid)?;
-        let hello = link.hello(limits::HELLO_MAX).await.ok()?;
-        let is_it = hello.node_uuid.as_ref() == uuid.0.as_bytes();
-        hello.version.parse().ok().filter(|_| is_it)
+        let hello = link.hello(limits::HELLO_TIMEOUT).await.ok()?;
+        let is_same_node = hello.node_uuid.as_ref() == uuid.0.as_bytes();
+        hello.version.parse().ok().filter(|_| is_same_node)
     }
 }
 
-/// Keeps each level that is finalized in the data directory, and ends the node where it is none
-/// that this build speaks.
+/// Stores each finalized level in the data directory, and stops the node if this build does not
+/// support it.
 pub async fn follow(bootstrap: Arc<ClusterBootstrap>, fatal: watch::Sender<Option<String>>) {
     let mut member = bootstrap.watch();
-    let Ok(member) = member.wait_for(Option::is_some).await.map(|it| it.clone()) else { return };
+    let Ok(member) = member.wait_for(Option::is_some).await.map(|member| member.clone()) else {
+        return;
+    };
     let Some(member) = member else { return };
-    let (mut metadata, mut unspoken) = (member.watch_metadata(), member.watch_unspoken());
+    let mut metadata = member.watch_metadata();
+    let mut unsupported_level = member.watch_unsupported_level();
     loop {
         let applied = metadata.borrow_and_update().level();
-        // Its replica of the metadata stops there, and the node would go on by old ones.
-        let level = unspoken.borrow_and_update().map_or(applied, |unspoken| unspoken.max(applied));
-        if let Err(failure) = bootstrap.keep_level(level).await {
+        // The metadata replica stops at an unsupported level. The node must stop too, or it would
+        // keep running on stale metadata.
+        let level = unsupported_level
+            .borrow_and_update()
+            .map_or(applied, |unsupported_level| unsupported_level.max(applied));
+        if let Err(failure) = bootstrap.persist_level(level).await {
             tracing::error!(%failure, "this node can't go on in its cluster");
             fatal.send_replace(Some(failure.to_string()));
             return;
         }
         let changed = tokio::select! {
             biased;
-            changed = unspoken.changed() => changed,
+            changed = unsupported_level.changed() => changed,
             changed = metadata.changed() => changed,
         };
         if changed.is_err() {

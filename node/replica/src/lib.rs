@@ -1,5 +1,16 @@
-//! The replicas of a node: partitions, the metadata and the group coordinators on top of Raft, and
-//! the tasks that keep them placed, led and repaired.
+//! The replicas of a node: partitions, the cluster metadata and the group coordinators, each a Raft
+//! group, and the tasks that keep them placed, led and repaired.
+//!
+//! - [`bootstrap`]: forms or joins a cluster, and then opens the node's [`member::Member`].
+//! - [`member`]: owns the local replicas, reconciles them with the metadata, and coordinates
+//!   consumer groups.
+//! - [`partition`]: appends to and reads from one partition replica.
+//! - [`tables`]: the state machines of the metadata and the coordinators.
+//! - [`liveness`]: node heartbeats, quiescing of idle groups, and failover.
+//! - [`linearize`]: the read index protocol. [`levels`]: feature levels.
+//! - [`harness`], [`probe`]: entry points for the simulator only.
+//!
+//! The deterministic state machines are in `node_core`, and Raft itself is in `node_raft`.
 
 pub mod bootstrap;
 pub mod harness;

@@ -1,6 +1,6 @@
-//! Makes a replica fit for a linearizable read: everything that was acknowledged before the call
-//! is applied here (Raft dissertation, section 6.4). The leader makes sure that a majority stands
-//! by it; a follower asks the leader and waits until it has applied as much.
+//! The read index protocol for linearizable reads (Raft dissertation, section 6.4). The leader
+//! confirms its leadership with a majority; a follower requests the read index from the leader.
+//! Both then wait until they have applied up to that index.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use node_raft::{RaftGroup, RaftGroupError, Role};
 use node_runtime::limits;
 use node_runtime::metrics::Metrics;
 
-/// What asking for the read index needs, whatever the group.
+/// Runs the read index protocol for any group of this node.
 #[derive(Clone)]
 pub struct Linearizer {
     pub cluster_id: uuid::Uuid,
@@ -25,8 +25,8 @@ pub struct Linearizer {
 }
 
 impl Linearizer {
-    /// Waits until everything is applied here that was acknowledged before this call. Asks again
-    /// while leadership is unclear, until the deadline.
+    /// Waits until this replica has applied everything acknowledged before the call. Retries until
+    /// the deadline while the leader is unknown.
     pub(crate) async fn linearize(
         &self,
         raft: &RaftGroup,
@@ -54,7 +54,7 @@ impl Linearizer {
         }
     }
 
-    /// The read index, from this replica if it leads, else from the one that does.
+    /// Gets the read index locally on the leader, and from the leader otherwise.
     async fn read_index(
         &self,
         raft: &RaftGroup,
@@ -63,8 +63,8 @@ impl Linearizer {
         let left = deadline.saturating_duration_since(Instant::now()).min(limits::READ_INDEX_MAX);
         if raft.summary().role == Role::Leader {
             self.metrics.raft.read_index_given.inc();
-            let asked = tokio::time::timeout(left, raft.read_index());
-            return asked.await.unwrap_or(Err(RaftGroupError::NoQuorum));
+            let pending = tokio::time::timeout(left, raft.read_index());
+            return pending.await.unwrap_or(Err(RaftGroupError::NoQuorum));
         }
         let group = raft.group();
         let leader = raft.status().leader.or_else(|| self.liveness.leader_of(group));
@@ -73,18 +73,18 @@ impl Linearizer {
         let Some(link) = self.peers.get(leader.node) else { return Err(not_leader) };
         self.metrics.raft.read_index_asked.inc();
         let target = RaftGroup::target(self.cluster_id, group, leader.replica);
-        let ask = || async move {
+        let fetch_index = || async move {
             let request = pb::ReadIndexRequest { target: Some(target) };
-            let answer = link.read_index(request, limits::READ_INDEX_MAX).await;
-            let position = answer.ok().and_then(|answer| answer.log_id).ok_or(not_leader)?;
+            let response = link.read_index(request, limits::READ_INDEX_MAX).await;
+            let position = response.ok().and_then(|response| response.log_id).ok_or(not_leader)?;
             Ok(RaftPosition { term: position.term, index: position.index })
         };
-        let asked = tokio::time::timeout(left, raft.read_index_of(leader, ask));
-        asked.await.unwrap_or(Err(RaftGroupError::NoQuorum))
+        let pending = tokio::time::timeout(left, raft.read_index_of(leader, fetch_index));
+        pending.await.unwrap_or(Err(RaftGroupError::NoQuorum))
     }
 }
 
-/// For simulations, which count how often this happens.
+/// Logs a leader change during a read. Simulations count these log lines as coverage.
 fn note_leader_change(raft: &RaftGroup, term_before: u64) {
     if raft.summary().term != term_before {
         let group = raft.group();

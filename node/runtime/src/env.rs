@@ -1,10 +1,10 @@
-//! The doors through which a node touches the world: sockets, clock, randomness, disk.
+//! A node's access to the outside world: sockets, clock, randomness and disk.
 //!
-//! Nothing else in this crate opens a socket, reads a clock or draws a random number, so a
-//! simulation that provides an [`Env`] of its own decides everything that happens. Monotonic time
-//! is `tokio::time`, which a simulation pauses and drives. Tasks are spawned on the current tokio
-//! runtime, which in a simulation is the simulated host's. What may wait for the disk is done
-//! beside them (`beside_tasks`), and in a simulation in its turn.
+//! The replicated parts of a node get these only from here, so a simulation that provides
+//! its own [`Env`] controls everything that happens. Monotonic time is `tokio::time`, which
+//! a simulation pauses and advances. Tasks are spawned on the current tokio runtime, which
+//! in a simulation is the simulated host's. Blocking work runs off the async workers
+//! ([`beside_tasks`], [`elsewhere`]), but inline in a simulation.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -26,18 +26,15 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use crate::limits;
 use node_storage::memory::MemoryEngine;
 
-/// The doors of one node.
+/// The network, clock and disk of one node, real or simulated.
 #[derive(Clone)]
 pub struct Env {
-    /// Where sockets come from.
     pub network: Arc<dyn Network>,
-    /// What time it is.
     pub clock: Arc<dyn Clock>,
-    /// Where bytes are kept.
     pub disk: Disk,
 }
 
-/// Where a node keeps its bytes.
+/// The storage that a node runs on.
 #[derive(Clone)]
 pub enum Disk {
     /// Segments and RocksDB in the data directory, with a writer thread.
@@ -56,7 +53,7 @@ pub enum Disk {
         /// Simulated time of the next sync.
         sync: Arc<dyn Fn() -> Duration + Send + Sync>,
     },
-    /// Whatever a test has made, with a writer thread.
+    /// An engine that a test provides, with a writer thread.
     Given(Arc<dyn node_storage::Engine>),
 }
 
@@ -66,7 +63,7 @@ pub trait Clock: Send + Sync {
     fn now_ms(&self) -> u64;
 }
 
-/// Listening and connecting.
+/// Creates listeners and outgoing connections.
 pub trait Network: Send + Sync {
     /// Listens on "host:port".
     fn listen(&self, address: String) -> BoxFuture<'static, io::Result<Listener>>;
@@ -76,14 +73,14 @@ pub trait Network: Send + Sync {
 
 /// A bound port and the connections that arrive at it.
 pub struct Listener {
-    /// The bound address; tells the port where 0 was asked for.
+    /// The bound address, with the actual port if port 0 was requested.
     pub address: String,
     /// Accepted connections.
     pub incoming: BoxStream<'static, io::Result<Socket>>,
 }
 
 impl Env {
-    /// The real doors.
+    /// The real environment: TCP, the system clock and a data directory.
     pub fn real(data_dir: PathBuf) -> Self {
         Self {
             network: Arc::new(Tcp),
@@ -118,7 +115,7 @@ impl Network for Tcp {
                         .on(ConnectionInfo { address, ..ConnectionInfo::default() }))
                 });
                 if accepted.is_err() {
-                    // Out of file descriptors: accepting at once again would only burn a core.
+                    // Probably out of file descriptors: an immediate retry would spin.
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }
                 Some((accepted, listener))
@@ -143,27 +140,27 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 pub struct Socket {
     stream: Box<dyn ByteStream>,
     pub line: ConnectionInfo,
-    /// The peer seems to have hung up when this resolves.
+    /// Once this resolves, reads return end of file.
     ended: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
 }
 
-/// What is known of a connection that was accepted.
+/// The peer address and authentication state of an accepted connection.
 #[derive(Debug, Clone, Default)]
 pub struct ConnectionInfo {
-    /// Where it comes from.
+    /// The peer's IP address.
     pub address: Option<IpAddr>,
     pub is_encrypted: bool,
     pub certified: Option<Certified>,
-    /// The subject of its trusted certificate, if that names neither a node nor a user.
+    /// The subject of the peer's trusted certificate, if it names neither a node nor a user.
     pub unnamed: Option<String>,
-    /// Cancelled by its first login, which lifts the limits of a stranger.
+    /// Cancelled by the first login, which lifts the limits on unauthenticated connections.
     pub logged_in: CancellationToken,
 }
 
-/// Whose trusted certificate a connection has.
+/// The identity in a connection's trusted certificate.
 #[derive(Debug, Clone)]
 pub enum Certified {
-    /// With its subject.
+    /// A node, with the certificate's subject.
     Node(String),
     User {
         name: String,
@@ -187,8 +184,8 @@ impl Socket {
         Self { line, ..self }
     }
 
-    /// Ends the connection when `stop` is cancelled. A stopped server's open streams would else
-    /// live for as long as their clients like.
+    /// Ends the connection when `stop` is cancelled. Otherwise clients could keep a stopped
+    /// server's streams open indefinitely.
     pub fn until(self, stop: &CancellationToken) -> Self {
         Self { ended: Some(Box::pin(stop.clone().cancelled_owned())), ..self }
     }
@@ -239,8 +236,8 @@ thread_local! {
     static SIMULATION_SEED: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// Makes all randomness of this thread follow from `seed`. Called by a simulation, which runs all
-/// its hosts on one thread; `quipud` never calls it.
+/// Derives all random numbers of this thread from `seed`. A simulation, which runs all its hosts on
+/// one thread, calls this; `quipud` never does.
 pub fn seed_this_thread(seed: u64) {
     SIMULATION_SEED.set(Some(seed));
 }
@@ -264,47 +261,47 @@ pub fn random_uuid() -> uuid::Uuid {
     uuid::Builder::from_random_bytes(bytes.to_be_bytes()).into_uuid()
 }
 
-/// Spawns a task that belongs to nobody and ends by itself.
+/// Spawns a detached task, which must end by itself.
 pub fn spawn(future: impl Future<Output = ()> + Send + 'static) {
     drop(tokio::spawn(future));
 }
 
-/// For whom the disk is read. Each has places of its own, so that many who read old records hold
-/// up no follower that needs entries.
+/// A class of blocking work. Each class has its own concurrency limit, so that, for example, many
+/// clients reading old records cannot delay replication.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskReader {
     /// Raft: entries for followers, opening replicas.
     Consensus,
-    /// Whoever reads records.
+    /// Disk reads for clients.
     Client,
-    /// The same while many read. Reading in place would hand the tasks from thread to thread, and
-    /// the allocator would keep the freed answers of each.
+    /// Disk reads for clients under high load. Blocking in place would move the async tasks from
+    /// thread to thread, and the allocator would keep freed responses on each thread.
     ManyClients,
-    /// The filters of clients, which take a processor instead of the disk.
+    /// Evaluating clients' filters, which is CPU-bound.
     Filter,
-    /// Event indexes, which are made in the background.
+    /// Building event indexes in the background.
     Index,
-    /// Hashes of passwords, which take a processor too.
+    /// Hashing passwords, which is CPU-bound.
     Password,
-    /// Decoding and answering a request with very many elements.
+    /// Decoding and handling a request with very many elements.
     LargeRequest,
     /// Decompressing and parsing a batch that stays small.
     SmallBatch,
-    /// The same for a batch that may expand to the format's limit.
+    /// Decompressing and parsing a batch that may expand to the format's limit.
     LargeBatch,
 }
 
 impl DiskReader {
-    fn places(self) -> &'static Semaphore {
+    fn permits(self) -> &'static Semaphore {
         static CONSENSUS: Semaphore = Semaphore::const_new(limits::DISK_READS_MAX);
         static CLIENT: Semaphore = Semaphore::const_new(limits::DISK_READS_MAX);
         static MANY_CLIENTS: Semaphore = Semaphore::const_new(limits::BUSY_DISK_READS_MAX);
-        static FILTER: Semaphore = Semaphore::const_new(limits::FILTERS_AT_WORK_MAX);
-        static INDEX: Semaphore = Semaphore::const_new(limits::INDEXERS_AT_WORK_MAX);
-        static PASSWORD: Semaphore = Semaphore::const_new(limits::PASSWORDS_AT_WORK_MAX);
-        static SMALL_BATCH: Semaphore = Semaphore::const_new(limits::SMALL_BATCHES_AT_WORK_MAX);
-        static LARGE_BATCH: Semaphore = Semaphore::const_new(limits::LARGE_BATCHES_AT_WORK_MAX);
-        static LARGE_REQUEST: Semaphore = Semaphore::const_new(limits::LARGE_REQUESTS_AT_WORK_MAX);
+        static FILTER: Semaphore = Semaphore::const_new(limits::FILTER_THREADS_MAX);
+        static INDEX: Semaphore = Semaphore::const_new(limits::INDEXER_THREADS_MAX);
+        static PASSWORD: Semaphore = Semaphore::const_new(limits::PASSWORD_THREADS_MAX);
+        static SMALL_BATCH: Semaphore = Semaphore::const_new(limits::SMALL_BATCH_THREADS_MAX);
+        static LARGE_BATCH: Semaphore = Semaphore::const_new(limits::LARGE_BATCH_THREADS_MAX);
+        static LARGE_REQUEST: Semaphore = Semaphore::const_new(limits::LARGE_REQUEST_THREADS_MAX);
         match self {
             Self::LargeRequest => &LARGE_REQUEST,
             Self::Consensus => &CONSENSUS,
@@ -318,8 +315,9 @@ impl DiskReader {
         }
     }
 
-    /// Reads [beside the tasks](beside_tasks) for a client, and else [`elsewhere`]: all groups read
-    /// at once for a node that is back, and an index reads for as long as it lags.
+    /// Runs `work` in the way that suits its class: [`beside_tasks`] for single requests,
+    /// and [`elsewhere`] for bursts and long work. All groups read at once for a recovered
+    /// node, and an indexer reads for as long as it lags.
     pub async fn read<T: Send + 'static>(self, work: impl FnOnce() -> T + Send + 'static) -> T {
         match self {
             Self::Consensus
@@ -334,24 +332,24 @@ impl DiskReader {
     }
 }
 
-/// Does work that may wait for the disk while other tasks go on: a cold disk takes milliseconds,
-/// and votes and heartbeats would wait with it. On a runtime of one thread, as a simulation's is,
-/// it is done at once, so that each run is the same.
+/// Runs blocking work on the current thread with `block_in_place`, within its class's limit. A cold
+/// disk takes milliseconds, which must not delay votes and heartbeats. On a single-threaded
+/// runtime, as in a simulation, the work runs inline so that runs are deterministic.
 ///
-/// The work stays on its thread, which other tasks leave if it takes long. Handing it to
-/// another one cost a quarter of the speed of reading from the start on a busy machine.
+/// The work stays on its thread, and other tasks move away if it takes long. Moving the work
+/// instead cost a quarter of the throughput of reading a log from the start on a busy machine.
 pub async fn beside_tasks<T>(reader: DiskReader, work: impl FnOnce() -> T) -> T {
     if !has_threads() {
         return work();
     }
-    let _place = reader.places().acquire().await;
+    let _permit = reader.permits().acquire().await;
     tokio::task::block_in_place(work)
 }
 
-/// The same on another thread, for work that comes in bursts or for as long as the node runs.
+/// Like [`beside_tasks`], but on tokio's blocking pool, for bursts and long-running work.
 ///
-/// Work in place offers the tasks of its thread to another one, which tokio starts if none is
-/// free, and each thread that runs tasks keeps memory. Opening 1,000 partitions in place left 150
+/// `block_in_place` hands the thread's tasks to another thread, which tokio starts if none is free,
+/// and each thread that runs tasks retains memory. Opening 1,000 partitions in place left 150
 /// threads and 130 MB behind.
 pub async fn elsewhere<T: Send + 'static>(
     reader: DiskReader,
@@ -360,21 +358,21 @@ pub async fn elsewhere<T: Send + 'static>(
     if !has_threads() {
         return work();
     }
-    // The work goes on if its caller gives up, so it holds the place.
-    let place = reader.places().acquire().await;
-    match tokio::task::spawn_blocking(move || (work(), place).0).await {
+    // The work continues if its caller is cancelled, so the closure owns the permit.
+    let permit = reader.permits().acquire().await;
+    match tokio::task::spawn_blocking(move || (work(), permit).0).await {
         Ok(done) => done,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        // The runtime is ending, and this task with it.
+        // The runtime is shutting down, and will drop this task too.
         Err(_) => std::future::pending().await,
     }
 }
 
-/// As [`beside_tasks`], for rare work.
+/// Like [`beside_tasks`] without a concurrency limit, for rare work.
 pub fn in_place<T>(work: impl FnOnce() -> T) -> T {
     if has_threads() { tokio::task::block_in_place(work) } else { work() }
 }
 
 fn has_threads() -> bool {
-    Handle::try_current().is_ok_and(|it| it.runtime_flavor() == RuntimeFlavor::MultiThread)
+    Handle::try_current().is_ok_and(|handle| handle.runtime_flavor() == RuntimeFlavor::MultiThread)
 }

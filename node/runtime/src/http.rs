@@ -1,10 +1,10 @@
-//! Metrics and health over HTTP/1.1, for monitoring and for whoever restarts the process.
+//! Serves metrics and health checks over HTTP/1.1, for monitoring and process supervisors.
 //!
-//! `/metrics`: OpenMetrics text. `/healthz`: 200 as long as the process answers. `/readyz`: 200
-//! when the node serves, else 503 with the reason. Nothing else, and nothing that changes
-//! anything: it can stay without authentication where only monitoring reaches it.
+//! `/metrics` returns OpenMetrics text. `/healthz` always returns 200. `/readyz` returns 200 when
+//! the node is ready, and otherwise 503 with the reason. All three are read-only, so they need no
+//! authentication on a network that only monitoring reaches.
 //!
-//! On its own port and not beside gRPC, so that a node that is busy with clients still says so.
+//! The port is separate from gRPC, so that a node overloaded by clients still responds.
 
 use std::borrow::Cow;
 use std::future::Future;
@@ -28,16 +28,16 @@ use crate::config::{NodeConfig, Security};
 use crate::limits;
 use crate::metrics::Exposition;
 
-/// Whether the node serves.
+/// Whether the node is ready to serve requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Readiness {
-    /// It is part of a cluster, knows its metadata, and has opened the groups it hosts.
+    /// The node belongs to a cluster, has its metadata, and has opened its replicas.
     Ready,
-    /// Not yet, or no longer. The reason is for people and says what is waited for.
+    /// The text tells an operator what the node is waiting for.
     NotReady(Cow<'static, str>),
 }
 
-/// What the paths answer from.
+/// The data behind the HTTP endpoints.
 #[derive(Debug, Clone)]
 pub struct Sources {
     /// For `/metrics`.
@@ -46,7 +46,7 @@ pub struct Sources {
     pub readiness: watch::Receiver<Readiness>,
 }
 
-/// The node's certificates, for this port.
+/// The TLS configuration of the HTTP port.
 #[derive(Debug)]
 pub struct Tls {
     keyring: NodeKeyring,
@@ -54,7 +54,7 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// `None`: the node has no TLS.
+    /// Returns `None` if the node has no TLS.
     pub fn of(config: &NodeConfig) -> Result<Option<Tls>, TlsError> {
         let keyring = config.tls().map(NodeKeyring::open).transpose()?;
         let is_required = config.security.step == Security::Closed;
@@ -64,22 +64,23 @@ impl Tls {
 
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// After a failed accept: usually all file descriptors are in use, and at once they still are.
+/// The pause after a failed accept, which usually means that file descriptors are exhausted.
 const ACCEPT_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
-/// Serves until `stop` completes. Requests under way are then cut off.
+/// Serves until `stop` completes. Requests in flight are then aborted.
 pub async fn serve(listener: TcpListener, sources: Sources, stop: impl Future<Output = ()>) {
     serve_with(listener, sources, None, stop).await;
 }
 
-/// The same, with TLS where that is given.
+/// Like [`serve`], with optional TLS.
 pub async fn serve_with(
     listener: TcpListener,
     sources: Sources,
     tls: Option<Tls>,
     stop: impl Future<Output = ()>,
 ) {
-    let (routes, tls) = (routes(sources), tls.map(Arc::new));
+    let routes = routes(sources);
+    let tls = tls.map(Arc::new);
     let mut connections = JoinSet::new();
     tokio::pin!(stop);
     loop {
@@ -87,7 +88,7 @@ pub async fn serve_with(
             () = &mut stop => return,
             Some(_) = connections.join_next(), if !connections.is_empty() => {}
             accepted = listener.accept() => match accepted {
-                // Closed at once: a scraper that opens connections without end gets no more.
+                // Close connections beyond the limit at once.
                 Ok(_) if connections.len() >= limits::HTTP_CONNECTIONS_MAX => {}
                 Ok((stream, _)) => {
                     connections.spawn(serve_connection(stream, routes.clone(), tls.clone()));
@@ -128,7 +129,7 @@ async fn serve_connection(stream: TcpStream, mut routes: Router, tls: Option<Arc
         .header_read_timeout(limits::HTTP_HEAD_WITHIN)
         .serve_connection(TokioIo::new(stream), TowerToHyperService::new(routes));
     if let Err(error) = connection.await {
-        // The other side's doing: torn connections and what is no HTTP.
+        // These are client errors: broken connections and invalid HTTP.
         tracing::debug!(%error, "HTTP connection ended");
     }
 }
@@ -180,36 +181,36 @@ mod tests {
         Served { address, readiness, _tasks: tasks, _data_dir: data_dir }
     }
 
-    async fn answer_to(address: SocketAddr, request: &[u8]) -> String {
+    async fn response_to(address: SocketAddr, request: &[u8]) -> String {
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(request).await.unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.unwrap();
-        answer
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        response
     }
 
     async fn get_of(address: SocketAddr, path: &str) -> String {
         let request = format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n");
-        answer_to(address, request.as_bytes()).await
+        response_to(address, request.as_bytes()).await
     }
 
     #[tokio::test]
     async fn metrics_are_openmetrics_text() {
         let served = served().await;
-        let answer = get_of(served.address, "/metrics").await;
-        assert!(answer.starts_with("HTTP/1.1 200 OK\r\n"), "{answer}");
-        assert!(answer.contains("content-type: application/openmetrics-text; version=1.0.0"));
-        assert!(answer.contains("\nquipu_append_batches_total 0\n"));
-        assert!(answer.contains("\n# EOF\n"));
+        let response = get_of(served.address, "/metrics").await;
+        assert!(response.starts_with("HTTP/1.1 200 OK\r\n"), "{response}");
+        assert!(response.contains("content-type: application/openmetrics-text; version=1.0.0"));
+        assert!(response.contains("\nquipu_append_batches_total 0\n"));
+        assert!(response.contains("\n# EOF\n"));
     }
 
     #[tokio::test]
     async fn a_node_that_waits_is_alive_but_not_ready_and_says_for_what() {
         let served = served().await;
         assert!(get_of(served.address, "/healthz").await.starts_with("HTTP/1.1 200 OK\r\n"));
-        let answer = get_of(served.address, "/readyz").await;
-        assert!(answer.starts_with("HTTP/1.1 503 Service Unavailable\r\n"), "{answer}");
-        assert!(answer.ends_with("not ready: waits for a cluster\n"), "{answer}");
+        let response = get_of(served.address, "/readyz").await;
+        assert!(response.starts_with("HTTP/1.1 503 Service Unavailable\r\n"), "{response}");
+        assert!(response.ends_with("not ready: waits for a cluster\n"), "{response}");
 
         served.readiness.send(Readiness::Ready).unwrap();
         assert!(get_of(served.address, "/readyz").await.starts_with("HTTP/1.1 200 OK\r\n"));
@@ -218,16 +219,16 @@ mod tests {
     #[tokio::test]
     async fn an_unknown_path_is_told_the_known_ones() {
         let served = served().await;
-        let answer = get_of(served.address, "/").await;
-        assert!(answer.starts_with("HTTP/1.1 404 Not Found\r\n"), "{answer}");
-        assert!(answer.contains("/metrics"));
+        let response = get_of(served.address, "/").await;
+        assert!(response.starts_with("HTTP/1.1 404 Not Found\r\n"), "{response}");
+        assert!(response.contains("/metrics"));
     }
 
     #[tokio::test]
     async fn a_malformed_request_is_refused_and_the_next_one_served() {
         let served = served().await;
-        let answer = answer_to(served.address, b"\x00\xff\x16\x03\x01 nonsense\r\n\r\n").await;
-        assert!(answer.starts_with("HTTP/1.1 400 "), "{answer}");
+        let response = response_to(served.address, b"\x00\xff\x16\x03\x01 nonsense\r\n\r\n").await;
+        assert!(response.starts_with("HTTP/1.1 400 "), "{response}");
         assert!(get_of(served.address, "/healthz").await.starts_with("HTTP/1.1 200 OK\r\n"));
     }
 
@@ -245,7 +246,7 @@ mod tests {
         }
         let mut further = TcpStream::connect(served.address).await.unwrap();
         let mut nothing = Vec::new();
-        // Closed without an answer: an end or a reset, as the system likes.
+        // Closed without a response: the system may report end of file or a reset.
         let read = further.read_to_end(&mut nothing).await.unwrap_or_default();
         assert_eq!(read, 0);
     }

@@ -1,5 +1,11 @@
-//! The parts of a node that every layer above storage uses: settings, limits, metrics, logs, and
-//! the environment (time, randomness, sockets and disk) that a simulation replaces.
+//! The parts of a node that every layer above storage uses.
+//!
+//! - [`config`]: settings from flags, environment variables and a file.
+//! - [`limits`]: the fixed size limits, timeouts and intervals.
+//! - [`mod@env`]: time, randomness, sockets and disk, which a simulation replaces.
+//! - [`metrics`], [`http`]: the metrics, and the HTTP port for them and for health checks.
+//! - [`telemetry`]: logging and the panic hook. [`signals`]: Unix signals.
+//! - [`version`]: the build's version and feature levels.
 
 pub mod config;
 pub mod env;

@@ -1,9 +1,10 @@
-//! Every bound of the process, with its unit and the reason for its size.
+//! Every size limit, timeout and interval of the process, with its unit and the reason for its
+//! value.
 //!
-//! What lies beyond is answered (OVERLOADED, INVALID_ARGUMENT), held back or cut, never queued
-//! without end. Elsewhere: bounds of the batch format are in `quipu_batch`, bounds that replicas
-//! must share in `node_core::limits`; a bound that a user may set is in
-//! [`crate::config::NodeConfig`], and here is only how far it may be moved.
+//! Work beyond a limit is rejected (OVERLOADED, INVALID_ARGUMENT), delayed or truncated, never
+//! queued without bound. Limits of the batch format are in `quipu_batch`, and those that replicas
+//! must agree on in `node_core::limits`. Configurable limits are in [`crate::config::NodeConfig`];
+//! only their allowed ranges are here.
 
 mod access;
 mod admin;
@@ -23,120 +24,119 @@ pub use self::records::*;
 use quipu_batch::BATCH_BYTES_MAX;
 use quipu_proto::MESSAGE_BYTES_MAX;
 
-// How far settings may be moved.
+// Allowed ranges of settings.
 
 /// Greatest value of a setting in bytes (1 TiB): beyond what any node has, far below an overflow.
 pub const SETTING_BYTES_MAX: u64 = 1 << 40;
-/// Least room for appends in flight, in bytes (24 MiB): three batches of 8 MiB. A larger
-/// append counts as this much, so that it fits.
+/// Minimum budget for appends in flight, in bytes (24 MiB): three batches of 8 MiB. A larger append
+/// counts as this much, so that it fits.
 pub const APPEND_IN_FLIGHT_BYTES_MIN: u64 = 24 << 20;
-/// Least disk reserve in bytes (16 MiB): what was acknowledged to be written must still fit.
+/// Minimum disk reserve in bytes (16 MiB): writes that were already accepted must still fit.
 pub const DISK_RESERVE_BYTES_MIN: u64 = 16 << 20;
-/// Least cache and least write buffer in bytes (1 MiB). Smaller ones make thousands of files.
+/// Minimum size of the cache and of a write buffer (1 MiB). Smaller ones make thousands of files.
 pub const STORAGE_BUFFER_BYTES_MIN: u64 = 1 << 20;
-/// Election timeout in milliseconds. Below, a busy processor looks like a dead leader; above, a
-/// dead one costs a minute.
+/// Election timeout in milliseconds. With less, a busy processor looks like a dead leader; with
+/// more, a dead leader costs over a minute.
 pub const ELECTION_TIMEOUT_MS: RangeInclusive<u64> = 100..=60_000;
-/// Heartbeat in milliseconds. Below, the beats of an idle cluster are load.
+/// Raft heartbeat interval in milliseconds. With less, heartbeats load even an idle cluster.
 pub const HEARTBEAT_MS: RangeInclusive<u64> = 10..=10_000;
-/// Heartbeats in one election timeout, at least: two may be late or lost.
+/// Minimum heartbeats per election timeout, so that two may be late or lost.
 pub const HEARTBEATS_PER_ELECTION_TIMEOUT_MIN: u32 = 3;
 /// `replace-after-ms`: up to a year, which in effect leaves replacements to the operator.
 pub const REPLACE_AFTER_MS: RangeInclusive<u64> = 0..=365 * 86_400_000;
-/// Addresses in `join`. One that answers is enough.
+/// Addresses in `join`. One that responds is enough.
 pub const JOIN_ADDRESSES_MAX: usize = 64;
-/// Bytes of the configuration file (1 MiB). A path to something else is not read to its end.
+/// Size of the configuration file (1 MiB), so that a wrong path is not read to its end.
 pub const CONFIG_FILE_BYTES_MAX: u64 = 1 << 20;
 
 // The process.
 
-/// Open files that the process asks for: 400 of RocksDB, 64 segments, and connections.
+/// The open file limit that the process requests: 400 for RocksDB, 64 segments, and connections.
 pub const OPEN_FILES_MAX: u64 = 65_536;
 
-/// Freed memory stays with the process for so long: a group commit is written in less, and needs
-/// the same again. Longer saves little and keeps more.
+/// How long the allocator keeps freed memory. A group commit takes less time, and the next one
+/// needs the same memory again. Longer saves little and retains more.
 pub const FREED_MEMORY_KEPT: Duration = Duration::from_millis(300);
 
-/// A thread for disk reads ends after so long without work, and its memory goes with it. Threads
-/// take turns, so with tokio's 10 s one read a second would keep ten of them.
+/// How long an idle blocking thread, and its memory, is kept. Threads take turns, so with tokio's
+/// default of 10 s, one read a second would keep ten of them alive.
 pub const IDLE_THREAD_KEPT: Duration = Duration::from_millis(1_500);
-/// Time for handing leaderships over and closing the store. What is not done by then is what a
-/// crash would leave, and is recovered the same way. Service managers wait longer (systemd: 90 s,
-/// Kubernetes: 30 s).
+/// Time for transferring leaderships and closing the store at shutdown. Anything unfinished is
+/// recovered as after a crash. Service managers wait longer (systemd: 90 s, Kubernetes: 30 s).
 pub const STOP_WITHIN: Duration = Duration::from_secs(10);
 
-/// Calls under way when the node stops have so long to be answered.
+/// Time for requests in flight to complete when the node stops.
 pub const CALLS_END_WITHIN: Duration = Duration::from_millis(200);
-/// How often, and how many times, a stopping process looks whether its store is closed: 2 s.
+/// Interval and number of checks whether the store has closed at shutdown: 2 s in total.
 pub const STORE_CLOSE_POLL: Duration = Duration::from_millis(10);
 /// See [`STORE_CLOSE_POLL`].
 pub const STORE_CLOSE_POLLS: usize = 200;
 
 // Metrics and health over HTTP.
 
-/// Connections served at once; a further one is closed. A scraper uses one or two.
+/// Concurrent connections; further ones are closed. A scraper uses one or two.
 pub const HTTP_CONNECTIONS_MAX: usize = 64;
-/// Time for the whole head of a request, and how long a connection may rest between two requests.
+/// Timeout for a request's headers, and for an idle connection between requests.
 pub const HTTP_HEAD_WITHIN: Duration = Duration::from_secs(90);
-/// Files of the data directory that a scrape looks at. Past it the sizes add up to too little.
+/// Files in the data directory that a scrape visits. With more, the reported size is too low.
 pub const SCRAPE_FILES_MAX: usize = 100_000;
 
-// Calls of clients.
+// Client requests.
 
-/// Calls of clients served at once, over all connections; further ones are told OVERLOADED.
-/// A thousand consumers that wait at ten partitions each.
+/// Concurrent client requests over all connections; further ones get OVERLOADED. Enough for a
+/// thousand consumers that each wait on ten partitions.
 pub const CALLS_AT_ONCE_MAX: usize = 10_000;
-/// Streams of clients (append, follow) open at once; further ones are told OVERLOADED.
+/// Open client streams (append, follow); further ones get OVERLOADED.
 pub const STREAMS_OPEN_MAX: usize = 10_000;
-/// Bytes of a request about groups (6 MiB): the largest commit, with room around it. A repeated
-/// field can take forty times its bytes in memory, so it is no larger than it must be.
+/// Size of a consumer group request (6 MiB): the largest commit, plus a margin. A repeated field
+/// can take forty times its encoded size in memory, so the limit is tight.
 pub const GROUPS_REQUEST_BYTES_MAX: usize = 6 << 20;
 /// Bytes of an administrative request (1 MiB).
 pub const ADMIN_REQUEST_BYTES_MAX: usize = 1 << 20;
-/// Bytes of an error's text. It travels in HTTP headers, three times over, and a client takes
-/// 16 KiB of them; and it may quote what the caller sent.
+/// Size of an error message, which may quote the request. It is sent three times in HTTP headers,
+/// of which a client accepts 16 KiB.
 pub const ERROR_MESSAGE_BYTES_MAX: usize = 1_000;
-/// Time for a call that names none of its own. Below the 5 s for which the client library waits,
-/// so that it is told why.
+/// Default timeout of a request. Below the client library's 5 s, so that the client gets the
+/// reason.
 pub const CALL_WITHIN: Duration = Duration::from_secs(4);
-/// How long describing a topic waits for the newest metadata before it answers with what this
-/// node knows. A healthy leader needs a few milliseconds; a failover must not wait for this.
+/// How long describing a topic waits for fresh metadata before it uses the local copy. A healthy
+/// leader needs a few milliseconds; a failover must not wait for this.
 pub const METADATA_FRESH_WITHIN: Duration = Duration::from_millis(100);
-/// How often creating a topic looks whether its partitions have leaders.
+/// How often creating a topic checks whether its partitions have leaders.
 pub const LEADERS_POLL: Duration = Duration::from_millis(20);
-/// How often a bounded follow looks again whether the replica is fresh enough, at most.
+/// Minimum interval at which a bounded-staleness follow stream rechecks the replica's lag.
 pub const FOLLOW_LOOK_MIN: Duration = Duration::from_millis(100);
 /// Partitions that one fetch of group offsets may name.
 pub const GROUP_PARTITIONS_PER_FETCH_MAX: usize = 10_000;
-/// Names of groups in one answer. There is another page.
+/// Group names in one page of a listing.
 pub const GROUPS_LISTED_MAX: usize = 10_000;
-/// Time in which the ends of partitions are found out, to say how far a group is behind and to
-/// check a commit. Longer than an election takes; a commit waits no longer for one.
+/// Timeout for looking up partition ends, to compute consumer lag and to check a commit. Longer
+/// than an election, and also the most that a commit waits for one.
 pub const POSITIONS_WITHIN: Duration = Duration::from_millis(1_000);
-/// Ends of partitions looked up at once.
+/// Partition ends looked up concurrently.
 pub const POSITIONS_AT_ONCE: usize = 256;
-/// Requests of one append stream without an answer; the stream is not read while there are more.
+/// Pending requests of one append stream; at the limit, the stream is not read.
 pub const APPEND_STREAM_UNANSWERED_MAX: usize = 256;
-/// Requests of one read stream without an answer; the stream is not read while there are more.
+/// Pending requests of one read stream; at the limit, the stream is not read.
 pub const READ_STREAM_UNANSWERED_MAX: usize = 256;
-/// Time for an append whose request names none.
+/// Default timeout of an append.
 pub const APPEND_WITHIN_DEFAULT: Duration = Duration::from_secs(30);
-/// Longest time that an append may ask for. It holds its bytes in memory for so long.
+/// Maximum timeout of an append, which holds its bytes in memory for that long.
 pub const APPEND_WITHIN_MAX: Duration = Duration::from_secs(120);
-/// Bytes of a fetch whose request names none (1 MiB).
+/// Default size limit of a fetch (1 MiB).
 pub const FETCH_BYTES_DEFAULT: usize = 1 << 20;
-/// Bytes that one fetch may ask for (8 MiB). At least one batch is returned all the same.
+/// Maximum size limit of a fetch (8 MiB). At least one batch is always returned.
 pub const FETCH_BYTES_MAX: usize = 8 << 20;
-/// Longest time that a fetch may wait for data. Below what proxies call a dead connection.
+/// Maximum time that a fetch waits for data. Below the idle timeouts of proxies.
 pub const FETCH_WAIT_MAX: Duration = Duration::from_secs(30);
-/// A fetch that waits makes sure so often that its level's condition still holds, if it has one.
-pub const FETCH_LOOK: Duration = Duration::from_secs(1);
+/// How often a waiting linearizable or bounded fetch passes its read barrier again.
+pub const FETCH_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Group offsets in one commit: a member of a group over 1,000 partitions commits them all.
 pub const GROUP_OFFSETS_PER_COMMIT_MAX: usize = 1_000;
-/// Bytes of the text that may go with a group offset (4 KiB). The API says so too.
+/// Size of the metadata text of a committed offset (4 KiB), as documented in the API.
 pub const GROUP_OFFSET_METADATA_BYTES_MAX: usize = 4 << 10;
 
-// A fetch may answer FETCH_BYTES_MAX without its last batch, and that batch on top.
+// A response may hold FETCH_BYTES_MAX plus one more batch.
 const _: () = assert!(FETCH_BYTES_MAX + BATCH_BYTES_MAX < MESSAGE_BYTES_MAX);
 const _: () = assert!(
     GROUP_OFFSETS_PER_COMMIT_MAX * (GROUP_OFFSET_METADATA_BYTES_MAX + 512)
@@ -145,30 +145,30 @@ const _: () = assert!(
 
 // The log of a group.
 
-/// Reads of the disk under way at once for clients, and as many for consensus. Enough to keep any
-/// disk busy; tokio has 512 threads for such work.
+/// Concurrent disk reads for clients, and as many again for Raft. Enough to keep any disk busy;
+/// tokio has 512 blocking threads.
 pub const DISK_READS_MAX: usize = 64;
 
-/// Bytes of entries that one group keeps in memory after they are on disk and applied, so that
-/// readers at the end and followers that keep up never read from disk.
+/// Bytes of stored and applied entries that one group keeps in memory, so that tailing readers and
+/// caught-up followers never read from disk.
 pub const TAIL_BYTES_MAX: usize = 2 << 20;
-/// Entries kept likewise.
+/// The same limit as a number of entries.
 pub const TAIL_ENTRIES_MAX: usize = 4_096;
 /// Entries that one scan of the store reads.
 pub const SCAN_ENTRIES_MAX: usize = 4_096;
-/// Bytes of entries in one append to a follower; at least one entry goes, whatever its size.
+/// Bytes of entries in one append to a follower; at least one entry is sent, whatever its size.
 pub const REPLICATE_BYTES_MAX: usize = 1 << 20;
-/// A damaged entry is asked for at all other nodes for so long before it counts as lost: two
-/// seconds of each hung one, and some for the others to find a leader and commit it.
+/// How long a damaged entry is requested from peers before it counts as lost: two seconds for a
+/// hung peer, plus time for the others to elect a leader and commit it.
 pub const REPAIR_WITHIN: Duration = Duration::from_secs(3);
-/// The same once a node has said that the entry went with the log's beginning.
+/// The remaining wait once a peer has reported that it purged the entry.
 pub const REPAIR_OF_PURGED_WITHIN: Duration = Duration::from_millis(500);
-/// A node is asked again after this long.
+/// The pause between two repair requests to one peer.
 pub const REPAIR_PAUSE: Duration = Duration::from_millis(100);
-/// A node that was asked for an entry is given up after this long, and asked again.
-pub const REPAIR_ANSWER_MAX: Duration = Duration::from_secs(2);
-/// Entries looked at before a damaged one that is not known to be committed, for a whole one that
-/// shows where this log parts from the others.
+/// Timeout of one repair request, which is then retried.
+pub const REPAIR_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// Entries searched before a damaged, possibly uncommitted entry, for an intact one that shows
+/// where this log diverges from the others.
 pub const REPAIR_LOOK_BACK_MAX: u64 = 64;
 /// Bytes of entries read ahead of applying them.
 pub const APPLY_BYTES_MAX: usize = 2 << 20;
@@ -186,35 +186,36 @@ const _: () = assert!(node_core::partition::CHECKPOINT_BYTES_MAX < PEER_MESSAGE_
 pub const PEER_STREAM_WINDOW_BYTES: u32 = 4 << 20;
 /// HTTP/2 window of one connection between nodes.
 pub const PEER_CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
-/// Bytes of an HTTP/2 frame that clients and nodes may send. Each frame is a system call on both
+/// Size of an HTTP/2 frame that clients and nodes may send. Each frame is a system call on both
 /// sides, and the protocol's default is 16 KiB. Measured in docs/benchmarks.md.
 pub const FRAME_BYTES_MAX: u32 = 64 << 10;
-/// Heartbeats that wait for one call; more wait in their groups.
+/// Raft heartbeats queued for one batched call; further ones wait in their groups.
 pub const HEARTBEATS_QUEUED_MAX: usize = 1_024;
-/// A call of many heartbeats is given up after this long.
+/// Timeout of a batched call of Raft heartbeats.
 pub const HEARTBEATS_ANSWER_MAX: Duration = Duration::from_millis(1_000);
-/// An append that a peer leaves unanswered for so long ends the stream: the peer hangs.
+/// A peer that does not acknowledge an append for this long counts as hung, and the stream is
+/// closed.
 pub const APPEND_ANSWER_MAX: Duration = Duration::from_secs(5);
-/// Bytes of one group's append stream that a follower has taken and not yet answered.
+/// Bytes of one group's append stream that a follower has received but not acknowledged.
 pub const APPEND_STREAM_BYTES_MAX: usize = 8 << 20;
-/// A checkpoint is sent and installed within this time, or sent again.
+/// Timeout for sending and installing a snapshot, which is then sent again.
 pub const SNAPSHOT_ANSWER_MAX: Duration = Duration::from_secs(60);
-/// Connecting to a peer is given up after this long.
+/// Timeout for connecting to a peer.
 pub const CONNECT_MAX: Duration = Duration::from_millis(1_000);
-/// After a connection to a node failed, calls to it but beats are refused for so long. Beats come
-/// as often, so a node that is back is noticed no later.
+/// After a failed connect, calls other than node heartbeats fail fast for this long. Heartbeats
+/// have the same interval, so a recovered node is noticed no later.
 pub const CONNECT_AGAIN: Duration = Duration::from_millis(100);
-/// The same for calls that waited for that very connection. Less than [`NODE_HEARTBEAT_RETRY`], so that two
-/// beats in a row are never refused by one attempt.
+/// The same for calls that were queued behind the failed connect. Less than
+/// [`NODE_HEARTBEAT_RETRY`], so that one attempt never fails two consecutive heartbeats.
 pub const CONNECT_AGAIN_IN_LINE: Duration = Duration::from_millis(10);
-/// HTTP/2 pings on an idle connection; generous, since two busy cores delay them.
+/// Interval of HTTP/2 pings on an idle connection; generous, since busy processors delay them.
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
-/// A ping unanswered for so long ends the connection.
+/// Timeout of a ping, after which the connection is closed.
 pub const KEEP_ALIVE_ANSWER_MAX: Duration = Duration::from_secs(5);
-/// What followers are told of the commit index alone waits so long for an entry that says the same.
-/// A follower's state is older by as much while no entries come, unless somebody reads there.
+/// How long a commit notification to followers waits for an entry that would carry the commit index
+/// anyway. Followers lag by this much when no entries arrive, unless clients read there.
 pub const COMMIT_NOTICE_HELD: Duration = Duration::from_millis(50);
-/// After a follower has asked for a read index it is told at once for so long.
+/// For this long after a follower requests a read index, it is notified of commits at once.
 pub const COMMIT_NOTICE_HURRY: Duration = Duration::from_secs(1);
 /// Pause before a failed replication stream is opened again.
 pub const REPLICATION_BACKOFF: Duration = Duration::from_millis(100);
@@ -225,44 +226,45 @@ pub const REPLICATION_BACKOFF: Duration = Duration::from_millis(100);
 pub const KAFKA_CONNECTIONS_MAX: usize = 10_000;
 /// Bytes of one request (100 MiB): Kafka's own limit, which some producers fill under load.
 pub const KAFKA_REQUEST_BYTES_MAX: usize = 100 << 20;
-/// Memory for a request before it has arrived; it then grows with what comes.
+/// Memory allocated for a request before its body arrives; the buffer then grows with the data.
 pub const KAFKA_REQUEST_PREALLOCATED_BYTES: usize = 64 << 10;
 /// Topics, partitions and settings in one request, added up.
 pub const KAFKA_REQUEST_ELEMENTS_MAX: usize = 200_000;
-/// The same in a request that writes to partitions. Each of them takes a task of some kilobytes.
+/// The same for a request that writes to partitions, each of which needs a task of a few kilobytes.
 pub const KAFKA_REQUEST_WRITES_MAX: usize = 20_000;
-/// Requests of one connection that are not answered yet. Producers send five at once.
+/// Requests in flight on one connection. Producers send five at once.
 pub const KAFKA_REQUESTS_UNDER_WAY_MAX: usize = 16;
-/// A connection without a request for so long is closed in order. Java's clients close theirs after
-/// nine minutes.
+/// An idle connection is closed gracefully after this long. Java clients close theirs after nine
+/// minutes.
 pub const KAFKA_IDLE_MAX: Duration = Duration::from_secs(10 * 60);
-/// A request that has begun must arrive, and an answer be taken, in this time.
+/// Timeout for receiving the rest of a request, and for sending a response.
 pub const KAFKA_TRANSFER_MAX: Duration = Duration::from_secs(60);
-/// Between two looks for room for a request.
+/// The interval between two attempts to get a permit for a request.
 pub const KAFKA_ROOM_LOOK: Duration = Duration::from_millis(20);
-/// Readers that take more at once are not read ahead for. Most take 1 MiB.
+/// Fetches larger than this get no read-ahead. Most request 1 MiB.
 pub const KAFKA_AHEAD_BYTES_MAX: usize = 4 << 20;
-/// How long a client that looks for its group's coordinator waits for an election.
+/// How long FindCoordinator waits for an election.
 pub const KAFKA_COORDINATOR_WITHIN: Duration = Duration::from_secs(3);
-/// Size from which an answer about several groups takes no further group (16 MiB).
+/// Size at which a response about several groups includes no further group (16 MiB).
 pub const KAFKA_GROUPS_ANSWER_BYTES_MAX: usize = 16 << 20;
 
-/// How long an answer to Metadata waits for elections that are under way.
+/// How long a Metadata response waits for elections in progress.
 pub const KAFKA_LEADERS_WITHIN: Duration = Duration::from_secs(2);
 
-/// Between two looks at them.
+/// The interval between two checks of those elections.
 pub const KAFKA_LEADERS_LOOK: Duration = Duration::from_millis(20);
-/// Least time for an append: by less, clients only mean that they don't wait.
+/// Minimum timeout of an append. Clients that send less only mean that they won't wait.
 pub const KAFKA_APPEND_WITHIN_MIN: Duration = Duration::from_secs(1);
 
 // Leadership.
 
-/// A leader whose last word from a majority is older than this, or than the least election
-/// time-out, asks again before it takes a write: openraft's lease ends at twice that time-out.
+/// A leader whose last quorum acknowledgement is older than this, or than the minimum election
+/// timeout, confirms its leadership before it accepts a write: openraft's lease ends at twice that
+/// timeout.
 pub const QUORUM_FRESH_MAX: Duration = Duration::from_millis(1_000);
-/// Without an answer it asks again after this long.
+/// The retry interval of that confirmation.
 pub const QUORUM_ASKED_AGAIN: Duration = Duration::from_millis(10);
-/// How often a node looks whether a leadership has moved.
+/// How often a node checks whether a leadership transfer has completed.
 pub const QUORUM_POLL: Duration = Duration::from_millis(5);
 
 // Reading partitions.
@@ -271,16 +273,16 @@ pub const QUORUM_POLL: Duration = Duration::from_millis(5);
 pub const INDEX_RECORDS_RECENT_MAX: usize = 1_024;
 /// Records of a key looked up for one page of them; the page ends earlier where it is full.
 pub const KEY_RECORDS_MAX: u64 = 4_096;
-/// Batches with records of a key that are read before they are opened together.
+/// Batches that a read by key loads before it decodes them together.
 pub const KEY_RECORDS_AT_ONCE: usize = 64;
-/// Rungs whose changed keys are read at once, when the log start has passed them.
+/// Checkpoints whose key changes are read in one scan, after the log start has passed them.
 pub const CHECKPOINT_KEYS_SCANNED_MAX: usize = 4;
-/// Rungs that the log start of a topic with indexed keys passes at once. What changed at each is
-/// added up while nothing is applied: some milliseconds a rung.
+/// Checkpoints that the log start of a topic with indexed keys may pass in one step. Merging their
+/// key changes blocks applying, for some milliseconds each.
 pub const KEYED_CHECKPOINTS_PASSED_MAX: usize = 16;
 /// Index records that one scan of the store reads.
 pub const INDEX_RECORDS_SCANNED_MAX: usize = 256;
-/// Entries applied before their effects are shown and their rows queued.
+/// Entries applied before their effects are published and their rows queued.
 pub const APPLY_ENTRIES_MAX: usize = 256;
 /// Entries of a metadata or coordinator group's log after which a snapshot is made.
 pub const TABLE_SNAPSHOT_ENTRIES: u64 = 10_000;
@@ -289,190 +291,189 @@ pub const TABLE_ENTRIES_KEPT: u64 = 1_000;
 
 // Appending.
 
-/// Appends that wait in front of one partition; bytes are bounded for the whole node beside it.
+/// Appends queued for one partition. Their bytes are limited separately, for the whole node.
 pub const APPENDS_WAITING_MAX: usize = 4_096;
-/// Entries of one partition proposed and not yet answered. More would not be faster, only later.
-pub const ENTRIES_UNDER_WAY_MAX: usize = 8;
-/// Waiting batches gathered into one entry; `node_core::limits` has how many an entry may have.
+/// Proposed entries of one partition in flight. More would add latency, not throughput.
+pub const ENTRIES_IN_FLIGHT_MAX: usize = 8;
+/// Queued batches combined into one entry; `node_core::limits` has the format's limit.
 pub const GATHERED_BATCHES_MAX: usize = 1_024;
-/// Bytes gathered into one entry; a single batch may be larger.
+/// Bytes combined into one entry; a single batch may be larger.
 pub const GATHERED_BYTES_MAX: usize = 1 << 20;
-/// Bytes from which on an entry is worth its cost and does not wait for those before it (16 KiB).
+/// An entry of at least this size (16 KiB) is proposed without waiting for earlier entries.
 pub const ENTRY_BYTES_SMALL: usize = 16 << 10;
-/// A smaller one waits for them this long at most: between nodes that are farther apart than this,
-/// several small ones are on their way.
-pub const SMALL_ENTRY_WAITS: Duration = Duration::from_millis(20);
-/// How often a leader whose entries stay unanswered looks whether it still leads.
-pub const LEADERSHIP_LOOK: Duration = Duration::from_millis(100);
-/// A proposal of the node itself is given up after this long.
+/// The longest that a smaller entry waits. With a longer round trip, several small entries are in
+/// flight.
+pub const SMALL_ENTRY_LINGER: Duration = Duration::from_millis(20);
+/// How often a leader with queued appends checks whether it still leads.
+pub const LEADERSHIP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Timeout of a proposal that the node itself makes.
 pub const PROPOSAL_MAX: Duration = Duration::from_secs(5);
 
 // Read index.
 
-/// Questions to one node, of all groups, that wait to be sent; more are not asked.
+/// Leadership confirmation requests queued for one peer, over all groups; further ones are not
+/// sent.
 pub const CONFIRMATIONS_QUEUED_MAX: usize = 1_024;
-/// Questions in one message.
+/// Confirmation requests in one message.
 pub const CONFIRMATIONS_AT_ONCE: usize = 64;
-/// A leader that has no majority's confirmation by then sends heartbeats.
+/// A leader without a majority's confirmation after this long falls back to Raft heartbeats.
 pub const CONFIRMATION_MAX: Duration = Duration::from_millis(500);
-/// It asks more replicas than it needs once the others have kept it waiting for this long: ten
-/// times what they take.
+/// After this long, ten times the usual latency, the leader hedges by contacting more replicas than
+/// a majority needs.
 pub const CONFIRMATION_HEDGE: Duration = Duration::from_millis(2);
-/// One question for the read index is given up after this long, and asked again.
+/// Timeout of one read index request, which is then retried.
 pub const READ_INDEX_MAX: Duration = Duration::from_millis(1_500);
-/// Pause before it is asked again while leadership is unclear.
+/// The pause before that retry while the leader is unknown.
 pub const READ_INDEX_RETRY: Duration = Duration::from_millis(20);
 
 // Liveness.
 
-/// Between two beats of a pair of nodes.
+/// The interval of node heartbeats between each pair of nodes.
 pub const NODE_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
-/// A beat is given up after this long. Silence counts, not the error.
+/// Timeout of a node heartbeat. Failure detection uses the time since the last response, not this
+/// error.
 pub const NODE_HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(1_000);
-/// After a refused beat the next follows sooner: two refusals make a node dead.
+/// The shorter interval after a refused connection: two refusals mark a node as dead.
 pub const NODE_HEARTBEAT_RETRY: Duration = Duration::from_millis(20);
 const _: () = assert!(CONNECT_AGAIN_IN_LINE.as_millis() < NODE_HEARTBEAT_RETRY.as_millis());
-/// Moments remembered per group for telling a follower's lag: 3 s of beats.
-pub const LAG_MOMENTS_MAX: usize = 32;
-/// A lag beyond this is told as not known. A bounded read that would allow it asks the leader.
-pub const LAG_TOLD_MAX: Duration = Duration::from_secs(10);
-/// Nodes remembered that ask this one though it does not know them.
-pub const UNAUTHENTICATED_MAX: usize = 64;
-/// Nodes named as unreachable in one beat.
+/// Commit index samples kept per group to compute a follower's lag: 3 s of node heartbeats.
+pub const LAG_SAMPLES_MAX: usize = 32;
+/// A greater lag is reported as unknown. A bounded read that would allow it uses the read index.
+pub const LAG_REPORTED_MAX: Duration = Duration::from_secs(10);
+/// Nodes remembered that send heartbeats to this one but are not known as members.
+pub const UNKNOWN_PEERS_MAX: usize = 64;
+/// Nodes listed as unreachable in one node heartbeat.
 pub const UNREACHABLE_MAX: usize = 64;
-/// How often the groups are looked after.
+/// How often the failover monitor checks all local replicas.
 pub const FAILOVER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// A group in which nothing happened for so long is parked.
+/// A group that is idle for this long is quiesced.
 pub const QUIESCE_AFTER_MS: u64 = 5_000;
-/// A group that was just opened waits so long for word of a leader before it elects one.
+/// How long a replica without a known leader, as after opening, waits before it starts an election.
 pub const LEADERLESS_GRACE: Duration = Duration::from_millis(400);
-/// Each further replica waits so much longer, so that they do not split the vote.
+/// The additional wait of each further replica, which avoids split votes.
 pub const ELECTION_SPREAD: Duration = Duration::from_millis(200);
-/// An election over a dead leader that is undecided after this long was lost by a split vote, most
-/// likely: a vote is a synced write and a round trip.
+/// A takeover election that is undecided after this long has probably split the vote: a vote takes
+/// one synced write and a round trip.
 pub const ELECTION_DECIDED_WITHIN: Duration = Duration::from_millis(50);
-/// An election that came to nothing is called again after this long or up to twice that, then
-/// after twice as long, [`ELECTION_DOUBLINGS`] times. Milliseconds.
-pub const ELECTION_AGAIN_MS: u64 = 200;
+/// A failed election is retried after one to two times this many milliseconds. The delay doubles up
+/// to [`ELECTION_DOUBLINGS`] times.
+pub const ELECTION_RETRY_MS: u64 = 200;
 /// How often the wait for the next election is doubled.
 pub const ELECTION_DOUBLINGS: u32 = 3;
-/// Retention goes by a clock that is no further than this from a majority's.
+/// Retention runs only if the node's clock is within this many milliseconds of a majority's.
 pub const CLOCK_SKEW_MAX_MS: u64 = 10_000;
 
 // Opening replicas.
 
-/// Replicas opened at once by what the disk has; each reads little.
+/// Replicas opened concurrently from the local disk alone; each reads little.
 pub const OPENINGS_MAX: usize = 16;
-/// Replicas opened at once with entries of other nodes. Those that need them wait for each other,
-/// and nobody waits for them.
+/// Replicas opened concurrently with repair from peers. They never delay intact replicas.
 pub const REPAIRING_OPENINGS_MAX: usize = 4;
-/// One attempt to open a replica is given up after this long, so that others have their turn. What
-/// was repaired by then stays repaired.
+/// Timeout of one attempt to open a replica, so that others get their turn. Entries repaired by
+/// then stay repaired.
 pub const OPEN_ATTEMPT_MAX: Duration = Duration::from_secs(30);
-/// Least and greatest pause before a replica that did not open is opened again.
+/// Minimum and maximum backoff before a replica that failed to open is retried.
 pub const OPEN_PAUSE_MIN: Duration = Duration::from_secs(1);
 /// See [`OPEN_PAUSE_MIN`].
 pub const OPEN_PAUSE_MAX: Duration = Duration::from_secs(60);
-/// Attempts after which a damaged replica counts as lost. The first asks no other node, and others
-/// may just be starting too.
+/// Failed attempts before a damaged replica may be replaced. The first contacts no peer, and peers
+/// may still be starting.
 pub const OPEN_ATTEMPTS_MIN: u32 = 3;
 /// A damaged replica that stays closed so long is reported as an error.
 pub const OPEN_ALARM_AFTER: Duration = Duration::from_secs(120);
-/// A replica that ends sooner after it was opened did not really open.
-pub const OPEN_LASTS: Duration = Duration::from_secs(120);
-/// A starting node waits so long for its replicas before it says that it has started.
+/// A replica that stops sooner than this after opening counts as having failed to open.
+pub const OPEN_STABLE_AFTER: Duration = Duration::from_secs(120);
+/// How long a starting node waits for its replicas before it reports that it has started.
 pub const OPEN_AT_START_MAX: Duration = Duration::from_secs(10);
 
-// Membership and upkeep.
+// Membership and maintenance.
 
-/// How often a node compares what it hosts with the metadata, beside every change of it.
+/// How often a node reconciles its replicas with the metadata, in addition to every change.
 pub const RECONCILE_INTERVAL: Duration = Duration::from_millis(1_000);
-/// The same while a group that the node leads is being moved: its next step waits only for a
-/// replica to catch up.
+/// The interval while a group that the node leads is being moved, since the next step waits only
+/// for a replica to catch up.
 pub const RECONCILE_MOVING: Duration = Duration::from_millis(200);
-/// Replicas deleted at once; each ends with a synced write and a command of the metadata, which
-/// they share. More than most topics have partitions on a node.
+/// Replicas deleted concurrently, so that they share synced writes and metadata proposals. More
+/// than most topics have partitions on one node.
 pub const DELETIONS_AT_ONCE: usize = 64;
-/// A founder that is not the first waits so long for the first one to found the group.
+/// How long the other founders wait for the first one to initialize a group.
 pub const FIRST_FOUNDER_TIMEOUT: Duration = Duration::from_secs(3);
-/// A node is asked who it is, and given up, within this time.
-pub const HELLO_MAX: Duration = Duration::from_secs(2);
+/// Timeout of a `Hello` request.
+pub const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 /// Coordinator groups of a new cluster.
 pub const COORDINATORS: u32 = 4;
-/// A drained node looks so often for leaderships that it has got.
-pub const DRAIN_LOOK: Duration = Duration::from_millis(200);
-/// Groups that a drained node hands over at once. Each stands still for a few milliseconds.
+/// How often a drained node checks for leaderships to transfer.
+pub const DRAIN_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Concurrent leadership transfers of one node. Each pauses its group for a few milliseconds.
 pub const HAND_OVERS_AT_ONCE: usize = 8;
-/// Proposals of a group are held back for so long at most, for its next leader to catch up, and
-/// as long again for its election.
+/// How long a transfer holds back proposals while the target catches up, and again for its
+/// election.
 pub const HAND_OVER_HOLD: Duration = Duration::from_millis(100);
-/// A handed over group is waited for so long, until this replica knows that it leads no more.
+/// How long a transfer waits for the local replica to step down.
 pub const HAND_OVER_SEEN_MAX: Duration = Duration::from_millis(1_000);
-/// Groups of which a replica is moved at one time, in the whole cluster. Each reads its log on one
-/// node and writes it on another, beside what clients append.
+/// Concurrent replica moves in the whole cluster. Each reads a log on one node and writes it on
+/// another, on top of the clients' load.
 pub const MOVES_AT_ONCE: usize = 4;
-/// A node that is asked what it has is given up after this long.
+/// Timeout for a peer's node report.
 pub const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Looks at the log writer, one each [`MAINTENANCE_INTERVAL`], that are remembered: a minute.
+/// Samples of the log writer's statistics that are kept, one each [`MAINTENANCE_INTERVAL`]: a
+/// minute.
 pub const SYNCS_REMEMBERED: usize = 60;
 /// Nodes named in one request to place replicas: more than any group has.
 pub const PLACES_MAX: usize = 64;
-/// Names of groups in one answer about a node; the rest are counted.
+/// Group names in one response about a node; the rest are only counted.
 pub const NAMES_TOLD_MAX: usize = 10;
 /// Producer ids that a node takes from the metadata at once.
 pub const PRODUCER_IDS_TAKEN: u32 = 1_000;
-/// How often a coordinator's leader looks for sessions that have ended and for new topics.
-pub const GROUPS_LOOK: Duration = Duration::from_millis(250);
-/// A majority's word that this node leads a coordinator is asked for again after this long, before
-/// heartbeats are answered from memory.
+/// How often a coordinator's leader checks for expired sessions and topic changes.
+pub const GROUPS_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a majority's confirmation lets a coordinator's leader serve heartbeats from memory.
 pub const GROUPS_LEAD_CONFIRMED: Duration = Duration::from_millis(1_000);
-/// How often a coordinator's leader looks for groups whose offsets expire.
+/// How often a coordinator's leader checks for groups whose offsets expire.
 pub const OFFSETS_EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Least time between two warnings in the log about a full table of groups.
 pub const TABLE_FULL_LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// How long the first member of a classic group waits for others, and again after each that came.
-/// Kafka takes 3 s; a second is enough for processes that are started together, and whoever tries a
-/// consumer in a shell does not wonder.
+/// How long a classic group's first join round waits for more members, extended by each that joins.
+/// Kafka uses 3 s; a second is enough for processes started together, and keeps a console consumer
+/// responsive.
 pub const CLASSIC_FIRST_DELAY_MS: u64 = 1_000;
-/// How long a new member of a classic group may wait for the others, as in Kafka: it is not heard
-/// meanwhile, and may have gone.
+/// How long a new member of a classic group may wait for its join round, as in Kafka. It sends no
+/// heartbeats meanwhile, and may be gone.
 pub const CLASSIC_NEWCOMER_MS: u64 = 5 * 60 * 1_000;
-/// Session time-out of Kafka clients that leave sharing to the coordinator, which can't name one:
-/// 45 s, as in Kafka. A client that waits for the answer of a node that is gone notices after 30 s.
+/// Session timeout of KIP-848 consumers, which cannot choose one: 45 s, as in Kafka. A client that
+/// waits for a dead node's response notices after 30 s.
 pub const KAFKA_SESSION_MS: u32 = 45_000;
-/// Pause between the heartbeats of such a client, as in Kafka. librdkafka waits no longer than that
-/// for the answer to one.
+/// Heartbeat interval of KIP-848 consumers, as in Kafka. librdkafka also uses it as the timeout of
+/// a heartbeat.
 pub const KAFKA_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
-/// The same while partitions are on their way to it or from it: its heartbeats don't wait for news.
+/// The interval while the consumer's assignment is changing: its heartbeats do not long-poll.
 pub const KAFKA_HEARTBEAT_INTERVAL_MOVING: Duration = Duration::from_secs(2);
-/// Patterns of Kafka clients whose topics are remembered until the metadata changes.
+/// Subscription patterns whose matching topics are cached until the metadata changes.
 pub const TOPIC_PATTERNS_KEPT_MAX: usize = 1_000;
 /// Memory of one such pattern, compiled (256 KiB): the time to match a name grows with it.
 pub const TOPIC_PATTERN_COMPILED_BYTES_MAX: usize = 256 << 10;
-/// Longest time that a heartbeat of a group's member waits for news. Below what proxies call a dead
-/// connection.
+/// Maximum time that a member's heartbeat waits for a change. Below the idle timeouts of proxies.
 pub const GROUP_HEARTBEAT_WAIT_MAX: Duration = Duration::from_secs(10);
-/// Pause between heartbeats that do not wait, at most; a third of the session time-out if less.
+/// Maximum interval of heartbeats that do not wait; a third of the session timeout if that is less.
 pub const GROUP_HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(3);
-/// Session time-out of a member that names none: 10 s, for a crash to be noticed before a person
-/// wonders.
+/// Default session timeout of a member: 10 s, so that a crash is noticed quickly.
 pub const GROUP_SESSION_DEFAULT_MS: u32 = 10_000;
-/// Rebalance time-out of a member that names none: 5 min, as in Kafka.
+/// Default rebalance timeout of a member: 5 min, as in Kafka.
 pub const GROUP_REBALANCE_DEFAULT_MS: u32 = 5 * 60 * 1_000;
-/// Once a disk is below its reserve, appends go on when this part of the reserve more is free: a
-/// sixth, more than the next write-ahead log will take.
+/// Once a disk is below its reserve, appends resume when the reserve plus this fraction of it is
+/// free: a sixth, more than the next write-ahead log needs.
 pub const DISK_RESERVE_STEP: u64 = 6;
-/// Between two looks at the disk.
+/// How often free disk space is checked and the log writer's statistics are sampled.
 pub const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
-/// Between two looks at what retention lets go of.
+/// How often retention runs.
 pub const RETENTION_INTERVAL: Duration = Duration::from_secs(5);
-/// A fresh node that was told whom to join asks again after this long.
+/// The interval between a node's attempts to contact its `--join` nodes.
 pub const JOIN_RETRY: Duration = Duration::from_millis(500);
-/// A node that does not serve yet looks again after this long whether it can.
-pub const READINESS_LOOK: Duration = Duration::from_secs(1);
-/// A node that hears that it was removed goes on for so long before it ends.
+/// How long one readiness check waits for membership or fresh metadata.
+pub const READINESS_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a node keeps running, and voting, after it learns that it was removed.
 pub const REMOVED_VOTES_ON: Duration = Duration::from_secs(2);
-/// Pause before it looks again, where the look ended early.
-pub const READINESS_AGAIN: Duration = Duration::from_millis(100);
-/// What a starting node waits for is logged once it has waited so long.
-pub const WAITS_TOLD_AFTER: Duration = Duration::from_secs(3);
+/// The pause between two readiness checks of a member.
+pub const READINESS_RETRY: Duration = Duration::from_millis(100);
+/// A starting node logs why it is not ready only after this long.
+pub const NOT_READY_LOG_AFTER: Duration = Duration::from_secs(3);

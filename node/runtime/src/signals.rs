@@ -1,7 +1,7 @@
-//! What signals do to the process: some end it in order, the others do nothing.
+//! Signal handling: some signals shut the node down gracefully, and the others are ignored.
 //!
-//! Left alone, most signals would kill it, which is a crash: the others take its groups over only
-//! when they notice. docs/operating/configuration.md has the table for operators.
+//! By default most signals would kill the process, and its groups would have no leader until the
+//! peers detect the crash. docs/operating/configuration.md has the table for operators.
 
 use std::io;
 
@@ -9,20 +9,20 @@ use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-/// Whoever sends one of these wants the process to end.
-const ENDING: [(Signal, &str); 5] = [
+/// Signals that request a shutdown.
+const TERMINATING: [(Signal, &str); 5] = [
     (Signal::TERM, "SIGTERM"),
     (Signal::INT, "SIGINT"),
     (Signal::QUIT, "SIGQUIT"),
     // The power is about to fail; also how LXC stops a container.
     (Signal::POWER, "SIGPWR"),
-    // The processor time that the process was allowed is used up.
+    // The process has reached its CPU time limit.
     (Signal::XCPU, "SIGXCPU"),
 ];
 
-/// Log rotation, closed terminals, timers and profilers send these. A write past the greatest size
-/// of a file (SIGXFSZ) also fails, and that is heard. SIGPIPE does nothing in any Rust program.
-const IDLE: [(Signal, &str); 9] = [
+/// Signals from log rotation, closed terminals, timers and profilers. A write beyond the file size
+/// limit (SIGXFSZ) also returns an error, which is handled. Rust programs ignore SIGPIPE anyway.
+const IGNORED: [(Signal, &str); 9] = [
     (Signal::HUP, "SIGHUP"),
     (Signal::USR1, "SIGUSR1"),
     (Signal::USR2, "SIGUSR2"),
@@ -34,18 +34,18 @@ const IDLE: [(Signal, &str); 9] = [
     (Signal::XFSZ, "SIGXFSZ"),
 ];
 
-/// The name of every signal that shall end the process, from now on. Two are enough: the second one
-/// ends it at once.
+/// Installs the handlers, and returns the names of the shutdown signals as they arrive. A capacity
+/// of two is enough: the second signal ends the process at once.
 pub fn listen() -> io::Result<mpsc::Receiver<&'static str>> {
     let (sender, receiver) = mpsc::channel(2);
-    for (kind, name) in ENDING {
+    for (kind, name) in TERMINATING {
         let mut arrived = signal(SignalKind::from_raw(kind.as_raw()))?;
         let sender = sender.clone();
         drop(tokio::spawn(async move {
             while arrived.recv().await.is_some() && sender.send(name).await.is_ok() {}
         }));
     }
-    for (kind, name) in IDLE {
+    for (kind, name) in IGNORED {
         let mut arrived = signal(SignalKind::from_raw(kind.as_raw()))?;
         drop(tokio::spawn(async move {
             while arrived.recv().await.is_some() {

@@ -1,8 +1,8 @@
 //! The log of the process: `tracing` events on standard error, as text or as JSON.
 //!
-//! Installed once, by `main`. Everything else only emits events; tests and simulations install
-//! what they like. Also here: a panic anywhere ends the process. A task that died alone would
-//! leave a node that answers its peers and does nothing, which is worse than one that is gone.
+//! `main` installs the subscriber once; tests and simulations install their own. Also here: the
+//! panic hook, which aborts the process. If only the task died, the node could keep responding to
+//! its peers without making progress, which is worse than a crash.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, IsTerminal, Write as _};
@@ -19,7 +19,7 @@ pub enum TelemetryError {
     /// See [`log_filter`].
     #[error("log-level: {0}")]
     Level(#[from] LogFilterError),
-    /// Somebody has set up a log before.
+    /// A subscriber is already installed.
     #[error(transparent)]
     Installed(#[from] TryInitError),
 }
@@ -40,18 +40,18 @@ pub fn install(config: &LogConfig) -> Result<(), TelemetryError> {
     Ok(())
 }
 
-/// Logs why the process ends. Where the log leaves errors out, they are printed: nobody should have
-/// to guess.
+/// Logs why the process exits. If the log filter hides errors, prints the reason to standard error
+/// instead.
 pub fn last_words(words: &str) {
     if tracing::enabled!(target: "quipud", tracing::Level::ERROR) {
         tracing::error!(target: "quipud", "{words}");
     } else {
-        // Nobody may read it.
+        // Ignore errors: standard error may be closed.
         let _ = writeln!(io::stderr(), "quipud: {words}");
     }
 }
 
-/// Makes every panic of this process, in whatever task or thread, log itself and abort.
+/// Makes a panic in any task or thread log its message and abort the process.
 pub fn abort_on_panic() {
     panic::set_hook(Box::new(|panic| {
         if quipu_cel::catches_panics() {
@@ -84,7 +84,7 @@ mod tests {
 
     use super::*;
 
-    /// What was logged.
+    /// Captures the log output.
     #[derive(Clone, Default)]
     struct Log(Arc<Mutex<Vec<u8>>>);
 
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn what_openraft_answers_as_well_as_logs_is_not_logged() {
+    fn errors_that_openraft_also_returns_are_not_logged() {
         let log = Log::default();
         let lines = tracing_subscriber::fmt()
             .with_env_filter(log_filter("info").expect("well-formed"))

@@ -1,10 +1,10 @@
-//! What this build is: its version, and the feature levels it speaks.
+//! This build's version and the feature levels that it supports.
 
 use node_core::features::{FeatureLevel, FeatureRange, LEVELS, SUPPORTED};
 use node_core::ids::{InvalidName, NodeVersion};
 
-/// Version of the crate, and whether bugs were built in on purpose. A node of the bug zoo loses
-/// data, so whoever looks at it must see what it is.
+/// The crate's version, with a suffix in builds with planted bugs. Such a node loses data, so it
+/// must be recognizable.
 pub const VERSION: &str = if BUG_ZOO {
     concat!(env!("CARGO_PKG_VERSION"), "-bug-zoo")
 } else {
@@ -14,23 +14,23 @@ pub const VERSION: &str = if BUG_ZOO {
 /// Whether this build has the planted bugs that the simulator must catch.
 pub const BUG_ZOO: bool = cfg!(quipu_zoo);
 
-/// For tests of upgrades: the release that `quipud` shall act as, such as `0.1`. Not a setting,
-/// and in no help: nobody should run a node so.
+/// For upgrade tests: the environment variable with the release that `quipud` acts as, such as
+/// `0.1`. It is deliberately not a setting, and is in no help text.
 pub const ACT_AS_VARIABLE: &str = "QUIPU_ACT_AS";
 
-/// What a node says it is, and keeps to.
+/// The release that a node announces and behaves as.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Release {
-    /// Version of the build, as people know it.
+    /// The version of the build, such as "0.2.0".
     pub build: String,
-    /// The feature levels it speaks.
+    /// The feature levels that the node supports.
     pub levels: FeatureRange,
 }
 
 /// There is no such release in [`LEVELS`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{ACT_AS_VARIABLE}: no release {0:?} is known to this build")]
-pub struct UnknownRelease(String);
+pub struct UnknownReleaseError(String);
 
 impl Default for Release {
     /// This build.
@@ -40,19 +40,19 @@ impl Default for Release {
 }
 
 impl Release {
-    /// An earlier release, as far as a cluster can tell: it announces that version, and refuses
-    /// what is of a later level.
+    /// Acts as an earlier release: announces its version, and rejects commands of later feature
+    /// levels.
     ///
     /// # Errors
     /// If this build knows no such release.
-    pub fn acting_as(release: &str) -> Result<Self, UnknownRelease> {
+    pub fn acting_as(release: &str) -> Result<Self, UnknownReleaseError> {
         let notes = LEVELS.iter().rfind(|notes| notes.release == release);
-        let notes = notes.ok_or_else(|| UnknownRelease(release.to_owned()))?;
+        let notes = notes.ok_or_else(|| UnknownReleaseError(release.to_owned()))?;
         let levels = FeatureRange { min: FeatureLevel::FIRST, max: notes.level };
         Ok(Self { build: format!("{release}.0"), levels })
     }
 
-    /// How it stands in the metadata.
+    /// The version as recorded in the metadata.
     ///
     /// # Errors
     /// If the build's version is none that a cluster takes.

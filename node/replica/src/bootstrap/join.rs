@@ -1,9 +1,8 @@
-//! Joining a cluster that is there already: the node that joins, and the member that takes it in.
+//! Joining an existing cluster: both the joining node's side and the admitting member's.
 //!
-//! Also here: how a member finds the others again after both have moved, and what a node that does
-//! not serve yet waits for, in its log, at `/readyz` and in its health.
+//! Also here: how a member rediscovers its peers after all addresses have changed, and the
+//! readiness message shown in the log, at `/readyz` and in health checks.
 
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,92 +22,95 @@ use node_runtime::limits;
 use node_storage::identity::IdentityError;
 use node_storage::{Durability, WriteBatch, manifest};
 
-/// Nodes named in the reason for which a node waits; there may be 64.
-const NAMED_MAX: usize = 5;
+/// Join errors included in the readiness message; `--join` may list 64 nodes.
+const JOIN_ERRORS_SHOWN_MAX: usize = 5;
 
-/// A member gives up this much earlier than the joining node, so that its reason arrives.
-const ANSWER_MARGIN: Duration = Duration::from_secs(1);
+/// The admitting member times out this much earlier than the joining node, so that its error still
+/// arrives.
+const RESPONSE_MARGIN: Duration = Duration::from_secs(1);
 
-/// The result of asking one node to take this one in.
-enum Asked {
+/// The result of one attempt to join through one node.
+enum JoinOutcome {
     Joined,
-    /// That node belongs to no cluster.
+    /// The contacted node belongs to no cluster.
     NoCluster,
-    /// Another data directory keeps this node's id, for this reason.
+    /// Another data directory holds this node's id; the text explains why it is not replaced.
     LabelHeld(String),
 }
 
 impl ClusterBootstrap {
-    /// Asks the configured nodes to take this one in, until one does or it is adopted otherwise.
-    /// A node that belongs to a cluster already makes sure that it is theirs, and has them tell
-    /// where they are, until it serves.
+    /// Contacts the `--join` nodes until one admits this node or it adopts a cluster by
+    /// `InitCluster`. Then, until the node is ready, checks that they belong to the same cluster
+    /// and learns peer addresses from them.
     pub async fn join(&self) -> Result<(), BootstrapError> {
         while self.member().is_none() {
-            let mut no_help = Vec::new();
+            let mut join_errors = Vec::new();
             for address in &self.node_ctx.config.join {
                 match self.join_at(&address.to_string()).await {
-                    Ok(Asked::Joined) => break,
-                    Ok(Asked::NoCluster) => {}
-                    Ok(Asked::LabelHeld(why)) => {
-                        no_help = vec![why];
+                    Ok(JoinOutcome::Joined) => break,
+                    Ok(JoinOutcome::NoCluster) => {}
+                    Ok(JoinOutcome::LabelHeld(why)) => {
+                        join_errors = vec![why];
                         break;
                     }
-                    // Only another build can: asking again would never end.
+                    // Only another build could join, so retrying is pointless.
                     Err(failure @ BootstrapError::LevelNotSupported { .. }) => return Err(failure),
-                    Err(failure) => no_help.push(in_short(&failure)),
+                    Err(failure) => join_errors.push(short_message(&failure)),
                 }
             }
-            self.note_no_help(no_help);
+            self.set_join_errors(join_errors);
             let mut member = self.watch();
             drop(tokio::time::timeout(limits::JOIN_RETRY, member.wait_for(Option::is_some)).await);
         }
         match self.member() {
-            Some(member) => self.find_again(&member).await,
+            Some(member) => self.rediscover_peers(&member).await,
             None => Ok(()),
         }
     }
 
-    /// Goes on until this node serves. If it was removed before it had any metadata, only these
-    /// nodes can tell it. If all nodes have moved, only these know where the others are.
-    async fn find_again(&self, member: &Member) -> Result<(), BootstrapError> {
+    /// Polls the `--join` nodes until this node is ready. Only they can report that it was removed
+    /// before it had any metadata, or where its peers are after all nodes have moved.
+    async fn rediscover_peers(&self, member: &Member) -> Result<(), BootstrapError> {
         let mut readiness = self.readiness.subscribe();
         while *readiness.borrow_and_update() != Readiness::Ready {
             let asked = self.node_ctx.config.join.iter().map(|address| async {
                 let link = self.node_ctx.peers.link_to(&address.to_string());
-                let hello = link.hello(limits::HELLO_MAX).await;
+                let hello = link.hello(limits::HELLO_TIMEOUT).await;
                 (link, hello)
             });
-            let answers = join_all(asked).await;
+            let responses = join_all(asked).await;
             let own = member.cluster_id();
-            let mut hellos = answers.iter().filter_map(|(_, hello)| hello.as_ref().ok());
+            let mut hellos = responses.iter().filter_map(|(_, hello)| hello.as_ref().ok());
             let is_confirmed = hellos.any(|hello| {
                 uuid_of(&hello.cluster_id) == Some(own.0)
                     && uuid_of(&hello.node_uuid) != Some(self.node_ctx.me.0)
             });
-            let mut no_help = Vec::new();
-            for (link, hello) in answers {
+            let mut join_errors = Vec::new();
+            for (link, hello) in responses {
                 let theirs = hello.as_ref().ok().and_then(|hello| uuid_of(&hello.cluster_id));
                 match (hello, theirs.map(ClusterId).filter(|theirs| *theirs != own)) {
-                    // A stale name, or a node that has formed a cluster on an empty directory.
+                    // A stale address, or a node that formed its own cluster on an empty directory.
                     (_, Some(other)) if is_confirmed => {
-                        no_help.push(format!("{} belongs to cluster {other}", link.address()));
+                        join_errors.push(format!("{} belongs to cluster {other}", link.address()));
                     }
                     (_, Some(expected)) => {
                         return Err(IdentityError::OtherCluster { found: own, expected }.into());
                     }
-                    (Ok(hello), None) => self.hear_hello(member, &link, hello).await?,
-                    (Err(error), None) => no_help.push(in_short(&unreachable(&link, &error))),
+                    (Ok(hello), None) => self.handle_hello(member, &link, hello).await?,
+                    (Err(error), None) => {
+                        join_errors.push(short_message(&unreachable(&link, &error)))
+                    }
                 }
             }
-            self.note_no_help(no_help);
+            self.set_join_errors(join_errors);
             let ready = readiness.wait_for(|readiness| *readiness == Readiness::Ready);
             drop(tokio::time::timeout(limits::JOIN_RETRY, ready).await);
         }
         Ok(())
     }
 
-    /// What a node that this one was told to join says of itself.
-    async fn hear_hello(
+    /// Learns the feature level and peer addresses from the `Hello` response of a `--join` node.
+    async fn handle_hello(
         &self,
         member: &Member,
         link: &PeerLink,
@@ -116,20 +118,21 @@ impl ClusterBootstrap {
     ) -> Result<(), BootstrapError> {
         let theirs = uuid_of(&hello.cluster_id).map(ClusterId);
         if let (Some(_), Ok(finalized @ 1..)) = (theirs, u16::try_from(hello.level)) {
-            self.keep_level(FeatureLevel(finalized)).await?;
+            self.persist_level(FeatureLevel(finalized)).await?;
         }
         let is_other = hello.node_uuid.as_ref() != self.node_ctx.me.0.as_bytes();
         if theirs.is_some() && is_other {
-            self.ask_beats_of(&hello.node_uuid, &hello.address);
+            self.watch_peer(&hello.node_uuid, &hello.address);
             for other in hello.members.iter().take(NODES_MAX) {
-                // What it answers itself goes before what others say of it.
+                // Use a second-hand address only for a node that does not respond.
                 let node = uuid_of(&other.node_uuid).map(NodeUuid);
                 if node.is_some_and(|node| member.liveness().was_found_dead(node)) {
-                    self.ask_beats_of(&other.node_uuid, &other.address);
+                    self.watch_peer(&other.node_uuid, &other.address);
                 }
             }
             if member.awaits_first_metadata() {
-                // It was taken in, and nobody has reached it since: perhaps its address was wrong.
+                // This node was admitted but never contacted since. Its address may have been
+                // wrong, so register it again.
                 let joined = link.join(self.join_request(hello.cluster_id), limits::PROPOSAL_MAX);
                 if let Err(failure) = joined.await {
                     tracing::debug!(%failure, "the cluster was not told where this node is");
@@ -150,31 +153,35 @@ impl ClusterBootstrap {
             cluster_id,
             version: self.version(),
             defers_replacement: self.defers_replacement(),
-            replaces: self.node_ctx.config.replaces.map_or_else(Bytes::new, |it| bytes_of(it.0)),
+            replaces: self
+                .node_ctx
+                .config
+                .replaces
+                .map_or_else(Bytes::new, |node| bytes_of(node.0)),
         }
     }
 
-    async fn join_at(&self, address: &str) -> Result<Asked, BootstrapError> {
+    async fn join_at(&self, address: &str) -> Result<JoinOutcome, BootstrapError> {
         let link = self.node_ctx.peers.link_to(address);
-        let hello = link.hello(limits::HELLO_MAX).await;
+        let hello = link.hello(limits::HELLO_TIMEOUT).await;
         let hello = hello.map_err(|error| unreachable(&link, &error))?;
         if hello.cluster_id.is_empty() {
-            return Ok(Asked::NoCluster);
+            return Ok(JoinOutcome::NoCluster);
         }
         let finalized = u16::try_from(hello.level).map_or(FeatureLevel(0), FeatureLevel);
         if finalized.0 > 0 {
             self.check_supported(finalized)?;
         }
         if !hello.checks_replacements
-            && self.defers_at_older(&link).await.map_err(|error| unreachable(&link, &error))?
+            && self.must_defer_join(&link).await.map_err(|error| unreachable(&link, &error))?
         {
             let reserved = BootstrapError::LabelReserved { label: self.node_ctx.label.0 };
-            return Ok(Asked::LabelHeld(reserved.to_string()));
+            return Ok(JoinOutcome::LabelHeld(reserved.to_string()));
         }
         let joined = link.join(self.join_request(hello.cluster_id), limits::PROPOSAL_MAX).await;
         let response = match joined {
             Err(PeerError::Refused { code: LABEL_HELD, reason, .. }) => {
-                return Ok(Asked::LabelHeld(reason));
+                return Ok(JoinOutcome::LabelHeld(reason));
             }
             other => other.map_err(|error| unreachable(&link, &error))?,
         };
@@ -182,19 +189,20 @@ impl ClusterBootstrap {
         let cluster = cluster.ok_or(BootstrapError::Malformed("cluster id"))?;
         let joined = self.adopt_joined(cluster, response.metadata_replica).await?;
         if finalized.0 > 0 {
-            // BEFORE any metadata arrive: an older build that starts here can't apply them.
-            self.keep_level(finalized).await?;
+            // Store the level BEFORE any metadata arrives: an older build started on this directory
+            // could not apply it.
+            self.persist_level(finalized).await?;
         }
         self.become_member(joined).await?;
         for member in &response.members {
-            self.ask_beats_of(&member.node_uuid, &member.address);
+            self.watch_peer(&member.node_uuid, &member.address);
         }
-        Ok(Asked::Joined)
+        Ok(JoinOutcome::Joined)
     }
 
-    /// Asks another member how this node stands, though no metadata here may name it yet: a node
-    /// that is removed before anybody has sent it some hears of that in no other way.
-    fn ask_beats_of(&self, node_uuid: &[u8], address: &str) {
+    /// Starts node heartbeats to a member that the local metadata may not list yet. This is the
+    /// only way for a node to learn that it was removed before it received any metadata.
+    fn watch_peer(&self, node_uuid: &[u8], address: &str) {
         let node = uuid_of(node_uuid).map(NodeUuid).filter(|node| *node != self.node_ctx.me);
         if let (Some(node), Some(member)) = (node, self.member()) {
             self.node_ctx.peers.set_told(node, address);
@@ -202,8 +210,8 @@ impl ClusterBootstrap {
         }
     }
 
-    /// Keeps the cluster that took this node in. Refused where it has adopted another one
-    /// meanwhile: what a node once adopted it keeps for ever.
+    /// Stores the cluster that admitted this node. Fails if the node has adopted a different
+    /// cluster meanwhile, because adoption is permanent.
     async fn adopt_joined(
         &self,
         cluster: ClusterId,
@@ -233,9 +241,9 @@ impl ClusterBootstrap {
     }
 }
 
-/// What a member does.
+/// The admitting member's side.
 impl ClusterBootstrap {
-    /// Takes a fresh node into the cluster. One with the label of a dead node may replace it.
+    /// Admits a fresh node to the cluster. A node with the label of a dead node may replace it.
     pub async fn take_in(
         &self,
         request: &pb::JoinRequest,
@@ -247,21 +255,24 @@ impl ClusterBootstrap {
             let address = self.node_ctx.config.advertise.to_string();
             return Err(BootstrapError::OtherCluster { address, cluster: member.cluster_id() });
         }
-        let (uuid, label) = (NodeUuid(uuid), asked.node_id);
+        let uuid = NodeUuid(uuid);
+        let label = asked.node_id;
         let node = node_spec(uuid, label, &asked.address, &request.version);
         let node = node.ok_or(BootstrapError::Malformed("address or version"))?;
         let deadline = Instant::now() + limits::PROPOSAL_MAX;
         self.check_address(uuid, label, asked.address.clone()).await?;
-        let metadata = member.fresh_metadata(deadline - ANSWER_MARGIN).await;
+        let metadata = member.fresh_metadata(deadline - RESPONSE_MARGIN).await;
         let metadata = metadata
-            .map_err(|_| BootstrapError::NoMetadataLeader { why: member.lacks_metadata() })?;
+            .map_err(|_| BootstrapError::NoMetadataLeader { why: member.why_not_ready() })?;
         let holder = metadata.node_by_label(node.label).map(|(holder, _)| holder);
-        let dead = holder.filter(|it| *it != uuid && member.liveness().was_found_dead(*it));
+        let dead =
+            holder.filter(|holder| *holder != uuid && member.liveness().was_found_dead(*holder));
         if let Some(dead) = dead {
-            replacement::check(&member, &metadata, (label, dead), request).await?;
+            replacement::check(&member, &metadata, label, dead, request).await?;
         }
         let replaces_dead = dead.is_some();
-        let (build, supported) = (node.version.build().to_owned(), node.version.levels());
+        let build = node.version.build().to_owned();
+        let supported = node.version.levels();
         let command = MetadataCommand::RegisterNode(RegisterNode { node, replaces_dead });
         match member.propose(command, deadline).await? {
             MetadataOutcome::NodeAdded
@@ -296,7 +307,7 @@ impl ClusterBootstrap {
         })
     }
 
-    /// Makes sure that `node` and no other answers at the address that it gives.
+    /// Checks that the node responding at `address` is `node`.
     pub(super) async fn check_address(
         &self,
         node: NodeUuid,
@@ -304,7 +315,7 @@ impl ClusterBootstrap {
         address: String,
     ) -> Result<(), BootstrapError> {
         let link = self.node_ctx.peers.link_to(&address);
-        let reason = match link.hello(limits::HELLO_MAX).await {
+        let reason = match link.hello(limits::HELLO_TIMEOUT).await {
             Ok(hello) if hello.node_uuid.as_ref() == node.0.as_bytes() => return Ok(()),
             Ok(_) => link.answered_by_another().reason(),
             Err(error) => error.reason(),
@@ -313,16 +324,17 @@ impl ClusterBootstrap {
     }
 }
 
-/// What a node waits for.
+/// Readiness reporting.
 impl ClusterBootstrap {
-    /// Ends when this node serves, and says meanwhile what it waits for.
+    /// Publishes why this node is not ready, and returns once it is.
     pub async fn announce_readiness(&self) {
         let since = Instant::now();
-        let mut told = None;
+        let mut logged = None;
         loop {
             let member = self.member();
             if let Some(member) = &member {
-                let fresh = member.fresh_metadata(Instant::now() + limits::READINESS_LOOK).await;
+                let fresh =
+                    member.fresh_metadata(Instant::now() + limits::READINESS_CHECK_TIMEOUT).await;
                 if fresh.is_ok_and(|metadata| metadata.cluster_id().is_some()) {
                     self.readiness.send_replace(Readiness::Ready);
                     return;
@@ -330,22 +342,22 @@ impl ClusterBootstrap {
             }
             let why = self.waits_for(member.as_deref());
             self.readiness.send_replace(Readiness::NotReady(why.clone().into()));
-            // Nodes that are started together wait for each other for a moment.
-            if since.elapsed() >= limits::WAITS_TOLD_AFTER && told.as_ref() != Some(&why) {
+            // Delay the warning: nodes that start together briefly wait for each other.
+            if since.elapsed() >= limits::NOT_READY_LOG_AFTER && logged.as_ref() != Some(&why) {
                 tracing::warn!("this node is not ready: {why}");
-                told = Some(why);
+                logged = Some(why);
             }
             if member.is_none() {
                 let mut member = self.watch();
                 let joined = member.wait_for(Option::is_some);
-                drop(tokio::time::timeout(limits::READINESS_LOOK, joined).await);
+                drop(tokio::time::timeout(limits::READINESS_CHECK_TIMEOUT, joined).await);
             } else {
-                tokio::time::sleep(limits::READINESS_AGAIN).await;
+                tokio::time::sleep(limits::READINESS_RETRY).await;
             }
         }
     }
 
-    /// What it waits for; `None` where it serves.
+    /// Why the node is not ready; `None` if it is ready.
     pub fn not_ready(&self) -> Option<String> {
         match &*self.readiness.borrow() {
             Readiness::Ready => None,
@@ -353,16 +365,17 @@ impl ClusterBootstrap {
         }
     }
 
-    /// What it waits for before it has become a member, or while it has no metadata as one.
+    /// Describes what the node is waiting for while it is not a member or has no metadata.
     pub fn waits_for(&self, member: Option<&Member>) -> String {
-        let no_help = self.no_help.lock().unwrap_or_else(PoisonError::into_inner);
-        let no_help = no_help.iter().take(NAMED_MAX).cloned().collect::<Vec<_>>().join("; ");
+        let join_errors = self.join_errors.lock();
+        let join_errors =
+            join_errors.iter().take(JOIN_ERRORS_SHOWN_MAX).cloned().collect::<Vec<_>>().join("; ");
         match member {
-            Some(member) if no_help.is_empty() => member.lacks_metadata(),
-            Some(member) => format!("{}; {no_help}", member.lacks_metadata()),
+            Some(member) if join_errors.is_empty() => member.why_not_ready(),
+            Some(member) => format!("{}; {join_errors}", member.why_not_ready()),
             None if self.resumes => "it is opening its replicas".to_owned(),
-            None if !no_help.is_empty() => {
-                format!("it belongs to no cluster yet, and can't join one: {no_help}")
+            None if !join_errors.is_empty() => {
+                format!("it belongs to no cluster yet, and can't join one: {join_errors}")
             }
             None if self.node_ctx.config.join.is_empty() => {
                 "it belongs to no cluster yet: form one \
@@ -377,13 +390,13 @@ impl ClusterBootstrap {
         }
     }
 
-    fn note_no_help(&self, failures: Vec<String>) {
-        *self.no_help.lock().unwrap_or_else(PoisonError::into_inner) = failures;
+    fn set_join_errors(&self, failures: Vec<String>) {
+        *self.join_errors.lock() = failures;
     }
 }
 
-/// One of many: the advice that goes with it would be repeated.
-fn in_short(failure: &BootstrapError) -> String {
+/// Formats an error without its advice, which a list of errors would repeat.
+fn short_message(failure: &BootstrapError) -> String {
     match failure {
         BootstrapError::Unreachable { address, reason } => {
             format!("can't reach {address}: {reason}")
@@ -392,9 +405,10 @@ fn in_short(failure: &BootstrapError) -> String {
     }
 }
 
-/// Of a node that was to be joined.
+/// Converts a failed call to a `--join` node.
 fn unreachable(link: &PeerLink, error: &PeerError) -> BootstrapError {
-    let (address, reason) = (link.address().to_owned(), error.reason());
+    let address = link.address().to_owned();
+    let reason = error.reason();
     match error {
         PeerError::Refused { .. } => BootstrapError::Refused { address, reason },
         PeerError::Unreachable { .. } | PeerError::TimedOut { .. } => {

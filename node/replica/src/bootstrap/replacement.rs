@@ -1,7 +1,7 @@
 //! Decides when an empty data directory may take over the node id of another one.
 //!
-//! A replacement can't be undone, and a directory is also empty when its volume is not mounted
-//! yet. So the joining node waits for `replace-after-ms`, and the member that takes it in refuses
+//! A replacement can't be undone, and a directory is also empty when its volume is not mounted yet.
+//! So the joining node waits for `replace-after-ms`, and the admitting member rejects the join
 //! while a group needs the old directory. The setting `replaces` overrides both.
 
 use node_core::cluster_report::groups_needing;
@@ -24,15 +24,17 @@ impl ClusterBootstrap {
 
     /// Whether `Join` must not be sent to a member of an older release, which would replace the
     /// holder of this node's id at once.
-    pub(super) async fn defers_at_older(&self, link: &PeerLink) -> Result<bool, PeerError> {
+    pub(super) async fn must_defer_join(&self, link: &PeerLink) -> Result<bool, PeerError> {
         if !self.defers_replacement() {
             return Ok(false);
         }
-        let nodes = link.node_uuids(limits::HELLO_MAX).await?;
+        let nodes = link.node_uuids(limits::HELLO_TIMEOUT).await?;
         let allowed = [Some(self.node_ctx.me), self.node_ctx.config.replaces];
-        let is_allowed = |uuid: &String| allowed.iter().flatten().any(|it| it.to_string() == *uuid);
+        let is_allowed =
+            |uuid: &String| allowed.iter().flatten().any(|node| node.to_string() == *uuid);
         if nodes.is_empty() {
-            let (address, reason) = (link.address().to_owned(), "it has no metadata yet".into());
+            let address = link.address().to_owned();
+            let reason = "it has no metadata yet".into();
             return Err(PeerError::Unreachable { address, reason });
         }
         Ok(nodes.get(&self.node_ctx.label.0).is_some_and(|holder| !is_allowed(holder)))
@@ -43,14 +45,15 @@ impl ClusterBootstrap {
 pub(super) async fn check(
     member: &Member,
     metadata: &MetadataState,
-    (label, holder): (u64, NodeUuid),
+    label: u64,
+    holder: NodeUuid,
     request: &pb::JoinRequest,
 ) -> Result<(), BootstrapError> {
     if request.replaces.as_ref() == holder.0.as_bytes() {
         return Ok(());
     }
-    let cluster_report = Box::pin(member.cluster_report()).await;
-    match groups_needing(metadata, &cluster_report, holder) {
+    let report = Box::pin(member.cluster_report()).await;
+    match groups_needing(metadata, &report, holder) {
         Some(groups) => Err(BootstrapError::LabelNeeded { label, holder, groups }),
         None if request.defers_replacement => Err(BootstrapError::LabelReserved { label }),
         None => Ok(()),

@@ -1,52 +1,51 @@
-//! One hosted group's timers. Parked, a group has none: followers rely on the beats of the node
-//! that leads it.
+//! The timers of one local replica. A quiesced (idle) group runs none: its followers rely on the
+//! node heartbeats of the leader's node instead.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::in_sync::InSync;
-use super::lock;
 use node_raft::RaftGroup;
 use node_runtime::limits;
 
-/// The life of one hosted group.
+/// Tracks whether a local replica's group is active or quiesced, and switches its Raft timers.
 pub struct GroupActivity {
     raft: Arc<RaftGroup>,
     opened: Instant,
-    /// This replica leads, and nothing happens.
-    parked: AtomicBool,
+    /// This replica leads the group and has quiesced it.
+    quiesced: AtomicBool,
     timers: AtomicBool,
     leading: AtomicBool,
-    /// Milliseconds from `opened` to the last thing that happened.
+    /// Milliseconds from `opened` to the last activity.
     active_ms: AtomicU64,
-    /// Counts changes of this node's list of parked groups.
-    parked_version: Arc<AtomicU64>,
+    /// The version of this node's list of quiesced groups; incremented on every change.
+    quiesced_version: Arc<AtomicU64>,
     leaderless: Mutex<Leaderless>,
-    /// Kept by `tend` while this replica leads and is not parked.
+    /// Maintained by `failover` while this replica leads and is not quiesced.
     pub(super) in_sync: Mutex<Option<InSync>>,
 }
 
-/// What is remembered while a group has no live leader.
+/// Election state while a group has no live leader.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Leaderless {
     pub(super) since: Option<Instant>,
-    /// An election was called; not again before.
+    /// The earliest time for the next election.
     pub(super) again_at: Option<Instant>,
-    /// Elections called so far.
+    /// Elections started so far.
     calls: u32,
-    /// Term of the dead leader that was taken over from.
+    /// The term of the dead leader that this replica last tried to replace.
     pub(super) took_over_from: Option<u64>,
 }
 
 impl Leaderless {
-    /// Notes that an election is called. The next one waits longer each time, for disks and links
-    /// on which an election takes long; and for a time drawn anew, since replicas that call theirs
-    /// in step with each other would split every vote.
+    /// Records that an election starts, and schedules the next. The delay doubles, for slow disks
+    /// and links, and has random jitter, because replicas in lockstep would split every vote.
     pub(super) fn called(&mut self, now: Instant) {
-        let wait_ms = limits::ELECTION_AGAIN_MS << self.calls.min(limits::ELECTION_DOUBLINGS);
+        let wait_ms = limits::ELECTION_RETRY_MS << self.calls.min(limits::ELECTION_DOUBLINGS);
         let jitter_ms = node_runtime::env::random_u64() % wait_ms;
         self.again_at = Some(now + Duration::from_millis(wait_ms + jitter_ms));
         self.calls = self.calls.saturating_add(1);
@@ -54,15 +53,15 @@ impl Leaderless {
 }
 
 impl GroupActivity {
-    pub(super) fn new(raft: Arc<RaftGroup>, parked_version: Arc<AtomicU64>) -> Self {
+    pub(super) fn new(raft: Arc<RaftGroup>, quiesced_version: Arc<AtomicU64>) -> Self {
         Self {
             raft,
             opened: Instant::now(),
-            parked: AtomicBool::new(false),
+            quiesced: AtomicBool::new(false),
             timers: AtomicBool::new(false),
             leading: AtomicBool::new(false),
             active_ms: AtomicU64::new(0),
-            parked_version,
+            quiesced_version,
             leaderless: Mutex::default(),
             in_sync: Mutex::default(),
         }
@@ -72,31 +71,31 @@ impl GroupActivity {
         &self.raft
     }
 
-    /// Something happens in the group: it is not parked, or not any longer.
+    /// Records activity, and wakes the group if it is quiesced.
     pub(crate) fn touch(&self) {
         self.active_ms.store(self.age_ms(), Ordering::Relaxed);
-        if self.parked.swap(false, Ordering::AcqRel) {
-            self.parked_version.fetch_add(1, Ordering::AcqRel);
+        if self.quiesced.swap(false, Ordering::AcqRel) {
+            self.quiesced_version.fetch_add(1, Ordering::AcqRel);
             self.set_timers(true);
         }
     }
 
     pub fn is_parked(&self) -> bool {
-        self.parked.load(Ordering::Acquire)
+        self.quiesced.load(Ordering::Acquire)
     }
 
-    /// Stops the group's timers; this replica leads it and everybody has everything.
-    pub(super) fn park(&self) {
+    /// Stops the group's timers. This replica must be the leader, with all followers caught up.
+    pub(super) fn quiesce(&self) {
         self.set_timers(false);
-        *lock(&self.in_sync) = None;
-        self.parked.store(true, Ordering::Release);
-        self.parked_version.fetch_add(1, Ordering::AcqRel);
+        *self.in_sync.lock() = None;
+        self.quiesced.store(true, Ordering::Release);
+        self.quiesced_version.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// This replica does not lead any more, so it has nothing to say of parking.
-    pub(super) fn unpark_as_follower(&self) {
-        if self.parked.swap(false, Ordering::AcqRel) {
-            self.parked_version.fetch_add(1, Ordering::AcqRel);
+    /// Clears the flag after this replica has lost leadership: only a leader quiesces a group.
+    pub(super) fn clear_quiesced(&self) {
+        if self.quiesced.swap(false, Ordering::AcqRel) {
+            self.quiesced_version.fetch_add(1, Ordering::AcqRel);
         }
     }
 
@@ -106,7 +105,7 @@ impl GroupActivity {
         }
     }
 
-    /// Notes whether this replica leads. Answers `true` when it has just begun to.
+    /// Records whether this replica leads. Returns `true` if it has just become the leader.
     pub(super) fn note_leading(&self, leading: bool) -> bool {
         !self.leading.swap(leading, Ordering::Relaxed) && leading
     }
@@ -116,11 +115,11 @@ impl GroupActivity {
     }
 
     pub(super) fn leaderless(&self) -> Leaderless {
-        *lock(&self.leaderless)
+        *self.leaderless.lock()
     }
 
     pub(super) fn set_leaderless(&self, leaderless: Leaderless) {
-        *lock(&self.leaderless) = leaderless;
+        *self.leaderless.lock() = leaderless;
     }
 
     /// Time since the replica was opened.

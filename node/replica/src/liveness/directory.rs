@@ -1,7 +1,7 @@
-//! What the nodes say of the groups they lead. Pure: time is an argument.
+//! The leader of each group, as claimed in node heartbeats. Pure: time is an argument.
 //!
-//! A claim of a higher term replaces one of a lower; a node that stops claiming is believed.
-//! Claims route clients and calls; they decide nothing, so a false one costs a retry.
+//! A claim of a higher term replaces one of a lower term, and a claim that its node stops sending
+//! is dropped. Claims only route clients and calls, so a wrong one costs a retry.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -13,89 +13,89 @@ use tokio::time::Instant;
 use node_raft::ReplicaAddr;
 use node_runtime::limits;
 
-/// A node's word that it leads a group.
+/// A node's claim to lead a group.
 #[derive(Debug, Clone)]
 struct Claim {
-    place: ReplicaAddr,
+    leader_addr: ReplicaAddr,
     term: u64,
     commit: u64,
-    parked: bool,
+    quiesced: bool,
     in_sync: Vec<u64>,
-    /// At each of these moments no more than the commit index beside it was acknowledged.
+    /// Samples of (commit index, time): at that time, nothing beyond the index was acknowledged.
     known: VecDeque<(u64, Instant)>,
 }
 
-/// The part of a [`Claim`] that is looked at all the time.
+/// The frequently read, copyable fields of a [`Claim`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Claimed {
-    pub(super) place: ReplicaAddr,
+pub(super) struct ClaimSummary {
+    pub(super) leader_addr: ReplicaAddr,
     pub(super) term: u64,
     pub(super) commit: u64,
-    pub(super) parked: bool,
+    pub(super) quiesced: bool,
 }
 
 /// All claims, by group.
 #[derive(Debug, Default)]
 pub(super) struct Directory {
     claims: BTreeMap<GroupId, Claim>,
-    /// Groups whose leader was started again and claims them no more, with the term it led in.
-    /// Nobody has claimed them since.
+    /// Groups whose leader's node has restarted and that no node has claimed since, with the lost
+    /// leader's term.
     abandoned: BTreeMap<GroupId, u64>,
 }
 
-/// What one node says at one moment.
-pub(super) struct Word<'a> {
+/// The groups that one node leads, from one heartbeat response.
+pub(super) struct LeaderUpdate<'a> {
     pub(super) node: NodeUuid,
-    /// The question was sent then: the answer is no older.
-    pub(super) asked: Instant,
+    /// When the request was sent; the response is no older than this.
+    pub(super) sent_at: Instant,
     pub(super) active: &'a [pb::GroupLead],
-    /// The parked ones, unless they are as they were.
-    pub(super) parked: Option<&'a [pb::GroupLead]>,
+    /// The quiesced groups; `None` if that list is unchanged.
+    pub(super) quiesced: Option<&'a [pb::GroupLead]>,
 }
 
 impl Directory {
-    pub(super) fn claim(&self, group: GroupId) -> Option<Claimed> {
+    pub(super) fn claim(&self, group: GroupId) -> Option<ClaimSummary> {
         let claim = self.claims.get(&group)?;
-        let Claim { place, term, commit, parked, .. } = *claim;
-        Some(Claimed { place, term, commit, parked })
+        let Claim { leader_addr, term, commit, quiesced, .. } = *claim;
+        Some(ClaimSummary { leader_addr, term, commit, quiesced })
     }
 
-    /// The ids of the replicas that the leader says are in sync. Empty: it names none, so all are.
+    /// The ids of the in-sync replicas, according to the leader. Empty means all replicas.
     pub(super) fn in_sync(&self, group: GroupId) -> &[u64] {
         self.claims.get(&group).map_or(&[], |claim| &claim.in_sync)
     }
 
-    /// The term in which a group's leader was lost for certain: its process has ended, and a new
-    /// one leads nothing of what the old one led.
+    /// The term of a group's leader that is certainly gone: its process has restarted, and a new
+    /// process inherits no leadership.
     pub(super) fn abandoned(&self, group: GroupId) -> Option<u64> {
         self.abandoned.get(&group).copied()
     }
 
-    /// The first word of a process that has taken another one's place.
-    pub(super) fn hear_restarted(&mut self, word: &Word<'_>) {
-        let lost = self.claims.iter().filter(|(_, claim)| claim.place.node == word.node);
+    /// Applies the first update of a restarted node, whose earlier claims become abandoned.
+    pub(super) fn apply_restart(&mut self, update: &LeaderUpdate<'_>) {
+        let lost = self.claims.iter().filter(|(_, claim)| claim.leader_addr.node == update.node);
         let lost: Vec<_> = lost.map(|(group, claim)| (*group, claim.term)).collect();
-        self.claims.retain(|_, claim| claim.place.node != word.node);
+        self.claims.retain(|_, claim| claim.leader_addr.node != update.node);
         self.abandoned.extend(lost);
-        self.hear(word);
+        self.apply_update(update);
     }
 
-    pub(super) fn hear(&mut self, word: &Word<'_>) {
+    pub(super) fn apply_update(&mut self, update: &LeaderUpdate<'_>) {
         let mut led: BTreeSet<GroupId> = BTreeSet::new();
-        let parked = word.parked.into_iter().flatten().map(|lead| (lead, true));
-        for (lead, parked) in word.active.iter().map(|lead| (lead, false)).chain(parked) {
+        let quiesced = update.quiesced.into_iter().flatten().map(|lead| (lead, true));
+        for (lead, quiesced) in update.active.iter().map(|lead| (lead, false)).chain(quiesced) {
             led.insert(GroupId(lead.group));
-            self.hear_lead(word, lead, parked);
+            self.apply_lead(update, lead, quiesced);
         }
-        let parked_is_told = word.parked.is_some();
+        let has_quiesced_list = update.quiesced.is_some();
         self.claims.retain(|group, claim| {
-            claim.place.node != word.node
+            claim.leader_addr.node != update.node
                 || led.contains(group)
-                || (claim.parked && !parked_is_told)
+                || (claim.quiesced && !has_quiesced_list)
         });
     }
 
-    fn hear_lead(&mut self, word: &Word<'_>, lead: &pb::GroupLead, parked: bool) {
+    fn apply_lead(&mut self, update: &LeaderUpdate<'_>, lead: &pb::GroupLead, quiesced: bool) {
         let group = GroupId(lead.group);
         self.abandoned.retain(|lost, term| *lost != group || *term > lead.term);
         let known = self.claims.get_mut(&group);
@@ -103,43 +103,43 @@ impl Directory {
             Some(claim) if claim.term > lead.term => return,
             Some(claim) => claim,
             None => self.claims.entry(group).or_insert_with(|| Claim {
-                place: ReplicaAddr { replica: ReplicaId(lead.replica), node: word.node },
+                leader_addr: ReplicaAddr { replica: ReplicaId(lead.replica), node: update.node },
                 term: lead.term,
                 commit: 0,
-                parked,
+                quiesced,
                 in_sync: Vec::new(),
                 known: VecDeque::new(),
             }),
         };
-        claim.place = ReplicaAddr { replica: ReplicaId(lead.replica), node: word.node };
+        claim.leader_addr = ReplicaAddr { replica: ReplicaId(lead.replica), node: update.node };
         claim.term = lead.term;
         claim.commit = lead.commit;
-        claim.parked = parked;
+        claim.quiesced = quiesced;
         claim.in_sync.clone_from(&lead.in_sync);
         if let Some(age_ms) = lead.quorum_age_ms
-            && let Some(at) = word.asked.checked_sub(Duration::from_millis(age_ms.into()))
+            && let Some(at) = update.sent_at.checked_sub(Duration::from_millis(age_ms.into()))
         {
             claim.known.push_back((lead.commit, at));
-            if claim.known.len() > limits::LAG_MOMENTS_MAX {
+            if claim.known.len() > limits::LAG_SAMPLES_MAX {
                 claim.known.pop_front();
             }
         }
     }
 
-    /// Drops what a node has claimed that nobody asks any more.
+    /// Drops the claims of a node that is no longer watched.
     pub(super) fn forget(&mut self, node: NodeUuid) {
-        self.claims.retain(|_, claim| claim.place.node != node);
+        self.claims.retain(|_, claim| claim.leader_addr.node != node);
     }
 
-    /// Drops what was lost of a group that is not hosted here any more.
+    /// Drops the abandoned mark of a group that no longer has a local replica.
     pub(super) fn forget_group(&mut self, group: GroupId) {
         self.abandoned.remove(&group);
     }
 
-    /// The time since the last moment at which a replica that has applied everything below
-    /// `applied_end` had everything. `None` where no such moment is remembered.
+    /// The time since a replica that has applied everything below `applied_end` was last known to
+    /// be up to date. `None` if no sample shows that it was.
     ///
-    /// Moments of earlier leaders count too: what was acknowledged by then is so for ever.
+    /// Samples of earlier leaders count too, because acknowledged entries stay committed.
     pub(super) fn lag(&self, group: GroupId, applied_end: u64, now: Instant) -> Option<Duration> {
         let claim = self.claims.get(&group)?;
         let had_all = claim.known.iter().rev().find(|(commit, _)| *commit < applied_end)?;
@@ -155,27 +155,28 @@ mod tests {
     const B: NodeUuid = NodeUuid(uuid::Uuid::from_u128(2));
 
     fn lead(term: u64, commit: u64) -> pb::GroupLead {
-        let (quorum_age_ms, in_sync) = (Some(10), Vec::new());
+        let quorum_age_ms = Some(10);
+        let in_sync = Vec::new();
         pb::GroupLead { group: 7, term, replica: term, commit, quorum_age_ms, in_sync }
     }
 
-    fn active(node: NodeUuid, asked: Instant, active: &[pb::GroupLead]) -> Word<'_> {
-        Word { node, asked, active, parked: None }
+    fn active(node: NodeUuid, sent_at: Instant, active: &[pb::GroupLead]) -> LeaderUpdate<'_> {
+        LeaderUpdate { node, sent_at, active, quiesced: None }
     }
 
     #[tokio::test]
-    async fn what_a_restarted_node_has_led_is_abandoned_until_somebody_leads_it() {
+    async fn a_restarted_node_s_groups_are_abandoned_until_another_node_claims_them() {
         let now = Instant::now();
         let mut directory = Directory::default();
-        directory.hear(&active(A, now, &[lead(5, 1)]));
+        directory.apply_update(&active(A, now, &[lead(5, 1)]));
         assert_eq!(directory.abandoned(GroupId(7)), None);
-        directory.hear_restarted(&active(A, now, &[]));
+        directory.apply_restart(&active(A, now, &[]));
         assert_eq!((directory.claim(GroupId(7)), directory.abandoned(GroupId(7))), (None, Some(5)));
-        directory.hear(&active(A, now, &[]));
+        directory.apply_update(&active(A, now, &[]));
         assert_eq!(directory.abandoned(GroupId(7)), Some(5));
-        directory.hear(&active(B, now, &[lead(6, 1)]));
+        directory.apply_update(&active(B, now, &[lead(6, 1)]));
         assert_eq!(directory.abandoned(GroupId(7)), None);
-        directory.hear(&active(B, now, &[]));
+        directory.apply_update(&active(B, now, &[]));
         assert_eq!(
             directory.abandoned(GroupId(7)),
             None,
@@ -184,43 +185,53 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_old_word_that_comes_late_leaves_abandoned_what_is() {
+    async fn a_late_claim_of_an_older_term_leaves_a_group_abandoned() {
         let now = Instant::now();
         let mut directory = Directory::default();
-        directory.hear(&active(A, now, &[lead(5, 1)]));
-        directory.hear_restarted(&active(A, now, &[]));
-        directory.hear(&active(B, now, &[lead(4, 1)]));
+        directory.apply_update(&active(A, now, &[lead(5, 1)]));
+        directory.apply_restart(&active(A, now, &[]));
+        directory.apply_update(&active(B, now, &[lead(4, 1)]));
         assert_eq!(directory.abandoned(GroupId(7)), Some(5));
     }
 
     #[tokio::test]
-    async fn the_claim_of_the_higher_term_stands() {
+    async fn the_claim_of_the_higher_term_wins() {
         let now = Instant::now();
         let mut directory = Directory::default();
-        directory.hear(&active(A, now, &[lead(5, 1)]));
-        directory.hear(&active(B, now, &[lead(6, 1)]));
-        directory.hear(&active(A, now, &[lead(5, 1)]));
-        assert_eq!(directory.claim(GroupId(7)).map(|claim| claim.place.node), Some(B));
+        directory.apply_update(&active(A, now, &[lead(5, 1)]));
+        directory.apply_update(&active(B, now, &[lead(6, 1)]));
+        directory.apply_update(&active(A, now, &[lead(5, 1)]));
+        assert_eq!(directory.claim(GroupId(7)).map(|claim| claim.leader_addr.node), Some(B));
     }
 
     #[tokio::test]
-    async fn a_node_that_stops_claiming_is_believed() {
+    async fn a_claim_that_is_no_longer_sent_is_dropped() {
         let now = Instant::now();
         let mut directory = Directory::default();
-        directory.hear(&active(A, now, &[lead(5, 1)]));
-        directory.hear(&active(A, now, &[]));
+        directory.apply_update(&active(A, now, &[lead(5, 1)]));
+        directory.apply_update(&active(A, now, &[]));
         assert!(directory.claim(GroupId(7)).is_none());
     }
 
     #[tokio::test]
-    async fn a_parked_group_stays_claimed_while_the_list_is_not_told_again() {
+    async fn a_quiesced_group_stays_claimed_while_the_list_is_unchanged() {
         let now = Instant::now();
         let mut directory = Directory::default();
-        let parked = [lead(5, 1)];
-        directory.hear(&Word { node: A, asked: now, active: &[], parked: Some(&parked) });
-        directory.hear(&active(A, now, &[]));
-        assert!(directory.claim(GroupId(7)).is_some_and(|claim| claim.parked));
-        directory.hear(&Word { node: A, asked: now, active: &[], parked: Some(&[]) });
+        let quiesced = [lead(5, 1)];
+        directory.apply_update(&LeaderUpdate {
+            node: A,
+            sent_at: now,
+            active: &[],
+            quiesced: Some(&quiesced),
+        });
+        directory.apply_update(&active(A, now, &[]));
+        assert!(directory.claim(GroupId(7)).is_some_and(|claim| claim.quiesced));
+        directory.apply_update(&LeaderUpdate {
+            node: A,
+            sent_at: now,
+            active: &[],
+            quiesced: Some(&[]),
+        });
         assert!(directory.claim(GroupId(7)).is_none());
     }
 
@@ -229,8 +240,8 @@ mod tests {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         let mut directory = Directory::default();
-        directory.hear(&active(A, at(1_000), &[lead(5, 20)]));
-        directory.hear(&active(A, at(1_100), &[lead(5, 30)]));
+        directory.apply_update(&active(A, at(1_000), &[lead(5, 20)]));
+        directory.apply_update(&active(A, at(1_100), &[lead(5, 30)]));
         let lag = |applied_end| directory.lag(GroupId(7), applied_end, at(1_200));
         assert_eq!(lag(31), Some(Duration::from_millis(110)));
         assert_eq!(lag(30), Some(Duration::from_millis(210)));
@@ -238,13 +249,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_new_leader_does_not_make_what_the_old_one_proved_unknown() {
+    async fn lag_samples_survive_a_leader_change() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         let mut directory = Directory::default();
-        directory.hear(&active(A, at(1_000), &[lead(5, 20)]));
+        directory.apply_update(&active(A, at(1_000), &[lead(5, 20)]));
         let unproven = pb::GroupLead { quorum_age_ms: None, ..lead(6, 21) };
-        directory.hear(&active(B, at(1_100), &[unproven]));
+        directory.apply_update(&active(B, at(1_100), &[unproven]));
         let lag = |applied_end| directory.lag(GroupId(7), applied_end, at(1_200));
         assert_eq!(lag(21), Some(Duration::from_millis(210)));
         assert_eq!(lag(20), None);
@@ -254,14 +265,19 @@ mod tests {
     async fn what_a_forgotten_node_claimed_is_forgotten() {
         let now = Instant::now();
         let mut directory = Directory::default();
-        let parked = [pb::GroupLead { group: 8, ..lead(5, 1) }];
+        let quiesced = [pb::GroupLead { group: 8, ..lead(5, 1) }];
         let active = [lead(5, 1)];
-        directory.hear(&Word { node: A, asked: now, active: &active, parked: Some(&parked) });
-        directory.hear(&Word {
+        directory.apply_update(&LeaderUpdate {
+            node: A,
+            sent_at: now,
+            active: &active,
+            quiesced: Some(&quiesced),
+        });
+        directory.apply_update(&LeaderUpdate {
             node: B,
-            asked: now,
+            sent_at: now,
             active: &[pb::GroupLead { group: 9, ..lead(5, 1) }],
-            parked: None,
+            quiesced: None,
         });
         directory.forget(A);
         let claimed = [7, 8, 9].map(|group| directory.claim(GroupId(group)).is_some());

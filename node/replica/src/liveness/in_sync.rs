@@ -1,8 +1,8 @@
 //! Decides on a leader which replicas are in sync. Pure: time is an argument.
 //!
 //! A voter is in sync if it is alive, has every entry that was committed
-//! [`limits::IN_SYNC_LAG_MAX`] ago, and lacks at most [`CAUGHT_UP_ENTRIES`]. The leader's beats
-//! carry the list, so every node reports the same one. Commits don't depend on it.
+//! [`limits::IN_SYNC_LAG_MAX`] ago, and lacks at most [`CAUGHT_UP_ENTRIES`]. Node heartbeats carry
+//! the leader's list, so every node reports the same one. Commits don't depend on it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +15,8 @@ use tokio::time::Instant;
 use node_raft::GroupStatus;
 use node_runtime::limits;
 
-/// A new leader knows nothing of its followers. For this long it keeps the previous list.
+/// How long a new leader keeps the previous list, since it does not know its followers' progress
+/// yet.
 const NEW_LEADER_GRACE: Duration = Duration::from_secs(2);
 
 /// The progress of a group's members in one term.
@@ -27,24 +28,24 @@ pub(super) struct InSync {
 
 #[derive(Debug, Clone, Copy)]
 struct Progress {
-    /// When it falls out of sync, unless it catches up before.
+    /// When the replica falls out of sync unless it catches up first.
     until: Instant,
-    /// The commit index that it has to reach next, and when the leader had that index.
+    /// The commit index that the replica must reach next, and when the leader had that index.
     target: (u64, Instant),
 }
 
 impl InSync {
-    /// For a leader that was just elected or woken. `previous` is the last list that any leader
-    /// sent; an empty one stands for all voters.
+    /// Starts tracking on a leader that was just elected or woken. `previous` is the last list that
+    /// any leader sent; an empty list means all voters.
     pub(super) fn new(status: &GroupStatus, previous: &[u64], now: Instant) -> Self {
         let kept =
-            status.voters.iter().filter(|it| previous.is_empty() || previous.contains(&it.0));
+            status.voters.iter().filter(|voter| previous.is_empty() || previous.contains(&voter.0));
         let target = (status.last_index.unwrap_or(0), now);
         let progress = Progress { until: now + NEW_LEADER_GRACE, target };
         Self { term: status.term, members: kept.map(|replica| (*replica, progress)).collect() }
     }
 
-    /// Notes the members' progress, and returns the ids of those that are in sync.
+    /// Records the members' progress, and returns the ids of those that are in sync.
     pub(super) fn update(
         &mut self,
         status: &GroupStatus,
@@ -60,7 +61,8 @@ impl InSync {
             let progress =
                 self.members.entry(*id).or_insert(Progress { until: now, target: current });
             let matched = status.matched.get(id).copied().flatten();
-            let reached = [current, progress.target].into_iter().find(|it| matched >= Some(it.0));
+            let reached =
+                [current, progress.target].into_iter().find(|target| matched >= Some(target.0));
             if let Some((_, at)) = reached {
                 *progress = Progress { until: at + limits::IN_SYNC_LAG_MAX, target: current };
             }

@@ -1,7 +1,7 @@
-//! Asking every node what it has, and answering that for this one.
+//! The cluster report: collects each node's report on its replicas and disk, and builds this node's
+//! own.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,58 +19,62 @@ use node_runtime::limits;
 use node_storage::LogWriterStats;
 
 impl Member {
-    /// What every node that answers in time has, this one too.
+    /// Collects the reports of this node and of every peer that responds in time.
     pub async fn cluster_report(&self) -> ClusterReport {
         let metadata = self.metadata();
         let cluster_id = Bytes::copy_from_slice(self.cluster_id.0.as_bytes());
         let others = metadata.members().map(|(node, _)| node).filter(|node| *node != self.me());
-        // A node that is dead would only make everybody wait for it.
+        // Skip dead nodes, which would only delay the report.
         let others = others.filter(|node| self.liveness.is_alive(*node));
-        let asked = others.map(|node| {
+        let requests = others.map(|node| {
             let request = pb::SurveyRequest { cluster_id: cluster_id.clone() };
             async move {
                 let link = self.node_ctx.peers.get(node)?;
-                let answer = link.cluster_report(request, limits::REPORT_TIMEOUT).await.ok()?;
-                Some((node, wire::read(answer)?))
+                let response = link.cluster_report(request, limits::REPORT_TIMEOUT).await.ok()?;
+                Some((node, wire::read(response)?))
             }
         });
-        let asked: Vec<_> = asked.collect();
+        let requests: Vec<_> = requests.collect();
         let mut nodes: BTreeMap<NodeUuid, NodeReport> =
-            futures::future::join_all(asked).await.into_iter().flatten().collect();
+            futures::future::join_all(requests).await.into_iter().flatten().collect();
         for (node, skew_ms) in self.liveness.clock_skews() {
-            if let Some(cluster_report) = nodes.get_mut(&node) {
-                cluster_report.clock_skew_ms = Some(skew_ms);
+            if let Some(report) = nodes.get_mut(&node) {
+                report.clock_skew_ms = Some(skew_ms);
             }
         }
         nodes.insert(self.me(), self.own_report());
         ClusterReport { nodes, occupants: self.liveness.occupants() }
     }
 
-    /// What this node has.
+    /// Builds this node's report.
     pub fn own_report(&self) -> NodeReport {
         let mut replicas: BTreeMap<GroupId, ReplicaReport> = BTreeMap::new();
         for local_replica in self.registry.local_replicas() {
-            let (replica, runs) = (local_replica.replica, false);
-            let (bytes, time_ahead_ms) = (0, 0);
-            let closed = ReplicaReport { replica, runs, bytes, time_ahead_ms, leads: None };
+            let closed = ReplicaReport {
+                replica: local_replica.replica,
+                runs: false,
+                bytes: 0,
+                time_ahead_ms: 0,
+                leads: None,
+            };
             replicas.insert(local_replica.group, closed);
         }
         let mut tables = Vec::new();
         let mut misplaced_keys = BTreeSet::new();
         for replica in self.registry.all() {
-            let surveyed = look(&replica);
-            if surveyed.leads.is_some() {
+            let report = replica_report(&replica);
+            if report.leads.is_some() {
                 tables.extend(table_usages(&replica).filter(TableUsage::is_nearly_full));
             }
             if replica.partition().is_some_and(|partition| partition.has_misplaced_keys()) {
                 misplaced_keys.insert(replica.local_replica().group);
             }
-            replicas.insert(replica.local_replica().group, surveyed);
+            replicas.insert(replica.local_replica().group, report);
         }
         NodeReport {
             disk_free_bytes: self.node_ctx.engine.space_left().ok().flatten(),
             disk_reserve_bytes: self.disk_reserve_bytes(),
-            sync_p99_us: self.recent_syncs.lock().unwrap_or_else(PoisonError::into_inner).p99_us(),
+            sync_p99_us: self.recent_syncs.lock().p99_us(),
             clock_skew_ms: None,
             unreachable: self.liveness.found_dead(),
             replicas,
@@ -80,7 +84,7 @@ impl Member {
     }
 }
 
-/// How full the replica's tables with a size limit are.
+/// The usage of the replica's size-limited tables.
 fn table_usages(replica: &Replica) -> impl Iterator<Item = TableUsage> {
     let groups = replica.groups().map(|table| (Table::Groups, table.read().bytes()));
     let of_partition = replica.partition().map(|partition| partition.view()).map(|view| {
@@ -90,12 +94,12 @@ fn table_usages(replica: &Replica) -> impl Iterator<Item = TableUsage> {
             (Table::EventIds, view.event_ids),
         ]
     });
-    let (group, sizes) =
-        (replica.local_replica().group, of_partition.into_iter().flatten().chain(groups));
+    let group = replica.local_replica().group;
+    let sizes = of_partition.into_iter().flatten().chain(groups);
     sizes.map(move |(table, used)| table.usage(group, used))
 }
 
-fn look(replica: &Replica) -> ReplicaReport {
+fn replica_report(replica: &Replica) -> ReplicaReport {
     let summary = replica.raft().summary();
     let leads = (summary.role == Role::Leader).then(|| {
         let status = replica.raft().status();
@@ -118,12 +122,12 @@ fn look(replica: &Replica) -> ReplicaReport {
     }
 }
 
-/// How long the synced writes of the last minute took.
+/// The log writer's statistics over the last minute, for the latency of synced writes.
 #[derive(Debug, Default)]
 pub(super) struct RecentSyncs(VecDeque<LogWriterStats>);
 
 impl RecentSyncs {
-    /// To be told every [`limits::MAINTENANCE_INTERVAL`].
+    /// Adds a sample. Call it every [`limits::MAINTENANCE_INTERVAL`].
     pub(super) fn note(&mut self, stats: LogWriterStats) {
         if self.0.len() > limits::SYNCS_REMEMBERED {
             self.0.pop_front();

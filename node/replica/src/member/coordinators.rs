@@ -1,6 +1,9 @@
-//! Consumer groups: commands and linearizable reads of the coordinator groups. Members' sessions
-//! are in `sessions`, Kafka's classic groups in `classic`, other Kafka clients in `kafka`, and how
-//! they choose topics in `patterns`. `expiry` deletes unused groups.
+//! Consumer groups: commands and linearizable reads on the coordinator Raft groups.
+//!
+//! - `sessions`: members' heartbeats and session expiry.
+//! - `classic`: Kafka's classic protocol. `kafka`: KIP-848 consumers.
+//! - `patterns`: subscriptions by regular expression.
+//! - `expiry`: deletes unused groups. `recreated`: discards offsets of recreated topics.
 
 mod classic;
 mod expiry;
@@ -10,7 +13,7 @@ mod recreated;
 mod sessions;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use futures::FutureExt as _;
 use node_core::features::FeatureLevel;
@@ -30,7 +33,7 @@ use crate::tables::Shared;
 use node_raft::{Applied, RaftGroupError};
 use node_runtime::limits;
 
-/// Why a coordinator did not answer.
+/// Why a coordinator could not handle a request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CoordinatorError {
     #[error("this node has no replica of coordinator {coordinator}")]
@@ -42,13 +45,13 @@ pub enum CoordinatorError {
 }
 
 impl Member {
-    /// The coordinator of a group; `None` before the cluster is made.
+    /// The coordinator of a consumer group; `None` before the cluster is bootstrapped.
     pub fn coordinator_of(&self, group: &GroupName) -> Option<GroupId> {
         let count = self.metadata.borrow().coordinator_count();
         (count > 0).then(|| node_core::groups::coordinator_of(group, count))
     }
 
-    /// Has the group's coordinator commit offsets.
+    /// Commits offsets through the group's coordinator.
     pub async fn commit_offsets(
         &self,
         commit: CommitOffsets,
@@ -58,7 +61,7 @@ impl Member {
         self.execute_on(&group, GroupCommand::Commit(commit), deadline).await
     }
 
-    /// Has the group's coordinator forget it.
+    /// Deletes a group through its coordinator.
     pub async fn delete_group(
         &self,
         group: GroupName,
@@ -68,7 +71,7 @@ impl Member {
         self.execute_on(&group, command, deadline).await
     }
 
-    /// Has the group's coordinator delete offsets of some partitions.
+    /// Deletes a group's offsets for some partitions through its coordinator.
     pub async fn delete_offsets(
         &self,
         delete: DeleteOffsets,
@@ -108,16 +111,17 @@ impl Member {
         }
     }
 
-    /// Refuses what an older release in the cluster could not read.
+    /// Rejects a command that an older release in the cluster could not read.
     fn needs_level(&self, needed: FeatureLevel) -> Result<(), CoordinatorError> {
-        match needed <= self.metadata().level() {
-            true => Ok(()),
-            false => Err(CoordinatorError::Level { needed }),
+        if needed <= self.metadata().level() {
+            Ok(())
+        } else {
+            Err(CoordinatorError::Level { needed })
         }
     }
 
-    /// Remembers the topics' ids, on every node that has coordinators.
-    pub(super) fn note_recreated(&self, metadata: &MetadataState) {
+    /// Records the current topic ids to detect recreated topics. Runs on leaders and followers.
+    pub(super) fn track_recreated(&self, metadata: &MetadataState) {
         let tables: Vec<_> = self
             .registry
             .all()
@@ -130,31 +134,32 @@ impl Member {
             };
             tables.iter().filter_map(newest).collect()
         };
-        self.recreated.lock().unwrap_or_else(PoisonError::into_inner).note(metadata, newest);
+        self.recreated.lock().note(metadata, newest);
     }
 
-    /// Topics made again under their names, of which a coordinator still has the old offsets.
+    /// Recreated topics for which this coordinator replica still holds the old topic's offsets.
     pub(super) fn recreated_in(&self, replica: &Replica) -> Vec<TopicName> {
         let Some(table) = replica.groups() else { return Vec::new() };
-        let mut recreated = self.recreated.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recreated = self.recreated.lock();
         recreated.stale_in(replica.local_replica().group, &table.read())
     }
 
-    /// Topics made again under their names, of which this coordinator is about to forget the old
-    /// offsets: nobody may begin with them meanwhile.
+    /// Recreated topics whose old offsets this coordinator has yet to delete. Consumers must not
+    /// resume from those offsets meanwhile.
     pub fn made_again(&self, coordinator: GroupId) -> Vec<TopicName> {
         let Some(replica) = self.registry.replica(coordinator) else { return Vec::new() };
         let metadata = self.metadata();
-        // Noting visits every topic, and one request can ask about many groups.
-        if !self.recreated.lock().unwrap_or_else(PoisonError::into_inner).has_noted(&metadata) {
-            self.note_recreated(&metadata);
+        // Tracking visits every topic, and one request can name many groups, so skip it if the
+        // metadata is unchanged.
+        if !self.recreated.lock().is_up_to_date(&metadata) {
+            self.track_recreated(&metadata);
         }
         self.recreated_in(&replica)
     }
 
-    /// Where this node leads a coordinator: forgets the offsets of topics that are no more, so that
-    /// a new topic of the same name does not begin with them. Where there is one already it is
-    /// forgotten what a fast consumer may have committed of it, too: it consumes that again.
+    /// On a coordinator's leader, deletes the offsets of deleted topics, so that a new topic of the
+    /// same name does not inherit them. If that new topic exists already, offsets that a fast
+    /// consumer has committed for it are deleted too, and it consumes those records again.
     pub(super) async fn forget_deleted_topics(&self, replica: &Replica) {
         let Some(table) = replica.groups() else { return };
         let deadline = Instant::now() + limits::PROPOSAL_MAX;
@@ -169,7 +174,7 @@ impl Member {
         if gone.is_empty() {
             return;
         }
-        // AFTER the table was looked at: metadata that lags must not make a new topic look deleted.
+        // Fetch AFTER reading the table: stale metadata must not make a new topic look deleted.
         let Ok(fresh) = self.fresh_metadata(deadline).await else { return };
         gone.retain(|topic| !fresh.topics().contains_key(topic));
         for topic in gone {
@@ -180,19 +185,19 @@ impl Member {
         }
     }
 
-    /// Looks at a coordinator's table with everything acknowledged before this call.
+    /// Runs `inspect` on a coordinator's table as a linearizable read.
     pub async fn read_groups<R>(
         &self,
         coordinator: GroupId,
         deadline: Instant,
-        look: impl FnOnce(&GroupTable) -> R,
+        inspect: impl FnOnce(&GroupTable) -> R,
     ) -> Result<R, CoordinatorError> {
         let replica = self.registry.replica(coordinator);
         let replica = replica.ok_or(CoordinatorError::NotHere { coordinator })?;
         let table = replica.groups().ok_or(CoordinatorError::NotHere { coordinator })?;
         self.linearizer.linearize(replica.raft(), deadline).await?;
-        let looked = look(&table.read());
-        Ok(looked)
+        let result = inspect(&table.read());
+        Ok(result)
     }
 }
 

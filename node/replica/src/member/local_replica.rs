@@ -1,4 +1,5 @@
-//! What this disk must know of a group to open its replica again, before any metadata is there.
+//! The manifest record of a local replica: what the node needs to reopen it before any metadata is
+//! available.
 
 use bytes::Bytes;
 use node_core::codec::{DecodeError, Reader, Writer};
@@ -11,27 +12,27 @@ use node_raft::ReplicaNode;
 use node_storage::manifest::ManifestEntry;
 
 const VERSION: u8 = 1;
-/// A record has the settings of its topic up to the feature level of the same number, and the least
-/// version that can hold them.
+/// A record of version N holds the topic settings of feature levels up to N. It is written with the
+/// lowest version that can hold its settings.
 const VERSION_MAX: u8 = 5;
 const FOUNDERS_MAX: usize = 64;
 const ADDRESS_BYTES_MAX: usize = 1_024;
 
-/// One group hosted here.
+/// The description of one replica on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LocalReplica {
     pub group: GroupId,
     pub replica: ReplicaId,
     pub kind: ReplicaKind,
-    /// The group's first voters, if this replica is one of them: only founders may give a group
-    /// its first members.
+    /// The group's initial voters, if this replica is one of them; otherwise empty. Only a founder
+    /// may initialize a group.
     pub founders: Vec<(ReplicaId, ReplicaNode)>,
-    /// Index of the metadata log with which this replica came to be. An older state of the
-    /// metadata says nothing about it.
+    /// The metadata index at which this replica was created. Older metadata must not be used to
+    /// decide that the replica is unassigned.
     pub since: u64,
 }
 
-/// What the group is for.
+/// The state machine that a replica runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ReplicaKind {
     Metadata,
@@ -53,7 +54,8 @@ impl LocalReplica {
                 topic.write(&mut writer);
                 topic_id.write(&mut writer);
                 writer.u32(*number);
-                // A replica needs none of them, and every partition would store a copy.
+                // Omit the overrides: replicas don't use them, and every partition would store a
+                // copy.
                 let config = TopicConfig { overrides: Overrides::default(), ..config.clone() };
                 config.write(&mut writer);
                 config.write_up_to(config.known_since(), &mut writer);

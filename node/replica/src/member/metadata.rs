@@ -1,4 +1,4 @@
-//! Asking and changing the cluster's metadata from any node.
+//! Reads and changes the cluster metadata from any node.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use node_raft::{Applied, RaftGroupError, Role};
 use node_runtime::limits;
 
 impl Member {
-    /// The metadata with everything that was acknowledged before this call.
+    /// Reads the metadata linearizably.
     pub async fn fresh_metadata(
         &self,
         deadline: Instant,
@@ -28,14 +28,14 @@ impl Member {
         Ok(self.metadata())
     }
 
-    /// Has the metadata group apply a command, sent on to its leader where that is another node.
-    /// While no leader is known it is tried again, until the deadline.
+    /// Proposes a metadata command, forwarding it if another node leads. Retries until the deadline
+    /// while there is no leader.
     pub async fn propose(
         &self,
         command: MetadataCommand,
         deadline: Instant,
     ) -> Result<MetadataOutcome, RaftGroupError> {
-        // Here and not only where it leads: a leader of an earlier build would not look.
+        // Check here as well as on the leader: a leader running an older build would not.
         if let Some(refused) = self.refused_at_this_level(&command, deadline).await? {
             return Ok(refused);
         }
@@ -74,7 +74,8 @@ impl Member {
         let request = pb::ProposeMetadataRequest { cluster_id, command: command.clone() };
         let left = deadline.saturating_duration_since(Instant::now());
         match link.propose_metadata(request, left).await {
-            // A newer leader may answer what this version can't read: it is done all the same.
+            // A newer leader may return an outcome that this build cannot decode, although the
+            // command was applied.
             Ok(response) => MetadataOutcome::decode(response.outcome)
                 .map_err(|_| RaftGroupError::OutcomeUnknown),
             Err(PeerError::Refused { code: tonic_code, .. })
@@ -107,8 +108,8 @@ impl Member {
         }
     }
 
-    /// What apply would answer to a command that some member may not know. It must not get into the
-    /// log at all: the members that don't know it would stop.
+    /// The rejection of a command that the finalized feature level does not allow. Such a command
+    /// must never enter the log, because members that cannot decode it would stop.
     async fn refused_at_this_level(
         &self,
         command: &MetadataCommand,
@@ -121,17 +122,17 @@ impl Member {
         if !raises && command.known_since() <= self.metadata().level() {
             return Ok(None);
         }
-        // The level may have been raised, and a node exchanged, just now.
+        // The level may just have been raised, or a node replaced.
         let metadata = self.fresh_metadata(deadline).await?;
         if metadata.cluster_id().is_none() {
-            // The level comes with the bootstrap, which is under way.
+            // The bootstrap command, which sets the first level, is not applied yet.
             return Ok(Some(MetadataOutcome::NotBootstrapped));
         }
         Ok(metadata.admits(command).err())
     }
 
-    /// Whether a node was removed, and the group that keeps the metadata works without it. The node
-    /// ends when it hears of this, and one of two voters is no majority.
+    /// Whether a node was removed and has also left the metadata Raft group. It must not be told
+    /// earlier: it exits when told, and one of two voters is no majority.
     pub fn has_left(&self, node: NodeUuid) -> bool {
         self.metadata().removed_nodes().contains(&node)
             && self.registry.replica(GroupId::METADATA).is_some_and(|replica| {
@@ -140,15 +141,15 @@ impl Member {
             })
     }
 
-    /// It was taken into its cluster, and has never had any metadata of it.
+    /// Whether this node has joined a cluster but never received its metadata.
     pub(crate) fn awaits_first_metadata(&self) -> bool {
         let local_replica = self.registry.local_replica(GroupId::METADATA);
         self.metadata().cluster_id().is_none()
             && local_replica.is_some_and(|local_replica| local_replica.founders.is_empty())
     }
 
-    /// What keeps this node from metadata that it can make sure of.
-    pub(crate) fn lacks_metadata(&self) -> String {
+    /// Describes why this node cannot read the metadata linearizably.
+    pub(crate) fn why_not_ready(&self) -> String {
         if let Some(why) = self.registry.why_closed(GroupId::METADATA) {
             return format!("its replica of the cluster's metadata does not open: {why}");
         }
@@ -162,34 +163,35 @@ impl Member {
         let status = replica.raft().status();
         let voters = status.voters.iter().filter_map(|voter| status.members.get(voter));
         let silent = voters.filter(|node| !self.liveness.is_alive(**node)).map(|node| {
-            let label = self.label_of(*node).map_or_else(|| node.to_string(), |it| it.to_string());
+            let label =
+                self.label_of(*node).map_or_else(|| node.to_string(), |label| label.to_string());
             let link = self.peer(*node);
             let address = link.map(|link| format!(" ({})", link.address())).unwrap_or_default();
             format!("{label}{address}")
         });
         let silent: Vec<String> = silent.collect();
-        match silent.is_empty() {
-            true => "it waits for a leader of the cluster's metadata".to_owned(),
-            false => format!(
+        if silent.is_empty() {
+            "it waits for a leader of the cluster's metadata".to_owned()
+        } else {
+            format!(
                 "it waits for a majority of the nodes that keep the cluster's metadata, of which \
                  these do not answer: {}; start them, or name one with --join if they have moved",
                 silent.join(", ")
-            ),
+            )
         }
     }
 
-    /// The way to another node, if its address is known.
+    /// The link to another node, if its address is known.
     pub fn peer(&self, node: NodeUuid) -> Option<Arc<node_raft::peer::PeerLink>> {
         self.node_ctx.peers.get(node)
     }
 
-    /// This node leads the metadata group.
     pub(super) fn leads_metadata(&self) -> bool {
         let replica = self.registry.replica(GroupId::METADATA);
         replica.is_some_and(|replica| replica.raft().summary().role == Role::Leader)
     }
 
-    /// How this node appears in the metadata.
+    /// This node's entry for the metadata.
     pub(super) fn own_spec(&self) -> Option<NodeSpec> {
         node_spec(
             self.node_ctx.me,
@@ -199,7 +201,7 @@ impl Member {
         )
     }
 
-    /// A producer id that nobody had before.
+    /// Allocates a producer id that is unique in the cluster.
     pub async fn new_producer(&self, deadline: Instant) -> Result<u64, RaftGroupError> {
         let mut ids = self.producer_ids.lock().await;
         if let Some(id) = ids.next() {
@@ -216,7 +218,7 @@ impl Member {
     }
 }
 
-/// A node as the metadata knows it; `None` where a part of it can't be.
+/// Builds a node's metadata entry; `None` if the address or the version is invalid.
 pub fn node_spec(uuid: NodeUuid, label: u64, address: &str, version: &str) -> Option<NodeSpec> {
     Some(NodeSpec {
         uuid,

@@ -1,22 +1,23 @@
-//! What a node is and does once it belongs to a cluster.
+//! [`Member`]: a node that belongs to a cluster, with its replicas and background tasks.
 //!
-//! - `local_replica`: what the disk remembers of each group it has a replica of.
-//! - `registry`: the replicas, open and closed; `replica`: one that is open.
-//! - `opening`: opens them, and replaces those that are lost.
-//! - `repairer`: damaged entries, had again from other nodes.
-//! - `metadata`: asking and changing the cluster's metadata from any node.
-//! - `coordinators`: consumer groups, on the coordinator groups.
-//! - `positions`: where partitions end, on whichever node.
-//! - `node_state`: draining this node, and moving replicas away from those that are removed.
-//! - `deletion`: deleting replicas, and when a deleted topic is out of reach.
-//! - `cluster_report`: asking every node what it has.
-//! - `reconcile`: makes what is hosted, and the groups' members, what the metadata says.
-//! - `upkeep`: retention, the disk's watermark, figures.
+//! - `local_replica`: the manifest record of each replica on this disk.
+//! - `registry`: all local replicas, open and closed; `replica`: one open replica.
+//! - `opening`: opens replicas, and replaces damaged ones.
+//! - `repairer`: fetches damaged entries from other nodes.
+//! - `metadata`: reads and changes the cluster metadata from any node.
+//! - `coordinators`: consumer groups.
+//! - `positions`: partition end offsets and consumer lag, from any node.
+//! - `node_state`: drains this node, and moves replicas off nodes that are being removed.
+//! - `deletion`: deletes replicas, and decides when a topic's deletion is complete.
+//! - `cluster_report`: collects every node's report.
+//! - `reconcile`: makes local replicas and Raft memberships match the metadata.
+//! - `maintenance`: retention, the disk reserve, and log writer metrics.
 
 mod cluster_report;
 mod coordinators;
 mod deletion;
 mod local_replica;
+mod maintenance;
 mod metadata;
 mod node_state;
 mod opening;
@@ -25,13 +26,13 @@ mod reconcile;
 mod registry;
 mod repairer;
 mod replica;
-mod upkeep;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use node_core::features::FeatureLevel;
 use node_core::ids::{ClusterId, GroupId, NodeLabel, NodeUuid, TopicName};
 use node_core::metadata::MetadataState;
+use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, Notify, Semaphore, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -61,7 +62,7 @@ use node_runtime::version::Release;
 use node_storage::log_writer::LogWriter;
 use node_storage::{Engine, manifest};
 
-/// What a node has before it belongs to a cluster.
+/// The resources that a node has even before it belongs to a cluster.
 #[derive(Clone)]
 pub struct NodeContext {
     pub config: Arc<NodeConfig>,
@@ -72,7 +73,7 @@ pub struct NodeContext {
     pub writer: LogWriter,
     pub peers: Arc<Peers>,
     pub metrics: Arc<Metrics>,
-    /// Ends every task of the node.
+    /// Cancelled to stop every task of the node.
     pub stop: CancellationToken,
 }
 
@@ -84,15 +85,16 @@ pub struct Member {
     linearizer: Linearizer,
     registry: Registry,
     metadata: watch::Receiver<Arc<MetadataState>>,
-    /// A finalized level that this build does not speak, and so can't apply.
-    unspoken: watch::Receiver<Option<FeatureLevel>>,
-    /// Producer ids taken from the metadata and not given out yet.
+    /// Set to a finalized feature level that this build does not support.
+    unsupported_level: watch::Receiver<Option<FeatureLevel>>,
+    /// Producer ids reserved in the metadata and not yet handed out.
     producer_ids: AsyncMutex<std::ops::Range<u64>>,
     reconcile_now: Notify,
-    lanes: opening::Lanes,
+    open_permits: opening::OpenPermits,
     recreated: Mutex<coordinators::Recreated>,
-    /// What the disk had when the node started: each ends when it was tried.
-    first_tries: Mutex<Vec<oneshot::Receiver<()>>>,
+    /// One receiver for each replica found at startup; it resolves when the replica is open or has
+    /// failed to open.
+    first_attempts: Mutex<Vec<oneshot::Receiver<()>>>,
     sessions: GroupSessions,
     recent_syncs: Mutex<cluster_report::RecentSyncs>,
 }
@@ -111,8 +113,8 @@ pub enum RouteError {
 }
 
 impl Member {
-    /// Begins to open every replica this disk has, and to take part. The others can reach this
-    /// node from now on: what they need to open theirs it may have.
+    /// Starts opening the stored replicas and spawns the background tasks. It does not wait for the
+    /// replicas, because peers may need this node's entries to repair their own.
     pub async fn open(
         node_ctx: NodeContext,
         cluster_id: ClusterId,
@@ -137,8 +139,9 @@ impl Member {
             snapshot_after: node_ctx.config.table_logs.snapshot_after,
             ..TableRules::default()
         };
-        let unspoken = tables.unspoken.subscribe();
-        let registry = Self::registry(&node_ctx, cluster_id, linearizer.clone(), (publish, tables));
+        let unsupported_level = tables.unsupported_level.subscribe();
+        let registry =
+            Self::build_registry(&node_ctx, cluster_id, linearizer.clone(), publish, tables);
         let member = Arc::new(Self {
             node_ctx,
             cluster_id,
@@ -146,25 +149,26 @@ impl Member {
             linearizer,
             registry,
             metadata,
-            unspoken,
+            unsupported_level,
             producer_ids: AsyncMutex::new(0..0),
             reconcile_now: Notify::new(),
-            lanes: opening::Lanes::default(),
+            open_permits: opening::OpenPermits::default(),
             recreated: Mutex::default(),
-            first_tries: Mutex::default(),
+            first_attempts: Mutex::default(),
             sessions: GroupSessions::new(),
             recent_syncs: Mutex::default(),
         });
-        member.open_local_replica().await?;
+        member.open_stored_replicas().await?;
         member.spawn_tasks();
         Ok(member)
     }
 
-    fn registry(
+    fn build_registry(
         node_ctx: &NodeContext,
         cluster_id: ClusterId,
         linearizer: Linearizer,
-        (publish_metadata, tables): (watch::Sender<Arc<MetadataState>>, TableRules),
+        publish_metadata: watch::Sender<Arc<MetadataState>>,
+        tables: TableRules,
     ) -> Registry {
         let permits = usize::try_from(node_ctx.config.append_in_flight_bytes_max);
         let permits = permits.unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
@@ -188,35 +192,35 @@ impl Member {
         Registry::new(Opener { groups, partitions, liveness, publish_metadata, tables })
     }
 
-    async fn open_local_replica(self: &Arc<Self>) -> Result<(), OpenError> {
+    async fn open_stored_replicas(self: &Arc<Self>) -> Result<(), OpenError> {
         let records = in_place(|| manifest::list(&*self.node_ctx.engine))?;
         for record in records {
             let local_replica = LocalReplica::of_manifest(&record).map_err(|error| {
                 OpenError::Record { group: record.group, reason: error.to_string() }
             })?;
-            // A damaged log is repaired from the others while it is opened.
-            self.know_founders(&local_replica);
+            // Opening may repair a damaged log from the founders.
+            self.connect_to_founders(&local_replica);
             let tried = self.begin_opening(local_replica).await;
-            self.first_tries.lock().unwrap_or_else(PoisonError::into_inner).push(tried);
+            self.first_attempts.lock().push(tried);
         }
         Ok(())
     }
 
-    /// Waits until each replica that the disk had is open, or did not open; not for long.
+    /// Waits until each stored replica is open or has failed to open, for at most
+    /// [`limits::OPEN_AT_START_MAX`].
     pub async fn opened(&self) {
-        let tries =
-            std::mem::take(&mut *self.first_tries.lock().unwrap_or_else(PoisonError::into_inner));
+        let tries = std::mem::take(&mut *self.first_attempts.lock());
         let all = futures::future::join_all(tries);
         drop(tokio::time::timeout(limits::OPEN_AT_START_MAX, all).await);
     }
 
     fn spawn_tasks(self: &Arc<Self>) {
-        self.spawn(self.liveness.clone().tend());
-        self.spawn(self.clone().reconcile_always());
-        self.spawn(self.clone().keep_up());
-        self.spawn(self.clone().retain_always());
-        self.spawn(self.clone().stand_aside_always());
-        self.spawn(self.clone().tend_groups());
+        self.spawn(self.liveness.clone().run_failover_monitor());
+        self.spawn(self.clone().run_reconciler());
+        self.spawn(self.clone().run_maintenance());
+        self.spawn(self.clone().run_retention());
+        self.spawn(self.clone().run_drain());
+        self.spawn(self.clone().maintain_groups());
         self.spawn(self.clone().propose_for_join_rounds());
     }
 
@@ -252,17 +256,17 @@ impl Member {
         self.metadata.borrow().clone()
     }
 
-    /// Every change of the metadata on this node.
+    /// Subscribes to the metadata as applied on this node.
     pub(crate) fn watch_metadata(&self) -> watch::Receiver<Arc<MetadataState>> {
         self.metadata.clone()
     }
 
-    /// A finalized level that this build does not speak, and so can't apply.
-    pub(crate) fn watch_unspoken(&self) -> watch::Receiver<Option<FeatureLevel>> {
-        self.unspoken.clone()
+    /// Subscribes to a finalized feature level that this build does not support.
+    pub(crate) fn watch_unsupported_level(&self) -> watch::Receiver<Option<FeatureLevel>> {
+        self.unsupported_level.clone()
     }
 
-    /// What this node says it is.
+    /// The build and feature levels that this node announces.
     pub fn release(&self) -> &Release {
         &self.node_ctx.config.release
     }
@@ -300,11 +304,12 @@ impl Member {
         if node == self.node_ctx.me {
             return Some(self.node_ctx.config.advertise.to_string());
         }
-        let known = self.metadata.borrow().nodes().get(&node).map(|it| it.address.to_string());
+        let known =
+            self.metadata.borrow().nodes().get(&node).map(|record| record.address.to_string());
         known.or_else(|| self.node_ctx.peers.get(node).map(|link| link.address().to_owned()))
     }
 
-    /// What people call a member.
+    /// A member's node id, as operators know it.
     pub fn label_of(&self, node: NodeUuid) -> Option<NodeLabel> {
         if node == self.node_ctx.me {
             return Some(self.node_ctx.label);
@@ -312,8 +317,7 @@ impl Member {
         self.metadata.borrow().nodes().get(&node).map(|record| record.label)
     }
 
-    /// Who leads a group as far as this node knows, and in which term. Its own replica may not have
-    /// heard yet what other nodes say.
+    /// A group's leader and term: the newer of what the local replica and node heartbeats report.
     pub fn leader_of(&self, group: GroupId) -> Option<(ReplicaAddr, u64)> {
         let status = self.registry.replica(group).map(|replica| replica.raft().status());
         let own = status.filter(|status| status.vote_committed);
@@ -321,10 +325,11 @@ impl Member {
         own.into_iter().chain(self.liveness.lead_of(group)).max_by_key(|(_, term)| *term)
     }
 
-    /// The same for clients: one that is sent to a dead leader finds no other for a while.
+    /// Like [`Self::leader_of`], but omits a dead leader: a client sent there would be stuck for a
+    /// while.
     pub fn live_leader_of(&self, group: GroupId) -> Option<(ReplicaAddr, u64)> {
         let leader = self.leader_of(group);
-        leader.filter(|(place, _)| !self.liveness.was_found_dead(place.node))
+        leader.filter(|(addr, _)| !self.liveness.was_found_dead(addr.node))
     }
 
     /// Moves the leadership of a group that this node leads, and waits until it has moved.
@@ -336,7 +341,7 @@ impl Member {
     ) -> Result<(), RaftGroupError> {
         let replica = self.registry.replica(group);
         let Some(replica) = replica else { return Err(RaftGroupError::NotLeader { leader: None }) };
-        // Followers of a parked group have no timers; a transfer that fails would need them.
+        // Wake the group: if the transfer fails, its followers need their election timers.
         replica.activity().touch();
         replica.raft().ensure_writable(deadline).await?;
         let status = replica.raft().status();
@@ -344,7 +349,7 @@ impl Member {
         let Some((target, _)) = target else { return Err(RaftGroupError::NoQuorum) };
         replica.raft().hand_over(*target, limits::HAND_OVER_HOLD).await?;
         while Instant::now() < deadline {
-            if self.leader_of(group).is_some_and(|(place, _)| place.replica == *target) {
+            if self.leader_of(group).is_some_and(|(addr, _)| addr.replica == *target) {
                 return Ok(());
             }
             tokio::time::sleep(limits::QUORUM_POLL).await;
@@ -352,7 +357,7 @@ impl Member {
         Err(RaftGroupError::OutcomeUnknown)
     }
 
-    /// Ends all groups. Their data stays.
+    /// Closes all replicas, keeping their data.
     pub async fn close(&self) {
         self.liveness.forget_all();
         self.registry.close_all().await;

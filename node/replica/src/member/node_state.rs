@@ -1,10 +1,10 @@
-//! What a node's standing makes of it: a drained one gives its leaderships away, one that is being
-//! removed its replicas, too.
+//! Acts on node states: a drained node transfers its leaderships, and a node that is being removed
+//! also loses its replicas.
 //!
-//! The standing is in the metadata, so whoever starts or takes over in the middle goes on with it.
-//! Leaderships are given away by the node that has them. Moves are proposed by whoever leads the
-//! metadata; the members of a moved group are changed by the group's leader, one change at a time
-//! (`reconcile`). `docs/operating/scaling.md` has it for operators.
+//! The state is in the metadata, so the work continues after a restart or a leader change. Each
+//! node transfers its own leaderships. The metadata leader proposes replica moves, and each moved
+//! group's leader changes its membership one step at a time (`reconcile`). For operators, see
+//! `docs/operating/scaling.md`.
 
 use std::sync::Arc;
 
@@ -20,15 +20,16 @@ use node_raft::{GroupStatus, Role};
 use node_runtime::limits;
 
 impl Member {
-    /// Gives leaderships away for as long as this node shall have none.
-    pub(super) async fn stand_aside_always(self: Arc<Self>) {
+    /// Transfers this node's leaderships whenever it is drained, until the node stops.
+    pub(super) async fn run_drain(self: Arc<Self>) {
         let mut changes = self.metadata.clone();
         loop {
-            let aside = !takes_leaderships(&self.metadata(), self.node_ctx.me);
-            if aside {
+            let is_drained = !takes_leaderships(&self.metadata(), self.node_ctx.me);
+            if is_drained {
                 self.give_leaderships_away().await;
             }
-            let pause = if aside { limits::DRAIN_LOOK } else { limits::RECONCILE_INTERVAL };
+            let pause =
+                if is_drained { limits::DRAIN_CHECK_INTERVAL } else { limits::RECONCILE_INTERVAL };
             drop(tokio::time::timeout(pause, changes.changed()).await);
         }
     }
@@ -48,7 +49,7 @@ impl Member {
             .await;
     }
 
-    /// Hands every leadership of this node to another live replica, as far as there is one.
+    /// Transfers each of this node's leaderships to another live replica, if there is one.
     pub async fn hand_over(&self, deadline: Instant) {
         let led = self.registry.all().into_iter();
         let led = led.filter(|replica| replica.raft().summary().role == Role::Leader);
@@ -68,11 +69,11 @@ impl Member {
         drop(tokio::time::timeout_at(deadline, all).await);
     }
 
-    /// Hands one group over, and waits a moment for the next leader, so that not too many groups
-    /// are without one at a time.
+    /// Transfers one group's leadership and briefly waits for the new leader, which limits how many
+    /// groups are leaderless at once.
     pub(super) async fn hand_over_group(&self, replica: &Replica, to: ReplicaId) {
         let group = replica.local_replica().group;
-        // Followers of a parked group have no timers; a transfer that fails would need them.
+        // Wake the group: if the transfer fails, its followers need their election timers.
         replica.activity().touch();
         let deadline = Instant::now() + limits::HAND_OVER_SEEN_MAX;
         if let Err(failure) = replica.raft().ensure_writable(deadline).await {
@@ -89,25 +90,25 @@ impl Member {
         }
     }
 
-    /// Who should lead a group instead of this node: a live voter that may lead, one of those that
-    /// have most of the log. Groups with the same voters are spread over them.
+    /// Chooses the transfer target: a live, caught-up voter on a node that is not drained. Groups
+    /// with the same voters are spread over them.
     pub(super) fn next_leader(
         &self,
         metadata: &MetadataState,
         replica: &Replica,
     ) -> Option<ReplicaId> {
         let status = replica.raft().status();
-        let fit = |node: NodeUuid| {
+        let is_eligible = |node: NodeUuid| {
             node != self.node_ctx.me
                 && self.liveness.is_alive(node)
                 && takes_leaderships(metadata, node)
         };
-        let turn = usize::try_from(replica.local_replica().group.0).unwrap_or(0);
-        choose(&status, turn, fit)
+        let tie_breaker = usize::try_from(replica.local_replica().group.0).unwrap_or(0);
+        choose(&status, tie_breaker, is_eligible)
     }
 
-    /// Who leads a group on from which this replica, its leader, is to be dropped.
-    pub(super) fn staying_leader(
+    /// Chooses the transfer target for a leader that is to be removed from its group.
+    pub(super) fn successor_leader(
         &self,
         metadata: &MetadataState,
         replica: &Replica,
@@ -115,39 +116,39 @@ impl Member {
         let status = replica.raft().status();
         let record = metadata.groups().get(&replica.local_replica().group)?;
         let stays = |node: NodeUuid| {
-            let stays = |it: &node_core::metadata::Replica| it.node == node && it.voter;
+            let stays = |placed: &node_core::metadata::Replica| placed.node == node && placed.voter;
             self.liveness.is_alive(node) && record.replicas.iter().any(stays)
         };
-        let turn = usize::try_from(replica.local_replica().group.0).unwrap_or(0);
-        // Better one that may lead than one that gives it away again.
-        let fit = |node| stays(node) && takes_leaderships(metadata, node);
-        choose(&status, turn, fit).or_else(|| choose(&status, turn, stays))
+        let tie_breaker = usize::try_from(replica.local_replica().group.0).unwrap_or(0);
+        // Prefer a node that is not drained, which would only transfer the leadership again.
+        let is_eligible = |node| stays(node) && takes_leaderships(metadata, node);
+        choose(&status, tie_breaker, is_eligible).or_else(|| choose(&status, tie_breaker, stays))
     }
 
-    /// Begins the next moves of removals, and ends removals that are through. On the metadata's
-    /// leader.
+    /// On the metadata leader, starts the next replica moves of node removals, and completes the
+    /// removals of nodes that have no replicas left.
     pub(super) async fn drive_removals(&self, known: &MetadataState) {
         if known.leaving().next().is_none() || !self.leads_metadata() {
             return;
         }
         let deadline = Instant::now() + limits::READ_INDEX_MAX;
         let Ok(metadata) = self.fresh_metadata(deadline).await else { return };
-        let room = limits::MOVES_AT_ONCE.saturating_sub(metadata.moves_under_way());
-        for next in metadata.next_moves(room, |node| self.liveness.is_alive(node)) {
+        let slots = limits::MOVES_AT_ONCE.saturating_sub(metadata.moves_under_way());
+        for next in metadata.next_moves(slots, |node| self.liveness.is_alive(node)) {
             tracing::info!(group = %next.place.group, from = %next.from, to = %next.to, "moves");
             self.node_ctx.metrics.raft.moves_begun.inc();
-            self.propose_quietly(MetadataCommand::PlaceGroup(next.place)).await;
+            self.propose_best_effort(MetadataCommand::PlaceGroup(next.place)).await;
         }
         for (node, _) in metadata.leaving() {
             if holds_only_metadata(&metadata, node) {
                 tracing::info!(%node, "holds nothing any more, and leaves the cluster");
-                self.propose_quietly(MetadataCommand::RemoveNode { node }).await;
+                self.propose_best_effort(MetadataCommand::RemoveNode { node }).await;
             }
         }
     }
 }
 
-/// A node may be given leaderships.
+/// Whether a node's state allows it to lead groups.
 pub(super) fn takes_leaderships(metadata: &MetadataState, node: NodeUuid) -> bool {
     let record = metadata.nodes().get(&node);
     record.is_none_or(|record| record.node_state.takes_leaderships())
@@ -160,22 +161,22 @@ fn holds_only_metadata(metadata: &MetadataState, node: NodeUuid) -> bool {
     })
 }
 
-/// Of the voters on fit nodes, one that has most; `turn` chooses among equals.
+/// Chooses a caught-up voter on an eligible node; `tie_breaker` selects among several.
 pub(super) fn choose(
     status: &GroupStatus,
-    turn: usize,
-    fit: impl Fn(NodeUuid) -> bool,
+    tie_breaker: usize,
+    is_eligible: impl Fn(NodeUuid) -> bool,
 ) -> Option<ReplicaId> {
     let voters: Vec<(ReplicaId, u64)> = status
         .members
         .iter()
-        .filter(|(replica, node)| status.voters.contains(replica) && fit(**node))
+        .filter(|(replica, node)| status.voters.contains(replica) && is_eligible(**node))
         .filter_map(|(replica, _)| Some((*replica, status.matched.get(replica).copied()??)))
         .collect();
     let needed = status.last_index.unwrap_or(0).saturating_sub(CAUGHT_UP_ENTRIES);
     let near: Vec<ReplicaId> =
         voters.into_iter().filter(|(_, has)| *has >= needed).map(|(replica, _)| replica).collect();
-    near.get(turn % near.len().max(1)).copied()
+    near.get(tie_breaker % near.len().max(1)).copied()
 }
 
 #[cfg(test)]
@@ -208,12 +209,13 @@ mod tests {
         let all = [(1, Some(5_000)), (2, Some(4_990)), (3, Some(5_000)), (4, Some(5_000))];
         let status = status(&all, &[1, 2, 3]);
         let others = |node: NodeUuid| node.0.as_u128() != 1;
-        let chosen: Vec<_> = (0..4).map(|turn| choose(&status, turn, others)).collect();
+        let chosen: Vec<_> =
+            (0..4).map(|tie_breaker| choose(&status, tie_breaker, others)).collect();
         assert_eq!(chosen, [2, 3, 2, 3].map(|id| Some(ReplicaId(id))));
     }
 
     #[test]
-    fn who_is_far_behind_or_unheard_of_leads_nothing() {
+    fn a_lagging_or_silent_voter_is_not_chosen() {
         let status = status(&[(1, Some(5_000)), (2, Some(3_000)), (3, None)], &[1, 2, 3]);
         assert_eq!(choose(&status, 0, |node| node.0.as_u128() != 1), None);
     }

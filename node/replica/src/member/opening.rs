@@ -1,11 +1,13 @@
-//! Opens the replicas of this node, each in a task of its own, until it is open or not wanted.
+//! Opens the local replicas, each in its own task that retries until the replica is open or
+//! unassigned.
 //!
-//! A replica whose stored state is damaged is repaired with the entries of others. While it can't
-//! be, it stays closed and is tried again later and later; no other replica waits for it. If what
-//! its disk has can't be trusted (a vote, applied state, an entry that nobody gives), and a leader
-//! proves that a majority does without it, it gets a new replica id: what it voted for and what it
-//! had is given up, and it comes back as a learner that the others catch up. Without that proof it
-//! may hold the only copy of something, so it stays closed, loudly.
+//! A damaged replica is repaired with entries from its peers. Until that succeeds it stays closed
+//! and is retried with backoff, without delaying other replicas.
+//!
+//! If its stored state cannot be trusted (its vote, its applied state, or an entry that no peer
+//! provides) and the leader proves that it has a majority without it, the replica is replaced: it
+//! discards its vote and log, gets a new replica id, and catches up as a learner. Without that
+//! proof it may hold the only copy of an entry, so it stays closed and the node logs why.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,39 +20,38 @@ use tokio::time::Instant;
 
 use super::Member;
 use super::local_replica::{LocalReplica, ReplicaKind};
-use super::registry::ToOpen;
+use super::registry::OpenTask;
 use super::replica::{OpenError, Replica};
 use node_raft::peer::{PeerError, UNREADABLE};
 use node_raft::{RaftGroup, Role, Unrepaired};
 use node_runtime::limits;
 
-/// How many replicas are opened at once.
-pub(super) struct Lanes {
-    /// By what the disk has.
+/// Limits how many replicas are opened concurrently.
+pub(super) struct OpenPermits {
+    /// For first attempts, which use only the local disk.
     first: Semaphore,
-    /// With what other nodes have.
+    /// For retries, which may fetch entries from peers.
     again: Semaphore,
 }
 
-/// What was tried so far.
-struct Tried {
-    /// Attempts that failed.
+/// The failed attempts to open one replica.
+struct FailedAttempts {
     attempts: u32,
     failure: OpenError,
-    /// The replica is closed since then.
+    /// When the replica was first found closed.
     since: Instant,
 }
 
-/// What came of replacing a replica that is lost.
-enum Replaced {
-    /// Its node shall have this one now.
+/// The outcome of trying to replace a damaged replica.
+enum Replacement {
+    /// Open this new replica instead.
     By(LocalReplica),
-    /// The metadata has another one for this node, which `reconcile` will make.
+    /// The metadata assigns a new replica to this node, which `reconcile` will create.
     ByAnother,
     NotYet,
 }
 
-impl Default for Lanes {
+impl Default for OpenPermits {
     fn default() -> Self {
         let first = Semaphore::new(limits::OPENINGS_MAX);
         Self { first, again: Semaphore::new(limits::REPAIRING_OPENINGS_MAX) }
@@ -58,8 +59,8 @@ impl Default for Lanes {
 }
 
 impl Member {
-    /// Begins to open a replica; an open one of the group is closed before. The answer ends when
-    /// it is open, or has failed to with what others have of it.
+    /// Starts opening a replica, after closing any open replica of the group. The receiver resolves
+    /// when the replica is open, or an attempt with repair has failed.
     pub(super) async fn begin_opening(
         self: &Arc<Self>,
         local_replica: LocalReplica,
@@ -70,42 +71,43 @@ impl Member {
     async fn open_later(
         self: &Arc<Self>,
         local_replica: LocalReplica,
-        tried: Option<Tried>,
+        failed: Option<FailedAttempts>,
     ) -> oneshot::Receiver<()> {
-        let (opened, answer) = oneshot::channel();
+        let (opened, receiver) = oneshot::channel();
         if let Some(to_open) = self.registry.to_open(local_replica).await {
-            let (member, ended) = (self.clone(), to_open.ended.clone().drop_guard());
-            let given_up = to_open.given_up.clone();
+            let member = self.clone();
+            let ended = to_open.ended.clone().drop_guard();
+            let cancel = to_open.cancel.clone();
             self.spawn(async move {
                 let _ended = ended;
                 tokio::select! {
                     biased;
-                    () = given_up.cancelled() => {}
-                    () = member.keep_opening(to_open, tried, opened) => {}
+                    () = cancel.cancelled() => {}
+                    () = member.keep_opening(to_open, failed, opened) => {}
                 }
             });
         }
-        answer
+        receiver
     }
 
-    /// Opens again what has ended by itself, because it could not read what it needed.
-    pub(super) async fn reopen_what_stopped(self: &Arc<Self>) {
+    /// Reopens replicas whose Raft instance stopped, for example on an unreadable entry.
+    pub(super) async fn reopen_stopped_replicas(self: &Arc<Self>) {
         for replica in self.registry.all() {
             let stopped = replica.raft().summary().role == Role::Stopped;
             if !stopped || self.node_ctx.writer.failure().is_some() {
                 continue;
             }
-            let tried = tried_by(&replica);
+            let failed = attempts_after_stop(&replica);
             let group = replica.local_replica().group;
-            tracing::warn!(%group, failure = %tried.failure, "a replica has ended; opened again");
-            drop(self.open_later(replica.local_replica().clone(), Some(tried)).await);
+            tracing::warn!(%group, failure = %failed.failure, "a replica has ended; opened again");
+            drop(self.open_later(replica.local_replica().clone(), Some(failed)).await);
         }
     }
 
     async fn keep_opening(
         &self,
-        to_open: ToOpen,
-        mut tried: Option<Tried>,
+        to_open: OpenTask,
+        mut failed: Option<FailedAttempts>,
         opened: oneshot::Sender<()>,
     ) {
         let mut opened = Some(opened);
@@ -113,62 +115,63 @@ impl Member {
         if let Some(after) = to_open.after {
             after.cancelled().await;
         }
-        let mut comebacks = self.liveness.comebacks();
+        let mut node_recoveries = self.liveness.node_recoveries();
         loop {
-            if let Some(before) = &tried {
+            if let Some(before) = &failed {
                 if before.attempts >= 2 {
                     opened = None;
                 }
                 match Box::pin(self.replace_if_lost(&local_replica, before)).await {
-                    Replaced::By(new) => {
-                        if !self.registry.becomes(&local_replica, &new) {
+                    Replacement::By(new) => {
+                        if !self.registry.replace_closed(&local_replica, &new) {
                             return;
                         }
                         self.node_ctx.metrics.opening.replaced.inc();
-                        (local_replica, tried) = (new, None);
+                        (local_replica, failed) = (new, None);
                         continue;
                     }
-                    // Opened now it would be one too many on this node.
-                    Replaced::ByAnother => return std::future::pending().await,
-                    Replaced::NotYet => {}
+                    // Wait to be cancelled: opening it now would put two replicas on this node.
+                    Replacement::ByAnother => return std::future::pending().await,
+                    Replacement::NotYet => {}
                 }
                 let longest = pause_after(before.attempts, node_runtime::env::random_u64());
-                pause(longest, &mut comebacks).await;
+                pause(longest, &mut node_recoveries).await;
             }
-            let attempts = tried.as_ref().map_or(0, |tried| tried.attempts).saturating_add(1);
+            let attempts = failed.as_ref().map_or(0, |failed| failed.attempts).saturating_add(1);
             let Err(failure) = self.try_to_open(&local_replica, attempts).await else { break };
             if matches!(failure, OpenError::NotWanted) {
                 self.registry.drop_closed(&local_replica);
                 return;
             }
             self.note_failure(&local_replica, attempts, &failure);
-            let since = tried.map_or_else(Instant::now, |tried| tried.since);
-            tried = Some(Tried { attempts, failure, since });
+            let since = failed.map_or_else(Instant::now, |failed| failed.since);
+            failed = Some(FailedAttempts { attempts, failure, since });
         }
         drop(opened);
-        // Founders elect their leaders without waiting for the next round.
+        // Reconcile now, so that founders elect their first leader without delay.
         self.reconcile_now.notify_one();
     }
 
-    /// The first attempt asks no other node, so that what is whole does not wait for what is not.
+    /// The first attempt contacts no peer, so that intact replicas never wait behind damaged ones.
     async fn try_to_open(
         &self,
         local_replica: &LocalReplica,
         attempt: u32,
     ) -> Result<(), OpenError> {
         let repairs = attempt > 1;
-        let lane = if repairs { &self.lanes.again } else { &self.lanes.first };
-        let _turn = lane.acquire().await;
+        let permits = if repairs { &self.open_permits.again } else { &self.open_permits.first };
+        let _permit = permits.acquire().await;
         self.node_ctx.metrics.opening.attempts.inc();
         let opening = async {
             let local_replica = self.registry.prepare(local_replica.clone()).await?;
             self.registry.open(local_replica, attempt, repairs).await
         };
-        // Boxed: it is large, and a thousand tasks may wait for their turn.
+        // Boxed because the future is large, and a thousand tasks may wait for a permit.
         let opened = tokio::time::timeout(limits::OPEN_ATTEMPT_MAX, Box::pin(opening)).await;
         let late = |_| Err(std::io::Error::from(std::io::ErrorKind::TimedOut).into());
         opened.unwrap_or_else(late).inspect(|()| {
-            let (group, replica) = (local_replica.group, local_replica.replica);
+            let group = local_replica.group;
+            let replica = local_replica.replica;
             tracing::info!(%group, %replica, attempt, "a replica is open");
         })
     }
@@ -176,36 +179,43 @@ impl Member {
     fn note_failure(&self, local_replica: &LocalReplica, attempt: u32, failure: &OpenError) {
         self.node_ctx.metrics.opening.failures.inc();
         self.registry.note_failure(local_replica, attempt, failure);
-        let (group, replica) = (local_replica.group, local_replica.replica);
+        let group = local_replica.group;
+        let replica = local_replica.replica;
         tracing::warn!(%group, %replica, attempt, %failure, "a replica did not open");
     }
 
-    /// Gives up a replica that can't be trusted, where its group does without it.
-    async fn replace_if_lost(&self, local_replica: &LocalReplica, tried: &Tried) -> Replaced {
-        if tried.attempts < limits::OPEN_ATTEMPTS_MIN || !tried.failure.is_damage() {
-            return Replaced::NotYet;
+    /// Replaces a replica whose state cannot be trusted, if its group has a majority without it.
+    async fn replace_if_lost(
+        &self,
+        local_replica: &LocalReplica,
+        failed: &FailedAttempts,
+    ) -> Replacement {
+        if failed.attempts < limits::OPEN_ATTEMPTS_MIN || !failed.failure.is_damage() {
+            return Replacement::NotYet;
         }
-        let (group, lost, node) = (local_replica.group, local_replica.replica, self.node_ctx.me);
-        let failure = &tried.failure;
+        let group = local_replica.group;
+        let lost = local_replica.replica;
+        let node = self.node_ctx.me;
+        let failure = &failed.failure;
         if !self.majority_is_proven(group).await {
-            stays_closed(
+            log_still_closed(
                 local_replica,
-                tried,
+                failed,
                 "no leader of its group proves that a majority does without it, so it may hold \
                  the only copy of something",
             );
-            return Replaced::NotYet;
+            return Replacement::NotYet;
         }
         if let OpenError::Damaged(Unrepaired { index, .. }) = failure
-            && self.leader_lost_it_too(group, *index).await
+            && self.leader_copy_is_unreadable(group, *index).await
         {
-            stays_closed(
+            log_still_closed(
                 local_replica,
-                tried,
+                failed,
                 "its leader's copy of the entry is damaged too, and of others this one may have \
                  the only whole copy",
             );
-            return Replaced::NotYet;
+            return Replacement::NotYet;
         }
         let command = MetadataCommand::ReplaceReplica { group, lost, node };
         match self.propose(command, Instant::now() + limits::PROPOSAL_MAX).await {
@@ -215,25 +225,27 @@ impl Member {
                     "a damaged replica is given up; a new one is caught up by the others"
                 );
                 self.reconcile_now.notify_one();
-                // The metadata that would say so is the very thing that is lost.
+                // `reconcile` cannot create a new metadata replica: it needs the metadata to do so.
                 match local_replica.kind {
-                    ReplicaKind::Metadata => Replaced::By(LocalReplica {
+                    ReplicaKind::Metadata => Replacement::By(LocalReplica {
                         replica: new,
                         founders: Vec::new(),
                         ..local_replica.clone()
                     }),
-                    ReplicaKind::Coordinator | ReplicaKind::Partition { .. } => Replaced::ByAnother,
+                    ReplicaKind::Coordinator | ReplicaKind::Partition { .. } => {
+                        Replacement::ByAnother
+                    }
                 }
             }
             other => {
                 tracing::warn!(%group, replica = %lost, ?other, "a damaged replica is kept");
-                Replaced::NotYet
+                Replacement::NotYet
             }
         }
     }
 
-    /// The group's leader has a majority at this moment. This node's replica is closed, so it is
-    /// not one of them.
+    /// Whether the group's leader has a majority now. The local replica is closed, so it is not
+    /// part of that majority.
     async fn majority_is_proven(&self, group: GroupId) -> bool {
         let Some((leader, _)) = self.leader_of(group) else { return false };
         let Some(link) = self.node_ctx.peers.get(leader.node) else { return false };
@@ -242,12 +254,11 @@ impl Member {
         link.read_index(request, limits::READ_INDEX_MAX).await.is_ok()
     }
 
-    /// Then a new replica could not be caught up.
-    async fn leader_lost_it_too(&self, group: GroupId, index: u64) -> bool {
-        let leader =
-            self.leader_of(group).and_then(|(place, _)| self.node_ctx.peers.get(place.node));
+    /// Whether the leader cannot provide entry `index`, so that a new replica could not catch up.
+    async fn leader_copy_is_unreadable(&self, group: GroupId, index: u64) -> bool {
+        let leader = self.leader_of(group).and_then(|(addr, _)| self.node_ctx.peers.get(addr.node));
         let Some(link) = leader else { return true };
-        // The node knows which replica it has.
+        // Replica id 0 addresses whichever replica the node has.
         let target = RaftGroup::target(self.cluster_id.0, group, ReplicaId(0));
         let request = pb::ReadEntryRequest { target: Some(target), index, term: 0 };
         match link.read_entry(request, limits::READ_INDEX_MAX).await {
@@ -257,8 +268,8 @@ impl Member {
         }
     }
 
-    /// The nodes that a closed replica knows: those who may have its entries.
-    pub(super) fn know_founders(&self, local_replica: &LocalReplica) {
+    /// Creates links to a closed replica's founders, which may have the entries that it needs.
+    pub(super) fn connect_to_founders(&self, local_replica: &LocalReplica) {
         for (_, node) in &local_replica.founders {
             let uuid = NodeUuid(node.uuid);
             if uuid != self.node_ctx.me {
@@ -268,39 +279,42 @@ impl Member {
     }
 }
 
-/// A replica that has ended by itself counts as one more attempt, if it did not last.
-fn tried_by(replica: &Replica) -> Tried {
+/// The attempt history for reopening a stopped replica. A replica that stopped soon after opening
+/// keeps its count of attempts.
+fn attempts_after_stop(replica: &Replica) -> FailedAttempts {
     let failure = match replica.raft().log().unrepaired() {
         Some(damaged) => OpenError::Damaged(damaged),
         None => std::io::Error::other("it has ended by itself").into(),
     };
-    let lasted = replica.activity().age() >= limits::OPEN_LASTS;
-    // With repair from the start: an attempt without would end in the same way.
+    let lasted = replica.activity().age() >= limits::OPEN_STABLE_AFTER;
+    // At least 1, so that the next attempt repairs: without repair it would stop again.
     let attempts = if lasted { 1 } else { replica.attempts().max(1) };
-    Tried { attempts, failure, since: Instant::now() }
+    FailedAttempts { attempts, failure, since: Instant::now() }
 }
 
-/// Asks a person to act only once it has lasted: a leader may just be missing.
-fn stays_closed(local_replica: &LocalReplica, tried: &Tried, why: &str) {
-    let (group, replica, failure) = (local_replica.group, local_replica.replica, &tried.failure);
-    if tried.since.elapsed() < limits::OPEN_ALARM_AFTER {
+/// Logs a warning at first, because a leader may be missing only briefly, and later an error.
+fn log_still_closed(local_replica: &LocalReplica, failed: &FailedAttempts, why: &str) {
+    let group = local_replica.group;
+    let replica = local_replica.replica;
+    let failure = &failed.failure;
+    if failed.since.elapsed() < limits::OPEN_ALARM_AFTER {
         tracing::warn!(%group, %replica, %failure, why, "a damaged replica stays closed");
     } else {
         tracing::error!(%group, %replica, %failure, why, "a damaged replica stays closed");
     }
 }
 
-/// Waits before the next attempt. A node that came back since the last pause may have just what was
-/// missing, so then only the least pause is kept.
-async fn pause(longest: Duration, comebacks: &mut watch::Receiver<()>) {
+/// Waits before the next attempt. A peer that has recovered since the last pause may have the
+/// missing entry, so that shortens the pause to the minimum.
+async fn pause(longest: Duration, node_recoveries: &mut watch::Receiver<()>) {
     let least = longest.min(limits::OPEN_PAUSE_MIN);
     tokio::time::sleep(least).await;
-    drop(tokio::time::timeout(longest - least, comebacks.changed()).await);
+    drop(tokio::time::timeout(longest - least, node_recoveries.changed()).await);
 }
 
-/// The longest pause after as many attempts failed: none before the first that asks other nodes,
-/// then doubling from [`limits::OPEN_PAUSE_MIN`] to [`limits::OPEN_PAUSE_MAX`], of which `random`
-/// decides the second half, so that replicas that failed together are not tried together.
+/// The backoff after `attempts` failures: none before the first attempt with repair, then doubling
+/// from [`limits::OPEN_PAUSE_MIN`] to [`limits::OPEN_PAUSE_MAX`]. Half of it is random jitter, so
+/// that replicas that failed together are not retried together.
 fn pause_after(attempts: u32, random: u64) -> Duration {
     let Some(doublings) = attempts.checked_sub(2) else { return Duration::ZERO };
     let longest = limits::OPEN_PAUSE_MIN
@@ -329,19 +343,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_closed_replica_does_not_wait_on_when_a_node_is_back() {
+    async fn a_recovered_peer_shortens_the_backoff() {
         const FOR_EVER: Duration = Duration::from_secs(86_400);
-        let back = watch::Sender::new(());
-        let mut comebacks = back.subscribe();
+        let recovered = watch::Sender::new(());
+        let mut node_recoveries = recovered.subscribe();
         let pauses = async {
-            // It came during the last attempt.
-            back.send_replace(());
-            pause(FOR_EVER, &mut comebacks).await;
+            // A peer recovered during the last attempt.
+            recovered.send_replace(());
+            pause(FOR_EVER, &mut node_recoveries).await;
             let comes = async {
                 tokio::task::yield_now().await;
-                back.send_replace(());
+                recovered.send_replace(());
             };
-            tokio::join!(pause(FOR_EVER, &mut comebacks), comes);
+            tokio::join!(pause(FOR_EVER, &mut node_recoveries), comes);
         };
         let ended = tokio::time::timeout(Duration::from_secs(30), pauses).await;
         ended.expect("both pauses end");

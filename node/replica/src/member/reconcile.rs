@@ -1,9 +1,9 @@
-//! Makes what this node hosts, and the members of the groups it leads, what the metadata says.
+//! The reconciler: makes the local replicas, and the Raft membership of the groups that this node
+//! leads, match the metadata.
 //!
-//! Each node does its own part, one step at a time, again and again: opens replicas it was given,
-//! deletes those it was told to give up, and where it leads a group adds, promotes and removes
-//! members until they are the ones in the metadata. So a node that is lost half-way is no special
-//! case.
+//! Each node repeatedly takes one step: it opens newly assigned replicas and deletes unassigned
+//! ones, and as a leader it adds, promotes and removes members. Every round starts from the current
+//! state, so a node that fails midway needs no special handling.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,12 +26,12 @@ use node_raft::{GroupStatus, ReplicaNode, Role};
 use node_runtime::config::ListenerConfig;
 use node_runtime::limits;
 
-/// The metadata that a round has made sure of; `Some(None)` where that was not possible.
+/// The linearizable metadata of one round: `None` if not fetched yet, `Some(None)` if that failed.
 type Fresh = Option<Option<Arc<MetadataState>>>;
 
 impl Member {
-    /// Reconciles whenever the metadata changes, and every now and then.
-    pub(super) async fn reconcile_always(self: Arc<Self>) {
+    /// Reconciles on every metadata change, and periodically.
+    pub(super) async fn run_reconciler(self: Arc<Self>) {
         let mut changes = self.metadata.clone();
         loop {
             let moving = self.reconcile().await;
@@ -47,33 +47,34 @@ impl Member {
         }
     }
 
-    /// Answers whether there is more to do soon, as while a group that this node leads is moved.
+    /// Runs one round. Returns whether another should follow soon, as during a replica move.
     async fn reconcile(self: &Arc<Self>) -> bool {
         let metadata = self.metadata();
-        self.learn_nodes(&metadata);
-        self.reopen_what_stopped().await;
-        self.found_groups().await;
+        self.sync_peers(&metadata);
+        self.reopen_stopped_replicas().await;
+        self.initialize_groups().await;
         if metadata.cluster_id().is_none() {
             self.bootstrap_if_leading().await;
             return false;
         }
         self.register_if_changed(&metadata).await;
-        // Asked for once a round, and only if there is something to change.
+        // Fetched at most once a round, and only if something needs to change.
         let mut fresh = None;
         let mut moving = !self.host_what_is_placed(&metadata, &mut fresh).await;
-        self.drop_what_is_not(&metadata).await;
-        self.note_recreated(&metadata);
+        self.delete_unassigned_replicas(&metadata).await;
+        self.track_recreated(&metadata);
         self.drive_removals(&metadata).await;
         for replica in self.registry.all() {
             let group = replica.local_replica().group;
             if metadata.groups().contains_key(&group)
                 && replica.raft().summary().role == Role::Leader
             {
-                self.lead_to(&metadata, &mut fresh, &replica).await;
+                self.reconcile_members(&metadata, &mut fresh, &replica).await;
                 moving |= !metadata.groups()[&group].retiring.is_empty();
                 self.forget_deleted_topics(&replica).await;
             } else {
-                // Whoever leads forgets them; here they are waited for until they are gone.
+                // Only the leader deletes stale offsets; a follower just drops the marks of those
+                // that are gone.
                 self.recreated_in(&replica);
             }
             self.refresh_config(&metadata, &replica);
@@ -81,8 +82,8 @@ impl Member {
         moving
     }
 
-    /// Knows every node by its address, and watches it.
-    fn learn_nodes(&self, metadata: &MetadataState) {
+    /// Updates the peers' addresses, and watches exactly the current members.
+    fn sync_peers(&self, metadata: &MetadataState) {
         let own = self.registry.local_replica(GroupId::METADATA);
         self.liveness.set_metadata_replica(own.map(|local_replica| local_replica.replica));
         let mut known: BTreeMap<NodeUuid, String> = BTreeMap::new();
@@ -99,10 +100,10 @@ impl Member {
         for (uuid, record) in metadata.nodes() {
             known.insert(*uuid, record.address.to_string());
         }
-        // Its own replica of the metadata may be damaged: it needs the others to mend it, also
-        // those who joined after what it can read of them.
+        // The local metadata replica may be damaged. Repairing it needs peers, including those that
+        // joined after the last readable entry.
         if self.registry.replica(GroupId::METADATA).is_none() {
-            for (uuid, address) in self.liveness.strangers() {
+            for (uuid, address) in self.liveness.unknown_peers() {
                 known.entry(uuid).or_insert(address);
             }
         }
@@ -125,13 +126,13 @@ impl Member {
         for uuid in metadata.removed_nodes() {
             self.liveness.forget_node(*uuid);
         }
-        let aside = metadata.members().filter(|(_, node)| !node.node_state.takes_leaderships());
-        self.liveness.set_aside(aside.map(|(uuid, _)| uuid).collect());
+        let drained = metadata.members().filter(|(_, node)| !node.node_state.takes_leaderships());
+        self.liveness.set_drained(drained.map(|(uuid, _)| uuid).collect());
     }
 
-    /// Gives a group its first members, where this replica is a founder. The first founder does it
-    /// at once; the others only if it has not by then.
-    async fn found_groups(&self) {
+    /// Initializes new groups of which the local replica is a founder. The first founder does so at
+    /// once, the others only after a timeout.
+    async fn initialize_groups(&self) {
         for replica in self.registry.all() {
             let is_first = replica.founder_index() == Some(0);
             let is_due = is_first || replica.activity().age() >= limits::FIRST_FOUNDER_TIMEOUT;
@@ -141,7 +142,7 @@ impl Member {
         }
     }
 
-    /// The first entry of the metadata: who is there.
+    /// On the metadata leader, proposes the first command, which lists the founders.
     async fn bootstrap_if_leading(&self) {
         if !self.leads_metadata() {
             return;
@@ -153,7 +154,7 @@ impl Member {
             if uuid == self.node_ctx.me {
                 members.extend(self.own_spec());
             } else if let Some(link) = self.node_ctx.peers.get(uuid)
-                && let Ok(hello) = link.hello(limits::HELLO_MAX).await
+                && let Ok(hello) = link.hello(limits::HELLO_TIMEOUT).await
                 && hello.node_uuid.as_ref() == uuid.0.as_bytes()
                 && hello.cluster_id.as_ref() == self.cluster_id.0.as_bytes()
             {
@@ -161,15 +162,15 @@ impl Member {
             }
         }
         if members.len() != replica.local_replica().founders.len() {
-            // One does not answer yet. The next round asks again.
+            // A founder does not respond yet; the next round retries.
             return;
         }
         let bootstrap =
             Bootstrap { cluster_id: self.cluster_id, members, coordinators: limits::COORDINATORS };
-        self.propose_quietly(MetadataCommand::Bootstrap(bootstrap)).await;
+        self.propose_best_effort(MetadataCommand::Bootstrap(bootstrap)).await;
     }
 
-    /// Tells the cluster a new address or version of this node.
+    /// Updates this node's addresses, version and rack in the metadata if they have changed.
     async fn register_if_changed(&self, metadata: &MetadataState) {
         let Some(spec) = self.own_spec() else { return };
         let known = metadata.nodes().get(&self.node_ctx.me);
@@ -177,64 +178,69 @@ impl Member {
             .is_some_and(|known| known.address == spec.address && known.version == spec.version);
         if !same {
             let register = RegisterNode { node: spec, replaces_dead: false };
-            self.propose_quietly(MetadataCommand::RegisterNode(register)).await;
+            self.propose_best_effort(MetadataCommand::RegisterNode(register)).await;
         }
         let rack = &self.node_ctx.config.rack;
         let admitted = metadata.level() >= FeatureLevel::MEMBERSHIP;
         if admitted && known.is_some_and(|known| known.rack != *rack) {
-            let (node, rack) = (self.node_ctx.me, rack.clone());
-            self.propose_quietly(MetadataCommand::SetRack { node, rack }).await;
+            let node = self.node_ctx.me;
+            let rack = rack.clone();
+            self.propose_best_effort(MetadataCommand::SetRack { node, rack }).await;
         }
-        let address =
-            self.node_ctx.config.kafka_address().and_then(|it| it.to_string().parse().ok());
+        let address = self
+            .node_ctx
+            .config
+            .kafka_address()
+            .and_then(|address| address.to_string().parse().ok());
         let admitted =
             metadata.level() >= FeatureLevel::KAFKA || zoo::is(Bug::CommandBeforeItsLevel);
         if admitted && known.is_some_and(|known| known.kafka_address != address) {
             let node = self.node_ctx.me;
-            self.propose_quietly(MetadataCommand::SetKafkaAddress { node, address }).await;
+            self.propose_best_effort(MetadataCommand::SetKafkaAddress { node, address }).await;
         }
         let more = |all: Vec<ListenerConfig>| {
-            all.iter().skip(1).filter_map(|it| it.advertise.to_string().parse().ok()).collect()
+            all.iter()
+                .skip(1)
+                .filter_map(|listener| listener.advertise.to_string().parse().ok())
+                .collect()
         };
-        let (node, config) = (self.node_ctx.me, &self.node_ctx.config);
+        let node = self.node_ctx.me;
+        let config = &self.node_ctx.config;
         let addresses = MoreAddresses {
             grpc: more(config.grpc_listeners()),
             kafka: more(config.kafka_listeners()),
         };
         let admitted = metadata.level() >= FeatureLevel::LISTENERS;
         if admitted && known.is_some_and(|known| known.more_addresses != addresses) {
-            self.propose_quietly(MetadataCommand::SetMoreAddresses { node, addresses }).await;
+            self.propose_best_effort(MetadataCommand::SetMoreAddresses { node, addresses }).await;
         }
     }
 
-    pub(super) async fn propose_quietly(&self, command: MetadataCommand) {
+    pub(super) async fn propose_best_effort(&self, command: MetadataCommand) {
         let deadline = Instant::now() + limits::PROPOSAL_MAX;
         if let Err(failure) = self.propose(command, deadline).await {
             tracing::debug!(%failure, "the metadata was not changed; the next round tries again");
         }
     }
 
-    /// Each is made in a task of its own, which has founders found their groups when it is done.
-    /// Answers `false` where some must wait for metadata that can be made sure of.
+    /// Starts opening the replicas newly assigned to this node, each in its own task. Returns
+    /// `false` if some must wait because the metadata could not be read linearizably.
     ///
-    /// Where the disk has nothing of a group, the metadata must be the newest. By those that a node
-    /// knows when it has just started, a replica that was deleted since would be made again under
-    /// its old id, without the vote and the log that it answered for.
+    /// Creating a group that the disk does not know requires linearizable metadata. With the stale
+    /// metadata of a restarted node, a deleted replica could be recreated under its old id, without
+    /// the vote and log that Raft relies on.
     pub async fn host_what_is_placed(
         self: &Arc<Self>,
         known: &MetadataState,
         fresh: &mut Fresh,
     ) -> bool {
         let (mut to_open, unknown): (Vec<LocalReplica>, Vec<LocalReplica>) = self
-            .not_here(known)
+            .missing_replicas(known)
             .into_iter()
             .partition(|local_replica| self.registry.local_replica(local_replica.group).is_some());
-        let sure = match unknown.is_empty() {
-            true => None,
-            false => self.newest(fresh).await,
-        };
-        if let Some(metadata) = &sure {
-            to_open = self.not_here(metadata);
+        let confirmed = if unknown.is_empty() { None } else { self.fresh_once(fresh).await };
+        if let Some(metadata) = &confirmed {
+            to_open = self.missing_replicas(metadata);
         }
         for local_replica in to_open {
             if self.registry.local_replica(local_replica.group).is_some() {
@@ -242,25 +248,25 @@ impl Member {
             }
             drop(self.begin_opening(local_replica).await);
         }
-        unknown.is_empty() || sure.is_some()
+        unknown.is_empty() || confirmed.is_some()
     }
 
-    /// The replicas that this node was given and does not have.
-    fn not_here(&self, metadata: &MetadataState) -> Vec<LocalReplica> {
+    /// The replicas that are assigned to this node but do not exist here.
+    fn missing_replicas(&self, metadata: &MetadataState) -> Vec<LocalReplica> {
         let placed = metadata.replicas_on(self.node_ctx.me);
-        // Ids only grow: an older replica was given up, perhaps by a process before this one.
+        // Ids only grow, so a lower id was replaced, perhaps before a restart.
         let missing = placed.filter(|(group, _, replica)| {
             self.registry.local_replica(*group).is_none_or(|known| known.replica < replica.id)
         });
         missing
             .filter_map(|(group, record, replica)| {
-                local_replica_of(metadata, (group, record), replica)
+                local_replica_of(metadata, group, record, replica)
             })
             .collect()
     }
 
-    /// Metadata that this node has just made sure of; asked for once a round.
-    async fn newest(&self, fresh: &mut Fresh) -> Option<Arc<MetadataState>> {
+    /// Reads the metadata linearizably, at most once a round.
+    async fn fresh_once(&self, fresh: &mut Fresh) -> Option<Arc<MetadataState>> {
         if fresh.is_none() {
             let deadline = Instant::now() + limits::READ_INDEX_MAX;
             *fresh = Some(self.fresh_metadata(deadline).await.ok());
@@ -268,11 +274,11 @@ impl Member {
         fresh.clone().flatten()
     }
 
-    /// One step from the members a group has to those it should have. Asked on its leader.
+    /// On a group's leader, takes one step towards the membership in the metadata.
     ///
-    /// Old metadata only tell that there may be something to do. What is done goes by the newest:
-    /// by others a member that was replaced would be taken in again, and its successor voted out.
-    pub(super) async fn lead_to(
+    /// Local metadata only shows that a step may be needed. The step itself uses linearizable
+    /// metadata: stale metadata could add a replaced member again and remove its successor.
+    pub(super) async fn reconcile_members(
         &self,
         known: &MetadataState,
         fresh: &mut Fresh,
@@ -283,7 +289,7 @@ impl Member {
         if next_step(me, &replica.raft().status(), known.groups().get(&group)).is_none() {
             return;
         }
-        let Some(metadata) = self.newest(fresh).await else { return };
+        let Some(metadata) = self.fresh_once(fresh).await else { return };
         let step = next_step(me, &replica.raft().status(), metadata.groups().get(&group));
         let Some(step) = step else { return };
         let raft = replica.raft();
@@ -301,14 +307,14 @@ impl Member {
                 })
             }
             Step::HandOver => {
-                if let Some(to) = self.staying_leader(&metadata, replica) {
+                if let Some(to) = self.successor_leader(&metadata, replica) {
                     self.hand_over_group(replica, to).await;
                 }
                 return;
             }
             Step::Remove(learners) => raft.remove_learners(learners).await,
             Step::Settle(gone) => {
-                self.propose_quietly(MetadataCommand::ReplicasSettled { group, gone }).await;
+                self.propose_best_effort(MetadataCommand::ReplicasSettled { group, gone }).await;
                 return;
             }
         };
@@ -329,43 +335,46 @@ impl Member {
     }
 }
 
-/// What brings a group's members nearer to those it should have.
+/// One membership change towards the replicas in the metadata.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
-    /// As a learner, at first.
+    /// Adds a replica as a learner.
     Add(Placed),
     SetVoters {
         voters: BTreeSet<ReplicaId>,
         /// Members that no longer vote stay as learners.
         retain: bool,
     },
-    /// This replica leads, and is to leave: another one leads on before that.
+    /// The leader itself is to be removed, so it must transfer its leadership first.
     HandOver,
     Remove(BTreeSet<ReplicaId>),
-    /// The members are as wanted: what was replaced is off the books.
+    /// The membership matches: reports these retiring replicas as gone.
     Settle(Vec<ReplicaId>),
 }
 
-/// `None`: there is nothing to do, or it must wait.
+/// Returns `None` if there is nothing to do, or the next step must wait.
 fn next_step(me: ReplicaId, status: &GroupStatus, record: Option<&GroupRecord>) -> Option<Step> {
     let record = record.filter(|record| !record.is_deleted())?;
     if !status.members_settled {
         return None;
     }
-    if let Some(missing) = record.replicas.iter().find(|it| !status.members.contains_key(&it.id)) {
+    if let Some(missing) =
+        record.replicas.iter().find(|replica| !status.members.contains_key(&replica.id))
+    {
         return Some(Step::Add(*missing));
     }
-    let wanted: BTreeSet<ReplicaId> = record.replicas.iter().map(|it| it.id).collect();
+    let wanted: BTreeSet<ReplicaId> = record.replicas.iter().map(|replica| replica.id).collect();
     let voters: BTreeSet<ReplicaId> =
-        record.replicas.iter().filter(|it| it.voter).map(|it| it.id).collect();
+        record.replicas.iter().filter(|replica| replica.voter).map(|replica| replica.id).collect();
     if status.voters != voters || status.joint {
         let caught_up = caught_up(status, &voters);
         if caught_up && !status.joint && !voters.contains(&me) {
-            // Without anybody who stays, who comes votes beside who goes, and then leads.
+            // If no current voter stays, first add the new voters so that one can take over.
             let all = status.voters.union(&voters).copied().collect();
-            return Some(match status.voters.is_disjoint(&voters) {
-                true => Step::SetVoters { voters: all, retain: true },
-                false => Step::HandOver,
+            return Some(if status.voters.is_disjoint(&voters) {
+                Step::SetVoters { voters: all, retain: true }
+            } else {
+                Step::HandOver
             });
         }
         // Learners that shall stay are members still; removed voters leave at once.
@@ -382,7 +391,7 @@ fn next_step(me: ReplicaId, status: &GroupStatus, record: Option<&GroupRecord>) 
     (!retiring.is_empty()).then_some(Step::Settle(retiring))
 }
 
-/// Every one of `voters` has the log but for its newest entries.
+/// Whether each of `voters` is within [`CAUGHT_UP_ENTRIES`] of the leader's log.
 fn caught_up(status: &GroupStatus, voters: &BTreeSet<ReplicaId>) -> bool {
     let needed = status.last_index.unwrap_or(0).saturating_sub(CAUGHT_UP_ENTRIES);
     voters.iter().all(|voter| {
@@ -391,17 +400,18 @@ fn caught_up(status: &GroupStatus, voters: &BTreeSet<ReplicaId>) -> bool {
     })
 }
 
-/// What the disk shall remember of a replica that was placed here.
+/// Builds the manifest record of a replica assigned to this node.
 fn local_replica_of(
     metadata: &MetadataState,
-    (group, record): (GroupId, &GroupRecord),
+    group: GroupId,
+    record: &GroupRecord,
     replica: Placed,
 ) -> Option<LocalReplica> {
     let kind = match record.kind {
         GroupKind::Metadata => ReplicaKind::Metadata,
         GroupKind::Coordinator => ReplicaKind::Coordinator,
         GroupKind::Partition { topic, index } => {
-            let (name, record) = metadata.topics().iter().find(|(_, it)| it.id == topic)?;
+            let (name, record) = metadata.topics().iter().find(|(_, record)| record.id == topic)?;
             let config = record.config.clone();
             ReplicaKind::Partition { topic: name.clone(), topic_id: topic, number: index, config }
         }
@@ -414,8 +424,9 @@ fn local_replica_of(
         Some((*id, ReplicaNode { uuid: placed.node.0, address }))
     });
     let founders: Vec<_> = founders.collect();
-    // A founder that was replaced meanwhile must not be counted in: then nobody founds, and the
-    // group waits for its leader, which exists if the group was founded before.
+    // If a founder was replaced meanwhile, the initial membership is incomplete. Then this replica
+    // does not initialize the group but waits for its leader, which exists if the group was
+    // initialized before.
     let founders = if founders.len() == record.founders.len() { founders } else { Vec::new() };
     let since = metadata.applied().map_or(0, |applied| applied.index);
     Some(LocalReplica { group, replica: replica.id, kind, founders, since })

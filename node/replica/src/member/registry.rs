@@ -1,12 +1,12 @@
-//! The replicas of this node, open and closed: finding, closing, deleting.
+//! The registry of local replicas, open and closed: looks them up, closes and deletes them.
 //!
-//! What one is made of is in `replica`; when they are opened, and what is done about one that does
-//! not open, in `opening`.
+//! `replica` assembles a replica. `opening` decides when to open one, and handles failures.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use node_core::ids::GroupId;
+use parking_lot::{Mutex, MutexGuard};
 use quipu_proto::peer::v1 as pb;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
@@ -22,21 +22,21 @@ use node_storage::{StorageError, WriteBatch, keys, leftovers, manifest};
 /// A replica that is not open.
 struct Closed {
     local_replica: LocalReplica,
-    /// Ends the task that opens it.
-    given_up: CancellationToken,
-    /// That task has ended.
+    /// Cancels the task that opens the replica.
+    cancel: CancellationToken,
+    /// Cancelled when that task has ended.
     ended: CancellationToken,
     attempts: u32,
     why: Option<String>,
 }
 
-/// A closed replica, in the hands of the task that shall open it.
-pub(super) struct ToOpen {
+/// The arguments of the task that opens a closed replica.
+pub(super) struct OpenTask {
     pub(super) local_replica: LocalReplica,
-    pub(super) given_up: CancellationToken,
+    pub(super) cancel: CancellationToken,
     /// To be cancelled when the task ends.
     pub(super) ended: CancellationToken,
-    /// Another task has the group's rows until then.
+    /// Wait for this first: until then, an earlier task may still write the group's rows.
     pub(super) after: Option<CancellationToken>,
 }
 
@@ -50,7 +50,7 @@ pub struct Registry {
 struct Replicas {
     open: BTreeMap<GroupId, Arc<Replica>>,
     closed: BTreeMap<GroupId, Closed>,
-    /// The node stops: nothing is opened any more.
+    /// The node is stopping, so no replica may be opened.
     ended: bool,
 }
 
@@ -72,21 +72,22 @@ impl Registry {
         self.lock().open.values().cloned().collect()
     }
 
-    /// What this node has of a group, open or closed.
+    /// This node's replica of a group, open or closed.
     pub fn local_replica(&self, group: GroupId) -> Option<LocalReplica> {
         let replicas = self.lock();
         let closed = || replicas.closed.get(&group).map(|closed| &closed.local_replica);
         replicas.open.get(&group).map(|replica| replica.local_replica()).or_else(closed).cloned()
     }
 
-    /// All that this node has, open or closed, in the order of their groups.
+    /// All local replicas, open or closed, in the order of their groups.
     pub(super) fn local_replicas(&self) -> Vec<LocalReplica> {
         let mut all = Vec::new();
         self.each_local_replica(|local_replica| all.push(local_replica.clone()));
         all
     }
 
-    /// The same without copies, for what is done every second. `visit` must not use the registry.
+    /// Like [`Self::local_replicas`] without cloning, for frequent callers. Holds the lock, so
+    /// `visit` must not use the registry.
     pub(super) fn each_local_replica(&self, visit: impl FnMut(&LocalReplica)) {
         let replicas = self.lock();
         let open = replicas.open.values().map(|replica| replica.local_replica());
@@ -96,7 +97,7 @@ impl Registry {
         all.into_iter().for_each(visit);
     }
 
-    /// Why this node's replica of a group does not answer; `None` where it has none, or it is open.
+    /// Why the local replica of a group is closed; `None` if it is open or does not exist.
     pub fn why_closed(&self, group: GroupId) -> Option<String> {
         let replicas = self.lock();
         let Closed { attempts, why, .. } = replicas.closed.get(&group)?;
@@ -106,8 +107,8 @@ impl Registry {
         })
     }
 
-    /// An entry for another replica whose own copy is damaged. `None` where this node has no
-    /// replica of the group.
+    /// Reads an entry for a peer that is repairing its copy, even from a closed replica. `None` if
+    /// this node has no replica of the group.
     pub fn serve_entry(
         &self,
         group: GroupId,
@@ -120,15 +121,16 @@ impl Registry {
         Some(serve_stored_entry(&*self.opener.groups.engine, group, request))
     }
 
-    /// Puts a replica into the hands of a task that shall open it. An open one is closed before,
-    /// and a task that has an older one ends.
-    pub(super) async fn to_open(&self, local_replica: LocalReplica) -> Option<ToOpen> {
+    /// Registers a replica as closed, to be opened by a new task. Closes the group's open replica
+    /// and cancels an earlier task. Returns `None` if the node is stopping.
+    pub(super) async fn to_open(&self, local_replica: LocalReplica) -> Option<OpenTask> {
         let group = local_replica.group;
         self.close(group).await;
-        let (given_up, ended) = (CancellationToken::new(), CancellationToken::new());
+        let cancel = CancellationToken::new();
+        let ended = CancellationToken::new();
         let closed = Closed {
             local_replica: local_replica.clone(),
-            given_up: given_up.clone(),
+            cancel: cancel.clone(),
             ended: ended.clone(),
             attempts: 0,
             why: None,
@@ -140,13 +142,13 @@ impl Registry {
         let before = replicas.closed.insert(group, closed);
         self.count_closed(&replicas);
         let after = before.map(|before| {
-            before.given_up.cancel();
+            before.cancel.cancel();
             before.ended
         });
-        Some(ToOpen { local_replica, given_up, ended, after })
+        Some(OpenTask { local_replica, cancel, ended, after })
     }
 
-    /// Notes an attempt that failed.
+    /// Records a failed attempt to open a replica.
     pub(super) fn note_failure(
         &self,
         local_replica: &LocalReplica,
@@ -163,8 +165,9 @@ impl Registry {
         }
     }
 
-    /// The task that has `old` opens `new` in its place. Answers `false` if it was given up.
-    pub(super) fn becomes(&self, old: &LocalReplica, new: &LocalReplica) -> bool {
+    /// Replaces the closed replica `old` by `new`. Returns `false` if `old` is no longer
+    /// registered.
+    pub(super) fn replace_closed(&self, old: &LocalReplica, new: &LocalReplica) -> bool {
         let mut replicas = self.lock();
         let closed = replicas.closed.get_mut(&old.group);
         let Some(closed) = closed.filter(|closed| closed.local_replica.replica == old.replica)
@@ -176,7 +179,7 @@ impl Registry {
         true
     }
 
-    /// Nobody opens it any more.
+    /// Unregisters a closed replica that no task will open.
     pub(super) fn drop_closed(&self, local_replica: &LocalReplica) {
         let mut replicas = self.lock();
         let closed = replicas.closed.get(&local_replica.group);
@@ -186,32 +189,33 @@ impl Registry {
         }
     }
 
-    /// Makes sure that the disk has this replica: one that it does not know is new and begins
-    /// empty. One that it knows stays as it is: its vote and its entries count in its group, so
-    /// they are never made anew.
+    /// Ensures that the manifest has this replica. An unknown replica starts empty. A known one is
+    /// never recreated, because its group relies on its vote and its entries.
     pub(super) async fn prepare(
         &self,
         local_replica: LocalReplica,
     ) -> Result<LocalReplica, OpenError> {
-        let (engine, group) = (self.opener.groups.engine.clone(), local_replica.group);
-        let look = move || {
-            let (recorded, mut batch) = (manifest::get(&*engine, group)?, WriteBatch::new());
-            // What an earlier replica of the group may have left must not be taken for a new one's.
+        let engine = self.opener.groups.engine.clone();
+        let group = local_replica.group;
+        let read_manifest = move || {
+            let recorded = manifest::get(&*engine, group)?;
+            let mut batch = WriteBatch::new();
+            // Delete the rows of an earlier replica, so that the new one does not inherit them.
             match recorded {
-                // The writer may still have some of it in line.
+                // Some of its rows may still be queued in the log writer.
                 Some(_) => keys::delete_group(&mut batch, group),
                 None => leftovers::delete(&*engine, &mut batch, group)?,
             }
             Ok::<_, OpenError>((recorded, batch))
         };
-        let (recorded, mut batch) = elsewhere(DiskReader::Consensus, look).await?;
+        let (recorded, mut batch) = elsewhere(DiskReader::Consensus, read_manifest).await?;
         if let Some(known) = &recorded {
             let known = LocalReplica::of_manifest(known)
-                .map_err(|error| record(local_replica.group, &error.to_string()))?;
+                .map_err(|error| record_error(local_replica.group, &error.to_string()))?;
             if known.replica == local_replica.replica {
                 return Ok(known);
             }
-            // Ids only grow: whoever asks for an older one has older metadata.
+            // Ids only grow, so the request is based on stale metadata.
             if known.replica > local_replica.replica {
                 return Err(OpenError::NotWanted);
             }
@@ -221,17 +225,17 @@ impl Registry {
         Ok(local_replica)
     }
 
-    /// Opens a replica that the disk has; `repairs`: with what other nodes have of its log.
+    /// Opens a stored replica. With `repairs`, damaged entries are fetched from peers.
     pub(super) async fn open(
         &self,
         local_replica: LocalReplica,
         attempts: u32,
         repairs: bool,
     ) -> Result<(), OpenError> {
-        let (replica, unfinished) = self.opener.open(local_replica, attempts, repairs).await?;
+        let (replica, log_guard) = self.opener.open(local_replica, attempts, repairs).await?;
         let replica = Arc::new(replica);
         if self.insert(&replica) {
-            unfinished.keep();
+            log_guard.keep();
             return Ok(());
         }
         self.opener.liveness.forget_group(replica.local_replica().group);
@@ -239,13 +243,13 @@ impl Registry {
         Err(OpenError::NotWanted)
     }
 
-    /// Answers `false` where it is not wanted any more.
+    /// Registers an opened replica. Returns `false` if its opening was cancelled meanwhile.
     fn insert(&self, replica: &Arc<Replica>) -> bool {
         let mut replicas = self.lock();
         let group = replica.local_replica().group;
         let wanted = replicas.closed.get(&group).is_some_and(|closed| {
             closed.local_replica.replica == replica.local_replica().replica
-                && !closed.given_up.is_cancelled()
+                && !closed.cancel.is_cancelled()
         });
         if wanted {
             replicas.closed.remove(&group);
@@ -255,7 +259,7 @@ impl Registry {
         wanted
     }
 
-    /// Closes every replica. Their data stays.
+    /// Closes every replica, keeping its data.
     pub(super) async fn close_all(&self) {
         let (open, closed) = {
             let mut replicas = self.lock();
@@ -263,7 +267,7 @@ impl Registry {
             (std::mem::take(&mut replicas.open), std::mem::take(&mut replicas.closed))
         };
         for closed in closed.values() {
-            closed.given_up.cancel();
+            closed.cancel.cancel();
         }
         for replica in open.values() {
             replica.close().await;
@@ -279,7 +283,7 @@ impl Registry {
             closed
         };
         if let Some(closed) = closed {
-            closed.given_up.cancel();
+            closed.cancel.cancel();
             closed.ended.cancelled().await;
         }
         self.close(group).await;
@@ -288,8 +292,7 @@ impl Registry {
         self.write(batch).await
     }
 
-    /// Closes a replica that is open. When this returns nothing of it is written any more but what
-    /// is in line already.
+    /// Closes an open replica. After this returns, only its already queued writes are written.
     async fn close(&self, group: GroupId) {
         let open = self.lock().open.remove(&group);
         if let Some(replica) = open {
@@ -303,11 +306,11 @@ impl Registry {
     }
 
     fn lock(&self) -> MutexGuard<'_, Replicas> {
-        self.replicas.lock().unwrap_or_else(PoisonError::into_inner)
+        self.replicas.lock()
     }
 
-    /// In line behind what the group's replica may have queued un-waited: written past it, those
-    /// rows would come after, into what was just deleted.
+    /// Writes through the log writer's queue, behind the replica's pending writes. A direct write
+    /// could overtake them, and they would then restore rows that it has deleted.
     async fn write(&self, batch: WriteBatch) -> Result<(), StorageError> {
         let (sender, receiver) = oneshot::channel();
         let done = Box::new(move |result| drop(sender.send(result)));
@@ -317,6 +320,6 @@ impl Registry {
     }
 }
 
-fn record(group: GroupId, reason: &str) -> OpenError {
+fn record_error(group: GroupId, reason: &str) -> OpenError {
     OpenError::Record { group, reason: reason.to_owned() }
 }

@@ -1,8 +1,8 @@
-//! Damaged entries, fetched again from the group's other replicas.
+//! Fetches a damaged entry from the group's other replicas.
 //!
-//! All other nodes are asked at once and each again and again, so that one that hangs holds up
-//! nothing. An entry that went with the log's beginning elsewhere will not come back: then the
-//! answer is soon that nobody has it, and the replica is given up for one that begins behind it.
+//! All peers are queried concurrently and repeatedly, so a hung one delays nothing. If a peer has
+//! purged the entry, the fetch fails early, and the replica is replaced by one that starts after
+//! it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,15 +20,14 @@ use node_raft::{EntrySource, entry_for_repair};
 use node_runtime::limits;
 use node_storage::entry::StoredEntry;
 
-/// Asks every other node.
 struct Repairer {
     cluster_id: ClusterId,
     peers: Arc<Peers>,
 }
 
-/// What a node that knows has said.
-enum Said {
-    Given(StoredEntry),
+/// A peer's final response.
+enum RepairResponse {
+    Entry(StoredEntry),
     Purged,
 }
 
@@ -44,57 +43,59 @@ impl EntrySource for Repairer {
         term: Option<u64>,
     ) -> BoxFuture<'static, Option<StoredEntry>> {
         let cluster_id = bytes::Bytes::copy_from_slice(self.cluster_id.0.as_bytes());
-        // Any replica of the group will do; which one a node has it knows itself.
+        // Replica id 0 addresses whichever replica the node has.
         let target = pb::Target { cluster_id, group: group.0, replica: 0 };
         let request = pb::ReadEntryRequest { target: Some(target), index, term: term.unwrap_or(0) };
         let peers = self.peers.clone();
-        let ask = move |link| ask(link, request.clone());
-        Box::pin(ask_all(move || peers.all(), ask, limits::REPAIR_WITHIN))
+        let fetch_from = move |link| fetch_from(link, request.clone());
+        Box::pin(fetch_from_any(move || peers.all(), fetch_from, limits::REPAIR_WITHIN))
     }
 }
 
-/// The first entry that somebody gives.
-async fn ask_all<F: Future<Output = Said>>(
+/// Returns the first entry that any peer provides.
+async fn fetch_from_any<F: Future<Output = RepairResponse>>(
     nodes: impl Fn() -> Vec<Arc<PeerLink>>,
-    ask: impl Fn(Arc<PeerLink>) -> F,
+    fetch_from: impl Fn(Arc<PeerLink>) -> F,
     within: Duration,
 ) -> Option<StoredEntry> {
     let mut until = Instant::now() + within;
     let mut asked = BTreeSet::new();
-    let mut asking = FuturesUnordered::new();
+    let mut pending = FuturesUnordered::new();
     while Instant::now() < until {
-        // Just started, a node may not know the others yet.
+        // Check for new peers each time: just after startup, not all are known.
         for link in nodes() {
             if asked.insert(link.address().to_owned()) {
-                asking.push(ask(link));
+                pending.push(fetch_from(link));
             }
         }
-        let look_again = until.min(Instant::now() + limits::REPAIR_PAUSE);
-        match tokio::time::timeout_at(look_again, asking.next()).await {
-            Ok(Some(Said::Given(entry))) => return Some(entry),
-            Ok(Some(Said::Purged)) => {
+        let next_poll = until.min(Instant::now() + limits::REPAIR_PAUSE);
+        match tokio::time::timeout_at(next_poll, pending.next()).await {
+            Ok(Some(RepairResponse::Entry(entry))) => return Some(entry),
+            Ok(Some(RepairResponse::Purged)) => {
                 until = until.min(Instant::now() + limits::REPAIR_OF_PURGED_WITHIN);
             }
-            Ok(None) => tokio::time::sleep_until(look_again).await,
+            Ok(None) => tokio::time::sleep_until(next_poll).await,
             Err(_) => {}
         }
     }
     None
 }
 
-/// Asks one node until it knows. That it has not committed the entry, can't read it or does not
-/// answer may change.
-async fn ask(link: Arc<PeerLink>, request: pb::ReadEntryRequest) -> Said {
+/// Polls one peer until it provides the entry or has purged it. Other failures (not committed yet,
+/// unreadable, no response) may be temporary.
+async fn fetch_from(link: Arc<PeerLink>, request: pb::ReadEntryRequest) -> RepairResponse {
     loop {
-        match link.read_entry(request.clone(), limits::REPAIR_ANSWER_MAX).await {
+        match link.read_entry(request.clone(), limits::REPAIR_REQUEST_TIMEOUT).await {
             Ok(answer) => {
                 if let Ok((found, entry)) = entry_for_repair(answer)
                     && found == request.index
                 {
-                    return Said::Given(entry);
+                    return RepairResponse::Entry(entry);
                 }
             }
-            Err(PeerError::Refused { code, .. }) if code == PURGED => return Said::Purged,
+            Err(PeerError::Refused { code, .. }) if code == PURGED => {
+                return RepairResponse::Purged;
+            }
             Err(_) => {}
         }
         tokio::time::sleep(limits::REPAIR_PAUSE).await;
@@ -111,25 +112,28 @@ mod tests {
     use node_runtime::env::Env;
     use node_storage::entry::EntryKind;
 
-    /// More than any test takes.
+    /// Longer than any test takes.
     const FOR_EVER: Duration = Duration::from_secs(86_400);
 
-    /// The term of what came of asking three nodes that do this for so long.
-    async fn asked(within: Duration, does: impl Fn(&str) -> Option<Said>) -> Option<u64> {
+    /// Fetches from three nodes that behave as `respond` says, and returns the entry's term.
+    async fn asked(
+        within: Duration,
+        respond: impl Fn(&str) -> Option<RepairResponse>,
+    ) -> Option<u64> {
         let peers = Peers::new(Env::real(PathBuf::new()).network);
         let nodes = || ["n1:1", "n2:1", "n3:1"].map(|address| peers.link_to(address)).to_vec();
-        let ask = |link: Arc<PeerLink>| {
-            let said = does(link.address());
+        let fetch_from = |link: Arc<PeerLink>| {
+            let response = respond(link.address());
             async move {
-                match said {
-                    Some(said) => said,
+                match response {
+                    Some(response) => response,
                     None => std::future::pending().await,
                 }
             }
         };
-        let given = ask_all(nodes, ask, within);
-        let given = tokio::time::timeout(Duration::from_secs(30), given).await;
-        given.expect("it ends").map(|entry| entry.term)
+        let fetched = fetch_from_any(nodes, fetch_from, within);
+        let fetched = tokio::time::timeout(Duration::from_secs(30), fetched).await;
+        fetched.expect("it ends").map(|entry| entry.term)
     }
 
     fn entry() -> StoredEntry {
@@ -137,19 +141,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_has_the_entry_gives_it_while_others_hang_or_have_let_go_of_it() {
-        let given = asked(FOR_EVER, |node| match node {
+    async fn one_peer_provides_the_entry_while_others_hang_or_have_purged_it() {
+        let fetched = asked(FOR_EVER, |node| match node {
             "n1:1" => None,
-            "n2:1" => Some(Said::Purged),
-            _ => Some(Said::Given(entry())),
+            "n2:1" => Some(RepairResponse::Purged),
+            _ => Some(RepairResponse::Entry(entry())),
         });
-        assert_eq!(given.await, Some(7));
+        assert_eq!(fetched.await, Some(7));
     }
 
     #[tokio::test]
-    async fn an_entry_that_went_with_the_log_s_beginning_is_not_waited_for_at_hung_nodes() {
-        let given = asked(FOR_EVER, |node| (node == "n2:1").then_some(Said::Purged));
-        assert_eq!(given.await, None);
+    async fn a_purged_entry_ends_the_wait_for_hung_peers() {
+        let fetched = asked(FOR_EVER, |node| (node == "n2:1").then_some(RepairResponse::Purged));
+        assert_eq!(fetched.await, None);
     }
 
     #[tokio::test]

@@ -1,4 +1,4 @@
-//! One open replica, and how its parts are put together: log, machine, Raft, and what reads them.
+//! One open replica, assembled from its log, state machine, Raft instance and background tasks.
 
 use std::io;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ pub enum OpenError {
     State(#[from] io::Error),
     #[error("the record of group {group} can't be read: {reason}")]
     Record { group: GroupId, reason: String },
-    /// What this disk has of the group is not what was written, and nobody could give it again.
+    /// The stored data is damaged, and no peer could provide a good copy.
     #[error(transparent)]
     Damaged(#[from] Unrepaired),
     #[error("another replica of the group is known here, or none is wanted")]
@@ -38,12 +38,13 @@ pub enum OpenError {
 }
 
 impl OpenError {
-    /// What the disk has of this replica can't be trusted.
+    /// Whether the error means that the replica's stored state cannot be trusted.
     pub(super) fn is_damage(&self) -> bool {
         match self {
             Self::Damaged(_) | Self::Storage(StorageError::Damaged { .. }) => true,
             Self::State(error) => {
-                let inner = error.get_ref().and_then(|it| it.downcast_ref::<StorageError>());
+                let inner =
+                    error.get_ref().and_then(|source| source.downcast_ref::<StorageError>());
                 error.kind() == io::ErrorKind::InvalidData
                     || matches!(inner, Some(StorageError::Damaged { .. }))
             }
@@ -58,9 +59,9 @@ pub struct Replica {
     raft: Arc<RaftGroup>,
     activity: Arc<GroupActivity>,
     role: ReplicaRole,
-    /// Ends the replica's own tasks.
+    /// Cancelled on close, which stops the replica's tasks.
     closed: CancellationToken,
-    /// How many it took to open it.
+    /// The number of attempts that it took to open the replica.
     attempts: u32,
 }
 
@@ -84,7 +85,7 @@ impl Replica {
         self.local_replica().founders.iter().position(|(id, _)| *id == self.raft().replica())
     }
 
-    /// Gives the group its first members if this replica is a founder and has none yet.
+    /// Sets the group's initial membership if this replica is a founder and not initialized yet.
     /// Returns whether it did.
     pub async fn initialize(&self) -> bool {
         if self.founder_index().is_none() || self.raft().is_initialized().await {
@@ -123,7 +124,7 @@ impl Replica {
         }
     }
 
-    /// The last generation of any group in a coordinator's table, as it changes.
+    /// Subscribes to the latest generation of any consumer group on this coordinator.
     pub fn group_changes(&self) -> Option<watch::Receiver<Generation>> {
         match &self.role {
             ReplicaRole::Groups(_, changes) => Some(changes.clone()),
@@ -137,7 +138,7 @@ impl Replica {
     }
 }
 
-/// What replicas are opened with.
+/// The shared resources for opening replicas.
 pub(super) struct Opener {
     pub(super) groups: GroupContext,
     pub(super) partitions: Arc<PartitionContext>,
@@ -146,16 +147,17 @@ pub(super) struct Opener {
     pub(super) tables: TableRules,
 }
 
-/// Closes a log, unless it is kept: what was begun on it and given up must not write any more.
-pub(super) struct Unfinished(Option<Arc<GroupLog>>);
+/// Closes a log on drop unless [`Self::keep`] is called, so that a failed or cancelled opening
+/// writes nothing more.
+pub(super) struct LogGuard(Option<Arc<GroupLog>>);
 
-impl Unfinished {
+impl LogGuard {
     pub(super) fn keep(mut self) {
         self.0 = None;
     }
 }
 
-impl Drop for Unfinished {
+impl Drop for LogGuard {
     fn drop(&mut self) {
         if let Some(log) = self.0.take() {
             log.close();
@@ -164,17 +166,17 @@ impl Drop for Unfinished {
 }
 
 impl Opener {
-    /// Opens a replica that the disk has; `repairs`: with what other nodes have of its log.
+    /// Opens a stored replica. With `repairs`, damaged entries are fetched from peers.
     pub(super) async fn open(
         &self,
         local_replica: LocalReplica,
         attempts: u32,
         repairs: bool,
-    ) -> Result<(Replica, Unfinished), OpenError> {
+    ) -> Result<(Replica, LogGuard), OpenError> {
         let keeps_committed = !matches!(local_replica.kind, ReplicaKind::Partition { .. });
         let how = OpenLog { keeps_committed, repairs };
         let log = open_log(&self.groups, local_replica.group, how).await?;
-        let unfinished = Unfinished(Some(log.clone()));
+        let log_guard = LogGuard(Some(log.clone()));
         let opened = match &local_replica.kind {
             ReplicaKind::Partition { .. } => self.open_partition(local_replica, log.clone()).await,
             ReplicaKind::Coordinator => self.open_groups(local_replica, log.clone()).await,
@@ -184,7 +186,7 @@ impl Opener {
             Some(damaged) => OpenError::Damaged(damaged),
             None => failure,
         })?;
-        Ok((Replica { attempts, ..replica }, unfinished))
+        Ok((Replica { attempts, ..replica }, log_guard))
     }
 
     async fn open_partition(
@@ -241,13 +243,15 @@ impl Opener {
             let last = table.generation_last();
             publish.send_if_modified(|known| std::mem::replace(known, last) != last);
         };
-        let (rules, engine) = (self.tables.clone(), self.groups.engine.clone());
-        let open =
-            move || TableMachine::<GroupTable>::open_by(rules, group, engine, Box::new(published));
+        let rules = self.tables.clone();
+        let engine = self.groups.engine.clone();
+        let open = move || {
+            TableMachine::<GroupTable>::open_with_rules(rules, group, engine, Box::new(published))
+        };
         let (machine, shared) = elsewhere(DiskReader::Consensus, open).await?;
         let id = (group, local_replica.replica);
         let raft = Arc::new(open_group(&self.groups, id, log, Box::new(machine)).await?);
-        let closed = snapshots_of(&raft, shared.clone());
+        let closed = spawn_snapshotter(&raft, shared.clone());
         let activity = self.liveness.watch_group(raft.clone());
         Ok(Replica {
             local_replica,
@@ -269,14 +273,20 @@ impl Opener {
         let published = move |state: &MetadataState| {
             publish.send_replace(Arc::new(state.clone()));
         };
-        let (rules, engine) = (self.tables.clone(), self.groups.engine.clone());
+        let rules = self.tables.clone();
+        let engine = self.groups.engine.clone();
         let open = move || {
-            TableMachine::<MetadataState>::open_by(rules, group, engine, Box::new(published))
+            TableMachine::<MetadataState>::open_with_rules(
+                rules,
+                group,
+                engine,
+                Box::new(published),
+            )
         };
         let (machine, shared) = elsewhere(DiskReader::Consensus, open).await?;
         let id = (group, local_replica.replica);
         let raft = Arc::new(open_group(&self.groups, id, log, Box::new(machine)).await?);
-        let closed = snapshots_of(&raft, shared);
+        let closed = spawn_snapshotter(&raft, shared);
         let activity = self.liveness.watch_group(raft.clone());
         Ok(Replica {
             local_replica,
@@ -300,8 +310,8 @@ fn spawn_until(closed: &CancellationToken, task: impl Future<Output = ()> + Send
     });
 }
 
-/// Makes a table's snapshot whenever its log has grown long.
-fn snapshots_of<T: Send + 'static>(
+/// Spawns a task that snapshots a table whenever its log has grown long. The token stops it.
+fn spawn_snapshotter<T: Send + 'static>(
     raft: &Arc<RaftGroup>,
     shared: Arc<Shared<T>>,
 ) -> CancellationToken {
@@ -316,7 +326,7 @@ fn snapshots_of<T: Send + 'static>(
     closed
 }
 
-/// A topic that indexes its keys never gets more partitions, so their first count holds.
+/// A topic that indexes its keys never gains partitions, so the count is read only once.
 async fn find_misplaced_keys(
     partition: Arc<Partition>,
     number: u32,
@@ -329,7 +339,8 @@ async fn find_misplaced_keys(
     if !partition.config().keys_indexed {
         return;
     }
-    let known = metadata.wait_for(|it| count_in(it).is_some()).await.map(|it| count_in(&it));
+    let known =
+        metadata.wait_for(|state| count_in(state).is_some()).await.map(|state| count_in(&state));
     if let Ok(Some(count)) = known {
         Box::pin(partition.find_misplaced_keys(number, count)).await;
     }

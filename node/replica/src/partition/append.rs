@@ -1,9 +1,10 @@
-//! The leader's way of an append: it waits in line, becomes part of a Raft entry, is answered.
+//! The append path on the leader: queues appends, proposes them as Raft entries, and returns each
+//! one's result.
 //!
-//! An append that finds nothing under way is proposed at once; else those that wait are gathered
-//! into one entry ([`Gathered`]). So the entry grows with the load by itself, and nobody lingers
-//! without need. The line is bounded in bytes for the whole node: who finds no room waits, and at
-//! its deadline is told OVERLOADED.
+//! If no entry is in flight, an append is proposed at once. Otherwise the queued appends are
+//! combined into one entry ([`EntryBuilder`]), so entries grow with the load without a fixed delay.
+//! The queued bytes are limited for the whole node: an append waits for a permit, and gets
+//! OVERLOADED at its deadline.
 
 #[cfg(quipu_zoo)]
 mod planted;
@@ -20,7 +21,7 @@ use node_core::zoo::{self, Bug};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::gathered::Gathered;
+use super::entry_builder::EntryBuilder;
 use super::index::OffsetIndex;
 use super::machine::PartitionShared;
 use super::{Partition, PartitionContext};
@@ -31,53 +32,52 @@ use node_runtime::limits;
 /// One batch to append.
 #[derive(Debug, Clone)]
 pub struct NewAppend {
-    /// One whole batch, verified.
+    /// One complete, verified record batch.
     pub batch: Bytes,
     pub expect_end_offset: Option<u64>,
-    /// Its keys and the versions expected of them, where the topic indexes its keys.
+    /// The batch's keys and their expected versions, if the topic indexes its keys.
     pub keys: Option<BatchKeys>,
-    /// Its event ids, where the topic takes each once.
+    /// The batch's event ids, if the topic deduplicates by id.
     pub ids: Option<BatchIds>,
     pub deadline: Instant,
-    /// If the partition does not know its producer, it may have any sequence.
+    /// Accept any sequence number if the partition does not know the producer.
     pub any_sequence: bool,
-    /// The log says that its records were checked.
+    /// Marks the batch in the log as having validated records.
     pub validated: bool,
-    /// Its records get the time of their entry as their timestamp.
+    /// Replace the records' timestamps with the entry's time (Kafka's LogAppendTime).
     pub log_append_time: bool,
 }
 
 impl NewAppend {
     /// An append without conditions, keys or ids.
     pub fn plain(batch: Bytes, deadline: Instant) -> Self {
-        let (expect_end_offset, keys, ids) = (None, None, None);
-        let (any_sequence, validated, log_append_time) = (false, false, false);
         Self {
             batch,
-            expect_end_offset,
-            keys,
-            ids,
+            expect_end_offset: None,
+            keys: None,
+            ids: None,
             deadline,
-            any_sequence,
-            validated,
-            log_append_time,
+            any_sequence: false,
+            validated: false,
+            log_append_time: false,
         }
     }
 }
 
-/// Where a batch stands.
+/// The result of a successful append.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Appended {
-    /// `None` for a retry so old that its place is forgotten, and where its records stand apart.
+    /// `None` for a retry so old that its offset is forgotten, or if the records' offsets are not
+    /// contiguous.
     pub base_offset: Option<u64>,
     pub duplicate: bool,
     pub leader_epoch: u64,
     pub entry_time_ms: u64,
-    /// Empty unless some of its event ids were taken before.
+    /// Empty unless some of the batch's event ids were appended before.
     pub repeats: Repeats,
 }
 
-/// Why a batch was not appended, or why nobody knows.
+/// Why a batch was not appended, or why its outcome is unknown.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AppendError {
     #[error("this node does not lead the partition")]
@@ -122,38 +122,38 @@ impl From<RaftGroupError> for AppendError {
     }
 }
 
-type Answer = Result<Appended, AppendError>;
+type AppendResult = Result<Appended, AppendError>;
 
-struct Waiting {
+struct QueuedAppend {
     append: AppendBatch,
     log_append_time: bool,
     deadline: Instant,
-    answer: oneshot::Sender<Answer>,
-    /// Given back when the append is answered.
-    _room: OwnedSemaphorePermit,
+    answer: oneshot::Sender<AppendResult>,
+    /// Released when the append completes.
+    _permit: OwnedSemaphorePermit,
 }
 
-/// The line in front of one partition's log.
+/// The append queue of one partition.
 pub struct Appender {
-    line: mpsc::Sender<Waiting>,
+    queue: mpsc::Sender<QueuedAppend>,
 }
 
-/// An append in line.
+/// A handle to the result of a queued append.
 pub struct Ticket {
-    answer: oneshot::Receiver<Answer>,
+    answer: oneshot::Receiver<AppendResult>,
     deadline: Instant,
 }
 
 impl Ticket {
-    /// Waits for the answer, at most until the append's deadline.
-    pub async fn answer(self) -> Answer {
+    /// Waits for the result, at most until the append's deadline.
+    pub async fn answer(self) -> AppendResult {
         let mut deadline = self.deadline;
         if zoo::is(Bug::SlowIsRefused) {
             deadline = deadline.min(Instant::now() + std::time::Duration::from_millis(200));
         }
         match tokio::time::timeout_at(deadline, self.answer).await {
             Ok(Ok(answer)) => answer,
-            // The task is gone with the replica; the entry may be on its way.
+            // The worker ended with the replica; the entry may still commit.
             Ok(Err(_)) => Err(AppendError::LeadershipLost),
             Err(_) if zoo::is(Bug::SlowIsRefused) => Err(AppendError::Overloaded),
             Err(_) => Err(AppendError::TimedOut),
@@ -162,7 +162,7 @@ impl Ticket {
 }
 
 impl Partition {
-    /// Takes a place in line. Appends of one caller keep the order in which this returned.
+    /// Queues an append. One caller's appends are applied in the order in which these calls return.
     pub async fn enqueue(&self, append: NewAppend) -> Result<Ticket, AppendError> {
         let NewAppend {
             batch,
@@ -184,26 +184,27 @@ impl Partition {
         {
             return Err(AppendError::DiskFull);
         }
-        // The largest batches fit into the least room that a node may have.
+        // Cap the permits, so that the largest batch fits the smallest allowed budget.
         let bytes = u64::try_from(append.entry_bytes()).unwrap_or(u64::MAX);
         let bytes =
             u32::try_from(bytes.min(limits::APPEND_IN_FLIGHT_BYTES_MIN)).unwrap_or(u32::MAX);
-        let room = self.context.append_bytes.clone().acquire_many_owned(bytes);
-        let room = match tokio::time::timeout_at(deadline, room).await {
-            Ok(Ok(room)) => room,
+        let permit = self.context.append_bytes.clone().acquire_many_owned(bytes);
+        let permit = match tokio::time::timeout_at(deadline, permit).await {
+            Ok(Ok(permit)) => permit,
             Ok(Err(_)) => return Err(AppendError::Stopped("the node is stopping".to_owned())),
             Err(_) => return Err(AppendError::Overloaded),
         };
         let (sender, answer) = oneshot::channel();
-        let waiting = Waiting { append, log_append_time, deadline, answer: sender, _room: room };
-        match tokio::time::timeout_at(deadline, self.appender.line.send(waiting)).await {
+        let waiting =
+            QueuedAppend { append, log_append_time, deadline, answer: sender, _permit: permit };
+        match tokio::time::timeout_at(deadline, self.appender.queue.send(waiting)).await {
             Ok(Ok(())) => Ok(Ticket { answer, deadline }),
             Ok(Err(_)) => Err(AppendError::Stopped("the replica is closing".to_owned())),
             Err(_) => Err(AppendError::Overloaded),
         }
     }
 
-    /// Fills in when and under whom a retry's first copy was appended.
+    /// For a duplicate, fills in the leader epoch and time of the original append.
     pub async fn place_of(&self, mut appended: Appended) -> Appended {
         if appended.duplicate
             && let Some(base_offset) = appended.base_offset
@@ -223,7 +224,7 @@ impl Appender {
         context: Arc<PartitionContext>,
         activity: Arc<GroupActivity>,
     ) -> Self {
-        let (line, waiting) = mpsc::channel(limits::APPENDS_WAITING_MAX);
+        let (queue, waiting) = mpsc::channel(limits::APPENDS_WAITING_MAX);
         let worker = Worker {
             raft,
             shared,
@@ -231,11 +232,11 @@ impl Appender {
             activity,
             clock: HybridClock::default(),
             #[cfg(quipu_zoo)]
-            foretold: (0, 0),
+            predicted_end: (0, 0),
         };
-        // Ends when the partition, and with it the sender, is dropped.
+        // The worker ends when the partition, and with it the sender, is dropped.
         node_runtime::env::spawn(worker.run(waiting));
-        Self { line }
+        Self { queue }
     }
 }
 
@@ -245,81 +246,79 @@ struct Worker {
     context: Arc<PartitionContext>,
     activity: Arc<GroupActivity>,
     clock: HybridClock,
-    /// Term, and the end offset that the entries proposed in it will make.
+    /// The term, and the predicted end offset after the entries proposed in it.
     #[cfg(quipu_zoo)]
-    foretold: (u64, u64),
+    predicted_end: (u64, u64),
 }
 
 impl Worker {
-    async fn run(mut self, mut line: mpsc::Receiver<Waiting>) {
-        let mut under_way: FuturesOrdered<BoxFuture<'static, ()>> = FuturesOrdered::new();
-        let mut gathered = Gathered::default();
+    async fn run(mut self, mut queue: mpsc::Receiver<QueuedAppend>) {
+        let mut in_flight: FuturesOrdered<BoxFuture<'static, ()>> = FuturesOrdered::new();
+        let mut pending = EntryBuilder::default();
         let mut proposed_at = Instant::now();
-        let mut look_at = proposed_at;
+        let mut next_role_check = proposed_at;
         let raft = self.raft.clone();
         loop {
-            let is_waiting = !gathered.is_empty();
-            let may_propose = is_waiting && under_way.len() < limits::ENTRIES_UNDER_WAY_MAX;
-            let waits_until = match under_way.is_empty() {
-                true => None,
-                false => gathered.waits_until(proposed_at),
-            };
+            let is_waiting = !pending.is_empty();
+            let may_propose = is_waiting && in_flight.len() < limits::ENTRIES_IN_FLIGHT_MAX;
+            let waits_until =
+                if in_flight.is_empty() { None } else { pending.waits_until(proposed_at) };
             tokio::select! {
                 biased;
-                Some(()) = under_way.next(), if !under_way.is_empty() => {}
-                waiting = line.recv(), if !gathered.is_full() => {
+                Some(()) = in_flight.next(), if !in_flight.is_empty() => {}
+                waiting = queue.recv(), if !pending.is_full() => {
                     let Some(waiting) = waiting else { break };
-                    if gathered.is_empty() {
-                        look_at = Instant::now() + limits::LEADERSHIP_LOOK;
+                    if pending.is_empty() {
+                        next_role_check = Instant::now() + limits::LEADERSHIP_CHECK_INTERVAL;
                     }
                     let bytes = waiting.append.entry_bytes();
-                    gathered.push(waiting, bytes);
+                    pending.push(waiting, bytes);
                 }
-                // A disk that can't keep up holds back appends here, BEFORE the group's core has
-                // them: there votes and heartbeats would wait behind them. One that has failed
-                // lets them pass, to be answered.
-                _ = turn(waits_until, raft.log()), if may_propose => {
+                // Apply backpressure from a slow disk here, BEFORE the appends reach Raft's core,
+                // where votes and heartbeats would queue behind them. A failed disk lets them pass,
+                // so that they get an error.
+                _ = wait_for_turn(waits_until, raft.log()), if may_propose => {
                     proposed_at = Instant::now();
-                    if let Some(entry) = self.propose(gathered.take()).await {
-                        under_way.push_back(entry);
+                    if let Some(entry) = self.propose(pending.take()).await {
+                        in_flight.push_back(entry);
                     }
                 }
-                // Entries under way stay open for as long as no majority is heard of. Those who
-                // wait behind them were never proposed: they can go elsewhere.
-                () = tokio::time::sleep_until(look_at), if is_waiting => {
-                    look_at = Instant::now() + limits::LEADERSHIP_LOOK;
+                // Entries in flight stay pending while there is no majority. The appends queued
+                // behind them were never proposed, so they can safely be redirected.
+                () = tokio::time::sleep_until(next_role_check), if is_waiting => {
+                    next_role_check = Instant::now() + limits::LEADERSHIP_CHECK_INTERVAL;
                     if self.raft.summary().role != Role::Leader {
                         let failure =
                             AppendError::NotLeader { leader: self.raft.status().leader };
-                        while !gathered.is_empty() {
-                            refuse(gathered.take(), &failure);
+                        while !pending.is_empty() {
+                            reject(pending.take(), &failure);
                         }
-                        refuse(std::iter::from_fn(|| line.try_recv().ok()).collect(), &failure);
+                        reject(std::iter::from_fn(|| queue.try_recv().ok()).collect(), &failure);
                     }
                 }
             }
         }
         let failure = AppendError::Stopped("the replica is closing".to_owned());
-        while !gathered.is_empty() {
-            refuse(gathered.take(), &failure);
+        while !pending.is_empty() {
+            reject(pending.take(), &failure);
         }
-        while under_way.next().await.is_some() {}
+        while in_flight.next().await.is_some() {}
     }
 
-    /// Proposes one entry. The future answers those who wait for it.
-    async fn propose(&mut self, mut gathered: Vec<Waiting>) -> Option<BoxFuture<'static, ()>> {
+    /// Proposes one entry. The returned future sends each append its result.
+    async fn propose(&mut self, mut pending: Vec<QueuedAppend>) -> Option<BoxFuture<'static, ()>> {
         self.activity.touch();
-        let deadline = gathered.iter().map(|waiting| waiting.deadline).min()?;
+        let deadline = pending.iter().map(|waiting| waiting.deadline).min()?;
         if let Err(failure) = self.raft.ensure_writable(deadline).await {
-            refuse(gathered, &failure.into());
+            reject(pending, &failure.into());
             return None;
         }
         self.clock.observe(self.shared.view.borrow().time_last);
         let time = self.clock.stamp(self.context.clock.now_ms());
-        let is_stamped = stamp(&mut gathered, time);
-        let (batches, answers): (Vec<_>, Vec<_>) = gathered
+        let is_stamped = stamp(&mut pending, time);
+        let (batches, responders): (Vec<_>, Vec<_>) = pending
             .into_iter()
-            .map(|waiting| (waiting.append, (waiting.answer, waiting._room)))
+            .map(|waiting| (waiting.append, (waiting.answer, waiting._permit)))
             .unzip();
         #[cfg(quipu_zoo)]
         let sizes = planted::sizes(&batches);
@@ -329,16 +328,16 @@ impl Worker {
             Ok(proposed) => proposed,
             Err(failure) => {
                 let failure = AppendError::from(failure);
-                for (answer, _) in answers {
+                for (answer, _) in responders {
                     drop(answer.send(Err(failure.clone())));
                 }
                 return None;
             }
         };
         #[cfg(quipu_zoo)]
-        let foreseen = self.foresee(&sizes);
+        let predicted = self.predict_offsets(&sizes);
         #[cfg(quipu_zoo)]
-        let answers = self.acknowledge_before_quorum(&foreseen, answers, time.ms());
+        let responders = self.acknowledge_before_quorum(&predicted, responders, time.ms());
         let shared = self.shared.clone();
         Some(Box::pin(async move {
             let outcome = proposed.outcome().await;
@@ -348,10 +347,10 @@ impl Worker {
                     let logs_time = time_in(&shared.index, &outcomes).filter(|_| !is_stamped);
                     let time_ms = logs_time.unwrap_or(time).ms();
                     #[cfg(quipu_zoo)]
-                    let outcomes = planted::as_foreseen(outcomes, &foreseen);
-                    for ((answer, _), outcome) in answers.into_iter().zip(outcomes) {
-                        let answered = answer_of(outcome, position.term, time_ms);
-                        drop(answer.send(answered));
+                    let outcomes = planted::with_predicted_offsets(outcomes, &predicted);
+                    for ((answer, _), outcome) in responders.into_iter().zip(outcomes) {
+                        let result = append_result(outcome, position.term, time_ms);
+                        drop(answer.send(result));
                     }
                 }
                 Ok((other, _)) => {
@@ -359,7 +358,7 @@ impl Worker {
                 }
                 Err(failure) => {
                     let failure = AppendError::from(failure);
-                    for (answer, _) in answers {
+                    for (answer, _) in responders {
                         drop(answer.send(Err(failure.clone())));
                     }
                 }
@@ -369,40 +368,40 @@ impl Worker {
 }
 
 /// Waits until an entry may be proposed.
-async fn turn(waits_until: Option<Instant>, log: &GroupLog) {
+async fn wait_for_turn(waits_until: Option<Instant>, log: &GroupLog) {
     if let Some(until) = waits_until {
         tokio::time::sleep_until(until).await;
     }
     drop(log.room().await);
 }
 
-/// Gives `time` to the batches that ask for it, and answers whether there were any.
-fn stamp(gathered: &mut [Waiting], time: EntryTime) -> bool {
+/// Stamps `time` on the batches that use LogAppendTime, and returns whether there were any.
+fn stamp(pending: &mut [QueuedAppend], time: EntryTime) -> bool {
     let time_ms = i64::try_from(time.ms()).unwrap_or(i64::MAX);
-    for waiting in gathered.iter_mut().filter(|waiting| waiting.log_append_time) {
+    for waiting in pending.iter_mut().filter(|waiting| waiting.log_append_time) {
         waiting.append.bytes = quipu_batch::with_log_append_time(&waiting.append.bytes, time_ms);
     }
-    gathered.iter().any(|waiting| waiting.log_append_time)
+    pending.iter().any(|waiting| waiting.log_append_time)
 }
 
-fn refuse(gathered: Vec<Waiting>, failure: &AppendError) {
-    for waiting in gathered {
+fn reject(pending: Vec<QueuedAppend>, failure: &AppendError) {
+    for waiting in pending {
         drop(waiting.answer.send(Err(failure.clone())));
     }
 }
 
-/// The log's time at an entry that was just applied. Later than the leader's stamp where entries
-/// of a leader whose clock was ahead came before it.
+/// The log's time at an entry that was just applied. It is later than this leader's stamp if an
+/// earlier leader's clock was ahead.
 fn time_in(index: &OffsetIndex, outcomes: &[BatchOutcome]) -> Option<EntryTime> {
     let base_offset = outcomes.iter().find_map(|outcome| match outcome {
         BatchOutcome::Appended { base_offset } => Some(*base_offset),
         _ => None,
     })?;
-    // Just applied, so it is in memory.
+    // The entry was just applied, so its index record is in memory.
     index.recent_at(base_offset).map(|record| record.time)
 }
 
-fn answer_of(outcome: BatchOutcome, leader_epoch: u64, entry_time_ms: u64) -> Answer {
+fn append_result(outcome: BatchOutcome, leader_epoch: u64, entry_time_ms: u64) -> AppendResult {
     let appended = |base_offset, duplicate, repeats| {
         Ok(Appended { base_offset, duplicate, leader_epoch, entry_time_ms, repeats })
     };
@@ -441,22 +440,22 @@ mod tests {
     use node_storage::memory::MemoryEngine;
 
     #[test]
-    fn the_time_that_is_answered_is_the_logs_and_never_goes_back() {
+    fn the_returned_time_is_the_log_s_and_never_goes_back() {
         let mut builder = BatchBuilder::new(Compression::None, 1 << 10);
         builder.push(&Record::default()).expect("it fits");
         let bytes = builder.build(None).expect("a batch");
         let index = OffsetIndex::new(GroupId(1_000), Arc::new(MemoryEngine::new()));
         let mut state = PartitionState::new(node_core::partition::CheckpointLimits::default());
-        let mut told = Vec::new();
+        let mut times = Vec::new();
         // The second leader's clock is behind.
         for (at, ms) in [(0, 9_000), (1, 5_000), (2, 9_500)] {
             let batches = vec![AppendBatch::plain(bytes.clone())];
             let append = Append { time: EntryTime::from_ms(ms), batches };
             let applied = state.apply_append(RaftPosition { term: at + 1, index: at }, &append);
             index.push(applied.index.expect("accepted"));
-            told.push(time_in(&index, &applied.outcomes).map(EntryTime::ms));
+            times.push(time_in(&index, &applied.outcomes).map(EntryTime::ms));
         }
-        assert_eq!(told, [Some(9_000), Some(9_000), Some(9_500)]);
+        assert_eq!(times, [Some(9_000), Some(9_000), Some(9_500)]);
         assert_eq!(time_in(&index, &[BatchOutcome::Malformed]), None);
     }
 }

@@ -1,4 +1,5 @@
-//! What a read must wait for before it looks: nothing, a known freshness, or the read index.
+//! Read consistency levels, and the barrier that a read passes first: none, a staleness bound, or
+//! the read index.
 
 use std::time::Duration;
 
@@ -10,18 +11,18 @@ use super::read_key::KeyReadError;
 use node_raft::{RaftGroupError, ReplicaAddr, Role};
 use node_runtime::limits;
 
-/// What a read must see.
+/// The consistency level of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Level {
-    /// At least all that was acknowledged before the read began.
+    /// Sees everything acknowledged before the read began.
     Linearizable,
-    /// This replica's applied prefix.
+    /// Sees whatever this replica has applied.
     Committed,
-    /// As committed, but no older than this.
+    /// Like `Committed`, but at most this stale.
     Bounded(Duration),
 }
 
-/// Why a read was not answered. Reads change nothing, so every failure is definite.
+/// Why a read failed. Reads change nothing, so every failure is definite.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ReadError {
     #[error("no leader could confirm the end of the partition in time")]
@@ -53,7 +54,7 @@ impl From<KeyReadError> for ReadError {
 }
 
 impl Partition {
-    /// Waits for what `level` demands. Answers how stale this replica may be, where that is known.
+    /// Waits until this replica satisfies `level`. Returns its maximum staleness, if known.
     pub(super) async fn barrier(
         &self,
         level: Level,
@@ -67,7 +68,7 @@ impl Partition {
                 if lag.is_some_and(|lag| lag <= max) {
                     return Ok(lag);
                 }
-                // The replica can't know that it is fresh enough. Asking the leader makes it so.
+                // The replica cannot prove that it is fresh enough, so fall back to the read index.
                 match self.linearize(deadline).await {
                     Ok(()) => Ok(Some(Duration::ZERO)),
                     Err(ReadError::NoLeader { .. }) => Err(ReadError::Stale { lag }),
@@ -77,28 +78,27 @@ impl Partition {
         }
     }
 
-    /// How far this replica may lag, from what the leader last said of its commit index. `None`
-    /// where nothing was heard for so long that it says nothing of the replica: in a parked group
-    /// that is the time since something happened in it.
+    /// An upper bound on this replica's staleness, from the leader's reported commit index. `None`
+    /// if unknown or above [`limits::LAG_REPORTED_MAX`]: in a quiesced group the value only
+    /// measures the time since the last activity.
     pub fn lag(&self) -> Option<Duration> {
-        self.lag_heard().filter(|lag| *lag <= limits::LAG_TOLD_MAX)
+        self.raw_lag().filter(|lag| *lag <= limits::LAG_REPORTED_MAX)
     }
 
-    fn lag_heard(&self) -> Option<Duration> {
+    fn raw_lag(&self) -> Option<Duration> {
         let summary = self.raft.summary();
         if summary.role == Role::Leader {
-            return match summary.committed_in_term {
-                true if summary.sole_voter => Some(Duration::ZERO),
-                true => summary.quorum_age,
-                false => None,
-            };
+            if !summary.committed_in_term {
+                return None;
+            }
+            return if summary.sole_voter { Some(Duration::ZERO) } else { summary.quorum_age };
         }
         let applied_end = *self.raft.applied_end().borrow();
         self.context.linearizer.liveness.lag(self.group(), applied_end)
     }
 
-    /// Whether this follower lacks something that its leader committed over
-    /// [`limits::LAG_MOMENTS_MAX`] beats ago.
+    /// Whether this follower lacks an entry that its leader committed more than
+    /// [`limits::LAG_SAMPLES_MAX`] node heartbeats ago.
     pub fn misses_much(&self) -> bool {
         let applied_end = *self.raft.applied_end().borrow();
         let liveness = &self.context.linearizer.liveness;

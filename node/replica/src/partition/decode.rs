@@ -19,8 +19,8 @@ where
     T: Send + 'static,
     F: FnOnce(Records) -> T + Send + 'static,
 {
-    // In its own task: a caller that is not polled, as on a stream whose client does not read,
-    // would keep the thread that it was given from everybody else.
+    // Use a separate task: a caller that is not polled, as on a stream whose client does not read,
+    // would hold its thread permit and block other requests.
     let (mut sender, result) = oneshot::channel();
     env::spawn(async move {
         tokio::select! {
@@ -31,7 +31,7 @@ where
     });
     match result.await {
         Ok(done) => done,
-        // The runtime is ending, and this task with it.
+        // The runtime is shutting down, and will drop this task too.
         Err(_) => std::future::pending().await,
     }
 }

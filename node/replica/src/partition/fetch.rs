@@ -1,4 +1,4 @@
-//! Reading a partition replica: at a level, from an offset, waiting for more where asked to.
+//! Fetches from a partition replica, with long polling, and looks up offsets by time and term.
 
 use std::time::Duration;
 
@@ -15,20 +15,20 @@ use super::time_search::{TimeSearch, TimedRecord};
 use node_raft::Role;
 use node_runtime::limits;
 
-/// What a reader wants.
+/// The parameters of a fetch.
 #[derive(Debug, Clone, Copy)]
 pub struct FetchQuery {
     pub offset: u64,
     pub bytes_max: usize,
     pub bytes_min: usize,
-    /// Until when to wait for `bytes_min`.
+    /// How long to wait for `bytes_min`.
     pub wait_until: Instant,
     pub level: Level,
-    /// Until when the level's condition must be met.
+    /// The deadline for the read barrier.
     pub deadline: Instant,
 }
 
-/// What was read.
+/// The result of a fetch.
 #[derive(Debug, Clone)]
 pub struct Fetched {
     pub record_set: Bytes,
@@ -36,18 +36,18 @@ pub struct Fetched {
     pub log_start: u64,
     pub high_watermark: u64,
     pub staleness: Option<Duration>,
-    /// The headers of the batches are known to be true.
+    /// The batch headers were checked against their records when they were appended.
     pub is_validated: bool,
 }
 
-/// Which offset is looked for.
+/// Which offset to look up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OffsetPosition {
     Earliest,
     Latest,
     EntryTime(u64),
     EventTime(i64),
-    /// The record with the greatest time of its producer.
+    /// The record with the greatest producer timestamp.
     GreatestTime,
 }
 
@@ -56,20 +56,20 @@ pub enum OffsetPosition {
 pub struct OffsetQuery {
     pub position: OffsetPosition,
     pub level: Level,
-    /// Until when the level's condition must be met.
+    /// The deadline for the read barrier.
     pub deadline: Instant,
-    /// Until when a search by time may read the log.
+    /// The deadline for scanning the log in a search by time.
     pub search_until: Instant,
-    /// The feature level allows it to store what it learns.
+    /// Whether the feature level allows storing the time ranges that the search finds.
     pub may_store: bool,
 }
 
-/// Where the records of a Raft term, and of those before it, end.
+/// The end of the records of a Raft term and all earlier terms (Kafka's OffsetForLeaderEpoch).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TermEnd {
-    /// The last of these terms that has records; `None` where none of them is left.
+    /// The latest of these terms that has records; `None` if no such records are left.
     pub term: Option<u64>,
-    /// The first offset after them.
+    /// The first offset after those records.
     pub offset: u64,
 }
 
@@ -79,12 +79,13 @@ pub struct OffsetsFound {
     pub offset: u64,
     pub log_start: u64,
     pub high_watermark: u64,
-    /// What a search by the producers' time has found.
+    /// The record that a search by producer timestamp found.
     pub record: Option<TimedRecord>,
 }
 
 impl Partition {
-    /// Reads whole batches from the one that holds the offset, and adds them to `memory`.
+    /// Reads whole batches, starting with the one that contains the offset, and charges them to
+    /// `memory`.
     pub async fn fetch_within(
         &self,
         query: FetchQuery,
@@ -93,9 +94,9 @@ impl Partition {
         let within = query.deadline.saturating_duration_since(Instant::now());
         let mut staleness = self.barrier(query.level, query.deadline).await?;
         let led = self.leads();
-        // Who waits for records of a leader that was deposed should ask another node.
+        // Stop waiting if this leader is deposed, so that the client can go to another node.
         let is_over = || Instant::now() >= query.wait_until || (led && !self.leads());
-        // Retention may have taken it between the look and the read.
+        // Report OutOfRange if retention deleted the offset after it was checked.
         let failure = |fault: BatchReadError| {
             self.check_offset(query.offset, query.level, &self.view()).err().unwrap_or(fault.into())
         };
@@ -104,10 +105,13 @@ impl Partition {
             let view = changes.borrow_and_update().clone();
             self.check_offset(query.offset, query.level, &view)?;
             let bytes_max = query.bytes_max.min(memory.allowance());
-            let plan =
-                self.reader.under(memory).plan(query.offset..view.high_watermark, bytes_max).await;
+            let plan = self
+                .reader
+                .for_load(memory)
+                .plan(query.offset..view.high_watermark, bytes_max)
+                .await;
             let plan = plan.map_err(failure)?;
-            // What is cut by `bytes_max` will not grow by waiting.
+            // A response that is limited by `bytes_max` will not grow by waiting.
             let cut = plan.next_offset < view.high_watermark;
             let enough = plan.bytes > 0 && (cut || plan.bytes >= query.bytes_min);
             if enough || is_over() {
@@ -124,10 +128,10 @@ impl Partition {
             drop(plan);
             let _waiting = self.context.metrics.fetch.waiting.hold(1);
             while !is_over() {
-                let look = match query.level {
+                let next_check = match query.level {
                     Level::Committed => query.wait_until,
                     Level::Linearizable | Level::Bounded(_) => {
-                        query.wait_until.min(Instant::now() + limits::FETCH_LOOK)
+                        query.wait_until.min(Instant::now() + limits::FETCH_RECHECK_INTERVAL)
                     }
                 };
                 tokio::select! {
@@ -140,29 +144,30 @@ impl Partition {
                         }
                     },
                     () = self.raft.deposed(), if led => {}
-                    () = tokio::time::sleep_until(look) => if look < query.wait_until {
-                        staleness = self.barrier(query.level, look + within).await?;
+                    () = tokio::time::sleep_until(next_check) => if next_check < query.wait_until {
+                        staleness = self.barrier(query.level, next_check + within).await?;
                     }
                 }
             }
             if query.level == Level::Committed {
-                // BEFORE the next look at what is there, which can only be fresher.
+                // Measure BEFORE reading the next view, which can only be fresher.
                 staleness = self.lag();
             }
         }
     }
 
-    /// Reads with a budget of its own.
+    /// Fetches with a private memory budget.
     pub async fn fetch(&self, query: FetchQuery) -> Result<Fetched, ReadError> {
         self.fetch_within(query, &mut Reservation::unshared()).await
     }
 
-    /// Resolves when the partition has grown beyond `high_watermark`, or this replica has `led` and
-    /// is deposed.
+    /// Resolves when the partition grows beyond `high_watermark` or, if `led`, when this replica is
+    /// deposed.
     pub async fn changed(&self, high_watermark: u64, led: bool) {
         let _waiting = self.context.metrics.fetch.waiting.hold(1);
         let mut views = self.shared.view.subscribe();
-        let grown = async { drop(views.wait_for(|it| it.high_watermark > high_watermark).await) };
+        let grown =
+            async { drop(views.wait_for(|view| view.high_watermark > high_watermark).await) };
         tokio::select! {
             biased;
             () = grown => {}
@@ -181,7 +186,7 @@ impl Partition {
         view: &PartitionView,
     ) -> Result<(), ReadError> {
         let (log_start, high_watermark) = (view.log_start, view.high_watermark);
-        // A follower that lags can't tell an offset to come from one that never will.
+        // A lagging follower cannot tell whether an offset beyond its end exists on the leader.
         let knows_end = level == Level::Linearizable || self.leads();
         if offset < log_start || (offset > high_watermark && knows_end) {
             return Err(ReadError::OutOfRange { offset, log_start, high_watermark });
@@ -189,8 +194,8 @@ impl Partition {
         Ok(())
     }
 
-    /// The Raft index of the entry that holds an offset, or of the last one with records: who has
-    /// it can go on from there. `None` where it can't be found out.
+    /// The Raft index of the entry that contains `offset`, clamped to the log: a replica with that
+    /// entry can serve the offset. `None` if the lookup fails.
     pub async fn entry_at(&self, offset: u64) -> Option<u64> {
         let view = self.view();
         if view.log_start == view.high_watermark {
@@ -200,12 +205,12 @@ impl Partition {
         Some(self.shared.index.at(offset).await.ok()??.position.index)
     }
 
-    /// The Raft term of the record at an offset, where it can be found out.
+    /// The Raft term of the record at `offset`; `None` if the lookup fails.
     pub async fn term_at(&self, offset: u64) -> Option<u64> {
         Some(self.shared.index.at(offset).await.ok()??.position.term)
     }
 
-    /// The view with all that was acknowledged before this call.
+    /// Reads the partition's view linearizably.
     pub(crate) async fn linearizable_view(
         &self,
         deadline: Instant,
@@ -224,7 +229,7 @@ impl Partition {
         loop {
             let view = self.view();
             let found = self.find_offset_in(&view, query, memory).await;
-            // Retention may have taken a part between the look and the read.
+            // Retry if retention deleted part of the log during the search.
             let is_trimmed = found.is_err() && self.view().log_start != view.log_start;
             if !is_trimmed || Instant::now() >= query.search_until {
                 if query.may_store {
@@ -262,10 +267,10 @@ impl Partition {
             OffsetPosition::EventTime(ms) => Box::pin(search.first_at(ms)).await?,
             OffsetPosition::GreatestTime => Box::pin(search.greatest()).await?,
         };
-        Ok(OffsetsFound { record, ..at(record.map_or(high_watermark, |it| it.offset)) })
+        Ok(OffsetsFound { record, ..at(record.map_or(high_watermark, |record| record.offset)) })
     }
 
-    /// Finds the end of a term, by what is committed alone.
+    /// Finds the end of a term, considering only committed records.
     pub async fn end_of_term(&self, term: u64, deadline: Instant) -> Result<TermEnd, ReadError> {
         if !zoo::is(Bug::EpochEndUnapplied) {
             self.barrier(Level::Linearizable, deadline).await?;
@@ -274,9 +279,10 @@ impl Partition {
         let later = move |record: &node_core::partition::IndexRecord| record.position.term > term;
         let found = self.reader.first_entry_where(view.log_start, view.high_watermark, later);
         let offset = found.await?;
-        let last = match offset > view.log_start {
-            true => self.shared.index.at(offset - 1).await.map_err(BatchReadError::from)?,
-            false => None,
+        let last = if offset > view.log_start {
+            self.shared.index.at(offset - 1).await.map_err(BatchReadError::from)?
+        } else {
+            None
         };
         Ok(TermEnd { term: last.map(|last| last.position.term), offset })
     }

@@ -1,28 +1,30 @@
-//! Which Raft entry holds an offset: the newest index records in memory, the rest in the store.
+//! The offset index: maps an offset to its Raft entry. Recent index records are in memory, the rest
+//! in the store.
 //!
-//! Apply makes the records and queues them for the store un-waited, so the newest are not there yet
-//! when a reader asks. They stay here until the store has them. Whoever runs as a task asks for
-//! what is in memory first, and for the rest [beside the tasks](DiskReader::read).
+//! Applying an entry queues its index record for the store without waiting, so records stay in
+//! memory at least until they are stored. Async callers check memory first, and read the store
+//! through [`DiskReader::read`].
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use node_core::ids::GroupId;
 use node_core::partition::IndexRecord;
 use node_core::time_ranges::TimeRanges;
+use parking_lot::{Mutex, MutexGuard};
 
 use node_runtime::env::DiskReader;
 use node_runtime::limits;
 use node_storage::{Engine, KeyRange, ScanLimit, Space, StorageError, keys, row};
 
-/// Why an index record was not had.
+/// Why an index lookup failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IndexError {
     #[error("the index of {group} is damaged at {at}")]
     Damaged { group: GroupId, at: u64 },
     #[error("what {group} knows of a key is damaged")]
     DamagedKey { group: GroupId },
-    /// Only told to who asked for no more than that.
+    /// Returned only by lookups that are restricted to memory.
     #[error("it is not in memory")]
     NotInMemory,
     #[error(transparent)]
@@ -40,7 +42,7 @@ pub struct OffsetIndex {
 struct Recent {
     /// Ascending and without gaps.
     records: VecDeque<Arc<IndexRecord>>,
-    /// The store has all records whose offsets lie below.
+    /// The store has all records below this offset.
     stored_end: u64,
 }
 
@@ -49,7 +51,7 @@ impl OffsetIndex {
         Self { group, engine, recent: Mutex::default() }
     }
 
-    /// Takes in a record that apply made, BEFORE its offsets are announced.
+    /// Adds the record of an applied entry. Call it BEFORE its offsets are published.
     pub fn push(&self, record: IndexRecord) {
         let mut recent = self.lock();
         let follows =
@@ -60,7 +62,7 @@ impl OffsetIndex {
         recent.records.push_back(Arc::new(record));
     }
 
-    /// The store has every record below `end`.
+    /// Notes that the store has every record below `end`, and evicts old ones from memory.
     pub fn stored(&self, end: u64) {
         let mut recent = self.lock();
         recent.stored_end = recent.stored_end.max(end);
@@ -80,8 +82,8 @@ impl OffsetIndex {
         self.lock().records.clear();
     }
 
-    /// The record that holds `offset`, and those after it, until their payloads have
-    /// `payload_bytes_max` bytes. Empty where no record holds it.
+    /// The record that contains `offset` and the following ones, until their payloads reach
+    /// `payload_bytes_max`. Empty if no record contains it.
     pub(crate) async fn run_from(
         self: &Arc<Self>,
         reader: DiskReader,
@@ -110,7 +112,7 @@ impl OffsetIndex {
         self.lock().records.front().is_some_and(|first| first.base_offset <= offset)
     }
 
-    /// As [`run_from`](Self::run_from); may wait for the disk.
+    /// Like [`run_from`](Self::run_from), but blocks on the disk.
     fn read_run_from(
         &self,
         offset: u64,
@@ -128,7 +130,7 @@ impl OffsetIndex {
                 run.extend(recent);
                 break;
             }
-            // Twice as many as are needed if the next are as large as those before.
+            // Scan twice the number of records that the average size so far suggests.
             let needed = (payload_bytes_max - bytes) / (bytes / run.len()).max(1) + 1;
             let items = needed.saturating_mul(2).min(limits::INDEX_RECORDS_SCANNED_MAX);
             let limit = ScanLimit::items(items);
@@ -149,12 +151,12 @@ impl OffsetIndex {
         Ok(run)
     }
 
-    /// As [`at`](Self::at); may wait for the disk.
+    /// Like [`at`](Self::at), but blocks on the disk.
     pub(crate) fn read_at(&self, offset: u64) -> Result<Option<Arc<IndexRecord>>, IndexError> {
         Ok(self.read_run_from(offset, 1)?.into_iter().next())
     }
 
-    /// What searches by time have stored, if it can be read. May wait for the disk.
+    /// The time ranges that searches by time have stored, if readable. May block on the disk.
     pub(super) fn read_time_ranges(&self) -> Option<TimeRanges> {
         TimeRanges::decode(row::get(&*self.engine, &keys::time_ranges(self.group)).ok()??).ok()
     }
@@ -194,8 +196,7 @@ impl OffsetIndex {
     }
 
     fn lock(&self) -> MutexGuard<'_, Recent> {
-        // Whole between statements; a panic elsewhere ends the process.
-        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
+        self.recent.lock()
     }
 }
 

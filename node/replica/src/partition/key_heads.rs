@@ -1,14 +1,15 @@
-//! Which version a record key has, and where its newest record is: what changed last in memory, the
-//! rest in the store.
+//! The head of each record key: its version and the offset of its newest record. Recent changes are
+//! in memory, the rest in the store.
 //!
-//! As with the offset index, apply queues the rows for the store un-waited; what they say stays
-//! here until the store has them.
+//! As with the offset index, applying an entry queues the rows without waiting, so a head stays in
+//! memory until it is stored.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use node_core::ids::GroupId;
 use node_core::partition::{KeyHash, KeyHead, KeyTable};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::index::IndexError;
 use node_storage::{Engine, keys, row};
@@ -17,7 +18,7 @@ use node_storage::{Engine, keys, row};
 pub struct KeyHeads {
     group: GroupId,
     engine: Arc<dyn Engine>,
-    /// Those whose newest record may not be in the store yet; as many as apply is ahead of it.
+    /// Heads that may not be stored yet. Bounded by how far applying is ahead of the store.
     recent: Mutex<BTreeMap<KeyHash, KeyHead>>,
 }
 
@@ -26,12 +27,12 @@ impl KeyHeads {
         Self { group, engine, recent: Mutex::default() }
     }
 
-    /// Takes in what apply made of a key, BEFORE its record is announced.
+    /// Adds a key's new head. Call it BEFORE its record is published.
     pub fn push(&self, key: KeyHash, head: KeyHead) {
         self.lock().insert(key, head);
     }
 
-    /// The store has the rows of all records below `end`.
+    /// Notes that the store has the rows of all records below `end`, and evicts their heads.
     pub fn stored(&self, end: u64) {
         self.lock().retain(|_, head| head.offset_last >= end);
     }
@@ -41,12 +42,12 @@ impl KeyHeads {
         self.lock().clear();
     }
 
-    /// What is known of a key that changed a moment ago.
+    /// A key's head, if it is still in memory.
     pub(crate) fn recent(&self, key: KeyHash) -> Option<KeyHead> {
         self.lock().get(&key).copied()
     }
 
-    /// What is known of a key; `None`: it was never written. May wait for the disk.
+    /// A key's head; `None` if the key was never written. May block on the disk.
     pub fn get(&self, key: KeyHash) -> Result<Option<KeyHead>, IndexError> {
         if let Some(head) = self.recent(key) {
             return Ok(Some(head));
@@ -59,7 +60,6 @@ impl KeyHeads {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<KeyHash, KeyHead>> {
-        // Whole between statements; a panic elsewhere ends the process.
-        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
+        self.recent.lock()
     }
 }

@@ -1,8 +1,8 @@
-//! Applies a partition's entries and keeps what they changed: the pure state of `node_core`, and
-//! its rows in the store, written in one batch with the position they belong to.
+//! A partition's Raft state machine: applies entries to the pure state in `node_core`, and turns
+//! the changes into rows that are written atomically with the applied position.
 //!
-//! Not here: Raft itself. `raft/machine.rs` hands in entries in order and writes what `take_rows`
-//! gives.
+//! Not here: Raft itself. `raft/machine.rs` passes in the entries in order, and writes the rows
+//! that `take_rows` returns.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -28,7 +28,7 @@ use node_raft::{Applied, AppliedRows, StateMachine, StateSnapshot};
 use node_runtime::limits;
 use node_storage::{Engine, ScanLimit, Space, WriteBatch, keys, row};
 
-/// What of a partition replica's state others look at.
+/// The applied state of a partition replica, as published to readers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionView {
     /// First offset that may be read.
@@ -43,7 +43,7 @@ pub struct PartitionView {
     pub keys: usize,
     pub(crate) event_ids: usize,
     pub(crate) time_last: EntryTime,
-    /// Rungs, and what retention needs beside them.
+    /// The checkpoint list. Retention uses it with the following two fields.
     pub(crate) checkpoints: Arc<Vec<CheckpointSummary>>,
     pub(crate) bytes_total: u64,
     pub(crate) checkpoint_clock: CheckpointClock,
@@ -57,7 +57,8 @@ pub struct PartitionShared {
     /// Empty where the topic does not index its events.
     pub events: EventIndex,
     pub view: watch::Sender<PartitionView>,
-    /// The log start moved: openraft shall take the rung there as its snapshot.
+    /// Signalled when the log start moves, so that openraft adopts the checkpoint there as its
+    /// snapshot.
     pub(crate) start_moved: Notify,
 }
 
@@ -69,12 +70,12 @@ pub struct PartitionMachine {
     shared: Arc<PartitionShared>,
     changed: Changed,
     unpublished: Option<Unpublished>,
-    /// Of [`Bug::HeadBeforeRows`].
+    /// Rows held back by [`Bug::HeadBeforeRows`].
     #[cfg(quipu_zoo)]
     late: WriteBatch,
 }
 
-/// What entries changed since the last `take_rows`.
+/// The changes since the last `take_rows`.
 #[derive(Default)]
 struct Changed {
     batch: WriteBatch,
@@ -85,17 +86,17 @@ struct Changed {
     start_moved: bool,
 }
 
-/// Readers have not been told yet of what was applied or installed.
+/// Marks applied or installed state that is not yet published to readers.
 struct Unpublished {
     start_moved: bool,
 }
 
-fn bad(what: impl ToString) -> io::Error {
+fn invalid_data(what: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.to_string())
 }
 
 impl PartitionMachine {
-    /// The replica as the store has it; a new one has `limits` for its ladder.
+    /// Loads the replica's state from the store. `limits` applies only to a new replica.
     pub fn open(
         group: GroupId,
         engine: Arc<dyn Engine>,
@@ -104,18 +105,19 @@ impl PartitionMachine {
         let state = match row::get(&*engine, &keys::head(group)).map_err(io::Error::other)? {
             None => PartitionState::new(limits),
             Some(head) => {
-                // Written with the first head: without it this replica would count its rungs anew.
+                // The list is written with the first head. Without it, this replica would place its
+                // checkpoints differently from the others.
                 let checkpoint_list =
                     row::get(&*engine, &keys::checkpoint_list(group)).map_err(io::Error::other)?;
-                let checkpoint_list =
-                    checkpoint_list.ok_or_else(|| bad("a partition without its ladder"))?;
+                let checkpoint_list = checkpoint_list
+                    .ok_or_else(|| invalid_data("a partition without its ladder"))?;
                 let producers =
                     row::list(&*engine, &keys::producers(group)).map_err(io::Error::other)?;
-                let mut state =
-                    PartitionState::restore(head, checkpoint_list, producers).map_err(bad)?;
+                let mut state = PartitionState::restore(head, checkpoint_list, producers)
+                    .map_err(invalid_data)?;
                 let record_keys =
                     row::list(&*engine, &keys::record_keys(group)).map_err(io::Error::other)?;
-                state.restore_keys(record_keys).map_err(bad)?;
+                state.restore_keys(record_keys).map_err(invalid_data)?;
                 restore_ids(&mut state, group, &*engine)?;
                 state
             }
@@ -142,7 +144,7 @@ impl PartitionMachine {
         Ok((machine, shared))
     }
 
-    fn keep(&mut self, applied: Effects) {
+    fn record_effects(&mut self, applied: Effects) {
         let group = self.group;
         let changed = &mut self.changed;
         changed.any = true;
@@ -182,13 +184,13 @@ impl PartitionMachine {
         }
     }
 
-    /// The record keys as they were at the rung where the log starts: those at the start before,
-    /// and what changed from rung to rung since. Together they take the place of both in the
-    /// store, so nobody adds up the same changes twice.
+    /// The key table at the log start checkpoint: the table at the previous start plus the changes
+    /// of each checkpoint since. The result replaces both in the store, so no change is merged
+    /// twice.
     fn start_keys(&self, start: CheckpointSummary, rows: &mut WriteBatch) -> io::Result<KeyTable> {
         let key = keys::start_keys(self.group);
         let before = row::get(&*self.engine, &key).map_err(io::Error::other)?;
-        let before = before.map(KeyTable::decode).transpose().map_err(bad)?;
+        let before = before.map(KeyTable::decode).transpose().map_err(invalid_data)?;
         let mut table = before.unwrap_or_default();
         let passed = keys::checkpoint_keys_through(self.group, start.position.index);
         let mut rest = passed.clone();
@@ -199,7 +201,7 @@ impl PartitionMachine {
             rest.start = keys::after(last);
             for (key, value) in changes {
                 let changed = row::open(&key, value).map_err(io::Error::other)?;
-                table.absorb(KeyTable::decode(changed).map_err(bad)?);
+                table.absorb(KeyTable::decode(changed).map_err(invalid_data)?);
             }
         }
         if rest != passed {
@@ -234,22 +236,22 @@ impl StateMachine for PartitionMachine {
     }
 
     fn apply_command(&mut self, at: RaftPosition, command: Bytes) -> io::Result<Applied> {
-        match LogCommand::decode(command).map_err(bad)? {
+        match LogCommand::decode(command).map_err(invalid_data)? {
             LogCommand::Append(append) => {
                 let mut effects = self.state.apply_append(at, &append);
                 let outcomes = std::mem::take(&mut effects.outcomes);
-                self.keep(effects);
+                self.record_effects(effects);
                 Ok(Applied::Batches(outcomes))
             }
             LogCommand::AdvanceStart(advance) => {
                 let effects = self.state.apply_advance_start(at, &advance);
                 let moved = effects.log_start_moved.is_some();
-                self.keep(effects);
+                self.record_effects(effects);
                 Ok(Applied::StartAdvanced(moved))
             }
             LogCommand::Trim(trim) => {
                 let effects = self.state.apply_trim(at, &trim);
-                self.keep(effects);
+                self.record_effects(effects);
                 Ok(Applied::Trimmed(self.state.log_start()))
             }
         }
@@ -284,7 +286,8 @@ impl StateMachine for PartitionMachine {
         }
         row::put(&mut rows, keys::head(self.group), &self.state.encode_head());
         self.unpublished = Some(Unpublished { start_moved: changed.start_moved });
-        let (shared, end) = (self.shared.clone(), self.state.next_offset());
+        let shared = self.shared.clone();
+        let end = self.state.next_offset();
         let stored = move || {
             shared.index.stored(end);
             shared.keys.stored(end);
@@ -304,18 +307,21 @@ impl StateMachine for PartitionMachine {
     fn snapshot(&mut self) -> io::Result<Option<(StateSnapshot, WriteBatch)>> {
         let Some(checkpoint) = self.state.start_checkpoint() else { return Ok(None) };
         let key = keys::checkpoint(self.group, checkpoint.position.index);
-        let missing =
-            || bad(format!("checkpoint {} of {} is missing", checkpoint.position, self.group));
+        let missing = || {
+            invalid_data(format!("checkpoint {} of {} is missing", checkpoint.position, self.group))
+        };
         let state_bytes =
             row::get(&*self.engine, &key).map_err(io::Error::other)?.ok_or_else(missing)?;
-        let mut state = PartitionState::from_checkpoint(state_bytes.clone()).map_err(bad)?;
+        let mut state =
+            PartitionState::from_checkpoint(state_bytes.clone()).map_err(invalid_data)?;
         let mut rows = WriteBatch::new();
         let forgotten = keys::event_ids_within(self.group, 0..state.ids_missing().start);
         rows.delete_range(Space::State, forgotten);
         let ids = restore_ids(&mut state, self.group, &*self.engine)?;
-        let record_keys = match self.state.keys().is_empty() {
-            true => KeyTable::default(),
-            false => self.start_keys(checkpoint, &mut rows)?,
+        let record_keys = if self.state.keys().is_empty() {
+            KeyTable::default()
+        } else {
+            self.start_keys(checkpoint, &mut rows)?
         };
         let snapshot = StateSnapshot {
             at: Some(checkpoint.position),
@@ -325,17 +331,18 @@ impl StateMachine for PartitionMachine {
         Ok(Some((snapshot, rows)))
     }
 
-    /// What one is made of is in the store; none is there as a whole.
+    /// Always `None`: a partition stores the parts of a snapshot, never a whole one.
     fn stored_snapshot(&self) -> io::Result<Option<StateSnapshot>> {
         Ok(None)
     }
 
     fn install(&mut self, state_bytes: Bytes) -> io::Result<WriteBatch> {
-        let state = PartitionState::from_checkpoint(state_bytes.clone()).map_err(bad)?;
-        let checkpoint =
-            state.start_checkpoint().ok_or_else(|| bad("a checkpoint without its rung"))?;
+        let state = PartitionState::from_checkpoint(state_bytes.clone()).map_err(invalid_data)?;
+        let checkpoint = state
+            .start_checkpoint()
+            .ok_or_else(|| invalid_data("a checkpoint without its rung"))?;
         if !state.ids_missing().is_empty() {
-            return Err(bad("a checkpoint without its event ids"));
+            return Err(invalid_data("a checkpoint without its event ids"));
         }
         let group = self.group;
         let mut batch = WriteBatch::new();
@@ -344,13 +351,13 @@ impl StateMachine for PartitionMachine {
         batch.delete_range(Space::State, keys::checkpoints(group));
         batch.delete_range(Space::State, keys::record_keys(group));
         batch.delete_range(Space::State, keys::checkpoint_keys_through(group, u64::MAX));
-        let state_without_keys = checkpoint_without_keys(state_bytes).map_err(bad)?;
+        let state_without_keys = checkpoint_without_keys(state_bytes).map_err(invalid_data)?;
         row::put(
             &mut batch,
             keys::checkpoint(group, checkpoint.position.index),
             &state_without_keys,
         );
-        // Where there are none, nothing is written that an older build does not know.
+        // Without keys, write no row that an older build would not know.
         batch.delete(Space::State, keys::start_keys(group));
         if !state.keys().is_empty() {
             row::put(&mut batch, keys::start_keys(group), &state.keys().encode());
@@ -380,7 +387,7 @@ impl StateMachine for PartitionMachine {
     }
 }
 
-/// Gives `state` the event ids that it remembers, and answers their rows.
+/// Loads the event ids that `state` remembers from the store, and returns their rows.
 fn restore_ids(
     state: &mut PartitionState,
     group: GroupId,
@@ -391,7 +398,7 @@ fn restore_ids(
         return Ok(Vec::new());
     }
     let rows = row::list(engine, &missing).map_err(io::Error::other)?;
-    state.restore_ids(&rows).map_err(bad)?;
+    state.restore_ids(&rows).map_err(invalid_data)?;
     Ok(rows)
 }
 

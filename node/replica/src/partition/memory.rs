@@ -1,14 +1,15 @@
-//! The memory that all reads of a node share. A read reserves its bytes BEFORE it reads the disk,
-//! and the listener keeps the reservation until the answer is written.
+//! The memory budget that all reads of a node share. A read reserves its bytes BEFORE it reads the
+//! disk, and the listener keeps the reservation until the response is written.
 //!
-//! Reads wait first in, first out, so none starves. Answers shrink as memory gets scarce.
+//! Reads wait first in, first out, so none starves. Responses shrink as memory gets scarce.
 //!
 //! Invariant: a reservation waits only while it is empty, so reads can't deadlock.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{sleep, timeout};
 
@@ -19,11 +20,11 @@ use node_runtime::metrics::{InFlight, Now};
 #[derive(Debug, Clone)]
 pub struct ReadMemory {
     node: Arc<Budget>,
-    /// A permit for each large answer of the connection.
+    /// One permit for each large response of the connection.
     slots: Arc<Pool>,
 }
 
-/// The bytes of one answer. Dropping it releases them.
+/// The memory reserved for one response. Dropping it releases the bytes.
 #[derive(Debug)]
 pub struct Reservation {
     memory: ReadMemory,
@@ -31,7 +32,7 @@ pub struct Reservation {
     small_bytes: usize,
     large_bytes: usize,
     has_slot: bool,
-    /// The large bytes in the metric.
+    /// Counts `large_bytes` in the metric.
     counted: Option<InFlight>,
 }
 
@@ -40,12 +41,12 @@ pub struct Reservation {
 #[error("too many reads wait for memory on this node")]
 pub struct NoMemory;
 
-/// A permit for each byte.
+/// The node's memory pools, with one permit for each byte.
 #[derive(Debug)]
 struct Budget {
     small: Pool,
     large: Pool,
-    /// Bytes in use beyond the budget, by answers that grew when they were decompressed.
+    /// Bytes in use beyond the budget, by responses that grew when they were decompressed.
     debt: Mutex<usize>,
     reserved: Now,
 }
@@ -60,7 +61,7 @@ struct Pool {
 struct Waiter<'a>(&'a AtomicUsize);
 
 impl ReadMemory {
-    /// The budget of a node. `reserved` shows what large answers hold.
+    /// Creates a node's budget. The gauge `reserved` reports the bytes of large responses.
     pub fn new(reserved: Now) -> Self {
         let small = Pool::new(limits::READ_MEMORY_SMALL_BYTES);
         let large = Pool::new(limits::READ_MEMORY_BYTES);
@@ -71,7 +72,7 @@ impl ReadMemory {
         Self { node, slots: Arc::new(Pool::new(limits::LARGE_ANSWERS_PER_CONNECTION_MAX)) }
     }
 
-    /// The same budget, for another connection.
+    /// A handle to the same budget for another connection.
     pub fn for_connection(&self) -> Self {
         Self::of(self.node.clone())
     }
@@ -89,12 +90,12 @@ impl ReadMemory {
         }
     }
 
-    /// Whether a read waits for something that this connection's answers may hold.
+    /// Whether a read is waiting for memory or a slot that this connection's responses may hold.
     pub fn is_contended(&self) -> bool {
-        [&self.node.large, &*self.slots].iter().any(|it| it.waiters.load(Ordering::Relaxed) > 0)
+        [&self.node.large, &*self.slots].iter().any(|pool| pool.waiters.load(Ordering::Relaxed) > 0)
     }
 
-    /// Whether there is enough to read what nobody has asked for yet.
+    /// Whether enough memory is free for reading ahead.
     pub fn is_plentiful(&self) -> bool {
         self.node.large.free.available_permits() > limits::READ_MEMORY_BYTES / 2
     }
@@ -105,19 +106,19 @@ impl Reservation {
         self.small_bytes + self.large_bytes
     }
 
-    /// The size that an answer should not exceed now: a quarter of what is free, so that slow
-    /// clients leave memory for others.
+    /// The size that a response should not exceed now: a quarter of the free memory, so that slow
+    /// clients leave some for others.
     pub fn allowance(&self) -> usize {
         (self.memory.node.large.free.available_permits() / 4).max(limits::FETCH_BYTES_DEFAULT)
     }
 
-    /// Whether other answers hold much memory.
+    /// Whether other responses hold more than [`limits::READ_MEMORY_BUSY_BYTES`].
     pub(super) fn is_busy(&self) -> bool {
         let free = self.memory.node.large.free.available_permits();
         free + self.large_bytes + limits::READ_MEMORY_BUSY_BYTES < limits::READ_MEMORY_BYTES
     }
 
-    /// Reserves `bytes` more, if that needs no waiting.
+    /// Reserves `bytes` more without waiting. Returns whether it succeeded.
     pub(super) fn try_add(&mut self, bytes: usize) -> bool {
         if self.try_add_small(bytes) {
             return true;
@@ -128,7 +129,7 @@ impl Reservation {
         is_added
     }
 
-    /// Waits for the first `bytes` of an answer. After one failure it does not wait again.
+    /// Waits for the first `bytes` of a response. After one timeout, later calls do not wait.
     pub(super) async fn wait_for(&mut self, bytes: usize) -> Result<(), NoMemory> {
         assert_eq!(self.bytes(), 0, "only an empty reservation may wait");
         let bytes = bytes.min(limits::READ_MEMORY_BYTES);
@@ -146,7 +147,8 @@ impl Reservation {
         Ok(())
     }
 
-    /// Accounts for an answer that has `bytes` now. Later reads wait for any excess.
+    /// Sets the reservation to the response's actual size. Any excess over the budget delays later
+    /// reads.
     pub fn resize(&mut self, bytes: usize) {
         if bytes > self.bytes() {
             let more = bytes - self.bytes();
@@ -164,7 +166,8 @@ impl Reservation {
         self.set_large(large);
     }
 
-    /// Resolves once a client has had its time for one step of the answer, and others wait.
+    /// Resolves once the client has used up its time for one step of the response, and other reads
+    /// are waiting.
     pub async fn stalled(&self) {
         sleep(limits::ANSWER_STALL_MAX).await;
         while !self.memory.is_contended() {
@@ -196,13 +199,13 @@ impl Drop for Reservation {
 
 impl Budget {
     fn overdraw(&self, bytes: usize) {
-        let mut debt = self.debt.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut debt = self.debt.lock();
         *debt += bytes - self.large.free.forget_permits(bytes);
     }
 
     fn release(&self, bytes: usize) {
         if bytes > 0 {
-            let mut debt = self.debt.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut debt = self.debt.lock();
             let repaid = bytes.min(*debt);
             *debt -= repaid;
             self.large.free.add_permits(bytes - repaid);
@@ -217,7 +220,8 @@ impl Pool {
 
     /// Never overtakes a waiter: released permits go to waiters first.
     fn try_take(&self, count: usize) -> bool {
-        let permits = u32::try_from(count).ok().and_then(|it| self.free.try_acquire_many(it).ok());
+        let permits =
+            u32::try_from(count).ok().and_then(|count| self.free.try_acquire_many(count).ok());
         permits.map(SemaphorePermit::forget).is_some()
     }
 
@@ -235,7 +239,7 @@ impl Drop for Waiter<'_> {
 }
 
 impl Reservation {
-    /// Of a budget of its own.
+    /// A reservation on a private budget.
     pub fn unshared() -> Self {
         ReadMemory::new(Now::default()).reservation(Duration::ZERO)
     }
@@ -279,9 +283,10 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_answer_that_grew_is_paid_for_by_later_reads_and_nothing_leaks() {
+    async fn a_response_that_grew_delays_later_reads_and_nothing_leaks() {
         let node = ReadMemory::new(Now::default());
-        let (mut grown, other) = (holding(&node, 100), holding(&node, 8 * MIB));
+        let mut grown = holding(&node, 100);
+        let other = holding(&node, 8 * MIB);
         grown.resize(2 * READ_MEMORY_BYTES);
         drop(other);
         assert_eq!(usize::try_from(node.node.reserved.get()), Ok(2 * READ_MEMORY_BYTES - 100));
@@ -293,11 +298,11 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_connection_has_few_large_answers_and_only_it_waits_for_them() {
+    async fn the_limit_of_large_responses_delays_only_its_own_connection() {
         let node = ReadMemory::new(Now::default());
         let greedy = node.for_connection();
         let mut all = Vec::from_iter((0..20).map(|_| greedy.reservation(READ_WAIT_MAX)));
-        all.retain_mut(|it| it.try_add(MIB));
+        all.retain_mut(|reservation| reservation.try_add(MIB));
         assert_eq!(all.len(), limits::LARGE_ANSWERS_PER_CONNECTION_MAX);
         let mut next = greedy.reservation(READ_WAIT_MAX);
         let mut waiting = pin!(next.wait_for(MIB));

@@ -1,13 +1,14 @@
-//! Finds keys that are in another partition than the one where clients look for them.
+//! Detects misplaced keys: keys stored in a different partition than the one clients hash them to.
 //!
-//! A topic with `keys=indexed` and no partitioner takes such keys, and health warns of it. Nothing
-//! is stored for that: each replica reads its log, so it also finds what earlier releases took.
+//! A topic with `keys=indexed` and no partitioner accepts such keys, and the health check warns of
+//! them. Nothing is stored for this: each replica scans its log, so it also finds keys that earlier
+//! releases accepted.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 use node_core::topic_config::Partitioner;
+use parking_lot::Mutex;
 use quipu_batch::{BatchHeader, partition_of_key, partition_of_key_crc32};
 use tokio::time::{Instant, sleep};
 
@@ -16,7 +17,7 @@ use super::read::BatchReader;
 use node_runtime::env::{DiskReader, elsewhere};
 use node_runtime::limits;
 
-/// What a replica knows of such keys.
+/// Whether a replica has found misplaced keys, and when it last logged one.
 #[derive(Debug, Default)]
 pub(super) struct MisplacedKeys {
     found: AtomicBool,
@@ -32,23 +33,23 @@ impl Partition {
         }
     }
 
-    /// Whether it has such a key, and would take more.
+    /// Whether the partition has a misplaced key and would accept more.
     pub(crate) fn has_misplaced_keys(&self) -> bool {
         self.misplaced.found.load(Ordering::Relaxed) && self.takes_misplaced_keys()
     }
 
-    /// An append has such a key. Logs that, at most once in an interval.
+    /// Records that an append has a misplaced key, and logs it with a rate limit.
     pub fn report_misplaced_key(&self, reason: &str, is_refused: bool) {
         self.misplaced.found.fetch_or(!is_refused, Ordering::Relaxed);
-        let mut logged_at = self.misplaced.logged_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged_at = self.misplaced.logged_at.lock();
         if logged_at.is_none_or(|at| at.elapsed() >= limits::MISPLACED_KEYS_LOG_INTERVAL) {
             *logged_at = Some(Instant::now());
             tracing::warn!(reason, is_refused, "a producer sends keys to the wrong partition");
         }
     }
 
-    /// Reads the log of partition `number` of `count` at the pace of an event index, until it finds
-    /// such a key or the topic has a partitioner.
+    /// Scans the log of partition `number` of `count`, paced like the event indexer, until it finds
+    /// a misplaced key or the topic gets a partitioner.
     pub(crate) async fn find_misplaced_keys(&self, number: u32, count: u32) {
         let reader = BatchReader { disk: DiskReader::Index, ..self.reader.clone() };
         let mut views = self.shared.view.subscribe();
@@ -68,7 +69,7 @@ impl Partition {
             let (found, end) =
                 elsewhere(DiskReader::Index, move || scan(batches, next, is_misplaced)).await;
             self.misplaced.found.fetch_or(found, Ordering::Relaxed);
-            // Without progress, retention has taken the entry or it is being repaired.
+            // No progress means that retention has deleted the entry, or it is being repaired.
             let pause =
                 if end > next { limits::EVENT_INDEX_PAUSE } else { limits::EVENT_INDEX_RETRY };
             next = end;
@@ -84,7 +85,8 @@ impl Partition {
 
 /// Whether a key from offset `from` on is misplaced, and the offset that was reached.
 fn scan(batches: Bytes, from: u64, is_misplaced: impl Fn(&[u8]) -> bool) -> (bool, u64) {
-    let (mut end, mut bytes) = (from, 0);
+    let mut end = from;
+    let mut bytes = 0;
     for batch in quipu_batch::split(batches).flatten() {
         let Ok(header) = BatchHeader::parse(&batch) else { break };
         end = header.last_offset() + 1;
@@ -93,7 +95,7 @@ fn scan(batches: Bytes, from: u64, is_misplaced: impl Fn(&[u8]) -> bool) -> (boo
         if views.filter_map(|view| view.key).any(&is_misplaced) {
             return (true, end);
         }
-        // Compressed batches may hold far more than was read.
+        // Stop early, because compressed batches may expand far beyond the bytes read.
         bytes += records.plain_bytes();
         if bytes >= limits::SCANNED_BYTES_AT_ONCE {
             break;

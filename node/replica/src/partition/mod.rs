@@ -1,24 +1,24 @@
-//! One partition's replica on this node: appending where it leads, reading anywhere.
+//! One partition replica: appends on the leader, reads on any replica.
 //!
-//! - `append`: the leader's way: many waiting appends become one Raft entry.
-//! - `fetch`: reading at a level, and waiting for more.
+//! - `append`, `entry_builder`: combine queued appends into Raft entries.
+//! - `barrier`: read consistency levels; `fetch`: reads with long polling.
 //! - `read`, `index`: offset → entry → batches.
-//! - `read_key`, `key_heads`: the records of one key, where the topic indexes its keys.
-//! - `select`: the records that a filter wants; `events`: the index of event ids and links.
-//! - `decode`: the threads that decompress and parse batches.
-//! - `misplaced`: keys that belong to another partition.
-//! - `scan`: many batches of a read on those threads; `time_search`: records by their timestamps.
+//! - `read_key`, `key_heads`: the records of one key, if the topic indexes its keys.
+//! - `select`: filtered reads; `events`: the index of event ids and links.
+//! - `decode`, `scan`: decompress and parse batches on blocking threads.
+//! - `misplaced`: detects keys that belong to another partition.
+//! - `time_search`: finds records by timestamp.
 //! - `memory`: the budget that all reads share.
-//! - `machine`: what applying an entry changes, in memory and in the store.
-//! - `producers`: the remembered producers, for tools.
-//! - `retention`: the leader's proposals to let old records go; `trim`: deleting the first ones.
+//! - `machine`: the Raft state machine and its rows in the store.
+//! - `producers`: lists the producer state, for tools.
+//! - `retention`: deletes records by age and size; `trim`: deletes them on request.
 
 mod append;
 mod barrier;
 pub mod decode;
+mod entry_builder;
 mod events;
 mod fetch;
-mod gathered;
 mod index;
 mod key_heads;
 mod machine;
@@ -33,11 +33,12 @@ mod select;
 mod time_search;
 mod trim;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use node_core::ids::{GroupId, ReplicaId, TopicName};
 use node_core::time::EntryTime;
 use node_core::topic_config::TopicConfig;
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
 pub use append::{AppendError, Appended, Appender, NewAppend, Ticket};
@@ -57,12 +58,12 @@ use node_raft::RaftGroup;
 use node_runtime::env::{Clock, DiskReader};
 use node_runtime::metrics::Metrics;
 
-/// What all partitions of a node use.
+/// The resources that all partitions of a node share.
 pub struct PartitionContext {
     pub clock: Arc<dyn Clock>,
     pub(crate) linearizer: Linearizer,
     pub metrics: Arc<Metrics>,
-    /// Bytes of appends that may wait on this node, one permit each.
+    /// Limits the bytes of pending appends on this node; one permit for each byte.
     pub(crate) append_bytes: Arc<Semaphore>,
 }
 
@@ -81,7 +82,7 @@ pub struct Partition {
     misplaced: misplaced::MisplacedKeys,
 }
 
-/// What makes a partition replica.
+/// The arguments of [`Partition::new`].
 pub struct PartitionParts {
     pub topic: TopicName,
     pub config: TopicConfig,
@@ -136,7 +137,7 @@ impl Partition {
         self.shared.view.borrow().clone()
     }
 
-    /// The topic's settings as this node last heard them.
+    /// The topic's settings as last applied on this node.
     pub fn config(&self) -> TopicConfig {
         self.config.borrow().clone()
     }
@@ -149,7 +150,7 @@ impl Partition {
         });
     }
 
-    /// Has openraft take the rung at the log start as its snapshot whenever the start has moved.
+    /// Has openraft adopt the checkpoint at the log start as its snapshot whenever the start moves.
     pub(crate) async fn follow_log_start(&self) {
         loop {
             self.shared.start_moved.notified().await;
@@ -157,13 +158,12 @@ impl Partition {
         }
     }
 
-    /// When the entry with the record at `offset` was stamped, where it is applied and kept.
+    /// The time of the entry that contains `offset`, if it is applied and retained.
     pub(crate) async fn entry_time_at(&self, offset: u64) -> Option<EntryTime> {
         Some(self.shared.index.at(offset).await.ok()??.time)
     }
 
-    /// The chain hash over everything below `offset`, where an entry ends there and its record is
-    /// still kept.
+    /// The chain hash of everything below `offset`, if a retained entry ends exactly there.
     pub async fn chain_hash_at(&self, offset: u64) -> Option<[u8; 16]> {
         let view = self.view();
         if offset == view.high_watermark {

@@ -9,9 +9,9 @@ use node_runtime::env::{DiskReader, beside_tasks};
 use node_storage::{Engine, WriteBatch, keys, row};
 
 impl Partition {
-    /// The producers by id, with every append that this replica has acknowledged.
+    /// The producers' state by id, including every append that this replica has acknowledged.
     pub async fn producers(&self, engine: &dyn Engine) -> io::Result<Vec<ProducerSummary>> {
-        // Apply queues its rows without waiting. This write ends after them.
+        // Applied rows are queued without waiting; this empty write completes after them.
         self.raft.log().write_unsynced(WriteBatch::new()).await?;
         let read = || {
             let rows = row::list(engine, &keys::producers(self.group()));

@@ -1,8 +1,8 @@
 //! Reads batches of one partition replica: offset → index → entry → patched bytes.
 //!
-//! Only what apply accepted is seen: an entry may hold batches that were refused as duplicates or
-//! by their conditions. Base offset and leader epoch, which lie outside the batch's checksum, are
-//! filled in here; nothing else of a batch is ever touched.
+//! Only accepted batches are returned: an entry may also contain duplicates and batches whose
+//! conditions failed. The base offset and leader epoch, which the batch's checksum does not cover,
+//! are patched in here. A batch with repeated event ids is encoded again without them.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use node_raft::{GroupLog, LogCommandBytes};
 use node_runtime::env::{DiskReader, beside_tasks};
 use node_runtime::limits;
 
-/// Memory that a read takes for each entry beside its payload.
+/// The memory that a read uses for each entry in addition to its payload.
 const ENTRY_OVERHEAD_BYTES: usize = 256;
 
 /// Why stored batches could not be read.
@@ -26,13 +26,13 @@ const ENTRY_OVERHEAD_BYTES: usize = 256;
 pub enum BatchReadError {
     #[error(transparent)]
     Index(#[from] IndexError),
-    /// The entry is gone (retention, a moment ago) or damaged beyond repair.
+    /// The entry was just deleted by retention, or is damaged beyond repair.
     #[error("entry {index} can't be read: {reason}")]
     Entry { index: u64, reason: String },
-    /// What an index says of a record is not so.
+    /// An index does not match the log.
     #[error("the record at offset {offset} can't be found: {reason}")]
     Record { offset: u64, reason: &'static str },
-    /// Older releases stored batches without opening them.
+    /// Older releases stored batches without validating their records.
     #[error("the batch with offset {offset} is malformed: {reason}")]
     Malformed { offset: u64, reason: String },
     #[error(transparent)]
@@ -41,25 +41,25 @@ pub enum BatchReadError {
     SearchUnfinished { offset: u64 },
 }
 
-/// Batches that were read, one after the other.
+/// Consecutive batches, concatenated.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct BatchRun {
     pub bytes: Bytes,
-    /// Offset after the last record; the one asked for where nothing was read.
+    /// The offset after the last record; the requested offset if nothing was read.
     pub next_offset: u64,
     /// The leader has compared the header of each batch with its records.
     pub is_validated: bool,
 }
 
-/// What a read will return, as the index says. No entry is read yet.
+/// The batches that a read will return, computed from the index before any entry is read.
 pub(super) struct Plan {
     wanted: Wanted,
     records: Vec<Arc<IndexRecord>>,
-    /// Of the batches as they are stored.
+    /// The stored size of the batches.
     pub(super) bytes: usize,
     pub(super) next_offset: u64,
-    /// Batches that are encoded again without their repeated events.
-    thinned: usize,
+    /// The number of batches that must be encoded again without their repeated events.
+    deduplicated: usize,
 }
 
 /// The batches from the one that holds `offset`, below `end`, until they have `bytes_max` bytes.
@@ -70,7 +70,7 @@ struct Wanted {
     bytes_max: usize,
 }
 
-/// What reading needs of a replica.
+/// Reads batches from a replica's log through its offset index.
 #[derive(Clone)]
 pub struct BatchReader {
     pub log: Arc<GroupLog>,
@@ -88,15 +88,15 @@ impl Plan {
     fn memory_bytes(&self) -> usize {
         let payloads = self.records.iter().map(|record| u64::from(record.payload_bytes));
         let payloads = usize::try_from(payloads.sum::<u64>()).unwrap_or(usize::MAX / 2);
-        // Only decompressing tells how large a thinned batch is.
-        let growth = if self.thinned > 0 { quipu_batch::BATCH_BYTES_MAX } else { 0 };
+        // The size of a re-encoded batch is unknown until it is decompressed.
+        let growth = if self.deduplicated > 0 { quipu_batch::BATCH_BYTES_MAX } else { 0 };
         payloads + self.records.len() * ENTRY_OVERHEAD_BYTES + growth
     }
 }
 
 impl BatchReader {
-    /// This reader, on the threads that suit the load that `memory` shows.
-    pub(super) fn under(&self, memory: &Reservation) -> Self {
+    /// A copy of this reader that uses the thread pool for many clients if `memory` is busy.
+    pub(super) fn for_load(&self, memory: &Reservation) -> Self {
         let disk = if memory.is_busy() { DiskReader::ManyClients } else { self.disk };
         Self { disk, ..self.clone() }
     }
@@ -110,7 +110,7 @@ impl BatchReader {
     ) -> Result<Plan, BatchReadError> {
         let wanted = Wanted { offset, end, bytes_max };
         let mut plan =
-            Plan { wanted, records: Vec::new(), bytes: 0, next_offset: offset, thinned: 0 };
+            Plan { wanted, records: Vec::new(), bytes: 0, next_offset: offset, deduplicated: 0 };
         if offset >= end {
             return Ok(plan);
         }
@@ -122,13 +122,13 @@ impl BatchReader {
                     continue;
                 }
                 let bytes = plan.bytes + batch.range().len();
-                let is_full =
-                    bytes > bytes_max || plan.thinned == limits::THINNED_BATCHES_PER_READ_MAX;
+                let is_full = bytes > bytes_max
+                    || plan.deduplicated == limits::DEDUPLICATED_BATCHES_PER_READ_MAX;
                 if base_offset >= end || (is_full && plan.bytes > 0) {
                     break;
                 }
                 (plan.bytes, plan.next_offset) = (bytes, next_offset);
-                plan.thinned += usize::from(record.left_out_of(batch).is_some());
+                plan.deduplicated += usize::from(record.left_out_of(batch).is_some());
             }
             let is_whole = plan.next_offset == record.next_offset();
             plan.records.extend((plan.bytes > before).then_some(record));
@@ -139,7 +139,7 @@ impl BatchReader {
         Ok(plan)
     }
 
-    /// Reads for the node itself, outside the memory of clients' reads.
+    /// Reads for a background task, without using the clients' memory budget.
     pub(super) async fn read(
         &self,
         offset: u64,
@@ -156,30 +156,31 @@ impl BatchReader {
         bytes_max: usize,
         memory: &mut Reservation,
     ) -> Result<BatchRun, BatchReadError> {
-        let plan = self.under(memory).plan(offsets, bytes_max).await?;
+        let plan = self.for_load(memory).plan(offsets, bytes_max).await?;
         self.load_within(plan, memory).await
     }
 
-    /// Reads what was planned, and adds it to `memory`. Where memory is short, an empty reservation
-    /// waits, and any other gets no batches.
+    /// Reads the planned batches and charges them to `memory`. If memory is short, an empty
+    /// reservation waits, and any other gets no batches.
     pub(super) async fn load_within(
         &self,
         mut plan: Plan,
         memory: &mut Reservation,
     ) -> Result<BatchRun, BatchReadError> {
-        let (before, needed) = (memory.bytes(), plan.memory_bytes());
+        let before = memory.bytes();
+        let needed = plan.memory_bytes();
         if !memory.try_add(needed) {
             let Wanted { offset, end, bytes_max } = plan.wanted;
             if before > 0 {
                 return Ok(BatchRun { next_offset: offset, ..BatchRun::default() });
             }
-            // The index records of many small entries are large themselves.
+            // Free the plan while waiting: the index records of many small entries are large too.
             drop(plan);
             memory.wait_for(needed).await?;
-            let again = self.under(memory).plan(offset..end, bytes_max).await;
+            let again = self.for_load(memory).plan(offset..end, bytes_max).await;
             plan = again.inspect_err(|_| memory.resize(0))?;
         }
-        let run = self.under(memory).load(plan).await;
+        let run = self.for_load(memory).load(plan).await;
         memory.resize(before + run.as_ref().map_or(0, |run| run.bytes.len()));
         run
     }
@@ -197,7 +198,7 @@ impl BatchReader {
                 }
             }
         }
-        match plan.thinned {
+        match plan.deduplicated {
             0 => assemble(&plan, &entries),
             _ => scan::detached(DiskReader::LargeBatch, move || assemble(&plan, &entries)).await,
         }
@@ -223,8 +224,8 @@ impl BatchReader {
         }
     }
 
-    /// First record of the first indexed entry in `start..end` for which `reached` holds. It must
-    /// hold for all entries after one for which it holds.
+    /// Binary search for the first offset in `start..end` whose entry satisfies `reached`. The
+    /// predicate must be monotonic: once true, true for all later entries.
     pub(crate) async fn first_entry_where(
         &self,
         start: u64,
@@ -261,7 +262,7 @@ fn first_where(
     Ok(low)
 }
 
-/// The planned batches, from one entry for each index record.
+/// Copies the planned batches out of `entries`, which has one entry for each index record.
 fn assemble(plan: &Plan, entries: &[LogCommandBytes]) -> Result<BatchRun, BatchReadError> {
     let wanted = Wanted { end: plan.next_offset, ..plan.wanted };
     let mut out = BytesMut::with_capacity(plan.bytes);
@@ -303,8 +304,8 @@ fn append_record(
         match record.left_out_of(batch) {
             None => out.extend_from_slice(bytes),
             Some(places) => {
-                let thinned = quipu_batch::without(entry.bytes.slice_ref(bytes), places);
-                out.extend_from_slice(&thinned.map_err(|error| fault(&error.to_string()))?);
+                let deduplicated = quipu_batch::without(entry.bytes.slice_ref(bytes), places);
+                out.extend_from_slice(&deduplicated.map_err(|error| fault(&error.to_string()))?);
             }
         }
         let copy = out.get_mut(at..).ok_or_else(|| fault("it is cut short"))?;
@@ -316,7 +317,8 @@ fn append_record(
     Ok(())
 }
 
-/// Cuts behind the batch with which `bytes_max` is reached, and sets the offset after it.
+/// Truncates to the whole batches that fit `bytes_max`, at least one, and sets the offset after
+/// them.
 fn cut(bytes: Bytes, bytes_max: usize, next_offset: &mut u64) -> Bytes {
     let mut kept = 0;
     for batch in quipu_batch::split(bytes.clone()) {

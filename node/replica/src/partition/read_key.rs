@@ -1,8 +1,8 @@
-//! Reading the records of one key: from the newest, which the key's head names, back to the first
-//! one wanted, then on from there.
+//! Reads the records of one key: follows back pointers from the key's newest record to the first
+//! requested one, and then reads forward.
 //!
-//! The answer is a batch made of these records alone, since the batches that hold them may hold
-//! thousands of others. Their own checksums are checked here, before a record is taken out.
+//! The response is a new batch with only these records, since their original batches may hold
+//! thousands of others. The original checksums are verified before a record is copied.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -26,33 +26,33 @@ use super::scan::{self, Visitor};
 use node_runtime::env::{DiskReader, beside_tasks};
 use node_runtime::limits;
 
-/// Which records of a key are wanted.
+/// The parameters of a read by key.
 #[derive(Debug, Clone)]
 pub struct KeyQuery {
     pub key: Bytes,
-    /// Those after this version.
+    /// Return only records with a greater version.
     pub after_version: u64,
-    /// At most so many bytes, but always one record.
+    /// The size limit, which a single record may exceed.
     pub bytes_max: usize,
     pub level: Level,
     pub deadline: Instant,
 }
 
-/// What was read.
+/// The result of a read by key.
 #[derive(Debug, Clone)]
 pub struct KeyRead {
-    /// One batch of the records, or nothing.
+    /// One batch with the records; empty if there are none.
     pub record_set: Bytes,
-    /// Where each of them is.
+    /// The offset of each record.
     pub offsets: Vec<u64>,
-    /// The key's version as this replica shows it.
+    /// The key's current version on this replica.
     pub version: u64,
     pub log_start: u64,
     pub high_watermark: u64,
     pub staleness: Option<Duration>,
 }
 
-/// Why the records of a key are not given.
+/// Why a read by key failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum KeyReadError {
     #[error("the records of the key up to version {version} are gone")]
@@ -63,7 +63,7 @@ pub enum KeyReadError {
     Read(#[from] BatchReadError),
 }
 
-/// A record of a key.
+/// The version and offset of one record of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct RecordRef {
     version: u64,
@@ -79,7 +79,7 @@ impl Partition {
     ) -> Result<KeyRead, ReadError> {
         let staleness = self.barrier(query.level, query.deadline).await?;
         loop {
-            // BEFORE the key is looked up, so that what the view shows is found.
+            // Take the view BEFORE the key lookup, so that the lookup covers all of it.
             let view = self.view();
             let read = self.read_key_in(&view, &query, memory).await;
             memory.resize(read.as_ref().map_or(0, |(.., record_set)| record_set.len()));
@@ -87,7 +87,7 @@ impl Partition {
                 && self.view().log_start != view.log_start
                 && Instant::now() < query.deadline
             {
-                // Retention took it between the look and the read.
+                // Retention deleted a record after the lookup.
                 continue;
             }
             let (version, offsets, record_set) = read?;
@@ -115,42 +115,46 @@ impl Partition {
             log_start: view.log_start,
             end: view.high_watermark,
         };
-        let found = match wanted.find(&self.shared, Reach::Memory) {
+        let found = match wanted.find(&self.shared, Lookup::Memory) {
             Err(KeyReadError::Read(BatchReadError::Index(IndexError::NotInMemory))) => {
-                let find = || wanted.find(&self.shared, Reach::Store);
+                let find = || wanted.find(&self.shared, Lookup::Store);
                 beside_tasks(DiskReader::Client, find).await
             }
             found => found,
         };
-        let (version, places) = found?;
+        let (version, record_refs) = found?;
         let bytes_max = query.bytes_max.min(memory.allowance());
-        let mut extract = Extract {
+        let mut extractor = Extractor {
             key: query.key.clone(),
-            wanted: places.iter().rev().map(|place| place.offset).collect(),
+            wanted: record_refs.iter().rev().map(|record_ref| record_ref.offset).collect(),
             builder: BatchBuilder::new(Compression::None, bytes_max),
             offsets: Vec::new(),
             copied_bytes: 0,
             decoded_bytes: 0,
             end: None,
         };
-        while extract.end.is_none() && !extract.wanted.is_empty() {
-            let batches = self.batches_at(&extract.wanted, bytes_max, memory).await?;
+        while extractor.end.is_none() && !extractor.wanted.is_empty() {
+            let batches = self.batches_at(&extractor.wanted, bytes_max, memory).await?;
             if batches.is_empty() {
                 break;
             }
-            extract = scan::visit(batches, extract).await;
-            // Not empty, so that it answers with what it has instead of waiting for memory.
-            memory.resize(extract.copied_bytes.max(1));
+            extractor = scan::visit(batches, extractor).await;
+            // Keep the reservation non-empty, so that the read returns a partial result instead of
+            // waiting for memory.
+            memory.resize(extractor.copied_bytes.max(1));
         }
-        // A fault behind the first record is told to the next read, which begins there.
-        if let (Some(Err(fault)), true) = (extract.end, extract.offsets.is_empty()) {
+        // After the first record, return the partial result; the next read gets the error.
+        if let Some(Err(fault)) = extractor.end
+            && extractor.offsets.is_empty()
+        {
             return Err(fault);
         }
-        // Only a batch without records is refused, or one with a producer.
-        Ok((version, extract.offsets, extract.builder.build(None).unwrap_or_default()))
+        // `build` fails only for an empty batch or one with a producer.
+        Ok((version, extractor.offsets, extractor.builder.build(None).unwrap_or_default()))
     }
 
-    /// The batches that hold the first of `offsets`, which ascend. None where memory is short.
+    /// Reads the batches that contain the first few of the sorted `offsets`. Empty if memory is
+    /// short.
     async fn batches_at(
         &self,
         offsets: &VecDeque<u64>,
@@ -158,7 +162,9 @@ impl Partition {
         memory: &mut Reservation,
     ) -> Result<VecDeque<Bytes>, BatchReadError> {
         let bytes_max = bytes_max.clamp(1, limits::SCANNED_BYTES_AT_ONCE);
-        let (mut batches, mut bytes, mut end) = (VecDeque::new(), 0, 0);
+        let mut batches = VecDeque::new();
+        let mut bytes = 0;
+        let mut end = 0;
         for offset in offsets.iter().copied() {
             if offset < end {
                 continue;
@@ -183,7 +189,7 @@ impl Partition {
     }
 }
 
-/// Which records are looked for.
+/// The records to look up.
 #[derive(Debug, Clone, Copy)]
 struct Wanted {
     key: KeyHash,
@@ -192,122 +198,128 @@ struct Wanted {
     end: u64,
 }
 
-/// How far it is looked for them.
+/// Where a lookup may read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Reach {
-    /// What is not in memory is an error.
+enum Lookup {
+    /// Only in memory; fails with `NotInMemory` otherwise.
     Memory,
-    /// May wait for the disk.
+    /// Also in the store, which may block on the disk.
     Store,
 }
 
 impl Wanted {
-    /// The key's version, and where the records are, the newest first.
+    /// Returns the key's version and the records to read, newest first.
     fn find(
         self,
         shared: &PartitionShared,
-        reach: Reach,
+        lookup: Lookup,
     ) -> Result<(u64, Vec<RecordRef>), KeyReadError> {
-        let head = match reach {
-            Reach::Memory => shared.keys.recent(self.key).ok_or(IndexError::NotInMemory).map(Some),
-            Reach::Store => shared.keys.get(self.key),
+        let head = match lookup {
+            Lookup::Memory => shared.keys.recent(self.key).ok_or(IndexError::NotInMemory).map(Some),
+            Lookup::Store => shared.keys.get(self.key),
         };
-        let mut trail = Trail { index: &shared.index, reach, record: None };
+        let mut pointers = BackPointers { index: &shared.index, lookup, record: None };
         let newest = match head.map_err(BatchReadError::from)? {
-            Some(head) => trail.newest(head, self.end)?,
+            Some(head) => pointers.newest(head, self.end)?,
             None => None,
         };
         let Some((newest, skip_point)) = newest else { return Ok((0, Vec::new())) };
         if newest.version <= self.after_version {
             return Ok((newest.version, Vec::new()));
         }
-        let is_kept = |place: RecordRef| place.offset >= self.log_start;
+        let is_kept = |record_ref: RecordRef| record_ref.offset >= self.log_start;
         if !is_kept(newest) {
             return Err(KeyReadError::Gone { version: newest.version });
         }
         let last = self.after_version.saturating_add(limits::KEY_RECORDS_MAX);
-        let is_later = |place: RecordRef| place.version >= last && is_kept(place);
-        let mut places = vec![trail.lowest(newest, skip_point, is_later)?];
-        while let Some(place) = places.last().copied()
-            && place.version > self.after_version + 1
+        let is_later = |record_ref: RecordRef| record_ref.version >= last && is_kept(record_ref);
+        let mut record_refs = vec![pointers.lowest(newest, skip_point, is_later)?];
+        while let Some(record_ref) = record_refs.last().copied()
+            && record_ref.version > self.after_version + 1
         {
-            match trail.before(place)?.filter(|before| is_kept(*before)) {
-                Some(before) => places.push(before),
+            match pointers.before(record_ref)?.filter(|before| is_kept(*before)) {
+                Some(before) => record_refs.push(before),
                 None => {
-                    let first = trail.lowest(newest, skip_point, is_kept)?;
+                    let first = pointers.lowest(newest, skip_point, is_kept)?;
                     return Err(KeyReadError::Gone { version: first.version - 1 });
                 }
             }
         }
-        Ok((newest.version, places))
+        Ok((newest.version, record_refs))
     }
 }
 
-/// The ways back, as the index has them.
-struct Trail<'a> {
+/// Follows the back pointers between a key's records in the offset index.
+struct BackPointers<'a> {
     index: &'a OffsetIndex,
-    reach: Reach,
-    /// The last one looked at: records of a key often share an entry.
+    lookup: Lookup,
+    /// The last index record used, cached because records of a key often share an entry.
     record: Option<Arc<IndexRecord>>,
 }
 
-impl Trail<'_> {
+impl BackPointers<'_> {
     fn record_at(&mut self, offset: u64) -> Result<Arc<IndexRecord>, BatchReadError> {
-        let holds = |it: &&Arc<IndexRecord>| (it.base_offset..it.next_offset()).contains(&offset);
+        let holds = |record: &&Arc<IndexRecord>| {
+            (record.base_offset..record.next_offset()).contains(&offset)
+        };
         if let Some(record) = self.record.as_ref().filter(holds) {
             return Ok(record.clone());
         }
         let missing = || BatchReadError::Record { offset, reason: "the index does not have it" };
-        let record = match self.reach {
-            Reach::Memory => self.index.recent_at(offset).ok_or(IndexError::NotInMemory)?,
-            Reach::Store => self.index.read_at(offset)?.ok_or_else(missing)?,
+        let record = match self.lookup {
+            Lookup::Memory => self.index.recent_at(offset).ok_or(IndexError::NotInMemory)?,
+            Lookup::Store => self.index.read_at(offset)?.ok_or_else(missing)?,
         };
         self.record = Some(record.clone());
         Ok(record)
     }
 
-    /// The record of the key before a place; `None` for its first.
-    fn before(&mut self, place: RecordRef) -> Result<Option<RecordRef>, BatchReadError> {
-        let Some(version) = place.version.checked_sub(1).filter(|version| *version > 0) else {
+    /// The key's previous record; `None` for its first.
+    fn before(&mut self, record_ref: RecordRef) -> Result<Option<RecordRef>, BatchReadError> {
+        let Some(version) = record_ref.version.checked_sub(1).filter(|version| *version > 0) else {
             return Ok(None);
         };
-        let offset = self.record_at(place.offset)?.previous_of_key(place.offset);
+        let offset = self.record_at(record_ref.offset)?.previous_of_key(record_ref.offset);
         let reason = "nothing leads from it to the record of its key before it";
-        let cut = BatchReadError::Record { offset: place.offset, reason };
+        let cut = BatchReadError::Record { offset: record_ref.offset, reason };
         Ok(Some(RecordRef { version, offset: offset.ok_or(cut)? }))
     }
 
-    fn skip_point_before(&mut self, place: RecordRef) -> Result<Option<RecordRef>, BatchReadError> {
-        let offset = self.record_at(place.offset)?.previous_skip_point(place.offset);
-        let version = place.version - SKIP_POINT_VERSIONS.min(place.version);
+    fn skip_point_before(
+        &mut self,
+        record_ref: RecordRef,
+    ) -> Result<Option<RecordRef>, BatchReadError> {
+        let offset = self.record_at(record_ref.offset)?.previous_skip_point(record_ref.offset);
+        let version = record_ref.version - SKIP_POINT_VERSIONS.min(record_ref.version);
         Ok(offset.map(|offset| RecordRef { version, offset }))
     }
 
-    /// The newest record of a key below `end`, and the newest milestone up to it. Apply may be
-    /// ahead of what is shown.
+    /// The newest record of a key below `end`, and the newest skip point up to it. The head may be
+    /// ahead of the published view.
     fn newest(
         &mut self,
         head: KeyHead,
         end: u64,
     ) -> Result<Option<(RecordRef, Option<RecordRef>)>, BatchReadError> {
         let mut newest = Some(RecordRef { version: head.version, offset: head.offset_last });
-        while let Some(place) = newest
-            && place.offset >= end
+        while let Some(record_ref) = newest
+            && record_ref.offset >= end
         {
-            newest = self.before(place)?;
+            newest = self.before(record_ref)?;
         }
         let Some(newest) = newest else { return Ok(None) };
         let version = head.version - head.version % SKIP_POINT_VERSIONS;
         let mut skip_point = head.skip_point_last.map(|offset| RecordRef { version, offset });
-        while let Some(place) = skip_point
-            && place.version > newest.version
+        while let Some(record_ref) = skip_point
+            && record_ref.version > newest.version
         {
-            skip_point = self.skip_point_before(place)?;
+            skip_point = self.skip_point_before(record_ref)?;
         }
         Ok(Some((newest, skip_point)))
     }
 
-    /// The lowest place from `newest` down to which all are wanted: by milestones, then one by one.
+    /// Walks back from `newest` to the oldest record that satisfies `is_wanted`: by skip points
+    /// first, then record by record.
     fn lowest(
         &mut self,
         newest: RecordRef,
@@ -315,23 +327,23 @@ impl Trail<'_> {
         is_wanted: impl Fn(RecordRef) -> bool,
     ) -> Result<RecordRef, BatchReadError> {
         let mut lowest = newest;
-        while let Some(place) = skip_point
-            && is_wanted(place)
+        while let Some(record_ref) = skip_point
+            && is_wanted(record_ref)
         {
-            lowest = place;
-            skip_point = self.skip_point_before(place)?;
+            lowest = record_ref;
+            skip_point = self.skip_point_before(record_ref)?;
         }
-        while let Some(place) = self.before(lowest)?
-            && is_wanted(place)
+        while let Some(record_ref) = self.before(lowest)?
+            && is_wanted(record_ref)
         {
-            lowest = place;
+            lowest = record_ref;
         }
         Ok(lowest)
     }
 }
 
 /// Copies records out of their batches.
-struct Extract {
+struct Extractor {
     key: Bytes,
     /// Offsets that are not copied yet, ascending.
     wanted: VecDeque<u64>,
@@ -339,11 +351,11 @@ struct Extract {
     offsets: Vec<u64>,
     copied_bytes: usize,
     decoded_bytes: usize,
-    /// The answer is full, or the next record can't be copied.
+    /// Set when the response is full, or the next record can't be copied.
     end: Option<Result<(), KeyReadError>>,
 }
 
-impl Visitor for Extract {
+impl Visitor for Extractor {
     fn visit(&mut self, _: &BatchHeader, records: Result<Records, BatchError>) -> bool {
         self.end = match self.take_from(records) {
             Ok(true) if self.decoded_bytes < limits::DECODED_BYTES_PER_ANSWER_MAX => None,
@@ -353,8 +365,8 @@ impl Visitor for Extract {
     }
 }
 
-impl Extract {
-    /// Copies the wanted records of the next batch. False: there is no more room.
+impl Extractor {
+    /// Copies the wanted records of the next batch. Returns `false` if the response is full.
     fn take_from(&mut self, records: Result<Records, BatchError>) -> Result<bool, KeyReadError> {
         let Some(first) = self.wanted.front().copied() else { return Ok(false) };
         let records = records.map_err(|error| BatchReadError::malformed(first, &error))?;
@@ -363,7 +375,7 @@ impl Extract {
         while let Some(offset) = self.wanted.front().copied()
             && (offset == first || offset <= records.header().last_offset())
         {
-            let view = views.find(|view| view.as_ref().map_or(true, |it| it.offset == offset));
+            let view = views.find(|view| view.as_ref().map_or(true, |view| view.offset == offset));
             let missing = BatchReadError::Record { offset, reason: "its batch does not have it" };
             let view =
                 view.ok_or(missing)?.map_err(|error| BatchReadError::malformed(offset, &error))?;
@@ -387,7 +399,7 @@ impl Extract {
             pushed = self.builder.push(&record);
             pushed
                 .map_err(|error| KeyReadError::NotCopied { offset, reason: error.to_string() })?;
-            // It fills the answer alone.
+            // This oversized record is the whole response.
             self.offsets.push(offset);
             return Ok(false);
         }

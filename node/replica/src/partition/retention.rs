@@ -1,16 +1,16 @@
-//! The leader's part of retention: it proposes, apply decides the same on every replica.
-
-use std::sync::{Mutex, PoisonError};
+//! Retention: the leader proposes a new log start, and every replica applies it identically.
 
 use node_core::partition::retention::{CheckpointsAhead, RetainedLog, checkpoint_to_advance_to};
 use node_core::partition::{AdvanceStart, LogCommand};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Partition;
 use node_raft::Role;
 use node_runtime::limits;
 
-/// Since when this replica has had the rungs whose time is ahead of its clock.
+/// Tracks, in monotonic time, how long this replica has had the checkpoints whose timestamps are
+/// ahead of its clock.
 pub(super) struct Ages {
     opened: Instant,
     ahead: Mutex<CheckpointsAhead>,
@@ -29,20 +29,20 @@ impl Partition {
         last_ms.saturating_sub(self.context.clock.now_ms())
     }
 
-    /// Proposes to move the log start where the topic's settings let records go, or somebody has
-    /// deleted them. Where this replica does not lead it only notes since when it has what: it may
-    /// lead next.
+    /// Proposes to advance the log start if retention allows it or records were trimmed. A follower
+    /// only tracks the age of its checkpoints, in case it becomes the leader.
     pub async fn retain(&self) {
         let config = self.config();
         let retention = config.retention_in_force();
-        let (view, at) = (self.view(), self.ages.opened.elapsed());
+        let view = self.view();
+        let at = self.ages.opened.elapsed();
         let is_trimmed = view.log_start > view.stored_from;
         if retention.bytes.is_none() && retention.ms.is_none() && !is_trimmed {
             return;
         }
         let now_ms = self.context.clock.now_ms();
         let ahead = {
-            let mut ahead = self.ages.ahead.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut ahead = self.ages.ahead.lock();
             ahead.look(&view.checkpoints, now_ms, at);
             ahead.clone()
         };

@@ -1,4 +1,4 @@
-//! Opens the batches of a read on the threads of `decode`, many small ones in one turn.
+//! Decodes the batches of a read on the threads of `decode`, many small ones at a time.
 
 use std::collections::VecDeque;
 
@@ -9,14 +9,14 @@ use tokio_util::task::AbortOnDropHandle;
 use node_runtime::env::{DiskReader, elsewhere};
 use node_runtime::limits;
 
-/// Looks at batches in their order. It must keep no slice of their records.
+/// Visits batches in order. It must keep no slice of their records.
 pub(super) trait Visitor: Send + 'static {
-    /// Answers false where the header says enough.
+    /// Returns `false` to skip decoding a batch whose header is sufficient.
     fn opens(&mut self, _header: &BatchHeader) -> bool {
         true
     }
 
-    /// Answers whether to go on.
+    /// Returns whether to continue.
     fn visit(&mut self, header: &BatchHeader, records: Result<Records, BatchError>) -> bool;
 }
 
@@ -27,7 +27,7 @@ struct Scan<V> {
     is_large: bool,
 }
 
-/// Shows `batches` to the visitor, and returns it.
+/// Passes `batches` to the visitor, and returns the visitor.
 pub(super) async fn visit<V: Visitor>(batches: VecDeque<Bytes>, visitor: V) -> V {
     let mut scan = Scan { batches, visitor, is_large: false };
     while !scan.batches.is_empty() {
@@ -37,8 +37,8 @@ pub(super) async fn visit<V: Visitor>(batches: VecDeque<Bytes>, visitor: V) -> V
     scan.visitor
 }
 
-/// As [`elsewhere`], from a task of its own: a read on a stream whose client takes no answers is
-/// not polled, and would keep its place among the threads.
+/// Like [`elsewhere`], but from a separate task: a read on a stream whose client does not
+/// receive is not polled, and would hold its thread permit.
 pub(super) async fn detached<T: Send + 'static>(
     threads: DiskReader,
     work: impl FnOnce() -> T + Send + 'static,
@@ -46,7 +46,7 @@ pub(super) async fn detached<T: Send + 'static>(
     match AbortOnDropHandle::new(tokio::spawn(elsewhere(threads, work))).await {
         Ok(done) => done,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        // The runtime is ending, and this task with it.
+        // The runtime is shutting down, and will drop this task too.
         Err(_) => std::future::pending().await,
     }
 }

@@ -1,4 +1,4 @@
-//! Reading a partition through a filter: the records that it wants, and how far it has looked.
+//! Filtered reads: return the records that match a filter, and the offset that the scan reached.
 
 use bytes::Bytes;
 use quipu_batch::{BatchHeader, Record, RecordView};
@@ -12,11 +12,11 @@ use super::read::BatchReadError;
 use node_runtime::env::{DiskReader, beside_tasks};
 use node_runtime::limits;
 
-/// What a record takes in an answer beside its bytes, and what each of its headers does.
+/// The bytes that a record, and each of its headers, add to a response beyond their contents.
 const RECORD_OVERHEAD_BYTES: usize = 64;
 const HEADER_OVERHEAD_BYTES: usize = 8;
 
-/// A record that was taken out of its batch.
+/// A record copied out of its batch.
 #[derive(Debug, Clone)]
 pub struct Picked {
     pub offset: u64,
@@ -24,34 +24,34 @@ pub struct Picked {
     pub record: Record,
 }
 
-/// The records of one answer.
+/// The records of one response.
 #[derive(Debug, Clone, Default)]
-pub struct Picking {
+pub struct PickedRecords {
     pub records: Vec<Picked>,
     pub bytes: usize,
 }
 
-/// What a filter wanted.
+/// The result of a filtered read.
 #[derive(Debug, Clone)]
 pub struct Selected {
-    pub picking: Picking,
-    /// Without a record set. Its next offset is behind all that the filter has seen.
+    pub picking: PickedRecords,
+    /// Has an empty record set. Its next offset follows the last record that was scanned.
     pub fetched: Fetched,
 }
 
-/// One read through a filter.
-struct Sieve<'a> {
+/// One filtered read in progress.
+struct FilterScan<'a> {
     filter: &'a Filter,
     partition: u32,
     bytes_max: usize,
-    picking: Picking,
+    picking: PickedRecords,
     next_offset: u64,
-    /// Of the filter, and one for each 16 bytes that were read.
+    /// The cost so far: the filter's evaluation steps, plus one for every 16 bytes read.
     steps: usize,
 }
 
-impl Picking {
-    /// Copies a record. Answers false where that would make more than `bytes_max` of several.
+impl PickedRecords {
+    /// Copies a record. Returns `false` if it would exceed `bytes_max`, unless it is the first.
     pub(super) fn take(
         &mut self,
         batch: &BatchHeader,
@@ -75,7 +75,7 @@ impl Picking {
 }
 
 impl Partition {
-    /// Reads as a fetch does, until the answer is full or has cost enough.
+    /// Fetches and filters records until the response is full or the cost limit is reached.
     pub async fn select(
         &self,
         query: FetchQuery,
@@ -86,45 +86,48 @@ impl Partition {
         let at_once = limits::SCANNED_BYTES_AT_ONCE;
         let mut fetched =
             self.fetch_within(FetchQuery { bytes_max: at_once, ..query }, memory).await?;
-        let mut sieve = Sieve {
+        let mut scan = FilterScan {
             filter,
             partition,
             bytes_max: query.bytes_max.min(memory.allowance()),
-            picking: Picking::default(),
+            picking: PickedRecords::default(),
             next_offset: query.offset,
             steps: 0,
         };
         let mut batches = std::mem::take(&mut fetched.record_set);
         let mut is_validated = fetched.is_validated;
         while !batches.is_empty() {
-            // What fails further on fails again for the next read, which begins there.
-            match beside_tasks(DiskReader::Filter, || sieve.sift(batches, is_validated)).await {
+            // After some progress, return the partial result; the next read gets the error.
+            match beside_tasks(DiskReader::Filter, || scan.scan_batches(batches, is_validated))
+                .await
+            {
                 Ok(true) => {}
-                Err(failure) if sieve.next_offset == query.offset => return Err(failure),
+                Err(failure) if scan.next_offset == query.offset => return Err(failure),
                 Ok(false) | Err(_) => break,
             }
-            // Not empty, so that it answers with what it has instead of waiting for memory.
-            memory.resize(sieve.picking.bytes.max(1));
-            let rest = sieve.next_offset..fetched.high_watermark;
+            // Keep the reservation non-empty, so that the read returns a partial result instead of
+            // waiting for memory.
+            memory.resize(scan.picking.bytes.max(1));
+            let rest = scan.next_offset..fetched.high_watermark;
             let run = self.reader.read_within(rest, at_once, memory).await.unwrap_or_default();
             (batches, is_validated) = (run.bytes, run.is_validated);
         }
-        memory.resize(sieve.picking.bytes);
-        fetched.next_offset = sieve.next_offset;
-        Ok(Selected { picking: sieve.picking, fetched })
+        memory.resize(scan.picking.bytes);
+        fetched.next_offset = scan.next_offset;
+        Ok(Selected { picking: scan.picking, fetched })
     }
 }
 
-impl Sieve<'_> {
-    /// Answers whether it would take more.
-    fn sift(&mut self, batches: Bytes, is_validated: bool) -> Result<bool, ReadError> {
+impl FilterScan<'_> {
+    /// Returns whether to continue.
+    fn scan_batches(&mut self, batches: Bytes, is_validated: bool) -> Result<bool, ReadError> {
         for batch in quipu_batch::split(batches) {
             let offset = self.next_offset;
             let malformed = |error| BatchReadError::malformed(offset, &error);
             let batch = batch.map_err(malformed)?;
             let mut header = BatchHeader::parse(&batch).map_err(malformed)?;
             if !is_validated {
-                // Its records may be later than it claims.
+                // An unvalidated header may understate its records' timestamps.
                 header.max_timestamp_ms = i64::MAX;
             }
             let mut bytes = batch.len();
@@ -133,8 +136,8 @@ impl Sieve<'_> {
                 bytes = records.plain_bytes();
                 for view in records.views() {
                     let view =
-                        view.map_err(|it| BatchReadError::malformed(self.next_offset, &it))?;
-                    if !self.look_at(&header, view)? {
+                        view.map_err(|error| BatchReadError::malformed(self.next_offset, &error))?;
+                    if !self.scan_record(&header, view)? {
                         return Ok(false);
                     }
                 }
@@ -148,9 +151,13 @@ impl Sieve<'_> {
         Ok(true)
     }
 
-    /// Answers whether to go on.
+    /// Returns whether to continue.
     #[inline]
-    fn look_at(&mut self, batch: &BatchHeader, record: RecordView<'_>) -> Result<bool, ReadError> {
+    fn scan_record(
+        &mut self,
+        batch: &BatchHeader,
+        record: RecordView<'_>,
+    ) -> Result<bool, ReadError> {
         if record.offset < self.next_offset {
             return Ok(true);
         }

@@ -1,18 +1,19 @@
 //! Finds records by their producers' timestamps.
 //!
-//! The index has the greatest timestamp that any header has claimed so far. That is a true upper
-//! bound only for validated entries, and it says nothing after a record from the future. So a
-//! search bisects the index where it may, and reads the log where it must. It remembers the true
-//! greatest timestamp of what it has read, so the next search skips that.
+//! Each index record has the greatest timestamp in any batch header so far. That is a
+//! reliable upper bound only for validated entries, and is useless after a record dated in
+//! the future. So a search bisects the index where it can, and scans the log elsewhere. It
+//! caches the true greatest timestamp of each scanned range, so that later searches can
+//! skip the range.
 //!
-//! The unreadable records of a malformed batch count as one record with the header's time. A reader
-//! that starts there is told of them.
+//! The unreadable records of a malformed batch count as one record with the header's timestamp. A
+//! read that starts there gets the error.
 
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use node_core::partition::IndexRecord;
 use node_core::time_ranges::{TimeRange, TimeRanges};
+use parking_lot::{Mutex, MutexGuard};
 use quipu_batch::{BatchError, BatchHeader, Records};
 use tokio::time::Instant;
 
@@ -24,7 +25,7 @@ use node_runtime::env::DiskReader;
 use node_runtime::limits;
 use node_storage::{WriteBatch, keys, row};
 
-/// Bytes of a search's first read, which mostly has the answer. Later reads grow.
+/// The size of a search's first read, which usually finds the record. Later reads grow.
 const FIRST_READ_BYTES: usize = 16 << 10;
 
 /// A record that was found.
@@ -35,13 +36,13 @@ pub struct TimedRecord {
     pub term: u64,
 }
 
-/// What searches have learned of one replica's log.
+/// The timestamps that searches have cached for one replica's log.
 #[derive(Debug, Default)]
 pub(super) struct KnownTimes {
     ranges: TimeRanges,
-    /// The store was asked for its ranges.
+    /// Whether the stored ranges were loaded.
     is_loaded: bool,
-    /// Of the ranges that the store does not have.
+    /// The log bytes covered by ranges that are not stored yet.
     unstored_bytes: u64,
     /// All entries from this offset on are validated.
     validated_from: Option<u64>,
@@ -52,7 +53,7 @@ pub(super) struct TimeSearch<'a> {
     pub(super) reader: &'a BatchReader,
     pub(super) known: &'a Mutex<KnownTimes>,
     pub(super) offsets: Range<u64>,
-    /// It then fails, and a repeat goes on where it stopped.
+    /// The deadline. The search then fails, and a retry resumes where it stopped.
     pub(super) until: Instant,
     pub(super) memory: &'a mut Reservation,
 }
@@ -67,24 +68,24 @@ enum Index {
 struct Step {
     target_ms: i64,
     is_validated: bool,
-    /// As far as it has looked without finding.
+    /// The range scanned without a match.
     seen: TimeRange,
     found: Option<TimedRecord>,
 }
 
 impl Partition {
-    /// Stores what searches have learned, if it is much.
+    /// Stores the cached ranges once enough new ones have accumulated.
     pub(super) async fn store_time_ranges(&self) {
         let mut rows = WriteBatch::new();
         {
-            let mut known = self.known_times.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut known = self.known_times.lock();
             if known.unstored_bytes < limits::TIME_RANGES_UNSTORED_BYTES_MAX {
                 return;
             }
             known.unstored_bytes = 0;
             row::put(&mut rows, keys::time_ranges(self.group()), &known.ranges.encode());
         }
-        // It fails only if the replica is closing.
+        // The write fails only if the replica is closing.
         drop(self.reader.log.write_unsynced(rows).await);
     }
 }
@@ -112,12 +113,13 @@ impl TimeSearch<'_> {
         if let Some(found) = self.first_at(bound_ms).await? {
             return Ok(Some(found));
         }
-        // The index has the time of a deleted record, or of a wrong header.
+        // The index's timestamp comes from a deleted record or a wrong header.
         let (_, greatest_ms) = self.walk(i64::MAX, Index::Ignored).await?;
         self.first_at(greatest_ms).await
     }
 
-    /// Also answers the greatest timestamp before the record, apart from what the index skipped.
+    /// Finds the first record at or after `target_ms`. Also returns the greatest timestamp before
+    /// it, ignoring ranges skipped through the index.
     async fn walk(
         &mut self,
         target_ms: i64,
@@ -126,9 +128,12 @@ impl TimeSearch<'_> {
         let Range { start: mut offset, end } = self.offsets;
         self.load().await;
         self.known().ranges.trim(offset);
-        let (mut greatest_ms, mut read_bytes) = (i64::MIN, FIRST_READ_BYTES);
+        let mut greatest_ms = i64::MIN;
+        let mut read_bytes = FIRST_READ_BYTES;
         while offset < end {
-            if index == Index::Used && self.known().validated_from.is_some_and(|it| it <= offset) {
+            if index == Index::Used
+                && self.known().validated_from.is_some_and(|from| from <= offset)
+            {
                 let reached = move |record: &IndexRecord| record.timestamp_max >= target_ms;
                 offset = self.reader.first_entry_where(offset, end, reached).await?;
                 index = Index::Ignored;
@@ -165,7 +170,7 @@ impl TimeSearch<'_> {
         let run = self.reader.read_within(start..end, bytes_max, self.memory).await?;
         if run.is_validated {
             let mut known = self.known();
-            known.validated_from = Some(known.validated_from.map_or(start, |it| it.min(start)));
+            known.validated_from = Some(known.validated_from.map_or(start, |from| from.min(start)));
         }
         let seen = TimeRange { start, end: start, greatest_ms: i64::MIN, bytes: 0 };
         let step = Step { target_ms, is_validated: run.is_validated, seen, found: None };
@@ -195,12 +200,12 @@ impl TimeSearch<'_> {
     }
 
     fn known(&self) -> MutexGuard<'_, KnownTimes> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 }
 
 impl Step {
-    /// Answers whether this is the record.
+    /// Records a timestamp, and returns whether it reaches the target.
     fn is_found(&mut self, header: &BatchHeader, offset: u64, timestamp_ms: i64) -> bool {
         if offset >= self.seen.start {
             self.seen.greatest_ms = self.seen.greatest_ms.max(timestamp_ms);

@@ -1,5 +1,5 @@
-//! The leader's part of deleting a partition's first records at somebody's wish. Apply decides the
-//! same on every replica, and retention then gives their space back.
+//! Deletes a partition's first records on request (Kafka's DeleteRecords). The leader proposes the
+//! new log start, every replica applies it identically, and retention later frees the space.
 
 use node_core::partition::{LogCommand, Trim};
 use node_core::time::{EntryTime, HybridClock};
@@ -8,10 +8,10 @@ use tokio::time::Instant;
 use super::{Level, Partition, ReadError};
 use node_raft::{Applied, RaftGroupError};
 
-/// Why nothing was deleted, or not for certain.
+/// Why a trim failed, or why its outcome is unknown.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum TrimError {
-    /// The end can't be learned, or is before the offset.
+    /// The end offset could not be read, or is below the requested offset.
     #[error(transparent)]
     Read(#[from] ReadError),
     #[error(transparent)]
@@ -19,8 +19,8 @@ pub enum TrimError {
 }
 
 impl Partition {
-    /// Deletes the records before an offset, without one all that are committed. Answers where the
-    /// log starts then: later, if it did before. Harmless if it is done twice.
+    /// Deletes the records below `before`, or all committed ones for `None`. Returns the new log
+    /// start, which may already have been greater. Idempotent.
     pub async fn trim(&self, before: Option<u64>, deadline: Instant) -> Result<u64, TrimError> {
         self.barrier(Level::Linearizable, deadline).await?;
         let view = self.view();
@@ -44,7 +44,7 @@ impl Partition {
         }
     }
 
-    /// A time for a command: the clock's, and not before the log's.
+    /// A timestamp for a command: the current time, but never before the log's last entry.
     pub(super) fn stamp(&self, now_ms: u64) -> EntryTime {
         let mut clock = HybridClock::default();
         clock.observe(self.shared.view.borrow().time_last);

@@ -1,14 +1,14 @@
-//! The tables of the metadata and coordinator groups: small states in memory, kept as full
-//! snapshots, with the log replayed on top.
+//! The Raft state machines of the metadata and the coordinators. Each is a table: a small in-memory
+//! state, stored as a full snapshot and recovered by replaying the log after it.
 //!
-//! Not here: what the commands mean (`node_core::groups`, `node_core::metadata`), nor who proposes
-//! them (`member/metadata.rs`, `member/coordinators.rs`).
+//! Not here: the meaning of the commands (`node_core::groups`, `node_core::metadata`), and the code
+//! that proposes them (`member/metadata.rs`, `member/coordinators.rs`).
 
 #[cfg(test)]
 mod tests;
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use node_core::codec::DecodeError;
@@ -20,6 +20,7 @@ use node_core::partition::Membership;
 use node_core::position::RaftPosition;
 #[cfg(quipu_zoo)]
 use node_core::zoo::{self, Bug};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
 use node_raft::{Applied, AppliedRows, StateMachine, StateSnapshot};
@@ -30,15 +31,15 @@ use node_storage::{Engine, WriteBatch, keys, row};
 pub trait Table: Sized + Send + 'static {
     /// The state before the first entry.
     fn empty() -> Self;
-    /// Applies an encoded command, if it is of those levels. An error means that this replica
-    /// can't go on; nothing was changed.
+    /// Applies an encoded command if its feature level is `supported`. On an error nothing has
+    /// changed, and the replica must stop.
     fn apply_encoded(
         &mut self,
         at: RaftPosition,
         command: Bytes,
         supported: FeatureRange,
-    ) -> Result<Applied, Unreadable>;
-    /// The feature level that its bytes are of.
+    ) -> Result<Applied, UnreadableError>;
+    /// The feature level needed to read the table's snapshot.
     fn level(&self) -> FeatureLevel;
     fn apply_blank(&mut self, at: RaftPosition);
     fn apply_membership(&mut self, at: RaftPosition, membership: Bytes);
@@ -57,9 +58,9 @@ impl Table for GroupTable {
         at: RaftPosition,
         command: Bytes,
         supported: FeatureRange,
-    ) -> Result<Applied, Unreadable> {
+    ) -> Result<Applied, UnreadableError> {
         let command = GroupCommand::decode(command)?;
-        Unreadable::unless_supported(command.known_since(), supported)?;
+        UnreadableError::unless_supported(command.known_since(), supported)?;
         Ok(Applied::Group(self.apply(at, &command)))
     }
     fn level(&self) -> FeatureLevel {
@@ -94,18 +95,19 @@ impl Table for MetadataState {
         at: RaftPosition,
         command: Bytes,
         supported: FeatureRange,
-    ) -> Result<Applied, Unreadable> {
+    ) -> Result<Applied, UnreadableError> {
         let command = MetadataCommand::decode(command)?;
         if let MetadataCommand::FinalizeLevel { level } = command
             && level > supported.max
         {
-            // One that is refused is refused here as well, if this build knows the command.
+            // Stop only if the command would succeed. If this build knows the command and the table
+            // rejects it, apply that rejection like every other replica.
             let refused = self.admits(&command).is_err();
             if !refused || command.known_since() > supported.max {
-                return Err(Unreadable::Finalized { level, supported });
+                return Err(UnreadableError::Finalized { level, supported });
             }
         }
-        Unreadable::unless_supported(command.known_since(), supported)?;
+        UnreadableError::unless_supported(command.known_since(), supported)?;
         Ok(Applied::Metadata(self.apply(at, &command)))
     }
     fn level(&self) -> FeatureLevel {
@@ -131,10 +133,10 @@ impl Table for MetadataState {
     }
 }
 
-/// A command or a snapshot that this build can't take. Its replica stops, and has changed nothing:
-/// a build that can goes on where it stopped.
+/// A command or snapshot that this build cannot read. The replica stops without changing anything,
+/// so a newer build can continue from there.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Unreadable {
+pub enum UnreadableError {
     #[error(transparent)]
     Decode(#[from] DecodeError),
     #[error(
@@ -149,63 +151,61 @@ pub enum Unreadable {
     Finalized { level: FeatureLevel, supported: FeatureRange },
 }
 
-impl Unreadable {
+impl UnreadableError {
     fn unless_supported(needed: FeatureLevel, supported: FeatureRange) -> Result<(), Self> {
-        // What an earlier level brought stays readable; only what is newer can't be known.
-        match needed <= supported.max {
-            true => Ok(()),
-            false => Err(Self::Level { needed, supported }),
-        }
+        // Older levels stay readable; only newer ones are unknown.
+        if needed <= supported.max { Ok(()) } else { Err(Self::Level { needed, supported }) }
     }
 }
 
-/// A table that readers look at while its machine applies.
+/// A table shared between its state machine and readers.
 pub struct Shared<T> {
     table: Mutex<T>,
-    /// The log has grown long since the last snapshot.
+    /// Signalled when the log has grown long since the last snapshot.
     pub(crate) wants_snapshot: Notify,
 }
 
 impl<T> Shared<T> {
-    /// Looks at the table as applied so far.
+    /// Locks the table, as applied so far.
     pub fn read(&self) -> MutexGuard<'_, T> {
-        // Apply leaves the table whole or panics, and a panic ends the process.
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 }
 
-/// What a node's tables have in common.
+/// The configuration shared by all tables of a node.
 #[derive(Debug, Clone)]
 pub struct TableRules {
-    /// What this build speaks.
+    /// The feature levels that this build supports.
     pub supported: FeatureRange,
-    /// Entries applied after which a snapshot is made.
+    /// The number of applied entries that triggers a snapshot.
     pub(crate) snapshot_after: u64,
-    /// Told of a finalized level that this build does not speak, and so can't apply.
-    pub(crate) unspoken: watch::Sender<Option<FeatureLevel>>,
+    /// Receives a finalized level that this build does not support.
+    pub(crate) unsupported_level: watch::Sender<Option<FeatureLevel>>,
 }
 
 impl Default for TableRules {
     fn default() -> Self {
         let snapshot_after = limits::TABLE_SNAPSHOT_ENTRIES;
-        Self { supported: SUPPORTED, snapshot_after, unspoken: watch::Sender::new(None) }
+        Self { supported: SUPPORTED, snapshot_after, unsupported_level: watch::Sender::new(None) }
     }
 }
 
 impl TableRules {
-    fn refuse(&self, unreadable: Unreadable) -> io::Error {
-        if let Unreadable::Finalized { level, .. } = unreadable {
-            self.unspoken.send_replace(Some(level));
+    fn refuse(&self, unreadable: UnreadableError) -> io::Error {
+        if let UnreadableError::Finalized { level, .. } = unreadable {
+            self.unsupported_level.send_replace(Some(level));
         }
-        bad(unreadable)
+        invalid_data(unreadable)
     }
 
     fn decode<T: Table>(&self, snapshot: Bytes) -> io::Result<T> {
-        let table = T::decode(snapshot).map_err(bad)?;
-        let (level, supported) = (table.level(), self.supported);
-        match level <= supported.max {
-            true => Ok(table),
-            false => Err(self.refuse(Unreadable::Finalized { level, supported })),
+        let table = T::decode(snapshot).map_err(invalid_data)?;
+        let level = table.level();
+        let supported = self.supported;
+        if level <= supported.max {
+            Ok(table)
+        } else {
+            Err(self.refuse(UnreadableError::Finalized { level, supported }))
         }
     }
 }
@@ -220,22 +220,23 @@ pub struct TableMachine<T> {
     rules: TableRules,
 }
 
-fn bad(what: impl ToString) -> io::Error {
+fn invalid_data(what: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.to_string())
 }
 
 impl<T: Table> TableMachine<T> {
-    /// The table as its snapshot in the store has it. `published` sees every later state.
+    /// Loads the table from its stored snapshot. `published` is called with this and every later
+    /// state.
     pub fn open(
         group: GroupId,
         engine: Arc<dyn Engine>,
         published: Box<dyn Fn(&T) + Send + Sync>,
     ) -> io::Result<(Self, Arc<Shared<T>>)> {
-        Self::open_by(TableRules::default(), group, engine, published)
+        Self::open_with_rules(TableRules::default(), group, engine, published)
     }
 
-    /// The same by the rules of a node.
-    pub(crate) fn open_by(
+    /// Like [`Self::open`], with a node's own rules.
+    pub(crate) fn open_with_rules(
         rules: TableRules,
         group: GroupId,
         engine: Arc<dyn Engine>,
@@ -311,9 +312,10 @@ impl<T: Table> StateMachine for TableMachine<T> {
         self.entries_since_snapshot = 0;
         let data = self.shared.read().encode();
         #[cfg(quipu_zoo)]
-        let data = match zoo::is(Bug::FieldDropped) && self.rules.supported.max < SUPPORTED.max {
-            true => MetadataState::snapshot_without_levels(data),
-            false => data,
+        let data = if zoo::is(Bug::FieldDropped) && self.rules.supported.max < SUPPORTED.max {
+            MetadataState::snapshot_without_levels(data)
+        } else {
+            data
         };
         let mut batch = WriteBatch::new();
         row::put(&mut batch, keys::snapshot(self.group), &data);
@@ -324,8 +326,8 @@ impl<T: Table> StateMachine for TableMachine<T> {
     fn stored_snapshot(&self) -> io::Result<Option<StateSnapshot>> {
         let stored = row::get(&*self.engine, &keys::snapshot(self.group));
         let Some(data) = stored.map_err(io::Error::other)? else { return Ok(None) };
-        let table = T::decode(data.clone()).map_err(bad)?;
-        let at = table.applied().ok_or_else(|| bad("a snapshot of nothing"))?;
+        let table = T::decode(data.clone()).map_err(invalid_data)?;
+        let at = table.applied().ok_or_else(|| invalid_data("a snapshot of nothing"))?;
         Ok(Some(StateSnapshot { at: Some(at), membership: table.membership().cloned(), data }))
     }
 

@@ -1,4 +1,4 @@
-//! What a table's replica can't read stops it, and nothing of its state or store is changed.
+//! Tests that an unreadable command or snapshot stops a table's replica without changing its state.
 
 use node_core::ids::{ClusterId, NodeUuid};
 use node_core::metadata::{Bootstrap, NodeSpec, NodeState, RegisterNode};
@@ -31,8 +31,12 @@ fn bootstrap(version: &str) -> Bytes {
 
 fn open(engine: &Arc<dyn Engine>, supported: FeatureRange) -> TableMachine<MetadataState> {
     let rules = TableRules { supported, ..TableRules::default() };
-    let opened =
-        TableMachine::open_by(rules, GROUP, engine.clone(), Box::new(|_: &MetadataState| {}));
+    let opened = TableMachine::open_with_rules(
+        rules,
+        GROUP,
+        engine.clone(),
+        Box::new(|_: &MetadataState| {}),
+    );
     opened.expect("it opens").0
 }
 
@@ -50,7 +54,7 @@ fn an_unknown_command_stops_the_replica_with_its_reason_and_changes_nothing() {
 }
 
 #[test]
-fn a_command_of_a_level_that_the_build_does_not_speak_stops_the_replica() {
+fn a_command_of_an_unsupported_level_stops_the_replica() {
     let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new());
     let mut machine = open(&engine, FeatureRange::FIRST);
     machine.apply_command(at(0), bootstrap("0.2.0+levels.1-2")).expect("known");
@@ -59,11 +63,11 @@ fn a_command_of_a_level_that_the_build_does_not_speak_stops_the_replica() {
     let reason = machine.apply_command(at(1), drained).expect_err("too new").to_string();
     assert!(reason.contains("needs feature level 2, and this build speaks 1"), "{reason}");
     assert_eq!(machine.applied(), Some(at(0)));
-    assert_eq!(*machine.rules.unspoken.borrow(), None, "the cluster has not finalized it");
+    assert_eq!(*machine.rules.unsupported_level.borrow(), None, "the cluster has not finalized it");
 }
 
 #[test]
-fn a_finalized_level_that_the_build_does_not_speak_stops_the_replica_and_is_told() {
+fn an_unsupported_finalized_level_stops_the_replica_and_is_published() {
     let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new());
     let mut machine = open(&engine, SUPPORTED);
     machine.apply_command(at(0), bootstrap("0.2.0+levels.1-2")).expect("known");
@@ -71,7 +75,7 @@ fn a_finalized_level_that_the_build_does_not_speak_stops_the_replica_and_is_told
     let finalize = MetadataCommand::FinalizeLevel { level: next }.encode();
     let refused = machine.apply_command(at(1), finalize.clone()).expect("known, and refused");
     assert!(refused.to_string().contains("LevelRefused"), "{refused}");
-    assert_eq!(*machine.rules.unspoken.borrow(), None);
+    assert_eq!(*machine.rules.unsupported_level.borrow(), None);
 
     let upgraded =
         RegisterNode { node: node(&format!("9.0.0+levels.1-{next}")), replaces_dead: false };
@@ -80,7 +84,7 @@ fn a_finalized_level_that_the_build_does_not_speak_stops_the_replica_and_is_told
     let reason = machine.apply_command(at(3), finalize).expect_err("too new").to_string();
     let words = format!("level {next} is finalized, and this build speaks {SUPPORTED}");
     assert!(reason.contains(&words), "{reason}");
-    assert_eq!(*machine.rules.unspoken.borrow(), Some(next));
+    assert_eq!(*machine.rules.unsupported_level.borrow(), Some(next));
     assert_eq!(machine.applied(), Some(at(2)));
 }
 
@@ -100,8 +104,8 @@ fn a_snapshot_of_a_newer_level_is_not_installed_and_not_opened() {
     engine.write(kept, Durability::Synced).expect("memory");
     let published = Box::new(|_: &MetadataState| {});
     let rules = TableRules { supported: FeatureRange::FIRST, ..TableRules::default() };
-    let refused = TableMachine::open_by(rules.clone(), GROUP, engine.clone(), published);
+    let refused = TableMachine::open_with_rules(rules.clone(), GROUP, engine.clone(), published);
     let reason = refused.err().expect("too new").to_string();
     assert!(reason.contains("level 2 is finalized"), "{reason}");
-    assert_eq!(*rules.unspoken.borrow(), Some(FeatureLevel(2)));
+    assert_eq!(*rules.unsupported_level.borrow(), Some(FeatureLevel(2)));
 }

@@ -1,7 +1,7 @@
-//! Where a node can be reached: "host:port", as it is written in a configuration and sent to peers.
+//! A node's address, "host:port", as configured and as sent to peers.
 //!
-//! Only the form is checked here. A name is resolved at each connect, because a node that moves
-//! keeps its name and not its number.
+//! Only the syntax is checked here. A name is resolved on every connect, because a node that moves
+//! keeps its name but not its IP address.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -23,15 +23,15 @@ enum Host {
     Name(String),
 }
 
-/// Why a text is no address.
+/// The text is not a valid address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "not an address; write host:port, such as 10.0.0.5:9400, node-1.example:9400 or [::1]:9400"
 )]
-pub struct NotAnAddress;
+pub struct InvalidAddressError;
 
 impl Address {
-    /// Whether this is 0.0.0.0 or `[::]`: good to listen on, impossible to connect to.
+    /// Whether this is 0.0.0.0 or `[::]`, which can be bound but not connected to.
     pub fn is_unspecified(&self) -> bool {
         matches!(self.host, Host::Ip(ip) if ip.is_unspecified())
     }
@@ -52,7 +52,7 @@ impl Address {
         }
     }
 
-    /// The port; 0 only where the address was made from a socket's.
+    /// The port; 0 only if the address was converted from a `SocketAddr`.
     pub fn port(&self) -> u16 {
         self.port
     }
@@ -65,27 +65,27 @@ impl From<SocketAddr> for Address {
 }
 
 impl FromStr for Address {
-    type Err = NotAnAddress;
+    type Err = InvalidAddressError;
 
-    fn from_str(text: &str) -> Result<Address, NotAnAddress> {
-        let (host, port) = text.rsplit_once(':').ok_or(NotAnAddress)?;
-        // `u16` also takes "+9400".
+    fn from_str(text: &str) -> Result<Address, InvalidAddressError> {
+        let (host, port) = text.rsplit_once(':').ok_or(InvalidAddressError)?;
+        // Check the digits, because `u16::from_str` also accepts "+9400".
         if !port.bytes().all(|byte| byte.is_ascii_digit()) {
-            return Err(NotAnAddress);
+            return Err(InvalidAddressError);
         }
-        let port: u16 = port.parse().map_err(|_| NotAnAddress)?;
+        let port: u16 = port.parse().map_err(|_| InvalidAddressError)?;
         if port == 0 {
-            return Err(NotAnAddress);
+            return Err(InvalidAddressError);
         }
         let host = match host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
-            Some(ip) => Host::Ip(ip.parse::<Ipv6Addr>().map_err(|_| NotAnAddress)?.into()),
+            Some(ip) => Host::Ip(ip.parse::<Ipv6Addr>().map_err(|_| InvalidAddressError)?.into()),
             None => host_outside_brackets(host)?,
         };
         Ok(Address { host, port })
     }
 }
 
-fn host_outside_brackets(host: &str) -> Result<Host, NotAnAddress> {
+fn host_outside_brackets(host: &str) -> Result<Host, InvalidAddressError> {
     if let Ok(ip) = host.parse::<Ipv4Addr>() {
         return Ok(Host::Ip(ip.into()));
     }
@@ -94,7 +94,7 @@ fn host_outside_brackets(host: &str) -> Result<Host, NotAnAddress> {
     let last_label = host.trim_end_matches('.').rsplit('.').next().unwrap_or_default();
     let numeric = last_label.bytes().all(|byte| byte.is_ascii_digit());
     if host.len() > HOST_BYTES_MAX || numeric || !host.bytes().all(allowed) {
-        return Err(NotAnAddress);
+        return Err(InvalidAddressError);
     }
     Ok(Host::Name(host.to_owned()))
 }
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_could_connect_to_is_no_address() {
+    fn malformed_addresses_are_rejected() {
         let bad = [
             "",
             ":",
@@ -142,7 +142,7 @@ mod tests {
             ".:9400",
         ];
         for text in bad {
-            assert_eq!(text.parse::<Address>(), Err(NotAnAddress), "{text}");
+            assert_eq!(text.parse::<Address>(), Err(InvalidAddressError), "{text}");
         }
     }
 

@@ -1,4 +1,4 @@
-//! The command line of `quipud`, made from the table of settings.
+//! The command line of `quipud`, generated from the table of settings.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -9,13 +9,13 @@ use crate::config::documents::Document;
 use crate::config::error::Origin;
 use crate::config::file;
 use crate::config::settings::{SETTINGS, Setting};
-use crate::config::written::Written;
+use crate::config::written::RawSetting;
 use crate::version;
 
-/// What was typed.
-pub(super) struct Typed {
+/// The parsed command line.
+pub(super) struct CommandLineArgs {
     /// Settings, in the order of the table.
-    pub(super) settings: Vec<Written>,
+    pub(super) settings: Vec<RawSetting>,
     /// `--config`.
     pub(super) config: Option<String>,
     /// `--print-config`.
@@ -83,16 +83,18 @@ pub fn command() -> Command {
 }
 
 /// Parses a command line, the program's name first.
-pub(super) fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Typed, clap::Error> {
+pub(super) fn parse(
+    arguments: impl IntoIterator<Item = OsString>,
+) -> Result<CommandLineArgs, clap::Error> {
     let mut matches = command().try_get_matches_from(arguments)?;
     let mut settings = Vec::new();
     for setting in SETTINGS {
         if let Some(value) = matches.remove_one::<String>(setting.key) {
             let origin = Origin::CommandLine(format!("--{}", setting.key));
-            settings.push(Written { key: setting.key.to_owned(), value, origin });
+            settings.push(RawSetting { key: setting.key.to_owned(), value, origin });
         }
     }
-    Ok(Typed {
+    Ok(CommandLineArgs {
         settings,
         config: matches.remove_one("config"),
         print_config: matches.get_flag("print-config"),

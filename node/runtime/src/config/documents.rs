@@ -1,6 +1,5 @@
-//! What a package has beside the program, made from the table of settings and the command line: a
-//! manual page, completions for shells, and a file of settings to edit. `quipud --generate` prints
-//! them.
+//! Generates the files that a package ships with the program: a manual page, shell completions, and
+//! a settings file. `quipud --generate` prints them.
 
 use std::fmt::Write as _;
 
@@ -9,10 +8,10 @@ use clap_complete::Shell;
 
 use crate::config::settings::SETTINGS;
 
-/// Where the settings file keeps the data: below the unit's `StateDirectory`.
+/// The data directory in the settings file, below the systemd unit's `StateDirectory`.
 const DATA_DIR: &str = "/var/lib/quipu/data";
 
-/// One of the documents.
+/// A file that `--generate` can print.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Document {
     /// The manual page, for section 8.
@@ -79,7 +78,7 @@ mod tests {
     use super::*;
     use crate::config::{NodeConfig, load};
 
-    /// What a node does with a settings file, as systemd reads it.
+    /// Loads a settings file as systemd would pass it to the node.
     fn config_of(file: &str) -> NodeConfig {
         let lines = file.lines().filter(|line| !line.starts_with('#'));
         let settings = lines.filter_map(|line| line.split_once('='));
@@ -93,7 +92,7 @@ mod tests {
         let file = settings_file().replace("#QUIPUD_NODE_ID=", "QUIPUD_NODE_ID=1");
         let config = config_of(&file);
         assert_eq!(config.data_dir.to_str(), Some(DATA_DIR));
-        // An empty address is none; all others may be switched on as they stand.
+        // An empty address is invalid; every other line can be uncommented as it is.
         let all = file.replace("#QUIPUD_", "QUIPUD_").replace("\nQUIPUD_ADVERTISE=\n", "\n");
         assert_eq!(all.matches("\nQUIPUD_").count(), SETTINGS.len() - 1);
         assert_eq!(config_of(&all), config);

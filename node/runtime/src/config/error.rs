@@ -1,5 +1,4 @@
-//! Why a configuration is refused. Each message names the key, where it was written, and what
-//! would be accepted.
+//! Configuration errors. Each message names the key, where it was set, and what would be accepted.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -7,66 +6,46 @@ use std::path::PathBuf;
 use crate::config::node_config::InvalidConfig;
 use crate::config::settings::SETTINGS;
 
-/// Where a value came from. Later ones win over earlier ones.
+/// The source of a value. Later variants override earlier ones.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Origin {
-    /// Nothing set it.
     Default,
-    /// Nothing set it, and it follows another setting.
+    /// Not set; defaults to the value of this other setting.
     Follows(&'static str),
-    /// The file.
+    /// The configuration file.
     File {
-        /// As it was named.
         path: PathBuf,
         /// Counted from 1.
         line: usize,
     },
-    /// This environment variable.
+    /// The name of the environment variable.
     Environment(String),
-    /// This flag.
+    /// The flag.
     CommandLine(String),
 }
 
-/// Why a configuration is refused.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// The command line can't be read, or asks for `--help` or `--version`.
+    /// The command line is invalid, or has `--help` or `--version`.
     #[error(transparent)]
     CommandLine(#[from] clap::Error),
-    /// The file can't be opened or read.
     #[error("config: cannot read {}: {error}", path.display())]
-    FileUnreadable {
-        /// As it was named.
-        path: PathBuf,
-        /// What the system said.
-        error: std::io::Error,
-    },
-    /// The file is no TOML.
+    FileUnreadable { path: PathBuf, error: std::io::Error },
     #[error("config: {} is not valid TOML: {reason}", path.display())]
     FileNotToml {
-        /// As it was named.
         path: PathBuf,
-        /// Where, and what was expected.
+        /// The parser's message, with the position.
         reason: String,
     },
-    /// Nothing is called so.
     #[error("unknown key `{key}` ({origin}); known keys: {}", known_keys())]
-    UnknownKey {
-        /// As it was written.
-        key: String,
-        /// Where.
-        origin: Origin,
-    },
-    /// The key is known, the value is not one of its kind.
+    UnknownKey { key: String, origin: Origin },
+    /// The key is known, but its value is invalid.
     #[error("{key}: {value} ({origin}) is not valid: {reason}")]
     BadValue {
-        /// The setting.
         key: String,
-        /// As it was written.
         value: String,
-        /// Where.
         origin: Origin,
-        /// What is accepted.
+        /// Describes what would be accepted.
         reason: String,
     },
     /// A setting without a default was not set.
@@ -74,15 +53,13 @@ pub enum ConfigError {
         "{key} is required; set it with --{key}, {variable}, or `{key} = …` in the config file"
     )]
     Missing {
-        /// The setting.
         key: &'static str,
-        /// Its environment variable.
+        /// The setting's environment variable.
         variable: String,
     },
-    /// Each value is possible, but not together.
+    /// Each value is valid on its own, but the combination is not.
     #[error("{invalid} ({origin})")]
     Invalid {
-        /// Which rule.
         invalid: InvalidConfig,
         /// Where the value of the named key came from.
         origin: Origin,

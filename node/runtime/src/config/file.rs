@@ -8,14 +8,14 @@ use toml::de::{DeTable, DeValue};
 
 use crate::config::error::{ConfigError, Origin};
 use crate::config::settings::setting;
-use crate::config::written::Written;
+use crate::config::written::RawSetting;
 use crate::limits;
 
 /// The environment variable that names the file.
 pub(super) const VARIABLE: &str = "QUIPUD_CONFIG";
 
 /// Reads the settings of a file, in the order of their keys.
-pub(super) fn read(path: &Path) -> Result<Vec<Written>, ConfigError> {
+pub(super) fn read(path: &Path) -> Result<Vec<RawSetting>, ConfigError> {
     let text = read_bounded(path)
         .map_err(|error| ConfigError::FileUnreadable { path: path.to_owned(), error })?;
     parse(path, &text)
@@ -31,10 +31,10 @@ fn read_bounded(path: &Path) -> io::Result<String> {
     Ok(text)
 }
 
-fn parse(path: &Path, text: &str) -> Result<Vec<Written>, ConfigError> {
+fn parse(path: &Path, text: &str) -> Result<Vec<RawSetting>, ConfigError> {
     let table = DeTable::parse(text).map_err(|error| ConfigError::FileNotToml {
         path: path.to_owned(),
-        // Begins with the line and column, and shows the line.
+        // The message begins with the line and column, and quotes the line.
         reason: error.to_string().trim_end().to_owned(),
     })?;
     let mut settings = Vec::new();
@@ -51,7 +51,7 @@ fn parse(path: &Path, text: &str) -> Result<Vec<Written>, ConfigError> {
             origin: origin.clone(),
             reason: reason.to_owned(),
         })?;
-        settings.push(Written { key, value, origin });
+        settings.push(RawSetting { key, value, origin });
     }
     Ok(settings)
 }
@@ -60,7 +60,7 @@ fn parse(path: &Path, text: &str) -> Result<Vec<Written>, ConfigError> {
 fn value_text(value: &DeValue<'_>) -> Result<String, &'static str> {
     match value {
         DeValue::String(text) => Ok(text.to_string()),
-        // Decimal only; `0x40` reaches the setting as it is and is refused there.
+        // Only decimal integers: `0x40` falls through to the error below.
         DeValue::Integer(integer) if integer.radix() == 10 => Ok(integer.as_str().to_owned()),
         DeValue::Array(items) => {
             let mut texts = Vec::new();
@@ -76,7 +76,7 @@ fn value_text(value: &DeValue<'_>) -> Result<String, &'static str> {
     }
 }
 
-/// Counted from 1.
+/// The line number of a byte position, counted from 1.
 fn line_of(text: &str, position: usize) -> usize {
     let before = text.as_bytes().get(..position).unwrap_or(text.as_bytes());
     1 + before.iter().filter(|byte| **byte == b'\n').count()
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_toml_is_refused_with_its_place() {
+    fn invalid_toml_is_rejected_with_its_line() {
         let error = parsed("node-id = 1\nlisten = 127.0.0.1:9400\n").unwrap_err();
         assert!(error.starts_with("config: q.toml is not valid TOML: "), "{error}");
         assert!(error.contains("line 2"), "{error}");

@@ -1,42 +1,41 @@
-//! The listeners of a node. Each protocol has a first one and may have more, for clients in other
-//! networks. A client is told the addresses of the listener that it connected to, so all nodes list
-//! theirs in the same order.
+//! The listeners of a node. Each protocol has a primary listener and may have more, for clients in
+//! other networks. A client receives the advertised addresses of the listener that it connected to,
+//! so all nodes must list their listeners in the same order.
 
 use std::net::SocketAddr;
 
 use super::address::Address;
 use super::node_config::{InvalidConfig, NodeConfig, collide, invalid};
 
-/// The values after the first in the settings of these names.
+/// The additional listeners: the values after the first in the settings of the same names.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MoreListeners {
-    /// Of gRPC.
+    /// The bind addresses of the gRPC listeners.
     pub listen: Vec<SocketAddr>,
-    /// For each of those; one without an entry advertises the address that it listens on.
+    /// One for each of `listen`; a listener without one advertises its bind address.
     pub advertise: Vec<Address>,
-    /// Of Kafka's protocol.
+    /// The bind addresses of the Kafka listeners.
     pub kafka_listen: Vec<SocketAddr>,
-    /// As `advertise`.
+    /// Like `advertise`, for `kafka_listen`.
     pub kafka_advertise: Vec<Address>,
 }
 
-/// One listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListenerConfig {
-    /// What is bound.
+    /// The bind address.
     pub listen: SocketAddr,
-    /// What its clients are told to connect to.
+    /// The address that clients are told to connect to.
     pub advertise: Address,
 }
 
 impl NodeConfig {
-    /// At least one. Other nodes connect to the first.
+    /// The gRPC listeners, at least one. Other nodes connect to the first.
     pub fn grpc_listeners(&self) -> Vec<ListenerConfig> {
         let first = ListenerConfig { listen: self.listen, advertise: self.advertise.clone() };
         with_more(first, &self.more_listeners.listen, &self.more_listeners.advertise)
     }
 
-    /// None if the node serves no Kafka clients.
+    /// The Kafka listeners; empty if the node serves no Kafka clients.
     pub fn kafka_listeners(&self) -> Vec<ListenerConfig> {
         let Some((listen, advertise)) = self.kafka_listen.zip(self.kafka_address()) else {
             return Vec::new();
@@ -45,19 +44,22 @@ impl NodeConfig {
         with_more(ListenerConfig { listen, advertise }, kafka_listen, kafka_advertise)
     }
 
-    /// A further listener may advertise a loopback address, as a container's published port has.
+    /// An additional listener may advertise a loopback address, such as a container's published
+    /// port.
     pub(super) fn check_more_listeners(&self) -> Result<(), InvalidConfig> {
-        let (more, grpc, kafka) =
-            (&self.more_listeners, self.grpc_listeners(), self.kafka_listeners());
+        let more = &self.more_listeners;
+        let grpc = self.grpc_listeners();
+        let kafka = self.kafka_listeners();
         if more.advertise.len() > more.listen.len() {
             return invalid("advertise", "has more addresses than listen");
         }
         if more.kafka_advertise.len() > more.kafka_listen.len() {
             return invalid("kafka-advertise", "has more addresses than kafka-listen");
         }
-        let grpc = grpc.iter().map(|it| (it, "listen", "advertise"));
-        let kafka = kafka.iter().map(|it| (it, "kafka-listen", "kafka-advertise"));
-        let (mut bound, mut advertised) = (Vec::from_iter(self.http_listen), Vec::new());
+        let grpc = grpc.iter().map(|listener| (listener, "listen", "advertise"));
+        let kafka = kafka.iter().map(|listener| (listener, "kafka-listen", "kafka-advertise"));
+        let mut bound = Vec::from_iter(self.http_listen);
+        let mut advertised = Vec::new();
         for (ListenerConfig { listen, advertise }, listen_key, advertise_key) in grpc.chain(kafka) {
             if listen.port() == 0 {
                 return invalid(listen_key, "needs ports above 0, because clients are told them");
@@ -106,7 +108,7 @@ mod tests {
     fn loaded(flags: &str) -> Result<NodeConfig, String> {
         let line = format!("quipud --node-id 1 --data-dir d {flags}");
         let loaded = load(line.split(' ').map(OsString::from), []);
-        loaded.map(|it| it.config).map_err(|it| it.to_string())
+        loaded.map(|loaded| loaded.config).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -117,7 +119,9 @@ mod tests {
         );
         let config = config.unwrap();
         let all = config.grpc_listeners().into_iter().chain(config.kafka_listeners());
-        let all = Vec::from_iter(all.map(|it| format!("{} {}", it.listen.port(), it.advertise)));
+        let all = Vec::from_iter(
+            all.map(|listener| format!("{} {}", listener.listen.port(), listener.advertise)),
+        );
         let expected =
             ["1 inside:1", "2 localhost:12", "3 10.0.0.1:3", "4 inside:4", "5 localhost:15"];
         assert_eq!(all, expected);
@@ -125,7 +129,7 @@ mod tests {
 
     #[test]
     fn a_listener_that_cannot_work_is_refused() {
-        for (flags, said) in [
+        for (flags, message) in [
             ("--advertise a:1,b:1", "more addresses than listen"),
             ("--kafka-listen 127.0.0.1:1 --kafka-advertise a:1,b:1", "than kafka-listen"),
             ("--listen 127.0.0.1:1,0.0.0.0:2", "nobody can connect to 0.0.0.0:2"),
@@ -134,8 +138,8 @@ mod tests {
             ("--listen 127.0.0.1:1,127.0.0.1:2 --advertise a:1,a:1", "only one listener"),
             ("--advertise a:1,a:2,a:3,a:4,a:5,a:6,a:7,a:8,a:9", "at most 8"),
         ] {
-            let refusal = loaded(flags).unwrap_err();
-            assert!(refusal.contains(said), "{flags}: {refusal}");
+            let error = loaded(flags).unwrap_err();
+            assert!(error.contains(message), "{flags}: {error}");
         }
     }
 }

@@ -1,12 +1,12 @@
-//! What the setting `log-level` may say, and which events it lets through.
+//! Parses the setting `log-level` into a filter of log events.
 //!
 //! Not here: where the events go (`telemetry.rs`).
 
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::{LevelFilter, ParseError};
 
-/// Crates whose name alone may stand in a filter, for all that they tell. Any other word without a
-/// level is a mistake: `EnvFilter` takes it for the name of a module, and then nothing is logged.
+/// Crate names that may appear in a filter without a level, which enables all their events. Any
+/// other bare word is a typo: `EnvFilter` would treat it as a module name and log nothing.
 const CRATES: [&str; 22] = [
     "axum",
     "h2",
@@ -32,9 +32,9 @@ const CRATES: [&str; 22] = [
     "tower",
 ];
 
-/// The modules that filters named when the node was one crate, and their paths now. `node` alone
-/// needs no entry: `EnvFilter` matches targets by prefix.
-const MOVED_MODULES: [(&str, &str); 17] = [
+/// Module paths that existing filters may name, and the current path of each. `node` alone needs no
+/// entry: `EnvFilter` matches targets by prefix.
+const MOVED_MODULES: [(&str, &str); 20] = [
     ("node::config", "node_runtime::config"),
     ("node::edge", "node_grpc"),
     ("node::env", "node_runtime::env"),
@@ -43,7 +43,10 @@ const MOVED_MODULES: [(&str, &str); 17] = [
     ("node::http", "node_runtime::http"),
     ("node::kafka", "node_kafka"),
     ("node::levels", "node_replica::levels"),
+    ("node::liveness::beats", "node_replica::liveness::heartbeats"),
+    ("node::liveness::tend", "node_replica::liveness::failover"),
     ("node::liveness", "node_replica::liveness"),
+    ("node::member::upkeep", "node_replica::member::maintenance"),
     ("node::member", "node_replica::member"),
     ("node::partition", "node_replica::partition"),
     // BEFORE `node::peer`, which is its prefix.
@@ -55,26 +58,25 @@ const MOVED_MODULES: [(&str, &str); 17] = [
     ("node::tables", "node_replica::tables"),
 ];
 
-/// Why a filter is refused.
 #[derive(Debug, thiserror::Error)]
 pub enum LogFilterError {
-    /// The syntax is wrong.
     #[error(transparent)]
     Syntax(#[from] ParseError),
-    /// A word that would let nothing through.
+    /// A bare word that is neither a level nor a crate, and would match no event.
     #[error("`{0}` is no level")]
     NoLevel(String),
 }
 
-/// Whose lines are left out: what openraft also answers to its caller (every message to a replica
-/// that was closed), and every heartbeat that failed. The node has its own words for what an
-/// operator should know of that.
+/// Targets that are silenced: errors that openraft also returns to its caller (every message to a
+/// closed replica), and every failed heartbeat. The node logs what an operator needs of these
+/// itself.
 const LEFT_OUT: [&str; 2] = ["openraft::raft::", "openraft::core::heartbeat"];
 
-/// Reads a level, in the syntax of `EnvFilter`. Unlike there, nothing is skipped in silence.
+/// Parses a filter in the syntax of `EnvFilter`, but rejects invalid parts instead of ignoring
+/// them.
 ///
-/// openraft tells sixty lines of each election of each group at level info; of it only warnings
-/// are kept, and those not all, unless the text names it.
+/// openraft logs sixty lines at level info for each election of each group. Unless the filter names
+/// openraft, only some of its warnings and errors are kept.
 pub fn log_filter(level: &str) -> Result<EnvFilter, LogFilterError> {
     for word in level.split(',').map(str::trim).filter(|word| !word.contains(['=', '[', '{'])) {
         let first = word.split("::").next().unwrap_or(word);

@@ -1,14 +1,15 @@
-//! Reads what `quipud` is told: command line, environment and file become one [`NodeConfig`].
+//! Loads the configuration of `quipud`: the command line, the environment and a file become one
+//! [`NodeConfig`].
 //!
-//! - `node_config`: the result, its defaults and its rules; `address`: "host:port"; `log_filter`:
-//!   the levels of the log; `security`: TLS and logins; `listeners`: several of a protocol;
-//! - `settings`: the table from which all the rest is made; `values`: how they are read and shown;
-//! - `args`, `written`, `file`: the three sources; `error`: every refusal;
-//! - `documents`: what a package has beside the program.
+//! - `node_config`: the result, its defaults and its validation; `address`: "host:port";
+//!   `log_filter`: log levels; `security`: TLS and logins; `listeners`: multiple listeners;
+//! - `settings`: the table of all settings; `values`: parsing and formatting their values;
+//! - `args`, `written`, `file`: the three sources; `error`: the errors;
+//! - `documents`: the manual page, completions and settings file.
 //!
-//! A value on the command line wins over the environment, the environment over the file, the file
-//! over the default. Nothing is merged: a `join` on the command line replaces the file's. Every
-//! value that was written is checked, also one that another source overrides.
+//! The command line overrides the environment, which overrides the file, which overrides the
+//! default. Values are not merged: a `join` on the command line replaces the file's. Every value is
+//! validated, even an overridden one.
 
 mod address;
 mod args;
@@ -28,7 +29,7 @@ use std::ffi::OsString;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
-pub use address::{Address, NotAnAddress};
+pub use address::{Address, InvalidAddressError};
 pub use args::command;
 pub use documents::Document;
 pub use error::{ConfigError, Origin};
@@ -41,16 +42,15 @@ pub use settings::{ENVIRONMENT_PREFIX, SETTINGS, Setting};
 
 use crate::version;
 use settings::setting;
-use written::Written;
+use written::RawSetting;
 
-/// A valid configuration that knows where it came from.
+/// A valid configuration, with the source of each value.
 #[derive(Debug)]
 pub struct Loaded {
-    /// What the node is to do.
     pub config: NodeConfig,
     /// `--print-config`: show [`Loaded::to_toml`] instead of running.
     pub print_config: bool,
-    /// `--print-versions`: show what this build is instead of running; nothing else was read.
+    /// `--print-versions`: print the build's versions instead of running; no setting was read.
     pub print_versions: bool,
     /// `--print-segment`: print and check this file instead of running; nothing else was read.
     pub print_segment: Option<PathBuf>,
@@ -59,30 +59,34 @@ pub struct Loaded {
     origins: BTreeMap<&'static str, Origin>,
 }
 
-/// Reads a command line (the program's name first), an environment and the file they may name.
+/// Loads the configuration from a command line (program name first), an environment, and the file
+/// that either may name.
 pub fn load(
     arguments: impl IntoIterator<Item = OsString>,
     environment: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> Result<Loaded, ConfigError> {
-    let typed = args::parse(arguments)?;
+    let command_line = args::parse(arguments)?;
     let mut loaded = Loaded {
         config: NodeConfig::default(),
-        print_config: typed.print_config,
-        print_versions: typed.print_versions,
-        print_segment: typed.print_segment,
-        generate: typed.generate,
+        print_config: command_line.print_config,
+        print_versions: command_line.print_versions,
+        print_segment: command_line.print_segment,
+        generate: command_line.generate,
         origins: BTreeMap::new(),
     };
-    if typed.print_versions || typed.generate.is_some() || loaded.print_segment.is_some() {
+    if command_line.print_versions
+        || command_line.generate.is_some()
+        || loaded.print_segment.is_some()
+    {
         return Ok(loaded);
     }
     let environment = written::from_environment(environment)?;
-    let file = match typed.config.or(environment.config) {
+    let file = match command_line.config.or(environment.config) {
         Some(path) => file::read(Path::new(&path))?,
         None => Vec::new(),
     };
-    // Later ones overwrite earlier ones.
-    for written in file.into_iter().chain(environment.settings).chain(typed.settings) {
+    // Later sources override earlier ones.
+    for written in file.into_iter().chain(environment.settings).chain(command_line.settings) {
         loaded.apply(written)?;
     }
     loaded.finish()?;
@@ -90,8 +94,7 @@ pub fn load(
 }
 
 impl Loaded {
-    /// The configuration as a file that gives the same configuration, with the origin of each
-    /// value beside it.
+    /// Formats the configuration as an equivalent TOML file, with each value's source in a comment.
     pub fn to_toml(&self) -> String {
         let mut text = format!(
             "# Settings in effect, quipud {}. Can be used as a file with --config.\n",
@@ -100,7 +103,7 @@ impl Loaded {
         for setting in SETTINGS {
             let value = (setting.show)(&self.config);
             writeln!(text, "\n# {}.", setting.help).expect("a string takes all");
-            // The name of a file may hold anything; the comment must stay on its line.
+            // A file name may contain line breaks, which would end the TOML comment.
             let origin = self.origin(setting.key).to_string().replace(char::is_control, " ");
             writeln!(text, "{} = {value} # {origin}", setting.key).expect("a string takes all");
         }
@@ -112,8 +115,8 @@ impl Loaded {
         self.origins.get(key).cloned().unwrap_or(Origin::Default)
     }
 
-    fn apply(&mut self, written: Written) -> Result<(), ConfigError> {
-        let Written { key, value, origin } = written;
+    fn apply(&mut self, written: RawSetting) -> Result<(), ConfigError> {
+        let RawSetting { key, value, origin } = written;
         let Some(setting) = setting(&key) else {
             return Err(ConfigError::UnknownKey { key, origin });
         };

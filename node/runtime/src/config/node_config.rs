@@ -1,8 +1,8 @@
-//! What a node is told before it starts: one plain struct, in the units in which it is used.
+//! A node's configuration: one plain struct, in the units in which the values are used.
 //!
-//! Where the values come from (flags, environment, file) is `settings` and its neighbours. A test
-//! or a simulation writes `NodeConfig { node_id: 2, ..NodeConfig::default() }` and runs
-//! [`NodeConfig::check`]; `quipud` does the same, so both run under the same rules.
+//! `settings` defines how flags, environment and file set it. A test or a simulation writes
+//! `NodeConfig { node_id: 2, ..NodeConfig::default()
+//! }` and calls [`NodeConfig::check`], as `quipud` does, so the same rules apply to both.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -18,82 +18,80 @@ use crate::limits;
 use crate::version::Release;
 use node_storage::rocks::StorageConfig;
 
-/// The configuration of one node. [`NodeConfig::check`] says whether it is valid.
+/// The configuration of one node. [`NodeConfig::check`] validates it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeConfig {
-    /// Label of the node for people, at least 1. Its identity is a UUID in `data_dir`.
+    /// The node's label for operators, at least 1. Its identity is a UUID in `data_dir`.
     pub node_id: u64,
     /// Where gRPC is served, for clients and peers alike. The port is above 0.
     pub listen: SocketAddr,
-    /// What other nodes and clients are told to connect to.
+    /// The address that other nodes and clients are told to connect to.
     pub advertise: Address,
     /// The directory that the node owns. Created if it is missing.
     pub data_dir: PathBuf,
-    /// Nodes to ask for the cluster. May name this node too, so that all nodes share one list.
+    /// Nodes of the cluster to join. May include this node, so that all nodes can share one list.
     pub join: Vec<Address>,
     /// How long the node runs on an empty directory before it replaces a dead node with its id.
     pub replace_after: Duration,
-    /// The directory that an empty one replaces at once, even if groups need its replicas.
+    /// The node that this one, if its directory is empty, replaces at once, even if groups still
+    /// need that node's replicas.
     pub replaces: Option<NodeUuid>,
-    /// What may fail with this node at once: its rack, room or zone.
+    /// The node's failure domain: its rack, room or zone.
     pub rack: Option<RackName>,
-    /// Where metrics and health are served over HTTP; `None`: nowhere. Port 0: any free port.
+    /// The HTTP address for metrics and health; `None` disables it. Port 0 picks a free port.
     pub http_listen: Option<SocketAddr>,
-    /// Where Kafka clients are served; `None`: nowhere.
+    /// The address for Kafka clients; `None` disables the Kafka protocol.
     pub kafka_listen: Option<SocketAddr>,
-    /// What Kafka clients are told to connect to; `None`: `kafka_listen`.
+    /// The address that Kafka clients are told to connect to; defaults to `kafka_listen`.
     pub kafka_advertise: Option<Address>,
-    /// Listeners beside the first of each protocol.
+    /// Listeners in addition to the first of each protocol.
     pub more_listeners: MoreListeners,
     /// TLS and logins.
     pub security: SecurityConfig,
-    /// What is logged, and how.
     pub log: LogConfig,
-    /// Bytes of batches that may be between their arrival and their answer, over all connections.
-    /// Beyond, appends are answered OVERLOADED.
+    /// The limit on the bytes of unacknowledged appends, over all connections. Further appends get
+    /// OVERLOADED.
     pub append_in_flight_bytes_max: u64,
-    /// Free bytes on the disk of `data_dir` below which appends are answered DISK_FULL.
+    /// Free bytes on the disk of `data_dir` below which appends get DISK_FULL.
     pub disk_reserve_bytes: u64,
-    /// Sizes of the storage engine.
+    /// The storage engine's cache and buffer sizes.
     pub storage: StorageConfig,
-    /// A follower that hears nothing for this long may call an election.
+    /// A follower may start an election after this long without a message from its leader.
     pub election_timeout: Duration,
-    /// Pause between two heartbeats from the leader of a group in use to its followers.
+    /// The interval of Raft heartbeats in a group that is not quiesced.
     pub heartbeat: Duration,
-    /// What the node says it is. Not a setting: only tests say anything but this build.
+    /// The release that the node announces. Not a setting: only tests change it.
     pub release: Release,
-    /// How long the logs of tables get. Not a setting: simulations make snapshots sooner.
+    /// Not a setting: simulations lower these lengths to get snapshots sooner.
     pub table_logs: TableLogs,
 }
 
-/// How long the logs of the metadata and of coordinators get, in entries.
+/// The log lengths of the metadata and coordinator groups, in entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TableLogs {
-    /// After so many applied ones a snapshot is made.
+    /// The number of applied entries that triggers a snapshot.
     pub snapshot_after: u64,
-    /// So many stay before it, for followers that are just a little behind.
+    /// The number of entries kept before a snapshot, for followers that are slightly behind.
     pub kept: u64,
 }
 
-/// What is logged on standard error, and how.
+/// The filter and format of the log on standard error.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogConfig {
-    /// The form of a line.
     pub format: LogFormat,
-    /// Which events, in the syntax of tracing-subscriber's `EnvFilter`: "info", "info,node=debug".
+    /// A filter in the syntax of tracing-subscriber's `EnvFilter`: "info", "info,node=debug".
     pub level: String,
 }
 
-/// The form of a line of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable lines.
     Text,
     /// One JSON object a line.
     Json,
 }
 
-/// A rule that two settings break together, or one on its own.
+/// A rule that a setting violates, alone or together with another.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{key}: {reason}")]
 pub struct InvalidConfig {
@@ -110,7 +108,7 @@ impl Default for TableLogs {
 }
 
 impl Default for NodeConfig {
-    /// A valid single node on loopback. `quipud` itself insists on `node_id` and `data_dir`.
+    /// A valid single node on loopback. `quipud` itself requires `node_id` and `data_dir`.
     fn default() -> NodeConfig {
         let listen = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9400);
         NodeConfig {
@@ -140,7 +138,7 @@ impl Default for NodeConfig {
 }
 
 impl NodeConfig {
-    /// Checks every rule that `quipud` would not start without.
+    /// Validates the configuration; `quipud` does not start if this fails.
     pub fn check(&self) -> Result<(), InvalidConfig> {
         self.check_addresses()?;
         self.check_kafka()?;
@@ -175,26 +173,26 @@ impl NodeConfig {
         Ok(())
     }
 
-    /// `None`: the node has no TLS.
+    /// The node's TLS configuration; `None` if TLS is off.
     pub fn tls(&self) -> Option<NodeTls> {
         let security = &self.security;
         let listeners = self.grpc_listeners().into_iter().chain(self.kafka_listeners());
         Some(NodeTls {
             files: security.files()?,
             peer: security.peer_certificate.clone().zip(security.peer_key.clone()),
-            hosts: listeners.map(|it| it.advertise.host()).collect(),
+            hosts: listeners.map(|listener| listener.advertise.host()).collect(),
             node_subject: security.node_subject.clone(),
         })
     }
 
-    /// Where Kafka clients find this node, if anywhere.
+    /// The advertised address of the first Kafka listener, if there is one.
     pub fn kafka_address(&self) -> Option<Address> {
         let listen = self.kafka_listen?;
         Some(self.kafka_advertise.clone().unwrap_or_else(|| listen.into()))
     }
 
-    /// Clients connect to what they are told, whatever address they began with. So one that they
-    /// can't reach looks like a cluster that hangs.
+    /// Kafka clients connect to the advertised address, whatever their bootstrap address was. An
+    /// unreachable one looks like a hung cluster, so reject it early.
     fn check_kafka(&self) -> Result<(), InvalidConfig> {
         let (Some(listen), Some(advertise)) = (self.kafka_listen, self.kafka_address()) else {
             return match self.kafka_advertise {
@@ -219,7 +217,9 @@ impl NodeConfig {
             );
             return invalid("kafka-advertise", reason);
         }
-        if collide(listen, self.listen) || self.http_listen.is_some_and(|it| collide(it, listen)) {
+        if collide(listen, self.listen)
+            || self.http_listen.is_some_and(|http| collide(http, listen))
+        {
             let reason = format!("{listen} is served for something else; take another port");
             return invalid("kafka-listen", reason);
         }
@@ -254,7 +254,7 @@ impl NodeConfig {
     }
 }
 
-/// Whether both can't be bound at once. A wildcard covers the port on every address.
+/// Whether two addresses cannot both be bound. A wildcard covers the port on every address.
 pub(super) fn collide(a: SocketAddr, b: SocketAddr) -> bool {
     a.port() == b.port() && (a.ip() == b.ip() || a.ip().is_unspecified() || b.ip().is_unspecified())
 }

@@ -1,4 +1,4 @@
-//! The settings of security (docs/operating/security.md).
+//! The TLS and login settings (docs/operating/security.md).
 
 use std::fmt;
 use std::path::PathBuf;
@@ -9,20 +9,20 @@ use regex::Regex;
 
 use super::node_config::InvalidConfig;
 
-/// How far a node is closed. Nodes of neighbouring steps work together.
+/// The security mode. Nodes in adjacent modes interoperate, which allows a rolling change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Security {
     /// No TLS and no logins.
     Off,
-    /// Both are there, and a caller without a login may still do everything.
+    /// TLS and logins are available, but an unauthenticated client may still do everything.
     Offer,
-    /// Every client logs in, and nodes prove themselves by certificates.
+    /// Every client must log in, and nodes authenticate with certificates.
     Require,
-    /// The same, and nothing is spoken without TLS.
+    /// Like `Require`, and every connection must use TLS.
     Closed,
 }
 
-/// These settings of one node.
+/// The security settings of one node. Each field's comment names its setting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SecurityConfig {
     /// `security`.
@@ -68,14 +68,14 @@ impl Default for SecurityConfig {
 }
 
 impl SecurityConfig {
-    /// `None`: there is no TLS.
+    /// The TLS files; `None` if TLS is off.
     pub fn files(&self) -> Option<TlsFiles> {
         let own = Some((self.certificate.clone()?, self.key.clone()?));
         Some(TlsFiles { authority: self.authority.clone()?, own })
             .filter(|_| self.step > Security::Off)
     }
 
-    /// What a whole name in a certificate must match; its one group is the user's name.
+    /// The pattern that a whole name in a certificate must match; its one group is the user name.
     pub fn user_rule(&self) -> Result<Regex, InvalidConfig> {
         let rule = Regex::new(&format!("^(?:{})$", self.user_subject)).ok();
         rule.filter(|rule| rule.captures_len() == 2).ok_or_else(|| InvalidConfig {

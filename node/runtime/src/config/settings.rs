@@ -1,8 +1,8 @@
-//! The table of all settings: their keys, what they mean, how a value is read and shown.
+//! The table of all settings: each one's key, help text, parser and formatter.
 //!
-//! One row makes the flag, the environment variable, the key of the file, the line of
-//! `--print-config` and the row of docs/operating/configuration.md, so these can't drift apart. A
-//! new setting is a field of [`NodeConfig`] and a row here.
+//! One row defines the flag, the environment variable, the file's key, the line of `--print-config`
+//! and the row of docs/operating/configuration.md, so these can't drift apart. A new setting is a
+//! field of [`NodeConfig`] and a row here.
 
 use toml::Value;
 
@@ -16,21 +16,21 @@ use crate::limits;
 
 /// One setting.
 pub struct Setting {
-    /// Its name in the file, and on the command line after `--`.
+    /// The name in the file, and on the command line after `--`.
     pub key: &'static str,
     /// Stands for the value in `--help`.
     pub placeholder: &'static str,
     /// One sentence without a full stop.
     pub help: &'static str,
-    /// Whether the value is used when nothing sets it, or something must.
+    /// Whether the setting must be set; otherwise it has a default.
     pub required: bool,
-    /// Takes a value as it was written. The error says what would be accepted.
+    /// Parses and stores a value. The error describes what would be accepted.
     pub(super) set: fn(&mut NodeConfig, &str) -> Result<(), String>,
-    /// The value in effect, as TOML that `set` takes again.
+    /// Formats the current value as TOML that `set` accepts.
     pub(super) show: fn(&NodeConfig) -> Value,
 }
 
-/// Before the name of every environment variable.
+/// The prefix of every setting's environment variable.
 pub const ENVIRONMENT_PREFIX: &str = "QUIPUD_";
 
 /// Every setting, in the order in which they are shown.
@@ -49,7 +49,8 @@ pub const SETTINGS: &[Setting] = &[
         help: "IP address and port for clients and other nodes (gRPC); more for other networks",
         required: false,
         set: |config, text| {
-            listeners(text, socket).map(|it| (config.listen, config.more_listeners.listen) = it)
+            listeners(text, socket)
+                .map(|addresses| (config.listen, config.more_listeners.listen) = addresses)
         },
         show: |config| joined(Some(&config.listen), &config.more_listeners.listen),
     },
@@ -60,7 +61,7 @@ pub const SETTINGS: &[Setting] = &[
         required: false,
         set: |config, text| {
             listeners(text, parsed)
-                .map(|it| (config.advertise, config.more_listeners.advertise) = it)
+                .map(|addresses| (config.advertise, config.more_listeners.advertise) = addresses)
         },
         show: |config| joined(Some(&config.advertise), &config.more_listeners.advertise),
     },
@@ -120,8 +121,9 @@ pub const SETTINGS: &[Setting] = &[
         help: "Where Kafka clients are served, once for each network, or `none`",
         required: false,
         set: |config, text| {
-            optional_listeners(text, socket)
-                .map(|it| (config.kafka_listen, config.more_listeners.kafka_listen) = it)
+            optional_listeners(text, socket).map(|addresses| {
+                (config.kafka_listen, config.more_listeners.kafka_listen) = addresses
+            })
         },
         show: |config| joined(config.kafka_listen.as_ref(), &config.more_listeners.kafka_listen),
     },
@@ -131,8 +133,9 @@ pub const SETTINGS: &[Setting] = &[
         help: "What Kafka clients connect to, for each listener; `none`: the value of kafka-listen",
         required: false,
         set: |config, text| {
-            optional_listeners(text, parsed)
-                .map(|it| (config.kafka_advertise, config.more_listeners.kafka_advertise) = it)
+            optional_listeners(text, parsed).map(|addresses| {
+                (config.kafka_advertise, config.more_listeners.kafka_advertise) = addresses
+            })
         },
         show: |config| {
             joined(config.kafka_advertise.as_ref(), &config.more_listeners.kafka_advertise)
@@ -143,7 +146,7 @@ pub const SETTINGS: &[Setting] = &[
         placeholder: "STEP",
         help: "`off`; `offer` TLS and logins; `require` logins; `closed` to all without TLS",
         required: false,
-        set: |config, text| parsed(text).map(|it| config.security.step = it),
+        set: |config, text| parsed(text).map(|step| config.security.step = step),
         show: |config| string(config.security.step),
     },
     Setting {
@@ -151,7 +154,7 @@ pub const SETTINGS: &[Setting] = &[
         placeholder: "FILE",
         help: "PEM file with the authorities that sign the certificates of nodes and users",
         required: false,
-        set: |config, text| optional_file(text).map(|it| config.security.authority = it),
+        set: |config, text| optional_file(text).map(|path| config.security.authority = path),
         show: |config| file(config.security.authority.as_deref()),
     },
     Setting {
@@ -159,7 +162,7 @@ pub const SETTINGS: &[Setting] = &[
         placeholder: "FILE",
         help: "PEM file with this node's certificate and its chain; read again when it changes",
         required: false,
-        set: |config, text| optional_file(text).map(|it| config.security.certificate = it),
+        set: |config, text| optional_file(text).map(|path| config.security.certificate = path),
         show: |config| file(config.security.certificate.as_deref()),
     },
     Setting {
@@ -167,7 +170,7 @@ pub const SETTINGS: &[Setting] = &[
         placeholder: "FILE",
         help: "PEM file with the key of that certificate",
         required: false,
-        set: |config, text| optional_file(text).map(|it| config.security.key = it),
+        set: |config, text| optional_file(text).map(|path| config.security.key = path),
         show: |config| file(config.security.key.as_deref()),
     },
     Setting {
@@ -175,7 +178,7 @@ pub const SETTINGS: &[Setting] = &[
         placeholder: "FILE",
         help: "PEM file with a certificate for use between nodes, or `none` for tls-certificate",
         required: false,
-        set: |config, text| optional_file(text).map(|it| config.security.peer_certificate = it),
+        set: |config, text| optional_file(text).map(|path| config.security.peer_certificate = path),
         show: |config| file(config.security.peer_certificate.as_deref()),
     },
     Setting {
@@ -183,7 +186,7 @@ pub const SETTINGS: &[Setting] = &[
         placeholder: "FILE",
         help: "PEM file with the key of that certificate",
         required: false,
-        set: |config, text| optional_file(text).map(|it| config.security.peer_key = it),
+        set: |config, text| optional_file(text).map(|path| config.security.peer_key = path),
         show: |config| file(config.security.peer_key.as_deref()),
     },
     Setting {
@@ -191,7 +194,7 @@ pub const SETTINGS: &[Setting] = &[
         placeholder: "PART",
         help: "A certificate whose subject has this part is a node's, and may do everything",
         required: false,
-        set: |config, text| parsed(text).map(|it| config.security.node_subject = it),
+        set: |config, text| parsed(text).map(|subject| config.security.node_subject = subject),
         show: |config| string(&config.security.node_subject),
     },
     Setting {
@@ -199,7 +202,7 @@ pub const SETTINGS: &[Setting] = &[
         placeholder: "PATTERN",
         help: "Matches a name in a client's certificate; its group is the user's name",
         required: false,
-        set: |config, text| parsed(text).map(|it| config.security.user_subject = it),
+        set: |config, text| parsed(text).map(|pattern| config.security.user_subject = pattern),
         show: |config| string(&config.security.user_subject),
     },
     Setting {
@@ -208,7 +211,7 @@ pub const SETTINGS: &[Setting] = &[
         help: "Connections that one IP address may have open",
         required: false,
         set: |config, text| {
-            number(text, 16..=1 << 20).map(|it| config.security.connections_per_address_max = it)
+            number(text, 16..=1 << 20).map(|max| config.security.connections_per_address_max = max)
         },
         show: |config| integer(config.security.connections_per_address_max),
     },
@@ -217,7 +220,7 @@ pub const SETTINGS: &[Setting] = &[
         placeholder: "DAYS",
         help: "How long the topic _audit keeps its events",
         required: false,
-        set: |config, text| number(text, 1..=36_500).map(|it| config.security.audit_days = it),
+        set: |config, text| number(text, 1..=36_500).map(|days| config.security.audit_days = days),
         show: |config| integer(config.security.audit_days),
     },
     Setting {
@@ -309,21 +312,21 @@ pub const SETTINGS: &[Setting] = &[
 ];
 
 impl Setting {
-    /// The environment variable that sets it.
+    /// The name of the setting's environment variable.
     pub fn environment_variable(&self) -> String {
         let name = self.key.to_ascii_uppercase().replace('-', "_");
         format!("{ENVIRONMENT_PREFIX}{name}")
     }
 
-    /// The value that is used when nothing sets it, as TOML.
+    /// The default value, as TOML.
     pub fn default_value(&self) -> Value {
         (self.show)(&NodeConfig::default())
     }
 
-    /// The same as it would be typed, where there is something to type.
+    /// The default value as it would be typed; `None` if there is none to show.
     pub(super) fn default_text(&self) -> Option<String> {
         match self.default_value() {
-            // It says itself what it falls back to.
+            // The help text of `advertise` already describes its default.
             _ if self.key == "advertise" || self.required => None,
             Value::Array(_) => None,
             Value::String(text) => Some(text),
@@ -350,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_setting_shows_it_takes_again() {
+    fn every_setting_parses_its_own_output() {
         let changed = NodeConfig {
             node_id: u64::MAX,
             join: vec!["a:1".parse().unwrap(), "[::1]:2".parse().unwrap()],

@@ -1,4 +1,4 @@
-//! How the values of settings are read from text and shown as TOML. An error says what would be
+//! Parses setting values from text, and formats them as TOML. Each error describes what would be
 //! accepted.
 
 use std::fmt::Display;
@@ -64,7 +64,7 @@ pub(super) fn optional_socket(text: &str) -> Result<Option<SocketAddr>, String> 
     if text == "none" { Ok(None) } else { socket(text).map(Some) }
 }
 
-/// The first of a protocol's listeners, and the others.
+/// Parses a comma-separated list of listeners into the first and the rest.
 pub(super) fn listeners<T>(
     text: &str,
     read: fn(&str) -> Result<T, String>,
@@ -162,7 +162,7 @@ pub(super) fn string(value: impl Display) -> Value {
     Value::String(value.to_string())
 }
 
-/// TOML's integers are signed. What does not fit is shown as a string, which is read as well.
+/// TOML integers are signed, so a larger value is formatted as a string, which also parses.
 pub(super) fn integer(value: u64) -> Value {
     i64::try_from(value).map_or_else(|_| string(value), Value::Integer)
 }

@@ -1,4 +1,4 @@
-//! A setting as somebody wrote it: a key, a text and the place, before it is known to be good.
+//! Unvalidated settings with their sources, and reading them from the environment.
 
 use std::ffi::OsString;
 
@@ -6,24 +6,24 @@ use crate::config::error::{ConfigError, Origin};
 use crate::config::file;
 use crate::config::settings::{ENVIRONMENT_PREFIX, SETTINGS};
 
-/// A setting as it was written somewhere.
+/// A setting as its source gave it, before validation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Written {
+pub(super) struct RawSetting {
     pub(super) key: String,
     pub(super) value: String,
     pub(super) origin: Origin,
 }
 
-/// What the environment says.
+/// The `QUIPUD_` variables of the environment.
 #[derive(Debug, Default)]
 pub(super) struct FromEnvironment {
-    pub(super) settings: Vec<Written>,
+    pub(super) settings: Vec<RawSetting>,
     /// `QUIPUD_CONFIG`.
     pub(super) config: Option<String>,
 }
 
-/// Takes the variables that begin with `QUIPUD_`. One that names no setting is refused, because a
-/// mistyped name would otherwise be a setting silently left at its default.
+/// Reads the variables that begin with `QUIPUD_`. An unknown one is an error, because a typo would
+/// otherwise silently leave a setting at its default.
 pub(super) fn from_environment(
     variables: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> Result<FromEnvironment, ConfigError> {
@@ -47,7 +47,7 @@ pub(super) fn from_environment(
             reason: "write it in UTF-8".to_owned(),
         })?;
         match setting {
-            Some(_) => found.settings.push(Written { key: key.to_owned(), value, origin }),
+            Some(_) => found.settings.push(RawSetting { key: key.to_owned(), value, origin }),
             None => found.config = Some(value),
         }
     }

@@ -1,78 +1,78 @@
-//! The bounds of logins, quotas and the audit.
+//! The limits of logins, quotas and the audit log.
 
 use std::time::Duration;
 
-/// For a new connection to finish TLS, and then again to log in where that is required.
+/// Timeout for a new connection's TLS handshake, and again for its login if one is required.
 pub const LOGIN_WITHIN: Duration = Duration::from_secs(10);
 
-/// Read from a connection until it has logged in.
+/// Bytes read from a connection before it has logged in.
 pub const BYTES_BEFORE_LOGIN_MAX: usize = 64 << 10;
 
 /// Connections from one address that have not logged in yet.
 pub const UNAUTHENTICATED_PER_ADDRESS_MAX: usize = 256;
 
-/// Handshakes under way on one port; each has a buffer of 64 KiB.
+/// Concurrent TLS handshakes on one port; each has a buffer of 64 KiB.
 pub const HANDSHAKES_MAX: usize = 4_096;
 
-/// Of PBKDF2 for a new password, as in Kafka.
+/// PBKDF2 iterations for a new password, as in Kafka.
 pub const PASSWORD_ITERATIONS: u32 = 4_096;
 
 /// Bytes of a new password.
 pub const PASSWORD_BYTES: std::ops::RangeInclusive<usize> = 8..=1_024;
 
 /// Threads that check passwords, so that a flood of logins leaves the other processors free.
-pub const PASSWORDS_AT_WORK_MAX: usize = 1;
+pub const PASSWORD_THREADS_MAX: usize = 1;
 
-/// Between two logins of one user from one address after the first failure, and at most.
+/// The pause between logins of one user from one address: after the first failure, and at most.
 pub const LOGIN_PAUSE: std::ops::RangeInclusive<Duration> =
     Duration::from_millis(50)..=Duration::from_secs(1);
 
-/// Failures of all users from one address after which all its logins get the least pause.
+/// Failures from one address, over all users, after which all its logins get the minimum pause.
 pub const LOGIN_FAILURES_FREE: u32 = 20;
 
 /// Failed logins are forgotten after so long without another.
 pub const LOGIN_FAILURES_KEPT_FOR: Duration = Duration::from_secs(60);
 
-/// Addresses and users whose failures are remembered, and holders whose use of a quota is.
+/// Addresses and users whose login failures are tracked, and likewise holders of quotas.
 pub const CALLERS_REMEMBERED_MAX: usize = 100_000;
 
-/// Ten years.
+/// Maximum lifetime of a token: ten years.
 pub const TOKEN_LIFETIME_MAX: Duration = Duration::from_secs(3_653 * 24 * 60 * 60);
 
-/// A node serves users only by tables that were the newest so long ago. The promise is 5 s; the
-/// rest is for clocks that drift.
+/// A node serves users only if its access tables were confirmed as current within this time. The
+/// guarantee is 5 s; the difference allows for clock drift.
 pub const ACCESS_TRUSTED_FOR: Duration = Duration::from_millis(4_500);
 
-/// Between two confirmations of the tables.
+/// How often a node confirms that its access tables are current.
 pub const ACCESS_CONFIRMED_EVERY: Duration = Duration::from_millis(250);
 
-/// For a question about access to another node.
+/// Timeout of an access control request to another node.
 pub const ACCESS_CALL_WITHIN: Duration = Duration::from_secs(1);
 
-/// Between two reports to the other nodes of what was used of quotas.
+/// How often a node reports quota usage to its peers.
 pub const USAGE_SHARED_EVERY: Duration = Duration::from_millis(50);
 
-/// What is unused of a quota can be saved up for so long.
+/// How much unused quota can accumulate, as time at the quota's rate.
 pub const QUOTA_BURST: Duration = Duration::from_millis(200);
 
-/// A call by gRPC is held back so long at most, well within its time-out; then it is told to come
-/// again.
+/// The longest that a throttled gRPC request is delayed, well within its timeout; then the client
+/// must retry.
 pub const QUOTA_HOLD_MAX: Duration = Duration::from_secs(2);
 
-/// Calls of one holder that are held back at once. They take the room of other calls.
+/// Throttled requests of one quota holder that may wait at once. They hold request permits.
 pub const QUOTA_HELD_MAX: usize = 128;
 
-/// Events of the audit that wait in a node's memory.
+/// Audit events queued in a node's memory.
 pub const AUDIT_WAITING_MAX: usize = 10_000;
 
-/// Logins and refusals that a node records in a second; more are only counted.
+/// Logins and denials that a node records per second; further ones are only counted.
 pub const AUDIT_NOTES_PER_S_MAX: u32 = 200;
 
-/// Of a text in such an event: room for the largest change of rules.
+/// Size of a text in an audit event: enough for the largest change of access rules.
 pub const AUDIT_TEXT_BYTES_MAX: usize = 320 << 10;
 
-/// The answer to an administrative act waits so long for its event to be stored.
+/// How long the response to an administrative request waits for its audit event to be stored.
 pub const AUDIT_STORED_WITHIN: Duration = Duration::from_secs(1);
 
-/// Health warns so long before a certificate ends.
+/// The health check warns this many days before a certificate expires.
 pub const CERTIFICATE_WARNING_DAYS: u64 = 30;

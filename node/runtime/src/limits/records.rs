@@ -1,13 +1,13 @@
-//! The bounds of decompressing, parsing and validating record batches.
+//! The limits of decompressing, parsing and validating record batches.
 
 use std::time::Duration;
 
 /// A small batch has at most so many bytes after decompression (4 MiB): some milliseconds of work.
 pub const SMALL_BATCH_PLAIN_BYTES_MAX: usize = 4 << 20;
 /// Threads that decode small batches. Together they hold 32 MiB of records.
-pub const SMALL_BATCHES_AT_WORK_MAX: usize = 8;
+pub const SMALL_BATCH_THREADS_MAX: usize = 8;
 /// Threads that decode all other batches. Together they hold 128 MiB of records.
-pub const LARGE_BATCHES_AT_WORK_MAX: usize = 2;
+pub const LARGE_BATCH_THREADS_MAX: usize = 2;
 
 /// Uncompressed batches of one request that are validated on the request's own thread (256 KiB).
 /// That costs about as much as their checksums, and less than changing threads.
@@ -15,14 +15,15 @@ pub const REQUEST_INLINE_BYTES_MAX: usize = 256 << 10;
 /// Once the batches of one request have expanded to this (256 MiB), the rest get OVERLOADED and are
 /// sent again. Kafka's clients send requests of 1 MiB unless told otherwise.
 pub const REQUEST_PLAIN_BYTES_MAX: usize = 256 << 20;
-/// Records of a refused batch that the answer names.
+/// Invalid records that the error for a rejected batch lists.
 pub const INVALID_RECORDS_TOLD_MAX: usize = 10_000;
 /// Uncompressed size of a batch with unique ids (8 MiB), unless its topic takes larger batches.
 pub const UNIQUE_PLAIN_BYTES_MAX: usize = 8 << 20;
-/// Between two log lines about keys in the wrong partition, for each partition.
+/// Minimum interval between two warnings about misplaced keys, for each partition.
 pub const MISPLACED_KEYS_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Pairs of Kafka producer and partition whose oldest unacknowledged batch a node tracks: 15 MB.
 pub const UNACKNOWLEDGED_MAX: usize = 100_000;
-/// Such a batch that was not sent again for so long was given up: Java's `delivery.timeout.ms`.
+/// An unacknowledged batch that is not resent for this long counts as abandoned: Java's
+/// `delivery.timeout.ms`.
 pub const UNACKNOWLEDGED_KEPT: Duration = Duration::from_secs(120);

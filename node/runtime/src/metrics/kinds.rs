@@ -1,4 +1,4 @@
-//! The kinds of metric that the node has, thin over `prometheus-client`, and their labels.
+//! The node's metric types, thin wrappers of `prometheus-client`, and their labels.
 //!
 //! Series with labels exist from the start, at 0: a rate over a series that appears with its first
 //! event would miss that event.
@@ -15,41 +15,38 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Metric, Registry, Unit};
 use quipu_proto::v1::ErrorCode;
 
-/// Only grows; 0 at each start of the process.
-pub type Count = Counter<u64, AtomicU64>;
+/// A counter; 0 at each start of the process.
+pub type CounterMetric = Counter<u64, AtomicU64>;
 
-/// How it is at the moment.
+/// A gauge.
 #[derive(Debug, Clone, Default)]
 pub struct Now(Gauge<u64, AtomicU64>);
 
-/// How long something took.
+/// A histogram of durations.
 #[derive(Debug, Clone)]
 pub struct Seconds(Histogram);
 
-/// A [`Count`] for each error code.
+/// A counter for each error code.
 #[derive(Debug, Clone)]
-pub struct ByCode(Family<CodeLabel, Count>);
+pub struct ByCode(Family<CodeLabel, CounterMetric>);
 
-/// A [`Count`] for each level of read.
+/// A counter for each read consistency level.
 #[derive(Debug, Clone)]
 pub struct ByLevel {
-    linearizable: Count,
-    committed: Count,
-    bounded: Count,
+    linearizable: CounterMetric,
+    committed: CounterMetric,
+    bounded: CounterMetric,
 }
 
-/// What a read asked for.
+/// The consistency level of a read, as a label.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Level {
-    /// Sees all that was acknowledged before.
     Linearizable,
-    /// This replica's applied prefix.
     Committed,
-    /// As committed, within a lag that the client names.
     Bounded,
 }
 
-/// Counts for as long as it lives.
+/// A guard that adds to a gauge until it is dropped.
 #[derive(Debug)]
 pub struct InFlight {
     of: Now,
@@ -67,9 +64,7 @@ struct LevelLabel {
 }
 
 impl Now {
-    /// Replaces the value.
     pub fn set(&self, value: usize) {
-        // More than 2^64 of anything do not fit in memory.
         self.0.set(u64::try_from(value).unwrap_or(u64::MAX));
     }
 
@@ -80,7 +75,6 @@ impl Now {
         InFlight { of: self.clone(), amount }
     }
 
-    /// The value.
     pub fn get(&self) -> u64 {
         self.0.get()
     }
@@ -101,14 +95,14 @@ impl Seconds {
 
 impl ByCode {
     /// The counter of `code`.
-    pub fn at(&self, code: ErrorCode) -> Count {
+    pub fn at(&self, code: ErrorCode) -> CounterMetric {
         self.0.get_or_create_owned(&CodeLabel { code: code.as_str_name() })
     }
 }
 
 impl ByLevel {
     /// The counter of `level`.
-    pub fn at(&self, level: Level) -> &Count {
+    pub fn at(&self, level: Level) -> &CounterMetric {
         match level {
             Level::Linearizable => &self.linearizable,
             Level::Committed => &self.committed,
@@ -117,23 +111,23 @@ impl ByLevel {
     }
 }
 
-/// Makes metrics and registers them.
+/// Creates metrics and registers them.
 pub(super) struct Registrar<'a>(pub(super) &'a mut Registry);
 
 impl Registrar<'_> {
-    pub(super) fn count(&mut self, name: &str, help: &str) -> Count {
-        self.register(name, help, None, Count::default())
+    pub(super) fn count(&mut self, name: &str, help: &str) -> CounterMetric {
+        self.register(name, help, None, CounterMetric::default())
     }
 
-    pub(super) fn bytes(&mut self, name: &str, help: &str) -> Count {
-        self.register(name, help, Some(Unit::Bytes), Count::default())
+    pub(super) fn bytes(&mut self, name: &str, help: &str) -> CounterMetric {
+        self.register(name, help, Some(Unit::Bytes), CounterMetric::default())
     }
 
-    pub(super) fn now(&mut self, name: &str, help: &str) -> Now {
+    pub(super) fn gauge(&mut self, name: &str, help: &str) -> Now {
         Now(self.register(name, help, None, Gauge::default()))
     }
 
-    pub(super) fn now_in(&mut self, name: &str, help: &str, unit: Unit) -> Now {
+    pub(super) fn gauge_with_unit(&mut self, name: &str, help: &str, unit: Unit) -> Now {
         Now(self.register(name, help, Some(unit), Gauge::default()))
     }
 
@@ -151,7 +145,7 @@ impl Registrar<'_> {
     }
 
     pub(super) fn by_level(&mut self, name: &str, help: &str, unit: Option<Unit>) -> ByLevel {
-        let family = Family::<LevelLabel, Count>::default();
+        let family = Family::<LevelLabel, CounterMetric>::default();
         let count = |level| family.get_or_create_owned(&LevelLabel { level });
         let by_level = ByLevel {
             linearizable: count("linearizable"),
@@ -174,7 +168,7 @@ impl Registrar<'_> {
     }
 }
 
-/// From a sync on a fast disk to the longest time that an append is waited for.
+/// Histogram buckets, from a sync on a fast disk to the default timeout of an append.
 const BUCKETS_SECONDS: [f64; 16] = [
     0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
     10.0, 30.0,
@@ -182,7 +176,7 @@ const BUCKETS_SECONDS: [f64; 16] = [
 
 /// Every code of the API but "unspecified".
 fn error_codes() -> impl Iterator<Item = ErrorCode> {
-    // Codes are numbered with gaps, all below 100; a test sees that none lies beyond.
+    // Codes are numbered with gaps, all below 100; a test checks that bound.
     (1..ERROR_CODE_END).filter_map(|number| ErrorCode::try_from(number).ok())
 }
 
@@ -219,14 +213,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_in_flight_goes_down_when_it_ends() {
-        let now = Now::default();
-        let first = now.hold(5);
-        let second = now.hold(7);
-        assert_eq!(now.get(), 12);
+    fn a_gauge_goes_down_when_its_guard_is_dropped() {
+        let gauge = Now::default();
+        let first = gauge.hold(5);
+        let second = gauge.hold(7);
+        assert_eq!(gauge.get(), 12);
         drop(first);
-        assert_eq!(now.get(), 7);
+        assert_eq!(gauge.get(), 7);
         drop(second);
-        assert_eq!(now.get(), 0);
+        assert_eq!(gauge.get(), 0);
     }
 }

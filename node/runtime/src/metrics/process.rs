@@ -1,8 +1,8 @@
-//! What is read from the system at each scrape, and the text that is served.
+//! Process and disk metrics, read at each scrape, and the text that `/metrics` serves.
 //!
-//! Apart from [`Metrics`], which every node has: a simulated node has no process and no disk of
-//! its own. A value that the system does not give (no /proc, for example) is left out; it never
-//! fails the scrape.
+//! These are separate from [`Metrics`] because a simulated node has no process or disk of its own.
+//! A value that the system does not provide (without /proc, for example) is omitted; it never fails
+//! the scrape.
 
 use std::fmt;
 use std::fs;
@@ -20,7 +20,7 @@ use rustix::time::{ClockId, clock_gettime};
 use super::Metrics;
 use crate::limits;
 
-/// All that a scrape of this process returns.
+/// Everything that a scrape of this process returns.
 #[derive(Debug)]
 pub struct Exposition {
     metrics: Metrics,
@@ -40,7 +40,8 @@ impl Exposition {
         Exposition { metrics, system }
     }
 
-    /// OpenMetrics text, version 1.0.0. Reads the file system: not for an async thread.
+    /// OpenMetrics text, version 1.0.0. Blocks on the file system, so don't call it on an async
+    /// thread.
     pub fn text(&self) -> String {
         let mut text = String::new();
         encode_registry(&mut text, &self.metrics.registry)
@@ -52,12 +53,13 @@ impl Exposition {
 }
 
 impl Collector for System {
-    fn encode(&self, mut to: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         if let Some(cpu) = cpu_time() {
             let cpu = ConstCounter::new(cpu.as_secs_f64());
-            let (name, help) = ("process_cpu", "Processor time of this process");
+            let name = "process_cpu";
+            let help = "Processor time of this process";
             let metric =
-                to.encode_descriptor(name, help, Some(&Unit::Seconds), cpu.metric_type())?;
+                encoder.encode_descriptor(name, help, Some(&Unit::Seconds), cpu.metric_type())?;
             cpu.encode(metric)?;
         }
         let gauges = [
@@ -73,7 +75,7 @@ impl Collector for System {
             let Some(bytes) = bytes else { continue };
             let gauge = ConstGauge::new(bytes);
             let metric =
-                to.encode_descriptor(name, help, Some(&Unit::Bytes), gauge.metric_type())?;
+                encoder.encode_descriptor(name, help, Some(&Unit::Bytes), gauge.metric_type())?;
             gauge.encode(metric)?;
         }
         Ok(())
@@ -95,14 +97,14 @@ fn resident_bytes_in(status: &str) -> Option<u64> {
     kibibytes.checked_mul(1024)
 }
 
-/// What a process without privileges may still write.
+/// The free bytes available to an unprivileged process.
 fn free_bytes(directory: &Path) -> Option<u64> {
     let disk = rustix::fs::statvfs(directory).ok()?;
     disk.f_bavail.checked_mul(disk.f_frsize)
 }
 
-/// Sizes of all files below `directory`. Files that vanish meanwhile count 0: the storage engine
-/// deletes them as it likes.
+/// The total size of all files below `directory`. Files that the storage engine deletes meanwhile
+/// count as 0.
 fn used_bytes(directory: &Path) -> Option<u64> {
     let mut bytes = 0_u64;
     let mut seen = 0;
@@ -114,7 +116,7 @@ fn used_bytes(directory: &Path) -> Option<u64> {
             if seen > limits::SCRAPE_FILES_MAX {
                 return Some(bytes);
             }
-            // Does not follow symbolic links, so there is no way round in circles.
+            // This does not follow symbolic links, so the walk cannot loop.
             let Ok(metadata) = entry.metadata() else { continue };
             if metadata.is_dir() {
                 directories.push(entry.path());

@@ -1,8 +1,8 @@
-//! Classic groups, where this node leads their coordinator: requests wait here for the members to
-//! meet, and what the meetings decide is proposed. The rules are in
-//! `node_core::groups::classic::join_rounds`.
+//! Classic consumer groups on their coordinator's leader. JoinGroup and SyncGroup requests wait
+//! here until their join round completes, and the round's decisions are proposed to Raft. The rules
+//! are in `node_core::groups::classic::join_rounds`.
 //!
-//! Not here: looking after silent members; the tending in `sessions` does that for all groups.
+//! Not here: the timer that expires silent members; `sessions` runs it for all groups.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,26 +26,26 @@ use super::{CoordinatorError, Member};
 use node_raft::{Applied, RaftGroupError, Role};
 use node_runtime::limits;
 
-/// The meetings of one coordinator, and who waits for them.
+/// The join rounds of one coordinator, and the requests that wait for them.
 #[derive(Debug)]
-pub(super) struct ClassicDesk {
+pub(super) struct ClassicCoordinator {
     pub(super) join_rounds: JoinRounds,
-    /// Dropped with the leadership, which tells them to ask elsewhere.
+    /// Dropped when leadership is lost, which fails the requests with `NotLeader`.
     waiting: BTreeMap<Ticket, oneshot::Sender<Reply>>,
     ticket_last: u64,
 }
 
-/// A group whose coordinator this node leads.
+/// A group as the leader of its coordinator describes it in the classic protocol.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaderClassicGroup {
     pub name: GroupName,
     pub state: JoinRoundState,
-    /// Its members, if they share partitions by themselves.
+    /// The members, if the group uses the classic protocol (client-side assignment).
     pub classic: Option<ClassicGroup>,
     pub group_type: GroupType,
 }
 
-/// A command that meetings want, by the leader of a coordinator in a term.
+/// A command that a join round needs proposed, valid only in the leader's `term`.
 #[derive(Debug)]
 pub(super) struct Proposal {
     coordinator: GroupId,
@@ -53,7 +53,7 @@ pub(super) struct Proposal {
     command: ClassicCommand,
 }
 
-impl ClassicDesk {
+impl ClassicCoordinator {
     pub(super) fn new(table: &GroupTable, now_ms: u64) -> Self {
         let rules = JoinRoundRules {
             first_delay_ms: limits::CLASSIC_FIRST_DELAY_MS,
@@ -77,11 +77,11 @@ impl ClassicDesk {
         (self.join_rounds.ask(table, group, (ticket, request), now_ms), receiver)
     }
 
-    /// Sends what is to be answered, and leaves what is to be proposed.
+    /// Sends the replies in `effects`, and returns the commands to propose.
     fn answer(&mut self, effects: Effects) -> Vec<ClassicCommand> {
         for (ticket, reply) in effects.replies {
             if let Some(waiting) = self.waiting.remove(&ticket) {
-                // Whoever has gone asks again.
+                // A client that has disconnected will send its request again.
                 let _gone = waiting.send(reply);
             }
         }
@@ -89,26 +89,27 @@ impl ClassicDesk {
     }
 }
 
-/// The table has all that leaders before this term have committed.
+/// Whether the table has applied everything committed in earlier terms.
 pub(super) fn is_current(table: &GroupTable, term: u64) -> bool {
     table.applied().is_some_and(|applied| applied.term == term)
 }
 
 impl GroupSessions {
-    /// Does `act` with the meetings of a coordinator that this node leads in `term`, and carries
-    /// out what comes of it. The table must be [current](is_current).
-    pub(super) fn meet<R>(
+    /// Runs `act` on the join rounds of a coordinator that this node leads in `term`, then sends
+    /// the resulting replies and queues the proposals. The table must be [current](is_current).
+    pub(super) fn with_join_rounds<R>(
         &self,
         coordinator: GroupId,
         term: u64,
         table: &GroupTable,
-        act: impl FnOnce(&mut ClassicDesk, u64) -> (Effects, R),
+        act: impl FnOnce(&mut ClassicCoordinator, u64) -> (Effects, R),
     ) -> R {
         let now_ms = self.now_ms();
-        let (commands, result) = self.with(coordinator, term, |reign| {
-            let desk = reign.classic.get_or_insert_with(|| ClassicDesk::new(table, now_ms));
-            let (effects, result) = act(desk, now_ms);
-            (desk.answer(effects), result)
+        let (commands, result) = self.with(coordinator, term, |term_state| {
+            let classic_state =
+                term_state.classic.get_or_insert_with(|| ClassicCoordinator::new(table, now_ms));
+            let (effects, result) = act(classic_state, now_ms);
+            (classic_state.answer(effects), result)
         });
         if !commands.is_empty() {
             let proposals =
@@ -121,7 +122,8 @@ impl GroupSessions {
 }
 
 impl Member {
-    /// Asks a classic group's meeting, and waits for its answer: as long as members take to meet.
+    /// Passes a request to a classic group's join round and waits for the reply, which may take
+    /// until the round completes.
     pub async fn ask_classic(
         &self,
         group: &GroupName,
@@ -129,11 +131,11 @@ impl Member {
         deadline: Instant,
     ) -> Result<Reply, CoordinatorError> {
         self.needs_level(FeatureLevel::KAFKA)?;
-        let (replica, term) = self.leads(group, true, deadline).await?;
+        let (replica, term) = self.confirmed_leader(group, true, deadline).await?;
         let coordinator = replica.local_replica().group;
         let answer = read(&replica, |table| {
-            self.sessions.meet(coordinator, term, table, |desk, now_ms| {
-                desk.ask(table, group, request, now_ms)
+            self.sessions.with_join_rounds(coordinator, term, table, |classic_state, now_ms| {
+                classic_state.ask(table, group, request, now_ms)
             })
         });
         let answer = answer.ok_or(CoordinatorError::NotHere { coordinator })?;
@@ -145,29 +147,29 @@ impl Member {
         }
     }
 
-    /// Hears a member of a classic group.
+    /// Handles the heartbeat of a classic group's member.
     pub async fn hear_classic(
         &self,
         group: &GroupName,
         caller: &Caller,
         deadline: Instant,
     ) -> Result<Result<(), JoinRoundError>, CoordinatorError> {
-        let mut heard = Ok(());
-        // A leader that was deposed may not know a member that joined since.
-        for now in [false, true] {
-            let (replica, term) = self.leads(group, now, deadline).await?;
+        let mut result = Ok(());
+        // Confirm leadership before rejecting: a deposed leader may not know a newer member.
+        for confirm_now in [false, true] {
+            let (replica, term) = self.confirmed_leader(group, confirm_now, deadline).await?;
             let coordinator = replica.local_replica().group;
-            let told = read(&replica, |table| {
-                self.sessions.meet(coordinator, term, table, |desk, now_ms| {
-                    (Effects::default(), desk.join_rounds.hear(group, caller, now_ms))
+            let response = read(&replica, |table| {
+                self.sessions.with_join_rounds(coordinator, term, table, |classic_state, now_ms| {
+                    (Effects::default(), classic_state.join_rounds.hear(group, caller, now_ms))
                 })
             });
-            heard = told.ok_or(CoordinatorError::NotHere { coordinator })?;
-            if let Ok(()) | Err(JoinRoundError::Rebalancing) = heard {
+            result = response.ok_or(CoordinatorError::NotHere { coordinator })?;
+            if let Ok(()) | Err(JoinRoundError::Rebalancing) = result {
                 break;
             }
         }
-        Ok(heard)
+        Ok(result)
     }
 
     /// Commits offsets for a Kafka client, whichever protocol its group uses.
@@ -178,20 +180,21 @@ impl Member {
         deadline: Instant,
     ) -> Result<GroupOutcome, CoordinatorError> {
         let group = commit.group.clone();
-        let (replica, term) = self.leads(&group, false, deadline).await?;
+        let (replica, term) = self.confirmed_leader(&group, false, deadline).await?;
         let coordinator = replica.local_replica().group;
         let epoch = i32::try_from(caller.generation.0).unwrap_or(0);
-        let sharer = read(&replica, |table| committer(table, &group, &caller.member, epoch));
-        if let Some(committer) = sharer.flatten() {
+        let consumer_committer =
+            read(&replica, |table| committer(table, &group, &caller.member, epoch));
+        if let Some(committer) = consumer_committer.flatten() {
             let commit = CommitOffsets { committer: Some(committer), ..commit };
             return self.execute_on(&group, GroupCommand::Commit(commit), deadline).await;
         }
-        let may = read(&replica, |table| {
-            self.sessions.meet(coordinator, term, table, |desk, _| {
-                (Effects::default(), desk.join_rounds.may_commit(&group, &caller))
+        let commit_check = read(&replica, |table| {
+            self.sessions.with_join_rounds(coordinator, term, table, |classic_state, _| {
+                (Effects::default(), classic_state.join_rounds.may_commit(&group, &caller))
             })
         });
-        match may {
+        match commit_check {
             Some(Err(JoinRoundError::InstanceFenced)) => return Ok(GroupOutcome::InstanceFenced),
             Some(Err(_)) => return Ok(GroupOutcome::UnknownMember),
             Some(Ok(())) | None => {}
@@ -202,26 +205,27 @@ impl Member {
         self.execute_on(&group, GroupCommand::Classic(command), deadline).await
     }
 
-    /// A group as the leader of its coordinator sees it; `None`: there is no such group.
+    /// Describes a group on the leader of its coordinator; `None` if there is no such group.
     pub async fn led_group(
         &self,
         group: &GroupName,
         deadline: Instant,
     ) -> Result<Option<LeaderClassicGroup>, CoordinatorError> {
-        let (replica, term) = self.leads(group, false, deadline).await?;
+        let (replica, term) = self.confirmed_leader(group, false, deadline).await?;
         let coordinator = replica.local_replica().group;
-        let found = read(&replica, |table| self.look_at_group(coordinator, term, table, group));
+        let found = read(&replica, |table| self.describe_group(coordinator, term, table, group));
         found.ok_or(CoordinatorError::NotHere { coordinator })
     }
 
     /// All groups of the coordinators that this node leads.
     pub fn led_groups(&self) -> Vec<LeaderClassicGroup> {
         let mut found = Vec::new();
-        for replica in self.registry.all().iter().filter(|it| it.groups().is_some()) {
-            let (summary, coordinator) = (replica.raft().summary(), replica.local_replica().group);
+        for replica in self.registry.all().iter().filter(|replica| replica.groups().is_some()) {
+            let summary = replica.raft().summary();
+            let coordinator = replica.local_replica().group;
             read(replica, |table| {
                 if summary.role == Role::Leader && is_current(table, summary.term) {
-                    let look = |name| self.look_at_group(coordinator, summary.term, table, name);
+                    let look = |name| self.describe_group(coordinator, summary.term, table, name);
                     found.extend(table.group_names().filter_map(look));
                 }
             });
@@ -229,43 +233,44 @@ impl Member {
         found
     }
 
-    fn look_at_group(
+    fn describe_group(
         &self,
         coordinator: GroupId,
         term: u64,
         table: &GroupTable,
         group: &GroupName,
     ) -> Option<LeaderClassicGroup> {
-        let meets = self.sessions.meet(coordinator, term, table, |desk, _| {
-            (Effects::default(), desk.join_rounds.state(group))
-        });
-        let is_there = table.offsets(group).is_some() || meets != JoinRoundState::Empty;
+        let round_state =
+            self.sessions.with_join_rounds(coordinator, term, table, |classic_state, _| {
+                (Effects::default(), classic_state.join_rounds.state(group))
+            });
+        let is_there = table.offsets(group).is_some() || round_state != JoinRoundState::Empty;
         let state = match table.consumer_group(group) {
             Some(consumer_group) if consumer_group.is_settled() => JoinRoundState::Stable,
             Some(_) => JoinRoundState::PreparingRebalance,
-            None => meets,
+            None => round_state,
         };
         let classic = table.classic(group).cloned();
         // The first members of a classic group are not in the table yet.
-        let group_type = table.group_type(group).filter(|_| meets == JoinRoundState::Empty);
+        let group_type = table.group_type(group).filter(|_| round_state == JoinRoundState::Empty);
         let group_type = group_type.unwrap_or(GroupType::Classic);
         is_there.then(|| LeaderClassicGroup { name: group.clone(), state, classic, group_type })
     }
 
-    /// Proposes what meetings decide, as long as the node runs.
+    /// Proposes the commands that join rounds queue, until the node stops.
     pub(in crate::member) async fn propose_for_join_rounds(self: Arc<Self>) {
-        let mut under_way = FuturesUnordered::new();
+        let mut in_flight = FuturesUnordered::new();
         loop {
             let proposals = std::mem::take(&mut *self.sessions.lock_proposals());
-            under_way.extend(proposals.into_iter().map(|proposal| self.propose_one(proposal)));
+            in_flight.extend(proposals.into_iter().map(|proposal| self.propose_one(proposal)));
             tokio::select! {
                 () = self.sessions.proposed.notified() => {}
-                Some(()) = under_way.next() => {}
+                Some(()) = in_flight.next() => {}
             }
         }
     }
 
-    /// Proposes a command until it is known what became of it, or another node leads.
+    /// Retries a proposal until its outcome is known or the leader's term ends.
     async fn propose_one(&self, proposal: Proposal) {
         let Proposal { coordinator, term, command } = proposal;
         let group = command.group().clone();
@@ -281,9 +286,19 @@ impl Member {
                 Ok((Applied::Group(outcome), _)) => {
                     self.warn_if_full(coordinator, &group, &outcome);
                     read(&replica, |table| {
-                        self.sessions.meet(coordinator, term, table, |desk, now_ms| {
-                            (desk.join_rounds.settle(table, &group, &outcome, now_ms), ())
-                        });
+                        self.sessions.with_join_rounds(
+                            coordinator,
+                            term,
+                            table,
+                            |classic_state, now_ms| {
+                                (
+                                    classic_state
+                                        .join_rounds
+                                        .settle(table, &group, &outcome, now_ms),
+                                    (),
+                                )
+                            },
+                        );
                     });
                     return;
                 }
@@ -293,7 +308,7 @@ impl Member {
                 }
                 Err(failure) => {
                     tracing::debug!(%coordinator, %group, %failure, "it is proposed again");
-                    tokio::time::sleep(limits::GROUPS_LOOK).await;
+                    tokio::time::sleep(limits::GROUPS_CHECK_INTERVAL).await;
                 }
             }
         }

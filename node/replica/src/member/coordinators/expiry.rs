@@ -1,7 +1,5 @@
-//! When a coordinator's leader proposes the expiry of unused groups, and what it logs about the
-//! size of its table. The rules of expiry are in `node_core::groups`.
-
-use std::sync::PoisonError;
+//! Decides when a coordinator's leader proposes to expire unused groups, and warns when its table
+//! is full. The rules of expiry are in `node_core::groups`.
 
 use node_core::features::FeatureLevel;
 use node_core::groups::{ExpireOffsets, GroupCommand, GroupOutcome, GroupTable};
@@ -43,12 +41,12 @@ impl Member {
         if metadata.level() < FeatureLevel::KAFKA_OFFSETS {
             return None;
         }
-        let is_due = self.sessions.with(replica.local_replica().group, term, |reign| {
-            let is_due = reign
+        let is_due = self.sessions.with(replica.local_replica().group, term, |term_state| {
+            let is_due = term_state
                 .expiry_checked
                 .is_none_or(|at| at.elapsed() >= limits::OFFSETS_EXPIRY_INTERVAL);
             if is_due {
-                reign.expiry_checked = Some(Instant::now());
+                term_state.expiry_checked = Some(Instant::now());
             }
             is_due
         });
@@ -62,8 +60,8 @@ impl Member {
             .then_some(GroupCommand::ExpireOffsets(expire))
     }
 
-    /// Warns of a refusal by a full table, at most once in [`limits::TABLE_FULL_LOG_INTERVAL`].
-    /// Most of Kafka's answers have no room for the reason.
+    /// Logs that a full table rejected a command, at most once in
+    /// [`limits::TABLE_FULL_LOG_INTERVAL`]. Most Kafka responses have no field for the reason.
     pub(super) fn warn_if_full(
         &self,
         coordinator: GroupId,
@@ -71,7 +69,7 @@ impl Member {
         outcome: &GroupOutcome,
     ) {
         let GroupOutcome::TableFull { limit_bytes } = outcome else { return };
-        let mut logged = self.sessions.full_logged.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.sessions.full_logged.lock();
         if logged.is_none_or(|at| at.elapsed() >= limits::TABLE_FULL_LOG_INTERVAL) {
             *logged = Some(Instant::now());
             tracing::warn!(

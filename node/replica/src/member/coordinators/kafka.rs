@@ -1,5 +1,5 @@
-//! Heartbeats of Kafka clients that follow the protocol of this cluster's own members (KIP-848).
-//! What a client left out, because it did not change, is filled in from the table.
+//! Heartbeats of KIP-848 consumers, which share the coordinator-side assignment of native members.
+//! Fields that a client omits because they are unchanged are filled in from the table.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,23 +16,23 @@ use node_core::time::EntryTime;
 use tokio::time::Instant;
 
 use super::patterns::PatternError;
-use super::sessions::{Judged, news_of, read};
+use super::sessions::{HeartbeatDecision, read, topic_update};
 use super::{CoordinatorError, Member, Replica};
 use node_runtime::limits;
 
-/// What a Kafka client says of itself; `None` for what is as before.
+/// A ConsumerGroupHeartbeat request. `None` in a field means unchanged.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KafkaHeartbeatRequest {
     pub group: GroupName,
     pub member: MemberId,
-    /// The last generation that it was told, as an epoch; 0 joins.
+    /// The member epoch: the last generation that the client received, or 0 to join.
     pub epoch: i32,
     pub instance: Option<InstanceId>,
     pub client: String,
     pub host: String,
     pub rebalance_ms: Option<u32>,
     pub topics: Option<BTreeSet<TopicName>>,
-    /// Chooses topics beside those; an empty one chooses none.
+    /// A regular expression for topics in addition to `topics`; an empty one matches none.
     pub pattern: Option<String>,
     pub assignor: Option<Assignor>,
     pub owned: Option<BTreeMap<TopicId, BTreeSet<u32>>>,
@@ -53,41 +53,41 @@ impl Member {
         self.sessions.patterns.matched(&self.metadata(), pattern)
     }
 
-    /// Hears a Kafka client, where this node leads the coordinator of its group.
+    /// Handles the heartbeat of a KIP-848 consumer on the leader of its coordinator.
     pub async fn check_kafka_heartbeat(
         &self,
-        says: &KafkaHeartbeatRequest,
+        request: &KafkaHeartbeatRequest,
         deadline: Instant,
     ) -> Result<GroupOutcome, CoordinatorError> {
-        let (replica, _) = self.leads(&says.group, false, deadline).await?;
+        let (replica, _) = self.confirmed_leader(&request.group, false, deadline).await?;
         let kept = read(&replica, |table| {
-            Some(says.known(table)?.kafka.as_ref()?.pattern.as_ref()?.text.clone())
+            Some(request.known(table)?.kafka.as_ref()?.pattern.as_ref()?.text.clone())
         });
-        let pattern = says.pattern.clone().or_else(|| kept.flatten());
+        let pattern = request.pattern.clone().or_else(|| kept.flatten());
         let pattern = pattern.filter(|pattern| !pattern.is_empty());
         let matched = pattern.and_then(|text| {
             let matched = self.topics_like(&text).ok()?;
             Some((text, matched))
         });
         let time = EntryTime::from_ms(self.node_ctx.clock.now_ms());
-        let session_ms = self.metadata().settings().group_session_timeout_ms(&says.group);
+        let session_ms = self.metadata().settings().group_session_timeout_ms(&request.group);
         let session_ms = session_ms.unwrap_or(limits::KAFKA_SESSION_MS);
         let session_ms = session_ms.clamp(*SESSION_MS.start(), *SESSION_MS.end());
-        let judge = |table: &GroupTable| {
-            let heartbeat = says.fill_in(table, matched.as_ref(), session_ms, time);
-            if let Some(late) = self.overtaken(&replica, table, &heartbeat) {
-                return Judged::Refused(late);
+        let decide = |table: &GroupTable| {
+            let heartbeat = request.fill_in(table, matched.as_ref(), session_ms, time);
+            if let Some(late) = self.fence_if_stale(&replica, table, &heartbeat) {
+                return HeartbeatDecision::Refused(late);
             }
-            Judged::of(table.check_kafka_heartbeat(&heartbeat), || {
-                let topics = news_of(&self.metadata(), &heartbeat.profile.topics);
+            HeartbeatDecision::of(table.check_kafka_heartbeat(&heartbeat), || {
+                let topics = topic_update(&self.metadata(), &heartbeat.profile.topics);
                 GroupCommand::KafkaHeartbeat(KafkaHeartbeat { topics, ..heartbeat.clone() })
             })
         };
-        self.hear_judged((&says.group, &says.member), judge, deadline).await
+        self.handle_heartbeat(&request.group, &request.member, decide, deadline).await
     }
 
-    /// Why nothing in a heartbeat may count, if the member has said later things already.
-    fn overtaken(
+    /// Fences a heartbeat that arrives after a newer one of the same member.
+    fn fence_if_stale(
         &self,
         replica: &Replica,
         table: &GroupTable,
@@ -98,25 +98,26 @@ impl Member {
         if !(joined..=found.generation).contains(generation) {
             return None;
         }
-        let (coordinator, term) = (replica.local_replica().group, replica.raft().summary().term);
+        let coordinator = replica.local_replica().group;
+        let term = replica.raft().summary().term;
         let now_ms = self.sessions.now_ms();
-        let follows = self.sessions.with(coordinator, term, |reign| {
-            reign.sessions.follows(group, joined, *generation, now_ms)
+        let follows = self.sessions.with(coordinator, term, |term_state| {
+            term_state.sessions.follows(group, joined, *generation, now_ms)
         });
         (!follows).then_some(GroupOutcome::MemberFenced { current: found.generation })
     }
 
-    /// The members of a group as the leader of its coordinator sees them; `None`: there is no such
-    /// group, or it is of another type.
+    /// A group's members on the leader of its coordinator; `None` if there is no such group, or it
+    /// is of another type.
     pub async fn leader_consumer_group(
         &self,
         group: &GroupName,
         deadline: Instant,
     ) -> Result<Option<LeaderConsumerGroup>, CoordinatorError> {
-        let (replica, _) = self.leads(group, false, deadline).await?;
+        let (replica, _) = self.confirmed_leader(group, false, deadline).await?;
         let coordinator = replica.local_replica().group;
         let found = read(&replica, |table| {
-            table.group_type(group).filter(|it| *it == GroupType::Consumer)?;
+            table.group_type(group).filter(|kind| *kind == GroupType::Consumer)?;
             let consumer_group = table.consumer_group(group).cloned().unwrap_or_default();
             let id = |topic: &TopicName| Some((topic.clone(), table.topics().get(topic)?.id));
             let topic_ids = consumer_group.seats().keys().filter_map(id).collect();
@@ -127,8 +128,8 @@ impl Member {
 }
 
 impl KafkaHeartbeatRequest {
-    /// Checks what the log can hold. A real client is within these limits unless it names more
-    /// topics than a member may have.
+    /// Checks the size limits of a log entry. A real client stays within them unless it subscribes
+    /// to too many topics.
     pub fn check(&self) -> Result<(), InvalidHeartbeat> {
         let count = self.topics.as_ref().map_or(0, BTreeSet::len);
         if count > SUBSCRIPTION_TOPICS_MAX {
@@ -147,7 +148,7 @@ impl KafkaHeartbeatRequest {
         Some(table.consumer_group(&self.group)?.member(&self.member)?.1)
     }
 
-    /// The whole heartbeat, but for the news of topics.
+    /// Builds the complete heartbeat, except for its topic update.
     fn fill_in(
         &self,
         table: &GroupTable,
@@ -158,13 +159,14 @@ impl KafkaHeartbeatRequest {
         let known = self.known(table);
         let current = known.map_or(Generation(0), |member| member.generation);
         let generation = generation_of(self.epoch, current);
-        // Who joins says all of it.
+        // A joining member sends every field.
         let known = known.filter(|_| generation != Generation(0));
         let before = known.map(|member| &member.profile);
         let pattern = known.and_then(|member| member.kafka.as_ref()?.pattern.as_ref());
         let (topics, pattern) = self.subscription(before, pattern, matched, generation == current);
         let rebalance_ms = before.map(|before| before.rebalance_ms);
-        // A changed setting waits for a current heartbeat: news in a late one would fence it.
+        // Apply a changed session timeout only with a current heartbeat: a change in a late one
+        // would fence the member.
         let late = before.filter(|_| generation != current);
         let profile = MemberProfile {
             instance: self.instance.clone().or_else(|| before?.instance.clone()),
@@ -191,9 +193,9 @@ impl KafkaHeartbeatRequest {
         }
     }
 
-    /// What it subscribes to. The topics that match a pattern change without a word of the member;
-    /// they are looked at anew only when it knows how things stand, so that it never seems to have
-    /// said what it did not.
+    /// Computes the member's subscription. The topics that match a pattern change without a request
+    /// from the member. They are re-evaluated only for a current heartbeat or a changed pattern, so
+    /// that a late heartbeat never appears to carry a change.
     fn subscription(
         &self,
         before: Option<&MemberProfile>,
@@ -213,7 +215,7 @@ impl KafkaHeartbeatRequest {
         let as_before = pattern == Some(&now);
         let matched = matched.filter(|(text, _)| *text == now.text && (is_current || !as_before));
         let all = matched.map(|(_, matched)| now.named.union(matched).cloned().collect());
-        // Together with those it names they may be more than a member can have.
+        // Matched and named topics together may exceed a member's limit.
         let all = all.filter(|all: &BTreeSet<_>| all.len() <= SUBSCRIPTION_TOPICS_MAX);
         let topics = match all {
             Some(all) => all,
@@ -224,7 +226,7 @@ impl KafkaHeartbeatRequest {
     }
 }
 
-/// Partitions by the names of their topics, as far as the group shares them.
+/// Converts topic ids to names, keeping only the topics that the group assigns.
 fn by_name(
     table: &GroupTable,
     group: &GroupName,
@@ -241,8 +243,8 @@ fn by_name(
     owned.collect()
 }
 
-/// Who commits, by the epoch that a Kafka client says; `None`: the group has no members of this
-/// kind.
+/// The committer for a Kafka client's member epoch; `None` if the group has no coordinator-assigned
+/// members.
 pub(super) fn committer(
     table: &GroupTable,
     group: &GroupName,

@@ -1,24 +1,25 @@
-//! Topics that match a Kafka client's regular expression. Members say theirs with few heartbeats,
-//! and every heartbeat must know which topics there are by now, so the answers are kept until the
-//! metadata changes.
+//! Finds the topics that match a Kafka client's regular expression. A member rarely sends its
+//! pattern, but every heartbeat needs the current matches, so they are cached until the metadata
+//! changes.
 //!
-//! The cost is bounded: the engine's time grows with the length of the names alone, and the size of
-//! a compiled expression is limited.
+//! The cost is bounded: matching takes time linear in the length of the names, and the size of a
+//! compiled expression is limited.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use node_core::access::AUDIT_ID;
 use node_core::ids::TopicName;
 use node_core::limits::{SUBSCRIPTION_TOPICS_MAX, TOPIC_PATTERN_BYTES_MAX};
 use node_core::metadata::MetadataState;
 use node_core::position::RaftPosition;
+use parking_lot::Mutex;
 use regex::bytes::{Regex, RegexBuilder};
 
 use node_runtime::env::in_place;
 use node_runtime::limits;
 
-/// Why a pattern chooses nothing.
+/// Why a pattern is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PatternError {
     #[error("{0}")]
@@ -29,20 +30,27 @@ pub enum PatternError {
 
 type Matched = Result<Arc<BTreeSet<TopicName>>, PatternError>;
 
-/// What patterns match, by the metadata as of one entry.
+/// A cache of each pattern's matches, valid for one version of the metadata.
 #[derive(Debug, Default)]
-pub(super) struct Patterns(Mutex<(Option<RaftPosition>, BTreeMap<String, Matched>)>);
+pub(super) struct Patterns(Mutex<CachedMatches>);
+
+#[derive(Debug, Default)]
+struct CachedMatches {
+    applied: Option<RaftPosition>,
+    by_pattern: BTreeMap<String, Matched>,
+}
 
 impl Patterns {
     /// The topics whose whole names match.
     pub(super) fn matched(&self, metadata: &MetadataState, pattern: &str) -> Matched {
-        let known = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
         {
-            let mut known = known();
-            if known.0 != metadata.applied() || known.1.len() >= limits::TOPIC_PATTERNS_KEPT_MAX {
-                *known = (metadata.applied(), BTreeMap::new());
+            let mut known = self.0.lock();
+            if known.applied != metadata.applied()
+                || known.by_pattern.len() >= limits::TOPIC_PATTERNS_KEPT_MAX
+            {
+                *known = CachedMatches { applied: metadata.applied(), by_pattern: BTreeMap::new() };
             }
-            if let Some(matched) = known.1.get(pattern) {
+            if let Some(matched) = known.by_pattern.get(pattern) {
                 return matched.clone();
             }
         }
@@ -51,9 +59,9 @@ impl Patterns {
         if let Err(refused) = &matched {
             tracing::warn!(pattern, %refused, "members with this pattern get no other topics");
         }
-        let mut known = known();
-        if known.0 == metadata.applied() {
-            known.1.insert(pattern.to_owned(), matched.clone());
+        let mut known = self.0.lock();
+        if known.applied == metadata.applied() {
+            known.by_pattern.insert(pattern.to_owned(), matched.clone());
         }
         matched
     }
@@ -63,9 +71,10 @@ fn find<'a>(topics: impl Iterator<Item = &'a TopicName>, pattern: &str) -> Match
     let regex = compile(pattern).map_err(PatternError::Invalid)?;
     let topics = topics.filter(|topic| regex.is_match(topic.as_str().as_bytes()));
     let matched: BTreeSet<TopicName> = topics.cloned().collect();
-    match matched.len() > SUBSCRIPTION_TOPICS_MAX {
-        true => Err(PatternError::TooMany { count: matched.len() }),
-        false => Ok(Arc::new(matched)),
+    if matched.len() > SUBSCRIPTION_TOPICS_MAX {
+        Err(PatternError::TooMany { count: matched.len() })
+    } else {
+        Ok(Arc::new(matched))
     }
 }
 
@@ -75,12 +84,12 @@ fn compile(pattern: &str) -> Result<Regex, String> {
         return Err(format!("it has {bytes} bytes, more than {TOPIC_PATTERN_BYTES_MAX}"));
     }
     let build = |pattern: &str| {
-        // Names of topics are ASCII, so classes need not know all of Unicode.
+        // Topic names are ASCII, so character classes need no Unicode tables.
         let mut builder = RegexBuilder::new(pattern);
         builder.unicode(false).size_limit(limits::TOPIC_PATTERN_COMPILED_BYTES_MAX);
         builder.build().map_err(|error| error.to_string())
     };
-    // By itself first: brackets that are not its own must not find theirs in what is put around.
+    // Compile it alone first: unbalanced parentheses must not pair with those added below.
     build(pattern)?;
     build(&format!(r"\A(?:{pattern})\z"))
 }
@@ -107,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_expression_or_would_cost_too_much_is_refused() {
+    fn an_invalid_or_too_expensive_pattern_is_rejected() {
         let long = "a".repeat(TOPIC_PATTERN_BYTES_MAX + 1);
         for pattern in ["orders(", "a)|(?:b", r"(a)\1", "a{1000}{1000}", &long] {
             assert!(matches!(matches(pattern), Err(PatternError::Invalid(_))), "{pattern}");

@@ -1,10 +1,10 @@
-//! Topics that were deleted and made again under their names: what groups had committed in the
-//! first must not be where they begin in the second. Pure.
+//! Detects topics that were deleted and recreated under the same name, so that consumers of the new
+//! topic do not resume from the old one's offsets. Pure.
 //!
-//! Group offsets name a topic, not its id, so a name that is there again before anybody looked
-//! shows nothing. Each node therefore remembers the ids that it has seen; where one changed, what
-//! was committed until then is stale, until it is gone from the table. Every replica remembers,
-//! since any of them may lead when it is to be forgotten; a node that was not running can't.
+//! Committed offsets refer to a topic by name, so the table alone cannot show a quick recreation.
+//! Each node therefore remembers the topic ids that it has seen. When an id changes, the offsets
+//! committed until then are stale until they are deleted from the table. Every replica tracks this,
+//! since any of them may become the leader; a node that was down misses the change.
 
 use std::collections::BTreeMap;
 
@@ -14,19 +14,19 @@ use node_core::metadata::MetadataState;
 use node_core::position::RaftPosition;
 use node_core::time::EntryTime;
 
-/// What a node remembers of topics' ids.
+/// The topic ids that this node has seen, and the offsets that are stale.
 #[derive(Debug, Default)]
 pub(in crate::member) struct Recreated {
     ids: BTreeMap<TopicName, TopicId>,
-    /// The last entry of the metadata that `ids` are from.
+    /// The metadata position that `ids` reflects.
     noted: Option<RaftPosition>,
-    /// The newest commit that is of an earlier topic, by coordinator and topic.
+    /// The time of the newest commit to the deleted topic, by coordinator and topic name.
     stale: BTreeMap<(GroupId, TopicName), EntryTime>,
 }
 
 impl Recreated {
-    /// Takes note of the topics there are. `newest` answers each coordinator whose table has
-    /// offsets of a topic, with the time of the newest.
+    /// Records the current topic ids. `newest` returns each coordinator that has offsets of a
+    /// topic, with the time of its newest commit.
     pub(super) fn note(
         &mut self,
         metadata: &MetadataState,
@@ -42,13 +42,12 @@ impl Recreated {
                 self.stale.insert((coordinator, name.clone()), time);
             }
         }
-        // A deleted name is remembered for as long as there is something that could be taken for
-        // its successor's.
+        // Remember a deleted topic while it has offsets that its successor could inherit.
         let known = |name: &TopicName| metadata.topics().contains_key(name);
         self.ids.retain(|name, _| known(name) || !newest(name).is_empty());
     }
 
-    pub(super) fn has_noted(&self, metadata: &MetadataState) -> bool {
+    pub(super) fn is_up_to_date(&self, metadata: &MetadataState) -> bool {
         self.noted == metadata.applied()
     }
 
@@ -105,7 +104,8 @@ mod tests {
             address: "127.0.0.1:1".parse().expect("an address"),
             version: "0.1.0".parse().expect("a version"),
         };
-        let (cluster_id, members) = (ClusterId(Uuid::from_u128(7)), vec![node]);
+        let cluster_id = ClusterId(Uuid::from_u128(7));
+        let members = vec![node];
         let bootstrap = Bootstrap { cluster_id, members, coordinators: 1 };
         apply(&mut metadata, &MetadataCommand::Bootstrap(bootstrap));
         metadata
@@ -163,8 +163,9 @@ mod tests {
     }
 
     #[test]
-    fn offsets_of_a_topic_made_again_between_two_looks_are_stale_until_they_are_gone() {
-        let (mut metadata, mut table) = (cluster(), GroupTable::default());
+    fn offsets_of_a_topic_recreated_between_two_checks_are_stale_until_deleted() {
+        let mut metadata = cluster();
+        let mut table = GroupTable::default();
         let mut recreated = Recreated::default();
         make(&mut metadata, 1);
         commit(&mut table, 100);
@@ -187,7 +188,8 @@ mod tests {
 
     #[test]
     fn a_name_that_was_gone_in_between_is_not_taken_for_the_same_topic() {
-        let (mut metadata, mut table) = (cluster(), GroupTable::default());
+        let mut metadata = cluster();
+        let mut table = GroupTable::default();
         let mut recreated = Recreated::default();
         make(&mut metadata, 1);
         commit(&mut table, 100);
@@ -198,7 +200,7 @@ mod tests {
         note(&mut recreated, &metadata, &table);
         assert_eq!(recreated.stale_in(COORDINATOR, &table), [name()]);
 
-        // Once nothing is left of it, nothing is remembered.
+        // The topic id is dropped once no offsets are left.
         change(&mut table, &GroupCommand::ForgetTopic { topic: name() });
         delete(&mut metadata, 2);
         note(&mut recreated, &metadata, &table);

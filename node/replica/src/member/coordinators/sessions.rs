@@ -1,14 +1,14 @@
-//! Members of groups, where this node leads their coordinator: hearing them, ending the sessions of
-//! those that are silent, and telling the table of topics.
+//! Group members' sessions on their coordinator's leader: handles heartbeats, expires silent
+//! members, and proposes topic changes to the table.
 //!
-//! A heartbeat that changes nothing is answered from the applied table and is in no log. That is
-//! right as long as this node leads, so its leadership is confirmed by a majority at least once in
-//! [`limits::GROUPS_LEAD_CONFIRMED`]; a leader that was deposed since can only tell a member what
-//! was true a moment ago, and commits are checked in apply.
+//! A heartbeat that changes nothing is served from the applied table without a log entry. That is
+//! correct only on the leader, so a majority confirms the leadership at least once in
+//! [`limits::GROUPS_LEAD_CONFIRMED`]. A leader deposed since can only return a slightly stale
+//! assignment, and offset commits are checked again when they are applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -23,52 +23,55 @@ use node_core::limits::TOPIC_UPDATES_MAX;
 use node_core::metadata::MetadataState;
 use node_core::position::RaftPosition;
 use node_core::time::EntryTime;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
 use super::CoordinatorError;
-use super::classic::{ClassicDesk, Proposal, is_current};
+use super::classic::{ClassicCoordinator, Proposal, is_current};
 use super::patterns::Patterns;
 use crate::member::{Member, Replica};
 use node_raft::{Applied, RaftGroupError, Role};
 use node_runtime::limits;
 
-/// What this node remembers of the members of each coordinator it leads.
+/// The in-memory session state of each coordinator that this node leads.
 pub struct GroupSessions {
     opened: Instant,
-    reigns: Mutex<BTreeMap<GroupId, Reign>>,
-    /// What classic groups want; at most one command for each.
+    terms: Mutex<BTreeMap<GroupId, LeaderTerm>>,
+    /// Commands queued by join rounds; at most one for each classic group.
     proposals: Mutex<Vec<Proposal>>,
     pub(super) patterns: Patterns,
-    /// There are proposals.
+    /// Signalled when a proposal is queued.
     pub(super) proposed: Notify,
     /// When this node last warned of a full table.
     pub(super) full_logged: Mutex<Option<Instant>>,
 }
 
-/// One time of leading a coordinator.
-pub(super) struct Reign {
+/// A coordinator's in-memory state for one leader term.
+pub(super) struct LeaderTerm {
     term: u64,
-    /// A majority agreed that this node leads, at this time or later.
+    /// A majority confirmed this node's leadership at this time or later.
     confirmed: Option<Instant>,
     pub(super) sessions: Sessions,
-    /// Made when it is first needed.
-    pub(super) classic: Option<ClassicDesk>,
+    /// Created on first use.
+    pub(super) classic: Option<ClassicCoordinator>,
     /// When the table was last scanned for groups that expire.
     pub(super) expiry_checked: Option<Instant>,
-    /// The table and the metadata, by what each had applied, when the table knew of all topics.
+    /// The applied positions of the table and the metadata when the table's topics were last found
+    /// up to date.
     topics_known: Option<(Option<RaftPosition>, Option<RaftPosition>)>,
 }
 
-/// What a heartbeat means to a table.
-pub(super) enum Judged {
+/// The result of checking a heartbeat against the table: rejected, unchanged, or a command to
+/// propose.
+pub(super) enum HeartbeatDecision {
     Refused(GroupOutcome),
     AsBefore { joined: Generation, generation: Generation },
     Changes(Box<GroupCommand>),
 }
 
-impl Judged {
-    /// `command` is what carries out a change.
+impl HeartbeatDecision {
+    /// Calls `command` only if the heartbeat changes the table.
     pub(super) fn of(
         heartbeat_result: HeartbeatResult,
         command: impl FnOnce() -> GroupCommand,
@@ -83,14 +86,14 @@ impl Judged {
     }
 }
 
-/// What a member of a group should have, as applied here.
+/// A member's assignment, according to this replica's table.
 pub struct Assignment {
     pub generation: Generation,
-    /// What it should have.
+    /// The partitions that the member should own.
     pub assigned: TopicPartitions,
-    /// It has more to give up, or will get more when others have given it up.
+    /// The member must still revoke partitions, or waits for others to revoke theirs.
     pub moves: bool,
-    /// Identities of the topics in `assigned`.
+    /// The ids of the topics in `assigned`.
     pub topic_ids: BTreeMap<TopicName, TopicId>,
 }
 
@@ -98,7 +101,7 @@ impl GroupSessions {
     pub(crate) fn new() -> Self {
         Self {
             opened: Instant::now(),
-            reigns: Mutex::default(),
+            terms: Mutex::default(),
             proposals: Mutex::default(),
             patterns: Patterns::default(),
             proposed: Notify::new(),
@@ -110,40 +113,41 @@ impl GroupSessions {
         u64::try_from(self.opened.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Does `act` with what is remembered of this reign. Of an earlier one all is forgotten, and
-    /// whoever comes late from it changes nothing.
+    /// Runs `act` on the state of `term`. A newer term replaces the stored state; a late caller
+    /// from an older term gets a temporary state and changes nothing.
     pub(super) fn with<R>(
         &self,
         coordinator: GroupId,
         term: u64,
-        act: impl FnOnce(&mut Reign) -> R,
+        act: impl FnOnce(&mut LeaderTerm) -> R,
     ) -> R {
-        let mut reigns = self.lock();
-        let reign = reigns.entry(coordinator).or_insert_with(|| Reign::new(term));
-        if reign.term > term {
-            return act(&mut Reign::new(term));
+        let mut terms = self.lock();
+        let term_state = terms.entry(coordinator).or_insert_with(|| LeaderTerm::new(term));
+        if term_state.term > term {
+            return act(&mut LeaderTerm::new(term));
         }
-        if reign.term < term {
-            *reign = Reign::new(term);
+        if term_state.term < term {
+            *term_state = LeaderTerm::new(term);
         }
-        act(reign)
+        act(term_state)
     }
 
-    /// Forgets what is over. Whoever waits for other members is told to ask elsewhere.
-    fn forget_ended(&self, term_led: impl Fn(GroupId) -> Option<u64>) {
-        self.lock().retain(|coordinator, reign| term_led(*coordinator) == Some(reign.term));
+    /// Drops the state of ended terms, which fails their waiting requests with `NotLeader`.
+    fn drop_ended_terms(&self, term_led: impl Fn(GroupId) -> Option<u64>) {
+        self.lock()
+            .retain(|coordinator, term_state| term_led(*coordinator) == Some(term_state.term));
     }
 
     pub(super) fn lock_proposals(&self) -> MutexGuard<'_, Vec<Proposal>> {
-        self.proposals.lock().unwrap_or_else(PoisonError::into_inner)
+        self.proposals.lock()
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, Reign>> {
-        self.reigns.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, LeaderTerm>> {
+        self.terms.lock()
     }
 }
 
-impl Reign {
+impl LeaderTerm {
     fn new(term: u64) -> Self {
         Self {
             term,
@@ -157,57 +161,58 @@ impl Reign {
 }
 
 impl Member {
-    /// Hears a member of a group, where this node leads its coordinator. What the heartbeat says
-    /// of topics is filled in here.
+    /// Handles a native member's heartbeat on the leader of its coordinator, and fills in its topic
+    /// update from the metadata.
     pub async fn hear_member(
         &self,
         heartbeat: Heartbeat,
         deadline: Instant,
     ) -> Result<GroupOutcome, CoordinatorError> {
-        let judge = |table: &GroupTable| {
-            Judged::of(table.hear(&heartbeat), || {
-                let topics = news_of(&self.metadata(), &heartbeat.profile.topics);
+        let decide = |table: &GroupTable| {
+            HeartbeatDecision::of(table.hear(&heartbeat), || {
+                let topics = topic_update(&self.metadata(), &heartbeat.profile.topics);
                 GroupCommand::Heartbeat(Heartbeat { topics, ..heartbeat.clone() })
             })
         };
-        self.hear_judged((&heartbeat.group, &heartbeat.member), judge, deadline).await
+        self.handle_heartbeat(&heartbeat.group, &heartbeat.member, decide, deadline).await
     }
 
-    /// Hears a member whose heartbeat means to the table what `judge` says.
-    pub(super) async fn hear_judged(
+    /// Handles a heartbeat of either protocol; `decide` checks it against the table.
+    pub(super) async fn handle_heartbeat(
         &self,
-        (group, member): (&GroupName, &MemberId),
-        judge: impl Fn(&GroupTable) -> Judged + Send,
+        group: &GroupName,
+        member: &MemberId,
+        decide: impl Fn(&GroupTable) -> HeartbeatDecision + Send,
         deadline: Instant,
     ) -> Result<GroupOutcome, CoordinatorError> {
-        let (replica, mut term) = self.leads(group, false, deadline).await?;
-        let unknown = Judged::Refused(GroupOutcome::UnknownGroup);
-        let mut judged = read(&replica, &judge).unwrap_or(unknown);
-        if matches!(judged, Judged::Refused(_)) {
-            // A leader that was deposed may not know a member that joined since.
-            term = self.leads(group, true, deadline).await?.1;
-            judged = read(&replica, &judge).unwrap_or(judged);
+        let (replica, mut term) = self.confirmed_leader(group, false, deadline).await?;
+        let unknown = HeartbeatDecision::Refused(GroupOutcome::UnknownGroup);
+        let mut decision = read(&replica, &decide).unwrap_or(unknown);
+        if matches!(decision, HeartbeatDecision::Refused(_)) {
+            // Confirm leadership before rejecting: a deposed leader may not know a newer member.
+            term = self.confirmed_leader(group, true, deadline).await?.1;
+            decision = read(&replica, &decide).unwrap_or(decision);
         }
-        let (joined, outcome) = match judged {
-            Judged::Refused(outcome) => return Ok(outcome),
-            Judged::AsBefore { joined, generation } => {
+        let (joined, outcome) = match decision {
+            HeartbeatDecision::Refused(outcome) => return Ok(outcome),
+            HeartbeatDecision::AsBefore { joined, generation } => {
                 (Some(joined), GroupOutcome::Heard { generation })
             }
-            Judged::Changes(command) => {
+            HeartbeatDecision::Changes(command) => {
                 let outcome = self.execute_on(group, *command, deadline).await?;
                 (joined_in(&replica, group, member), outcome)
             }
         };
         if let Some(joined) = joined {
             let now_ms = self.sessions.now_ms();
-            self.sessions.with(replica.local_replica().group, term, |reign| {
-                reign.sessions.heard(group, joined, now_ms);
+            self.sessions.with(replica.local_replica().group, term, |term_state| {
+                term_state.sessions.heard(group, joined, now_ms);
             });
         }
         Ok(outcome)
     }
 
-    /// Has a member leave its group.
+    /// Removes a member from its group.
     pub async fn leave_group(
         &self,
         leave: LeaveGroup,
@@ -217,14 +222,14 @@ impl Member {
         self.execute_on(&group, GroupCommand::Leave(leave), deadline).await
     }
 
-    /// What a member of a group has whose coordinator this node leads, or why it is no member.
+    /// A member's assignment on the leader of its coordinator, or why it is not a member.
     pub fn node_state(
         &self,
         group: &GroupName,
         (member, instance): (&MemberId, Option<&InstanceId>),
     ) -> Result<Result<Assignment, GroupOutcome>, CoordinatorError> {
         let replica = self.led_coordinator(group)?.0;
-        let node_state = read(&replica, |table| {
+        let assignment = read(&replica, |table| {
             let removed = || table.why_removed(group, instance);
             let consumer_group = table.consumer_group(group).ok_or_else(removed)?;
             let (joined, found) = consumer_group.member(member).ok_or_else(removed)?;
@@ -235,10 +240,10 @@ impl Member {
             let topic_ids = assigned.keys().filter_map(id).collect();
             Ok(Assignment { generation: found.generation, assigned, moves, topic_ids })
         });
-        node_state.ok_or(CoordinatorError::NotHere { coordinator: replica.local_replica().group })
+        assignment.ok_or(CoordinatorError::NotHere { coordinator: replica.local_replica().group })
     }
 
-    /// Tells of each change of the members of a coordinator's groups.
+    /// Subscribes to generation changes of all groups on the coordinator of `group`.
     pub fn group_changes(
         &self,
         group: &GroupName,
@@ -248,8 +253,7 @@ impl Member {
         replica.group_changes().ok_or(CoordinatorError::NotHere { coordinator })
     }
 
-    /// Waits for the next change that `changes` tell of, at most until `until`, and no longer than
-    /// this node leads the coordinator.
+    /// Waits for the next change on `changes`, until `until` or the loss of leadership.
     pub async fn group_changed(
         &self,
         group: &GroupName,
@@ -280,9 +284,9 @@ impl Member {
         Err(RaftGroupError::NotLeader { leader: replica.raft().status().leader }.into())
     }
 
-    /// The replica of a group's coordinator, and its term, if this node leads it by the word of a
-    /// majority: a word asked for now, or one that is not old.
-    pub(super) async fn leads(
+    /// The replica and term of a group's coordinator, if a majority has recently confirmed that
+    /// this node leads it. With `now`, a new confirmation is required.
+    pub(super) async fn confirmed_leader(
         &self,
         group: &GroupName,
         now: bool,
@@ -290,86 +294,97 @@ impl Member {
     ) -> Result<(Arc<Replica>, u64), CoordinatorError> {
         let (replica, term) = self.led_coordinator(group)?;
         let coordinator = replica.local_replica().group;
-        let confirmed = self.sessions.with(coordinator, term, |reign| reign.confirmed);
+        let confirmed = self.sessions.with(coordinator, term, |term_state| term_state.confirmed);
         let fresh = confirmed.is_some_and(|at| at.elapsed() < limits::GROUPS_LEAD_CONFIRMED);
         if now || !fresh {
-            let asked = Instant::now();
+            let requested_at = Instant::now();
             self.linearizer.linearize(replica.raft(), deadline).await?;
-            // Deposed meanwhile, it was another node that answered.
+            // If this node was deposed meanwhile, the read index came from another leader.
             if self.led_coordinator(group)?.1 != term {
                 return Err(RaftGroupError::NotLeader { leader: None }.into());
             }
-            self.sessions.with(coordinator, term, |reign| reign.confirmed = Some(asked));
+            self.sessions
+                .with(coordinator, term, |term_state| term_state.confirmed = Some(requested_at));
         }
         Ok((replica, term))
     }
 
-    /// Ends sessions and tells of topics, as long as the node runs.
-    pub(in crate::member) async fn tend_groups(self: Arc<Self>) {
+    /// Expires sessions and proposes topic updates, until the node stops.
+    pub(in crate::member) async fn maintain_groups(self: Arc<Self>) {
         let term_led = |coordinator| {
             let summary = self.registry.replica(coordinator)?.raft().summary();
             (summary.role == Role::Leader).then_some(summary.term)
         };
-        // One that has lost its majority holds up no other.
-        let (mut tended, mut under_way) = (FuturesUnordered::new(), BTreeSet::new());
+        // Run coordinators concurrently, so that one without a majority delays no other.
+        let mut maintained = FuturesUnordered::new();
+        let mut in_flight = BTreeSet::new();
         loop {
-            self.sessions.forget_ended(term_led);
-            for replica in self.registry.all().iter().filter(|it| it.groups().is_some()) {
-                let (summary, coordinator) =
-                    (replica.raft().summary(), replica.local_replica().group);
+            self.sessions.drop_ended_terms(term_led);
+            for replica in self.registry.all().iter().filter(|replica| replica.groups().is_some()) {
+                let summary = replica.raft().summary();
+                let coordinator = replica.local_replica().group;
                 if summary.role != Role::Leader || !summary.committed_in_term {
                     continue;
                 }
-                self.look_at_join_rounds(replica, summary.term);
-                if under_way.insert(coordinator) {
-                    let (replica, member) = (Arc::clone(replica), &self);
-                    tended.push(async move {
-                        member.tend_coordinator(&replica, summary.term).await;
+                self.tick_join_rounds(replica, summary.term);
+                if in_flight.insert(coordinator) {
+                    let replica = Arc::clone(replica);
+                    let member = &self;
+                    maintained.push(async move {
+                        member.maintain_coordinator(&replica, summary.term).await;
                         coordinator
                     });
                 }
             }
-            let mut next = pin!(sleep(limits::GROUPS_LOOK));
+            let mut next = pin!(sleep(limits::GROUPS_CHECK_INTERVAL));
             loop {
                 tokio::select! {
-                    Some(ended) = tended.next() => under_way.remove(&ended),
+                    Some(ended) = maintained.next() => in_flight.remove(&ended),
                     () = &mut next => break,
                 };
             }
         }
     }
 
-    /// Lets time pass for classic groups.
-    fn look_at_join_rounds(&self, replica: &Replica, term: u64) {
+    /// Advances the timers of the classic groups' join rounds.
+    fn tick_join_rounds(&self, replica: &Replica, term: u64) {
         read(replica, |table| {
             if is_current(table, term) {
                 let coordinator = replica.local_replica().group;
-                self.sessions.meet(coordinator, term, table, |desk, now_ms| {
-                    (desk.join_rounds.look(now_ms), ())
-                });
+                self.sessions.with_join_rounds(
+                    coordinator,
+                    term,
+                    table,
+                    |classic_state, now_ms| (classic_state.join_rounds.look(now_ms), ()),
+                );
             }
         });
     }
 
-    async fn tend_coordinator(&self, replica: &Replica, term: u64) {
+    async fn maintain_coordinator(&self, replica: &Replica, term: u64) {
         let coordinator = replica.local_replica().group;
         let time = EntryTime::from_ms(self.node_ctx.clock.now_ms());
         let due = read(replica, |table| {
             let now_ms = self.sessions.now_ms();
-            self.sessions.with(coordinator, term, |reign| reign.sessions.look(table, now_ms))
+            self.sessions
+                .with(coordinator, term, |term_state| term_state.sessions.look(table, now_ms))
         });
         let expired = due.into_iter().flatten().map(|(group, members)| {
             tracing::info!(%group, count = members.len(), "members of a group are expired");
             GroupCommand::Expire(ExpireMembers { group, members, time })
         });
-        let news = read(replica, |table| self.news_of_topics(coordinator, term, table)).flatten();
+        let update =
+            read(replica, |table| self.due_topic_update(coordinator, term, table)).flatten();
         let keeps_offsets = self.metadata().level() >= FeatureLevel::TOPICS_GROW;
-        let news = news.map(|news| match keeps_offsets {
-            true => GroupCommand::TopicsRead { news, time },
-            false => GroupCommand::TopicsChanged { news, time },
+        let update = update.map(|update| {
+            if keeps_offsets {
+                GroupCommand::TopicsRead { news: update, time }
+            } else {
+                GroupCommand::TopicsChanged { news: update, time }
+            }
         });
         let deadline = Instant::now() + limits::PROPOSAL_MAX;
-        let commands = expired.chain(news).chain(self.due_expiry(replica, term, time));
+        let commands = expired.chain(update).chain(self.due_expiry(replica, term, time));
         let commands: Vec<_> = commands.map(|command| command.encode()).collect();
         let proposals = commands.into_iter().map(|command| async {
             replica.activity().touch();
@@ -388,9 +403,9 @@ impl Member {
         }
     }
 
-    /// What a coordinator's table should be told of the topics its groups use. Where neither it nor
-    /// the metadata has changed since there was nothing to tell, nobody is looked at.
-    fn news_of_topics(
+    /// The topic changes to propose to a coordinator's table. Skips the scan if neither the table
+    /// nor the metadata has changed since a scan found nothing.
+    fn due_topic_update(
         &self,
         coordinator: GroupId,
         term: u64,
@@ -398,20 +413,21 @@ impl Member {
     ) -> Option<TopicUpdate> {
         let metadata = self.metadata();
         let applied = (table.applied(), metadata.applied());
-        let known = self.sessions.with(coordinator, term, |reign| reign.topics_known);
+        let known = self.sessions.with(coordinator, term, |term_state| term_state.topics_known);
         if known == Some(applied) {
             return None;
         }
-        let news = news_for(table, &metadata);
-        if news.is_none() {
-            self.sessions.with(coordinator, term, |reign| reign.topics_known = Some(applied));
+        let update = pending_topic_update(table, &metadata);
+        if update.is_none() {
+            self.sessions
+                .with(coordinator, term, |term_state| term_state.topics_known = Some(applied));
         }
-        news
+        update
     }
 }
 
-pub(super) fn read<R>(replica: &Replica, look: impl FnOnce(&GroupTable) -> R) -> Option<R> {
-    Some(look(&replica.groups()?.read()))
+pub(super) fn read<R>(replica: &Replica, inspect: impl FnOnce(&GroupTable) -> R) -> Option<R> {
+    Some(inspect(&replica.groups()?.read()))
 }
 
 fn joined_in(replica: &Replica, group: &GroupName, member: &MemberId) -> Option<Generation> {
@@ -419,8 +435,8 @@ fn joined_in(replica: &Replica, group: &GroupName, member: &MemberId) -> Option<
     read(replica, joined).flatten()
 }
 
-/// What the metadata says of topics.
-pub(super) fn news_of<'a>(
+/// The ids and partition counts of `topics` in the metadata.
+pub(super) fn topic_update<'a>(
     metadata: &MetadataState,
     topics: impl IntoIterator<Item = &'a TopicName>,
 ) -> TopicUpdate {
@@ -435,8 +451,8 @@ pub(super) fn news_of<'a>(
     }
 }
 
-/// What the table should be told of the topics its groups use; `None`: it knows.
-fn news_for(table: &GroupTable, metadata: &MetadataState) -> Option<TopicUpdate> {
+/// The changes to the topics that the table's groups use; `None` if it is up to date.
+fn pending_topic_update(table: &GroupTable, metadata: &MetadataState) -> Option<TopicUpdate> {
     if metadata.applied().is_none_or(|applied| applied.index < table.metadata_index()) {
         return None;
     }
@@ -447,11 +463,11 @@ fn news_for(table: &GroupTable, metadata: &MetadataState) -> Option<TopicUpdate>
     if metadata.level() >= FeatureLevel::TOPICS_GROW && table.has_room() {
         used.extend(table.topics_with_offsets());
     }
-    let mut news = news_of(metadata, used);
-    news.topics.retain(|topic, fact| table.topics().get(topic) != fact.as_ref());
-    // The rest comes with the next look.
-    while news.topics.len() > TOPIC_UPDATES_MAX {
-        news.topics.pop_last();
+    let mut update = topic_update(metadata, used);
+    update.topics.retain(|topic, fact| table.topics().get(topic) != fact.as_ref());
+    // The next check sends the rest.
+    while update.topics.len() > TOPIC_UPDATES_MAX {
+        update.topics.pop_last();
     }
-    (!news.topics.is_empty()).then_some(news)
+    (!update.topics.is_empty()).then_some(update)
 }

@@ -1,14 +1,14 @@
-//! Bugs of the zoo: an append is answered with what the leader expects, not with what was applied.
+//! Planted bugs: an append returns the leader's prediction instead of the applied result.
 
 use node_core::partition::{AppendBatch, BatchOutcome};
 use node_core::zoo::{self, Bug};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use super::{Answer, Appended, Worker};
+use super::{AppendResult, Appended, Worker};
 
-type Answers = Vec<(oneshot::Sender<Answer>, OwnedSemaphorePermit)>;
+type Responders = Vec<(oneshot::Sender<AppendResult>, OwnedSemaphorePermit)>;
 
-/// Records in each batch.
+/// The number of records in each batch.
 pub(super) fn sizes(batches: &[AppendBatch]) -> Vec<u64> {
     let records = |append: &AppendBatch| {
         quipu_batch::BatchHeader::parse(&append.bytes).map_or(1, |header| header.records().into())
@@ -17,33 +17,33 @@ pub(super) fn sizes(batches: &[AppendBatch]) -> Vec<u64> {
 }
 
 impl Worker {
-    /// The offsets that batches of these sizes will have if nothing comes between.
-    pub(super) fn foresee(&mut self, sizes: &[u64]) -> Vec<u64> {
+    /// The base offsets that batches of these sizes get if all are accepted.
+    pub(super) fn predict_offsets(&mut self, sizes: &[u64]) -> Vec<u64> {
         let leader_epoch = self.raft.summary().term;
         let end = self.shared.view.borrow().high_watermark;
-        let (term, foretold) = self.foretold;
-        let mut next = if term == leader_epoch { end.max(foretold) } else { end };
-        let foreseen = sizes.iter().map(|size| {
+        let (term, predicted_end) = self.predicted_end;
+        let mut next = if term == leader_epoch { end.max(predicted_end) } else { end };
+        let predicted = sizes.iter().map(|size| {
             next += size;
             next - size
         });
-        let foreseen = foreseen.collect();
-        self.foretold = (leader_epoch, next);
-        foreseen
+        let predicted = predicted.collect();
+        self.predicted_end = (leader_epoch, next);
+        predicted
     }
 
     /// [`Bug::AckBeforeQuorum`].
     pub(super) fn acknowledge_before_quorum(
         &self,
-        foreseen: &[u64],
-        answers: Answers,
+        predicted: &[u64],
+        responders: Responders,
         entry_time_ms: u64,
-    ) -> Answers {
+    ) -> Responders {
         if !zoo::is(Bug::AckBeforeQuorum) {
-            return answers;
+            return responders;
         }
-        let leader_epoch = self.foretold.0;
-        for ((answer, _), base) in answers.into_iter().zip(foreseen) {
+        let leader_epoch = self.predicted_end.0;
+        for ((answer, _), base) in responders.into_iter().zip(predicted) {
             let base_offset = Some(*base);
             let appended = Appended {
                 base_offset,
@@ -59,12 +59,15 @@ impl Worker {
 }
 
 /// [`Bug::OffsetForetold`].
-pub(super) fn as_foreseen(mut outcomes: Vec<BatchOutcome>, foreseen: &[u64]) -> Vec<BatchOutcome> {
-    for (outcome, foreseen) in outcomes.iter_mut().zip(foreseen) {
+pub(super) fn with_predicted_offsets(
+    mut outcomes: Vec<BatchOutcome>,
+    predicted: &[u64],
+) -> Vec<BatchOutcome> {
+    for (outcome, predicted) in outcomes.iter_mut().zip(predicted) {
         if let BatchOutcome::Appended { base_offset } = outcome
             && zoo::is(Bug::OffsetForetold)
         {
-            *base_offset = *foreseen;
+            *base_offset = *predicted;
         }
     }
     outcomes

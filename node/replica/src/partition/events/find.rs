@@ -1,7 +1,7 @@
-//! A search in one replica's event index.
+//! Searches one replica's event index.
 //!
-//! The index only says where to look. Each event is read from the log and compared before it is
-//! returned, so an answer never names an event that is not there.
+//! The index only yields candidate offsets. Each event is read from the log and compared before it
+//! is returned, so a response has no false positives.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -12,49 +12,49 @@ use quipu_batch::{Envelope, RecordView};
 use tokio::time::{Instant, timeout_at};
 
 use super::State;
-use super::pages::{Bounded, Lost, Shelf};
+use super::pages::{BoundedPage, IndexDamageError, IndexStore};
 use crate::partition::read::BatchReadError;
-use crate::partition::select::Picking;
+use crate::partition::select::PickedRecords;
 use crate::partition::{Level, Partition, ReadError, Reservation};
 use node_runtime::env::{DiskReader, beside_tasks};
 use node_runtime::limits;
 
-/// What is looked for.
+/// A search for events by their ids and links.
 #[derive(Debug, Clone)]
 pub struct FindQuery {
-    /// An event with any of these is wanted. Ascending.
+    /// An event matches if it has any of these terms. Sorted ascending.
     pub terms: Vec<(Role, Bytes)>,
     pub offset: u64,
-    /// Offsets of events that are not wanted.
+    /// Offsets to exclude from the result.
     pub except: Vec<u64>,
-    /// Until when to wait for an index that is behind.
+    /// How long to wait for a lagging index.
     pub wait_until: Instant,
     pub level: Level,
-    /// Until when the level's condition must be met.
+    /// The deadline for the read barrier.
     pub deadline: Instant,
 }
 
-/// All wanted events from the offset asked for up to `next_offset`.
+/// All matching events from the query's offset up to `next_offset`.
 #[derive(Debug, Clone)]
 pub struct Found {
     pub group: node_core::ids::GroupId,
-    pub picking: Picking,
+    pub picking: PickedRecords,
     pub next_offset: u64,
     pub log_start: u64,
     pub high_watermark: u64,
 }
 
-/// The first offsets of a range that have a wanted posting.
+/// The lowest offsets in a range that have a matching posting.
 struct Candidates {
     offsets: BTreeSet<u64>,
-    /// Its end falls when they are too many.
+    /// The end is lowered when there are too many candidates.
     range: Range<u64>,
 }
 
-/// The candidates that are not read yet, and the events that were.
+/// A search in progress: the unread candidates, and the events found so far.
 struct Search {
     offsets: BTreeSet<u64>,
-    picking: Picking,
+    picking: PickedRecords,
     decoded_bytes: usize,
 }
 
@@ -66,15 +66,16 @@ impl Partition {
         memory: &mut Reservation,
     ) -> Result<Found, ReadError> {
         self.barrier(query.level, query.deadline).await?;
-        let (index, high_watermark) = (&self.shared.events, self.view().high_watermark);
+        let index = &self.shared.events;
+        let high_watermark = self.view().high_watermark;
         let mut end = index.end.subscribe();
         if *end.borrow() < high_watermark && Instant::now() < query.wait_until {
-            index.wishes.send_modify(|wishes| wishes.end = wishes.end.max(high_watermark));
+            index.demand.send_modify(|demand| demand.end = demand.end.max(high_watermark));
             drop(timeout_at(query.wait_until, end.wait_for(|end| *end >= high_watermark)).await);
         }
         let start = query.offset.max(self.view().log_start);
         let Candidates { offsets, range } = self.candidates(query, start..high_watermark).await;
-        let mut search = Search { offsets, picking: Picking::default(), decoded_bytes: 0 };
+        let mut search = Search { offsets, picking: PickedRecords::default(), decoded_bytes: 0 };
         for known in &query.except {
             search.offsets.remove(known);
         }
@@ -84,9 +85,9 @@ impl Partition {
             match picked {
                 Ok(true) => tokio::task::yield_now().await,
                 Ok(false) => break,
-                // Retention took it between the look and the read.
+                // Retention deleted the record after the index lookup.
                 Err(_) if first < self.view().log_start => drop(search.offsets.remove(&first)),
-                // It fails again for the next search, which begins there.
+                // Return the partial result; the next search starts here and gets the error.
                 Err(_) if !search.picking.records.is_empty() => break,
                 Err(failure) => return Err(failure),
             }
@@ -108,17 +109,18 @@ impl Partition {
         let state = index.state.read().await;
         let range = range.start..range.end.min(state.end);
         let mut found = Candidates { offsets: BTreeSet::new(), range };
-        let search = || found.search(&index.shelf, &state, &wanted);
+        let search = || found.search(&index.store, &state, &wanted);
         if let Err(lost) = beside_tasks(DiskReader::Client, search).await {
-            self.note_lost(&lost);
-            // While the state is held, so that it is not the next index that is made again.
-            index.wishes.send_modify(|wishes| wishes.rebuild = true);
+            self.log_rebuild(&lost);
+            // Request the rebuild while holding the lock, so that it cannot hit an index that was
+            // already rebuilt.
+            index.demand.send_modify(|demand| demand.rebuild = true);
             return Candidates { offsets: BTreeSet::new(), range: 0..0 };
         }
         found
     }
 
-    /// Reads the batch of the first candidate. Answers whether the answer has room for more.
+    /// Reads the batch of the first candidate. Returns whether the response can take more.
     async fn pick(
         &self,
         query: &FindQuery,
@@ -137,7 +139,7 @@ impl Partition {
 }
 
 impl Search {
-    /// Looks at the candidates in the batch of the first one, at `offset`, and removes them.
+    /// Checks and removes the candidates in the batch that contains `offset`.
     fn take_from(
         &mut self,
         query: &FindQuery,
@@ -145,8 +147,8 @@ impl Search {
         batch: Bytes,
     ) -> Result<bool, ReadError> {
         let Search { offsets, picking, decoded_bytes } = self;
-        let records =
-            quipu_batch::records(batch).map_err(|it| BatchReadError::malformed(offset, &it))?;
+        let records = quipu_batch::records(batch)
+            .map_err(|error| BatchReadError::malformed(offset, &error))?;
         *decoded_bytes += records.plain_bytes();
         let header = records.header();
         let last = offsets.range(..=header.last_offset()).next_back().copied().unwrap_or(offset);
@@ -173,15 +175,15 @@ impl FindQuery {
 impl Candidates {
     fn search(
         &mut self,
-        shelf: &Shelf,
+        store: &IndexStore,
         state: &State,
         wanted: &BTreeSet<Posting>,
-    ) -> Result<(), Lost> {
+    ) -> Result<(), IndexDamageError> {
         for run in &state.catalog.runs {
-            // The roles of one value are on one page.
+            // All roles of one value are on the same page, so keep it between postings.
             let mut page = None;
             for posting in wanted {
-                self.search_run(shelf, run, *posting, &mut page)?;
+                self.search_run(store, run, *posting, &mut page)?;
             }
         }
         let fresh = state.catalog.end..state.end;
@@ -193,26 +195,26 @@ impl Candidates {
 
     fn search_run(
         &mut self,
-        shelf: &Shelf,
+        store: &IndexStore,
         run: &Run,
         wanted: Posting,
-        in_hand: &mut Option<Bounded>,
-    ) -> Result<(), Lost> {
+        cached_page: &mut Option<BoundedPage>,
+    ) -> Result<(), IndexDamageError> {
         let mut next = self.bounds(&run.offsets, wanted).map(|(first, _)| first);
         while let Some(from) = next
             && self.bounds(&run.offsets, wanted).is_some_and(|(_, last)| from <= last)
         {
-            let page = match in_hand.take().filter(|page| from <= page.bound) {
+            let page = match cached_page.take().filter(|page| from <= page.bound) {
                 Some(page) => page,
-                None => shelf.pages(run.number, from, 1)?,
+                None => store.pages(run.number, from, 1)?,
             };
             self.take_from(&page.page.postings, &run.offsets, wanted);
-            next = in_hand.insert(page).next();
+            next = cached_page.insert(page).next();
         }
         Ok(())
     }
 
-    /// The first and the last posting of a run that could be of use.
+    /// The first and the last posting of a run that could match.
     fn bounds(&self, run: &Range<u64>, wanted: Posting) -> Option<(Posting, Posting)> {
         let (start, end) = (self.range.start.max(run.start), self.range.end.min(run.end));
         (start < end).then(|| (wanted.at(start - run.start), wanted.at(end - 1 - run.start)))

@@ -1,8 +1,8 @@
-//! The task that keeps one replica's event index up with its log.
+//! The background task that keeps one replica's event index up to date with its log.
 //!
-//! It reads a stretch of the log, and pauses unless a search waits: a burst of appends comes first,
-//! and small appends are indexed together. New postings stay in memory until they are many, or the
-//! partition has made a checkpoint, so a start reads little again.
+//! It indexes one chunk of the log and then pauses, unless a search is waiting. That gives bursts
+//! of appends priority, and indexes small appends together. New postings stay in memory until there
+//! are many or the partition makes a checkpoint, so a restart has little to read again.
 
 use std::mem::take;
 
@@ -12,7 +12,7 @@ use quipu_batch::{BatchHeader, Envelope};
 use tokio::time::{sleep, timeout};
 
 use super::merge::Merge;
-use super::pages::{Lost, RunWriter};
+use super::pages::{IndexDamageError, RunWriter};
 use super::{EventIndex, State};
 use crate::partition::read::{BatchReadError, BatchReader};
 use crate::partition::{Partition, PartitionView};
@@ -23,16 +23,16 @@ use node_storage::{Space, WriteBatch, keys, row};
 struct Indexer<'a> {
     partition: &'a Partition,
     index: &'a EventIndex,
-    /// As searches see it.
+    /// The indexer's copy of the catalog that searches see.
     catalog: Catalog,
     merge: Option<Merge>,
-    /// Of the next run. No page has it or a greater one.
+    /// The number of the next run. All stored pages have lower numbers.
     number: u64,
 }
 
-/// Why the indexer does not go on as it is.
-enum Halt {
-    Lost(Lost),
+/// Why the indexer stopped.
+enum Interruption {
+    IndexDamageError(IndexDamageError),
     /// The replica is closing, or the disk has failed.
     Closed,
 }
@@ -41,8 +41,8 @@ impl Partition {
     /// Runs until the replica closes.
     pub(crate) async fn index_events(&self) {
         let index = &self.shared.events;
-        let shelf = index.shelf.clone();
-        let stored = elsewhere(DiskReader::Index, move || shelf.catalog()).await;
+        let store = index.store.clone();
+        let stored = elsewhere(DiskReader::Index, move || store.catalog()).await;
         if !matches!(stored, Ok(Some(_))) {
             drop(self.config.subscribe().wait_for(|config| config.events.indexed).await);
         }
@@ -52,33 +52,36 @@ impl Partition {
             let indexer = Indexer { partition: self, index, catalog, merge: None, number: 0 };
             match Box::pin(indexer.run()).await {
                 Ok(()) => {}
-                Err(Halt::Lost(lost)) => self.note_lost(&lost),
-                Err(Halt::Closed) => return,
+                Err(Interruption::IndexDamageError(lost)) => self.log_rebuild(&lost),
+                Err(Interruption::Closed) => return,
             }
             sleep(limits::EVENT_INDEX_PAUSE).await;
         }
     }
 
-    pub(super) fn note_lost(&self, lost: &Lost) {
+    pub(super) fn log_rebuild(&self, lost: &IndexDamageError) {
         tracing::warn!(group = %self.group(), %lost, "the event index is made again from the log");
     }
 }
 
 impl Indexer<'_> {
-    /// Ends when a search has found damage.
-    async fn run(mut self) -> Result<(), Halt> {
+    /// Returns `Ok` when a search has found damage and the index must be rebuilt.
+    async fn run(mut self) -> Result<(), Interruption> {
         self.begin().await?;
         let mut views = self.partition.shared.view.subscribe();
         let mut configs = self.partition.config.subscribe();
-        let mut wishes = self.index.wishes.subscribe();
-        while !wishes.borrow_and_update().rebuild {
+        let mut demand = self.index.demand.subscribe();
+        while !demand.borrow_and_update().rebuild {
             let view = views.borrow_and_update().clone();
             let is_wanted = configs.borrow_and_update().events.indexed;
             self.trim(view.log_start).await?;
-            let has_read = is_wanted && self.read_on(&view).await?;
-            if self.merge_on(view.log_start).await? || has_read {
+            let has_read = is_wanted && self.index_next_chunk(&view).await?;
+            if self.merge_next_pages(view.log_start).await? || has_read {
                 let end = *self.index.end.borrow();
-                drop(timeout(limits::EVENT_INDEX_PAUSE, wishes.wait_for(|it| it.end > end)).await);
+                drop(
+                    timeout(limits::EVENT_INDEX_PAUSE, demand.wait_for(|demand| demand.end > end))
+                        .await,
+                );
                 tokio::task::yield_now().await;
                 continue;
             }
@@ -86,19 +89,20 @@ impl Indexer<'_> {
                 biased;
                 _ = views.changed() => {}
                 _ = configs.changed() => {}
-                _ = wishes.changed() => {}
+                _ = demand.changed() => {}
             }
         }
         Ok(())
     }
 
-    /// Shows the catalog to searches, and deletes all pages that it does not name.
-    async fn begin(&mut self) -> Result<(), Halt> {
-        let (group, end) = (self.index.shelf.group, self.catalog.end);
+    /// Publishes the catalog to searches, and deletes all pages that it does not reference.
+    async fn begin(&mut self) -> Result<(), Interruption> {
+        let group = self.index.store.group;
+        let end = self.catalog.end;
         let state = State { catalog: self.catalog.clone(), fresh: Vec::new(), end };
         *self.index.state.write().await = state;
         self.index.end.send_replace(end);
-        self.index.wishes.send_modify(|wishes| wishes.rebuild = false);
+        self.index.demand.send_modify(|demand| demand.rebuild = false);
         let mut numbers = Vec::from_iter(self.catalog.runs.iter().map(|run| run.number));
         numbers.sort_unstable();
         let mut rows = WriteBatch::new();
@@ -110,8 +114,8 @@ impl Indexer<'_> {
         self.store(rows, &[]).await
     }
 
-    /// Lets go of what lies wholly before the start of the log.
-    async fn trim(&mut self, log_start: u64) -> Result<(), Halt> {
+    /// Drops the runs that lie entirely before the log start.
+    async fn trim(&mut self, log_start: u64) -> Result<(), Interruption> {
         let is_passed = *self.index.end.borrow() < log_start;
         if is_passed {
             self.catalog.end = log_start;
@@ -124,9 +128,10 @@ impl Indexer<'_> {
         Ok(())
     }
 
-    /// Indexes the next stretch of the log. Answers false where there is none.
-    async fn read_on(&mut self, view: &PartitionView) -> Result<bool, Halt> {
-        let (start, from) = (self.catalog.end, *self.index.end.borrow());
+    /// Indexes the next chunk of the log. Returns `false` if there is none.
+    async fn index_next_chunk(&mut self, view: &PartitionView) -> Result<bool, Interruption> {
+        let start = self.catalog.end;
+        let from = *self.index.end.borrow();
         if from >= view.high_watermark {
             return Ok(false);
         }
@@ -141,18 +146,19 @@ impl Indexer<'_> {
             tracing::warn!(%topic, %group, offset, reason, "a malformed batch is not indexed");
         }
         if end == from {
-            // Retention has taken the entry, or it is being repaired.
+            // Retention has deleted the entry, or it is being repaired.
             sleep(limits::EVENT_INDEX_RETRY).await;
             return Ok(true);
         }
         let mut state = self.index.state.write().await;
         state.fresh.extend(new);
-        // This sort merges stretches that are in order already.
+        // The stable sort is fast here, because it merges already sorted sequences.
         state.fresh.sort();
         state.end = end;
         self.index.end.send_replace(end);
-        let next_checkpoint =
-            view.checkpoints.get(view.checkpoints.partition_point(|it| it.next_offset <= start));
+        let next_checkpoint = view
+            .checkpoints
+            .get(view.checkpoints.partition_point(|checkpoint| checkpoint.next_offset <= start));
         let is_due = state.fresh.len() >= limits::EVENT_POSTINGS_FRESH_MAX
             || end - start >= RUN_OFFSETS_MAX / 2
             || next_checkpoint.is_some_and(|checkpoint| checkpoint.next_offset <= end);
@@ -172,18 +178,19 @@ impl Indexer<'_> {
         self.store(rows, &[]).await.map(|()| true)
     }
 
-    /// Merges some pages. Answers false where nothing is to be merged.
-    async fn merge_on(&mut self, log_start: u64) -> Result<bool, Halt> {
+    /// Merges some pages. Returns `false` if there is nothing to merge.
+    async fn merge_next_pages(&mut self, log_start: u64) -> Result<bool, Interruption> {
         if self.merge.is_none()
             && let Some(runs) = self.catalog.to_merge(log_start).map(<[_]>::to_vec)
         {
             self.merge = Some(Merge::new(&runs, log_start, self.writer()));
         }
         let Some(mut merge) = self.merge.take() else { return Ok(false) };
-        let (shelf, mut rows) = (self.index.shelf.clone(), WriteBatch::new());
-        let step = move || (merge.step(&shelf, &mut rows), merge, rows);
+        let store = self.index.store.clone();
+        let mut rows = WriteBatch::new();
+        let step = move || (merge.step(&store, &mut rows), merge, rows);
         let (merged, merge, rows) = elsewhere(DiskReader::Index, step).await;
-        match merged.map_err(Halt::Lost)? {
+        match merged.map_err(Interruption::IndexDamageError)? {
             None => {
                 self.merge = Some(merge);
                 self.write(rows).await?;
@@ -201,12 +208,12 @@ impl Indexer<'_> {
 
     fn writer(&mut self) -> RunWriter {
         self.number += 1;
-        RunWriter::new(self.index.shelf.group, self.number - 1)
+        RunWriter::new(self.index.store.group, self.number - 1)
     }
 
-    /// Stores the catalog with `rows`, shows it to searches, and deletes the runs that are gone.
-    async fn store(&self, mut rows: WriteBatch, gone: &[Run]) -> Result<(), Halt> {
-        let group = self.index.shelf.group;
+    /// Stores the catalog with `rows`, publishes it to searches, and deletes the runs in `gone`.
+    async fn store(&self, mut rows: WriteBatch, gone: &[Run]) -> Result<(), Interruption> {
+        let group = self.index.store.group;
         row::put(&mut rows, keys::event_catalog(group), &self.catalog.encode());
         self.write(rows).await?;
         let mut state = self.index.state.write().await;
@@ -223,25 +230,28 @@ impl Indexer<'_> {
         self.write(rows).await
     }
 
-    async fn write(&self, rows: WriteBatch) -> Result<(), Halt> {
+    async fn write(&self, rows: WriteBatch) -> Result<(), Interruption> {
         if rows.is_empty() {
             return Ok(());
         }
-        self.partition.reader.log.write_unsynced(rows).await.map_err(|_| Halt::Closed)
+        self.partition.reader.log.write_unsynced(rows).await.map_err(|_| Interruption::Closed)
     }
 }
 
-/// The postings of the events from offset `from` on, for a run that begins at `start`, and the
-/// offset that they reach. Malformed records have none; the first fault is returned.
+/// Builds the postings of the events from offset `from` on, for a run that begins at `start`. Also
+/// returns the offset reached, and the first error: malformed records get no postings.
 fn postings_of(
     batches: Bytes,
     start: u64,
     from: u64,
 ) -> (Vec<Posting>, u64, Option<BatchReadError>) {
-    let (mut postings, mut end, mut bytes, mut fault) = (Vec::new(), from, 0, None);
+    let mut postings = Vec::new();
+    let mut end = from;
+    let mut bytes = 0;
+    let mut fault = None;
     for batch in quipu_batch::split(batches).flatten() {
         let Ok(header) = BatchHeader::parse(&batch) else { break };
-        // Compressed batches may hold far more than was read.
+        // Stop early, because compressed batches may expand far beyond the bytes read.
         if header.last_offset() - start >= RUN_OFFSETS_MAX || bytes > quipu_batch::BATCH_BYTES_MAX {
             break;
         }
@@ -254,7 +264,9 @@ fn postings_of(
         let views = records.views().filter_map(|view| view.inspect_err(&mut note).ok());
         for view in views.filter(|view| view.offset >= from) {
             let terms = Role::all_of(Envelope::of(view.headers));
-            postings.extend(terms.map(|(role, it)| Posting::of(role, it).at(view.offset - start)));
+            postings.extend(
+                terms.map(|(role, value)| Posting::of(role, value).at(view.offset - start)),
+            );
         }
     }
     postings.sort_unstable();

@@ -1,15 +1,15 @@
-//! Makes one run of several, a few pages at a time, and leaves out what retention has taken.
+//! Merges several runs into one, a few pages at a time, dropping postings before the log start.
 
 use std::ops::Range;
 
 use node_core::event_index::{Posting, Run};
 use node_core::zoo::{self, Bug};
 
-use super::pages::{Lost, RunWriter, Shelf};
+use super::pages::{IndexDamageError, IndexStore, RunWriter};
 use node_runtime::limits;
 use node_storage::WriteBatch;
 
-/// A merge under way.
+/// A merge in progress.
 pub(super) struct Merge {
     sources: Vec<Source>,
     offsets: Range<u64>,
@@ -18,14 +18,14 @@ pub(super) struct Merge {
 
 struct Source {
     run: Run,
-    /// Read and not yet written, with their places in the new run.
+    /// Postings read but not yet written, with positions relative to the new run.
     postings: Vec<Posting>,
-    /// Where to read on. `None`: all is read.
+    /// Where to continue reading; `None` when the run is exhausted.
     next: Option<Posting>,
 }
 
 impl Merge {
-    /// `runs` follow each other, and the last reaches beyond `log_start`.
+    /// `runs` must be consecutive, and the last must extend beyond `log_start`.
     pub(super) fn new(runs: &[Run], log_start: u64, writer: RunWriter) -> Self {
         let offsets = runs[0].offsets.start.max(log_start)..runs[runs.len() - 1].offsets.end;
         let source = |run| Source { run, postings: Vec::new(), next: Some(Posting::default()) };
@@ -36,24 +36,26 @@ impl Merge {
         self.sources.iter().any(|source| source.run.number == run.number)
     }
 
-    /// Adds some pages to `rows`. With the last of them it answers the new run.
+    /// Adds some merged pages to `rows`. Returns the new run with the last pages.
     pub(super) fn step(
         &mut self,
-        shelf: &Shelf,
+        store: &IndexStore,
         rows: &mut WriteBatch,
-    ) -> Result<Option<Run>, Lost> {
+    ) -> Result<Option<Run>, IndexDamageError> {
         for source in &mut self.sources {
-            source.fill(shelf, self.offsets.start)?;
+            source.fill(store, self.offsets.start)?;
         }
-        // What is still to be read of a source comes after all that it has in hand.
+        // A source's unread postings sort after its buffered ones, so only postings up to the
+        // smallest buffer end are safe to write.
         let unread = self.sources.iter().filter(|source| source.next.is_some());
         let safe = unread.map(|source| source.postings.last().copied()).min();
         let mut ready = Vec::new();
         for Source { postings, .. } in &mut self.sources {
-            let count = postings.partition_point(|it| safe.is_none_or(|safe| Some(*it) <= safe));
+            let count =
+                postings.partition_point(|posting| safe.is_none_or(|safe| Some(*posting) <= safe));
             ready.extend(postings.drain(..count));
         }
-        // This sort merges stretches that are in order already.
+        // The stable sort is fast here, because it merges already sorted sequences.
         ready.sort();
         self.writer.extend(&ready, rows);
         if safe.is_some() {
@@ -66,12 +68,13 @@ impl Merge {
 }
 
 impl Source {
-    fn fill(&mut self, shelf: &Shelf, start: u64) -> Result<(), Lost> {
+    fn fill(&mut self, store: &IndexStore, start: u64) -> Result<(), IndexDamageError> {
         let Some(from) = self.next.filter(|_| self.postings.is_empty()) else { return Ok(()) };
-        let read = shelf.pages(self.run.number, from, limits::EVENT_PAGES_MERGED_AT_ONCE)?;
+        let read = store.pages(self.run.number, from, limits::EVENT_PAGES_MERGED_AT_ONCE)?;
         self.next = read.next();
         let own_start = if zoo::is(Bug::MergeKeepsPlaces) { start } else { self.run.offsets.start };
-        let moved = |it: Posting| Some(it.at((own_start + it.place()).checked_sub(start)?));
+        let moved =
+            |posting: Posting| Some(posting.at((own_start + posting.place()).checked_sub(start)?));
         self.postings = read.page.postings.into_iter().filter_map(moved).collect();
         Ok(())
     }

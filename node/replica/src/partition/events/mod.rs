@@ -1,13 +1,13 @@
-//! The index of one replica's events: where each id, cause and story stands.
+//! One replica's event index: the offsets of each event id, causation id and trace.
 //!
-//! It is made from the committed log by a task of its own, so no append waits for it, and whatever
-//! is lost of it is made again. `node_core::event_index` has its structure.
+//! A background task builds it from the committed log, so appends never wait for it and damaged
+//! parts can be rebuilt. `node_core::event_index` defines its structure: sorted runs of postings.
 //!
-//! - `indexer`: the task; `merge`: making one run of several; `pages`: runs in the store;
-//! - `find`: a search.
+//! - `indexer`: the task; `merge`: merges runs; `pages`: stores runs;
+//! - `find`: searches.
 //!
-//! Invariant: the pages of a run are written BEFORE the catalog names it, and deleted only AFTER no
-//! search can have it in hand.
+//! Invariant: a run's pages are written BEFORE the catalog references it, and deleted only AFTER no
+//! search can still be using it.
 
 mod find;
 mod indexer;
@@ -21,34 +21,34 @@ use node_core::ids::GroupId;
 use tokio::sync::{RwLock, watch};
 
 pub use self::find::{FindQuery, Found};
-use self::pages::Shelf;
+use self::pages::IndexStore;
 use node_storage::Engine;
 
-/// What the indexer shares with searches.
+/// The state that the indexer shares with searches.
 pub struct EventIndex {
-    shelf: Shelf,
+    store: IndexStore,
     /// Only the indexer writes.
     state: RwLock<State>,
-    /// The state's end, for those who wait for it.
+    /// A copy of `state.end`, for searches that wait for the indexer.
     end: watch::Sender<u64>,
-    wishes: watch::Sender<Wishes>,
+    demand: watch::Sender<Demand>,
 }
 
 #[derive(Default)]
 struct State {
     catalog: Catalog,
-    /// Of the events from the catalog's end on, which are in no run yet. Ascending.
+    /// Sorted postings of the events after the catalog's end, which are in no run yet.
     fresh: Vec<Posting>,
     /// Every event before this offset that is still in the log can be found.
     end: u64,
 }
 
-/// What searches want of the indexer.
+/// Requests from searches to the indexer.
 #[derive(Debug, Clone, Copy, Default)]
-struct Wishes {
-    /// Somebody has waited for the index to get this far.
+struct Demand {
+    /// A search has waited for the index to reach this offset.
     end: u64,
-    /// A page could not be read.
+    /// A page could not be read, so the index must be rebuilt.
     rebuild: bool,
 }
 
@@ -56,10 +56,10 @@ impl EventIndex {
     /// Empty until the indexer has read the catalog.
     pub(super) fn new(group: GroupId, engine: Arc<dyn Engine>) -> Self {
         Self {
-            shelf: Shelf { group, engine },
+            store: IndexStore { group, engine },
             state: RwLock::default(),
             end: watch::Sender::default(),
-            wishes: watch::Sender::default(),
+            demand: watch::Sender::default(),
         }
     }
 }

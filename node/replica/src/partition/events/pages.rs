@@ -1,4 +1,4 @@
-//! The runs of an event index in the store: reading their pages, and writing them.
+//! Reads and writes the runs of an event index as pages in the store.
 
 use std::sync::Arc;
 
@@ -8,16 +8,16 @@ use node_core::ids::GroupId;
 
 use node_storage::{Engine, ScanLimit, Space, StorageError, WriteBatch, keys, row};
 
-/// Where one replica's index is stored. Its calls may wait for the disk.
+/// Read access to one replica's stored index. Its methods may block on the disk.
 #[derive(Clone)]
-pub(super) struct Shelf {
+pub(super) struct IndexStore {
     pub(super) group: GroupId,
     pub(super) engine: Arc<dyn Engine>,
 }
 
 /// Why a part of the index can't be used.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Lost {
+pub(super) enum IndexDamageError {
     #[error(transparent)]
     Storage(#[from] StorageError),
     #[error(transparent)]
@@ -26,13 +26,13 @@ pub(super) enum Lost {
     Page(u64),
 }
 
-/// A page, and the greatest posting that it could have.
-pub(super) struct Bounded {
+/// A page, and the upper bound (inclusive) of its range of postings.
+pub(super) struct BoundedPage {
     pub(super) page: Page,
     pub(super) bound: Posting,
 }
 
-/// Cuts ascending postings into the pages of one run.
+/// Splits sorted postings into the pages of one run.
 pub(super) struct RunWriter {
     group: GroupId,
     pub(super) number: u64,
@@ -40,34 +40,40 @@ pub(super) struct RunWriter {
     page: Page,
 }
 
-impl Shelf {
-    pub(super) fn catalog(&self) -> Result<Option<Catalog>, Lost> {
+impl IndexStore {
+    pub(super) fn catalog(&self) -> Result<Option<Catalog>, IndexDamageError> {
         let row = row::get(&*self.engine, &keys::event_catalog(self.group))?;
         Ok(row.map(Catalog::decode).transpose()?)
     }
 
-    /// Up to `count` pages of a run as one, beginning with the page where `from` would be.
-    pub(super) fn pages(&self, run: u64, from: Posting, count: usize) -> Result<Bounded, Lost> {
+    /// Reads up to `count` pages of a run as one, starting at the page whose range contains `from`.
+    pub(super) fn pages(
+        &self,
+        run: u64,
+        from: Posting,
+        count: usize,
+    ) -> Result<BoundedPage, IndexDamageError> {
         let range = keys::event_pages_from(self.group, run, from.0);
-        let mut all: Option<Bounded> = None;
+        let mut all: Option<BoundedPage> = None;
         for (key, value) in self.engine.scan(Space::State, &range, ScanLimit::items(count))? {
             let page = Page::decode(row::open(&key, value)?)?;
-            let bound = Posting(keys::bound_of_event_page(&key).ok_or(Lost::Page(run))?);
+            let bound =
+                Posting(keys::bound_of_event_page(&key).ok_or(IndexDamageError::Page(run))?);
             match &mut all {
-                None if page.first <= from => all = Some(Bounded { page, bound }),
+                None if page.first <= from => all = Some(BoundedPage { page, bound }),
                 Some(all) if all.next() == Some(page.first) => {
                     all.page.postings.extend(page.postings);
                     all.bound = bound;
                 }
-                _ => return Err(Lost::Page(run)),
+                _ => return Err(IndexDamageError::Page(run)),
             }
         }
-        all.ok_or(Lost::Page(run))
+        all.ok_or(IndexDamageError::Page(run))
     }
 }
 
-impl Bounded {
-    /// Where the next page begins. `None`: this is the last.
+impl BoundedPage {
+    /// The first posting of the next page's range; `None` for the last page.
     pub(super) fn next(&self) -> Option<Posting> {
         self.bound.0.checked_add(1).map(Posting)
     }
@@ -78,7 +84,7 @@ impl RunWriter {
         Self { group, number, postings: 0, page: Page::default() }
     }
 
-    /// Takes postings that are greater than all before them.
+    /// Appends postings, which must be greater than all earlier ones.
     pub(super) fn extend(&mut self, postings: &[Posting], rows: &mut WriteBatch) {
         for posting in postings {
             self.page.postings.push(*posting);

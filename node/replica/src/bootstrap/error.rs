@@ -1,4 +1,4 @@
-//! Why a cluster was not formed or joined, in words for whoever wanted it.
+//! The errors of forming or joining a cluster. Each message tells the operator what to do.
 
 use node_core::features::{FeatureLevel, FeatureRange};
 use node_core::ids::{ClusterId, NodeUuid};
@@ -9,7 +9,6 @@ use node_raft::RaftGroupError;
 use node_storage::StorageError;
 use node_storage::identity::IdentityError;
 
-/// Why a cluster was not formed or joined.
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
     #[error("no address was given; name every node that shall form the cluster")]
@@ -97,7 +96,8 @@ pub enum BootstrapError {
     Raft(#[from] RaftGroupError),
 }
 
-/// What to do after `InitCluster` found a cluster; `fresh` are the named nodes that belong to none.
+/// The advice for an `InitCluster` that found an existing cluster. `fresh` lists the named nodes
+/// that belong to no cluster.
 fn advice_for(fresh: &[String]) -> String {
     match fresh {
         [] => "If it was never completed, repeat the command with the nodes of the first attempt"

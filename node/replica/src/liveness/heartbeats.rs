@@ -1,4 +1,5 @@
-//! Beats: each node asks each other ten times a second, and learns from the answer.
+//! Node heartbeats (the `Beat` RPC): each node polls every other node ten times a second. The
+//! response proves that the peer is alive and lists the groups that it leads.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,53 +13,53 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use super::directory::Word;
-use super::{Departure, Liveness, Watched, lock};
+use super::directory::LeaderUpdate;
+use super::{Departure, Liveness, WatchedPeer};
 use node_raft::peer::{PeerError, PeerLink};
 use node_runtime::config::Address;
 use node_runtime::limits;
 
 impl Liveness {
-    /// Begins to watch another node. Answers `false` if it was watched already.
+    /// Starts sending heartbeats to `node`. Returns `false` for this node or one already watched.
     pub(crate) fn watch_node(self: &Arc<Self>, node: NodeUuid) -> bool {
         if node == self.me {
             return false;
         }
-        let beat_now = {
-            let mut watched = lock(&self.watched);
+        let heartbeat_now = {
+            let mut watched = self.watched.lock();
             if watched.contains_key(&node) {
                 return false;
             }
-            let peer = Watched::new(self.now_ms());
-            let beat_now = peer.beat_now.clone();
+            let peer = WatchedPeer::new(self.now_ms());
+            let heartbeat_now = peer.heartbeat_now.clone();
             watched.insert(node, peer);
-            beat_now
+            heartbeat_now
         };
-        node_runtime::env::spawn(self.clone().beat_on(node, beat_now));
+        node_runtime::env::spawn(self.clone().heartbeat_loop(node, heartbeat_now));
         true
     }
 
-    /// Watches a node no longer.
+    /// Stops sending heartbeats to `node`.
     pub(crate) fn forget_node(&self, node: NodeUuid) {
-        if let Some(peer) = lock(&self.watched).remove(&node) {
-            peer.beat_now.notify_one();
+        if let Some(peer) = self.watched.lock().remove(&node) {
+            peer.heartbeat_now.notify_one();
         }
-        // AFTER it is watched no longer: an answer on its way is not heard any more.
-        lock(&self.directory).forget(node);
+        // AFTER the removal above, so that a response in flight cannot add the claims again.
+        self.directory.lock().forget(node);
         self.peers.forget(node);
     }
 
-    /// Watches nobody and no group any longer.
+    /// Stops watching all nodes and groups.
     pub(crate) fn forget_all(&self) {
-        lock(&self.pulses).clear();
-        for peer in std::mem::take(&mut *lock(&self.watched)).values() {
-            peer.beat_now.notify_one();
+        self.activities.lock().clear();
+        for peer in std::mem::take(&mut *self.watched.lock()).values() {
+            peer.heartbeat_now.notify_one();
         }
     }
 
-    /// Asks one node until it is forgotten.
-    async fn beat_on(self: Arc<Self>, node: NodeUuid, beat_now: Arc<Notify>) {
-        while lock(&self.watched).contains_key(&node) {
+    /// Sends heartbeats to `node` until it is forgotten.
+    async fn heartbeat_loop(self: Arc<Self>, node: NodeUuid, heartbeat_now: Arc<Notify>) {
+        while self.watched.lock().contains_key(&node) {
             let pause = match self.beat(node).await {
                 Ok(()) => limits::NODE_HEARTBEAT_INTERVAL,
                 Err(PeerError::Unreachable { .. }) if self.is_alive(node) => {
@@ -66,31 +67,34 @@ impl Liveness {
                 }
                 Err(_) => limits::NODE_HEARTBEAT_INTERVAL,
             };
-            drop(tokio::time::timeout(pause, beat_now.notified()).await);
+            drop(tokio::time::timeout(pause, heartbeat_now.notified()).await);
         }
     }
 
     async fn beat(&self, node: NodeUuid) -> Result<(), PeerError> {
         let Some(link) = self.peers.get(node) else { return Ok(()) };
-        let asked = Instant::now();
-        let parked_version =
-            lock(&self.watched).get(&node).map_or(0, |peer| peer.parked_version_seen);
-        let metadata_replica = lock(&self.metadata_replica).map(|replica| replica.0);
+        let sent_at = Instant::now();
+        let quiesced_version =
+            self.watched.lock().get(&node).map_or(0, |peer| peer.quiesced_version_seen);
+        let metadata_replica = self.metadata_replica.lock().map(|replica| replica.0);
         let request = pb::BeatRequest {
             cluster_id: Bytes::copy_from_slice(self.cluster_id.as_bytes()),
             from_node: Bytes::copy_from_slice(self.me.0.as_bytes()),
             incarnation: self.incarnation,
             address: self.address.clone(),
             clock_ms: self.clock.now_ms(),
-            parked_version,
+            parked_version: quiesced_version,
             unreachable: self.unreachable(),
             metadata_replica,
         };
         let answer = link.beat(request, limits::NODE_HEARTBEAT_TIMEOUT).await;
-        // Where a node was, another one may be.
-        let answer = answer.and_then(|answer| match answer.node_uuid == node.0.as_bytes()[..] {
-            true => Ok(answer),
-            false => Err(link.answered_by_another()),
+        // A different node may have taken over the address.
+        let answer = answer.and_then(|answer| {
+            if answer.node_uuid == node.0.as_bytes()[..] {
+                Ok(answer)
+            } else {
+                Err(link.answered_by_another())
+            }
         });
         self.note_occupant(node, &link, answer.as_ref().err());
         match &answer {
@@ -101,35 +105,35 @@ impl Liveness {
                 } else if answer.replaced {
                     self.departure.send_replace(Some(Departure::Replaced));
                 }
-                self.hear(node, asked, answer);
+                self.handle_response(node, sent_at, answer);
             }
             Err(error) => {
                 self.metrics.peer.beats_missed.inc();
                 match error {
                     PeerError::Unreachable { .. } => {
-                        if let Some(peer) = lock(&self.watched).get_mut(&node) {
+                        if let Some(peer) = self.watched.lock().get_mut(&node) {
                             peer.opinion.unreachable(self.now_ms());
                         }
                     }
-                    // A connection that was made while messages were lost one way hangs on when
-                    // they are not: the next beat has a new one.
+                    // A connection opened during a one-way partition can stay stuck after the
+                    // partition heals, so use a new one for the next heartbeat.
                     PeerError::TimedOut { .. } if self.was_found_dead(node) => link.reset(),
                     PeerError::TimedOut { .. } | PeerError::Refused { .. } => {}
                 }
             }
         }
-        self.note_opinion(node, answer.is_err());
+        self.after_heartbeat(node, answer.is_err());
         answer.map(drop)
     }
 
-    /// Drops the connections to a wrong node, so that the name is resolved again. A node of an
-    /// older release refuses no misrouted call, so the other lanes may still lead to it when the
-    /// right node answers a beat: they are dropped once more then.
+    /// Drops connections that reach the wrong node, so that the host name is resolved again. A node
+    /// of an older release does not reject misrouted calls, so the link's other connections may
+    /// still lead to it when the right node responds: they are dropped again then.
     fn note_occupant(&self, node: NodeUuid, link: &PeerLink, failure: Option<&PeerError>) {
         let occupant = failure.and_then(PeerError::occupant);
         let is_misrouted =
             occupant.is_some() || failure.is_some_and(PeerError::is_from_outside_the_cluster);
-        let mut watched = lock(&self.watched);
+        let mut watched = self.watched.lock();
         let Some(peer) = watched.get_mut(&node) else { return };
         if let Some(failure) = failure.filter(|_| occupant.is_some() && !peer.was_misrouted) {
             tracing::warn!(%node, %failure, "a node is not at its address");
@@ -141,27 +145,29 @@ impl Liveness {
         peer.occupant = occupant;
     }
 
-    fn hear(&self, node: NodeUuid, asked: Instant, answer: &pb::BeatResponse) {
-        let parked = answer.parked_included.then_some(answer.parked.as_slice());
-        let word = Word { node, asked, active: &answer.active, parked };
+    fn handle_response(&self, node: NodeUuid, sent_at: Instant, answer: &pb::BeatResponse) {
+        let quiesced = answer.parked_included.then_some(answer.parked.as_slice());
+        let update = LeaderUpdate { node, sent_at, active: &answer.active, quiesced };
         let restarted;
         {
-            let mut watched = lock(&self.watched);
+            let mut watched = self.watched.lock();
             let Some(peer) = watched.get_mut(&node) else { return };
             restarted = peer.incarnation.is_some_and(|known| known != answer.incarnation);
-            // BEFORE another beat to it can be heard: this is the first word of a new process.
-            match restarted {
-                true => lock(&self.directory).hear_restarted(&word),
-                false => lock(&self.directory).hear(&word),
+            // Apply under the lock, BEFORE another response of this peer: only the first response
+            // after a restart reveals the restart.
+            if restarted {
+                self.directory.lock().apply_restart(&update)
+            } else {
+                self.directory.lock().apply_update(&update)
             }
-            peer.opinion.answered(self.now_ms(), millis(asked.elapsed()));
+            peer.opinion.answered(self.now_ms(), millis(sent_at.elapsed()));
             peer.incarnation = Some(answer.incarnation);
             if answer.parked_included {
-                peer.parked_version_seen = answer.parked_version;
+                peer.quiesced_version_seen = answer.parked_version;
             }
             peer.unreachable = nodes_of(&answer.unreachable);
             peer.disk_low = answer.disk_low;
-            let half = asked.elapsed() / 2;
+            let half = sent_at.elapsed() / 2;
             let expected = i128::from(self.clock.now_ms()) - half_ms(half);
             let skew = i128::from(answer.clock_ms) - expected;
             peer.clock_skew_ms = i64::try_from(skew).ok();
@@ -172,42 +178,46 @@ impl Liveness {
         }
     }
 
-    /// Looks at a node after a beat to it has ended.
-    fn note_opinion(&self, node: NodeUuid, failed: bool) {
-        let changed = self.note_change(node);
-        if changed || failed || self.someone_is_dead() {
-            self.look_now.notify_one();
+    /// Updates a peer's state after a heartbeat, and triggers a failover check if needed.
+    fn after_heartbeat(&self, node: NodeUuid, failed: bool) {
+        let changed = self.update_peer_state(node);
+        if changed || failed || self.any_peer_dead() {
+            self.check_now.notify_one();
         }
     }
 
-    /// A node that hangs answers no beat, and its last one ends long after it was found dead.
-    pub(super) fn note_silence(&self) {
-        let nodes: Vec<NodeUuid> = lock(&self.watched).keys().copied().collect();
+    /// Declares silent peers dead without waiting for their heartbeats to time out, which happens
+    /// long after a hung node counts as dead.
+    pub(super) fn check_timeouts(&self) {
+        let nodes: Vec<NodeUuid> = self.watched.lock().keys().copied().collect();
         for node in nodes {
-            self.note_change(node);
+            self.update_peer_state(node);
         }
     }
 
-    /// How long it takes until the next node counts as dead, if none is heard.
-    pub(super) fn until_silence_is_death(&self) -> Duration {
-        let (now, watched) = (self.now_ms(), lock(&self.watched));
+    /// The time until the next peer counts as dead, unless it responds.
+    pub(super) fn time_to_next_timeout(&self) -> Duration {
+        let now = self.now_ms();
+        let watched = self.watched.lock();
         let opinions = watched.values().map(|peer| peer.opinion);
-        let left = opinions.filter_map(|it| it.dead_after_ms().checked_sub(it.silent_ms(now)));
+        let left = opinions
+            .filter_map(|opinion| opinion.dead_after_ms().checked_sub(opinion.silent_ms(now)));
         left.min().map_or(Duration::MAX, |ms| Duration::from_millis(ms + 1))
     }
 
-    /// Acts when a node is found dead, or alive again. Answers whether it was.
-    fn note_change(&self, node: NodeUuid) -> bool {
+    /// Reacts if a peer has died or recovered, and returns whether it has.
+    fn update_peer_state(&self, node: NodeUuid) -> bool {
         let now = self.now_ms();
         let (died, came_back, silent_ms) = {
-            let mut watched = lock(&self.watched);
+            let mut watched = self.watched.lock();
             let Some(peer) = watched.get_mut(&node) else { return false };
             let dead = peer.opinion.state(now) == Opinion::Dead;
-            let (died, came_back) = (dead && !peer.was_dead, !dead && peer.was_dead);
+            let died = dead && !peer.was_dead;
+            let came_back = !dead && peer.was_dead;
             peer.was_dead = dead;
             if died {
                 peer.dead_since = Some(Instant::now());
-                // Old news. What a majority does without it must not wait for its disk.
+                // The flag is stale now, and must not block appends of the remaining majority.
                 peer.disk_low = false;
             } else if came_back {
                 peer.dead_since = None;
@@ -220,9 +230,10 @@ impl Liveness {
             if let Some(link) = self.peers.get(node) {
                 link.reset();
             }
-            // The others should look for themselves: a take-over needs a majority's opinion.
-            for peer in lock(&self.watched).values() {
-                peer.beat_now.notify_one();
+            // Send heartbeats now so that the others check too: a takeover needs a majority that
+            // sees the node as dead.
+            for peer in self.watched.lock().values() {
+                peer.heartbeat_now.notify_one();
             }
         }
         if came_back {
@@ -232,67 +243,68 @@ impl Liveness {
         died || came_back
     }
 
-    fn someone_is_dead(&self) -> bool {
-        lock(&self.watched).values().any(|peer| peer.was_dead)
+    fn any_peer_dead(&self) -> bool {
+        self.watched.lock().values().any(|peer| peer.was_dead)
     }
 
     fn unreachable(&self) -> Vec<Bytes> {
-        let watched = lock(&self.watched);
+        let watched = self.watched.lock();
         let dead = watched.iter().filter(|(_, peer)| peer.was_dead);
         dead.map(|(node, _)| Bytes::copy_from_slice(node.0.as_bytes()))
             .take(limits::UNREACHABLE_MAX)
             .collect()
     }
 
-    /// Answers another node's beat.
+    /// Handles another node's heartbeat request.
     pub fn answer(self: &Arc<Self>, request: &pb::BeatRequest) -> pb::BeatResponse {
         if let Ok(uuid) = Uuid::from_slice(&request.from_node) {
-            self.heard_from(NodeUuid(uuid), request);
+            self.handle_request_from(NodeUuid(uuid), request);
         }
-        let leads = lock(&self.leads);
+        let leads = self.leads.lock();
         let age = u32::try_from(leads.made.elapsed().as_millis()).unwrap_or(u32::MAX);
         let older = |lead: &pb::GroupLead| {
             let mut lead = lead.clone();
             lead.quorum_age_ms = lead.quorum_age_ms.map(|ms| ms.saturating_add(age));
             lead
         };
-        let parked_included = request.parked_version != leads.parked_version;
+        let quiesced_included = request.parked_version != leads.quiesced_version;
         pb::BeatResponse {
             node_uuid: Bytes::copy_from_slice(self.me.0.as_bytes()),
             incarnation: self.incarnation,
             clock_ms: self.clock.now_ms(),
             active: leads.active.iter().map(older).collect(),
-            parked_version: leads.parked_version,
-            parked_included,
-            parked: if parked_included { leads.parked.clone() } else { Vec::new() },
+            parked_version: leads.quiesced_version,
+            parked_included: quiesced_included,
+            parked: if quiesced_included { leads.quiesced.clone() } else { Vec::new() },
             unreachable: self.unreachable(),
             disk_low: self.disk_low.load(Ordering::Relaxed),
-            // Whoever has the metadata says so.
+            // The caller fills these in from the metadata.
             removed: false,
             replaced: false,
         }
     }
 
-    /// A beat from a node is word of it, too; and its hints make this one look.
-    fn heard_from(&self, node: NodeUuid, request: &pb::BeatRequest) {
-        let mut watched = lock(&self.watched);
+    /// Uses an incoming heartbeat as a hint: probes its sender if that seemed dead, and the nodes
+    /// that the sender cannot reach.
+    fn handle_request_from(&self, node: NodeUuid, request: &pb::BeatRequest) {
+        let mut watched = self.watched.lock();
         let unreachable = nodes_of(&request.unreachable);
         for dead in &unreachable {
             match watched.get(dead) {
-                Some(peer) if !peer.was_dead => peer.beat_now.notify_one(),
-                // Its opinion may be the one that a take-over waits for.
-                Some(_) => self.look_now.notify_one(),
+                Some(peer) if !peer.was_dead => peer.heartbeat_now.notify_one(),
+                // A takeover may be waiting for this sender's agreement.
+                Some(_) => self.check_now.notify_one(),
                 None => {}
             }
         }
         let Some(peer) = watched.get_mut(&node) else {
             drop(watched);
-            return self.note_stranger(node, &request.address);
+            return self.record_unknown_peer(node, &request.address);
         };
         peer.unreachable = unreachable;
         let silent = peer.opinion.state(self.now_ms()) == Opinion::Dead;
         if silent || peer.was_dead {
-            peer.beat_now.notify_one();
+            peer.heartbeat_now.notify_one();
         }
         let moved =
             silent && self.peers.get(node).is_some_and(|link| link.address() != request.address);
@@ -304,12 +316,12 @@ impl Liveness {
 }
 
 impl Liveness {
-    fn note_stranger(&self, node: NodeUuid, address: &str) {
-        let mut strangers = lock(&self.strangers);
-        let has_room =
-            strangers.len() < limits::UNAUTHENTICATED_MAX || strangers.contains_key(&node);
-        if has_room && node != self.me && address.parse::<Address>().is_ok() {
-            strangers.insert(node, address.to_owned());
+    fn record_unknown_peer(&self, node: NodeUuid, address: &str) {
+        let mut unknown_peers = self.unknown_peers.lock();
+        let has_capacity =
+            unknown_peers.len() < limits::UNKNOWN_PEERS_MAX || unknown_peers.contains_key(&node);
+        if has_capacity && node != self.me && address.parse::<Address>().is_ok() {
+            unknown_peers.insert(node, address.to_owned());
         }
     }
 }
@@ -331,10 +343,10 @@ fn half_ms(half: Duration) -> i128 {
 mod tests {
     use std::io;
     use std::path::PathBuf;
-    use std::sync::Mutex;
 
     use futures::FutureExt as _;
     use futures::future::BoxFuture;
+    use parking_lot::Mutex;
 
     use super::*;
     use crate::liveness::LivenessParts;
@@ -344,13 +356,13 @@ mod tests {
 
     const OTHER: NodeUuid = NodeUuid(Uuid::from_u128(2));
 
-    /// Every connection is made, and then hangs.
+    /// A network whose connections succeed and then hang.
     #[derive(Default)]
     struct Hanging(Mutex<Vec<tokio::io::DuplexStream>>);
 
     impl Hanging {
         fn connections(&self) -> usize {
-            self.0.lock().expect("whole").len()
+            self.0.lock().len()
         }
     }
 
@@ -361,12 +373,12 @@ mod tests {
 
         fn connect(&self, _: String) -> BoxFuture<'static, io::Result<Socket>> {
             let (ours, theirs) = tokio::io::duplex(1 << 20);
-            self.0.lock().expect("whole").push(theirs);
+            self.0.lock().push(theirs);
             std::future::ready(Ok(Socket::new(ours))).boxed()
         }
     }
 
-    /// Watches one other node, which is asked only when a test says so.
+    /// Watches one other node, without a heartbeat loop: each test sends heartbeats itself.
     fn watching(network: Arc<dyn Network>) -> Arc<Liveness> {
         let peers = Arc::new(Peers::new(network));
         peers.set_recorded(OTHER, "other:1");
@@ -378,78 +390,78 @@ mod tests {
             peers,
             metrics: Arc::new(Metrics::default()),
         });
-        lock(&liveness.watched).insert(OTHER, Watched::new(liveness.now_ms()));
+        liveness.watched.lock().insert(OTHER, WatchedPeer::new(liveness.now_ms()));
         liveness
     }
 
-    fn finds_dead(liveness: &Liveness) {
+    fn mark_dead(liveness: &Liveness) {
         let now = liveness.now_ms();
         for _ in 0..2 {
-            let mut watched = lock(&liveness.watched);
+            let mut watched = liveness.watched.lock();
             watched.get_mut(&OTHER).expect("it is watched").opinion.unreachable(now);
         }
-        liveness.note_silence();
+        liveness.check_timeouts();
         assert!(liveness.was_found_dead(OTHER));
     }
 
     #[tokio::test]
-    async fn a_dead_node_s_full_disk_holds_up_nobody() {
+    async fn a_dead_node_s_full_disk_does_not_block_appends() {
         let liveness = watching(Arc::new(Hanging::default()));
-        let says = |disk_low| pb::BeatResponse { disk_low, ..pb::BeatResponse::default() };
+        let response_with = |disk_low| pb::BeatResponse { disk_low, ..pb::BeatResponse::default() };
         let is_low = || (liveness.any_disk_low(), liveness.disk_low([OTHER].into_iter()));
-        liveness.hear(OTHER, Instant::now(), &says(true));
+        liveness.handle_response(OTHER, Instant::now(), &response_with(true));
         assert_eq!(is_low(), (true, true));
-        finds_dead(&liveness);
+        mark_dead(&liveness);
         assert_eq!(is_low(), (false, false));
-        liveness.hear(OTHER, Instant::now(), &says(true));
+        liveness.handle_response(OTHER, Instant::now(), &response_with(true));
         assert_eq!(is_low(), (true, true), "back, it has its say again");
     }
 
     #[tokio::test]
-    async fn that_a_node_is_back_is_told_whether_or_not_it_was_found_dead() {
+    async fn a_recovery_or_a_restart_of_a_peer_is_signalled() {
         let liveness = watching(Arc::new(Hanging::default()));
-        let mut comebacks = liveness.comebacks();
+        let mut node_recoveries = liveness.node_recoveries();
         let mut is_back = |incarnation| {
             let answer = pb::BeatResponse { incarnation, ..pb::BeatResponse::default() };
-            liveness.hear(OTHER, Instant::now(), &answer);
-            liveness.note_silence();
-            let told = comebacks.has_changed().expect("its sender lives");
-            comebacks.mark_unchanged();
-            told
+            liveness.handle_response(OTHER, Instant::now(), &answer);
+            liveness.check_timeouts();
+            let changed = node_recoveries.has_changed().expect("its sender lives");
+            node_recoveries.mark_unchanged();
+            changed
         };
         assert_eq!([is_back(1), is_back(1)], [false; 2], "it was there all the time");
-        finds_dead(&liveness);
+        mark_dead(&liveness);
         assert_eq!([is_back(1), is_back(1), is_back(2)], [true, false, true]);
     }
 
     #[tokio::test]
-    async fn whoever_asks_and_is_not_watched_is_known_by_where_it_says_it_is() {
+    async fn an_unknown_sender_of_heartbeats_is_remembered_with_its_address() {
         let liveness = watching(Arc::new(Hanging::default()));
-        let asks = |node: u128, address: &str| pb::BeatRequest {
+        let request_from = |node: u128, address: &str| pb::BeatRequest {
             from_node: Bytes::copy_from_slice(Uuid::from_u128(node).as_bytes()),
             address: address.to_owned(),
             ..pb::BeatRequest::default()
         };
-        liveness.answer(&asks(2, "watched:1"));
-        liveness.answer(&asks(1, "itself:1"));
-        liveness.answer(&asks(3, "no address"));
-        liveness.answer(&asks(4, "four:9400"));
+        liveness.answer(&request_from(2, "watched:1"));
+        liveness.answer(&request_from(1, "itself:1"));
+        liveness.answer(&request_from(3, "no address"));
+        liveness.answer(&request_from(4, "four:9400"));
         for node in 5..500 {
-            liveness.answer(&asks(node, "many:9400"));
+            liveness.answer(&request_from(node, "many:9400"));
         }
-        liveness.answer(&asks(4, "moved:9400"));
-        let strangers = liveness.strangers();
-        assert_eq!(strangers.len(), limits::UNAUTHENTICATED_MAX);
-        let four = strangers.get(&NodeUuid(Uuid::from_u128(4))).map(String::as_str);
+        liveness.answer(&request_from(4, "moved:9400"));
+        let unknown_peers = liveness.unknown_peers();
+        assert_eq!(unknown_peers.len(), limits::UNKNOWN_PEERS_MAX);
+        let four = unknown_peers.get(&NodeUuid(Uuid::from_u128(4))).map(String::as_str);
         assert_eq!(four, Some("moved:9400"));
-        assert!((1..=3).all(|node| !strangers.contains_key(&NodeUuid(Uuid::from_u128(node)))));
+        assert!((1..=3).all(|node| !unknown_peers.contains_key(&NodeUuid(Uuid::from_u128(node)))));
     }
 
     #[tokio::test]
-    async fn a_dead_node_is_asked_on_a_new_connection_when_one_hangs() {
+    async fn a_heartbeat_to_a_dead_node_uses_a_new_connection_after_a_timeout() {
         let network = Arc::new(Hanging::default());
         let liveness = watching(network.clone());
-        finds_dead(&liveness);
+        mark_dead(&liveness);
         for connections in 1..=2 {
             let answer = liveness.beat(OTHER).await;
             assert!(matches!(answer, Err(PeerError::TimedOut { .. })), "{answer:?}");

@@ -1,6 +1,6 @@
-//! What is done every now and then: retention, the disk's watermark, figures of the log writer.
+//! Periodic tasks: retention, the disk reserve, and the log writer's metrics.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use tokio::time::Instant;
 
@@ -11,25 +11,26 @@ use node_runtime::limits;
 use node_storage::LogWriterStats;
 
 impl Member {
-    /// What each replica that is open here says of itself.
+    /// The Raft state of each open replica, for the simulator.
     pub fn probe(&self) -> Vec<probe::LiveReplica> {
         self.registry.all().iter().map(|replica| probe::look(replica.raft())).collect()
     }
 
-    pub(super) async fn keep_up(self: Arc<Self>) {
+    pub(super) async fn run_maintenance(self: Arc<Self>) {
         let mut writer = self.node_ctx.writer.stats();
         loop {
             self.watch_disk().await;
             writer = self.count_writes(&writer);
-            self.recent_syncs.lock().unwrap_or_else(PoisonError::into_inner).note(writer);
+            self.recent_syncs.lock().note(writer);
             tokio::time::sleep(limits::MAINTENANCE_INTERVAL).await;
         }
     }
 
-    /// On its own: a leader without a majority waits for its proposal, and the disk must be
-    /// watched all the while.
-    pub(super) async fn retain_always(self: Arc<Self>) {
-        // The disk has each topic's settings as they were when its replica was made.
+    /// Runs retention in its own task: a leader without a majority blocks on its proposal, which
+    /// must not delay the disk check.
+    pub(super) async fn run_retention(self: Arc<Self>) {
+        // Wait for fresh metadata: the manifest has each topic's settings as of the replica's
+        // creation.
         while self.fresh_metadata(Instant::now() + limits::READ_INDEX_MAX).await.is_err() {
             tokio::time::sleep(limits::RETENTION_INTERVAL).await;
         }
@@ -58,13 +59,13 @@ impl Member {
         now
     }
 
-    /// Free bytes below which this node takes no appends.
+    /// Free bytes below which this node rejects appends.
     pub(super) fn disk_reserve_bytes(&self) -> u64 {
         let is_low = self.liveness.disk_low([self.me()].into_iter());
         reserve_bytes(self.node_ctx.config.disk_reserve_bytes, is_low)
     }
 
-    /// A disk below its reserve takes no more appends, so that what must be written still can be.
+    /// Rejects appends while free space is below the reserve, which is kept for essential writes.
     async fn watch_disk(&self) {
         let engine = self.node_ctx.engine.clone();
         match elsewhere(DiskReader::Consensus, move || engine.space_left()).await {
@@ -77,8 +78,8 @@ impl Member {
     }
 }
 
-/// More than the setting says once appends are refused: write-ahead logs come and go, and appends
-/// would be taken and refused by turns.
+/// Adds hysteresis while appends are rejected. Write-ahead logs come and go, so without it the node
+/// would alternate between accepting and rejecting.
 fn reserve_bytes(setting: u64, is_low: bool) -> u64 {
     let more = if is_low { setting / limits::DISK_RESERVE_STEP } else { 0 };
     setting.saturating_add(more)
