@@ -297,8 +297,8 @@ impl ClusterBootstrap {
             // node, which may not reach its own address behind NAT.
             if hello.address != address && uuid != self.node_ctx.me.0 {
                 let label = hello.node_id;
-                let told = hello.address.clone();
-                self.check_address(NodeUuid(uuid), label, told).await?;
+                let advertised = hello.address.clone();
+                self.check_address(NodeUuid(uuid), label, advertised).await?;
             }
             founders.push(Founder { uuid, label: hello.node_id, address: hello.address });
         }
@@ -372,11 +372,11 @@ fn live_members(member: &Member) -> Vec<pb::Member> {
     let metadata = member.metadata();
     let others = metadata.members().filter(|(node, _)| *node != member.me());
     let alive = others.filter(|(node, _)| member.liveness().is_alive(*node));
-    let told = alive.filter_map(|(node, record)| {
+    let advertised = alive.filter_map(|(node, record)| {
         let address = member.peer(node)?.address().to_owned();
         Some(pb::Member { node_uuid: bytes_of(node.0), node_id: record.label.0, address })
     });
-    told.collect()
+    advertised.collect()
 }
 
 fn member_of(founder: &Founder) -> pb::Member {

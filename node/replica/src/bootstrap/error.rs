@@ -78,8 +78,8 @@ pub enum BootstrapError {
     #[error("the cluster has as many nodes as it may: {limit}")]
     TooManyNodes { limit: u32 },
     #[error(
-        "the cluster has finalized feature level {finalized}, and {build} speaks {supported}: start \
-         the node with a build that speaks it"
+        "the cluster has finalized feature level {finalized}, and {build} speaks {supported}: \
+         start the node with a build that speaks it"
     )]
     LevelNotSupported { finalized: FeatureLevel, build: String, supported: FeatureRange },
     #[error("malformed request: {0}")]

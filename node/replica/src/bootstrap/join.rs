@@ -73,12 +73,12 @@ impl ClusterBootstrap {
     async fn rediscover_peers(&self, member: &Member) -> Result<(), BootstrapError> {
         let mut readiness = self.readiness.subscribe();
         while *readiness.borrow_and_update() != Readiness::Ready {
-            let asked = self.node_ctx.config.join.iter().map(|address| async {
+            let hellos = self.node_ctx.config.join.iter().map(|address| async {
                 let link = self.node_ctx.peers.link_to(&address.to_string());
                 let hello = link.hello(limits::HELLO_TIMEOUT).await;
                 (link, hello)
             });
-            let responses = join_all(asked).await;
+            let responses = join_all(hellos).await;
             let own = member.cluster_id();
             let mut hellos = responses.iter().filter_map(|(_, hello)| hello.as_ref().ok());
             let is_confirmed = hellos.any(|hello| {
@@ -249,18 +249,18 @@ impl ClusterBootstrap {
         request: &pb::JoinRequest,
     ) -> Result<pb::JoinResponse, BootstrapError> {
         let member = self.member().ok_or(BootstrapError::NotInitialized)?;
-        let asked = request.member.as_ref().ok_or(BootstrapError::Malformed("member"))?;
-        let uuid = uuid_of(&asked.node_uuid).ok_or(BootstrapError::Malformed("node uuid"))?;
+        let joiner = request.member.as_ref().ok_or(BootstrapError::Malformed("member"))?;
+        let uuid = uuid_of(&joiner.node_uuid).ok_or(BootstrapError::Malformed("node uuid"))?;
         if uuid_of(&request.cluster_id) != Some(member.cluster_id().0) {
             let address = self.node_ctx.config.advertise.to_string();
             return Err(BootstrapError::OtherCluster { address, cluster: member.cluster_id() });
         }
         let uuid = NodeUuid(uuid);
-        let label = asked.node_id;
-        let node = node_spec(uuid, label, &asked.address, &request.version);
+        let label = joiner.node_id;
+        let node = node_spec(uuid, label, &joiner.address, &request.version);
         let node = node.ok_or(BootstrapError::Malformed("address or version"))?;
         let deadline = Instant::now() + limits::PROPOSAL_MAX;
-        self.check_address(uuid, label, asked.address.clone()).await?;
+        self.check_address(uuid, label, joiner.address.clone()).await?;
         let metadata = member.fresh_metadata(deadline - RESPONSE_MARGIN).await;
         let metadata = metadata
             .map_err(|_| BootstrapError::NoMetadataLeader { why: member.why_not_ready() })?;

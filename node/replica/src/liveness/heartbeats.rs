@@ -60,7 +60,7 @@ impl Liveness {
     /// Sends heartbeats to `node` until it is forgotten.
     async fn heartbeat_loop(self: Arc<Self>, node: NodeUuid, heartbeat_now: Arc<Notify>) {
         while self.watched.lock().contains_key(&node) {
-            let pause = match self.beat(node).await {
+            let pause = match self.send_heartbeat(node).await {
                 Ok(()) => limits::NODE_HEARTBEAT_INTERVAL,
                 Err(PeerError::Unreachable { .. }) if self.is_alive(node) => {
                     limits::NODE_HEARTBEAT_RETRY
@@ -71,7 +71,7 @@ impl Liveness {
         }
     }
 
-    async fn beat(&self, node: NodeUuid) -> Result<(), PeerError> {
+    async fn send_heartbeat(&self, node: NodeUuid) -> Result<(), PeerError> {
         let Some(link) = self.peers.get(node) else { return Ok(()) };
         let sent_at = Instant::now();
         let quiesced_version =
@@ -87,25 +87,25 @@ impl Liveness {
             unreachable: self.unreachable(),
             metadata_replica,
         };
-        let answer = link.beat(request, limits::NODE_HEARTBEAT_TIMEOUT).await;
+        let response = link.beat(request, limits::NODE_HEARTBEAT_TIMEOUT).await;
         // A different node may have taken over the address.
-        let answer = answer.and_then(|answer| {
-            if answer.node_uuid == node.0.as_bytes()[..] {
-                Ok(answer)
+        let response = response.and_then(|response| {
+            if response.node_uuid == node.0.as_bytes()[..] {
+                Ok(response)
             } else {
                 Err(link.answered_by_another())
             }
         });
-        self.note_occupant(node, &link, answer.as_ref().err());
-        match &answer {
-            Ok(answer) => {
+        self.note_occupant(node, &link, response.as_ref().err());
+        match &response {
+            Ok(response) => {
                 self.metrics.peer.beats.inc();
-                if answer.removed {
+                if response.removed {
                     self.departure.send_replace(Some(Departure::Removed));
-                } else if answer.replaced {
+                } else if response.replaced {
                     self.departure.send_replace(Some(Departure::Replaced));
                 }
-                self.handle_response(node, sent_at, answer);
+                self.handle_response(node, sent_at, response);
             }
             Err(error) => {
                 self.metrics.peer.beats_missed.inc();
@@ -122,8 +122,8 @@ impl Liveness {
                 }
             }
         }
-        self.after_heartbeat(node, answer.is_err());
-        answer.map(drop)
+        self.after_heartbeat(node, response.is_err());
+        response.map(drop)
     }
 
     /// Drops connections that reach the wrong node, so that the host name is resolved again. A node
@@ -145,14 +145,14 @@ impl Liveness {
         peer.occupant = occupant;
     }
 
-    fn handle_response(&self, node: NodeUuid, sent_at: Instant, answer: &pb::BeatResponse) {
-        let quiesced = answer.parked_included.then_some(answer.parked.as_slice());
-        let update = LeaderUpdate { node, sent_at, active: &answer.active, quiesced };
+    fn handle_response(&self, node: NodeUuid, sent_at: Instant, response: &pb::BeatResponse) {
+        let quiesced = response.parked_included.then_some(response.parked.as_slice());
+        let update = LeaderUpdate { node, sent_at, active: &response.active, quiesced };
         let restarted;
         {
             let mut watched = self.watched.lock();
             let Some(peer) = watched.get_mut(&node) else { return };
-            restarted = peer.incarnation.is_some_and(|known| known != answer.incarnation);
+            restarted = peer.incarnation.is_some_and(|known| known != response.incarnation);
             // Apply under the lock, BEFORE another response of this peer: only the first response
             // after a restart reveals the restart.
             if restarted {
@@ -161,15 +161,15 @@ impl Liveness {
                 self.directory.lock().apply_update(&update)
             }
             peer.opinion.answered(self.now_ms(), millis(sent_at.elapsed()));
-            peer.incarnation = Some(answer.incarnation);
-            if answer.parked_included {
-                peer.quiesced_version_seen = answer.parked_version;
+            peer.incarnation = Some(response.incarnation);
+            if response.parked_included {
+                peer.quiesced_version_seen = response.parked_version;
             }
-            peer.unreachable = nodes_of(&answer.unreachable);
-            peer.disk_low = answer.disk_low;
+            peer.unreachable = nodes_of(&response.unreachable);
+            peer.disk_low = response.disk_low;
             let half = sent_at.elapsed() / 2;
             let expected = i128::from(self.clock.now_ms()) - half_ms(half);
-            let skew = i128::from(answer.clock_ms) - expected;
+            let skew = i128::from(response.clock_ms) - expected;
             peer.clock_skew_ms = i64::try_from(skew).ok();
         }
         self.note_disks();
@@ -422,8 +422,8 @@ mod tests {
         let liveness = watching(Arc::new(Hanging::default()));
         let mut node_recoveries = liveness.node_recoveries();
         let mut is_back = |incarnation| {
-            let answer = pb::BeatResponse { incarnation, ..pb::BeatResponse::default() };
-            liveness.handle_response(OTHER, Instant::now(), &answer);
+            let response = pb::BeatResponse { incarnation, ..pb::BeatResponse::default() };
+            liveness.handle_response(OTHER, Instant::now(), &response);
             liveness.check_timeouts();
             let changed = node_recoveries.has_changed().expect("its sender lives");
             node_recoveries.mark_unchanged();
@@ -463,8 +463,8 @@ mod tests {
         let liveness = watching(network.clone());
         mark_dead(&liveness);
         for connections in 1..=2 {
-            let answer = liveness.beat(OTHER).await;
-            assert!(matches!(answer, Err(PeerError::TimedOut { .. })), "{answer:?}");
+            let response = liveness.send_heartbeat(OTHER).await;
+            assert!(matches!(response, Err(PeerError::TimedOut { .. })), "{response:?}");
             assert_eq!(network.connections(), connections);
         }
     }

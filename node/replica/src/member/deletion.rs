@@ -57,8 +57,9 @@ impl Member {
             let placed = record.and_then(|record| record.replica(local_replica.replica)).is_some();
             let deleted = record.is_none_or(GroupRecord::is_deleted);
             if !placed || deleted {
-                tracing::info!(group = %local_replica.group, "the replica is not wanted here any more");
-                unwanted.push((local_replica.group, vec![local_replica.replica]));
+                let group = local_replica.group;
+                tracing::info!(%group, "the replica is not wanted here any more");
+                unwanted.push((group, vec![local_replica.replica]));
             }
         });
         unwanted

@@ -67,8 +67,8 @@ impl Member {
         deadline: Instant,
     ) -> Vec<Option<Measured>> {
         let mut measured = Vec::with_capacity(queries.len());
-        for indices in queries.chunks(limits::POSITIONS_AT_ONCE) {
-            let here = indices.iter().map(|query| async {
+        for chunk in queries.chunks(limits::POSITIONS_AT_ONCE) {
+            let here = chunk.iter().map(|query| async {
                 let partition = self.registry.partition(query.group)?;
                 self.measure_one(&partition, query.offset, deadline).await
             });
@@ -122,7 +122,7 @@ impl Member {
     /// The group's leader if it is a live peer, otherwise any live peer with a replica.
     fn node_to_query(&self, group: GroupId) -> Option<NodeUuid> {
         let other = |node: &NodeUuid| *node != self.me() && self.liveness().is_alive(*node);
-        let leader = self.leader_of(group).map(|(query, _)| query.node);
+        let leader = self.leader_of(group).map(|(addr, _)| addr.node);
         let metadata = self.metadata();
         let replicas = metadata.groups().get(&group).map_or(&[][..], |group| &group.replicas);
         leader.filter(other).or_else(|| replicas.iter().map(|replica| replica.node).find(other))

@@ -59,12 +59,12 @@ async fn fetch_from_any<F: Future<Output = RepairResponse>>(
     within: Duration,
 ) -> Option<StoredEntry> {
     let mut until = Instant::now() + within;
-    let mut asked = BTreeSet::new();
+    let mut queried = BTreeSet::new();
     let mut pending = FuturesUnordered::new();
     while Instant::now() < until {
         // Check for new peers each time: just after startup, not all are known.
         for link in nodes() {
-            if asked.insert(link.address().to_owned()) {
+            if queried.insert(link.address().to_owned()) {
                 pending.push(fetch_from(link));
             }
         }
@@ -86,8 +86,8 @@ async fn fetch_from_any<F: Future<Output = RepairResponse>>(
 async fn fetch_from(link: Arc<PeerLink>, request: pb::ReadEntryRequest) -> RepairResponse {
     loop {
         match link.read_entry(request.clone(), limits::REPAIR_REQUEST_TIMEOUT).await {
-            Ok(answer) => {
-                if let Ok((found, entry)) = entry_for_repair(answer)
+            Ok(response) => {
+                if let Ok((found, entry)) = entry_for_repair(response)
                     && found == request.index
                 {
                     return RepairResponse::Entry(entry);
@@ -116,7 +116,7 @@ mod tests {
     const FOR_EVER: Duration = Duration::from_secs(86_400);
 
     /// Fetches from three nodes that behave as `respond` says, and returns the entry's term.
-    async fn asked(
+    async fn fetched_term(
         within: Duration,
         respond: impl Fn(&str) -> Option<RepairResponse>,
     ) -> Option<u64> {
@@ -142,7 +142,7 @@ mod tests {
 
     #[tokio::test]
     async fn one_peer_provides_the_entry_while_others_hang_or_have_purged_it() {
-        let fetched = asked(FOR_EVER, |node| match node {
+        let fetched = fetched_term(FOR_EVER, |node| match node {
             "n1:1" => None,
             "n2:1" => Some(RepairResponse::Purged),
             _ => Some(RepairResponse::Entry(entry())),
@@ -152,12 +152,13 @@ mod tests {
 
     #[tokio::test]
     async fn a_purged_entry_ends_the_wait_for_hung_peers() {
-        let fetched = asked(FOR_EVER, |node| (node == "n2:1").then_some(RepairResponse::Purged));
+        let fetched =
+            fetched_term(FOR_EVER, |node| (node == "n2:1").then_some(RepairResponse::Purged));
         assert_eq!(fetched.await, None);
     }
 
     #[tokio::test]
     async fn nodes_that_all_hang_are_given_up() {
-        assert_eq!(asked(limits::REPAIR_PAUSE * 3, |_| None).await, None);
+        assert_eq!(fetched_term(limits::REPAIR_PAUSE * 3, |_| None).await, None);
     }
 }

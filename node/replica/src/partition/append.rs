@@ -128,7 +128,7 @@ struct QueuedAppend {
     append: AppendBatch,
     log_append_time: bool,
     deadline: Instant,
-    answer: oneshot::Sender<AppendResult>,
+    reply: oneshot::Sender<AppendResult>,
     /// Released when the append completes.
     _permit: OwnedSemaphorePermit,
 }
@@ -140,7 +140,7 @@ pub struct Appender {
 
 /// A handle to the result of a queued append.
 pub struct Ticket {
-    answer: oneshot::Receiver<AppendResult>,
+    reply: oneshot::Receiver<AppendResult>,
     deadline: Instant,
 }
 
@@ -151,8 +151,8 @@ impl Ticket {
         if zoo::is(Bug::SlowIsRefused) {
             deadline = deadline.min(Instant::now() + std::time::Duration::from_millis(200));
         }
-        match tokio::time::timeout_at(deadline, self.answer).await {
-            Ok(Ok(answer)) => answer,
+        match tokio::time::timeout_at(deadline, self.reply).await {
+            Ok(Ok(reply)) => reply,
             // The worker ended with the replica; the entry may still commit.
             Ok(Err(_)) => Err(AppendError::LeadershipLost),
             Err(_) if zoo::is(Bug::SlowIsRefused) => Err(AppendError::Overloaded),
@@ -194,11 +194,11 @@ impl Partition {
             Ok(Err(_)) => return Err(AppendError::Stopped("the node is stopping".to_owned())),
             Err(_) => return Err(AppendError::Overloaded),
         };
-        let (sender, answer) = oneshot::channel();
+        let (sender, reply) = oneshot::channel();
         let waiting =
-            QueuedAppend { append, log_append_time, deadline, answer: sender, _permit: permit };
+            QueuedAppend { append, log_append_time, deadline, reply: sender, _permit: permit };
         match tokio::time::timeout_at(deadline, self.appender.queue.send(waiting)).await {
-            Ok(Ok(())) => Ok(Ticket { answer, deadline }),
+            Ok(Ok(())) => Ok(Ticket { reply, deadline }),
             Ok(Err(_)) => Err(AppendError::Stopped("the replica is closing".to_owned())),
             Err(_) => Err(AppendError::Overloaded),
         }
@@ -318,7 +318,7 @@ impl Worker {
         let is_stamped = stamp(&mut pending, time);
         let (batches, responders): (Vec<_>, Vec<_>) = pending
             .into_iter()
-            .map(|waiting| (waiting.append, (waiting.answer, waiting._permit)))
+            .map(|waiting| (waiting.append, (waiting.reply, waiting._permit)))
             .unzip();
         #[cfg(quipu_zoo)]
         let sizes = planted::sizes(&batches);
@@ -328,8 +328,8 @@ impl Worker {
             Ok(proposed) => proposed,
             Err(failure) => {
                 let failure = AppendError::from(failure);
-                for (answer, _) in responders {
-                    drop(answer.send(Err(failure.clone())));
+                for (reply, _) in responders {
+                    drop(reply.send(Err(failure.clone())));
                 }
                 return None;
             }
@@ -348,9 +348,9 @@ impl Worker {
                     let time_ms = logs_time.unwrap_or(time).ms();
                     #[cfg(quipu_zoo)]
                     let outcomes = planted::with_predicted_offsets(outcomes, &predicted);
-                    for ((answer, _), outcome) in responders.into_iter().zip(outcomes) {
+                    for ((reply, _), outcome) in responders.into_iter().zip(outcomes) {
                         let result = append_result(outcome, position.term, time_ms);
-                        drop(answer.send(result));
+                        drop(reply.send(result));
                     }
                 }
                 Ok((other, _)) => {
@@ -358,8 +358,8 @@ impl Worker {
                 }
                 Err(failure) => {
                     let failure = AppendError::from(failure);
-                    for (answer, _) in responders {
-                        drop(answer.send(Err(failure.clone())));
+                    for (reply, _) in responders {
+                        drop(reply.send(Err(failure.clone())));
                     }
                 }
             }
@@ -386,7 +386,7 @@ fn stamp(pending: &mut [QueuedAppend], time: EntryTime) -> bool {
 
 fn reject(pending: Vec<QueuedAppend>, failure: &AppendError) {
     for waiting in pending {
-        drop(waiting.answer.send(Err(failure.clone())));
+        drop(waiting.reply.send(Err(failure.clone())));
     }
 }
 

@@ -140,13 +140,13 @@ pub enum UnreadableError {
     #[error(transparent)]
     Decode(#[from] DecodeError),
     #[error(
-        "this needs feature level {needed}, and this build speaks {supported}: start the node with a \
-         build that speaks it; nothing was changed"
+        "this needs feature level {needed}, and this build speaks {supported}: start the node \
+         with a build that speaks it; nothing was changed"
     )]
     Level { needed: FeatureLevel, supported: FeatureRange },
     #[error(
-        "feature level {level} is finalized, and this build speaks {supported}: start the node with \
-         a build that speaks it; nothing was changed"
+        "feature level {level} is finalized, and this build speaks {supported}: start the node \
+         with a build that speaks it; nothing was changed"
     )]
     Finalized { level: FeatureLevel, supported: FeatureRange },
 }

@@ -78,7 +78,7 @@ impl ClassicCoordinator {
     }
 
     /// Sends the replies in `effects`, and returns the commands to propose.
-    fn answer(&mut self, effects: Effects) -> Vec<ClassicCommand> {
+    fn send_replies(&mut self, effects: Effects) -> Vec<ClassicCommand> {
         for (ticket, reply) in effects.replies {
             if let Some(waiting) = self.waiting.remove(&ticket) {
                 // A client that has disconnected will send its request again.
@@ -109,7 +109,7 @@ impl GroupSessions {
             let classic_state =
                 term_state.classic.get_or_insert_with(|| ClassicCoordinator::new(table, now_ms));
             let (effects, result) = act(classic_state, now_ms);
-            (classic_state.answer(effects), result)
+            (classic_state.send_replies(effects), result)
         });
         if !commands.is_empty() {
             let proposals =
@@ -133,15 +133,15 @@ impl Member {
         self.needs_level(FeatureLevel::KAFKA)?;
         let (replica, term) = self.confirmed_leader(group, true, deadline).await?;
         let coordinator = replica.local_replica().group;
-        let answer = read(&replica, |table| {
+        let receiver = read(&replica, |table| {
             self.sessions.with_join_rounds(coordinator, term, table, |classic_state, now_ms| {
                 classic_state.ask(table, group, request, now_ms)
             })
         });
-        let answer = answer.ok_or(CoordinatorError::NotHere { coordinator })?;
+        let receiver = receiver.ok_or(CoordinatorError::NotHere { coordinator })?;
         tokio::select! {
             biased;
-            Ok(reply) = answer => Ok(reply),
+            Ok(reply) = receiver => Ok(reply),
             () = replica.raft().deposed() => Err(RaftGroupError::NotLeader { leader: None }.into()),
             else => Err(RaftGroupError::NotLeader { leader: None }.into()),
         }
@@ -225,8 +225,9 @@ impl Member {
             let coordinator = replica.local_replica().group;
             read(replica, |table| {
                 if summary.role == Role::Leader && is_current(table, summary.term) {
-                    let look = |name| self.describe_group(coordinator, summary.term, table, name);
-                    found.extend(table.group_names().filter_map(look));
+                    let describe =
+                        |name| self.describe_group(coordinator, summary.term, table, name);
+                    found.extend(table.group_names().filter_map(describe));
                 }
             });
         }

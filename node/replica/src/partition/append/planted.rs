@@ -43,7 +43,7 @@ impl Worker {
             return responders;
         }
         let leader_epoch = self.predicted_end.0;
-        for ((answer, _), base) in responders.into_iter().zip(predicted) {
+        for ((reply, _), base) in responders.into_iter().zip(predicted) {
             let base_offset = Some(*base);
             let appended = Appended {
                 base_offset,
@@ -52,7 +52,7 @@ impl Worker {
                 entry_time_ms,
                 repeats: Default::default(),
             };
-            drop(answer.send(Ok(appended)));
+            drop(reply.send(Ok(appended)));
         }
         Vec::new()
     }
