@@ -1,6 +1,7 @@
-//! Any bytes as a Kafka connection: frames, headers, lengths, and the requests of a login.
+//! Fuzzes what an unauthenticated Kafka connection can reach: frames, headers, length checks and
+//! the login requests.
 //!
-//! Memory must follow the bytes that came, never a size that they claim.
+//! Allocations must be bounded by the bytes received, never by a size that the input claims.
 #![no_main]
 
 use std::alloc::{GlobalAlloc, Layout, System};
@@ -14,13 +15,13 @@ mod limits {
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     LARGEST.store(0, Relaxed);
     kafka::connection(input);
-    // Also without its frame, whose size most mutations make wrong.
+    // Also parse the input without its frame, since most mutations invalidate the size.
     kafka::request(input.get(4..).unwrap_or_default());
     let largest = LARGEST.load(Relaxed);
     assert!(largest <= limits::KAFKA_REQUEST_PREALLOCATED_BYTES + 16 * input.len(), "{largest} bytes");
 });
 
-/// The parsers are visible only to their parent module, so this takes its place.
+/// The parsers are visible only to their parent module, so this module stands in for it.
 #[path = "../../kafka/src"]
 mod kafka {
     mod frame;
@@ -37,7 +38,7 @@ mod kafka {
     use tokio::io::AsyncReadExt as _;
 
     pub(super) fn connection(mut rest: &[u8]) {
-        // It arrives in two pieces.
+        // Split the input in two, to exercise partial reads.
         let cut = rest.last().map_or(0, |byte| usize::from(*byte) % rest.len());
         let mut reader = rest[..cut].chain(&rest[cut..]);
         while let Some((prefix, after)) = rest.split_first_chunk() {
@@ -81,7 +82,7 @@ mod kafka {
         }
     }
 
-    /// How many bytes the decoder took. It may refuse, as for text that is not UTF-8.
+    /// Returns how many bytes the decoder consumed, or `None` if it failed, as on invalid UTF-8.
     fn decoded<T: Decodable>(bytes: &[u8], version: i16) -> Option<usize> {
         let mut rest = Bytes::copy_from_slice(bytes);
         T::decode(&mut rest, version).ok().map(|_| bytes.len() - rest.len())
@@ -95,7 +96,7 @@ mod kafka {
     }
 }
 
-/// Notes the largest allocation. libFuzzer's own limit on that works only with a sanitizer.
+/// An allocator that records the largest allocation. libFuzzer's own limit needs a sanitizer.
 struct Watched;
 
 static LARGEST: AtomicUsize = AtomicUsize::new(0);

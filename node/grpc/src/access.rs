@@ -1,4 +1,4 @@
-//! The service of access: users, tokens, rules and quotas.
+//! The `Access` service: users, tokens, rules and quotas.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ impl Access for AccessService {
         request: Request<v1::ChangeAccessRequest>,
     ) -> Result<Response<v1::ChangeAccessResponse>, Status> {
         let ctx = context_of(&request);
-        // BEFORE any password is hashed.
+        // Check the permission BEFORE any password is hashed.
         tables::check_admin(&ctx).map_err(ApiError::into_status)?;
         let changes = changes(&ctx, request.into_inner()).await;
         answer(tables::change(&ctx, changes).await.map(|()| v1::ChangeAccessResponse {}))
@@ -76,7 +76,7 @@ async fn changes(
     }
     for v1::NewUser { name, password } in request.set_users {
         changes.push(AccessChange::AddUser(name.clone()));
-        // With more changes the request is refused, and hashing would be in vain.
+        // A request with too many changes will be rejected, so don't hash for it.
         if !password.is_empty() && changes.len() <= node_core::limits::ACCESS_CHANGES_MAX {
             changes.extend(tables::password(ctx, &name, password.into()).await?);
         }

@@ -1,5 +1,6 @@
-//! Room for calls of clients, taken before their messages are read. A stream keeps it until it has
-//! begun, and has room among the streams from then on. Large messages are decoded off the runtime.
+//! Admission control: a client's call needs a permit before its message is read. A stream holds
+//! that permit until it is established, and a stream permit from then on. Large messages are
+//! decoded off the runtime's worker threads.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -19,11 +20,11 @@ use node_runtime::limits;
 use node_service::ConcurrencyLimit;
 use node_service::large::off_runtime;
 
-/// Room for calls, shared by all services.
+/// The limit on concurrent calls, shared by all services.
 #[derive(Debug, Clone)]
 pub(super) struct Admission(pub(super) ConcurrencyLimit);
 
-/// A service whose calls need room.
+/// A service whose calls need a permit.
 #[derive(Debug, Clone)]
 pub(super) struct Admitted<S> {
     inner: S,
@@ -31,7 +32,7 @@ pub(super) struct Admitted<S> {
 }
 
 impl Admission {
-    /// `service`, served only while there is room.
+    /// Wraps `service`, so that calls over the limit get OVERLOADED.
     pub(super) fn over<S>(&self, service: S) -> Admitted<S> {
         Admitted { inner: service, rooms: self.0.clone() }
     }
@@ -62,7 +63,7 @@ where
             }
         };
         let span = tracing::debug_span!("call", method = request.uri().path());
-        // The bytes of an append are records, which are not decoded here.
+        // An append is never treated as large: its bytes are records, which are not decoded here.
         let call = if request.uri().path().starts_with("/quipu.v1.Log/Append") {
             self.inner.call(request).boxed()
         } else {
@@ -79,7 +80,8 @@ where
     }
 }
 
-/// Counts a body's bytes. When it becomes large it yields, BEFORE its message can be decoded.
+/// Counts a body's bytes. Yields when the body becomes large, BEFORE its message can be decoded, so
+/// that the next poll runs off the worker threads.
 fn counted(body: Body, arrived: Arc<AtomicUsize>) -> Body {
     let frames = axum::body::Body::new(body).into_data_stream().then(move |frame| {
         let bytes = frame.as_ref().map_or(0, bytes::Bytes::len);
@@ -101,7 +103,7 @@ mod tests {
 
     use super::*;
 
-    /// Answers never.
+    /// A service that never responds.
     #[derive(Clone)]
     struct Stuck;
 

@@ -1,9 +1,9 @@
-//! One append stream: requests are taken in the order they come, answered in the order they are
-//! done, and no refusal of one ends the stream.
+//! The `AppendStream` call. Requests are queued in arrival order and answered in completion order.
+//! A failed append does not end the stream.
 //!
-//! Pulled by HTTP/2: nothing runs but when the client takes answers, so a client that does not is
-//! not read either. There is no task to stop; when the client goes, the stream is dropped, and
-//! what was proposed goes its way.
+//! HTTP/2 drives the stream: it runs only while the client reads responses, which gives
+//! backpressure. There is no task to stop. When the client disconnects, the stream is dropped, and
+//! appends that were already proposed still complete.
 
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -17,20 +17,20 @@ use crate::status::IntoGrpc as _;
 use node_runtime::limits;
 use node_service::error::ApiError;
 
-/// The answer to one append.
+/// The result of one append.
 pub(super) type Answer = Result<v1::AppendResponse, ApiError>;
-/// The wait for an answer, of an append that has its place in line.
+/// Resolves to the result of a queued append.
 pub(super) type Answering = BoxFuture<'static, Answer>;
-/// An append on its way into the line.
+/// Resolves once an append is validated and queued on its partition.
 pub(super) type Taking = BoxFuture<'static, Result<Answering, ApiError>>;
 
-/// What the stream needs of the rest of the node.
+/// The stream's interface to the rest of the node, which tests replace.
 pub(super) trait Taker: Send + 'static {
-    /// Takes an append in. The next one is taken when the future is done.
+    /// Starts to queue an append. The next one is not started until the future completes.
     fn take(&mut self, request: v1::AppendRequest) -> Taking;
 }
 
-/// The answers to `requests`.
+/// Returns the stream of responses to `requests`.
 pub(super) fn answers(
     requests: impl Stream<Item = Result<v1::AppendStreamRequest, Status>> + Send + 'static,
     taker: impl Taker,
@@ -51,14 +51,14 @@ pub(super) fn answers(
 }
 
 struct Conversation<T> {
-    /// `None` when no more are read: the client has closed its side, or the stream must end.
+    /// `None` once reading has ended: the client closed its side, or the stream must end.
     requests: Option<futures::stream::BoxStream<'static, Result<v1::AppendStreamRequest, Status>>>,
     taker: T,
     stop: CancellationToken,
-    /// The one request that has no place in line yet.
+    /// The one request that is still being queued, with its id.
     taking: Option<(u64, Taking)>,
     unanswered: FuturesUnordered<BoxFuture<'static, v1::AppendStreamResponse>>,
-    /// How the stream ends when everything is answered; `None`: well.
+    /// The error that ends the stream after all responses are sent; `None` for a clean end.
     end: Option<Status>,
 }
 
@@ -68,7 +68,7 @@ impl<T: Taker> Conversation<T> {
             let has_room = self.unanswered.len() < limits::APPEND_STREAM_UNANSWERED_MAX;
             let may_read = has_room && self.taking.is_none();
             tokio::select! {
-                // Answers first: they make room.
+                // Responses first, because they free capacity.
                 biased;
                 Some(answer) = self.unanswered.next(), if !self.unanswered.is_empty() => {
                     return Some(Ok(answer));
@@ -107,8 +107,8 @@ impl<T: Taker> Conversation<T> {
                 let api_error = ApiError::invalid("append: is missing");
                 Some(response(request_id, Err(api_error)))
             }
-            // What can't be read as a request ends the stream, for nobody knows where the next
-            // one begins. What was read before is answered all the same.
+            // An undecodable request ends the stream, because the start of the next one is unknown.
+            // Earlier requests still get their responses.
             Some(Err(status)) => {
                 self.requests = None;
                 self.end = Some(status);
@@ -159,16 +159,16 @@ mod tests {
 
     use super::*;
 
-    /// Takes everything at once, and answers when it is told to. A request for topic "bad" is
-    /// refused; one for "later" is taken only when it is told to.
+    /// Queues each request at once, and responds on command. It rejects a request for the topic
+    /// "bad", and queues one for "later" only when `held` is released.
     #[derive(Clone, Default)]
     struct Bench {
-        /// In the order taken.
+        /// In the order in which they were queued.
         taken: Arc<Mutex<Vec<Taken>>>,
         held: Arc<Mutex<Option<oneshot::Sender<()>>>>,
     }
 
-    /// The offset expected, used as a name, and what answers it.
+    /// A request's expected offset, which identifies it, and the sender of its result.
     type Taken = (u64, oneshot::Sender<Answer>);
 
     impl Taker for Bench {
@@ -227,8 +227,8 @@ mod tests {
         (bench, sender, answers, stop)
     }
 
-    /// Lets the stream do all it can, and shows what it gives. Each round is a fresh budget of
-    /// tokio's, which would stop it after some dozens of requests.
+    /// Polls the stream until it yields a response or stalls. Yields between polls to renew tokio's
+    /// cooperative budget, which runs out after a few dozen requests.
     async fn poll(answers: &mut Answers) -> Option<v1::AppendStreamResponse> {
         for _ in 0..16 {
             if let Some(answer) = answers.next().now_or_never().flatten() {

@@ -1,4 +1,4 @@
-//! An accepted socket as tonic needs it: one that attaches its connection's state to each call.
+//! Adapts an accepted socket to tonic, and attaches the connection's state to each call.
 
 use std::io;
 use std::pin::Pin;

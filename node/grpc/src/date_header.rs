@@ -1,7 +1,7 @@
-//! The `date` header of every answer, by the node's own clock.
+//! Sets the `date` header of every response from the node's own clock.
 //!
-//! The HTTP library would read the system's clock for it, and a simulation could not be repeated:
-//! the header's size, and so the bytes of every connection, would depend on when it ran.
+//! The HTTP library would use the system clock, which would make simulations irreproducible: the
+//! header's encoded size, and so the bytes on every connection, would depend on the real time.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
@@ -12,7 +12,7 @@ use tower::util::MapResponseLayer;
 
 use node_runtime::env::Clock;
 
-/// The last date told, which serves for a second.
+/// Caches the header's value for one second.
 struct DateHeader {
     clock: Arc<dyn Clock>,
     told: Mutex<(u64, HeaderValue)>,
@@ -33,13 +33,13 @@ impl DateHeader {
 
 /// `None` past the year 9999.
 fn header_of(second: u64) -> Option<HeaderValue> {
-    /// The first second of the year 10000, which the format can't say.
+    /// The first second of the year 10000, which the format can't represent.
     const SECOND_END: u64 = 253_402_300_800;
     let time = UNIX_EPOCH + Duration::from_secs(Some(second).filter(|it| *it < SECOND_END)?);
     HeaderValue::from_str(&httpdate::fmt_http_date(time)).ok()
 }
 
-/// Puts the header into every answer.
+/// Returns a layer that adds the header to every response.
 pub(crate) fn layer<B>(
     clock: Arc<dyn Clock>,
 ) -> MapResponseLayer<impl Fn(Response<B>) -> Response<B> + Clone> {

@@ -1,8 +1,8 @@
-//! Keeps the memory of a read reserved until HTTP/2 has taken its answer, and ends a call whose
-//! client takes too little while other reads wait for that memory.
+//! Keeps a read's memory reserved until HTTP/2 has consumed the response, and aborts a call whose
+//! client reads too slowly while other reads wait for that memory.
 //!
-//! HTTP/2 gets copies of small chunks: it never gives back what it was given, and a slice would
-//! keep the whole answer in memory.
+//! HTTP/2 gets copies of small chunks: data handed to it can't be taken back, and a slice would
+//! keep the whole response in memory.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -25,10 +25,10 @@ use node_service::RequestContext;
 use node_service::error::ApiError;
 use node_service::read::{ReadMemory, Reservation};
 
-/// A message of a stream, with its memory.
+/// A message of a stream, with its memory reservation.
 pub(super) type Message<T> = Result<(T, Reservation), Status>;
 
-/// The reservations of messages that are being encoded. It travels in the response's extensions.
+/// The reservations of messages that are being encoded. Passed in the response's extensions.
 #[derive(Clone)]
 pub(super) struct Outbox {
     memory: ReadMemory,
@@ -44,22 +44,23 @@ struct Delivery {
 }
 
 struct Shared {
-    /// `None` once the watchdog has ended the call.
+    /// `None` once the watchdog has aborted the call.
     sending: Mutex<Option<Sending>>,
     began: Notify,
 }
 
 struct Sending {
     body: Body,
-    /// Encoded, and not yet given to HTTP/2.
+    /// Encoded bytes that have not been handed to HTTP/2 yet.
     rest: Bytes,
     reserved: Vec<Reservation>,
-    /// When the client's current step began. `None` while the node has nothing to send.
+    /// When the client began to read the current [`limits::ANSWER_STEP_BYTES`]. `None` while there
+    /// is nothing to send.
     step_since: Option<Instant>,
     step_bytes: usize,
 }
 
-/// The answer of a call that has read records.
+/// Builds the response of a unary read. A large one keeps `memory` reserved until it is sent.
 pub(super) fn answer<T>(
     ctx: &RequestContext,
     result: Result<T, ApiError>,
@@ -74,7 +75,7 @@ pub(super) fn answer<T>(
     Ok(response)
 }
 
-/// Takes over the body of a response that has an [`Outbox`].
+/// Wraps the body of a response that has an [`Outbox`], and starts its watchdog.
 pub(super) fn watched(mut response: http::Response<Body>) -> http::Response<Body> {
     let Some(outbox) = response.extensions_mut().remove::<Outbox>() else { return response };
     response.map(|body| {
@@ -92,7 +93,7 @@ impl Outbox {
         Self { memory: ctx.read_memory.clone(), reserved: Arc::default() }
     }
 
-    /// The answer of a call that streams records.
+    /// Builds the response of a streaming read.
     pub(super) fn stream<T: 'static>(
         self,
         messages: BoxStream<'static, Message<T>>,
@@ -142,13 +143,14 @@ impl HttpBody for Delivery {
     }
 }
 
-/// Drops the whole body: the reads in a stream that is not polled hold memory too.
+/// The watchdog. It drops the whole body, because the pending reads of a stream that is not polled
+/// hold memory too.
 async fn end_if_stalled(shared: Arc<Shared>, memory: ReadMemory) {
     loop {
         shared.began.notified().await;
         loop {
             sleep(limits::ANSWER_STALL_POLL).await;
-            // It is locked while it is polled, which may take a read of the disk.
+            // Don't block: the lock is held while the body is polled, which may read from disk.
             let Ok(mut sending) = shared.sending.try_lock() else { continue };
             let Some(since) = sending.as_ref().and_then(|it| it.step_since) else { break };
             if since.elapsed() >= limits::ANSWER_STALL_MAX && memory.is_contended() {
@@ -160,7 +162,7 @@ async fn end_if_stalled(shared: Arc<Shared>, memory: ReadMemory) {
     }
 }
 
-/// The trailers of a call that was ended.
+/// Returns the trailers of an aborted call.
 fn stalled() -> Result<Frame<Bytes>, Status> {
     let message = "the answer was not taken while other reads waited for its memory; read again";
     let mut trailers = http::HeaderMap::new();

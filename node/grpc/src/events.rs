@@ -1,4 +1,4 @@
-//! The service of events: reading through a filter, and searching the index.
+//! The `Events` service: filtered reads and index searches.
 
 use std::time::Duration;
 

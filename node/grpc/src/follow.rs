@@ -1,4 +1,4 @@
-//! Follow: one stream that reads a partition on and on.
+//! The `Follow` call: a stream that tails a partition.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,10 +16,10 @@ use node_service::RequestContext;
 use node_service::error::ApiError;
 use node_service::read::{FetchQuery, Level, Reservation, Source, counted};
 
-/// The messages of a follow.
+/// The responses of a `Follow` call.
 pub(super) type Following = BoxStream<'static, Message<v1::FetchResponse>>;
 
-/// Begins to read on and on.
+/// Opens the partition and returns the stream.
 pub(super) async fn follow(
     ctx: &Arc<RequestContext>,
     request: &v1::FollowRequest,
@@ -35,8 +35,8 @@ pub(super) async fn follow(
         Ok((follower, room))
     };
     let (follower, room) = counted(ctx, begun.await)?;
-    // Pulled by HTTP/2: what the client does not take is not read from the log either. An error
-    // is the last message.
+    // HTTP/2 drives the stream, so the log is read only as fast as the client reads. An error ends
+    // the stream.
     let messages = futures::stream::unfold(Some(follower), |follower| async move {
         let mut follower = follower?;
         let mut memory = follower.ctx.read_memory.reservation(limits::READ_WAIT_MAX);
@@ -48,7 +48,7 @@ pub(super) async fn follow(
     Ok(kept_with(room, messages))
 }
 
-/// One follow.
+/// The state of one `Follow` call.
 struct Follower {
     ctx: Arc<RequestContext>,
     source: Source,
@@ -56,13 +56,14 @@ struct Follower {
     level: Level,
     /// The next offset to send.
     offset: u64,
-    /// When the last message went; `None` before the first.
+    /// When the last message was sent; `None` before the first.
     told: Option<Instant>,
 }
 
 impl Follower {
-    /// The next message. The first comes at once, also where it is empty: it says that the level
-    /// is met. Later ones come with data, or now and then, so that a dead client is found out.
+    /// Returns the next message. The first is sent at once, even if empty, to confirm that the read
+    /// level is met. Later ones are sent when there is data, or periodically to detect a dead
+    /// client.
     async fn next(&mut self, memory: &mut Reservation) -> Result<v1::FetchResponse, ApiError> {
         let message = self.ctx.clone().unless_stopped(self.read(memory)).await;
         counted(&self.ctx, message)
@@ -94,8 +95,8 @@ impl Follower {
         }
     }
 
-    /// The level of all messages after the first, and how long to wait for one. A bounded follow
-    /// looks often whether its bound still holds.
+    /// Returns the read level and the wait for each message after the first. A bounded follow waits
+    /// briefly, to check often that its staleness bound still holds.
     fn later_level(&self) -> (Level, Duration) {
         match self.level {
             Level::Linearizable | Level::Committed => (Level::Committed, limits::FETCH_WAIT_MAX),

@@ -1,4 +1,4 @@
-//! The service of consumer groups: gRPC's messages to the types of `service::groups`, and back.
+//! The `Groups` service: consumer groups, on top of `node_service::groups`.
 
 use quipu_proto::v1::groups_server::Groups;
 use quipu_proto::{MESSAGE_BYTES_MAX, v1, v1::ErrorCode};
@@ -83,7 +83,7 @@ async fn heartbeat(
     }
 }
 
-/// An answer that a client takes.
+/// Rejects a response that is larger than clients accept.
 fn fitting<M: prost::Message>(answer: M) -> Result<M, ApiError> {
     if answer.encoded_len() <= MESSAGE_BYTES_MAX {
         return Ok(answer);

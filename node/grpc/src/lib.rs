@@ -1,20 +1,21 @@
-//! The public gRPC services (quipu.v1), with health and reflection, so that generic tools work.
+//! The node's gRPC server: the public services (quipu.v1), the services between nodes, health and
+//! reflection. It converts requests to the types of `node_service`, which has the rules, and
+//! converts the results back.
 //!
-//! A request becomes our own types and is handed to `service`; what comes back becomes an answer or
-//! a typed error. What clients may do is decided there, for all protocols.
+//! A client's call passes through these modules in order:
 //!
-//! - here: what is served with which limits; `serve`: the port; `reflection`: its description;
-//! - `admission`: room for calls, taken before they are read; `serving`: the health service;
-//! - `log`: appending and reading; `append_stream`, `read_stream`, `follow`: many of them on one
-//!   stream;
-//! - `delivery`: the memory of answers with records, until they are sent;
-//! - `events`: filters and searches; `groups`: consumer groups;
-//! - `admin`: topics, cluster, replicas;
-//! - `login`: who calls; `access`: users, rules and quotas; `warden`: what nodes ask of those;
-//! - `convert`: generated types to ours and back; `status`: refusals to public errors.
+//! - `serve` and `connection`: the listener and its sockets.
+//! - `login`: authentication and the request quota.
+//! - `admission`: the limit on concurrent calls.
+//! - The service: `log` (with `append_stream`, `read_stream` and `follow`), `events`, `groups`,
+//!   `admin` or `access`. They use `convert` for messages and `status` for errors.
+//! - `delivery`: holds a read's memory until the response is sent. `date_header` adds the date.
 //!
-//! Every call ends by a deadline: its own, or [`limits::CALL_WITHIN`]. Streams end when the client
-//! goes or the node stops.
+//! `peer_server` and `peer_access` serve other nodes; `health` and `reflection` serve generic
+//! tools. This file registers the public services with their message size limits.
+//!
+//! Every call has a deadline: its own, or [`limits::CALL_WITHIN`]. Streams end when the client
+//! disconnects or the node stops.
 
 mod access;
 mod admin;
@@ -62,7 +63,7 @@ use self::serving::Serving;
 use node_runtime::limits;
 use node_service::{Permit, RequestContext};
 
-/// `messages`, which keep the room as long as they are there.
+/// Holds a permit for as long as the stream exists.
 fn kept_with<T>(
     room: Permit,
     messages: impl Stream<Item = T> + Send + 'static,
@@ -73,7 +74,7 @@ fn kept_with<T>(
     messages.boxed()
 }
 
-/// Everything that clients may call.
+/// Returns the routes of all public services.
 pub(crate) fn services(ctx: Arc<RequestContext>) -> Routes {
     let admission = Admission(ctx.calls.clone());
     let log = LogServer::new(LogService)

@@ -1,4 +1,4 @@
-//! The service of the log: appending one batch, or many on one stream; reading; producer ids.
+//! The `Log` service: appends, reads and producer ids.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ use node_service::{Permit, RequestContext, append, read};
 /// quipu.v1.Log.
 pub(super) struct LogService;
 
-/// Appends of one stream.
+/// Queues the appends of one stream.
 struct Appends(Arc<RequestContext>);
 
 #[tonic::async_trait]

@@ -1,8 +1,8 @@
-//! Who makes a call, found out before its message is read.
+//! Authenticates each call before its message is read.
 //!
-//! The services have no door of their own. Each call brings that of its caller, so none can be
-//! served without having come through here. A connection's last login is remembered, so a password
-//! is not hashed for each call.
+//! The services have no [`RequestContext`] of their own. This layer attaches the caller's to each
+//! request, so no call can be served without passing through it. A connection caches its last
+//! login, so a password is not hashed for each call.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -24,24 +24,24 @@ use node_service::RequestContext;
 use node_service::access::Meter;
 use node_service::error::ApiError;
 
-/// How clients find nodes and leaders, for which they wait only briefly, and what undoes a quota
-/// that is too low.
+/// Calls that are exempt from the request quota: discovery of nodes and leaders, for which clients
+/// have short timeouts, and the call that can raise a quota that is too low.
 const WITHOUT_QUOTA: [&str; 3] = [
     "/quipu.v1.Admin/DescribeCluster",
     "/quipu.v1.Admin/DescribeTopic",
     "/quipu.v1.Access/ChangeAccess",
 ];
 
-/// `authorization` and the client's id.
+/// The values of the `authorization` and client id headers.
 type Said = [Option<HeaderValue>; 2];
 
-/// One connection.
+/// A connection, with its last login.
 pub(crate) struct Visitor {
     line: ConnectionInfo,
     last: Mutex<Option<(Said, Arc<RequestContext>)>>,
 }
 
-/// A service for callers that have logged in, or for nodes.
+/// A service that requires a client's login or a node's certificate.
 #[derive(Clone)]
 pub(super) struct Checked<S> {
     inner: S,
@@ -63,7 +63,7 @@ pub(super) fn for_nodes<S>(ctx: &Arc<RequestContext>, inner: S) -> Checked<S> {
     Checked { inner, ctx: ctx.clone(), is_for_nodes: true }
 }
 
-/// The door of the caller of a service [for clients](for_clients).
+/// Returns the caller's context, in a service wrapped by [`for_clients`].
 pub(super) fn context_of<T>(request: &tonic::Request<T>) -> Arc<RequestContext> {
     request.extensions().get::<Arc<RequestContext>>().expect("the call was checked").clone()
 }
@@ -129,7 +129,8 @@ where
     }
 }
 
-/// A call's refusal again, with the leader's address for the caller's listener. `None`: it stays.
+/// Rewrites an error response with the leader's address on the caller's listener. Returns `None` if
+/// the response needs no change.
 fn redirected(ctx: &RequestContext, response: &Response<Body>) -> Option<Response<Body>> {
     if ctx.listener == 0 {
         return None;

@@ -1,5 +1,5 @@
-//! What other nodes may call. Every call names the cluster, the group and the replica it is meant
-//! for; a mismatch is refused, so that a node at a reused address is never taken for another.
+//! The services between nodes. Calls name the cluster, group and replica that they are meant for. A
+//! mismatch is rejected, so a node at a reused address is never mistaken for another.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -25,14 +25,14 @@ type Answer<T> = Result<Response<T>, Status>;
 type AppendStream = Pin<Box<dyn Stream<Item = Result<pb::AppendEntriesResponse, Status>> + Send>>;
 type ConfirmStream = Pin<Box<dyn Stream<Item = Result<pb::ConfirmLeaderResponse, Status>> + Send>>;
 
-/// Calls about nodes.
+/// The node-level service: bootstrap, node heartbeats, reports and metadata proposals.
 pub(crate) struct PeerServer(pub Arc<ClusterBootstrap>);
 
-/// Calls about groups.
+/// The Raft service, shared by all groups.
 #[derive(Clone)]
 pub(crate) struct RaftServer {
     bootstrap: Arc<ClusterBootstrap>,
-    /// The node stops.
+    /// Cancelled when the node stops.
     stop: CancellationToken,
 }
 
@@ -49,7 +49,7 @@ fn not_served(failure: &ServeError) -> Status {
     let text = failure.to_string();
     match failure {
         ServeError::Malformed(_) => Status::invalid_argument(text),
-        // Nothing was done: another moment, or another node, may do.
+        // The request had no effect, so the sender may retry later or on another node.
         ServeError::Raft(
             RaftGroupError::NotLeader { .. } | RaftGroupError::NoQuorum | RaftGroupError::Busy,
         ) => Status::new(NOT_LEADER, text),
@@ -114,7 +114,7 @@ impl pb::peer_server::Peer for PeerServer {
     ) -> Answer<pb::ProposeMetadataResponse> {
         let request = request.into_inner();
         let member = member(&self.0, &request.cluster_id)?;
-        // Once it is in the log every replica must apply it, and none could.
+        // Validate first: every replica would have to apply an undecodable command, and none could.
         MetadataCommand::decode(request.command.clone())
             .map_err(|malformed| Status::invalid_argument(malformed.to_string()))?;
         let deadline = Instant::now() + limits::PROPOSAL_MAX;
@@ -190,7 +190,7 @@ impl pb::raft_server::Raft for RaftServer {
         });
         let target = first.target.clone();
         let all = futures::stream::iter([first]).chain(rest);
-        // One stream is for one replica. Whoever changes the target midway is cut off.
+        // A stream is for one replica, and ends if the sender changes the target.
         let all = all.take_while(move |it| futures::future::ready(it.target == target));
         let answers = replica.raft().serve_appends(all);
         let answers = answers.map(|answer| answer.map_err(|failure| not_served(&failure)));
@@ -231,8 +231,9 @@ impl pb::raft_server::Raft for RaftServer {
     async fn vote(&self, request: Request<pb::VoteRequest>) -> Answer<pb::VoteResponse> {
         let request = request.into_inner();
         let replica = self.replica(request.target.as_ref())?;
-        // BEFORE the vote: openraft initializes no replica that has voted. If the candidate then
-        // died before its first append, no other replica would know the members and could stand.
+        // Initialize BEFORE voting: openraft does not initialize a replica that has voted. If the
+        // candidate then died before its first append, no other replica would know the membership
+        // and be able to campaign.
         replica.initialize().await;
         let response = replica.raft().serve_vote(request).await;
         Ok(Response::new(response.map_err(|failure| not_served(&failure))?))
@@ -284,7 +285,7 @@ impl pb::raft_server::Raft for RaftServer {
 }
 
 impl PeerServer {
-    /// Both services, with their limits.
+    /// Returns both services, with their message size limits.
     pub(crate) fn services(
         bootstrap: &Arc<ClusterBootstrap>,
         stop: &CancellationToken,

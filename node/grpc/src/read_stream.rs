@@ -1,7 +1,7 @@
-//! One read stream: reads of many callers, answered as they are done.
+//! The `ReadStream` call: multiplexes many reads on one stream, answered in completion order.
 //!
-//! Pulled by HTTP/2 as an append stream is: a client that takes no answers is not read either. All
-//! reads of a stream take turns on one thread, so that long ones are better calls of their own.
+//! HTTP/2 drives the stream, so a client that reads no responses gets backpressure. All reads of a
+//! stream share one task, so long reads should be separate calls.
 
 use std::sync::Arc;
 
@@ -20,8 +20,8 @@ use node_service::access::Meter;
 use node_service::error::ApiError;
 use node_service::read::Reservation;
 
-/// The answers to `requests`. What can't be read as a request ends the stream, and so does the
-/// node's stop, when what was taken is answered.
+/// Returns the stream of responses to `requests`. An undecodable request ends the stream. So does
+/// the node's shutdown, after the reads in progress have been answered.
 pub(super) fn answers(
     requests: impl Stream<Item = Result<v1::ReadStreamRequest, Status>> + Send + 'static,
     ctx: Arc<RequestContext>,

@@ -1,4 +1,4 @@
-//! Reflection, by which generic tools learn the public services.
+//! gRPC server reflection, by which generic tools discover the public services.
 
 use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
@@ -12,7 +12,7 @@ use tonic_reflection::server::Builder;
 use tower::util::Oneshot;
 use tower::{Service, ServiceExt as _};
 
-/// Adds both versions of the protocol: grpcurl and others ask for the newer one first, older tools
+/// Adds both versions of the protocol: grpcurl and others try the newer one first, and older tools
 /// know only the other.
 pub(super) fn add_to(routes: Routes) -> Routes {
     const CANNOT_FAIL: &str = "the descriptors are those of this build";
@@ -25,7 +25,7 @@ fn builder() -> Builder<'static> {
     Builder::configure()
         .register_encoded_file_descriptor_set(DESCRIPTORS)
         .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
-        // What nodes call of each other is nobody else's business.
+        // The services between nodes are deliberately not listed.
         .with_service_name(log_server::SERVICE_NAME)
         .with_service_name(events_server::SERVICE_NAME)
         .with_service_name(groups_server::SERVICE_NAME)

@@ -1,4 +1,4 @@
-//! The node's one port: calls of clients and of other nodes.
+//! Runs the gRPC server on a listener, for both clients and other nodes.
 
 use std::io;
 use std::sync::Arc;
@@ -18,8 +18,8 @@ use node_runtime::env::Listener;
 use node_runtime::limits;
 use node_service::RequestContext;
 
-/// Serves every call of clients and nodes until the node stops. Calls under way then have
-/// [`limits::CALLS_END_WITHIN`] to be answered; what is still open is cut off.
+/// Serves until the node stops. Calls in progress then get [`limits::CALLS_END_WITHIN`] to finish,
+/// after which their connections are closed.
 pub fn serve(
     listener: Listener,
     ctx: Arc<RequestContext>,
@@ -78,7 +78,7 @@ pub fn serve(
             }
             () = late => {}
         }
-        // Streams of clients may never end by themselves.
+        // Close the remaining connections, since client streams may never end on their own.
         cut.cancel();
     });
 }

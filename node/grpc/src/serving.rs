@@ -1,5 +1,5 @@
-//! The standard health service (grpc.health.v1): SERVING while the node belongs to a cluster and
-//! does not stop. For load balancers and probes; what is wrong in detail `Admin.Health` tells.
+//! The standard health service (grpc.health.v1), for load balancers and probes. It reports SERVING
+//! while the node is in a cluster and not stopping; `Admin.Health` gives details.
 
 use std::sync::Arc;
 
@@ -15,10 +15,10 @@ use crate::status::IntoGrpc as _;
 use node_service::RequestContext;
 use node_service::error::ApiError;
 
-/// Whether the services are served.
+/// grpc.health.v1.Health.
 pub(super) struct Serving(pub(super) Arc<RequestContext>);
 
-/// Services whose health may be asked for. All share one; the empty name is the node itself.
+/// The known service names, which all have the same status. The empty name is the node itself.
 const SERVICES: [&str; 6] = [
     "",
     log_server::SERVICE_NAME,
@@ -65,13 +65,13 @@ impl Health for Serving {
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        // By the protocol, the stream of an unknown service stays open.
+        // The protocol requires the stream to stay open for an unknown service.
         let is_known = is_known(request.get_ref());
         let room = self.0.watches.take().map_err(ApiError::into_status)?;
         let serving = Self(self.0.clone());
         let member = self.0.bootstrap.watch();
         let told: Option<ServingStatus> = None;
-        // Ends with the node's stop, which is its last word.
+        // Sends each change of status, and ends after reporting the node's shutdown.
         let watched = futures::stream::unfold((member, told), move |(mut member, told)| {
             let serving = Self(serving.0.clone());
             async move {

@@ -1,7 +1,6 @@
-//! A refusal as gRPC tells it: the error of quipu.v1, in an answer or in the status of a call.
+//! Converts an [`ApiError`] to a quipu.v1 error, in a response field or in a call's status.
 //!
-//! What is refused, and how, `service::api_error` decides. The gRPC status of a code is
-//! `quipu_proto`'s.
+//! `node_service::error` chooses the error code, and `quipu_proto` maps it to a gRPC status code.
 
 use quipu_proto::v1;
 use tonic::{Response, Status};
@@ -62,7 +61,7 @@ impl IntoGrpc for ApiError {
     }
 }
 
-/// The answer of a call, as tonic wants it.
+/// Converts a result to the type that tonic's handlers return.
 pub(super) fn answer<T>(result: Result<T, ApiError>) -> Result<Response<T>, Status> {
     result.map(Response::new).map_err(ApiError::into_status)
 }

@@ -1,4 +1,4 @@
-//! What other nodes ask about access.
+//! The peer service for access control: quota usage, audit events and security findings.
 
 use std::sync::Arc;
 

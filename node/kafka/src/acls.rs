@@ -1,4 +1,4 @@
-//! DescribeAcls, CreateAcls and DeleteAcls, on the rules that `quipu acl` has too.
+//! DescribeAcls, CreateAcls and DeleteAcls. They work on the same rules as `quipu acl`.
 
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::create_acls_response::AclCreationResult;
@@ -20,9 +20,9 @@ use node_service::access::tables;
 use node_service::error::ApiError;
 use node_service::{ApiResult, RequestContext};
 
-/// In a filter, for any of its numbers.
+/// Kafka's `ANY`: in a filter, it matches every value of a numeric field.
 const WHICHEVER: i8 = 1;
-/// Kinds of patterns. `MATCH` in a filter asks for all that have a name.
+/// Pattern types. In a filter, `MATCH` selects all ACLs whose pattern matches the name.
 const MATCH: i8 = 2;
 const LITERAL: i8 = 3;
 const PREFIXED: i8 = 4;
@@ -58,7 +58,7 @@ pub(super) async fn describe(
     response.with_error_code(code).with_error_message(message)
 }
 
-/// All of them or none.
+/// Creates all ACLs or none.
 pub(super) async fn create(ctx: &RequestContext, request: CreateAclsRequest) -> CreateAclsResponse {
     let rules = request.creations.iter().map(|it| rule_of(it).map(AccessChange::AddRule)).collect();
     let (code, message) = told(&tables::change(ctx, rules).await);
@@ -71,7 +71,7 @@ pub(super) async fn delete(ctx: &RequestContext, request: DeleteAclsRequest) -> 
     for filter in &request.filters {
         let deleted = async {
             tables::check_admin(ctx)?;
-            // Each filter is matched against all rules, and is a command of its own.
+            // Bounded, because each filter scans all rules and becomes a separate command.
             if request.filters.len() > ACCESS_CHANGES_MAX {
                 let most = format!("one request has at most {ACCESS_CHANGES_MAX} filters");
                 return Err(ApiError::invalid(most));

@@ -1,4 +1,4 @@
-//! Requests of tools that administer a cluster, and the files that answer them.
+//! Dispatches the requests of admin tools, and has the error type that their handlers share.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,10 +15,10 @@ use super::{
 };
 use node_service::RequestContext;
 
-/// Why a part of a request has failed.
+/// The error code and message for one item of a request.
 pub(super) type Failure = (ResponseError, StrBytes);
 
-/// Takes a request in.
+/// Decodes an admin request and returns the future of its response. Passes other requests on.
 pub(super) fn take(ctx: Arc<RequestContext>, request: Request) -> Result<Answering, NotARequest> {
     Ok(match request.what.key {
         ApiKey::DescribeConfigs => {
@@ -77,7 +77,7 @@ pub(super) fn take(ctx: Arc<RequestContext>, request: Request) -> Result<Answeri
     })
 }
 
-/// The same for requests about the leaders, replicas and producers of partitions.
+/// Like [`take`], for requests about the leaders, replicas and producers of partitions.
 fn take_about_partitions(
     ctx: Arc<RequestContext>,
     request: Request,
@@ -124,12 +124,12 @@ pub(super) fn failure(error: ResponseError, message: &'static str) -> Failure {
     (error, StrBytes::from_static_str(message))
 }
 
-/// The code and the message that an answer has for a result.
+/// Returns the error code and message of a result.
 pub(super) fn outcome<T>(result: Result<T, Failure>) -> (i16, Option<StrBytes>) {
     result.err().map_or((0, None), |(error, message)| (error.code(), Some(message)))
 }
 
-/// The partitions that a request names, each once.
+/// Groups the partitions of a request by topic, without duplicates.
 pub(super) fn distinct_partitions(
     topics: impl Iterator<Item = (TopicName, Vec<i32>)>,
 ) -> BTreeMap<TopicName, BTreeSet<i32>> {

@@ -1,7 +1,7 @@
-//! Reading ahead. Kafka's consumers ask for more of a partition when they have worked through what
-//! they got; meanwhile the node reads what comes next, so that they don't wait for the disk.
+//! Read-ahead for sequential consumers. A Kafka consumer fetches again when it has processed the
+//! last response; meanwhile the node reads the next records, to hide the disk's latency.
 //!
-//! It uses only memory that is plentiful, and not for long.
+//! Read-ahead runs only while memory is plentiful, and its result expires quickly.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use node_runtime::limits;
 use node_service::RequestContext;
 use node_service::read::{self, Fetch, Fetched, Reservation};
 
-/// Where a reader goes on: a partition, an offset, and how much it takes at once.
+/// Identifies a fetch: its partition, offset and size limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct FetchPosition {
     pub(super) partition: GroupId,
@@ -23,19 +23,19 @@ pub(super) struct FetchPosition {
     pub(super) bytes_max: usize,
 }
 
-/// What is known of the reader behind one connection.
+/// The read-ahead state of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Ahead(Mutex<Option<Next>>);
 
-/// What the reader will ask for, if it goes on.
+/// The fetch that is expected next if the consumer reads sequentially.
 #[derive(Debug)]
 struct Next {
     place: FetchPosition,
-    /// Begun once the reader has gone on before: one that jumps costs nothing.
+    /// Started only after a sequential fetch, so random access causes no extra reads.
     reading: Option<Reading>,
 }
 
-/// A task that reads, and keeps the result until it is asked for or has expired.
+/// A task that reads ahead, and keeps the result until it is claimed or expires.
 #[derive(Debug)]
 struct Reading {
     ask: oneshot::Sender<()>,
@@ -43,7 +43,8 @@ struct Reading {
 }
 
 impl Ahead {
-    /// What was read for this place, and whether the reader has gone on where it was.
+    /// Returns the records that were read ahead for this position, if any, and whether the fetch
+    /// continues where the last one ended.
     pub(super) async fn take(
         &self,
         place: FetchPosition,
@@ -57,8 +58,8 @@ impl Ahead {
         (task.await.ok().flatten(), true)
     }
 
-    /// Expects the reader at `place`. `fetch` is what it would ask for there, if that is worth
-    /// reading now.
+    /// Records the position of the next expected fetch, and starts `fetch` if it is given and
+    /// memory is plentiful.
     pub(super) fn expect(&self, place: FetchPosition, fetch: Option<(Arc<RequestContext>, Fetch)>) {
         let read = |(ctx, fetch): (Arc<RequestContext>, Fetch)| {
             let (ask, asked) = oneshot::channel();

@@ -1,4 +1,5 @@
-//! Which requests there are, in which versions, and who answers them.
+//! The supported APIs and versions, and the parsing, dispatch and encoding of requests and
+//! responses.
 
 use std::sync::Arc;
 
@@ -18,16 +19,16 @@ use node_service::RequestContext;
 use node_service::error::ApiError;
 use node_service::large::off_runtime;
 
-/// A whole frame; `None` where the client wants no answer.
+/// Resolves to a whole response frame, or to `None` if the client expects no response.
 pub(super) type Answering = BoxFuture<'static, Option<BytesMut>>;
 
-/// A request that is answered in some versions.
+/// A supported API and its versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Api {
     pub(super) key: ApiKey,
-    /// The oldest that is answered.
+    /// The oldest supported version.
     pub(super) min: i16,
-    /// The newest.
+    /// The newest supported version.
     pub(super) max: i16,
 }
 
@@ -35,7 +36,7 @@ const fn api(key: ApiKey, min: i16, max: i16) -> Api {
     Api { key, min, max }
 }
 
-/// All that is answered.
+/// All supported APIs.
 pub(super) const APIS: &[Api] = &[
     api(ApiKey::Produce, 3, 9),
     api(ApiKey::Fetch, 4, 13),
@@ -86,14 +87,14 @@ pub(super) const APIS: &[Api] = &[
 ];
 
 impl Api {
-    /// The oldest version that clients are told. librdkafka before 2.8.1 does not compress unless
-    /// Produce begins at 0, and then sends the newest version all the same.
+    /// The oldest version that ApiVersions advertises. librdkafka before 2.8.1 does not compress
+    /// unless Produce starts at version 0, although it then sends the newest version.
     fn min_told(self) -> i16 {
         if self.key == ApiKey::Produce { 0 } else { self.min }
     }
 }
 
-/// What can't be answered. The protocol has no answer for it, so the connection ends.
+/// An error for which the protocol has no response, so it closes the connection.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum NotARequest {
     #[error("a request that is none: {0}")]
@@ -118,41 +119,41 @@ impl From<ApiError> for NotARequest {
     }
 }
 
-/// What a message is.
+/// The result of parsing a message.
 pub(super) enum Read {
-    /// The question for versions, which anybody may ask.
+    /// The response to ApiVersions, which needs no login.
     Answered(Option<BytesMut>),
     Request(Request),
 }
 
-/// A request whose header is read.
+/// A request whose header is parsed and whose body is not decoded yet.
 pub(super) struct Request {
     pub(super) version: i16,
     correlation_id: i32,
     pub(super) what: Api,
-    /// What the client calls itself.
+    /// The client id.
     pub(super) client: Bytes,
-    /// Where it comes from, as Kafka writes addresses.
+    /// The client's address, in Kafka's notation.
     pub(super) host: Arc<str>,
     body: Bytes,
-    /// It is handled off the runtime.
+    /// Whether the request is handled off the runtime's worker threads.
     is_large: bool,
 }
 
-/// The answer to a request depends on what other members of a group do.
+/// Returns whether the response waits for other members of a group: JoinGroup and SyncGroup.
 pub(super) fn waits_for_members(message: &[u8]) -> bool {
     let key = message.first_chunk().map(|key| i16::from_be_bytes(*key));
     [ApiKey::JoinGroup, ApiKey::SyncGroup].iter().any(|api| key == Some(*api as i16))
 }
 
-/// Reads the header of a message from `host`, and checks its lengths.
+/// Parses the header of a message from `host`, and checks the lengths in its body.
 pub(super) fn read(host: Arc<str>, message: Bytes) -> Result<Read, NotARequest> {
     let header = lengths::header(&message)?;
     let (key, version) = (header.key, header.version);
     let found = APIS.iter().find(|api| api.key as i16 == key);
     let what = match found {
         Some(api) if (api.min..=api.max).contains(&version) => *api,
-        // Clients begin with the newest they know, and go on with what they are told.
+        // Clients send their newest version first, and retry with one from this response.
         Some(Api { key: ApiKey::ApiVersions, .. }) => {
             let answer = api_versions(ResponseError::UnsupportedVersion.code());
             return Ok(Read::Answered(encode(header.correlation_id, 0, &answer)));
@@ -173,8 +174,8 @@ pub(super) fn read(host: Arc<str>, message: Bytes) -> Result<Read, NotARequest> 
     })
 }
 
-/// Takes a request in. What it waits for then is the answer; appends have their place in line when
-/// this returns.
+/// Dispatches a request and returns the future of its response. The batches of a Produce request
+/// are already queued when this returns.
 pub(super) async fn take(
     ctx: Arc<RequestContext>,
     peer: &Arc<Peer>,
@@ -249,13 +250,13 @@ pub(super) fn ready(answer: Option<BytesMut>) -> Answering {
     futures::future::ready(answer).boxed()
 }
 
-/// In place of an answer that can't be given: the empty frame ends the connection. Without any
-/// frame the client would wait until its time is over.
+/// The empty frame, which closes the connection when no response can be sent. Without it the client
+/// would wait until its timeout.
 pub(super) fn hang_up() -> BytesMut {
     BytesMut::new()
 }
 
-/// The frame of an answer, or [`hang_up`].
+/// Encodes a response frame. Returns [`hang_up`] if that fails or the response is too large.
 fn encode<T: Encodable + HeaderVersion>(
     correlation_id: i32,
     version: i16,

@@ -8,8 +8,8 @@ use node_service::access::{Operation, Resource};
 /// The value of the field when it is not reported.
 const OMITTED: i32 = i32::MIN;
 
-/// A bit for each operation that the caller may do, at the operation's number. The field is omitted
-/// unless `is_requested`, and when this node can't confirm the rules.
+/// Returns a bit set of the operations that the caller is allowed, indexed by Kafka's operation
+/// codes. The field is omitted unless `is_requested`, and when this node can't confirm the rules.
 pub(super) fn operations(ctx: &RequestContext, is_requested: bool, resource: Resource<'_>) -> i32 {
     use Operation::{
         Alter, AlterConfigs, ClusterAction, Create, Delete, Describe, DescribeConfigs,

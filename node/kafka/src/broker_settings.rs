@@ -1,5 +1,5 @@
-//! The settings of this node under Kafka's names, for tools that show them. They are read when the
-//! node starts, so nobody changes them here.
+//! This node's static configuration under Kafka's names, for tools that show it. It is read at
+//! startup, so these settings are read-only.
 
 use node_runtime::config::{ListenerConfig, NodeConfig};
 
@@ -7,12 +7,12 @@ use node_runtime::config::{ListenerConfig, NodeConfig};
 pub(super) struct BrokerSetting {
     pub(super) name: &'static str,
     pub(super) value: String,
-    /// The configuration says so; otherwise every node has the same.
+    /// Whether the value comes from the node's configuration; otherwise it is a constant.
     pub(super) is_set: bool,
     pub(super) documentation: &'static str,
 }
 
-/// Those of the configuration that have a name in Kafka, and what tools look for beside them.
+/// Returns the configured values that have a name in Kafka, and constants that tools look for.
 pub(super) fn of_node(config: &NodeConfig) -> Vec<BrokerSetting> {
     let set = |name, value: String, documentation| BrokerSetting {
         name,
@@ -26,7 +26,7 @@ pub(super) fn of_node(config: &NodeConfig) -> Vec<BrokerSetting> {
         is_set: false,
         documentation,
     };
-    // Kafka needs a name of its own for each listener.
+    // Kafka requires a distinct name for each listener.
     let urls = |address: fn(&ListenerConfig) -> String| {
         let all = (1..).zip(config.kafka_listeners()).map(|(number, listener)| match number {
             1 => format!("PLAINTEXT://{}", address(&listener)),

@@ -27,14 +27,14 @@ use node_service::error::ApiError;
 use node_service::topics::settings::{self as service, Owner, View};
 use node_service::{ApiResult, RequestContext, names};
 
-// What a resource is, by Kafka's numbers.
+// Kafka's resource types.
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
 const BROKER_LOGGER: i8 = 8;
 const CLIENT_METRICS: i8 = 16;
 const GROUP: i8 = 32;
 
-/// A resource that is named several times is described once, with all the settings asked for.
+/// A resource that is named several times is described once, with all the requested settings.
 pub(super) async fn describe(
     ctx: &RequestContext,
     request: DescribeConfigsRequest,
@@ -58,7 +58,7 @@ pub(super) async fn describe(
     for resource in &request.resources {
         let (kind, name) = (resource.resource_type, &resource.resource_name);
         let Some(names) = wanted.remove(&(kind, name)) else { continue };
-        // Every name is that of a group, so only this bounds the answer.
+        // Any name is a valid group, so only this count bounds the response.
         groups += usize::from(kind == GROUP);
         let entries = match &view {
             _ if kind == GROUP && groups > limits::KAFKA_CONFIG_RESOURCES_MAX => Err(too_many()),
@@ -79,7 +79,7 @@ pub(super) async fn describe(
     DescribeConfigsResponse::default().with_results(results)
 }
 
-/// Changes the settings that are named, and leaves the others.
+/// IncrementalAlterConfigs: changes the named settings, and leaves the others.
 pub(super) async fn alter(
     ctx: &RequestContext,
     request: IncrementalAlterConfigsRequest,
@@ -101,7 +101,7 @@ pub(super) async fn alter(
     IncrementalAlterConfigsResponse::default().with_responses(responses.await)
 }
 
-/// The older form: what is not named has its default again.
+/// AlterConfigs: sets the named settings, and resets the others to their defaults.
 pub(super) async fn replace(
     ctx: &RequestContext,
     request: AlterConfigsRequest,
@@ -124,7 +124,8 @@ pub(super) async fn replace(
     AlterConfigsResponse::default().with_responses(responses.await)
 }
 
-/// What has settings. Version 0 asks only for subscriptions to client metrics, and there are none.
+/// Lists the resources that have settings. Version 0 lists only client metrics subscriptions, of
+/// which there are none.
 pub(super) async fn list(
     ctx: &RequestContext,
     request: ListConfigResourcesRequest,
@@ -152,14 +153,14 @@ pub(super) async fn list(
     response.with_config_resources(resources.collect())
 }
 
-/// The settings that a client gives a new topic.
+/// Converts the settings that a client gives a new topic.
 pub(super) fn of_new_topic<'a>(
     given: impl Iterator<Item = (&'a str, Option<&'a str>)>,
 ) -> ApiResult<Vec<Edit>> {
     known(catalog::TOPIC, given.map(|(name, value)| set(name, value)).collect())
 }
 
-/// Refuses the items beyond those that one request may have.
+/// Marks the items beyond the limit for one request as failed.
 pub(super) fn limited<T>(mut items: Vec<(T, ApiResult<()>)>) -> Vec<(T, ApiResult<()>)> {
     for (_, is_taken) in items.iter_mut().skip(limits::KAFKA_CONFIG_RESOURCES_MAX) {
         *is_taken = Err(too_many());
@@ -230,7 +231,8 @@ fn edit(config: &AlterableConfig) -> ApiResult<Edit> {
     }
 }
 
-/// No value stands for the default. So does an empty one, unless it is an empty list.
+/// Builds the edit that sets a value. A null value resets to the default, and so does an empty one
+/// unless the setting is a list.
 fn set(name: &str, value: Option<&str>) -> Edit {
     let is_list = |it: &Definition| matches!(it.values, Values::Words(_) | Values::Replicas);
     let value =
@@ -239,8 +241,8 @@ fn set(name: &str, value: Option<&str>) -> Edit {
     Edit { name: name.to_owned(), kind, value: value.unwrap_or_default().to_owned() }
 }
 
-/// The edits of settings that exist. As in Kafka it is no error to delete another: MirrorMaker
-/// deletes all that its source has, of whatever version.
+/// Rejects edits of unknown settings. As in Kafka, deleting one is ignored: MirrorMaker deletes all
+/// settings that its source has, of whatever version.
 fn known(definitions: &[Definition], mut edits: Vec<Edit>) -> ApiResult<Vec<Edit>> {
     let is_known = |edit: &Edit| definitions.iter().any(|it| it.name == edit.name);
     edits.retain(|edit| edit.kind != EditKind::Delete || is_known(edit));
@@ -270,7 +272,7 @@ async fn change(
     };
     let is_broker = matches!(owner, Owner::Scope(Scope::Cluster | Scope::Node(_)));
     changed.map_err(|api_error| match api_error.code {
-        // Kafka's error for any wrong setting of a broker.
+        // Kafka returns INVALID_REQUEST for any invalid broker setting.
         ErrorCode::InvalidConfig if is_broker => ApiError::invalid(api_error.message),
         _ => api_error,
     })

@@ -1,5 +1,5 @@
-//! One Kafka client. Its requests are taken in the order they come, and answered in that order, as
-//! the protocol wants it; a bounded number is under way, and then no more is read.
+//! Serves one connection. Requests are dispatched and answered in arrival order, as the protocol
+//! requires. Reading pauses while the maximum number of requests is in flight.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use node_runtime::env::Socket;
 use node_runtime::limits;
 use node_service::{Permit, RequestContext};
 
-/// Why a client is not served any further.
+/// The reason why a connection is closed.
 #[derive(Debug, thiserror::Error)]
 enum Ending {
     #[error(transparent)]
@@ -24,20 +24,20 @@ enum Ending {
     Request(#[from] NotARequest),
 }
 
-/// Who is at the other end.
+/// The per-connection state that handlers use.
 pub(super) struct Peer {
-    /// "/address", as Kafka shows members of groups.
+    /// The client's address as "/address", which is how Kafka shows group members.
     pub(super) host: Arc<str>,
     pub(super) fetches: Fetches,
 }
 
-/// An answer to come.
+/// A request whose response is not written yet.
 struct UnderWay {
     answering: Answering,
-    /// What its request takes until then.
+    /// The permits that the request holds until its response is written.
     room: Vec<Permit>,
-    /// It waits for other clients, and has nothing large in memory: a group of thousands that
-    /// rebalances must not keep everybody else out.
+    /// The request is small and waits for other clients, so it releases its permits early: a
+    /// rebalance of thousands of members must not block all other requests.
     is_idle: bool,
 }
 
@@ -55,14 +55,14 @@ pub(super) async fn serve(socket: Socket, ctx: Arc<RequestContext>) {
             ended = read(reader, (&ctx, &peer), session, sender) => ended,
         };
         match ended {
-            // Those who hang up in the middle are not worth a line.
+            // A client that disconnects in mid-request is not worth logging.
             Ok(()) | Err(Ending::Frame(FrameError::Io(_))) => {}
             Err(ending) => {
                 let from = peer.host.trim_start_matches('/');
                 tracing::warn!(reason = %ending, from, "a Kafka client's connection is closed");
             }
         }
-        // What was taken is answered all the same.
+        // Let the writer finish the responses to the requests that were already read.
         std::future::pending::<()>().await;
     };
     let cut = async {
@@ -76,7 +76,8 @@ pub(super) async fn serve(socket: Socket, ctx: Arc<RequestContext>) {
     }
 }
 
-/// Takes requests until the client hangs up, has been idle for long, or sends what is none.
+/// Reads and dispatches requests until the client disconnects, is idle too long, or sends an
+/// invalid request.
 async fn read(
     mut reader: impl AsyncRead + Unpin,
     (ctx, peer): (&Arc<RequestContext>, &Arc<Peer>),
@@ -104,13 +105,13 @@ async fn read(
     Ok(())
 }
 
-/// The size of the next request; `None` where there is none, for a long time or at all.
+/// Reads the size of the next request. Returns `None` on disconnect or after the idle timeout.
 async fn next(reader: &mut (impl AsyncRead + Unpin)) -> Result<Option<usize>, FrameError> {
     timeout(limits::KAFKA_IDLE_MAX, frame::size(reader)).await.unwrap_or(Ok(None))
 }
 
-/// Room for a request, BEFORE it is read: a large one takes that of several. Without it nothing is
-/// read from this client, which is how Kafka holds clients back.
+/// Acquires permits BEFORE a request is read, several for a large one. Nothing is read from the
+/// client meanwhile, which is how Kafka applies backpressure.
 async fn room(ctx: &RequestContext, size: usize) -> Vec<Permit> {
     let count = size.div_ceil(quipu_proto::MESSAGE_BYTES_MAX).max(1);
     loop {
@@ -121,7 +122,7 @@ async fn room(ctx: &RequestContext, size: usize) -> Vec<Permit> {
     }
 }
 
-/// Writes answers until there are no more, or the client takes none.
+/// Writes responses until there are no more, or a write fails or times out.
 async fn write(
     mut writer: impl AsyncWrite + Unpin,
     peer: &Peer,
@@ -132,11 +133,11 @@ async fn write(
             room.clear();
         }
         if let Some(answer) = answering.await {
-            // See `api::hang_up`.
+            // An empty frame closes the connection; see `api::hang_up`.
             if answer.is_empty() {
                 break;
             }
-            // TLS keeps what the socket does not take at once.
+            // Flush, because TLS buffers what the socket does not accept at once.
             let written = async {
                 peer.fetches.write(&mut writer, &answer).await?;
                 writer.flush().await

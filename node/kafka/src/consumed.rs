@@ -1,5 +1,4 @@
-//! What groups have consumed: OffsetCommit, and in `fetch` OffsetFetch; and FindCoordinator, which
-//! says whom to ask for a group.
+//! OffsetCommit and FindCoordinator. OffsetFetch is in `fetch`.
 
 mod fetch;
 
@@ -29,10 +28,10 @@ use node_service::groups::{self, ClassicCommit, ClassicGroupError};
 use node_service::names::PartitionName;
 use node_service::{ApiResult, RequestContext, names};
 
-/// The kinds of keys of FindCoordinator.
+/// The key types of FindCoordinator.
 const KEY_OF_GROUP: i8 = 0;
 const KEY_OF_TRANSACTION: i8 = 1;
-/// From this version on one request is about several groups.
+/// The first version of FindCoordinator that has several keys.
 const FINDS_MANY: i16 = 4;
 
 const NO_TRANSACTIONS: &str =
@@ -67,8 +66,8 @@ pub(super) async fn commit(
     OffsetCommitResponse::default().with_topics(topics.collect())
 }
 
-/// A commit that is too large, or finds the table full, gets the error that Kafka has for one that
-/// it can't store. Clients report it to the application and don't repeat the commit.
+/// Maps the error of a commit. One that is too large or finds the table full gets Kafka's error for
+/// a commit that can't be stored, which clients report to the application and don't retry.
 fn commit_error(api_error: &ClassicGroupError) -> ResponseError {
     match api_error {
         ClassicGroupError::Call(it)
@@ -93,7 +92,7 @@ fn commit_of(
     Ok(ClassicCommit { group, offsets, caller: (generation >= 0).then(caller).transpose()? })
 }
 
-/// Each offset of the request, or its own error code.
+/// Validates each offset of the request, and returns it or its error code.
 async fn offsets_of(
     ctx: &RequestContext,
     request: &OffsetCommitRequest,
@@ -132,8 +131,8 @@ fn offset_of(
     Ok(OffsetCommit { kafka, ..commit })
 }
 
-/// Waits a while where an election is under way: after a refusal kafka-go leaves its group, and
-/// sarama looks for a topic.
+/// Waits a while during an election, because after an error kafka-go leaves its group, and sarama
+/// looks for the offsets topic.
 pub(super) async fn find_coordinator(
     ctx: &RequestContext,
     request: FindCoordinatorRequest,
@@ -151,7 +150,8 @@ pub(super) async fn find_coordinator(
     for key in keys {
         let coordinator = match request.key_type {
             KEY_OF_GROUP => coordinator_by(ctx, &key, deadline).await,
-            // librdkafka gives up only after an authorization error; it silently repeats the rest.
+            // librdkafka gives up only after an authorization error; it silently retries the
+            // others.
             KEY_OF_TRANSACTION => {
                 Err((ResponseError::TransactionalIdAuthorizationFailed, NO_TRANSACTIONS.to_owned()))
             }
@@ -184,7 +184,7 @@ pub(super) async fn find_coordinator(
         .with_error_message(error_message)
 }
 
-/// Where a coordinator is, or why nobody can tell.
+/// A coordinator's broker id, host and port, or an error.
 type Found = Result<(BrokerId, StrBytes, i32), (ResponseError, String)>;
 
 async fn coordinator_by(ctx: &RequestContext, group: &StrBytes, deadline: Instant) -> Found {
@@ -198,7 +198,7 @@ async fn coordinator_by(ctx: &RequestContext, group: &StrBytes, deadline: Instan
     }
 }
 
-/// The node that leads the group's coordinator.
+/// Returns the node that leads the group's coordinator.
 fn coordinator(ctx: &RequestContext, group: &StrBytes) -> Found {
     let refused = |api_error: ApiError| {
         let error = errors::of_group(&ClassicGroupError::Call(api_error.clone()));

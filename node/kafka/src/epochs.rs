@@ -1,19 +1,19 @@
-//! Leader epochs as Kafka clients see them: the Raft term on top of a base for each topic.
+//! Maps Raft terms to Kafka's leader epochs: the term plus a base for each topic.
 //!
-//! Clients remember the greatest epoch of a partition by the topic's name, and ignore a leader with
-//! a lower one. A topic that is deleted and made again has new Raft groups, whose terms begin anew.
-//! So the base is the time at which the topic was made: it grows by two a second, and terms, which
-//! grow by elections, do not keep up with it. Epochs fit 31 bits until 2058.
+//! Clients remember a partition's highest epoch by topic name, and ignore a leader with a lower
+//! one. A topic that is deleted and recreated has new Raft groups, whose terms restart. So the base
+//! is derived from the topic's creation time: it grows by two a second, faster than elections raise
+//! terms. Epochs fit 31 bits until 2058.
 
 use bytes::{Bytes, BytesMut};
 use node_core::metadata::TopicRecord;
 
 /// 2025-01-01, in milliseconds since 1970.
 const BEGIN_MS: u64 = 1_735_689_600_000;
-/// Milliseconds for each epoch of the base.
+/// The base grows by one in this many milliseconds.
 const STEP_MS: u64 = 500;
 
-/// The epochs of one topic.
+/// The mapping between terms and epochs for one topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Epochs {
     base: u64,
@@ -33,12 +33,13 @@ impl Epochs {
         i32::try_from(self.base.saturating_add(term)).unwrap_or(i32::MAX)
     }
 
-    /// The term of an epoch; `None`: it is of an earlier topic of the name.
+    /// The Raft term of an epoch. `None` if the epoch is from an earlier topic of the same name.
     pub(super) fn term(self, epoch: i32) -> Option<u64> {
         u64::try_from(epoch).ok()?.checked_sub(self.base)
     }
 
-    /// Batches that have the Raft term, with the epoch in its place. The checksums don't cover it.
+    /// Replaces the Raft term in each batch header by the epoch. The checksum does not cover that
+    /// field.
     pub(super) fn place(self, record_set: Bytes) -> Bytes {
         if record_set.is_empty() {
             return record_set;

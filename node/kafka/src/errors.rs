@@ -1,5 +1,5 @@
-//! Refusals as Kafka's error numbers. Clients act by them: one that they don't expect ends their
-//! work, and one that they may repeat is repeated for ever.
+//! Maps [`ApiError`]s to Kafka's error codes. The choice matters: clients treat an unexpected code
+//! as fatal, and retry a retriable one forever.
 
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::protocol::StrBytes;
@@ -10,21 +10,21 @@ use quipu_proto::v1::ErrorCode;
 use node_service::error::{ApiError, Detail};
 use node_service::groups::ClassicGroupError;
 
-/// The number for an append that was refused.
+/// Maps the error of an append.
 pub(super) fn of_append(api_error: &ApiError) -> ResponseError {
     match api_error.code {
         _ if matches!(api_error.detail, Detail::InvalidRecords(_)) => ResponseError::InvalidRecord,
         _ if matches!(api_error.detail, Detail::InvalidTimestamps(_)) => {
             ResponseError::InvalidTimestamp
         }
-        // A codec that is not allowed yet.
+        // The feature level does not allow the codec yet.
         ErrorCode::NotSupported => ResponseError::UnsupportedCompressionType,
         ErrorCode::BatchUnsupported => ResponseError::UnsupportedForMessageFormat,
         _ => of(api_error),
     }
 }
 
-/// The number for a read that was refused: one of the few after which the Java consumer goes on.
+/// Maps the error of a read to one of the few codes that the Java consumer handles.
 pub(super) fn of_read(api_error: &ApiError) -> ResponseError {
     match api_error.code {
         ErrorCode::OffsetOutOfRange
@@ -38,7 +38,7 @@ pub(super) fn of_read(api_error: &ApiError) -> ResponseError {
     }
 }
 
-/// The number for anything else.
+/// The default mapping.
 pub(super) fn of(api_error: &ApiError) -> ResponseError {
     match api_error.code {
         ErrorCode::UnknownTopic | ErrorCode::UnknownPartition => {
@@ -73,7 +73,7 @@ pub(super) fn of(api_error: &ApiError) -> ResponseError {
     }
 }
 
-/// The number for what a group's member was refused.
+/// Maps the error of a group request.
 pub(super) fn of_group(api_error: &ClassicGroupError) -> ResponseError {
     let api_error = match api_error {
         ClassicGroupError::Call(api_error) => api_error,
@@ -88,7 +88,8 @@ pub(super) fn of_group(api_error: &ClassicGroupError) -> ResponseError {
         ErrorCode::TimedOut | ErrorCode::Overloaded | ErrorCode::StaleReplica => {
             ResponseError::CoordinatorNotAvailable
         }
-        // Who does not own what it commits is told the same; its consumer goes on.
+        // A commit for a partition that the member does not own gets this code too, as consumers
+        // recover from it.
         ErrorCode::UnknownMember | ErrorCode::PartitionNotOwned => ResponseError::UnknownMemberId,
         ErrorCode::GroupMemberFenced => ResponseError::StaleMemberEpoch,
         ErrorCode::UnknownGroup => ResponseError::GroupIdNotFound,
@@ -114,12 +115,12 @@ fn of_join_round(error: &JoinRoundError) -> ResponseError {
     }
 }
 
-/// The text that goes with a number, where a version has room for it.
+/// Returns the error message, for versions that have a field for it.
 pub(super) fn text(api_error: &ApiError) -> StrBytes {
     StrBytes::from_string(api_error.message.clone())
 }
 
-/// The code and the message that an answer has for a result.
+/// Returns the error code and message of a result.
 pub(super) fn told<T>(result: &Result<T, ApiError>) -> (i16, Option<StrBytes>) {
     result
         .as_ref()

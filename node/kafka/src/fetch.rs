@@ -1,7 +1,7 @@
-//! Fetch: records of many partitions in one answer, as whole batches, which are never opened.
+//! Fetch: returns the records of many partitions as whole batches, which are never decoded.
 //!
-//! There are no fetch sessions: every answer says session 0, and clients then name all of their
-//! partitions each time.
+//! Fetch sessions are not supported: every response has session id 0, so clients name all their
+//! partitions in each request.
 
 mod wanted;
 
@@ -37,46 +37,46 @@ use node_service::error::ApiError;
 use node_service::names::PartitionName;
 use node_service::read::{self, Fetch, Fetched, Level, Reservation};
 
-/// The fetches of one connection. They are answered one after the other.
+/// The fetch state of one connection, whose fetches run one at a time.
 #[derive(Default)]
 pub(super) struct Fetches {
     ahead: Ahead,
-    /// The first partition that the last answer had no memory for. The next one begins there, so
-    /// that none starves whatever order the client asks in.
+    /// The first partition that the last response omitted for lack of memory. The next fetch starts
+    /// there, so no partition starves, whatever the order of the client's request.
     left_out: Mutex<Option<PartitionName>>,
-    /// The memory of the answer that is written next.
+    /// The memory reservation of the response that is written next.
     unwritten: Mutex<Option<Reservation>>,
 }
 
-/// Who reads, through which door.
+/// The state of one Fetch request.
 struct Reading<'a> {
     ctx: &'a Arc<RequestContext>,
     fetches: &'a Fetches,
-    /// Where it stands, if it says so.
+    /// The consumer's rack, if it sent one.
     rack: Option<RackName>,
-    /// Of the answer.
+    /// The memory reserved for the response.
     memory: Reservation,
 }
 
-/// A replica that was read.
+/// A replica's state when it was read, so that the fetch can wait for a change.
 struct Seen {
     partition: Arc<Partition>,
     high_watermark: u64,
     led: bool,
 }
 
-/// A read of one partition.
+/// The result of reading one partition.
 enum Read {
     /// Records, with the epochs of their topic.
     Records(Epochs, Fetched, Seen),
-    /// A replica nearer to the reader, and where the partition begins and ends here.
+    /// A redirect to a replica in the consumer's rack, with the local replica's range of offsets.
     Elsewhere { nearer: BrokerId, log_start: u64, high_watermark: u64 },
 }
 
-/// How long to wait for how much.
+/// How long the read of a partition may wait, and for how many bytes.
 #[derive(Debug, Clone, Copy)]
 struct Patience {
-    /// Nothing else is asked for in the request.
+    /// Whether this is the request's only partition.
     is_alone: bool,
     bytes_min: usize,
     wait: Duration,
@@ -84,20 +84,21 @@ struct Patience {
 
 const NOW: Patience = Patience { is_alone: false, bytes_min: 0, wait: Duration::ZERO };
 
-/// One look at all partitions.
+/// The result of one pass over all partitions of the request.
 #[derive(Default)]
 struct Look {
     /// In the order of [`Wanted::partitions`].
     partitions: Vec<PartitionData>,
     seen: Vec<Seen>,
     bytes: usize,
-    /// Something is to be told at once: an error, or a partition with as much as it may answer.
+    /// Whether to respond without waiting: there is an error or redirect, or a partition has
+    /// reached its limit.
     is_due: bool,
-    /// A batch had no room any more. Nothing else is read.
+    /// Whether a batch did not fit into the response. No further records are read then.
     is_full: bool,
-    /// The answer is smaller than was asked for, because memory is short.
+    /// Whether the response is smaller than requested because memory is short.
     is_short: bool,
-    /// The first partition that has records and returns none.
+    /// The first partition that has records but returns none.
     left_out: Option<PartitionName>,
 }
 
@@ -115,8 +116,8 @@ pub(super) fn take(
 }
 
 impl Fetches {
-    /// Writes the connection's next answer. One with records fails if the client takes too little
-    /// of it while other reads wait for its memory.
+    /// Writes the connection's next response. One with records fails if the client reads too slowly
+    /// while other reads wait for its memory.
     pub(super) async fn write(
         &self,
         writer: &mut (impl AsyncWrite + Unpin),
@@ -145,7 +146,7 @@ async fn answer(
     request: FetchRequest,
     version: i16,
 ) -> FetchResponse {
-    // A rack that can't be one has no replica.
+    // An invalid rack name matches no replica, so it is ignored.
     let rack = RackName::new(request.rack_id.as_str()).ok();
     let memory = ctx.read_memory.reservation(limits::READ_WAIT_MAX);
     let mut reading = Reading { ctx, fetches, rack, memory };
@@ -176,7 +177,7 @@ async fn answer(
                 .with_throttle_time_ms(throttle_ms)
                 .with_responses(wanted.answer(look.partitions, request.isolation_level));
         }
-        // It holds no memory while it waits.
+        // Release the memory while waiting.
         drop(look.partitions);
         reading.memory.resize(0);
         changed(ctx, &look.seen, until).await;
@@ -220,7 +221,8 @@ async fn look(
 }
 
 impl Look {
-    /// The answer for a partition that was read while `left` bytes were free in the answer.
+    /// Builds the response for a partition that was read with `left` bytes of the size limit
+    /// remaining.
     fn take(
         &mut self,
         name: &PartitionName,
@@ -246,13 +248,13 @@ impl Look {
         self.seen.push(seen);
         let has_more = fetched.next_offset < fetched.high_watermark;
         let is_denied = has_more && fetched.record_set.is_empty();
-        // The first batch comes whole whatever its size, but only once in an answer.
+        // Only the first batch of a response may exceed the size limit.
         if self.bytes > 0 && (is_denied || fetched.record_set.len() > left) {
             self.is_short |= is_denied && left > 0;
             self.left_out.get_or_insert_with(|| name.clone());
             (self.is_full, self.is_due, fetched.record_set) = (true, true, Bytes::new());
         }
-        // What is at its maximum does not grow by waiting.
+        // Waiting adds nothing to a partition that has reached its limit.
         self.is_due |= has_more || fetched.record_set.len() >= most(asked, left);
         self.bytes += fetched.record_set.len();
         data(fetched.log_start, fetched.high_watermark)
@@ -264,7 +266,8 @@ fn offset(offset: u64) -> i64 {
     i64::try_from(offset).unwrap_or(i64::MAX)
 }
 
-/// Bytes that a partition may answer: at least one, or nobody would wait for it.
+/// Returns a partition's size limit. It is at least 1, or an empty read would count as full and
+/// never wait.
 fn most(asked: &FetchPartition, left: usize) -> usize {
     usize::try_from(asked.partition_max_bytes).unwrap_or(0).min(left).max(1)
 }
@@ -324,7 +327,7 @@ async fn read(
     Ok(Read::Records(epochs, fetched, seen))
 }
 
-/// Reads of one partition, one after the other: the next one is begun before it is asked for.
+/// Reads the only partition of a request, with read-ahead.
 async fn read_on(
     reading: &mut Reading<'_>,
     partition: &Partition,
@@ -355,8 +358,8 @@ async fn read_now(reading: &mut Reading<'_>, fetch: Fetch) -> Result<Fetched, Re
     let (ctx, memory) = (reading.ctx, &mut reading.memory);
     let level = fetch.level;
     let fetched = match read::fetch(ctx, Ok(fetch.clone()), memory).await {
-        // A leader that was deposed and has not heard of it may miss the end. Clients throw their
-        // position away for this error, so it is made sure of.
+        // A deposed leader that does not know it yet may lack the latest records. Clients reset
+        // their position on this error, so confirm it with a linearizable read.
         Err(ApiError { code: ErrorCode::OffsetOutOfRange, .. }) if level == Level::Committed => {
             read::fetch(ctx, Ok(Fetch { level: Level::Linearizable, ..fetch }), memory).await
         }
@@ -365,7 +368,7 @@ async fn read_now(reading: &mut Reading<'_>, fetch: Fetch) -> Result<Fetched, Re
     fetched.map_err(|api_error| errors::of_read(&api_error))
 }
 
-/// Waits until a partition has more than at the last look, or can't be read any more.
+/// Waits until a partition has new records or can't be read any more, the node stops, or `until`.
 async fn changed(ctx: &RequestContext, seen: &[Seen], until: Instant) {
     let mut changes = vec![tokio::time::sleep_until(until).boxed()];
     changes.push(ctx.node_ctx.stop.cancelled().boxed());

@@ -1,5 +1,5 @@
-//! Frames: four bytes of size, then the message. What speaks another protocol shows it in those
-//! four bytes, and is told apart here, so that the log can name the cause.
+//! Reads frames: a four-byte size, then the message. TLS and HTTP clients are recognized by those
+//! four bytes, so that the log can name the cause.
 
 use std::io;
 
@@ -8,7 +8,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 use node_runtime::limits;
 
-/// Why a connection is not read any further.
+/// The error of reading a frame, which closes the connection.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FrameError {
     #[error("a TLS client; this port has no TLS, so set security.protocol to PLAINTEXT")]
@@ -23,7 +23,7 @@ pub(super) enum FrameError {
     Io(#[from] io::Error),
 }
 
-/// The size of the next frame; `None` where the client has hung up between two.
+/// Reads the size of the next frame. Returns `None` if the client disconnected between frames.
 pub(super) async fn size(
     reader: &mut (impl AsyncRead + Unpin),
 ) -> Result<Option<usize>, FrameError> {
@@ -40,7 +40,7 @@ fn check(prefix: [u8; 4]) -> Result<usize, FrameError> {
     let bytes = u32::from_be_bytes(prefix);
     match usize::try_from(bytes) {
         Ok(size) if size <= limits::KAFKA_REQUEST_BYTES_MAX => Ok(size),
-        // Handshake, then version 3: as a size, 369 MB.
+        // A TLS handshake record of version 3.x. As a size, it would be 369 MB.
         _ if prefix.starts_with(&[0x16, 0x03]) => Err(FrameError::Tls),
         _ if HTTP_METHODS.contains(&&prefix) => Err(FrameError::Http),
         _ => Err(FrameError::TooLarge { bytes }),
@@ -51,7 +51,7 @@ fn check(prefix: [u8; 4]) -> Result<usize, FrameError> {
 const HTTP_METHODS: [&[u8; 4]; 8] =
     [b"GET ", b"POST", b"PUT ", b"HEAD", b"OPTI", b"DELE", b"PATC", b"PRI "];
 
-/// The message of a frame. Memory grows with what arrives, not by the size that was told.
+/// Reads the message of a frame. The buffer grows with the bytes received, not the claimed size.
 pub(super) async fn message(
     reader: &mut (impl AsyncRead + Unpin),
     size: usize,
@@ -59,7 +59,7 @@ pub(super) async fn message(
     let mut message = BytesMut::with_capacity(size.min(limits::KAFKA_REQUEST_PREALLOCATED_BYTES));
     while message.len() < size {
         if message.len() == message.capacity() {
-            // In large steps, since each copies what is there.
+            // Grow in large steps, since each one copies the buffer.
             message.reserve((message.len() * 7).min(size - message.len()));
         }
         let left = u64::try_from(size - message.len()).unwrap_or(u64::MAX);

@@ -1,4 +1,4 @@
-//! What tools ask of groups: DescribeGroups, ListGroups, DeleteGroups and OffsetDelete.
+//! The admin requests about groups: DescribeGroups, ListGroups, DeleteGroups and OffsetDelete.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +29,7 @@ use node_service::access::Resource;
 use node_service::groups::{self, Forget};
 use node_service::{RequestContext, names};
 
-/// The kind of all groups but those of Kafka Connect and the like.
+/// The protocol type of consumer groups, as opposed to Kafka Connect's and others.
 const CONSUMERS: &str = "consumer";
 
 pub(super) async fn describe(
@@ -54,7 +54,7 @@ pub(super) async fn describe(
             .with_group_id(group);
         let answer = match led {
             Ok(Some(led)) => described_group(answer, led),
-            // As Kafka calls a group that there is not.
+            // Kafka's state for a group that does not exist.
             Ok(None) => answer.with_group_state(StrBytes::from_static_str("Dead")),
             Err(code) => answer.with_error_code(code),
         };
@@ -67,7 +67,7 @@ pub(super) async fn describe(
 fn described_group(answer: DescribedGroup, led: LeaderClassicGroup) -> DescribedGroup {
     let answer = answer.with_group_state(state(led.state)).with_protocol_type(protocol_type(&led));
     let Some(ClassicGroup { protocol, members, .. }) = led.classic else { return answer };
-    // While members meet nobody knows by which protocol they will share.
+    // During a rebalance, the protocol and the assignments are not settled.
     let is_stable = led.state == JoinRoundState::Stable;
     let members = members.into_iter().map(|member| {
         let metadata = if is_stable { member.metadata(&protocol) } else { Bytes::new() };
@@ -84,7 +84,7 @@ fn described_group(answer: DescribedGroup, led: LeaderClassicGroup) -> Described
     answer.with_members(members).with_protocol_data(protocol)
 }
 
-/// Clients call a group without one a simple consumer group.
+/// Returns the group's protocol type. Clients call a group without one a simple consumer group.
 fn protocol_type(led: &LeaderClassicGroup) -> StrBytes {
     match &led.classic {
         Some(classic) => text(&classic.protocol_type),
@@ -102,7 +102,7 @@ fn state(state: JoinRoundState) -> StrBytes {
     })
 }
 
-/// The groups that this node leads; tools ask all nodes.
+/// Lists the groups whose coordinators this node leads. Tools query all nodes.
 pub(super) fn list(ctx: &RequestContext, request: &ListGroupsRequest) -> ListGroupsResponse {
     let led = match groups::list_led(ctx) {
         Ok(led) => led,
@@ -145,7 +145,7 @@ pub(super) async fn delete(
     DeleteGroupsResponse::default().with_results(results)
 }
 
-/// Offsets of topics that somebody consumes stay: the next commit would bring them back.
+/// OffsetDelete. Offsets of subscribed topics are kept, since the next commit would restore them.
 pub(super) async fn delete_offsets(
     ctx: &RequestContext,
     request: OffsetDeleteRequest,

@@ -1,4 +1,4 @@
-//! Requests about consumer groups: the files that answer them, and what these have in common.
+//! Dispatches the requests about consumer groups, and has the code that their handlers share.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,14 +18,14 @@ use node_service::error::ApiError;
 use node_service::names::PartitionName;
 use node_service::{RequestContext, names, route};
 
-/// Who sent a request, for people.
+/// The client id and address of a request's sender, as shown in group descriptions.
 pub(super) struct Sender {
-    /// What it calls itself.
+    /// The client id.
     pub(super) client: String,
     pub(super) host: String,
 }
 
-/// The size of an answer about several groups, as it grows.
+/// Tracks the size of a response about several groups.
 pub(super) struct AnswerSize {
     version: i16,
     bytes: usize,
@@ -36,7 +36,8 @@ impl AnswerSize {
         Self { version, bytes: 0 }
     }
 
-    /// Refuses further groups once the answer is full. Clients then ask again for those alone.
+    /// Fails once the response is full. The error is retriable, so clients request the remaining
+    /// groups again.
     pub(super) fn check(&self) -> Result<(), i16> {
         match self.bytes < limits::KAFKA_GROUPS_ANSWER_BYTES_MAX {
             true => Ok(()),
@@ -44,7 +45,7 @@ impl AnswerSize {
         }
     }
 
-    /// Counts one group, and lets other tasks run now and then.
+    /// Adds the size of one group, and yields to other tasks now and then.
     pub(super) async fn add(&mut self, group: &(impl Encodable + Sync)) {
         self.bytes += group.compute_size(self.version).unwrap_or(0);
         tokio::task::coop::consume_budget().await;
@@ -58,7 +59,8 @@ impl Request {
     }
 }
 
-/// Takes a request in. Joining and syncing wait for other members.
+/// Decodes a group request and returns the future of its response. JoinGroup and SyncGroup wait for
+/// other members.
 pub(super) fn take(ctx: Arc<RequestContext>, request: Request) -> Result<Answering, NotARequest> {
     let version = request.version;
     Ok(match request.what.key {
@@ -123,20 +125,20 @@ pub(super) fn take(ctx: Arc<RequestContext>, request: Request) -> Result<Answeri
     })
 }
 
-/// The error code of a refused request about a group.
+/// Returns the error code for a failed group request.
 pub(super) fn code_of(api_error: ApiError) -> i16 {
     errors::of_group(&api_error.into()).code()
 }
 
-/// The groups in their order, each once.
+/// Removes duplicates, and keeps the order.
 pub(super) fn distinct(mut groups: Vec<GroupId>) -> Vec<GroupId> {
     let mut seen = BTreeSet::new();
     groups.retain(|group| seen.insert(group.clone()));
     groups
 }
 
-/// Each named partition if it exists and the caller may read it, or else its error code. Asks for
-/// the newest metadata at most once, however many partitions are missing.
+/// Returns each named partition if it exists and the caller may read it, or else its error code.
+/// Refreshes the metadata at most once, however many partitions are missing.
 pub(super) async fn readable_partitions(
     ctx: &RequestContext,
     topics: &[(&TopicName, Vec<i32>)],

@@ -1,5 +1,4 @@
-//! Partitions that this node leads: Kafka clients read from leaders, and say by its epoch which
-//! leader they mean.
+//! Finds the local replica for a read, and checks the client's leader epoch against it.
 
 use std::sync::Arc;
 
@@ -15,13 +14,13 @@ use node_service::names::PartitionName;
 use node_service::read::Level;
 use node_service::route;
 
-/// A partition in the epoch that the client has.
+/// A local replica whose leader epoch agrees with the client's.
 pub(super) struct Led {
     pub(super) partition: Arc<Partition>,
     pub(super) epochs: Epochs,
     pub(super) epoch: i32,
-    /// What a read must see. A leader that has committed nothing yet may not know how far the one
-    /// before it had served.
+    /// The level to read at. A leader that has committed nothing in its term may not know its
+    /// predecessor's high watermark, so it needs a linearizable read.
     pub(super) level: Level,
 }
 
@@ -35,7 +34,7 @@ pub(super) async fn find(
     in_epoch(member, name, partition.map_err(|api_error| errors::of_read(&api_error))?, epoch)
 }
 
-/// The replica on this node, whether it leads or not.
+/// Checks the client's epoch against a local replica, leader or follower.
 pub(super) fn in_epoch(
     member: &Member,
     name: &PartitionName,
@@ -53,10 +52,11 @@ pub(super) fn in_epoch(
     Ok(Led { partition, epochs, epoch: actual, level })
 }
 
-/// A client that is behind looks for the new leader; one that is ahead waits for this node.
+/// Compares leader epochs. A client with an older one looks for the new leader; one with a newer
+/// one retries until this node catches up.
 fn check(asked: i32, actual: i32) -> Result<(), ResponseError> {
     match asked {
-        // It does not say.
+        // The client sent no epoch.
         -1 => Ok(()),
         older if older < actual => Err(ResponseError::FencedLeaderEpoch),
         newer if newer > actual => Err(ResponseError::UnknownLeaderEpoch),

@@ -1,8 +1,8 @@
-//! Walks over a message before it is decoded. The decoder sets memory aside by the counts that it
-//! is told; here each element is found first, so that a message costs memory by what it holds.
+//! Checks the lengths in a message before it is decoded. The decoder allocates by the counts that a
+//! message claims. This walk first finds each element, so memory is bounded by the real content.
 //!
-//! Each request is described field by field, as on Kafka's page of the protocol. A test holds the
-//! descriptions against what the crate encodes.
+//! Each request is described field by field, as in Kafka's protocol guide. A test compares these
+//! descriptions with what the `kafka-protocol` crate encodes.
 
 mod access;
 mod admin;
@@ -12,7 +12,7 @@ use kafka_protocol::messages::ApiKey;
 
 use node_runtime::limits;
 
-/// Why a message is none.
+/// The reason why a message is malformed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Malformed {
     #[error("it is cut short")]
@@ -27,32 +27,31 @@ pub(super) enum Malformed {
 
 type Walked = Result<(), Malformed>;
 
-/// What stands before every request.
+/// The request header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) key: i16,
     pub(super) version: i16,
     pub(super) correlation_id: i32,
-    /// Size of the client's id, which stands behind what is above and its own length.
+    /// The size of the client id, which starts at [`CLIENT_START`].
     pub(super) client_bytes: usize,
-    /// Size of the header.
+    /// The size of the whole header.
     pub(super) bytes: usize,
 }
 
-/// Where the client's id begins.
+/// The offset of the client id: after the API key, version, correlation id and its own length.
 pub(super) const CLIENT_START: usize = 2 + 2 + 4 + 2;
 
-/// Reads the header.
 pub(super) fn header(message: &[u8]) -> Result<Header, Malformed> {
     let mut walk = Walk::new(message, false);
     let [key, version] = [i16::from_be_bytes(walk.take()?), i16::from_be_bytes(walk.take()?)];
     let correlation_id = i32::from_be_bytes(walk.take()?);
-    // Of an unknown request or version nothing beyond this is known, or needed.
+    // For an unknown API, the rest of the header is neither known nor needed.
     let Ok(api) = ApiKey::try_from(key) else {
         let bytes = message.len();
         return Ok(Header { key, version, correlation_id, client_bytes: 0, bytes });
     };
-    // Its length has two bytes in all versions.
+    // The client id has a two-byte length even in flexible versions.
     walk.string()?;
     let client_bytes = message.len() - CLIENT_START - walk.rest.len();
     if api.request_header_version(version) >= 2 {
@@ -63,7 +62,7 @@ pub(super) fn header(message: &[u8]) -> Result<Header, Malformed> {
     Ok(Header { key, version, correlation_id, client_bytes, bytes })
 }
 
-/// Checks the body of a request in a version that is answered, and counts its elements.
+/// Checks the body of a request in a supported version, and returns its number of elements.
 pub(super) fn check(key: ApiKey, version: i16, body: &[u8]) -> Result<usize, Malformed> {
     use ApiKey::{DeleteRecords, Produce};
     let mut walk = Walk::new(body, key.request_header_version(version) >= 2);
@@ -141,7 +140,7 @@ fn request(walk: &mut Walk<'_>, key: ApiKey, version: i16) -> Walked {
 }
 
 fn produce(walk: &mut Walk<'_>) -> Walked {
-    // Transactional id, acks, time-out.
+    // Transactional id, acks, timeout.
     walk.string()?;
     walk.fixed(2 + 4)?;
     walk.array(|topic| {
@@ -156,11 +155,11 @@ fn produce(walk: &mut Walk<'_>) -> Walked {
 }
 
 fn fetch(walk: &mut Walk<'_>, version: i16) -> Walked {
-    // Replica, wait, least and most bytes, isolation; then the session.
+    // Replica id, max wait, min and max bytes, isolation level; then session id and epoch.
     walk.fixed(4 * 4 + 1)?;
     walk.fixed(if version >= 7 { 4 + 4 } else { 0 })?;
     let topic = |walk: &mut Walk<'_>| if version >= 13 { walk.fixed(16) } else { walk.string() };
-    // Number, offset, most bytes; then epoch, last epoch, log start.
+    // Partition, offset, max bytes; then leader epoch, last fetched epoch, log start offset.
     let mut partition_bytes = 4 + 8 + 4;
     partition_bytes += if version >= 9 { 4 } else { 0 };
     partition_bytes += if version >= 12 { 4 } else { 0 };
@@ -215,7 +214,7 @@ fn metadata(walk: &mut Walk<'_>, version: i16) -> Walked {
         topic.string()?;
         topic.tags()
     })?;
-    // Whether topics may be made, and whether rights are asked for: of the cluster, of topics.
+    // Flags: allow auto topic creation; include the authorized operations of cluster and topics.
     walk.fixed(usize::from(version >= 4))?;
     walk.fixed(usize::from((8..=10).contains(&version)))?;
     walk.fixed(usize::from(version >= 8))
@@ -237,7 +236,7 @@ fn create_topics(walk: &mut Walk<'_>) -> Walked {
         })?;
         topic.tags()
     })?;
-    // Time-out, and whether to check only.
+    // Timeout and validate-only flag.
     walk.fixed(4 + 1)
 }
 
@@ -263,7 +262,7 @@ fn create_partitions(walk: &mut Walk<'_>) -> Walked {
         })?;
         topic.tags()
     })?;
-    // Time-out, and whether to check only.
+    // Timeout and validate-only flag.
     walk.fixed(4 + 1)
 }
 
@@ -276,12 +275,12 @@ fn delete_records(walk: &mut Walk<'_>) -> Walked {
         })?;
         topic.tags()
     })?;
-    // Time-out.
+    // Timeout.
     walk.fixed(4)
 }
 
 fn join_group(walk: &mut Walk<'_>, version: i16) -> Walked {
-    // Group; time-outs; the member's id, that of its instance, and what kind it is.
+    // Group id; timeouts; member id, instance id and protocol type.
     walk.string()?;
     walk.fixed(if version >= 1 { 4 + 4 } else { 4 })?;
     walk.strings(if version >= 5 { 3 } else { 2 })?;
@@ -290,12 +289,12 @@ fn join_group(walk: &mut Walk<'_>, version: i16) -> Walked {
         protocol.bytes()?;
         protocol.tags()
     })?;
-    // Why it joins.
+    // Reason.
     walk.strings(usize::from(version >= 8))
 }
 
 fn sync_group(walk: &mut Walk<'_>, version: i16) -> Walked {
-    // Group; generation; the member's id, that of its instance, kind and protocol.
+    // Group id; generation; member id, instance id, protocol type and protocol name.
     walk.string()?;
     walk.fixed(4)?;
     walk.strings(match version {
@@ -325,7 +324,7 @@ fn offset_commit(walk: &mut Walk<'_>, version: i16) -> Walked {
     walk.string()?;
     walk.fixed(4)?;
     walk.strings(if version >= 7 { 2 } else { 1 })?;
-    // How long to keep them.
+    // Retention time.
     walk.fixed(if version <= 4 { 8 } else { 0 })?;
     walk.array(|topic| {
         topic.string()?;
@@ -342,7 +341,7 @@ fn offset_fetch(walk: &mut Walk<'_>, version: i16) -> Walked {
     let one = |walk: &mut Walk<'_>| {
         walk.string()?;
         if version >= 9 {
-            // The member and its epoch.
+            // Member id and epoch.
             walk.string()?;
             walk.fixed(4)?;
         }
@@ -359,18 +358,18 @@ fn offset_fetch(walk: &mut Walk<'_>, version: i16) -> Walked {
         })?,
         false => one(walk)?,
     }
-    // Whether offsets of open transactions count.
+    // Require-stable flag.
     walk.fixed(usize::from(version >= 7))
 }
 
 fn consumer_group_heartbeat(walk: &mut Walk<'_>, version: i16) -> Walked {
-    // Group and member; epoch; the ids of its instance and rack; how long it may take.
+    // Group and member id; epoch; instance and rack id; rebalance timeout; topic names.
     walk.strings(2)?;
     walk.fixed(4)?;
     walk.strings(2)?;
     walk.fixed(4)?;
     walk.array(Walk::string)?;
-    // A pattern of topics, and who shares partitions out.
+    // Topic regex and server assignor.
     walk.strings(if version >= 1 { 2 } else { 1 })?;
     walk.array(|topic| {
         topic.fixed(16)?;
@@ -379,10 +378,10 @@ fn consumer_group_heartbeat(walk: &mut Walk<'_>, version: i16) -> Walked {
     })
 }
 
-/// What is left of a message.
+/// A cursor over the unread part of a message.
 struct Walk<'a> {
     rest: &'a [u8],
-    /// Lengths are varints, and every structure ends with tagged fields.
+    /// In flexible versions, lengths are varints and every structure ends with tagged fields.
     flexible: bool,
     elements: usize,
 }
@@ -403,7 +402,7 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// A text, or none.
+    /// Skips a nullable string.
     fn string(&mut self) -> Walked {
         let length = match self.flexible {
             true => self.compact_length()?,
@@ -412,25 +411,25 @@ impl<'a> Walk<'a> {
         self.fixed(length.unwrap_or(0))
     }
 
-    /// So many texts, one after the other.
+    /// Skips `count` nullable strings.
     fn strings(&mut self, count: usize) -> Walked {
         (0..count).try_for_each(|_| self.string())
     }
 
-    /// Bytes, or none.
+    /// Skips nullable bytes.
     fn bytes(&mut self) -> Walked {
         let length = self.length()?;
         self.fixed(length.unwrap_or(0))
     }
 
-    /// Elements, or none.
+    /// Skips a nullable array.
     fn array(&mut self, mut element: impl FnMut(&mut Self) -> Walked) -> Walked {
         let count = self.length()?.unwrap_or(0);
         self.count(count)?;
         (0..count).try_for_each(|_| element(self))
     }
 
-    /// Decoding takes memory for each of them.
+    /// Counts elements against the limit, since decoding allocates memory for each.
     fn count(&mut self, more: usize) -> Walked {
         if more > limits::KAFKA_REQUEST_ELEMENTS_MAX - self.elements {
             return Err(Malformed::TooMany);
@@ -460,7 +459,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// One more than the length; 0 for none.
+    /// Reads a compact length: a varint of the length plus one, or 0 for null.
     fn compact_length(&mut self) -> Result<Option<usize>, Malformed> {
         let length = self.varint()?.checked_sub(1);
         Ok(length.map(|length| usize::try_from(length).unwrap_or(usize::MAX)))

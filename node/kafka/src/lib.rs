@@ -1,26 +1,26 @@
-//! Kafka clients: the listener that speaks their protocol. It turns their messages into what
-//! `service` takes, and back, and decides nothing else about the log.
+//! The listener for Kafka clients. It converts their requests to the types of `node_service`, which
+//! has the rules, and converts the results back. The `kafka-protocol` crate decodes messages;
+//! record batches pass through undecoded.
 //!
-//! - `listener`: who is let in; `connection`: one client, whose requests are answered in order;
-//!   `frame`: where a request begins and ends, and who speaks something else;
-//! - `api`: which requests there are, in which versions; docs/kafka.md has the same table;
-//!   `lengths`: checks a message before it is decoded; `errors`: refusals as Kafka's numbers;
-//! - `metadata`, `produce`, `fetch`, `offsets`, `producers`, `topics`, `partitions`: a file for
-//!   each family of requests; `settings`: those of topics under Kafka's names;
-//! - `groups`: requests about consumer groups, answered in `members`, `sharers`, `consumed`
-//!   and `group_admin`;
-//! - `admin`: requests of tools, answered in `configs` (with `broker_settings`), `log_dirs` and
-//!   `nodes`; `authorized`: the operations that a caller may do;
-//!   also in `quotas`, `reassignments`, `quorum` and `producer_admin`;
-//! - `ahead`: reads what a consumer will ask for next;
-//! - `led`: partitions that this node leads; `near`: replicas in a consumer's rack;
-//!   `epochs`: leader epochs that never fall for a topic's name.
+//! A request passes through these modules in order:
 //!
-//! Messages are decoded by the crate `kafka-protocol`; record batches are handed on as they are.
-//! - `session`: logins and quotas; `acls`, `users`: their administration.
+//! - `listener` accepts connections, and `connection` answers the requests of one in order.
+//! - `frame` reads a message, and `session` handles SASL and quotas.
+//! - `api` parses the header, has `lengths` check the body, and dispatches.
 //!
-//! To add a request: a line in `api::APIS` and one in `api::take`, its fields in `lengths`, and a
-//! place in docs/kafka.md. Tests name each of these that is missing.
+//! The handlers, which map errors by `errors` and report permissions by `authorized`:
+//!
+//! - Records: `produce`, `producers` (ids), `offsets` (lookups), and `fetch` with `read_ahead` and
+//!   `follower_fetch`. `read_replica` and `epochs` check and compute leader epochs.
+//! - Topics: `metadata`, `topics` and `partitions`.
+//! - Consumer groups, dispatched by `groups`: `classic_protocol`, `consumer_protocol` (KIP-848),
+//!   `group_offsets` and `group_admin`.
+//! - Administration, dispatched by `admin`: `configs` (with `settings` and `broker_settings`),
+//!   `log_dirs`, `nodes`, `reassignments`, `quorum`, `producer_admin`, `acls`, `users` and
+//!   `quotas`.
+//!
+//! To add an API: list it in `api::APIS`, dispatch it, describe its fields in `lengths`, and add it
+//! to the table in docs/kafka.md. Tests fail for each step that is missing.
 
 mod acls;
 mod admin;

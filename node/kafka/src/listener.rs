@@ -1,4 +1,5 @@
-//! The ports for Kafka clients: who is let in, and until when.
+//! Accepts the connections of Kafka clients, within the connection limit and once the node is
+//! ready.
 
 use std::sync::Arc;
 
@@ -50,7 +51,7 @@ async fn accept(listeners: Vec<Listener>, ctx: Arc<RequestContext>) {
                     drop(room);
                 });
             }
-            // Clients come again and again: each reason is told once.
+            // Clients reconnect constantly, so a reason is logged only when it changes.
             Err(reason) => {
                 if told.as_ref() != Some(&reason) {
                     tracing::info!(reason, "Kafka clients are turned away");
@@ -61,7 +62,7 @@ async fn accept(listeners: Vec<Listener>, ctx: Arc<RequestContext>) {
     }
 }
 
-/// Other nodes are found by their addresses in the metadata, which are there from this level on.
+/// Checks the feature level from which the metadata has the nodes' addresses for this listener.
 fn ready(ctx: &RequestContext) -> Result<(), String> {
     let level = ctx.member().map_err(|api_error| api_error.message)?.metadata().level();
     let needed = if ctx.listener == 0 { FeatureLevel::KAFKA } else { FeatureLevel::LISTENERS };

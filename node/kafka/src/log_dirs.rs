@@ -1,4 +1,4 @@
-//! DescribeLogDirs: how much of which partition this node keeps. Tools ask every node.
+//! DescribeLogDirs: the sizes of the partitions on this node. Tools query every node.
 
 use kafka_protocol::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
@@ -50,7 +50,7 @@ pub(super) fn describe(
     response.with_results(vec![result])
 }
 
-/// The topic's partitions of which this node has a replica.
+/// Describes the topic's partitions of which this node has a replica.
 fn here(
     member: &Member,
     topic: &TopicRecord,

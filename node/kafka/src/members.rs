@@ -1,4 +1,4 @@
-//! Members of groups: JoinGroup, SyncGroup, Heartbeat and LeaveGroup.
+//! Kafka's classic group protocol: JoinGroup, SyncGroup, Heartbeat and LeaveGroup.
 
 use bytes::Bytes;
 use kafka_protocol::messages::join_group_response::JoinGroupResponseMember;
@@ -21,11 +21,11 @@ use node_service::error::ApiError;
 use node_service::groups::{self, ClassicGroupError};
 use node_service::{ApiResult, RequestContext, names};
 
-/// From this version on a member without an id is given one before it joins.
+/// The first version of JoinGroup in which a new member gets its id before it joins (KIP-394).
 const LEARNS_ID_FIRST: i16 = 4;
-/// From this version on a leader can be told that everybody has a share already.
+/// The first version of JoinGroup in which the leader can be told to skip the assignment.
 const CAN_SKIP: i16 = 9;
-/// From this version on several members leave at once, and may be named by their instances.
+/// The first version of LeaveGroup with several members, which may be named by instance id.
 const LEAVES_TOGETHER: i16 = 3;
 
 pub(super) async fn join(
@@ -45,7 +45,7 @@ pub(super) async fn join(
             });
             JoinGroupResponse::default()
                 .with_generation_id(generation_out(joined.generation))
-                // Older versions have no place for it.
+                // Older versions lack this field.
                 .with_protocol_type((version >= 7).then(|| joined.protocol_type.into()))
                 .with_protocol_name(Some(joined.protocol.into()))
                 .with_leader(text(&joined.leader))
@@ -73,7 +73,8 @@ fn join_of(
     version: i16,
 ) -> ApiResult<(GroupName, Join)> {
     let session_ms = u32::try_from(request.session_timeout_ms).unwrap_or(0);
-    // Version 0 has one time for both. Streams says "for ever".
+    // Version 0 has only the session timeout. The value is clamped below, as Kafka Streams sends
+    // the maximum.
     let rebalance_ms = u32::try_from(request.rebalance_timeout_ms).unwrap_or(session_ms);
     let protocols = request.protocols.into_iter().map(|protocol| ClassicProtocol {
         name: protocol.name.to_string(),
@@ -81,7 +82,8 @@ fn join_of(
     });
     let known_as = known_member(&request.member_id)?;
     let member = ClassicMember {
-        // Its size counts, too, and it keeps the one that it has.
+        // A known member keeps its id. The id is set here because it counts towards the member's
+        // size.
         id: known_as.clone().unwrap_or_else(|| groups::new_member_id(&sender.client)),
         instance: instance(request.group_instance_id.as_ref())?,
         client: shortened(sender.client),
@@ -124,7 +126,7 @@ fn sync_of(request: SyncGroupRequest) -> ApiResult<(GroupName, Sync)> {
     let SyncGroupRequest { generation_id, member_id, group_instance_id, .. } = &request;
     let caller = caller(member_id, group_instance_id.as_ref(), *generation_id)?;
     let shares = request.assignments.into_iter();
-    // Of members that can't be there is none.
+    // An invalid id can't belong to a member, so its assignment is dropped.
     let shares =
         shares.filter_map(|it| Some((MemberId::new(it.member_id.as_str()).ok()?, it.assignment)));
     let sync = Sync {
@@ -189,7 +191,7 @@ pub(super) async fn leave(
     LeaveGroupResponse::default().with_members(members.collect())
 }
 
-/// A member as it names itself. An id that can't be one is nobody's.
+/// Parses a member's identity. An empty or invalid member id is an unknown member.
 pub(super) fn caller(
     member: &StrBytes,
     instance_id: Option<&StrBytes>,
@@ -226,7 +228,7 @@ fn generation_out(generation: ClassicGeneration) -> i32 {
     i32::try_from(generation.0).unwrap_or(i32::MAX)
 }
 
-/// As much of a text as is kept of a client.
+/// Truncates a client id to the length that is stored.
 pub(super) fn shortened(mut text: String) -> String {
     let end = (0..=GROUP_MEMBER_NAME_BYTES_MAX).rev().find(|end| text.is_char_boundary(*end));
     text.truncate(end.unwrap_or(0));

@@ -1,4 +1,4 @@
-//! Metadata: which nodes there are, and who leads which partition.
+//! Metadata: the brokers, and the leader and replicas of each partition.
 
 pub(super) mod pages;
 
@@ -26,10 +26,10 @@ use node_service::access::{self, Operation, Resource};
 use node_service::error::ApiError;
 use node_service::{RequestContext, listeners, names, route};
 
-/// A topic of the metadata, or the error in its place.
+/// A topic from the metadata, or an error.
 type Found<'a> = Result<(&'a node_core::ids::TopicName, &'a TopicRecord), ResponseError>;
 
-/// The nodes, and the topics that were asked for.
+/// Describes the brokers and the requested topics.
 pub(super) async fn answer(
     ctx: &RequestContext,
     request: MetadataRequest,
@@ -37,7 +37,7 @@ pub(super) async fn answer(
 ) -> MetadataResponse {
     let response = MetadataResponse::default().with_controller_id(BrokerId(-1));
     let Ok(member) = ctx.member() else { return response };
-    // Before version 1 there was no other way to ask for all of them.
+    // In version 0, an empty list means all topics.
     let wanted = request.topics.filter(|topics| version > 0 || !topics.is_empty()).map(distinct);
     let may_create = request.allow_auto_topic_creation;
     let metadata = match &wanted {
@@ -77,11 +77,12 @@ pub(super) async fn answer(
         });
         described.collect()
     };
-    // Some producers fail a record for good if they are told that its partition has no leader, or
-    // one that is not among the brokers.
+    // Wait briefly for elections: some producers fail a record permanently if its partition has no
+    // leader, or one that is not among the brokers.
     let deadline = Instant::now() + limits::KAFKA_LEADERS_WITHIN;
     let (brokers, topics) = loop {
-        // BEFORE the leaders, of which one may be found dead meanwhile.
+        // List the brokers BEFORE the leaders, so a leader that is found dead in between is not
+        // missing from them.
         let brokers =
             metadata.members().filter_map(|(uuid, node)| broker(&member, uuid, node, ctx.listener));
         let (brokers, topics): (Vec<_>, Vec<_>) = (brokers.collect(), look());
@@ -99,12 +100,12 @@ pub(super) async fn answer(
         ))
         .with_brokers(brokers)
         .with_cluster_id(Some(StrBytes::from_string(member.cluster_id().to_string())))
-        // Whichever node is asked has what it can't do itself done by another.
+        // Every node names itself as the controller, since it forwards what it can't do itself.
         .with_controller_id(broker_id(member.label().0))
         .with_topics(without_ids(topics, version))
 }
 
-/// Each topic once, however often it is named: its description can be far larger than its name.
+/// Removes duplicates, since a topic's description can be far larger than its name.
 fn distinct(mut topics: Vec<MetadataRequestTopic>) -> Vec<MetadataRequestTopic> {
     let mut seen = BTreeSet::new();
     topics.retain_mut(|topic| {
@@ -123,12 +124,12 @@ fn is_electing(topic: &MetadataResponseTopic) -> bool {
     })
 }
 
-/// The node's number among brokers. Who serves Kafka clients has one that fits.
+/// Converts a node label to a broker id. The label of a node that serves Kafka clients always fits.
 pub(super) fn broker_id(label: u64) -> BrokerId {
     BrokerId(i32::try_from(label).unwrap_or(-1))
 }
 
-/// A live node that serves Kafka clients on this listener.
+/// Describes a node as a broker. Returns `None` if it is dead or lacks this listener.
 pub(super) fn broker(
     member: &Member,
     uuid: NodeUuid,
@@ -147,13 +148,13 @@ pub(super) fn broker(
     Some(broker.with_host(host.into()).with_port(port.parse().ok()?).with_rack(rack))
 }
 
-/// The newest metadata, or what this node has of them where nobody can say.
+/// Returns up-to-date metadata, or the local copy if it can't be refreshed.
 async fn newest(member: &Member) -> Arc<MetadataState> {
     let deadline = Instant::now() + limits::METADATA_FRESH_WITHIN;
     route::fresh_metadata(member, deadline).await.unwrap_or_else(|_| member.metadata())
 }
 
-/// Metadata in which the topics are. Only the newest can say that one is not.
+/// Returns the local metadata if it has all these topics, and otherwise refreshes it.
 async fn with_topics(member: &Member, topics: &[MetadataRequestTopic]) -> Arc<MetadataState> {
     let metadata = member.metadata();
     let has_all = find_all(&metadata, topics).iter().all(Result::is_ok);
@@ -163,8 +164,7 @@ async fn with_topics(member: &Member, topics: &[MetadataRequestTopic]) -> Arc<Me
     }
 }
 
-/// Makes topics that are not there: producers go on with a name that nobody has used yet, where the
-/// client allows it.
+/// Auto-creates the topics that don't exist, and returns the metadata afterwards.
 async fn with_new(
     ctx: &RequestContext,
     member: &Member,
@@ -175,7 +175,7 @@ async fn with_new(
     let deadline = Instant::now() + limits::CALL_WITHIN;
     for name in topics.iter().filter_map(|topic| topic.name.as_ref()) {
         let unknown = Err(ResponseError::UnknownTopicOrPartition);
-        // Without a leader of the metadata each attempt takes long.
+        // Stop at the deadline: without a metadata leader, each attempt takes long.
         let is_late = Instant::now() >= deadline;
         if !is_late && by_name(&metadata, name).map(drop) == unknown {
             any = true;
@@ -187,7 +187,7 @@ async fn with_new(
     if any { member.metadata() } else { metadata }
 }
 
-/// Each topic by its name, or by its id where it has none.
+/// Looks up each topic by its name, or by its id if the request has no name.
 fn find_all<'a>(metadata: &'a MetadataState, topics: &[MetadataRequestTopic]) -> Vec<Found<'a>> {
     let mut by_id = BTreeMap::new();
     if topics.iter().any(|topic| topic.name.is_none()) {
@@ -205,9 +205,9 @@ fn by_name<'a>(metadata: &'a MetadataState, name: &TopicName) -> Found<'a> {
     metadata.topics().get_key_value(&name).ok_or(ResponseError::UnknownTopicOrPartition)
 }
 
-/// What was found under a name, if the caller may describe it.
+/// Passes the result of a lookup through if the caller may describe the topic.
 fn visible<'a>(ctx: &RequestContext, name: Option<&TopicName>, known: Found<'a>) -> Found<'a> {
-    // The answer is the same whether a hidden topic exists or not.
+    // The response is the same whether a hidden topic exists or not.
     let named = known.ok().map(|it| it.0.clone()).or_else(|| names::topic(name?).ok());
     let allowed = named.map_or(Ok(()), |it| ctx.allow(Operation::Describe, access::topic(&it)));
     let refused = |it: ApiError| match it.retriable() {
@@ -275,7 +275,7 @@ fn partition(
     }
 }
 
-/// Older versions have no place for ids.
+/// Clears the topic ids for versions that lack the field.
 fn without_ids(mut topics: Vec<MetadataResponseTopic>, version: i16) -> Vec<MetadataResponseTopic> {
     if version < 10 {
         topics.iter_mut().for_each(|topic| topic.topic_id = Uuid::nil());

@@ -1,6 +1,6 @@
-//! Reading from followers (KIP-392). A consumer that names its rack is told by the leader which
-//! replica stands there, and reads from it until that one sends it back or some minutes have
-//! passed. A follower gives what it knows to be committed, with its own end of it.
+//! Fetching from followers (KIP-392). The leader redirects a consumer to a replica in its rack. The
+//! consumer reads there until that replica sends it back or some minutes have passed. A follower
+//! serves what it knows to be committed, with its own high watermark.
 
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::BrokerId;
@@ -15,16 +15,16 @@ use node_replica::partition::Partition;
 use node_service::names::PartitionName;
 use node_service::route;
 
-/// Who asks for records: it stands in a rack, and goes on from an offset.
+/// A consumer's rack and fetch offset.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Reader<'a> {
     pub(super) rack: &'a RackName,
     pub(super) offset: u64,
-    /// Which listener it is connected to.
+    /// The index of the listener that the consumer is connected to.
     pub(super) listener: usize,
 }
 
-/// A partition's replica on this node for a reader, and the node that it should rather ask.
+/// Returns the local replica, and the consumer's preferred read replica if it should be redirected.
 pub(super) async fn find(
     member: &Member,
     name: &PartitionName,
@@ -46,10 +46,10 @@ pub(super) async fn find(
     Ok((led, nearer))
 }
 
-/// Another node in the reader's rack whose replica has what comes next for it. There is none if
-/// this node stands there, too.
+/// Finds another node in the consumer's rack whose replica has the entry at the fetch offset.
+/// Returns `None` if this node is in that rack itself.
 async fn nearer(member: &Member, partition: &Partition, reader: Reader<'_>) -> Option<BrokerId> {
-    // Only the leader can tell a reader that its offset is none.
+    // Only the leader can tell a consumer that its offset is out of range.
     let view = partition.view();
     if !(view.log_start..=view.high_watermark).contains(&reader.offset) {
         return None;

@@ -9,7 +9,7 @@ use super::{authorized, errors, metadata};
 use node_service::RequestContext;
 use node_service::access::Resource;
 
-/// Who is asked for: those who serve clients. Kafka has others, who only keep the metadata.
+/// The endpoint type of brokers. Kafka also has one for controllers.
 const BROKERS: i8 = 1;
 
 pub(super) fn describe(

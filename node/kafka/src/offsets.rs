@@ -1,5 +1,5 @@
-//! ListOffsets: where a partition begins and ends, and what was there at a time.
-//! OffsetForLeaderEpoch: where the records of a leader end.
+//! ListOffsets: a partition's first and last offset, or the offset at a time. OffsetForLeaderEpoch:
+//! the end offset of a leader epoch.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ use node_service::names::{self, PartitionName};
 use node_service::read::{self, FindOffset, Level, OffsetPosition};
 use node_service::{RequestContext, route};
 
-/// Numbers that stand for a place and not for a time.
+/// Special timestamps, which stand for a position.
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 const GREATEST_TIME: i64 = -3;
@@ -35,10 +35,10 @@ const GREATEST_TIME: i64 = -3;
 const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 
-/// A topic's name, or why it can't be one.
+/// A parsed topic name, or the error for an invalid one.
 type Topic = Result<TopicName, ResponseError>;
 
-/// An offset, the time of its record, and the epoch of its leader; -1 for what there is not.
+/// An offset, its record's timestamp and its leader epoch. Each is -1 if there is none.
 struct Found {
     offset: i64,
     timestamp_ms: i64,
@@ -54,7 +54,7 @@ pub(super) async fn list(
 ) -> ListOffsetsResponse {
     let until = Instant::now() + limits::READ_WAIT_MAX;
     let names = Vec::from_iter(request.topics.iter().map(|topic| topic_of(&topic.name)));
-    // As in Kafka, a repeated partition is refused once, so a request can't repeat a search.
+    // As in Kafka, a repeated partition gets one error, so a request can't repeat a search.
     let (mut all, mut counts) = (Vec::new(), BTreeMap::new());
     for (position, (topic, name)) in request.topics.iter().zip(&names).enumerate() {
         for asked in &topic.partitions {
@@ -98,7 +98,7 @@ fn answer(
         .with_error_code(error_code)
         .with_offset(found.offset)
         .with_timestamp(found.timestamp_ms)
-        // Older versions have no place for it.
+        // Older versions lack this field.
         .with_leader_epoch(if version >= 4 { found.epoch } else { -1 })
 }
 
@@ -110,7 +110,7 @@ fn partition(topic: &Topic, number: i32) -> Result<PartitionName, ResponseError>
     Ok(PartitionName { topic: topic.clone()?, number: u32::try_from(number).unwrap_or(u32::MAX) })
 }
 
-/// `until` is the end of the time for the whole request.
+/// Looks up one offset. `until` is the deadline of the whole request.
 async fn find(
     ctx: &RequestContext,
     topic: &Topic,
@@ -131,14 +131,14 @@ async fn find(
         _ => return Err(ResponseError::UnsupportedVersion),
     };
     let deadline = until.min(Instant::now() + limits::CALL_WITHIN);
-    // Any replica can tell, as it asks the leader first. aiokafka needs that: it asks the one that
-    // led before until its metadata is five minutes old.
+    // Any replica can answer, because the read is linearizable. aiokafka needs that: it keeps
+    // asking the former leader until its metadata is five minutes old.
     let replica = route::partition(&member, &partition, deadline).await.map_err(refused)?;
     let led = led::in_epoch(&member, &partition, replica, asked.current_leader_epoch)?;
     let Some(position) = position else { return Ok(NOTHING) };
     let sought = FindOffset { partition, position, level: Level::Linearizable };
     let found = read::find_offset(ctx, Ok(sought), until).await.map_err(refused)?;
-    // A follower may have learned of a newer leader only now, when it asked it.
+    // Read the term again: a follower may have learned of a new leader during the lookup.
     let current = led.partition.raft().summary().term;
     let (timestamp_ms, term) = match (position, found.record) {
         (_, Some(record)) => (record.timestamp_ms, Some(record.term)),
@@ -153,8 +153,7 @@ async fn find(
     Ok(Found { offset, timestamp_ms, epoch: term.map_or(-1, |term| led.epochs.epoch(term)) })
 }
 
-/// Where the records of leaders up to an epoch end. By this a client finds out whether what it has
-/// read is still there, so only what is committed counts.
+/// OffsetForLeaderEpoch. Clients use it to detect log truncation, so only committed records count.
 pub(super) async fn ends_of_epochs(
     ctx: &RequestContext,
     request: OffsetForLeaderEpochRequest,
@@ -202,7 +201,7 @@ async fn end_of_epoch(
     if asked.leader_epoch > led.epoch {
         return Ok((-1, -1));
     }
-    // Of an earlier topic of this name nothing is left: it ends where this one begins.
+    // An epoch from a deleted topic of the same name ends where the current topic begins.
     let term = led.epochs.term(asked.leader_epoch).unwrap_or(0);
     let end = led.partition.end_of_term(term, deadline).await;
     let end = end.map_err(|_| ResponseError::NotLeaderOrFollower)?;

@@ -1,4 +1,4 @@
-//! CreatePartitions: more partitions for topics. DeleteRecords: the first records of a partition.
+//! CreatePartitions adds partitions to topics, and DeleteRecords trims partitions.
 
 use std::collections::BTreeMap;
 
@@ -48,7 +48,7 @@ async fn create_in(
     validate_only: bool,
 ) -> Result<(), ApiError> {
     let growth = check_growth(ctx, more(topic)).await?;
-    // Kafka takes no request that changes nothing.
+    // Kafka rejects a request that changes nothing.
     if i32::try_from(growth.partitions_now) == Ok(topic.count) {
         let count = topic.count;
         return Err(ApiError::invalid(format!("partitions: the topic has {count} already")));
@@ -62,11 +62,11 @@ async fn create_in(
 fn more(topic: &CreatePartitionsTopic) -> ApiResult<MorePartitions> {
     let nodes = topic.assignments.iter().flatten().map(|it| topics::labels(&it.broker_ids));
     let nodes = nodes.collect::<ApiResult<Vec<_>>>()?;
-    // What can't be is fewer than there are.
+    // A negative count becomes 0, which is rejected as fewer than the topic has.
     Ok(MorePartitions::new(&topic.name, u32::try_from(topic.count).unwrap_or(0))?.on_nodes(nodes))
 }
 
-/// Answered by leaders, whom clients look up first.
+/// DeleteRecords. Clients send it to the partitions' leaders.
 pub(super) async fn delete_records(
     ctx: &RequestContext,
     request: DeleteRecordsRequest,

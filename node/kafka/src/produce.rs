@@ -1,5 +1,6 @@
-//! Produce: each partition's batch gets its place in line in the order of the request, and all are
-//! waited for at once. Every one is synced on a majority before its answer, whatever `acks` says.
+//! Produce. Each batch is queued on its partition before the next request is read, and the results
+//! are awaited concurrently. A batch is acknowledged only once a majority has synced it, whatever
+//! `acks` says.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,15 +24,15 @@ use node_service::error::{ApiError, Detail};
 use node_service::names::{self, PartitionName};
 use node_service::{ApiResult, RequestContext};
 
-/// A batch on its way into one partition.
+/// One partition's batch, queued or failed.
 struct Sent {
     number: i32,
-    /// `None` where the request is wrong whatever the partition holds.
+    /// The partition whose log start offset is reported. `None` if the request itself is invalid.
     partition: Option<PartitionName>,
     appending: Result<Appending, Failure>,
 }
 
-/// Why a batch was not appended.
+/// The reason why a batch was not appended.
 struct Failure {
     error: ResponseError,
     api_error: Option<ApiError>,
@@ -46,7 +47,7 @@ pub(super) async fn take(
     let least = limits::KAFKA_APPEND_WITHIN_MIN;
     let within = Duration::from_millis(u64::try_from(produce.timeout_ms).unwrap_or(0)).max(least);
     let appends = AppendRequest::of_kafka();
-    // At the same time: one whose leader is looked for holds up no other.
+    // Queue concurrently, so that looking for one partition's leader delays no other.
     let topics = produce.topic_data.into_iter().map(async |topic| {
         let sent = topic.partition_data.into_iter().map(async |data| {
             let number = data.index;
@@ -66,8 +67,8 @@ pub(super) async fn take(
     });
     let topics = join_all(topics).await;
     if produce.acks == 0 {
-        // Nobody waits for an answer. As in Kafka, the end of the connection tells the producer
-        // that it should look for the leader.
+        // There is no response. As in Kafka, an error closes the connection, which makes the
+        // producer look for the leader.
         let mut sent = topics.iter().flat_map(|(_, sent)| sent);
         if let Some(failure) = sent.find_map(|sent| sent.appending.as_ref().err()) {
             return Err(NotARequest::Unheard { error: failure.error });
@@ -86,7 +87,7 @@ pub(super) async fn take(
     .boxed())
 }
 
-/// What is wrong with a request as a whole.
+/// Returns the error that applies to the whole request, if any.
 fn check(produce: &ProduceRequest) -> Option<ResponseError> {
     if produce.transactional_id.is_some() {
         return Some(ResponseError::TransactionalIdAuthorizationFailed);
@@ -145,10 +146,10 @@ async fn answer(ctx: &RequestContext, sent: Sent) -> PartitionProduceResponse {
         Ok(Appended { base_offset: Some(base_offset), .. }) => {
             return response.with_base_offset(i64::try_from(base_offset).unwrap_or(i64::MAX));
         }
-        // Some event ids were taken before, and Kafka has no way to tell scattered offsets.
+        // Some events were duplicates, and Kafka's response can't express non-contiguous offsets.
         Ok(appended) if !appended.repeats.places.is_empty() => return response,
-        // A retry whose first copy is so old that its offset is forgotten: producers take this
-        // as done.
+        // A retry of a batch so old that its offset is forgotten. Producers treat this error as
+        // success.
         Ok(_) => Failure { error: ResponseError::DuplicateSequenceNumber, api_error: None },
         Err(failure) => failure,
     };
@@ -165,7 +166,7 @@ async fn answer(ctx: &RequestContext, sent: Sent) -> PartitionProduceResponse {
         .with_record_errors(failure.api_error.as_ref().map(record_errors).unwrap_or_default())
 }
 
-/// The records that are at fault. Only the first has the text, so that the answer stays small.
+/// Lists the invalid records. Only the first gets the message, to keep the response small.
 fn record_errors(api_error: &ApiError) -> Vec<BatchIndexAndErrorMessage> {
     let (Detail::InvalidRecords(places) | Detail::InvalidTimestamps(places)) = &api_error.detail
     else {
@@ -180,7 +181,8 @@ fn record_errors(api_error: &ApiError) -> Vec<BatchIndexAndErrorMessage> {
     places.iter().map(error).collect()
 }
 
-/// By this a producer that is forgotten can tell whether retention took its records.
+/// Returns the log start offset, or -1. An unknown producer uses it to tell whether retention
+/// deleted its records.
 fn log_start(ctx: &RequestContext, partition: &PartitionName) -> i64 {
     let found = ctx.member().ok().and_then(|member| {
         let partition = member.partition(&partition.topic, partition.number).ok()?;

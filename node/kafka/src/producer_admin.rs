@@ -1,4 +1,5 @@
-//! DescribeProducers: the producers that a partition remembers. ListTransactions: there are none.
+//! DescribeProducers lists the producers that a partition remembers. ListTransactions is always
+//! empty.
 
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::describe_producers_response::{
@@ -30,12 +31,12 @@ const STATES: [&str; 8] = [
     "PrepareEpochFence",
 ];
 
-/// Any replica answers for itself, as in Kafka. Clients ask the leader unless they are told not to.
+/// Any replica describes its own state, as in Kafka. Clients ask the leader by default.
 pub(super) async fn describe(
     ctx: &RequestContext,
     request: DescribeProducersRequest,
 ) -> DescribeProducersResponse {
-    // Once, and not for each partition that is unknown. After a failure this node's copy is used.
+    // Refresh once, not for each unknown partition. If that fails, the local copy is used.
     if let Ok(member) = ctx.member() {
         let deadline = Instant::now() + limits::METADATA_FRESH_WITHIN;
         drop(route::fresh_metadata(&member, deadline).await);
@@ -71,7 +72,8 @@ pub(super) fn list_transactions(request: ListTransactionsRequest) -> ListTransac
     ListTransactionsResponse::default().with_unknown_state_filters(unknown)
 }
 
-/// The texts are short, because each partition of the topic repeats them.
+/// Checks that the caller may read the topic. The messages are short, as each partition repeats
+/// them.
 fn readable(ctx: &RequestContext, name: &str) -> Result<node_core::ids::TopicName, Failure> {
     let invalid = |_| failure(ResponseError::InvalidTopicException, "no topic can have this name");
     let name = names::topic(name).map_err(invalid)?;

@@ -1,4 +1,4 @@
-//! Producer ids.
+//! InitProducerId: allocates the ids of idempotent producers.
 
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{InitProducerIdRequest, InitProducerIdResponse, ProducerId};
@@ -6,7 +6,7 @@ use kafka_protocol::messages::{InitProducerIdRequest, InitProducerIdResponse, Pr
 use super::errors;
 use node_service::{RequestContext, append};
 
-/// Every session of a producer gets an id of its own, so that none of them can fence another.
+/// Every session of a producer gets a new id, so that none of them can fence another.
 pub(super) async fn init(
     ctx: &RequestContext,
     request: &InitProducerIdRequest,
@@ -18,8 +18,8 @@ pub(super) async fn init(
             .with_producer_epoch(-1)
     };
     if let Some(id) = &request.transactional_id {
-        // The answer has no room for a text. Of the errors that end a producer at once, this is
-        // one that clients don't hide.
+        // The response has no message field. Of the fatal errors, this is one that clients don't
+        // hide.
         let id = id.as_str();
         tracing::warn!(id, "a producer has a transactional.id, and there are no transactions");
         return refused(ResponseError::TransactionalIdAuthorizationFailed);
@@ -31,7 +31,7 @@ pub(super) async fn init(
         Ok(id) => InitProducerIdResponse::default()
             .with_producer_id(ProducerId(i64::try_from(id).unwrap_or(-1)))
             .with_producer_epoch(0),
-        // What is repeated here is asked of any node.
+        // After this error, clients retry on any node.
         Err(api_error) if api_error.retriable() => {
             refused(ResponseError::CoordinatorLoadInProgress)
         }

@@ -21,7 +21,7 @@ use node_service::{RequestContext, replicas};
 /// The name of Kafka's metadata log, which has one partition.
 const TOPIC: &str = "__cluster_metadata";
 
-/// The first version with the nodes' addresses and the ids of their disks.
+/// The first version with the nodes' addresses and directory ids.
 const WITH_NODES: i16 = 2;
 
 pub(super) async fn describe(
@@ -89,14 +89,14 @@ fn end(replica: &ReplicaProgress) -> i64 {
     replica.matched.and_then(|index| i64::try_from(index.checked_add(1)?).ok()).unwrap_or(-1)
 }
 
-/// The end of what a majority has.
+/// The end of the entries that a majority has.
 fn high_watermark(lead: &LeaderReport) -> i64 {
     let mut ends = Vec::from_iter(lead.members.values().filter(|it| it.voter).map(end));
     ends.sort_unstable();
     ends.into_iter().nth_back(lead.majority() - 1).unwrap_or(-1)
 }
 
-/// A voter with the address at which the other nodes reach it.
+/// Describes a voter, with the address at which the other nodes reach it.
 fn node(record: &NodeRecord) -> Option<Node> {
     let (host, port) = record.address.as_str().rsplit_once(':')?;
     let host = host.trim_matches(['[', ']']).to_owned();

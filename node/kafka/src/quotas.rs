@@ -1,7 +1,7 @@
-//! DescribeClientQuotas and AlterClientQuotas, on the quotas of `quipu quota`.
+//! DescribeClientQuotas and AlterClientQuotas. They work on the same quotas as `quipu quota`.
 //!
-//! There is one default quota, which Kafka's clients see as that of the default user and of the
-//! default client id. The limit on requests has no counterpart in Kafka: it is kept and not shown.
+//! There is one default quota, which Kafka's clients see as both the default user's and the default
+//! client id's. The limit on requests has no counterpart in Kafka: it is preserved and not shown.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,17 +20,17 @@ use node_service::access::tables;
 use node_service::error::ApiError;
 use node_service::{ApiResult, RequestContext};
 
-/// Types of entity.
+/// Entity types.
 const USER: &str = "user";
 const CLIENT: &str = "client-id";
 const ADDRESS: &str = "ip";
 
-/// How a filter matches a name.
+/// The match types of a filter.
 const EXACT: i8 = 0;
 const DEFAULT: i8 = 1;
 const ANY: i8 = 2;
 
-/// Kafka's names of the first two numbers of a [`Quota`].
+/// Kafka's names of the first two rates of a [`Quota`].
 const RATES: [&str; 2] = ["producer_byte_rate", "consumer_byte_rate"];
 /// Kafka's other quotas. Tools delete them along with the rest, which changes nothing.
 const UNSUPPORTED: [&str; 2] = ["request_percentage", "controller_mutation_rate"];
@@ -124,7 +124,8 @@ fn check_filter(components: &[ComponentData]) -> ApiResult<()> {
     Ok(())
 }
 
-/// The entities of Kafka that have a holder's quota. One without a name is the default.
+/// Returns the Kafka entities, as type and name, that stand for a holder. No name means the
+/// default.
 fn entities(holder: &Holder) -> Vec<(&'static str, Option<&str>)> {
     match holder {
         Holder::Default => vec![(USER, None), (CLIENT, None)],

@@ -1,4 +1,4 @@
-//! ElectLeaders, AlterPartitionReassignments and ListPartitionReassignments. Any node answers them.
+//! ElectLeaders, AlterPartitionReassignments and ListPartitionReassignments. Any node serves them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,21 +39,21 @@ use node_service::error::ApiError;
 use node_service::names::{self, PartitionName};
 use node_service::{RequestContext, replicas, route};
 
-/// Types of election.
+/// Election types.
 const PREFERRED: i8 = 0;
 const UNCLEAN: i8 = 1;
 
-/// What Kafka requires for both changes.
+/// The permission that Kafka requires for elections and reassignments.
 const PERMISSION: (Operation, Resource<'static>) = (Operation::Alter, Resource::CLUSTER);
 
-/// A permitted request that changes partitions.
+/// The state of an authorized request that changes partitions.
 struct Change<'a> {
     ctx: &'a RequestContext,
     member: Arc<Member>,
     metadata: Arc<MetadataState>,
-    /// Asked for at most once, and only to answer a cancellation.
+    /// Collected at most once, and only to respond to a cancellation.
     cluster_report: OnceCell<ClusterReport>,
-    /// No partition is begun after it.
+    /// No change of a partition is started after this time.
     deadline: Instant,
 }
 
@@ -101,7 +101,7 @@ pub(super) async fn elect(
     ElectLeadersResponse::default().with_error_code(code).with_replica_election_results(results)
 }
 
-/// Begins to move replicas, in the order of the request.
+/// Starts the reassignments, in the order of the request.
 pub(super) async fn alter(ctx: &RequestContext, request: AlterRequest) -> AlterResponse {
     let may_resize = request.allow_replication_factor_change;
     let change = Change::begin(ctx, request.timeout_ms).await;
@@ -128,7 +128,7 @@ pub(super) async fn alter(ctx: &RequestContext, request: AlterRequest) -> AlterR
         .with_responses(responses)
 }
 
-/// Lists the moves in progress, whoever began them.
+/// Lists the reassignments in progress, including those not started by a Kafka client.
 pub(super) async fn list(ctx: &RequestContext, request: ListRequest) -> ListResponse {
     let moves = match replicas::reassignments(ctx).await {
         Ok(moves) => moves,
@@ -249,7 +249,7 @@ impl<'a> Change<'a> {
         })
     }
 
-    /// The answer to a request to cancel a move.
+    /// Returns the error for a cancellation, which is not supported.
     async fn not_cancelled(&self, id: GroupId, group: &GroupRecord) -> Failure {
         let cluster_report =
             self.cluster_report.get_or_init(|| self.member.cluster_report().boxed()).await;
@@ -288,7 +288,8 @@ fn all_partitions(metadata: &MetadataState) -> BTreeMap<TopicName, BTreeSet<i32>
     }))
 }
 
-/// These requests don't go to a partition's leader, so clients must not be sent to look for one.
+/// Maps an error. These requests don't go to a partition's leader, so clients must not be sent to
+/// look for one.
 fn refused(api_error: ApiError) -> Failure {
     let error = match errors::of(&api_error) {
         ResponseError::NotLeaderOrFollower => ResponseError::RequestTimedOut,

@@ -1,6 +1,6 @@
-//! Who a Kafka client is: by SASL, which comes before all other requests, or by its certificate.
-//! A client may log in again as the same user, as before its token ends (KIP-368).
-//! And when its next request may be read, if it has a quota.
+//! A connection's authentication and throttling. A client logs in by its certificate or by SASL,
+//! which precedes its other requests. It may log in again as the same user, for example before its
+//! token expires (KIP-368). A client over its quota waits before its next request is read.
 
 use std::sync::Arc;
 
@@ -26,19 +26,19 @@ use node_service::access::Meter;
 use node_service::access::login::Scram;
 use node_service::error::ApiError;
 
-/// The answer to a token that is not accepted (RFC 7628, section 3.2.2).
+/// The response to a rejected token (RFC 7628, section 3.2.2).
 const INVALID_TOKEN: &str = r#"{"status":"invalid_token"}"#;
 
-/// One connection's login.
+/// The login and quota state of one connection.
 pub(super) struct Session {
     ctx: Arc<RequestContext>,
     line: ConnectionInfo,
     state: State,
-    /// Of its first handshake. A later one must choose the same.
+    /// The mechanism of the first handshake. Reauthentication must use the same.
     way: Option<Way>,
-    /// After version 0 of the handshake, the messages of SASL come without a request around them.
+    /// After version 0 of the handshake, SASL messages are sent without a Kafka request header.
     is_bare: bool,
-    /// What its last request used.
+    /// The quota that the last request used.
     meter: Meter,
 }
 
@@ -46,7 +46,7 @@ enum State {
     New,
     Chosen(Way),
     Proving(Box<Scram>),
-    /// Its token was refused. It hears why after it has confirmed [`INVALID_TOKEN`].
+    /// The token was rejected. The client gets this error after it acknowledges [`INVALID_TOKEN`].
     Challenged(Box<ApiError>),
     In,
     Failed,
@@ -64,14 +64,16 @@ impl Session {
         Self { ctx, line, state: State::New, way: None, is_bare: false, meter: Meter::Requests }
     }
 
-    /// It has to log in first, so its requests are small and take no room of others.
+    /// Whether the client still has to log in. Its requests must then be small, and take no
+    /// permits.
     pub(super) fn is_stranger(&self) -> bool {
         self.ctx.step() >= Security::Require && !self.line.logged_in.is_cancelled()
     }
 
-    /// Waits as long as its quota says, BEFORE the next request is read.
+    /// Waits out the client's quota debt, BEFORE the next request is read.
     pub(super) async fn await_turn(&mut self) {
-        // The first request of a client with a certificate may be a large one.
+        // A certificate lifts the limits before login at once, since the first request may be
+        // large.
         if matches!(self.state, State::New) && self.line.certified.is_some() {
             self.line.logged_in.cancel();
         }
@@ -80,13 +82,13 @@ impl Session {
         }
         let debt = || self.ctx.debt(self.meter).max(self.ctx.debt(Meter::Requests));
         let turn = Instant::now() + debt();
-        // In parts, because the quota may be raised meanwhile.
+        // Sleep in steps, because the quota may be raised meanwhile.
         while Instant::now() < turn && !debt().is_zero() {
             sleep(limits::QUOTA_HOLD_MAX.min(turn - Instant::now())).await;
         }
     }
 
-    /// Takes a request in.
+    /// Handles a SASL message, or checks the login and dispatches a request.
     pub(super) async fn take(
         &mut self,
         peer: &Arc<Peer>,
@@ -124,7 +126,7 @@ impl Session {
             ApiKey::Fetch => Meter::BytesOut,
             _ => Meter::Requests,
         };
-        // Else each new connection would have one large request for free.
+        // Wait on the new meter too, or each new connection would get one large request for free.
         if self.meter != before {
             self.await_turn().await;
         }
@@ -165,7 +167,8 @@ impl Session {
             Ok(answer) => response
                 .with_auth_bytes(answer.into())
                 .with_session_lifetime_ms(if request.version > 0 { self.lifetime_ms() } else { 0 }),
-            // Clients give up after any error here, but try again if the connection ends.
+            // Close the connection: clients give up after any error code here, but retry after a
+            // disconnect.
             Err(api_error) if api_error.retriable() => return Err(api_error.into()),
             Err(api_error) => response
                 .with_error_code(ResponseError::SaslAuthenticationFailed.code())
@@ -173,13 +176,13 @@ impl Session {
         }))
     }
 
-    /// Within this time the client must log in again. 0: it need not.
+    /// The time within which the client must log in again; 0 for no limit.
     fn lifetime_ms(&self) -> i64 {
         let left_ms = self.ctx.token_left_ms().filter(|_| matches!(self.state, State::In));
         left_ms.map_or(0, |ms| i64::try_from(ms).unwrap_or(i64::MAX).max(1))
     }
 
-    /// Answers one message of SASL. After a failure nothing more is served.
+    /// Handles one SASL message. After a failure, no further requests are served.
     async fn step(&mut self, message: &[u8]) -> Result<String, ApiError> {
         let (ctx, answer) = match std::mem::replace(&mut self.state, State::Failed) {
             State::Chosen(Way::Plain) => {
@@ -213,7 +216,7 @@ impl Session {
     }
 }
 
-/// How long a client should wait before its next request, as its answers say it.
+/// Returns the `throttle_time_ms` of a response: how long the client should wait.
 pub(super) fn throttle_ms(ctx: &RequestContext, meter: Meter) -> i32 {
     i32::try_from(ctx.debt(meter).max(ctx.debt(Meter::Requests)).as_millis()).unwrap_or(i32::MAX)
 }

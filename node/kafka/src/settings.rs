@@ -1,5 +1,5 @@
-//! Settings as Kafka's tools are shown them: with source, type and synonyms. Which there are is
-//! in [`node_core::settings`]; the requests are in `configs`.
+//! Presents settings to Kafka's tools, with source, type and synonyms. The settings are defined in
+//! [`node_core::settings`], and the requests are handled in `configs`.
 
 use kafka_protocol::messages::create_topics_response::CreatableTopicConfigs;
 use kafka_protocol::messages::describe_configs_response::{
@@ -11,7 +11,7 @@ use node_core::topic_config::TopicConfig;
 
 use super::broker_settings::BrokerSetting;
 
-// Where a value comes from, by Kafka's numbers.
+// Kafka's config sources.
 const SOURCE_TOPIC: i8 = 1;
 const SOURCE_BROKER: i8 = 2;
 const SOURCE_BROKER_DEFAULT: i8 = 3;
@@ -19,7 +19,7 @@ const SOURCE_STATIC: i8 = 4;
 const SOURCE_DEFAULT: i8 = 5;
 const SOURCE_GROUP: i8 = 8;
 
-// What a value is, likewise.
+// Kafka's config types.
 const BOOLEAN: i8 = 1;
 const STRING: i8 = 2;
 const INT: i8 = 3;
@@ -41,7 +41,7 @@ pub(super) struct Entry {
     read_only: bool,
     kind: i8,
     documentation: &'static str,
-    /// The names, values and sources that this value hides, or from which it comes.
+    /// The name, value and source of each synonym that this value overrides or is inherited from.
     inherited: Vec<(&'static str, String, i8)>,
 }
 
@@ -49,7 +49,7 @@ pub(super) struct Entry {
 pub(super) fn of_topic(config: &TopicConfig, replicas: u32, cluster: &Settings) -> Vec<Entry> {
     let entry = |definition: &Definition| {
         let default = match definition.name {
-            // Tools that restart brokers compute from it how many may be down.
+            // Tools that restart brokers use this to compute how many may be down.
             "min.insync.replicas" => (replicas / 2 + 1).to_string(),
             _ => definition.default.to_owned(),
         };
@@ -66,8 +66,8 @@ pub(super) fn of_topic(config: &TopicConfig, replicas: u32, cluster: &Settings) 
     TOPIC.iter().map(entry).collect()
 }
 
-/// All settings of a scope. A node has those of the cluster too; the cluster only those that were
-/// set, as Kafka's default broker.
+/// All settings of a scope. A node also shows the cluster's. The cluster shows only those that were
+/// set, like Kafka's default broker.
 pub(super) fn of_scope(scope: &Scope, settings: &Settings) -> Vec<Entry> {
     let (definitions, own) = match scope {
         Scope::Cluster | Scope::Node(_) => (Scope::Cluster.definitions(), SOURCE_BROKER),
@@ -101,7 +101,7 @@ impl Entry {
         Entry { name, value, source, read_only: false, kind, documentation, inherited: Vec::new() }
     }
 
-    /// A setting that is read when the node starts.
+    /// A read-only setting from the node's configuration.
     pub(super) fn of_configuration(setting: BrokerSetting) -> Entry {
         let BrokerSetting { name, value, is_set, documentation } = setting;
         let source = if is_set { SOURCE_STATIC } else { SOURCE_DEFAULT };
@@ -123,7 +123,7 @@ impl Entry {
         }
     }
 
-    /// As DescribeConfigs has it.
+    /// Converts the entry for a DescribeConfigs response.
     pub(super) fn described(
         self,
         with_synonyms: bool,
@@ -149,7 +149,7 @@ impl Entry {
             .with_documentation(with_documentation.then_some(documentation))
     }
 
-    /// As CreateTopics has it.
+    /// Converts the entry for a CreateTopics response.
     pub(super) fn created(self) -> CreatableTopicConfigs {
         CreatableTopicConfigs::default()
             .with_name(StrBytes::from_static_str(self.name))

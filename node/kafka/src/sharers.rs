@@ -1,5 +1,5 @@
-//! Members that leave sharing to the coordinator, as with `group.protocol=consumer`:
-//! ConsumerGroupHeartbeat and ConsumerGroupDescribe.
+//! The consumer group protocol of KIP-848 (`group.protocol=consumer`), in which the coordinator
+//! assigns the partitions: ConsumerGroupHeartbeat and ConsumerGroupDescribe.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,13 +35,13 @@ use node_service::groups::{
 };
 use node_service::{ApiResult, RequestContext, names};
 
-/// A member leaves, for good or to come back soon.
+/// The member epochs that mean leaving, permanently or temporarily.
 const LEAVES: i32 = -1;
 const LEAVES_TO_RETURN: i32 = -2;
 /// The values of `group.remote.assignor`.
 const UNIFORM: &str = "uniform";
 const RANGE: &str = "range";
-/// The kind of a member that speaks this protocol.
+/// The member type of a KIP-848 consumer.
 const MEMBER_TYPE: i8 = 1;
 
 pub(super) async fn heartbeat(
@@ -99,11 +99,11 @@ fn says_of(
         return Err(ApiError::invalid(message));
     }
     let assignor = request.server_assignor.map(|name| assignor_of(ctx, &name));
-    // An invalid name is that of a topic that never exists. The other topics are still consumed.
+    // An invalid name is treated as a topic that never exists. The other topics are still consumed.
     let topics = request
         .subscribed_topic_names
         .map(|topics| topics.iter().filter_map(|topic| names::topic(topic).ok()).collect());
-    // "For ever" is what Streams says.
+    // Clamped, because Kafka Streams sends the maximum.
     let rebalance_ms = u32::try_from(rebalance_timeout_ms).ok();
     let rebalance_ms = rebalance_ms.map(|ms| ms.clamp(*REBALANCE_MS.start(), *REBALANCE_MS.end()));
     Ok(KafkaHeartbeatRequest {
@@ -152,17 +152,16 @@ fn numbers(partitions: &BTreeSet<u32>) -> Vec<i32> {
     partitions.iter().filter_map(|it| i32::try_from(*it).ok()).collect()
 }
 
-/// The number for a heartbeat that was refused. After one that it does not expect here, the Java
-/// client ends its consumer.
+/// Maps the error of a heartbeat. The Java consumer treats an unexpected code as fatal.
 fn refused(api_error: &ApiError, epoch: i32) -> ResponseError {
     match api_error.code {
-        // Groups without members or offsets are forgotten, and with them who was in them.
+        // A group without members or offsets is deleted, so its former members are unknown.
         ErrorCode::UnknownGroup => ResponseError::UnknownMemberId,
         ErrorCode::GroupMemberFenced => ResponseError::FencedMemberEpoch,
         ErrorCode::GroupInstanceFenced if epoch == 0 => ResponseError::UnreleasedInstanceId,
         ErrorCode::GroupInstanceFenced => ResponseError::FencedInstanceId,
         ErrorCode::GroupFull => ResponseError::GroupMaxSizeReached,
-        // By the other protocol.
+        // The group has members that use another protocol.
         ErrorCode::GroupNotEmpty => ResponseError::InconsistentGroupProtocol,
         ErrorCode::NotSupported if api_error.message.starts_with("server assignor") => {
             ResponseError::UnsupportedAssignor
@@ -175,7 +174,7 @@ fn refused(api_error: &ApiError, epoch: i32) -> ResponseError {
     }
 }
 
-/// Whether who asks what its group has consumed is a member, if it says that it is one.
+/// Checks the member id and epoch of an OffsetFetch request, if it has them.
 pub(super) async fn check(
     ctx: &RequestContext,
     group: &GroupId,
@@ -210,7 +209,7 @@ pub(super) async fn describe(
                 let operations = authorized::operations(ctx, is_requested, resource);
                 described_group(answer, &led).with_authorized_operations(operations)
             }
-            // Clients then ask for a group of the other kind.
+            // On this error, clients fall back to DescribeGroups.
             Ok(None) => {
                 answer.with_error_code(ResponseError::GroupIdNotFound.code()).with_error_message(
                     Some(StrBytes::from_static_str("there is no such group of type consumer")),

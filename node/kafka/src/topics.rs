@@ -1,4 +1,4 @@
-//! CreateTopics and DeleteTopics, and topics that are made because somebody asks for them.
+//! CreateTopics and DeleteTopics, and the automatic creation of topics.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ use node_service::error::ApiError;
 use node_service::topics::{self, NewTopic, Planned};
 use node_service::{ApiResult, RequestContext, names};
 
-/// Stands for the default, as a number of partitions or replicas.
+/// Stands for the default number of partitions or replicas.
 const DEFAULT: i32 = -1;
 
 pub(super) async fn create(
@@ -38,7 +38,7 @@ pub(super) async fn create(
         let asked = is_taken.and_then(|()| new_topic(ctx, &topic));
         let created = match validate_only {
             true => topics::check_creation(ctx, asked).await,
-            // It is answered when leaders serve: producers go on at once.
+            // This waits for the leaders, because producers start right after the response.
             false => topics::create(ctx, asked).await.map(|topic| {
                 let partitions = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
                 let (replication_factor, config) = (topic.replication_factor, topic.config);
@@ -56,7 +56,7 @@ pub(super) async fn create(
     CreateTopicsResponse::default().with_topics(results.await)
 }
 
-/// The answers for all items in their order, with a bounded number under way.
+/// Processes the items with bounded concurrency, and returns the results in order.
 pub(super) async fn concurrently<T, F: Future>(
     items: Vec<T>,
     answer: impl FnMut(T) -> F,
@@ -64,7 +64,7 @@ pub(super) async fn concurrently<T, F: Future>(
     futures::stream::iter(items).map(answer).buffered(limits::KAFKA_TOPICS_AT_ONCE).collect().await
 }
 
-/// Each item once, in the request's order. One that is there several times comes with a refusal.
+/// Removes duplicates, and keeps the order. An item that was repeated is paired with an error.
 pub(super) fn once_each<T, K: Ord>(
     items: Vec<T>,
     key: impl Fn(&T) -> K,
@@ -80,7 +80,7 @@ pub(super) fn once_each<T, K: Ord>(
     first.collect()
 }
 
-/// Of versions that lack a field, the encoder leaves it out.
+/// Adds the topic's settings to its result. The encoder omits fields that a version lacks.
 fn with_settings(
     ctx: &RequestContext,
     result: CreatableTopicResult,
@@ -106,15 +106,15 @@ fn new_topic(ctx: &RequestContext, topic: &CreatableTopic) -> ApiResult<NewTopic
         (DEFAULT, DEFAULT) => (count(lists.len()), count(lists[0].len().max(1))),
         _ => return Err(ApiError::invalid("with assignments, partitions and replicas must be -1")),
     };
-    // What can't be is refused with the bounds.
+    // A negative count becomes 0, which is rejected with a message that gives the valid range.
     let partitions = (partitions != DEFAULT).then(|| u32::try_from(partitions).unwrap_or(0));
     let replicas = match replicas {
         DEFAULT => 0,
         0 => return Err(ApiError::new(ErrorCode::InvalidReplication, "-1 is the default, not 0")),
-        // Where there are no three nodes, two hold both.
+        // A cluster of two nodes can't hold three replicas, so it keeps two.
         2 if nodes(ctx) == 2 => 2,
-        // A majority of an even number outlives no more nodes than one replica less. Who wants two
-        // copies has them among three.
+        // Round up to an odd number: an even number of voters tolerates no more failures than one
+        // voter fewer. With three replicas, each record has the two copies that were requested.
         number => u32::try_from(number).unwrap_or(u32::MAX) | 1,
     };
     let given = topic.configs.iter().map(|it| (it.name.as_str(), it.value.as_deref()));
@@ -122,7 +122,7 @@ fn new_topic(ctx: &RequestContext, topic: &CreatableTopic) -> ApiResult<NewTopic
     Ok(NewTopic::new(&topic.name, partitions, replicas, edits)?.on_nodes(lists))
 }
 
-/// The nodes that a client chose, in the order of the partitions.
+/// Returns the client's replica assignment, ordered by partition.
 fn assigned(topic: &CreatableTopic) -> ApiResult<Vec<Vec<NodeLabel>>> {
     let mut assignments: Vec<_> = topic.assignments.iter().collect();
     assignments.sort_unstable_by_key(|it| it.partition_index);
@@ -132,7 +132,7 @@ fn assigned(topic: &CreatableTopic) -> ApiResult<Vec<Vec<NodeLabel>>> {
     assignments.into_iter().map(|it| labels(&it.broker_ids)).collect()
 }
 
-/// The nodes that brokers are.
+/// Converts broker ids to node labels.
 pub(super) fn labels(brokers: &[BrokerId]) -> ApiResult<Vec<NodeLabel>> {
     let label = |id: &BrokerId| match u64::try_from(id.0) {
         Ok(label) => Ok(NodeLabel(label)),
@@ -141,13 +141,13 @@ pub(super) fn labels(brokers: &[BrokerId]) -> ApiResult<Vec<NodeLabel>> {
     brokers.iter().map(label).collect()
 }
 
-/// Nodes that may hold replicas of a new topic.
+/// Counts the nodes that may hold replicas of a new topic.
 fn nodes(ctx: &RequestContext) -> usize {
     let takes = |(_, node): &(_, &NodeRecord)| node.node_state != NodeState::Removing;
     ctx.member().map_or(0, |member| member.metadata().members().filter(takes).count())
 }
 
-/// The code and the message that an answer has for a result.
+/// Returns the error code and message of a result, with the codes for topic requests.
 pub(super) fn told<T>(result: &Result<T, ApiError>) -> (i16, Option<StrBytes>) {
     result.as_ref().err().map_or((0, None), |it| (error(it).code(), Some(errors::text(it))))
 }
@@ -163,7 +163,7 @@ fn error(api_error: &ApiError) -> ResponseError {
         ErrorCode::InvalidReplication if api_error.message.starts_with("assignment:") => {
             ResponseError::InvalidReplicaAssignment
         }
-        // Clients look for the leader of the metadata after this alone.
+        // Only this error makes clients look for the controller again.
         ErrorCode::NotLeader | ErrorCode::LeaderUnknown | ErrorCode::LeadershipLost => {
             ResponseError::NotController
         }
@@ -171,10 +171,10 @@ fn error(api_error: &ApiError) -> ResponseError {
     }
 }
 
-/// Topics that Kafka keeps for itself. sarama asks for the first when it finds no coordinator.
+/// Kafka's internal topics. sarama requests the first when it finds no coordinator.
 const OF_KAFKA: [&str; 2] = ["__consumer_offsets", "__transaction_state"];
 
-/// Makes a topic that a client names and that is not there, if the cluster's settings allow it.
+/// Auto-creates a topic, if the cluster's settings allow it.
 pub(super) async fn create_unasked(ctx: &RequestContext, name: &TopicName) -> Result<(), ApiError> {
     if OF_KAFKA.contains(&name.as_str()) {
         return Err(ApiError::invalid("topic: Kafka keeps one of this name for itself"));
@@ -226,7 +226,7 @@ pub(super) async fn delete(
     DeleteTopicsResponse::default().with_responses(responses.await)
 }
 
-/// The topics that the caller sees.
+/// Maps the ids of the topics that the caller may see to their names.
 fn names_by_id(ctx: &RequestContext) -> BTreeMap<Uuid, TopicName> {
     let (Ok(member), Ok(sees)) = (ctx.member(), ctx.sight()) else { return BTreeMap::new() };
     let metadata = member.metadata();

@@ -1,4 +1,5 @@
-//! DescribeUserScramCredentials and AlterUserScramCredentials, on the users of `quipu user`.
+//! DescribeUserScramCredentials and AlterUserScramCredentials. They work on the same users as
+//! `quipu user`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,7 +56,7 @@ pub(super) async fn describe(ctx: &RequestContext, request: DescribeRequest) -> 
     response.with_results(results.collect())
 }
 
-/// Changes all users or none, but for those with a credential to delete that does not exist.
+/// Changes all users atomically, except those with a deletion of a credential that does not exist.
 pub(super) async fn alter(ctx: &RequestContext, mut request: AlterRequest) -> AlterResponse {
     let deleted = request.deletions.iter().map(|it| it.name.clone());
     let names =
@@ -63,7 +64,7 @@ pub(super) async fn alter(ctx: &RequestContext, mut request: AlterRequest) -> Al
     let mut missing = BTreeSet::new();
     let altered = async {
         tables::check_admin(ctx)?;
-        // BEFORE any key is derived.
+        // Check the limit BEFORE any key is derived.
         if request.deletions.len() + request.upsertions.len() > ACCESS_CHANGES_MAX {
             let most = format!("one request makes at most {ACCESS_CHANGES_MAX} changes");
             return Err(ApiError::invalid(most));
@@ -108,7 +109,7 @@ fn changes(ctx: &RequestContext, request: &AlterRequest) -> ApiResult<Vec<Access
         ));
     }
     for new in &request.upsertions {
-        // A salted password is enough to log in.
+        // A salted password is enough to log in, so it requires TLS.
         ctx.check_encrypted()?;
         let (name, mechanism) = (new.name.to_string(), mechanism(new.mechanism)?);
         if new.salted_password.len() != hash_of(mechanism).output_bytes() {
@@ -126,9 +127,10 @@ fn changes(ctx: &RequestContext, request: &AlterRequest) -> ApiResult<Vec<Access
     Ok(changes)
 }
 
-/// A request has the password for one mechanism only, and PLAIN and gRPC take that of any. So where
-/// it replaces a password, those of the other mechanisms are removed. Where it adds one they stay:
-/// Kafka's tools set two mechanisms by two requests.
+/// Returns the changes that remove outdated passwords. A request may set the password of one
+/// mechanism only, while PLAIN and gRPC accept that of any. So replacing a password removes those
+/// of the other mechanisms. Adding one keeps them, because Kafka's tools set two mechanisms by two
+/// requests.
 fn outdated(access: &Access, changes: &[AccessChange]) -> Vec<AccessChange> {
     let set = BTreeMap::from_iter(changes.iter().filter_map(|change| match change {
         AccessChange::SetPassword(user, mechanism, new) => Some(((user, *mechanism), new)),

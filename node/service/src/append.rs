@@ -1,6 +1,6 @@
-//! Appending one batch, in two steps: it is checked and gets its place in the partition's line, and
-//! it is answered when it is done. Who appends several takes one after the other, which is their
-//! order in the log, and waits for all answers at once.
+//! Appends a batch in two steps: [`take`] validates it and queues it on its partition, and
+//! [`Appending::answer`] waits for the result. A caller with several batches queues them one by
+//! one, which fixes their order in the log, and then awaits all results concurrently.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,49 +26,51 @@ use node_replica::partition::{AppendError, NewAppend, Partition, Ticket};
 use node_runtime::limits;
 use node_runtime::metrics::{InFlight, Metrics};
 
-/// An append whose batch is not looked at yet: its greatest size depends on the topic.
+/// A request to append a batch. The batch is not parsed yet, as its size limit depends on the
+/// topic.
 #[derive(Debug)]
 pub struct Append {
     pub partition: PartitionName,
-    /// One whole record batch, as it came.
+    /// One whole record batch, as received.
     pub batch: Bytes,
-    /// Appended only if the partition ends here.
+    /// If set, the batch is appended only if the partition ends at this offset.
     pub expect_end_offset: Option<u64>,
-    /// Appended only if these keys of the batch have these versions.
+    /// The batch is appended only if these of its keys have these versions.
     pub expect_versions: Vec<KeyVersion>,
-    /// Time for it; cut to [`limits::APPEND_WITHIN_MAX`].
+    /// The timeout, capped at [`limits::APPEND_WITHIN_MAX`].
     pub within: Duration,
 }
 
-/// What the appends of one request share.
+/// State shared by the appends of one request: its protocol and its validation budget.
 pub struct AppendRequest {
     protocol: Protocol,
     budget: Mutex<Budget>,
 }
 
-/// The batch of an idempotent Kafka producer.
+/// A batch of an idempotent Kafka producer, tracked until it is acknowledged.
 struct Tracked {
     arrival: Arrival,
     record_count: u32,
 }
 
-/// An append that has its place in line.
+/// An append that is queued on its partition and awaits its result.
 pub struct Appending {
     pub place: AppendTarget,
-    /// Its records get the entry time of its answer as their timestamp.
+    /// Whether the topic uses LogAppendTime: the records' timestamp is then the result's entry
+    /// time.
     pub log_append_time: bool,
     tracked: Option<Tracked>,
     ticket: Ticket,
     size: Size,
     arrived: Instant,
-    /// Counts its bytes until it is answered.
+    /// Counts the batch in the metric of in-flight bytes until the append completes.
     _in_flight: InFlight,
 }
 
-/// Where an append goes, and what it expects there.
+/// The partition that an append goes to, and the key versions that it expects there.
 pub struct AppendTarget {
     member: Arc<Member>,
-    /// Its view has the log start, for who tells that with the answer.
+    /// Public so that a listener can report the log start offset with the response.
     pub partition: Arc<Partition>,
     name: PartitionName,
     expect_versions: Vec<KeyVersion>,
@@ -80,13 +82,12 @@ struct Size {
     bytes: usize,
 }
 
-/// Checks an append and gives it a place in its partition's line. What it waits for then is the
-/// answer.
+/// Authorizes and validates an append, and queues it on its partition.
 pub async fn take(ctx: &RequestContext, asked: ApiResult<Append>) -> Result<Appending, ApiError> {
     AppendRequest::new(Protocol::Native).take(ctx, asked).await
 }
 
-/// The same for the node's own records.
+/// Like [`take`], without authorization and quotas, for the node's own records.
 pub async fn take_in(
     member: Arc<Member>,
     append: Append,
@@ -104,7 +105,7 @@ impl AppendRequest {
         Self { protocol, budget: Mutex::default() }
     }
 
-    /// As [`take`], for one of the request's batches.
+    /// Like [`take`], for one of the request's batches.
     pub async fn take(
         &self,
         ctx: &RequestContext,
@@ -122,7 +123,7 @@ impl AppendRequest {
             }
             if ctx.window(Meter::BytesIn).is_some() {
                 ctx.pace(Meter::BytesIn, append.batch.len()).await?;
-                // It may have been revoked while it waited.
+                // The permission may have been revoked during the wait.
                 ctx.allow(Operation::Write, access::topic(&append.partition.topic))?;
             }
             let turn = tracked.as_ref().map(|it| it.arrival.turn);
@@ -157,8 +158,9 @@ impl AppendRequest {
         let log_append_time = rules.config.timestamps.log_append_time;
         let validated = rules.level >= FeatureLevel::FORGOTTEN_PRODUCERS;
         let busy = |_| ApiError::overloaded("too many batches wait to be validated on this node");
-        // Held until the batch is in line, so a request has one batch at a time in the queue of the
-        // decoding threads, and the key hashes of one at a time outside the limit of appends.
+        // The lock is held until the batch is queued. So a request has at most one batch waiting
+        // for the decoding threads, and one batch's key hashes that the limit of appends does not
+        // count.
         let mut budget = timeout_at(deadline, self.budget.lock()).await.map_err(busy)?;
         let checked = timeout_at(deadline, budget.validate(batch, &header, rules).boxed()).await;
         let Validated { batch, keys, ids } = checked.map_err(busy)??;
@@ -188,7 +190,7 @@ impl AppendRequest {
     }
 }
 
-/// Checks that the bytes are no more than the topic allows, and begin with a producer's header.
+/// Checks the batch's size against the topic's limit, and parses its header as a producer's.
 fn check(bytes: &[u8], max_batch_bytes: u32) -> Result<BatchHeader, ApiError> {
     let bytes_max = usize::try_from(max_batch_bytes).unwrap_or(usize::MAX).min(BATCH_BYTES_MAX);
     if bytes.len() > bytes_max {
@@ -208,7 +210,7 @@ impl Tracked {
     }
 }
 
-/// What the sender of a refused batch is told.
+/// Maps the error of a tracked batch, and stops tracking it if the producer won't send it again.
 fn refused(tracked: Option<&Tracked>, api_error: ApiError) -> ApiError {
     let Some(Tracked { arrival, record_count }) = tracked else { return api_error };
     let comes_again = match api_error.code {
@@ -219,7 +221,7 @@ fn refused(tracked: Option<&Tracked>, api_error: ApiError) -> ApiError {
         }
         ErrorCode::UnknownTopic | ErrorCode::UnknownPartition => true,
         ErrorCode::BatchCorrupt => api_error.detail == Detail::None,
-        // In parts.
+        // The producer splits the batch and sends the parts.
         ErrorCode::BatchTooLarge => *record_count > 1,
         _ => api_error.retriable(),
     };
@@ -229,7 +231,7 @@ fn refused(tracked: Option<&Tracked>, api_error: ApiError) -> ApiError {
     api_error
 }
 
-/// Nodes of an earlier level can't read what some codecs make, so that it must not be stored.
+/// Rejects a codec that nodes at the cluster's feature level may be unable to read.
 fn check_codec(member: &Member, codec: Compression) -> Result<(), ApiError> {
     let needed = match codec {
         Compression::None | Compression::Lz4 | Compression::Zstd => return Ok(()),
@@ -242,7 +244,8 @@ fn check_codec(member: &Member, codec: Compression) -> Result<(), ApiError> {
 }
 
 impl Appending {
-    /// Where the batch stands, once a majority has it. Dropping this does not take it back.
+    /// Waits until the batch is committed, and returns its offsets. Dropping the future does not
+    /// cancel the append.
     pub async fn answer(self) -> Result<Appended, ApiError> {
         let place = self.place;
         let answer = match self.ticket.answer().await {
@@ -262,7 +265,8 @@ impl AppendTarget {
         let (metadata, topic) = (self.member.metadata(), &self.name.topic);
         let record = metadata.topics().get(topic);
         let count = record.and_then(|record| u32::try_from(record.partitions.len()).ok());
-        // A replica opens with the settings that it was created with, and hears of changes later.
+        // A replica opens with the settings it was created with and learns of changes later, so the
+        // metadata's settings are preferred.
         let is_own =
             metadata.partition_group(topic, self.name.number) == Some(self.partition.group());
         let config = record.filter(|_| is_own).map(|record| record.config.clone());
@@ -278,7 +282,8 @@ impl AppendTarget {
         })
     }
 
-    /// Whether no earlier batch of the producer can still be on its way.
+    /// Returns whether an unknown producer may start at any sequence number, which is safe only if
+    /// none of its earlier batches can still be in flight.
     fn takes_any_sequence(&self, turn: Turn) -> bool {
         match turn {
             Turn::Retry => true,
@@ -328,7 +333,7 @@ fn count(metrics: &Metrics, answer: &Result<Appended, ApiError>, size: Size, arr
     }
 }
 
-/// A producer id that nobody else has. Its first epoch is 0.
+/// Allocates a producer id that is unique in the cluster. Its first epoch is 0.
 pub async fn new_producer(ctx: &RequestContext) -> Result<u64, ApiError> {
     let member = ctx.member()?;
     let deadline = Instant::now() + limits::CALL_WITHIN;
@@ -340,7 +345,7 @@ pub async fn new_producer(ctx: &RequestContext) -> Result<u64, ApiError> {
             "giving out a producer id",
             Instant::now() < deadline,
         )),
-        // Ids that nobody was told of do no harm.
+        // Reported as a definite failure: an id that was allocated but never returned is harmless.
         Err(_) => Err(ApiError::too_late("giving out a producer id")),
     }
 }

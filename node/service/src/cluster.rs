@@ -1,4 +1,4 @@
-//! The nodes of the cluster, as clients need them.
+//! Describes the cluster's nodes to clients.
 
 use node_core::ids::{ClusterId, GroupId, NodeLabel, NodeUuid};
 use node_core::metadata::NodeState;
@@ -8,11 +8,11 @@ use node_replica::member::Member;
 /// The cluster as this node knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cluster {
-    /// `None` while it is being formed.
+    /// `None` during bootstrap.
     pub id: Option<ClusterId>,
-    /// Dead ones too; without those that were removed.
+    /// Includes dead nodes, but not removed ones.
     pub nodes: Vec<Node>,
-    /// Who changes topics and members. `None` during an election.
+    /// The leader of the metadata group. `None` during an election.
     pub metadata_leader: Option<NodeLabel>,
 }
 
@@ -24,10 +24,10 @@ pub struct Node {
     /// "host:port" of its gRPC listener.
     pub address: String,
     pub rack: Option<String>,
-    /// It answers this node.
+    /// Whether the node responds to this node's heartbeats.
     pub alive: bool,
     pub node_state: NodeState,
-    /// What it runs.
+    /// The version of the node's build.
     pub version: String,
 }
 

@@ -1,5 +1,5 @@
-//! The door through which all calls come, of whatever listener: whether this node answers at all,
-//! and how much it takes in.
+//! [`RequestContext`], which every listener passes with every request: the caller, the node's
+//! shared state and its concurrency limits.
 
 use std::sync::Arc;
 
@@ -15,28 +15,28 @@ use node_replica::partition::ReadMemory;
 use node_runtime::env::Clock;
 use node_runtime::limits;
 
-/// The node, for one caller. A listener gets a caller's door by a login (`access::login`).
+/// One caller's handle to the node. A listener gets it from a login (see `access::login`).
 pub struct RequestContext {
     service_state: Arc<ServiceState>,
     pub(super) caller: Caller,
-    /// Which of its protocol's listeners the caller connected to, counted from 0.
+    /// The index of the listener that the caller connected to, among those of its protocol.
     pub listener: usize,
-    /// For the answers to the caller's reads.
+    /// The memory budget for the responses to the caller's reads.
     pub read_memory: ReadMemory,
 }
 
-/// What is behind all doors of a node.
+/// The state that all request contexts of a node share.
 pub struct ServiceState {
     pub acceptor: Arc<Acceptor>,
     pub(super) warden: Warden,
     pub node_ctx: NodeContext,
     pub bootstrap: Arc<ClusterBootstrap>,
-    /// For calls, taken before their messages are read: each may hold one of many megabytes, so
-    /// that their number is what bounds the memory for them.
+    /// Limits concurrent calls. A permit is taken before the message is read: a message can have
+    /// many megabytes, so this limit bounds their memory.
     pub calls: ConcurrencyLimit,
-    /// For open streams. One counts as a call until it has begun.
+    /// Limits open streams. A stream counts as a call until it is established.
     pub streams: ConcurrencyLimit,
-    /// For streams that need no login, which must not use up those of users.
+    /// Limits streams that need no login, so that they can't use up the users' permits.
     pub watches: ConcurrencyLimit,
     pub(super) filters: Filters,
     pub(super) unacknowledged: Unacknowledged,
@@ -51,7 +51,7 @@ impl std::ops::Deref for RequestContext {
 }
 
 impl RequestContext {
-    /// For a caller without a login.
+    /// Creates the node's root context, whose caller is anonymous.
     pub fn new(
         node_ctx: NodeContext,
         bootstrap: Arc<ClusterBootstrap>,
@@ -79,7 +79,7 @@ impl RequestContext {
         }
     }
 
-    /// For the callers of one listener.
+    /// Returns an anonymous context for the listener with this index.
     pub fn on_listener(&self, listener: usize) -> Arc<RequestContext> {
         let (service_state, read_memory) = (self.service_state.clone(), self.read_memory.clone());
         Arc::new(RequestContext { service_state, caller: Caller::default(), listener, read_memory })
@@ -99,7 +99,7 @@ impl RequestContext {
         self.node_ctx.clock.clone()
     }
 
-    /// The member that answers; none on a fresh node, or on one that stops.
+    /// Returns the node's cluster member. Fails if the node is starting, stopping or in no cluster.
     pub fn member(&self) -> Result<Arc<Member>, ApiError> {
         if self.node_ctx.stop.is_cancelled() {
             return Err(ApiError::stopping());
@@ -113,7 +113,7 @@ impl RequestContext {
         })
     }
 
-    /// The answer of `call`, unless the node stops first.
+    /// Awaits `call`, or fails with STOPPING if the node stops first.
     pub async fn unless_stopped<T>(
         &self,
         call: impl Future<Output = Result<T, ApiError>>,

@@ -1,5 +1,5 @@
-//! The filters that clients have sent lately. A consumer sends its own with every read, and it is
-//! checked once.
+//! An LRU cache of compiled filters. A consumer sends its filter with every read, and the cache
+//! avoids compiling it each time.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,7 +10,7 @@ use super::error::ApiError;
 use node_runtime::env::{DiskReader, beside_tasks};
 use node_runtime::limits;
 
-/// The one that was used last is first.
+/// Ordered by last use, the most recent first.
 #[derive(Default)]
 pub(crate) struct Filters(Mutex<VecDeque<Arc<Filter>>>);
 

@@ -1,7 +1,7 @@
-//! What an append says of the ids of its events, where the topic takes each id once.
+//! Extracts and checks the event ids of a batch, for topics with `ids=unique`.
 //!
-//! Each partition decides for itself. So an event must go to the one partition that any other
-//! sender would choose for it: that of its key, or without a key that of its id.
+//! Each partition deduplicates on its own. So an event must go to the partition that every other
+//! producer would choose for it: by its key, or by its id if it has no key.
 
 use node_core::partition::{BatchIds, KeyHash};
 use quipu_batch::{Envelope, Records};
@@ -11,7 +11,7 @@ use super::validate::Rules;
 use node_replica::partition::Partition;
 use node_runtime::limits;
 
-/// What goes into the log beside validated records. `None` where the topic takes any id.
+/// Returns the id hashes that are stored with the batch. `None` unless the topic has `ids=unique`.
 pub(super) fn of_batch(rules: &Rules, all: &Records) -> Result<Option<BatchIds>, ApiError> {
     let Rules { name, config, .. } = rules;
     let settings = config.events;
@@ -20,7 +20,8 @@ pub(super) fn of_batch(rules: &Rules, all: &Records) -> Result<Option<BatchIds>,
     }
     let topic = &name.topic;
     let refused = |why: &str| ApiError::invalid(format!("topic {topic} has ids=unique, so {why}"));
-    // Readers may get it without some records, and then without compression.
+    // The plain size is bounded because readers may get the batch without its duplicates, and then
+    // uncompressed.
     let most = limits::UNIQUE_RECORDS_MAX;
     let bytes_max = usize::try_from(config.max_batch_bytes).unwrap_or(0);
     let bytes_max = bytes_max.max(limits::UNIQUE_PLAIN_BYTES_MAX);

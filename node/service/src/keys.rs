@@ -1,8 +1,7 @@
-//! What an append says of the keys of its records.
+//! Extracts the key hashes of a batch, for topics with `keys=indexed`.
 //!
-//! The leader opens each batch to a topic that indexes its keys and puts the hashes of its keys
-//! beside it. Apply relies on them, so that no replica ever has to decompress a batch to know what
-//! it does.
+//! The leader decodes the batch and stores the hashes next to it in the Raft entry. The state
+//! machine uses only the hashes, so no replica has to decompress a batch to apply it.
 
 use std::collections::BTreeSet;
 
@@ -14,14 +13,14 @@ use quipu_batch::Records;
 use super::error::ApiError;
 use super::validate::Rules;
 
-/// A key and how many records it ever had in its partition; 0: it was never written.
+/// A key and its version: the number of records it ever had in its partition, 0 if it had none.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyVersion {
     pub key: Bytes,
     pub version: u64,
 }
 
-/// What goes into the log beside validated records. `None` where the topic does not index its keys.
+/// Returns the key hashes that are stored with the batch. `None` if the topic does not index keys.
 pub(super) fn of_batch(rules: &Rules, records: &Records) -> Result<Option<BatchKeys>, ApiError> {
     if rules.config.keys_indexed {
         return read_keys(records, &rules.expect_versions).map(Some);
@@ -46,7 +45,7 @@ fn read_keys(records: &Records, expected: &[KeyVersion]) -> Result<BatchKeys, Ap
     };
     let expected = expected.iter().map(|expected| {
         let key = KeyHash::of(&expected.key);
-        // Another key may belong to another partition, where its version is counted.
+        // A key that is not in the batch may belong to another partition, which counts its version.
         match own.contains(&key) {
             true => Ok(ExpectedVersion { key, version: expected.version }),
             false => Err(ApiError::invalid(format!(

@@ -1,5 +1,5 @@
-//! Keeps large requests off the runtime's threads, which also serve consensus. Decoding such a
-//! request, working through its elements and encoding its answer can take longer than a beat.
+//! Keeps large requests off the runtime's worker threads, which also run Raft. Decoding such a
+//! request, processing it and encoding the response can take longer than a heartbeat interval.
 
 use std::future::poll_fn;
 use std::task::{Context, Poll};
@@ -21,7 +21,7 @@ pub async fn off_runtime<T>(mut future: BoxFuture<'_, T>, is_large: impl Fn() ->
         };
         match polled {
             Poll::Ready(done) => return done,
-            // The future has the waker, and wakes this task.
+            // The inner future has registered this task's waker.
             Poll::Pending => futures::pending!(),
         }
     }

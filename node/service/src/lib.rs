@@ -1,30 +1,30 @@
-//! What clients may ask of a node, whatever protocol they speak. A listener turns its protocol's
-//! messages into the types here and back, and decides nothing else.
+//! The node's client API, independent of the wire protocol. The gRPC and Kafka listeners convert
+//! their messages to the types of this crate and back; the rules are all here.
 //!
-//! - `ctx`: the first thing a listener has. `ctx.calls.take()` gives room for one call; take it
-//!   BEFORE the message is read into memory. `ctx.streams.take()` is room for something that stays
-//!   open. Drop what they give when it is over.
-//! - `access`: who calls, and whether it may. Each function here asks `ctx.allow` first.
-//! - `listeners`: the addresses of nodes, as the caller's listener advertises them.
-//! - `names`: topics, partitions and groups as clients write them.
-//! - `append`: `take` puts a batch in its partition's line, and `answer` waits for what became of
-//!   it. Take one batch after the other, and wait for their answers all at once: appends keep the
-//!   order in which they were taken, and an idempotent producer relies on it. Bytes that wait are
-//!   bounded for the whole node there. `new_producer` gives out producer ids; `keys` and `ids`
-//!   are what an append says of its records.
-//! - `validate`: the rules for records; `unacknowledged`: the order of a Kafka producer's batches.
-//! - `read`: `fetch`, `find_offset`, `read_key`; `Source` is for who reads one partition for long.
-//!   `read::events` has `select`, with its `filters`, and `find`.
-//! - `topics`: making, listing, describing, changing, deleting them; `trim`: deleting the first
-//!   records of a partition; `cluster`: the nodes.
-//! - `groups`: `hear` and `leave` are their members' words; `commit`, `fetch_offsets`, `describe`,
-//!   `list` and `delete`.
-//! - `replicas`: moving replicas and leaderships; `large`: threads for large requests.
-//! - `route`: which replica is asked, and who leads it instead of this node.
-//! - `api_error`: why a call is not answered, with the codes of docs/errors.md.
+//! Connections and callers:
 //!
-//! Calls are counted here, refused ones too. Each takes an [`ApiResult`], so that what a client got
-//! wrong is told and counted in the same way by all listeners.
+//! - [`acceptor`]: TLS and connection limits.
+//! - [`RequestContext`]: the caller and the node's shared state. Take a [`Permit`] from `ctx.calls`
+//!   BEFORE reading a message into memory, and one from `ctx.streams` for a long-lived stream.
+//! - [`access`]: logins, permissions, quotas and the audit log.
+//!
+//! Operations, which check the caller's permission first unless their comment says otherwise:
+//!
+//! - [`append`]: appends and producer ids. `validate`, `keys` and `ids` check the records, and
+//!   `unacknowledged` tracks the order of a Kafka producer's batches.
+//! - [`read`]: fetches, offset lookups, reads by key and event queries (cached in `filters`).
+//! - [`topics`], [`trim`], [`cluster`] and [`replicas`]: administration.
+//! - [`groups`]: consumer groups.
+//!
+//! Shared by these:
+//!
+//! - [`error`]: the errors of docs/errors.md.
+//! - [`names`]: parses the names of topics, partitions and groups.
+//! - [`route`] and [`listeners`]: the local replica, its leader, and the address to advertise.
+//! - [`large`]: runs large requests off the runtime's worker threads.
+//!
+//! Metrics count requests here, failed ones included. An operation takes its request as an
+//! [`ApiResult`], so that all listeners report and count an invalid request in the same way.
 
 pub mod acceptor;
 pub mod access;
@@ -60,11 +60,12 @@ pub use room::{ConcurrencyLimit, Permit};
 use self::error::ApiError;
 use node_runtime::limits;
 
-/// What a client asks for, or what is wrong with how it asks. That is told only AFTER the door has
-/// answered: a node that stops or belongs to no cluster says so, whatever it is asked.
+/// A result with an [`ApiError`]. As an argument, it is a request or the error of converting it.
+/// That error is reported only AFTER the node's state is checked, so a node that is stopping or in
+/// no cluster reports that, whatever the request.
 pub type ApiResult<T> = Result<T, ApiError>;
 
-/// When the time is up that a client gives a call that came at `arrived`.
+/// Returns the deadline of a request that arrived at `arrived` with the timeout `within`.
 fn deadline(arrived: Instant, within: Duration) -> Instant {
     arrived + within.min(limits::APPEND_WITHIN_MAX)
 }

@@ -1,5 +1,5 @@
-//! Which addresses a caller is told: those of the listener that it connected to. And which of a
-//! node's addresses can't work.
+//! Chooses the addresses advertised to a caller: those of the listener that it connected to. Also
+//! finds misconfigured addresses for the health check.
 
 use node_core::features::FeatureLevel;
 use node_core::ids::NodeAddress;
@@ -9,17 +9,17 @@ use super::RequestContext;
 use super::error::{ApiError, Detail};
 use node_replica::member::Member;
 
-/// What is wrong with a node's addresses, and what helps.
+/// A problem with a node's addresses, and the remedy.
 pub(super) type Problem = (String, &'static str);
 
-/// What a node advertises for one of its Kafka listeners, counted from 0.
+/// Returns the address that a node advertises for its Kafka listener with this index.
 pub fn kafka_address(node: &NodeRecord, listener: usize) -> Option<&NodeAddress> {
     node.kafka_addresses().nth(listener)
 }
 
 impl RequestContext {
-    /// The gRPC address for this caller of the node that other nodes reach at `address`. It stays
-    /// that one if the node lacks the caller's listener.
+    /// Translates a node's peer address to its gRPC address on the caller's listener. Returns
+    /// `address` unchanged if the node lacks that listener.
     pub fn advertised(&self, address: String) -> String {
         if self.listener == 0 {
             return address;
@@ -32,7 +32,7 @@ impl RequestContext {
         advertised.map_or(address, ToString::to_string)
     }
 
-    /// Gives a refusal that names a leader the leader's address for this caller.
+    /// Translates the leader's address in an error to the caller's listener.
     pub fn redirect(&self, mut api_error: ApiError) -> ApiError {
         if let Detail::Leader { address } = &mut api_error.detail {
             *address = self.advertised(std::mem::take(address));
@@ -41,7 +41,8 @@ impl RequestContext {
     }
 }
 
-/// Those of this node. Nodes with the same problem say the same, so health lists it once.
+/// Returns the problems with this node's addresses. Nodes with the same problem produce the same
+/// text, so the health check lists it once.
 pub(super) fn problems(ctx: &RequestContext, member: &Member) -> Vec<Problem> {
     let (config, metadata, mut found) = (&ctx.node_ctx.config, member.metadata(), Vec::new());
     let others = metadata.members().filter(|(uuid, _)| *uuid != member.me());
@@ -51,7 +52,7 @@ pub(super) fn problems(ctx: &RequestContext, member: &Member) -> Vec<Problem> {
     let grpc_max = others.iter().map(|it| it.grpc_addresses().count()).max();
     let kafka_max = others.iter().map(|it| it.kafka_addresses().count()).max();
     let (grpc, kafka) = (config.grpc_listeners(), config.kafka_listeners());
-    // With a certificate and a listener for clients, the first listener is that of nodes.
+    // With a peer certificate and more than one listener, the first listener is only for nodes.
     let is_for_nodes = config.security.peer_certificate.is_some() && grpc.len() > 1;
     for (protocol, own, count_max, first_for_clients) in
         [("gRPC", grpc, grpc_max, usize::from(is_for_nodes)), ("Kafka", kafka, kafka_max, 0)]

@@ -1,4 +1,4 @@
-//! Names as clients write them. One that can't be is refused by what it names.
+//! Parses the names of topics, partitions and groups. An error starts with the kind of name.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use node_core::ids::{GroupName, TopicName};
 
 use super::error::ApiError;
 
-/// One partition, as asked for; it may not exist.
+/// A topic and partition number from a request. The partition may not exist.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionName {
     pub topic: TopicName,

@@ -1,6 +1,8 @@
-//! Reading a partition on this node's replica, leader or not: once, by key, and finding offsets.
+//! Reads a partition from the local replica, leader or follower: fetches, reads by key and offset
+//! lookups.
 //!
-//! A read adds its answer to the caller's [`Reservation`]. Keep that until the answer is written.
+//! A read adds the size of its result to the caller's [`Reservation`]. Keep the reservation until
+//! the response is written.
 
 pub mod events;
 
@@ -25,23 +27,23 @@ use node_replica::partition::{KeyQuery, OffsetQuery, Partition, ReadError};
 use node_runtime::limits;
 use node_runtime::metrics;
 
-/// A read from an offset on.
+/// A request for the records from an offset on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fetch {
     pub partition: PartitionName,
-    /// The topic that the offset is of, where the caller knows it.
+    /// The id of the topic that the offset refers to, if the caller knows it.
     pub topic_id: Option<TopicId>,
     pub offset: u64,
-    /// Cut to [`limits::FETCH_BYTES_MAX`]; one batch is returned whatever its size.
+    /// Capped at [`limits::FETCH_BYTES_MAX`]. The first batch is returned whatever its size.
     pub bytes_max: usize,
-    /// Waited for, as long as `wait`.
+    /// The fetch waits for this many bytes, for at most `wait`.
     pub bytes_min: usize,
-    /// Cut to [`limits::FETCH_WAIT_MAX`].
+    /// Capped at [`limits::FETCH_WAIT_MAX`].
     pub wait: Duration,
     pub level: Level,
 }
 
-/// A search for an offset.
+/// A request to look up an offset.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FindOffset {
     pub partition: PartitionName,
@@ -49,19 +51,19 @@ pub struct FindOffset {
     pub level: Level,
 }
 
-/// A read of the records of one key.
+/// A request for the records of one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReadKey {
     pub partition: PartitionName,
     pub key: Bytes,
-    /// Those after this version.
+    /// Only records with a later version are returned.
     pub after_version: u64,
-    /// Cut to [`limits::FETCH_BYTES_MAX`]; one record is returned whatever its size.
+    /// Capped at [`limits::FETCH_BYTES_MAX`]. The first record is returned whatever its size.
     pub bytes_max: usize,
     pub level: Level,
 }
 
-/// Reads once.
+/// Fetches records from one partition.
 pub async fn fetch(
     ctx: &RequestContext,
     asked: ApiResult<Fetch>,
@@ -75,11 +77,11 @@ pub async fn fetch(
 }
 
 impl Fetch {
-    /// It within the bounds of this node.
+    /// Applies this node's limits to the request.
     fn query(&self, now: Instant) -> FetchQuery {
         let bytes_max = self.bytes_max.min(limits::FETCH_BYTES_MAX);
         let bytes_min = self.bytes_min.min(bytes_max);
-        // Who asks for no bytes has them already.
+        // A minimum of 0 bytes is met at once.
         let wait = if bytes_min == 0 { Duration::ZERO } else { self.wait };
         FetchQuery {
             offset: self.offset,
@@ -138,7 +140,7 @@ pub async fn read_key(
     counted(ctx, ctx.unless_stopped(found).await)
 }
 
-/// A partition's replica on this node, for who reads it.
+/// The local replica of a partition, opened for one or many reads.
 pub struct Source {
     member: Arc<Member>,
     partition: Arc<Partition>,
@@ -183,7 +185,7 @@ impl Source {
         Ok((source, query))
     }
 
-    /// An offset that was learned of an earlier topic of this name says nothing about this one.
+    /// Returns OFFSET_OUT_OF_RANGE if the offset is from a deleted topic of the same name.
     fn belongs_to(&self, topic_id: TopicId, offset: u64) -> Result<(), ApiError> {
         let metadata = self.member.metadata();
         let topic = metadata.topics().get(&self.name.topic);
@@ -195,7 +197,7 @@ impl Source {
         Err(self.refused(&ReadError::OutOfRange { offset, log_start, high_watermark }))
     }
 
-    /// Reads once. Who refuses it, and nobody else, has it [`counted`].
+    /// Fetches records. The caller must pass an error to [`counted`], so it is counted once.
     pub async fn read(
         &self,
         ctx: &RequestContext,
@@ -208,7 +210,8 @@ impl Source {
         Ok(fetched)
     }
 
-    /// Counts what was read, if the caller may still have it: a read may have waited for long.
+    /// Checks the permission again, since the read may have waited long, and then charges the quota
+    /// and updates the metrics.
     fn hand_out(&self, ctx: &RequestContext, level: Level, bytes: usize) -> Result<(), ApiError> {
         ctx.allow(Operation::Read, access::topic(&self.name.topic))?;
         ctx.charge_read(bytes);
@@ -234,7 +237,7 @@ impl Source {
     }
 }
 
-/// Counts a read that failed.
+/// Counts a failed read in the metrics, and passes the result through.
 pub fn counted<T>(ctx: &RequestContext, read: Result<T, ApiError>) -> Result<T, ApiError> {
     if let Err(api_error) = &read {
         ctx.node_ctx.metrics.fetch.errors.at(api_error.code).inc();

@@ -1,7 +1,8 @@
-//! Moving the replicas and the leaderships of groups.
+//! Reassigns the replicas and transfers the leadership of Raft groups.
 //!
-//! Callers check the permission and record the act: gRPC and Kafka name different operations for
-//! it. The metadata only say where replicas shall be; `member::reconcile` moves them.
+//! For changes, the listener checks the permission and writes the audit event, because gRPC and
+//! Kafka require different operations. The metadata only stores the desired placement;
+//! `member::reconcile` moves the replicas.
 
 use futures::FutureExt as _;
 use node_core::cluster_report::ClusterReport;
@@ -24,15 +25,15 @@ use node_runtime::limits;
 #[derive(Debug)]
 pub struct Reassignment {
     pub partition: PartitionName,
-    /// Where its replicas will be.
+    /// The target nodes.
     pub nodes: Vec<u64>,
-    /// Those of them whose replica does not vote yet.
+    /// The target nodes whose replica is not a voter yet.
     pub adding: Vec<u64>,
     /// Nodes that will lose their replica.
     pub removing: Vec<u64>,
 }
 
-/// The moves that are in progress, by topic and partition. Asks all nodes.
+/// Lists the reassignments in progress, ordered by topic and partition. Queries all nodes.
 pub async fn reassignments(ctx: &RequestContext) -> Result<Vec<Reassignment>, ApiError> {
     ctx.allow(Operation::Describe, Resource::CLUSTER)?;
     let member = ctx.member()?;
@@ -60,13 +61,13 @@ pub async fn reassignments(ctx: &RequestContext) -> Result<Vec<Reassignment>, Ap
     Ok(found)
 }
 
-/// Whether a group's voters are not yet those that it should have.
+/// Returns whether a group's voters differ from its desired placement.
 pub fn is_moving(cluster_report: &ClusterReport, id: GroupId, group: &GroupRecord) -> bool {
     !group.is_deleted()
         && (!group.retiring.is_empty() || !adding(cluster_report, id, group).is_empty())
 }
 
-/// The replicas that the group's leader has not given their role yet.
+/// Returns the replicas to which the group's leader has not given their intended role yet.
 fn adding(cluster_report: &ClusterReport, id: GroupId, group: &GroupRecord) -> Vec<Replica> {
     let Some((_, lead)) = cluster_report.lead(id) else { return Vec::new() };
     let is_new = |replica: &&Replica| {
@@ -75,14 +76,14 @@ fn adding(cluster_report: &ClusterReport, id: GroupId, group: &GroupRecord) -> V
     group.replicas.iter().filter(is_new).copied().collect()
 }
 
-/// Begins to move a partition's replicas to the nodes with these labels. Safe to repeat.
+/// Starts moving a partition's replicas to the nodes with these labels. Idempotent.
 pub async fn reassign(
     member: &Member,
     name: &PartitionName,
     labels: &[u64],
     deadline: Instant,
 ) -> Result<(), ApiError> {
-    // The newest metadata, since the command is refused unless it knows where the replicas are.
+    // The command is rejected unless it names the current placement, so the metadata must be fresh.
     route::fresh_metadata(member, deadline).await?;
     let partition = [(&name.topic, name.number)];
     let metadata = route::partitions_exist(member, partition.into_iter(), deadline).await?;
@@ -91,7 +92,7 @@ pub async fn reassign(
     let replicas = metadata.groups().get(&group).map_or(&[][..], |record| &record.replicas);
     let expected = Vec::from_iter(replicas.iter().map(|replica| replica.node));
     let nodes = nodes(&metadata, labels)?;
-    // The move would wait for such a node, and can't be cancelled.
+    // A move to a dead node would wait for it, and moves can't be cancelled.
     let is_down = |node: NodeUuid| member.liveness().was_found_dead(node);
     if let Some(down) = nodes.iter().find(|node| !expected.contains(node) && is_down(**node)) {
         let label = label(&metadata, *down);
@@ -101,7 +102,7 @@ pub async fn reassign(
     place(member, placement, &name.to_string(), deadline).await
 }
 
-/// Stores where the replicas of the group `name` shall be.
+/// Stores the desired placement of a group's replicas. `name` is for error messages.
 pub async fn place(
     member: &Member,
     place: PlaceGroup,
@@ -151,7 +152,7 @@ pub async fn move_leader(
         };
         let in_time = Instant::now() + limits::READ_INDEX_RETRY < deadline;
         match failure {
-            // Under load the target is always a little behind, until it is not.
+            // Under load the target often lags a little, so retry until it has caught up.
             RaftGroupError::NoQuorum if in_time => {}
             RaftGroupError::NoQuorum => {
                 let label = label(&member.metadata(), to);
@@ -173,7 +174,7 @@ pub async fn move_leader(
     }
 }
 
-/// As [`move_leader`], on whichever node leads the group.
+/// Like [`move_leader`], but forwards the request if another node leads the group.
 pub async fn move_leader_anywhere(
     member: &Member,
     (group, name): (GroupId, &str),
@@ -185,12 +186,12 @@ pub async fn move_leader_anywhere(
         return move_leader(member, (group, name), to, Instant::now() + limits::CALL_WITHIN).await;
     };
     let to_node = label(&member.metadata(), to);
-    // Longer than the leader takes to refuse, so that its reason arrives.
+    // The timeout is longer than the leader's own, so that its error arrives.
     let moved = link.move_leader(group.0, to_node, limits::PROPOSAL_MAX).boxed().await;
     moved.map_err(|error| ApiError::stale(error.reason()))
 }
 
-/// The nodes that have these labels.
+/// Resolves node labels to UUIDs.
 pub fn nodes(metadata: &MetadataState, labels: &[u64]) -> Result<Vec<NodeUuid>, ApiError> {
     let found = |label: &u64| {
         let found = metadata.node_by_label(NodeLabel(*label)).map(|(node, _)| node);

@@ -1,5 +1,5 @@
-//! How much of what clients ask is under way at once, over all listeners. Who finds no room is told
-//! OVERLOADED and never waits.
+//! Limits concurrent client requests over all listeners. A request over the limit gets OVERLOADED
+//! instead of waiting.
 
 use std::sync::Arc;
 
@@ -7,15 +7,15 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::error::ApiError;
 
-/// Room for so many of something.
+/// A semaphore that rejects instead of waiting.
 #[derive(Debug, Clone)]
 pub struct ConcurrencyLimit {
     free: Arc<Semaphore>,
-    /// What is said when there is none.
+    /// The error message when no permit is free.
     full: &'static str,
 }
 
-/// Room for one, until it is dropped.
+/// One slot of a [`ConcurrencyLimit`], released on drop.
 #[derive(Debug)]
 pub struct Permit {
     _permit: OwnedSemaphorePermit,

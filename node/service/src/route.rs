@@ -1,4 +1,4 @@
-//! Which replica a call is for, and who leads it instead of this node.
+//! Finds the local replica for a request, or the leader to which the client is redirected.
 
 use std::sync::Arc;
 
@@ -13,8 +13,8 @@ use node_raft::{ReplicaAddr, Role};
 use node_replica::member::{Member, RouteError};
 use node_replica::partition::Partition;
 
-/// The replica of a partition on this node. That there is no such partition is said only by the
-/// newest metadata: those on this node may lag.
+/// Returns the local replica of a partition. The local metadata may be stale, so it is refreshed
+/// before the partition is reported as unknown.
 pub async fn partition(
     member: &Member,
     name: &PartitionName,
@@ -40,7 +40,7 @@ pub async fn partition(
     })
 }
 
-/// As [`partition`], where this node leads it.
+/// Like [`partition`], but this node must be the leader.
 pub async fn led_partition(
     member: &Member,
     name: &PartitionName,
@@ -49,8 +49,8 @@ pub async fn led_partition(
     led(member, name, partition(member, name, deadline).await?)
 }
 
-/// As [`led_partition`], and also while the leadership is handed over: an append then waits in
-/// line until it can be told the next leader.
+/// Like [`led_partition`], but also succeeds during a leadership transfer. The append then waits in
+/// the queue until it can be redirected to the new leader.
 pub(super) async fn partition_to_append_to(
     member: &Member,
     name: &PartitionName,
@@ -66,7 +66,7 @@ fn led(
     partition: Arc<Partition>,
 ) -> Result<Arc<Partition>, ApiError> {
     match partition.raft().summary().role {
-        // What a stopped replica means the partition itself will say.
+        // A stopped replica returns its own error when it is used.
         Role::Leader | Role::Stopped => Ok(partition),
         Role::Follower | Role::Candidate | Role::Learner => {
             Err(elsewhere(member, name, partition.group()))
@@ -78,12 +78,13 @@ fn elsewhere(member: &Member, name: &PartitionName, group: GroupId) -> ApiError 
     ApiError::not_leader(&name.to_string(), leader_address(member, group, None))
 }
 
-/// This node has a replica of the group, which is being opened or can't be.
+/// The error for a local replica that is still opening or failed to open.
 pub(crate) fn not_open(member: &Member, what: &str, group: GroupId, why: &str) -> ApiError {
     ApiError::not_open(what, why, leader_address(member, group, None))
 }
 
-/// Where another node leads a group: `hint`, or what this node has heard.
+/// Returns the address of a group's leader, from `hint` or else the last known one. `None` if that
+/// is this node or a dead one.
 pub fn leader_address(
     member: &Member,
     group: GroupId,
@@ -97,17 +98,17 @@ pub fn leader_address(
     member.address_of(leader.node)
 }
 
-/// The metadata with everything acknowledged before this call.
+/// Returns metadata that includes every change acknowledged before this call.
 pub async fn fresh_metadata(
     member: &Member,
     deadline: Instant,
 ) -> Result<Arc<MetadataState>, ApiError> {
-    // Boxed: its future is deep, and this one is part of nearly every call's.
+    // Boxed, because this large future would be part of nearly every request's future.
     let fresh = member.fresh_metadata(deadline).boxed().await;
     fresh.map_err(|failure| ApiError::of_proposal(failure, "the metadata", true))
 }
 
-/// The metadata in which all of `partitions` are. Asks the newest before it says that one is not.
+/// Returns metadata that contains all `partitions`. Refreshes it before reporting one as unknown.
 pub async fn partitions_exist(
     member: &Member,
     partitions: impl Iterator<Item = (&TopicName, u32)> + Clone,
@@ -124,7 +125,7 @@ pub async fn partitions_exist(
     }
 }
 
-/// What is said of the first partition that is not there.
+/// Returns the error for the first partition that does not exist.
 fn missing<'a>(
     metadata: &MetadataState,
     mut partitions: impl Iterator<Item = (&'a TopicName, u32)>,

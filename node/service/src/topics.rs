@@ -1,7 +1,7 @@
-//! Topics: listing, describing and deleting them.
+//! Lists, describes and deletes topics.
 //!
-//! - `creation`: new topics; `growth`: more partitions;
-//! - `settings`: their settings, and those of the cluster that hold their defaults.
+//! `creation` creates topics, `growth` adds partitions, and `settings` reads and changes the
+//! settings of topics and the cluster.
 
 mod creation;
 mod growth;
@@ -36,11 +36,11 @@ pub struct Topic {
     pub id: TopicId,
     pub replication_factor: u32,
     pub config: TopicConfig,
-    /// In the order of their numbers, from 0.
+    /// Indexed by partition number.
     pub partitions: Vec<PartitionInfo>,
 }
 
-/// Where a partition is.
+/// A partition's leader and replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionInfo {
     pub group: GroupId,
@@ -50,17 +50,17 @@ pub struct PartitionInfo {
     pub replicas: Vec<NodeLabel>,
 }
 
-/// Who leads a partition.
+/// A partition's leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leader {
-    /// `None` where this node has not heard of that one.
+    /// `None` if the leader's node is not in this node's metadata yet.
     pub node: Option<NodeLabel>,
-    /// "host:port", likewise.
+    /// "host:port"; `None` in the same case.
     pub address: Option<String>,
     pub epoch: u64,
 }
 
-/// A topic in a list of all.
+/// An entry in the list of topics.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicSummary {
     pub name: TopicName,
@@ -68,7 +68,7 @@ pub struct TopicSummary {
     pub replication_factor: u32,
 }
 
-/// What may be proposed again after an unknown outcome, because a second time changes nothing.
+/// Whether a command is idempotent, and so may be proposed again after an unknown outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Repeat {
     Harmless,
@@ -76,12 +76,12 @@ pub(super) enum Repeat {
 }
 
 impl ApiError {
-    /// The nodes that a client chose for new partitions can't hold them.
+    /// The client's replica assignment for new partitions is invalid.
     pub fn assignment(reason: &str) -> Self {
         Self::new(ErrorCode::InvalidReplication, format!("assignment: {reason}"))
     }
 
-    /// A command that creates partitions or changes settings, and was refused.
+    /// Converts the outcome of a rejected command that creates partitions or changes settings.
     fn of_topic_outcome(outcome: MetadataOutcome, topic: &str) -> Self {
         match outcome {
             MetadataOutcome::NotPlaced { .. } => Self::assignment(
@@ -102,7 +102,7 @@ impl ApiError {
     }
 }
 
-/// The newest metadata, once the cluster is formed: before, they lack its feature level.
+/// Returns up-to-date metadata, waiting for bootstrap to end: until then it has no feature level.
 async fn formed_metadata(
     member: &Member,
     deadline: Instant,
@@ -119,16 +119,16 @@ async fn formed_metadata(
     }
 }
 
-/// Partitions that were made.
+/// The result of creating a topic or adding partitions.
 struct Made {
     id: TopicId,
-    /// At least so many has the topic now.
+    /// The topic now has at least this many partitions.
     partitions: u32,
-    /// For who asked.
+    /// The name of the operation, for error messages.
     what: &'static str,
 }
 
-/// The topic, when all of its partitions have a leader, or when time is up.
+/// Waits until all partitions of the topic have a leader, or until the deadline, and describes it.
 async fn served(
     member: &Member,
     name: &TopicName,
@@ -148,7 +148,8 @@ async fn served(
             Some(topic) if is_late || is_led(topic) => {
                 return Ok(describe_record(member, &metadata, name, topic));
             }
-            // It was made, and this node has not heard of it, or has heard of its end.
+            // The topic was created, but this node has not applied that yet, or it was deleted
+            // since.
             None if is_late => {
                 return Err(ApiError::outcome_unknown(made.what, false));
             }
@@ -157,7 +158,7 @@ async fn served(
     }
 }
 
-/// All topics, with everything acknowledged before this call.
+/// Lists all topics, including every change acknowledged before this call.
 pub async fn list(ctx: &RequestContext) -> Result<Vec<TopicSummary>, ApiError> {
     let listed = async {
         let member = ctx.member()?;
@@ -175,8 +176,8 @@ pub async fn list(ctx: &RequestContext) -> Result<Vec<TopicSummary>, ApiError> {
     ctx.unless_stopped(listed).await
 }
 
-/// The topics with these names, in their order, where the caller may do `operation` to them. Ask
-/// for several at once: it costs no more.
+/// Describes the topics in the order of their names in the request, checking `operation` on each.
+/// One call for several topics costs no more than one for a single topic.
 pub async fn describe(
     ctx: &RequestContext,
     operation: Operation,
@@ -195,8 +196,9 @@ pub async fn describe(
     ctx.unless_stopped(described).await
 }
 
-/// Clients look for new leaders this way, just when the metadata may have lost theirs. What this
-/// node has of the topics is then enough; only that there is no such topic it can't know.
+/// Returns fresh metadata if possible, and otherwise the local copy if it has all these topics.
+/// Clients look for new leaders this way during a failover, when the metadata group may have no
+/// leader either. Only fresh metadata can prove that a topic does not exist.
 async fn metadata_for_clients(
     member: &Member,
     names: &[TopicName],
@@ -239,7 +241,7 @@ async fn delete_in(member: Arc<Member>, name: TopicName) -> Result<TopicId, ApiE
     let deadline = Instant::now() + limits::CALL_WITHIN;
     let metadata = route::fresh_metadata(&member, deadline).await?;
     let Some(topic) = metadata.topics().get(&name) else {
-        // Perhaps this is asked again, because the first answer was not known.
+        // This may be the retry of a deletion whose outcome was unknown.
         let remains = metadata.remains_of(&name).collect();
         return Err(match member.are_gone(remains, deadline).await {
             true => ApiError::unknown_topic(name.as_str()),
@@ -248,11 +250,11 @@ async fn delete_in(member: Arc<Member>, name: TopicName) -> Result<TopicId, ApiE
     };
     let command = MetadataCommand::DeleteTopic { name: name.clone(), id: topic.id };
     match propose(&member, command, Repeat::Harmless, deadline).await? {
-        // Also where it is gone by now: this one will not come back.
+        // `UnknownTopic` is a success too: the topic with this id is gone for good.
         MetadataOutcome::TopicDeleted | MetadataOutcome::UnknownTopic => {}
         other => return Err(ApiError::of_outcome(other, name.as_str())),
     }
-    // With partitions that it got since it was looked up.
+    // Refresh, to include partitions that were added since the lookup.
     let metadata = route::fresh_metadata(&member, deadline).await;
     let metadata = metadata.map_err(|_| ApiError::topic_not_gone(name.as_str()))?;
     let remains = metadata.remains_of(&name).chain(topic.partitions.iter().copied()).collect();
@@ -262,9 +264,9 @@ async fn delete_in(member: Arc<Member>, name: TopicName) -> Result<TopicId, ApiE
     }
 }
 
-/// Has the metadata group apply a command. While the cluster is being formed, while a deleted topic
-/// of the same name is not gone, and after an unknown outcome where that is harmless, it is
-/// proposed again.
+/// Proposes a command to the metadata group. Retries until the deadline during bootstrap, while a
+/// deleted topic of the same name still has replicas, and after an unknown outcome if `repeat`
+/// allows it.
 pub(super) async fn propose(
     member: &Member,
     command: MetadataCommand,

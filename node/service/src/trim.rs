@@ -1,4 +1,4 @@
-//! Deleting the first records of a partition.
+//! Trims a partition: deletes its records before an offset.
 
 use futures::FutureExt as _;
 use node_core::features::FeatureLevel;
@@ -11,16 +11,15 @@ use crate::access::{self, Operation};
 use node_replica::partition::{ReadError, TrimError};
 use node_runtime::limits;
 
-/// Which records are to be deleted.
+/// A request to trim a partition.
 #[derive(Debug)]
 pub struct Trim {
     pub partition: PartitionName,
-    /// All before this offset; `None`: all.
+    /// Records before this offset are deleted; `None` deletes all.
     pub before: Option<u64>,
 }
 
-/// Deletes records, where this node leads their partition. Answers the first offset that is left.
-/// Harmless if it is done twice.
+/// Trims a partition that this node leads, and returns its new log start offset. Idempotent.
 pub async fn trim(ctx: &RequestContext, asked: ApiResult<Trim>) -> Result<u64, ApiError> {
     let member = ctx.member()?;
     let Trim { partition: name, before } = asked?;

@@ -1,8 +1,9 @@
-//! Tracks the oldest unacknowledged batch that each Kafka producer sent for each partition.
+//! Tracks the oldest unacknowledged batch that each Kafka producer sent to each partition.
 //!
-//! Kafka takes any sequence from a producer that a partition does not know. But a new producer is
-//! not known either: if its first batch is refused for a moment and its second is taken, their
-//! order is lost. So only a batch that follows no unacknowledged one may have any sequence.
+//! Kafka accepts any sequence number from a producer that a partition does not know. But a new
+//! producer is unknown too: if its first batch fails with a retriable error and its second is
+//! accepted, they are reordered. So only a batch with no unacknowledged predecessor may have an
+//! arbitrary sequence number.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,18 +18,18 @@ use node_runtime::limits;
 /// Producer id, topic and partition.
 type Key = (u64, TopicName, u32);
 
-/// The table of one node.
+/// The node's table of unacknowledged batches.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Unacknowledged(Arc<Mutex<Table>>);
 
 #[derive(Debug, Default)]
 struct Table {
-    /// Epoch and sequence of the batch, and when it came last.
+    /// The epoch and sequence of each oldest batch, and when it last arrived.
     oldest: BTreeMap<Key, (ProducerIdentity, Instant)>,
     swept_at: Option<Instant>,
 }
 
-/// One batch that has arrived. If it is dropped, it stays unacknowledged until it expires.
+/// A received batch. If this is just dropped, the batch stays unacknowledged until it expires.
 #[derive(Debug)]
 pub(super) struct Arrival {
     table: Unacknowledged,
@@ -36,14 +37,14 @@ pub(super) struct Arrival {
     pub(super) turn: Turn,
 }
 
-/// Where a batch stands among those of its producer, as far as this node has seen them.
+/// A batch's position among those of its producer that this node has seen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Turn {
-    /// It is the oldest.
+    /// The batch is the oldest unacknowledged one.
     First,
-    /// It is the oldest, and was that before. Producers send again in order.
+    /// The batch is a retry of the oldest one. Producers retry in order.
     Retry,
-    /// An earlier one is unacknowledged, or the table is full.
+    /// An earlier batch is unacknowledged, or the table is full.
     Later,
 }
 
@@ -75,12 +76,12 @@ impl Unacknowledged {
 }
 
 impl Arrival {
-    /// The batch is in the log, so the partition knows its producer.
+    /// Stops tracking: the batch is in the log, so the partition knows its producer.
     pub(super) fn acknowledged(&self) {
         self.table.lock().oldest.remove(&self.key);
     }
 
-    /// The producer will not send the batch again.
+    /// Stops tracking a batch that the producer will not send again.
     pub(super) fn failed(&self) {
         if self.turn != Turn::Later {
             self.acknowledged();

@@ -1,7 +1,7 @@
-//! Validates every record of a batch before it is appended, as Kafka's brokers do: one that no
-//! consumer can read would stop them all at its offset.
+//! Validates every record of a batch before it is appended, as Kafka's brokers do: an unreadable
+//! record would block all consumers at its offset.
 //!
-//! The leader opens a batch once, here, and also takes from it what `keys` and `ids` need.
+//! The leader decodes a batch only once, here, and passes the records on to `keys` and `ids`.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -21,21 +21,21 @@ use node_runtime::limits;
 /// Kafka's timestamp of a record that has none.
 const NO_TIMESTAMP: i64 = -1;
 
-/// By which protocol a batch came. Kafka's clients get Kafka's rules; ours may do more.
+/// The protocol by which a batch arrived. Kafka clients get Kafka's rules, which are stricter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Protocol {
     Native,
     Kafka,
 }
 
-/// The work that one request may still cause.
+/// The bytes that one request may still validate inline, and decode on other threads.
 #[derive(Debug)]
 pub(super) struct Budget {
     inline_bytes: usize,
     plain_bytes: usize,
 }
 
-/// What a batch is validated against.
+/// The topic's settings and other inputs against which a batch is validated.
 pub(super) struct Rules {
     pub(super) partition: Arc<Partition>,
     pub(super) name: PartitionName,
@@ -47,23 +47,23 @@ pub(super) struct Rules {
     pub(super) expect_versions: Vec<KeyVersion>,
 }
 
-/// What goes into the log. It keeps no decompressed records in memory.
+/// A validated batch, ready to be proposed. It keeps no decompressed records in memory.
 pub(super) struct Validated {
-    /// With its true greatest timestamp.
+    /// The batch, with the header's maximum timestamp corrected if it was wrong.
     pub(super) batch: Bytes,
     pub(super) keys: Option<BatchKeys>,
     pub(super) ids: Option<BatchIds>,
 }
 
-/// What the records of a well-formed batch show.
+/// The result of scanning the records of a well-formed batch.
 #[derive(Default)]
 struct Findings {
     timestamp_max: Option<i64>,
-    /// Places of the records without a key, where they need one.
+    /// Indexes of the records that lack a required key.
     keyless: Vec<u32>,
-    /// Places of the records whose timestamp is out of range.
+    /// Indexes of the records whose timestamp is out of range.
     untimely: Vec<u32>,
-    /// The first record whose key belongs to another partition, and that partition.
+    /// The index of the first record whose key belongs to another partition, and that partition.
     misplaced: Option<(u32, u32)>,
 }
 
@@ -77,7 +77,7 @@ impl Default for Budget {
 }
 
 impl Budget {
-    /// Validates a batch. Only small uncompressed ones stay on this thread.
+    /// Validates a batch: inline if it is small and uncompressed, otherwise on a decoding thread.
     pub(super) async fn validate(
         &mut self,
         batch: Bytes,
@@ -99,7 +99,7 @@ impl Budget {
         let work = move |records: Records| (records.plain_bytes(), rules.apply(sent, &records));
         let (spent, validated) = match decode::with_records(batch, work).await {
             Ok(done) => done,
-            // A codec may fail at its very end.
+            // Charge the maximum, since decompression may have failed at its very end.
             Err(
                 error @ (BatchError::Decompress { .. } | BatchError::DecompressedTooLarge { .. }),
             ) => (DECOMPRESSED_BYTES_MAX, Err(ApiError::of_batch(&error))),
@@ -144,7 +144,8 @@ impl Rules {
 
     fn examine(&self, records: &Records) -> Result<Findings, BatchError> {
         let config = &self.config;
-        // Earlier levels took such records, and nothing is lost by it: there is no compaction.
+        // Earlier feature levels accepted records without a key. That loses nothing, as there is no
+        // compaction.
         let needs_key = self.protocol == Protocol::Kafka
             && self.level >= FeatureLevel::SETTINGS
             && config.cleanup.is_compact();
@@ -174,7 +175,7 @@ impl Rules {
         Ok(found)
     }
 
-    /// The timestamps that producers may give.
+    /// Returns the range of timestamps that the topic accepts.
     fn timestamps(&self) -> RangeInclusive<i64> {
         let settings = &self.config.timestamps;
         let now = i64::try_from(self.now_ms).unwrap_or(i64::MAX);
@@ -185,10 +186,12 @@ impl Rules {
         earliest..=limit(settings.after_max_ms).map_or(i64::MAX, |ms| now.saturating_add(ms))
     }
 
-    /// Refuses a key in the wrong partition, or only reports it where the topic takes such keys.
+    /// Handles a key in the wrong partition: rejects it if the topic sets a partitioner, and
+    /// otherwise only reports it.
     fn on_misplaced(&self, place: u32, home: u32) -> Result<(), ApiError> {
         let advice = match (self.config.partitioner, self.protocol) {
-            // Our clients choose by murmur2, so their caller has named this partition.
+            // Native clients partition by murmur2, so the application chose this partition
+            // explicitly.
             (Some(Partitioner::Murmur2), Protocol::Native) => return Ok(()),
             (None, Protocol::Native) => "let the key choose the partition",
             (Some(Partitioner::Crc32), Protocol::Native) => {

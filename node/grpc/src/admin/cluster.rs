@@ -1,4 +1,4 @@
-//! Forming the cluster, describing its nodes, and saying what is wrong with it.
+//! Bootstraps the cluster, describes its nodes, and reports its health.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use node_service::access::{self, Meter};
 use node_service::error::ApiError;
 use node_service::{RequestContext, cluster};
 
-/// Groups named in one problem; the rest are counted.
+/// The most groups that one problem names.
 const GROUPS_NAMED_MAX: usize = 5;
 
 pub(super) async fn init(
@@ -38,7 +38,7 @@ pub(super) fn describe(ctx: &RequestContext) -> Result<v1::DescribeClusterRespon
     let asked_node = ctx.node_ctx.label.0;
     let member = match ctx.member() {
         Ok(member) => member,
-        // A node that belongs to no cluster says so, and knows of nobody.
+        // A node that is in no cluster responds with an empty description.
         Err(_) if !ctx.node_ctx.stop.is_cancelled() => {
             return Ok(v1::DescribeClusterResponse {
                 asked_node,
@@ -74,7 +74,8 @@ pub(super) fn describe(ctx: &RequestContext) -> Result<v1::DescribeClusterRespon
     })
 }
 
-/// As the metadata have it; how far the node has got there, [`super::nodes`] tells.
+/// Converts the state that the metadata stores. [`super::nodes`] also reports the progress towards
+/// it.
 fn standing_of(node_state: NodeState) -> v1::Standing {
     match node_state {
         NodeState::Active => v1::Standing::Active,
@@ -84,7 +85,7 @@ fn standing_of(node_state: NodeState) -> v1::Standing {
     }
 }
 
-/// What a node has of partitions.
+/// The number of partition leaders and replicas on a node.
 #[derive(Debug, Clone, Copy, Default)]
 struct Held {
     leaders: u32,
@@ -122,7 +123,8 @@ pub(super) async fn health(
     if metadata.cluster_id().is_none() {
         return Ok(response(vec![not_ready(ctx)], Figures::default()));
     }
-    // A node of the first release can't be asked: what it leads would seem to be led by nobody.
+    // A node of release 0.1 sends no node report, so the groups that it leads would look
+    // leaderless.
     let answers = |(_, node): (NodeUuid, &NodeRecord)| {
         node.version.levels().contains(FeatureLevel::MEMBERSHIP)
     };
@@ -161,8 +163,8 @@ pub(super) async fn health(
     Ok(v1::HealthResponse { findings, ..response(problems, figures) })
 }
 
-/// Adds what some nodes say of their security. The cluster serves all the same, so it stays
-/// healthy for a rolling restart, which may be the cure.
+/// Adds a security finding of some nodes. The cluster still counts as healthy, so that a rolling
+/// restart, which may be the fix, can proceed.
 fn with_concern(
     mut health: v1::HealthResponse,
     (concern, nodes): (Concern, Vec<u64>),
@@ -177,7 +179,7 @@ fn with_concern(
     health
 }
 
-/// Of a node that knows nothing of the cluster yet: what it waits for.
+/// Describes what a node that is not in a cluster yet is waiting for.
 fn not_ready(ctx: &RequestContext) -> String {
     let why = ctx.bootstrap.not_ready().unwrap_or_else(|| "it has just started".to_owned());
     format!("node {} is not ready: {why}", ctx.node_ctx.label)
@@ -202,7 +204,7 @@ fn response(problems: Vec<String>, figures: Figures) -> v1::HealthResponse {
     }
 }
 
-/// The findings of all nodes. Advice alone leaves a cluster healthy.
+/// Builds the response from the findings about all nodes. Advice alone leaves a cluster healthy.
 fn response_of(
     metadata: &MetadataState,
     cluster_report: &ClusterReport,
@@ -271,7 +273,8 @@ fn look_at_groups(
         figures.groups += 1;
         let is_alive = |node| member.liveness().is_alive(node);
         let leader = member.leader_of(*group);
-        // A leader that lost the others goes on believing that it leads.
+        // A leader that has lost its majority still believes that it leads, so count the live
+        // voters.
         let voters = record.replicas.iter().filter(|replica| replica.voter);
         let alive = voters.clone().filter(|replica| is_alive(replica.node)).count();
         let has_majority = alive > voters.count() / 2;
@@ -291,7 +294,7 @@ fn look_at_groups(
     }
 }
 
-/// Replicas that should be open on this node and are not, or have stopped.
+/// Reports replicas that should run on this node, but are not open or have stopped.
 fn look_at_own_replicas(member: &Member, metadata: &MetadataState, problems: &mut Vec<String>) {
     let placed = metadata.replicas_on(member.me());
     let works = |group: GroupId| {

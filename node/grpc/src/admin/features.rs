@@ -1,4 +1,4 @@
-//! The cluster's feature level: telling it, and finalizing a higher one.
+//! Describes the cluster's feature level, and finalizes a higher one.
 
 use futures::FutureExt as _;
 use node_core::features::FeatureLevel;

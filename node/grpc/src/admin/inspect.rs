@@ -1,7 +1,7 @@
-//! What a node knows at first hand: its disk, its replicas that do not run, and of each group that
-//! it leads how far every voter is.
+//! Reports a node's local state: its disk, its replicas that are not running, and each voter's lag
+//! in the groups that it leads.
 //!
-//! Asked of all nodes it tells whether one of them may be stopped; who asks decides that.
+//! A client collects this from all nodes to decide whether one of them can be stopped safely.
 
 use node_core::cluster_report::name_of;
 use node_core::ids::ReplicaId;
@@ -42,7 +42,7 @@ pub(super) fn inspect(ctx: &RequestContext) -> Result<v1::InspectNodeResponse, A
     })
 }
 
-/// How far each voter of a group is behind its leader, which is this node's replica.
+/// Returns how far each voter is behind the group's leader, which is the local replica.
 fn lags(
     member: &Member,
     metadata: &MetadataState,

@@ -1,11 +1,12 @@
-//! Administration: topics, the cluster and its health, single replicas.
+//! The `Admin` service. This file checks permissions and dispatches to the submodules.
 //!
-//! - `topics`: making, describing, changing and deleting them;
-//! - `cluster`: forming it, its nodes, what is wrong with it;
-//! - `nodes`: how they are, draining and removing them; `rebalance`: evening out;
-//! - `features`: the finalized feature level;
-//! - `inspect`: what a node knows at first hand;
-//! - `replica`: one replica, and moving leaders.
+//! - `topics`: topics and the cluster's settings.
+//! - `cluster`: bootstrap, the list of nodes, and health.
+//! - `nodes`: node status, draining and removal.
+//! - `rebalance`: planning and starting replica moves.
+//! - `features`: the feature level.
+//! - `inspect`: a node's local state.
+//! - `replica`: one replica's state, and leadership transfer.
 
 mod cluster;
 mod features;
@@ -33,14 +34,14 @@ use node_service::error::ApiError;
 /// quipu.v1.Admin.
 pub(super) struct AdminService;
 
-/// The door of a caller that may see how the cluster is.
+/// Returns the caller's context, if it may describe the cluster.
 fn observer<T>(request: &Request<T>) -> Result<Arc<RequestContext>, Status> {
     let ctx = context_of(request);
     ctx.allow(Operation::Describe, Resource::CLUSTER).map_err(ApiError::into_status)?;
     Ok(ctx)
 }
 
-/// Changes the cluster for a caller that may, and records the request.
+/// Runs a cluster action if the caller is authorized, and records the request in the audit log.
 async fn operate<T>(
     request: &Request<impl std::fmt::Debug>,
     act: BoxFuture<'_, Result<T, ApiError>>,

@@ -1,4 +1,4 @@
-//! Nodes: how they are, draining them, removing them, and taking that back.
+//! Reports the status of nodes, drains and removes them, and reverts these operations.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use node_service::RequestContext;
 use node_service::error::ApiError;
 use node_service::route;
 
-/// What a removal may begin or end with.
+/// Names the proposal in error messages.
 const CHANGES: &str = "the standing of the node";
 
 pub(super) async fn describe(
@@ -29,7 +29,7 @@ pub(super) async fn describe(
         known(&metadata, *label)?;
     }
     let cluster_report = member.cluster_report().boxed().await;
-    // What happened while the others were asked is known by now.
+    // Read the metadata again, to include changes made while the reports were collected.
     let metadata = member.metadata();
     let nodes =
         metadata.members().filter(|(_, node)| wanted.is_empty() || wanted.contains(&node.label.0));
@@ -117,7 +117,7 @@ async fn stand(
     stand_in(&member, node, label, node_state).await
 }
 
-/// Has the metadata say what a node is for from now on. Safe to repeat.
+/// Stores a node's new state in the metadata, and returns its status. Idempotent.
 async fn stand_in(
     member: &Member,
     node: NodeUuid,
@@ -169,7 +169,7 @@ fn is_removing(label: u64) -> ApiError {
     ))
 }
 
-/// Why a removal would leave too few nodes.
+/// The error for a removal that would leave too few nodes for a group's replicas.
 fn not_kept(metadata: &MetadataState, group: GroupId, label: u64) -> ApiError {
     if group == GroupId::METADATA {
         let what = format!("node {label} is the last one; there is nobody to take its replicas");
@@ -199,7 +199,7 @@ fn told(metadata: &MetadataState, cluster_report: &ClusterReport, next: &Move) -
     }
 }
 
-/// One node as it is told.
+/// Builds a node's status message.
 fn status_of(
     member: &Member,
     metadata: &MetadataState,
@@ -253,7 +253,7 @@ fn names(metadata: &MetadataState, groups: &[GroupId]) -> Vec<String> {
     named.collect()
 }
 
-/// Why the moves from a node are not over.
+/// Describes what the remaining moves away from a node are waiting for.
 fn waits(
     member: &Member,
     metadata: &MetadataState,

@@ -1,4 +1,4 @@
-//! Evening out: what would be moved, and one group's replicas placed anew.
+//! Plans a rebalance, and starts and lists replica moves.
 
 use std::collections::BTreeSet;
 
@@ -54,7 +54,8 @@ fn told(metadata: &MetadataState, change: &Change) -> v1::PlannedChange {
     }
 }
 
-/// Groups whose places stay, and that are led by another than their first replica.
+/// Plans leadership transfers for groups whose replicas stay, but whose preferred replica does not
+/// lead.
 fn leader_moves(
     metadata: &MetadataState,
     cluster_report: &ClusterReport,

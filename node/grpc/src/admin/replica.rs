@@ -1,4 +1,4 @@
-//! One replica as its node knows it, and moving the leadership of a partition.
+//! Describes a local replica, and transfers the leadership of a group.
 
 use std::sync::Arc;
 
@@ -49,7 +49,8 @@ pub(super) async fn describe(
     })
 }
 
-/// The view is one moment's, while the partition goes on.
+/// Returns the chain hash at `offset`. At the high watermark it comes from `view`, because the
+/// partition may have advanced since that snapshot.
 async fn hash_at(partition: &Partition, view: &PartitionView, offset: u64) -> Option<[u8; 16]> {
     if offset == view.high_watermark {
         Some(view.chain_hash.0)
@@ -58,7 +59,7 @@ async fn hash_at(partition: &Partition, view: &PartitionView, offset: u64) -> Op
     }
 }
 
-/// A parked leader is a leader all the same.
+/// A quiesced leader is reported as a leader.
 fn role_name(role: Role) -> &'static str {
     match role {
         Role::Leader => "leader",
@@ -88,7 +89,7 @@ pub(super) async fn move_leader(
     Ok(v1::MoveLeaderResponse {})
 }
 
-/// The group of a request to move a leader, what people call it, and the metadata that say so.
+/// Resolves a request's group, and returns its id, its display name and the metadata used.
 async fn group_asked(
     member: &Member,
     request: &v1::MoveLeaderRequest,
@@ -108,7 +109,7 @@ async fn group_asked(
     Ok((group, name, metadata))
 }
 
-/// The group of a partition, and the metadata that say so.
+/// Returns a partition's Raft group, and the metadata used.
 async fn group_of(
     member: &Member,
     name: &PartitionName,
@@ -121,7 +122,7 @@ async fn group_of(
     Ok((group, metadata))
 }
 
-/// The node that shall lead; it must have a replica.
+/// Resolves the node that should become the leader. It must have a replica of the group.
 fn target(
     metadata: &MetadataState,
     group: GroupId,
@@ -156,7 +157,7 @@ fn not_here(
     ApiError::new(ErrorCode::UnknownPartition, message)
 }
 
-/// Who has replicas of a group, for people.
+/// Lists the nodes with a replica of the group, for error messages.
 fn holders(metadata: &MetadataState, group: GroupId) -> String {
     let replicas = metadata.groups().get(&group).map_or(&[][..], |record| &record.replicas);
     let labels = replicas.iter().filter_map(|replica| metadata.nodes().get(&replica.node));

@@ -1,4 +1,4 @@
-//! Topics and the cluster's settings, as gRPC tells them.
+//! Converts the requests about topics and cluster settings to calls of `node_service`, and back.
 
 use std::collections::BTreeMap;
 
@@ -101,7 +101,7 @@ pub(super) async fn alter_settings(
     Ok(v1::AlterClusterSettingsResponse { configs: cluster_configs(&settings) })
 }
 
-/// Every setting that has an effect, and the others that were set.
+/// Returns every setting that has an effect, and the others that were set.
 fn cluster_configs(settings: &Settings) -> BTreeMap<String, String> {
     let shown = |definition: Definition| {
         let (value, source) = settings.value(&Scope::Cluster, &definition);

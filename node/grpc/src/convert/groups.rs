@@ -1,4 +1,4 @@
-//! Messages about consumer groups, to the types of `service::groups` and back.
+//! Converts the messages about consumer groups to the types of `node_service::groups` and back.
 
 use std::time::Duration;
 
@@ -16,17 +16,17 @@ use node_service::groups::{
 };
 use node_service::{ApiResult, names};
 
-/// Sent as a generation by a member that leaves.
+/// The generation that a member sends to leave.
 const LEAVES: i64 = -1;
-/// Sent by one with an instance id that will be back.
+/// The generation that a member with an instance id sends to leave temporarily.
 const LEAVES_FOR_A_MOMENT: i64 = -2;
 
-/// What a heartbeat is.
+/// A heartbeat request, which is either a real heartbeat or a leave.
 pub(crate) enum Heartbeat {
     MemberHeartbeat(ApiResult<MemberHeartbeat>),
     Leave {
         leave: ApiResult<Leave>,
-        /// As it was sent.
+        /// Echoed in the response.
         generation: i64,
     },
 }
@@ -104,7 +104,7 @@ pub(crate) fn commit(request: v1::CommitOffsetsRequest) -> ApiResult<Commit> {
     })
 }
 
-/// Who commits; an empty member id is somebody from outside of the group.
+/// Parses the committer. An empty member id means that it is not a member of the group.
 fn committer(id: &str, last: i64) -> Result<Option<Committer>, ApiError> {
     if id.is_empty() {
         return Ok(None);
@@ -218,7 +218,7 @@ fn members(consumer_group: &ConsumerGroup) -> Vec<v1::GroupMember> {
     members.collect()
 }
 
-/// Kafka clients, as far as they fit. When each joined nobody writes down.
+/// Describes the members of a classic group, as far as the fields apply. Join times are not stored.
 fn classic_members(classic: &ClassicGroup) -> Vec<v1::GroupMember> {
     let members = classic.members.iter().map(|member| {
         let topics = classic.subscribed_by(member);

@@ -1,6 +1,5 @@
-//! What clients send becomes the types of `service` here, and its answers become messages;
-//! generated types go no further into the node. What a message leaves out has its default here.
-//! `groups` has the messages about consumer groups.
+//! Converts requests to the types of `node_service`, filling in defaults, and results to responses.
+//! Generated messages go no further into the node. `groups` covers consumer groups.
 
 pub(super) mod groups;
 
@@ -19,7 +18,7 @@ use node_service::read::{
 };
 use node_service::{ApiResult, KeyVersion};
 
-/// A follow within the bounds of this node.
+/// A `Follow` request, with this node's limits applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct FollowWish {
     pub(super) partition: PartitionName,
@@ -52,7 +51,7 @@ pub(super) fn fetch(request: &v1::FetchRequest) -> ApiResult<Fetch> {
     })
 }
 
-/// What is no id is the id of no topic.
+/// Parses an optional topic id. An invalid one becomes the nil UUID, which matches no topic.
 fn topic_id(text: &str) -> Option<TopicId> {
     (!text.is_empty()).then(|| TopicId(text.parse().unwrap_or(Uuid::nil())))
 }
@@ -92,7 +91,7 @@ pub(super) fn list_offsets(request: &v1::ListOffsetsRequest) -> ApiResult<FindOf
     Ok(FindOffset { partition, position, level: level(request.level, None)? })
 }
 
-/// The level of a read; without a word it is linearizable.
+/// Parses a read level. The default is linearizable.
 pub(super) fn level(number: i32, max_lag_ms: Option<u32>) -> Result<Level, ApiError> {
     match (v1::ReadLevel::try_from(number), max_lag_ms) {
         (Ok(v1::ReadLevel::Unspecified | v1::ReadLevel::Linearizable), _) => {
@@ -125,7 +124,7 @@ fn within(timeout_ms: u32, default: Duration) -> Duration {
     }
 }
 
-/// The addresses of the nodes that shall form a cluster.
+/// Validates the addresses of the nodes that will form a cluster.
 pub(super) fn addresses(addresses: Vec<String>) -> Result<Vec<String>, ApiError> {
     let count = addresses.len();
     if !(1..=limits::JOIN_ADDRESSES_MAX).contains(&count) {
@@ -188,7 +187,7 @@ pub(super) fn generation_out(generation: Generation) -> i64 {
     i64::try_from(generation.0).unwrap_or(i64::MAX)
 }
 
-/// Never less than it is: a promise about staleness must hold.
+/// Rounds up, so that staleness is never understated.
 pub(super) fn ms_rounded_up(duration: Duration) -> u32 {
     u32::try_from(duration.as_micros().div_ceil(1_000)).unwrap_or(u32::MAX)
 }

@@ -1,4 +1,4 @@
-//! Every answer can be written in every version that clients are told.
+//! Tests the table of supported APIs and the encoding of responses.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use kafka_protocol::protocol::Message as _;
 
 use super::*;
 
-/// Decodes a request, whatever becomes of it.
+/// Decodes a request and ignores the result.
 pub(crate) fn decode(key: ApiKey, version: i16, body: Bytes) {
     fn one<T: Decodable>(version: i16, mut body: Bytes) {
         drop(T::decode(&mut body, version));
@@ -69,7 +69,7 @@ pub(crate) fn decode(key: ApiKey, version: i16, body: Bytes) {
     }
 }
 
-/// What the table in docs/kafka.md has: `Fetch 4-13`, and so on.
+/// Parses the table in docs/kafka.md into entries such as `Fetch 4-13`.
 fn page() -> BTreeSet<String> {
     let page = include_str!("../../../../docs/kafka.md");
     let (_, table) = page.split_once("| requests, each with its versions |").expect("the table");

@@ -17,15 +17,15 @@ use node_service::error::ApiError;
 use node_service::groups::{self, Committed, FetchOffsets};
 use node_service::{RequestContext, names};
 
-/// From this version on one request is about several groups.
+/// The first version that has several groups.
 const FETCHES_MANY: i16 = 8;
-/// From this version on an answer has an error code of its own, beside those of its partitions.
+/// The first version whose response has a top-level error code.
 const HAS_GROUP_ERROR: i16 = 2;
 
 /// The partitions that a request names, by topic.
 type Named = Vec<(TopicName, Vec<i32>)>;
 
-/// What a request has asked of one group so far.
+/// The partitions of one group that the request has named so far.
 #[derive(Default)]
 struct Requested {
     all: bool,
@@ -72,7 +72,7 @@ pub(crate) async fn fetch(
     OffsetFetchResponse::default().with_groups(groups)
 }
 
-/// The versions for one group. They have the same fields in other types.
+/// Handles the versions with a single group, which have the same fields in other types.
 async fn fetch_one(
     ctx: &RequestContext,
     request: OffsetFetchRequest,
@@ -105,7 +105,7 @@ async fn fetch_one(
 }
 
 impl Requested {
-    /// Leaves out the partitions that were named before, and topics that have no others.
+    /// Removes the partitions that were named before, and repeated topics that have no others.
     fn only_new(&mut self, topics: impl Iterator<Item = (TopicName, Vec<i32>)>) -> Named {
         let new = topics.filter_map(|(topic, mut numbers)| {
             let is_repeated = self.named.contains_key(&topic);
@@ -117,7 +117,7 @@ impl Requested {
     }
 }
 
-/// The group's offsets of the named partitions, or of all that the caller may see.
+/// Returns the group's offsets of the named partitions, or of all that the caller may see.
 async fn offsets(
     ctx: &RequestContext,
     group: &GroupId,
@@ -144,7 +144,7 @@ async fn offsets(
     };
     let topics = named.iter().map(|topic| {
         let (name, numbers) = topic;
-        // Told "no offset" for a hidden topic, a consumer would reset its position.
+        // A hidden topic gets an error: on "no offset" a consumer would reset its position.
         let allowed =
             names::topic(name).map(|it| ctx.allow(Operation::Describe, access::topic(&it)));
         if let Ok(Err(api_error)) = allowed {

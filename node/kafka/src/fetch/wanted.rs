@@ -1,6 +1,6 @@
-//! The partitions of a Fetch request, each once, with the names of their topics.
+//! Resolves the partitions of a Fetch request: removes duplicates and maps topic ids to names.
 //!
-//! The metadata is consulted once for the whole request, however many unknown partitions it has.
+//! The metadata is refreshed for the whole request, not for each unknown partition.
 
 use std::collections::BTreeMap;
 
@@ -21,12 +21,12 @@ use node_service::{RequestContext, route};
 
 const READ_COMMITTED: i8 = 1;
 
-/// What a request asks for, in its order.
+/// The requested topics and partitions, in request order.
 #[derive(Default)]
 pub(super) struct Wanted {
-    /// Without their partitions.
+    /// The topics of the response, still without their partitions.
     topics: Vec<FetchableTopicResponse>,
-    /// Each with the position of its topic. Of a repeated one the last counts, as in Kafka.
+    /// Each partition with its index into `topics`. Of duplicates the last one counts, as in Kafka.
     pub(super) partitions: Vec<(usize, FetchPartition, Result<PartitionName, ResponseError>)>,
 }
 
@@ -73,14 +73,15 @@ impl Wanted {
         self.partitions.iter().position(|(.., name)| name.as_ref() == Ok(partition))
     }
 
-    /// Groups the answers for [`Self::partitions`] by topic.
+    /// Groups the responses for [`Self::partitions`] by topic.
     pub(super) fn answer(
         mut self,
         answers: Vec<PartitionData>,
         isolation_level: i8,
     ) -> Vec<FetchableTopicResponse> {
         for ((topic, _, name), data) in self.partitions.iter().zip(answers) {
-            // As in Kafka, a partition that was read has the list only for committed reads.
+            // As in Kafka, a partition that was read lists aborted transactions only for
+            // read_committed.
             let is_read_committed = isolation_level == READ_COMMITTED && data.error_code == 0;
             let aborted = (is_read_committed || name.is_err()).then(Vec::new);
             self.topics[*topic].partitions.push(data.with_aborted_transactions(aborted));
@@ -88,7 +89,7 @@ impl Wanted {
         self.topics
     }
 
-    /// Only the newest metadata can say that a partition does not exist.
+    /// Marks unknown partitions as failed, after refreshing the metadata, which may be stale.
     async fn refuse_unknown(&mut self, ctx: &RequestContext, member: &Member) {
         let lacks = |metadata: &MetadataState, name: &PartitionName| {
             metadata.partition_group(&name.topic, name.number).is_none()
@@ -113,7 +114,7 @@ impl Wanted {
     }
 }
 
-/// The names of topics, which a request of version 13 does not have.
+/// Maps topic ids to names, since version 13 of the request has only ids.
 async fn names_by_id(member: &Member, topics: &[FetchTopic]) -> BTreeMap<Uuid, Option<TopicName>> {
     let look_up = |metadata: &MetadataState| {
         let mut names = BTreeMap::from_iter(topics.iter().map(|topic| (topic.topic_id, None)));

@@ -1,4 +1,4 @@
-//! The lengths of requests about logins, ACLs and users.
+//! Length checks for the requests about SASL, ACLs and users.
 
 use kafka_protocol::messages::ApiKey;
 
@@ -34,7 +34,7 @@ pub(super) fn check(walk: &mut Walk<'_>, key: ApiKey) -> Walked {
     }
 }
 
-/// Kind, name and pattern of a resource; principal and host; operation and permission.
+/// Resource type, name and pattern type; principal and host; operation and permission.
 fn acl(walk: &mut Walk<'_>) -> Walked {
     walk.fixed(1)?;
     walk.string()?;

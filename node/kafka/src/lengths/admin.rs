@@ -1,4 +1,4 @@
-//! Requests of tools that administer a cluster, field by field.
+//! Length checks for the requests about settings, log directories and the cluster.
 
 use kafka_protocol::messages::ApiKey;
 
@@ -8,18 +8,18 @@ pub(super) fn check(walk: &mut Walk<'_>, key: ApiKey, version: i16) -> Walked {
     match key {
         ApiKey::DescribeConfigs => {
             resources(walk, |names| names.string())?;
-            // Whether with synonyms, and with documentation.
+            // Flags: include synonyms, include documentation.
             walk.fixed(if version >= 3 { 1 + 1 } else { 1 })
         }
         ApiKey::IncrementalAlterConfigs => {
             resources(walk, |setting| {
                 setting.string()?;
-                // Whether to set or to delete it.
+                // The operation on the setting.
                 setting.fixed(1)?;
                 setting.string()?;
                 setting.tags()
             })?;
-            // Whether to check only.
+            // Validate-only flag.
             walk.fixed(1)
         }
         ApiKey::AlterConfigs => {
@@ -36,13 +36,13 @@ pub(super) fn check(walk: &mut Walk<'_>, key: ApiKey, version: i16) -> Walked {
             topic.array(|partition| partition.fixed(4))?;
             topic.tags()
         }),
-        // Whether rights are asked for, and those of whom.
+        // The flag to include authorized operations, and the endpoint type.
         ApiKey::DescribeCluster => walk.fixed(if version >= 1 { 1 + 1 } else { 1 }),
         _ => super::tools::check(walk, key, version),
     }
 }
 
-/// What has settings: its type, its name, and what is said of each setting.
+/// Skips an array of resources, each with its type, name and settings.
 fn resources(walk: &mut Walk<'_>, setting: impl Fn(&mut Walk<'_>) -> Walked) -> Walked {
     walk.array(|resource| {
         resource.fixed(1)?;

@@ -1,5 +1,4 @@
-//! The descriptions of requests are held against what the crate encodes, in every version that is
-//! answered.
+//! Compares the length checks with what `kafka-protocol` encodes, in every supported version.
 
 mod access;
 mod admin;
@@ -66,7 +65,7 @@ fn encoded(message: &impl Encodable, version: i16) -> Bytes {
     bytes.freeze()
 }
 
-/// A request with two of everything that may be there more than once.
+/// Encodes a request with two elements in each array.
 fn example(key: ApiKey, version: i16) -> Bytes {
     match key {
         ApiKey::ApiVersions => {
@@ -138,7 +137,7 @@ fn example(key: ApiKey, version: i16) -> Bytes {
     }
 }
 
-/// The same for requests about groups.
+/// Like [`example`], for the classic group protocol.
 fn group_example(key: ApiKey, version: i16) -> Bytes {
     let (group, member) = (GroupId(text("billing")), text("m-1"));
     let instance = |since| (version >= since).then(|| text("pod-a"));
@@ -178,7 +177,7 @@ fn group_example(key: ApiKey, version: i16) -> Bytes {
     }
 }
 
-/// The same for requests about what groups have consumed, and by tools.
+/// Like [`example`], for committed offsets and the administration of groups.
 fn offsets_example(key: ApiKey, version: i16) -> Bytes {
     let (group, member) = (GroupId(text("billing")), text("m-1"));
     let instance = (version >= 7).then(|| text("pod-a"));
@@ -240,7 +239,7 @@ fn offsets_example(key: ApiKey, version: i16) -> Bytes {
     }
 }
 
-/// The same for members that leave sharing to the coordinator.
+/// Like [`example`], for KIP-848 consumer groups.
 fn sharers_example(key: ApiKey, version: i16) -> Bytes {
     let (group, member) = (GroupId(text("billing")), text("m-1"));
     match key {
@@ -315,7 +314,7 @@ fn every_request_is_walked_to_its_end_and_no_further() {
 
 #[test]
 fn a_count_costs_nothing_before_its_elements_are_found() {
-    // All topics, 2^31-1 of them.
+    // A topic count of 2^31-1.
     let many = i32::MAX.to_be_bytes();
     assert_eq!(check(ApiKey::Metadata, 1, &many), Err(Malformed::TooMany));
     let compact = [0xff, 0xff, 0xff, 0xff, 0x0f];

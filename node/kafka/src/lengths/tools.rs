@@ -1,4 +1,4 @@
-//! The lengths of requests about quotas, leaders, replicas and producers.
+//! Length checks for the requests about quotas, leaders, replicas and producers.
 
 use kafka_protocol::messages::ApiKey;
 
@@ -7,7 +7,7 @@ use super::{Walk, Walked};
 pub(super) fn check(walk: &mut Walk<'_>, key: ApiKey, version: i16) -> Walked {
     match key {
         ApiKey::DescribeClientQuotas => {
-            // Type of entity, type of match, name; then whether the filter is strict.
+            // Entity type, match type, name; then the strict flag.
             walk.array(|component| {
                 component.string()?;
                 component.fixed(1)?;
@@ -18,17 +18,17 @@ pub(super) fn check(walk: &mut Walk<'_>, key: ApiKey, version: i16) -> Walked {
         }
         ApiKey::AlterClientQuotas => {
             walk.array(quota)?;
-            // Whether to check only.
+            // Validate-only flag.
             walk.fixed(1)
         }
         ApiKey::ElectLeaders => {
-            // Type of election, partitions, time-out.
+            // Election type, partitions, timeout.
             walk.fixed(usize::from(version >= 1))?;
             topics(walk, |number| number.fixed(4))?;
             walk.fixed(4)
         }
         ApiKey::AlterPartitionReassignments => {
-            // Time-out, and whether the replication factor may change.
+            // Timeout, and whether the replication factor may change.
             walk.fixed(4 + usize::from(version >= 1))?;
             topics(walk, |partition| {
                 partition.fixed(4)?;
@@ -51,7 +51,7 @@ pub(super) fn check(walk: &mut Walk<'_>, key: ApiKey, version: i16) -> Walked {
         }
         ApiKey::DescribeTopicPartitions => {
             walk.array(|topic| topic.string().and_then(|()| topic.tags()))?;
-            // Size of the page, and whether a cursor follows.
+            // Page size, and whether a cursor follows.
             walk.fixed(4)?;
             if walk.take::<1>()? != [1] {
                 return Ok(());

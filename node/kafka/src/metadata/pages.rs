@@ -1,4 +1,4 @@
-//! DescribeTopicPartitions: what Metadata says of topics, ordered by name and in pages.
+//! DescribeTopicPartitions: the same information as Metadata, ordered by name and paginated.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +21,8 @@ use node_runtime::limits;
 use node_service::RequestContext;
 use node_service::access;
 
-/// One page. `None`: this node can't answer now, and the answer has no field to say so.
+/// Returns one page, or `None` if this node can't serve it now: the response has no top-level
+/// error.
 pub(crate) async fn describe(
     ctx: &RequestContext,
     request: DescribeTopicPartitionsRequest,
@@ -96,7 +97,7 @@ fn described(partition: MetadataResponsePartition) -> Partition {
         .with_replica_nodes(partition.replica_nodes)
         .with_isr_nodes(partition.isr_nodes)
         .with_offline_replicas(partition.offline_replicas)
-        // Raft needs no eligible leader replicas. Java's client does not take null here.
+        // Raft needs no eligible leader replicas. Java's client does not accept null here.
         .with_eligible_leader_replicas(Some(Vec::new()))
         .with_last_known_elr(Some(Vec::new()))
 }

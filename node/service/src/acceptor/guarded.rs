@@ -1,5 +1,5 @@
-//! What connections may cost: how many there are from one address, and how many bytes and how much
-//! time one gets before it has logged in.
+//! Per-connection limits: the number of connections from one IP address, and the bytes and time
+//! that a connection gets before it authenticates.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use node_runtime::limits;
 
-/// The open connections, by their addresses.
+/// Counts open connections by IP address.
 #[derive(Clone)]
 pub(super) struct Seats {
     taken: Arc<Mutex<BTreeMap<IpAddr, Taken>>>,
@@ -25,7 +25,7 @@ pub(super) struct Seats {
 #[derive(Default)]
 struct Taken {
     all: u64,
-    /// Those that have not logged in.
+    /// Connections that have not authenticated yet.
     strangers: usize,
 }
 
@@ -36,11 +36,12 @@ pub(super) struct ConnectionPermit {
     is_stranger: bool,
 }
 
-/// A connection within these limits.
+/// A stream that enforces the limits for unauthenticated connections.
 pub(super) struct Guarded<S> {
     stream: S,
     seat: ConnectionPermit,
-    /// Resolves to whether it has logged in in time. `None` after that, or where it need not.
+    /// Resolves to whether the client logged in before the timeout. `None` once it has resolved, or
+    /// if no login is required.
     login: Option<BoxFuture<'static, bool>>,
     bytes_left: usize,
 }
@@ -50,7 +51,7 @@ impl Seats {
         Self { taken: Arc::default(), each_max }
     }
 
-    /// `None`: the address has too many.
+    /// Counts a new connection. Returns `None` if the address is over a limit.
     pub(super) fn take(&self, address: Option<IpAddr>) -> Option<ConnectionPermit> {
         let seat = ConnectionPermit { seats: self.clone(), address, is_stranger: true };
         let mut fits = true;
@@ -89,7 +90,7 @@ impl Drop for ConnectionPermit {
 }
 
 impl<S> Guarded<S> {
-    /// The limits of a stranger hold until `logged_in` is cancelled.
+    /// Applies the limits for unauthenticated connections until `logged_in` is cancelled.
     pub(super) fn new(
         stream: S,
         mut seat: ConnectionPermit,
@@ -105,7 +106,8 @@ impl<S> Guarded<S> {
         Self { stream, seat, login, bytes_left: limits::BYTES_BEFORE_LOGIN_MAX }
     }
 
-    /// Fails from the moment when the time is up, also for a stranger that takes no answers.
+    /// Returns whether the connection still has to log in, or an error after the login timeout.
+    /// Writes call this too, so a client that reads no responses also times out.
     fn is_stranger(&mut self, cx: &mut Context<'_>) -> io::Result<bool> {
         if let Some(Poll::Ready(is_in)) = self.login.as_mut().map(|login| login.poll_unpin(cx)) {
             self.login = None;
@@ -129,7 +131,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Guarded<S> {
         if !self.is_stranger(cx)? {
             return Pin::new(&mut self.stream).poll_read(cx, buffer);
         }
-        // The rest of a large first call waits until its password is checked.
+        // The rest of a large first request is not read until its password has been checked.
         if self.bytes_left == 0 {
             return Poll::Pending;
         }

@@ -1,8 +1,8 @@
-//! What happens to a connection before any protocol sees it: TLS, certificates, and limits.
+//! Accepts connections before any protocol sees them: TLS, client certificates and limits.
 //!
-//! A port takes TLS and plain connections alike until it is closed, so no address changes when
-//! security is turned on. `guarded` has the limits, `users` the names in certificates. Logins and
-//! permissions are `service/access`.
+//! A port accepts both TLS and plaintext until security is `closed`, so no address changes when
+//! security is turned on. `guarded` enforces the limits, and `users` maps certificates to user
+//! names. Logins and permissions are in [`crate::access`].
 
 mod guarded;
 mod users;
@@ -23,23 +23,24 @@ use node_runtime::config::{NodeConfig, Security, SecurityConfig};
 use node_runtime::env::{Certified, ConnectionInfo, Listener, Network, Socket};
 use node_runtime::limits;
 
-/// Is told from where a connection came that was turned away, and why.
+/// A callback that gets each rejected connection and the reason.
 pub type Refused = Arc<dyn Fn(&ConnectionInfo, &str) + Send + Sync>;
 
-/// One for all ports of a node. As a network, it connects to the other nodes.
+/// Accepts connections on all ports of a node, and opens connections to other nodes for
+/// [`PeerNetwork`].
 pub struct Acceptor {
     network: Arc<dyn Network>,
     config: SecurityConfig,
     pub(crate) keyring: Option<NodeKeyring>,
     user_rule: Regex,
     seats: Seats,
-    /// By the address of another node: why the last handshake with it failed.
+    /// The error of the last TLS handshake with each peer address, if it failed.
     troubles: Mutex<BTreeMap<String, String>>,
     probed_at: Mutex<Option<Instant>>,
 }
 
 impl Acceptor {
-    /// Fails where other nodes would not take this one's certificate.
+    /// Fails if other nodes would not accept this node's certificate.
     pub fn open(config: &NodeConfig, network: Arc<dyn Network>) -> Result<Arc<Self>, String> {
         let security = &config.security;
         security.check().map_err(|error| error.to_string())?;
@@ -59,13 +60,14 @@ impl Acceptor {
         Ok(Arc::new(acceptor))
     }
 
-    /// Why there is no TLS to the node at an address.
+    /// Returns why the last TLS handshake with the node at `address` failed, if it did.
     pub(crate) fn trouble_with(&self, address: &str) -> Option<String> {
         self.troubles().get(address).cloned()
     }
 
-    /// Updates [`Self::trouble_with`] by a new handshake with each of these nodes. An open
-    /// connection outlives a change of certificates, so it says nothing about the next one.
+    /// Refreshes [`Self::trouble_with`] by a new handshake with each of these nodes. An open
+    /// connection outlives a change of certificates, so it does not prove that a new one would
+    /// work.
     pub async fn probe(self: &Arc<Self>, addresses: Vec<String>) {
         if self.keyring.is_some() && self.begin_probe() {
             let all = join_all(addresses.into_iter().map(|it| self.clone().connect_to(it).boxed()));
@@ -73,7 +75,7 @@ impl Acceptor {
         }
     }
 
-    /// Limits probes to one a second, as each change of users or rules asks for one too.
+    /// Limits probes to one a second, because each change of users or rules triggers one too.
     fn begin_probe(&self) -> bool {
         let mut probed_at = self.probed_at.lock().unwrap_or_else(PoisonError::into_inner);
         let is_due = probed_at.is_none_or(|it| it.elapsed() >= limits::ACCESS_CALL_WITHIN);
@@ -83,7 +85,7 @@ impl Acceptor {
         is_due
     }
 
-    /// The connections of a port that may go on.
+    /// Wraps a listener so that it yields only connections that pass the limits and the handshake.
     pub fn guard(
         self: &Arc<Self>,
         listener: Listener,
@@ -157,7 +159,7 @@ impl Acceptor {
             tracing::warn!(address, why, "there is no TLS to another node");
         }
         match self.config.step {
-            // That node may be a step behind.
+            // During a rollout of TLS, the peer may not have it yet.
             Security::Offer => self.network.connect(address).await,
             _ => Err(io::Error::other(why)),
         }
@@ -173,7 +175,7 @@ pub struct PeerNetwork(pub Arc<Acceptor>);
 
 impl Network for PeerNetwork {
     fn listen(&self, _: String) -> BoxFuture<'static, io::Result<Listener>> {
-        // A port needs `guard`, and what that needs.
+        // Only outgoing connections are supported: a listener must go through `Acceptor::guard`.
         ready(Err(io::ErrorKind::Unsupported.into())).boxed()
     }
 

@@ -1,10 +1,11 @@
-//! Which user a certificate names.
+//! Maps a client certificate to a user name.
 
 use quipu_secure::Certificate;
 use regex::Regex;
 
-/// The group of `rule` in the one part of the subject that it matches. If it matches no part: in
-/// the first alternative name that it matches, or else in `DN:` and the whole subject.
+/// Returns the first capture group of `rule`, from the one part of the subject that it matches;
+/// several matches name no user. If no part matches, tries the alternative names in order, and then
+/// `DN:` followed by the whole subject.
 pub(super) fn named_by(certificate: &Certificate, rule: &Regex) -> Option<String> {
     let group = |name: &String| Some(rule.captures(name)?.get(1)?.as_str().to_owned());
     let mut in_subject = certificate.subject.iter().filter_map(group);

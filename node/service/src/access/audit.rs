@@ -1,7 +1,7 @@
-//! The record of logins, refusals and administrative acts: CloudEvents in the topic `_audit`.
+//! The audit log: logins, denials and administrative actions, as CloudEvents in the topic `_audit`.
 //!
-//! Each goes to the node's own log at once, and waits in memory until the topic's leader has it.
-//! The topic takes each id once, so sending one again does no harm.
+//! Each event is written to the node's own log at once, and queued in memory until the topic's
+//! leader has stored it. The topic deduplicates by event id, so resending is harmless.
 
 use std::collections::VecDeque;
 use std::fmt::Display;
@@ -23,7 +23,7 @@ use node_runtime::config::Security;
 use node_runtime::env::{ConnectionInfo, random_uuid};
 use node_runtime::limits;
 
-/// The events that are not stored yet.
+/// The queue of audit events that are not stored yet.
 #[derive(Default)]
 pub(super) struct Audit {
     queue: Mutex<Queue>,
@@ -32,11 +32,12 @@ pub(super) struct Audit {
 
 #[derive(Default)]
 struct Queue {
-    /// Whoever waits for one to be stored hears when its sender is dropped.
+    /// Each event's sender is dropped once the event is stored, which wakes a waiting caller.
     events: VecDeque<(Record, oneshot::Sender<()>)>,
-    /// When the present second began, and its logins and refusals: of users, and of strangers.
+    /// The rate limit's window: when the current second began, and its count of logins and denials
+    /// for authenticated and for anonymous callers.
     second: Option<(Instant, [u32; 2])>,
-    /// Events for which there was no room.
+    /// The number of events dropped by the rate limit or because the queue was full.
     dropped: u64,
 }
 
@@ -45,7 +46,7 @@ pub(super) fn topic_name() -> TopicName {
 }
 
 impl RequestContext {
-    /// Does an administrative act if the caller may, and records how it ended.
+    /// Authorizes an administrative action, runs it, and records its outcome in the audit log.
     pub async fn act<T>(
         &self,
         (operation, resource): (Operation, Resource<'_>),
@@ -66,12 +67,12 @@ impl RequestContext {
         ended
     }
 
-    /// Records a connection that was not let in.
+    /// Records a rejected connection in the audit log.
     pub fn turned_away(&self, line: &ConnectionInfo, why: &str) {
         self.for_line(line, b"", false).note("refusal", why, "denied");
     }
 
-    /// Records a login or a refusal, unless they come in a flood.
+    /// Records a login or a denial, subject to the rate limit.
     pub(super) fn note(&self, kind: &str, what: &str, outcome: &str) {
         let has_room =
             locked(&self.warden.audit.queue).count_note(self.caller.who == super::Who::Anonymous);
@@ -80,7 +81,7 @@ impl RequestContext {
         }
     }
 
-    /// Records how many events were left out, if any were.
+    /// Records how many events were dropped, if any were.
     pub(super) fn note_dropped(&self) {
         let mut queue = locked(&self.warden.audit.queue);
         if queue.dropped > 0 && queue.events.len() < limits::AUDIT_WAITING_MAX {
@@ -90,7 +91,7 @@ impl RequestContext {
         }
     }
 
-    /// Whether this would change the audit, which nobody may.
+    /// Returns whether the operation would modify the audit topic, which no caller may do.
     pub(super) fn is_sealed(&self, operation: Operation, resource: Resource<'_>) -> bool {
         let looks = [Operation::Read, Operation::Describe, Operation::DescribeConfigs];
         resource == Resource::AUDIT && !looks.contains(&operation) && {
@@ -129,7 +130,8 @@ impl RequestContext {
     }
 }
 
-/// An act under way. It is recorded even if its caller hangs up.
+/// An action in progress. Dropping it records the outcome as unknown, so the action is audited even
+/// if its caller disconnects.
 struct Begun<'a> {
     ctx: &'a RequestContext,
     what: Option<String>,
@@ -148,7 +150,7 @@ impl Drop for Begun<'_> {
 }
 
 impl Audit {
-    /// The oldest events as a batch, and how many they are.
+    /// Returns the oldest events as one batch, and their number.
     pub(super) fn oldest(&self) -> Option<(Bytes, usize)> {
         let mut batch = BatchBuilder::new(Compression::Lz4, 3 << 20);
         let count =
@@ -166,7 +168,8 @@ impl Audit {
 }
 
 impl Queue {
-    /// Answers whether there is room for one more. Half of the queue is kept for acts.
+    /// Counts a login or denial, and returns whether it may be queued. Half of the queue is
+    /// reserved for administrative actions.
     fn count_note(&mut self, is_stranger: bool) -> bool {
         self.second.take_if(|(begun, _)| begun.elapsed() >= Duration::from_secs(1));
         let (_, counts) = self.second.get_or_insert((Instant::now(), [0; 2]));

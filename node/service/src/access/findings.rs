@@ -1,5 +1,5 @@
-//! What health says of security: what anyone on the network could do, and what is wrong with
-//! certificates, rules and addresses.
+//! The security findings of the health check: what an unauthenticated client could do, and problems
+//! with certificates, rules and advertised addresses.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use node_runtime::limits;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// Rules named in one finding; the rest are counted.
+/// The most rules that one finding names; the rest are only counted.
 const RULES_NAMED_MAX: usize = 5;
 
 const REFUSED_FILES: &str =
@@ -25,8 +25,8 @@ const REFUSED_FILES: &str =
 const NO_TLS: &str = "give that node a certificate that every node's tls-authority trusts, before \
     open connections end; restart it only if it runs without TLS";
 
-/// Those of all nodes that answer, each with the nodes that say it. Asking also makes each bring
-/// its tables up to date.
+/// Collects the findings of all reachable nodes, each with the ids of the nodes that report it. As
+/// a side effect, each of these nodes refreshes its access tables.
 pub async fn of_all(ctx: &RequestContext, member: &Member) -> Vec<(pb::Concern, Vec<u64>)> {
     let request = pb::InspectAccessRequest { cluster_id: upkeep::cluster_id(member) };
     let links = upkeep::others(member);
@@ -43,7 +43,7 @@ pub async fn of_all(ctx: &RequestContext, member: &Member) -> Vec<(pb::Concern, 
     all.into_values().collect()
 }
 
-/// Those of this node, after it has brought its tables up to date.
+/// Refreshes this node's access tables, and returns its findings.
 pub async fn of_node(ctx: &RequestContext, member: &Member) -> pb::InspectAccessResponse {
     futures::join!(upkeep::confirm(ctx, member), ctx.acceptor.probe(live_addresses(member)));
     let mut concerns = Vec::new();
@@ -97,7 +97,7 @@ pub async fn of_node(ctx: &RequestContext, member: &Member) -> pb::InspectAccess
     pb::InspectAccessResponse { node_id: member.label().0, concerns }
 }
 
-/// Of the other nodes that answer.
+/// Returns the addresses of the other live nodes.
 fn live_addresses(member: &Member) -> Vec<String> {
     let metadata = member.metadata();
     let others =
@@ -105,7 +105,7 @@ fn live_addresses(member: &Member) -> Vec<String> {
     others.map(|(_, node)| String::from(AsRef::<str>::as_ref(&node.address))).collect()
 }
 
-/// `None`: it is valid for long enough.
+/// Describes a certificate's expiry. Returns `None` if it is too far off for a warning.
 fn ending(ends_ms: u64, now_ms: u64) -> Option<String> {
     match ends_ms.saturating_sub(now_ms).div_ceil(DAY_MS) {
         0 => Some("has ended".to_owned()),
@@ -116,7 +116,8 @@ fn ending(ends_ms: u64, now_ms: u64) -> Option<String> {
     }
 }
 
-/// Prohibitions come first: one that never applies leaves something open.
+/// Describes the rules that can never apply. Deny rules come first, because an ineffective one
+/// leaves access open.
 fn ineffective_rules(access: &Access) -> Option<String> {
     let found = access.rules().filter_map(|rule| Some((rule, access.why_ineffective(rule)?)));
     let mut found = Vec::from_iter(found);

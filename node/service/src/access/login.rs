@@ -1,7 +1,7 @@
-//! Finding out who is calling. A login gives a door of that caller's own.
+//! Authentication. A successful login returns a [`RequestContext`] for that caller.
 //!
-//! A user that does not exist gets a made-up password, which is checked as a real one is. So
-//! neither the answer nor its time says who exists.
+//! An unknown user gets a made-up password verifier, which is checked like a real one. So neither
+//! the response nor its timing reveals which users exist.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::error::ApiError;
 use node_runtime::env::{Certified, ConnectionInfo, DiskReader, beside_tasks, random_uuid};
 use node_runtime::limits;
 
-/// A login by SCRAM between its two steps.
+/// The state of a SCRAM exchange between its two steps.
 pub struct Scram {
     exchange: Exchange,
     mechanism: Mechanism,
@@ -25,7 +25,7 @@ pub struct Scram {
 }
 
 impl RequestContext {
-    /// The door of a new connection, which has not logged in.
+    /// Returns the anonymous context of a new connection.
     pub fn for_line(
         &self,
         line: &ConnectionInfo,
@@ -42,7 +42,8 @@ impl RequestContext {
         })
     }
 
-    /// By what the connection itself has proved, which may be nothing.
+    /// Logs in by the connection's client certificate. Without one the caller stays anonymous, if
+    /// the cluster allows that.
     pub async fn log_in_by_certificate(&self) -> Result<Arc<RequestContext>, ApiError> {
         match self.caller.line.certified.clone() {
             None => {
@@ -52,7 +53,7 @@ impl RequestContext {
             Some(Certified::Node(subject)) => Ok(self.enter(Who::Node(subject), "certificate")),
             Some(Certified::User { name, ends_ms }) => {
                 let proved = async |access: &Access| {
-                    // A user may have the name with its escapes, as in Kafka.
+                    // The user's name may include the certificate's escape sequences, as in Kafka.
                     let user = match access.users.contains_key(&name) {
                         true => name.clone(),
                         false => Certificate::unescape(&name),
@@ -64,7 +65,7 @@ impl RequestContext {
         }
     }
 
-    /// By a password or a token. `None`: what the client sent can't be read.
+    /// Logs in by password or token. `sent` is `None` if the credentials could not be parsed.
     pub async fn log_in(&self, sent: Option<Credentials>) -> Result<Arc<RequestContext>, ApiError> {
         self.check_encrypted().inspect_err(|_| self.note("login", "without TLS", "failed"))?;
         match sent {
@@ -77,7 +78,8 @@ impl RequestContext {
                         .has_hash(&kept.hash.0)
                         .then(|| (kept.user.clone(), Proof::Token(token.id)))
                 };
-                // One program with an old token must not slow the others on its host.
+                // Throttled by token id, so a program with an old token does not slow others on its
+                // host.
                 self.attempt(&format!(":{}", token.map_or(0, |it| it.id)), "token", proved).await
             }
             Some(Credentials::Password(user, password)) => {
@@ -93,7 +95,7 @@ impl RequestContext {
         }
     }
 
-    /// Answers the first message of SCRAM.
+    /// Handles SCRAM's client-first message, and returns the server's challenge.
     pub fn begin_scram(
         &self,
         mechanism: Mechanism,
@@ -106,7 +108,8 @@ impl RequestContext {
         Ok((Scram { exchange, mechanism, verifier }, challenge))
     }
 
-    /// Answers its second message.
+    /// Handles SCRAM's client-final message, and returns the caller's context and the server-final
+    /// message.
     pub async fn finish_scram(
         &self,
         scram: Scram,
@@ -120,12 +123,12 @@ impl RequestContext {
         Ok((ctx, answer.unwrap_or_default()))
     }
 
-    /// The user that has logged in.
+    /// The authenticated user, if any.
     pub fn user(&self) -> Option<&str> {
         self.caller.user()
     }
 
-    /// Refuses a login that has proved another user than it must be.
+    /// Rejects a login whose user is not `expected`. `None` accepts any user.
     pub fn check_user(&self, expected: Option<&str>) -> Result<(), ApiError> {
         if expected.is_none() || expected == self.user() {
             return Ok(());
@@ -142,7 +145,7 @@ impl RequestContext {
         Some(ends_ms.saturating_sub(self.node_ctx.clock.now_ms()))
     }
 
-    /// Refuses a connection on which others could read a secret.
+    /// Rejects an unencrypted connection, on which others could read a secret.
     pub fn check_encrypted(&self) -> Result<(), ApiError> {
         match self.caller.line.is_encrypted {
             true => Ok(()),
@@ -167,7 +170,7 @@ impl RequestContext {
         if let Some((user, proof)) = proved {
             return Ok(self.enter(Who::User(user, proof), how));
         }
-        // Any other name may be a password that was typed in the wrong place.
+        // An unknown name is not logged: it may be a password typed into the wrong field.
         let is_name = how == "certificate" || access.users.contains_key(claimed);
         let user = if is_name { claimed } else { "an unknown user" };
         self.note("login", &format!("{how} of {user}"), "failed");
@@ -181,7 +184,7 @@ impl RequestContext {
         Err(failed())
     }
 
-    /// Records that a caller has no login, and says why its certificate is none.
+    /// Audits a missing login. If the caller's certificate maps to no user, adds that to the error.
     fn without_login(&self, api_error: ApiError) -> ApiError {
         let Some(subject) = &self.caller.line.unnamed else {
             self.note("refusal", "no login", "denied");
@@ -210,7 +213,8 @@ pub fn hash_of(mechanism: Mechanism) -> Hash {
     }
 }
 
-/// Always checks both mechanisms, whichever the user has.
+/// Checks a password. Always hashes for both mechanisms, so the timing does not reveal which of
+/// them the user has.
 fn proof_of(access: &Access, user: &str, password: &Secret) -> Option<Proof> {
     let [first, second] = Mechanism::ALL.map(|mechanism| {
         let verifier = verifier_of(access, user, mechanism);

@@ -1,9 +1,11 @@
-//! Slows logins after failed ones: those of that user from that address, and after many failures
-//! all from that address. Nobody elsewhere is slowed, so no stranger can lock a user out.
+//! Delays logins after failures: first those of the same user from the same address, and after many
+//! failures all from that address. Other addresses are not delayed, so an attacker can't lock a
+//! user out.
 //!
-//! A login waits for its turn BEFORE it is checked. Else a guesser would hang up when the answer is
-//! late, or guess on many connections at once. So the right password is refused too while the queue
-//! is full. An old password can't be spared either: its SCRAM proof looks like any other guess.
+//! A login waits for its turn BEFORE it is checked. Otherwise an attacker could disconnect when the
+//! response is late, or guess on many connections at once. As a result, even the right password is
+//! rejected while the queue is full. An outdated password can't be exempted either: its SCRAM proof
+//! looks like any other guess.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -22,7 +24,7 @@ const OWN_FULL: &str = "too many logins of this user or token have failed from t
 const SHARED_FULL: &str = "too many logins have failed from this address, so this one was not \
     checked; stop the clients there whose logins fail, and try again";
 
-/// An address, and a user or all users.
+/// A client address, and the hash of a user name; `None` stands for all users at that address.
 type Key = (Option<IpAddr>, Option<KeyHash>);
 
 #[derive(Default)]
@@ -31,7 +33,7 @@ pub(super) struct LoginThrottle(Mutex<BTreeMap<Key, Failures>>);
 struct Failures {
     count: u32,
     last: Instant,
-    /// Of the last attempt, which may still wait for it.
+    /// The time slot of the latest attempt, which may still be in the future.
     turn: Instant,
 }
 

@@ -1,12 +1,14 @@
-//! Who is calling, and whether it may: decided here for every protocol, anew for each request.
+//! Authentication and authorization, shared by all protocols and evaluated anew for each request.
 //!
-//! - `login`: finding out who it is; `login_throttle`: slowing failed logins;
-//! - `quotas`: how much it may; `audit`: the record of it all;
-//! - `tables`: changing users, tokens, rules and quotas; `findings`: what health says of security;
-//! - `upkeep`: the tasks behind all that.
+//! - `login` authenticates, and `login_throttle` delays logins after failures.
+//! - `quotas` throttles callers, and `audit` writes the audit log.
+//! - `tables` reads and changes the access tables: users, tokens, rules (ACLs) and quotas.
+//! - `findings` reports security problems to the health check.
+//! - `upkeep` runs the background tasks.
 //!
-//! Invariant: a user is served only by tables that were the cluster's newest less than
-//! [`limits::ACCESS_TRUSTED_FOR`] ago. So a revocation holds even on a node that is cut off.
+//! Invariant: a user's request is authorized only by tables that were confirmed as current less
+//! than [`limits::ACCESS_TRUSTED_FOR`] ago. So a revocation takes effect even on a partitioned
+//! node.
 
 mod audit;
 pub mod findings;
@@ -34,26 +36,27 @@ use node_runtime::config::Security;
 use node_runtime::env::ConnectionInfo;
 use node_runtime::limits;
 
-/// What a node keeps for this.
+/// A node's in-memory state for access control.
 #[derive(Default)]
 pub(super) struct Warden {
-    /// When the last question began whose answer said that the tables here are the newest.
+    /// When the last read began that confirmed this node's access tables as current.
     confirmed_at: Mutex<Option<Instant>>,
     login_throttle: login_throttle::LoginThrottle,
     buckets: quotas::Buckets,
     audit: audit::Audit,
 }
 
-/// Who makes a call.
+/// The identity and connection of the sender of a request.
 #[derive(Debug, Clone, Default)]
 pub struct Caller {
     who: Who,
     line: ConnectionInfo,
-    /// Its address, as rules have it.
+    /// The caller's IP address, in the form that rules use.
     host: String,
-    /// What its program calls itself.
+    /// The client id that the caller sent.
     client: String,
-    /// Its connection waits for quotas before each request, so that its calls don't.
+    /// Whether the connection waits out quota debt before it reads each request, as Kafka's do. Its
+    /// calls then don't wait again.
     waits_ahead: bool,
 }
 
@@ -61,12 +64,12 @@ pub struct Caller {
 enum Who {
     #[default]
     Anonymous,
-    /// It has a node's certificate with this subject, and may do everything.
+    /// The caller has a node certificate with this subject, and has every permission.
     Node(String),
     User(String, Proof),
 }
 
-/// What must stay in the tables for a login to hold.
+/// The credential of a login. The login is valid only while the tables still accept it.
 #[derive(Debug, Clone, PartialEq)]
 enum Proof {
     Password(Hidden),
@@ -83,7 +86,7 @@ pub fn group(name: &GroupName) -> Resource<'_> {
 }
 
 impl RequestContext {
-    /// Refuses what the caller may not do, and records that.
+    /// Checks a permission, and records a denial in the audit log.
     pub fn allow(&self, operation: Operation, resource: Resource<'_>) -> Result<(), ApiError> {
         if self.may(operation, resource)? {
             return Ok(());
@@ -97,7 +100,7 @@ impl RequestContext {
         Err(ApiError { detail: Detail::Denied(resource.0), ..api_error })
     }
 
-    /// Refuses a caller that may not read these topics as a member of this group.
+    /// Checks that the caller may read these topics as a member of this group.
     pub fn allow_reading<'a>(
         &self,
         name: &GroupName,
@@ -107,7 +110,7 @@ impl RequestContext {
         topics.into_iter().try_for_each(|name| self.allow(Operation::Read, topic(name)))
     }
 
-    /// Says of each resource whether it is listed for the caller.
+    /// Returns a predicate for filtering listings: whether the caller may describe a resource.
     pub fn sight(&self) -> Result<impl Fn(Resource<'_>) -> bool + Sync, ApiError> {
         let tables = self.tables()?;
         Ok(move |resource: Resource<'_>| {
@@ -117,13 +120,13 @@ impl RequestContext {
         })
     }
 
-    /// Refuses a caller that needs a login and has none, or none any more.
+    /// Rejects a caller that needs a login and has none, or whose login was revoked or has expired.
     pub fn check_login(&self) -> Result<(), ApiError> {
         self.tables().map(drop)
     }
 
-    /// Refuses a caller that may not speak as a node. One that writes the audit needs a
-    /// certificate a step earlier.
+    /// Requires a node certificate for a call between nodes, from the security step `require` on. A
+    /// call that writes to the audit log needs one at earlier steps too.
     pub fn check_node(&self, line: &ConnectionInfo, writes_audit: bool) -> Result<(), ApiError> {
         let is_needed = self.step() >= Security::Require
             || writes_audit && !self.node_ctx.config.security.is_simulated;
@@ -144,7 +147,7 @@ impl RequestContext {
         Ok(self.tables()?.is_none_or(by_rules) && !self.is_sealed(operation, resource))
     }
 
-    /// The tables that decide about the caller. `None`: it may do everything.
+    /// Returns the metadata whose rules apply to the caller, or `None` if it has every permission.
     fn tables(&self) -> Result<Option<Arc<MetadataState>>, ApiError> {
         let refused = |message| Err(ApiError::new(ErrorCode::Unauthenticated, message));
         match &self.caller.who {

@@ -1,8 +1,8 @@
-//! Quotas: a caller that uses more than its share is held back.
+//! Quotas: throttles a caller that exceeds its rate.
 //!
-//! Use is counted as time: a byte of a quota of 1 MB/s costs a microsecond. A bucket says until
-//! when its holder has used the quota up. Each node tells the others what was used with it, and
-//! they count that too, so the quota holds for the cluster however the load is spread.
+//! Usage is measured as time: at 1 MB/s, a byte costs a microsecond. A bucket stores until when its
+//! holder has used up the quota. Nodes send each other their usage and count it too, so a quota
+//! applies to the whole cluster, however the load is spread.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -16,10 +16,10 @@ use crate::RequestContext;
 use crate::error::ApiError;
 use node_runtime::limits;
 
-/// Nobody is in debt for longer, whatever another node says.
+/// Caps a holder's debt, whatever usage another node reports.
 const DEBT_MAX: Duration = Duration::from_secs(3_600);
 
-/// What a quota limits, in the order of its numbers.
+/// The quantity that a quota limits. The discriminant is the index into a quota's rates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Meter {
     BytesIn,
@@ -27,18 +27,18 @@ pub enum Meter {
     Requests,
 }
 
-/// With its rate, so that a new quota begins without the debts of the old one.
+/// Identifies a bucket. The rate is part of it, so a changed quota starts without the old debt.
 pub(super) type Key = (Holder, Meter, u64);
 
 #[derive(Default)]
 pub(super) struct Buckets(Mutex<BTreeMap<Key, Bucket>>);
 
 struct Bucket {
-    /// The holder is in debt for what this is more than [`limits::QUOTA_BURST`] ahead.
+    /// The holder is in debt by as much as this lies more than [`limits::QUOTA_BURST`] ahead.
     used_until: Instant,
-    /// What the other nodes were not yet told.
+    /// Usage that has not been sent to the other nodes yet.
     unshared: u64,
-    /// Each call that is held back has a copy.
+    /// Each delayed call holds a clone, so the strong count is the number of waiting calls.
     held: Arc<()>,
 }
 
@@ -47,7 +47,8 @@ impl Meter {
 }
 
 impl RequestContext {
-    /// Waits for the caller's turn, and counts `amount`.
+    /// Charges `amount`, and waits out the caller's earlier debt. Returns OVERLOADED if the wait is
+    /// too long or too many calls are waiting.
     pub async fn pace(&self, meter: Meter, amount: usize) -> Result<(), ApiError> {
         let Some(key) = self.quota(meter) else { return Ok(()) };
         let (wait, held) = self.warden.buckets.with(&key, |it| (it.debt(), it.held.clone()));
@@ -67,14 +68,14 @@ impl RequestContext {
         Ok(())
     }
 
-    /// Waits for the turn of a stream's next message, however long that takes.
+    /// Waits until the quota allows a stream's next message, however long that takes.
     pub async fn pace_stream(&self) {
         while self.pace(Meter::BytesOut, 0).await.is_err() {
             sleep(limits::QUOTA_BURST).await;
         }
     }
 
-    /// Counts `amount`, for which the next call waits.
+    /// Charges `amount` without waiting; the caller's next call waits for it.
     pub fn charge(&self, meter: Meter, amount: usize) {
         let Some(key) = self.quota(meter) else { return };
         self.warden.buckets.with(&key, |bucket| {
@@ -83,28 +84,28 @@ impl RequestContext {
         });
     }
 
-    /// Counts what a read has found. A listener that waits ahead also reads ahead, and counts
-    /// only what it sends.
+    /// Charges the bytes of a read. Skipped for a listener that waits ahead: it also reads ahead,
+    /// so it charges only what it sends.
     pub(crate) fn charge_read(&self, bytes: usize) {
         if !self.caller.waits_ahead {
             self.charge(Meter::BytesOut, bytes);
         }
     }
 
-    /// Of `bytes`, those that one answer to the caller should have.
+    /// Caps the size of one response to the caller's quota window.
     pub fn portion(&self, bytes: usize) -> usize {
         let window = self.window(Meter::BytesOut).and_then(|it| usize::try_from(it).ok());
         window.map_or(bytes, |window| bytes.min(window))
     }
 
-    /// How long the caller has to wait now.
+    /// How long the caller has to wait until it is within its quota again.
     pub fn debt(&self, meter: Meter) -> Duration {
         self.quota(meter)
             .map_or(Duration::ZERO, |key| self.warden.buckets.with(&key, |it| it.debt()))
     }
 
-    /// How many bytes the caller should have under way: those of a tenth of a second, and fewer
-    /// where many share the quota. `None`: it has no quota.
+    /// How many bytes the caller should have in flight: a tenth of a second's quota, and less as
+    /// the debt grows because many share the quota. `None` if it has no quota.
     pub fn window(&self, meter: Meter) -> Option<u64> {
         let (_, _, rate) = self.quota(meter)?;
         let crowd = u64::try_from(self.debt(meter).as_millis() / 25).unwrap_or(0);
@@ -123,7 +124,7 @@ impl RequestContext {
 }
 
 impl Buckets {
-    /// What was used here since the last call. Forgets the buckets that are full again.
+    /// Takes the local usage since the last call, and drops the buckets that have refilled.
     pub(super) fn unshared(&self) -> Vec<(Key, u64)> {
         let (mut used, now) = (Vec::new(), Instant::now());
         locked(&self.0).retain(|key, bucket| {

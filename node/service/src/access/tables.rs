@@ -1,4 +1,4 @@
-//! Reading and changing users, tokens, rules and quotas.
+//! Reads and changes the access tables: users, tokens, rules and quotas.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,18 +19,18 @@ use crate::{ApiResult, RequestContext, route};
 use node_runtime::env::{DiskReader, beside_tasks, random_u64};
 use node_runtime::limits;
 
-/// The newest metadata, for a caller that may see the tables in them.
+/// Checks that the caller may see the access tables, and returns up-to-date metadata.
 pub async fn newest(ctx: &RequestContext) -> Result<Arc<MetadataState>, ApiError> {
     ctx.allow(Operation::Describe, Resource::CLUSTER)?;
     fresh(ctx).await
 }
 
-/// Refuses a caller that may not change the tables.
+/// Checks that the caller may change the access tables.
 pub fn check_admin(ctx: &RequestContext) -> Result<(), ApiError> {
     ctx.allow(Operation::Alter, Resource::CLUSTER)
 }
 
-/// Makes all changes or none. When it answers, they hold on every node that can be reached.
+/// Applies the changes atomically. On return, they are in effect on every reachable node.
 pub async fn change(
     ctx: &RequestContext,
     asked: ApiResult<Vec<AccessChange>>,
@@ -43,7 +43,7 @@ pub async fn change(
     let what = Vec::from_iter(command.changes.iter().map(ToString::to_string)).join("; ");
     let changed = async {
         let (command, now) = (MetadataCommand::ChangeAccess(command), Instant::now());
-        // A late second copy could bring back what somebody else has just revoked.
+        // Not retried: a late duplicate could restore access that someone else has just revoked.
         match propose(&member, command, Repeat::Harmful, now + limits::CALL_WITHIN).await? {
             MetadataOutcome::AccessChanged => drop(findings::of_all(ctx, &member).await),
             other => return Err(ApiError::of_outcome(other, "")),
@@ -53,7 +53,7 @@ pub async fn change(
     ctx.act((Operation::Alter, Resource::CLUSTER), what, changed.boxed()).await
 }
 
-/// The changes that give a user a password.
+/// Hashes a password, and returns the changes that set it for both SCRAM mechanisms.
 pub async fn password(
     ctx: &RequestContext,
     user: &str,
@@ -74,7 +74,7 @@ pub async fn password(
     Ok(beside_tasks(DiskReader::Password, || Mechanism::ALL.map(set)).await)
 }
 
-/// Makes a token, and answers its id, what is kept of it, and its text. Forgets some that ended.
+/// Creates a token, and returns its id, stored record and secret. Also removes some expired tokens.
 pub async fn create_token(
     ctx: &RequestContext,
     user: String,
@@ -96,7 +96,7 @@ pub async fn create_token(
     change(ctx, Ok(changes)).await.map(|()| (id, record, text))
 }
 
-/// Whether what `question` would allow is allowed, and why.
+/// Returns whether the access described by `question` is allowed, and the reason.
 pub async fn explain(ctx: &RequestContext, question: Rule) -> Result<(bool, String), ApiError> {
     let Rule { user, resources, operation, host, .. } = question;
     let is_own = ctx.caller.user() == Some(&user);
@@ -110,8 +110,8 @@ pub async fn explain(ctx: &RequestContext, question: Rule) -> Result<(bool, Stri
     })
 }
 
-/// Kafka's rules name a certificate's whole subject. Unless a user has that name too, such a rule
-/// would never apply, and a prohibition would be lost.
+/// Rejects a rule for a certificate's whole subject, as Kafka's ACLs have it, unless a user has
+/// that name. Such a rule would never apply, so a deny rule would silently have no effect.
 async fn check_subjects(ctx: &RequestContext, changes: &[AccessChange]) -> Result<(), ApiError> {
     let is_subject = |user: &str| {
         user.split_once('=').is_some_and(|(_, value)| value.starts_with(|it| it != '='))
@@ -139,7 +139,7 @@ async fn check_subjects(ctx: &RequestContext, changes: &[AccessChange]) -> Resul
     }
 }
 
-/// The newest metadata, for a caller whose permission is checked.
+/// Returns up-to-date metadata. The caller's permission must have been checked already.
 pub async fn fresh(ctx: &RequestContext) -> Result<Arc<MetadataState>, ApiError> {
     route::fresh_metadata(&*ctx.member()?, Instant::now() + limits::CALL_WITHIN).await
 }

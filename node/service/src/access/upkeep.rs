@@ -1,5 +1,5 @@
-//! The tasks behind access: confirming the tables, sharing the use of quotas, storing the audit.
-//! And what other nodes ask for the same.
+//! The background tasks of access control: confirming that the tables are current, exchanging quota
+//! usage, and storing audit events. Also handles the requests that other nodes send for these.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use node_replica::member::Member;
 use node_runtime::config::Security;
 use node_runtime::limits;
 
-/// Runs until it is dropped.
+/// Runs the background tasks until the future is dropped.
 pub async fn run(ctx: Arc<RequestContext>) {
     let member = ctx.bootstrap.watch().wait_for(Option::is_some).await.map(|it| it.clone());
     let Ok(Some(member)) = member else { return };
@@ -40,7 +40,7 @@ pub async fn run(ctx: Arc<RequestContext>) {
     futures::join!(confirming, share_usage(&ctx, &member), Box::pin(store_audit(&ctx, &member)));
 }
 
-/// Gives the audit a moment to be stored, before the node stops.
+/// Waits briefly for queued audit events to be stored, before the node stops.
 pub async fn finish(ctx: &RequestContext) {
     let stored = async {
         while !ctx.warden.audit.is_empty() {
@@ -50,7 +50,7 @@ pub async fn finish(ctx: &RequestContext) {
     drop(timeout(limits::AUDIT_STORED_WITHIN, stored).await);
 }
 
-/// Brings the tables up to date, if a majority answers.
+/// Refreshes the access tables and marks them as confirmed, if a majority is reachable.
 pub(crate) async fn confirm(ctx: &RequestContext, member: &Member) {
     let asked = Instant::now();
     if route::fresh_metadata(member, asked + limits::ACCESS_CALL_WITHIN / 2).await.is_ok() {
@@ -59,7 +59,7 @@ pub(crate) async fn confirm(ctx: &RequestContext, member: &Member) {
     }
 }
 
-/// Counts what another node says was used there.
+/// Adds the quota usage that another node reported.
 pub fn used_elsewhere(ctx: &RequestContext, usages: &[pb::Usage]) {
     for usage in usages {
         let meter = Meter::ALL.into_iter().find(|meter| *meter as u32 == usage.meter);
@@ -69,7 +69,7 @@ pub fn used_elsewhere(ctx: &RequestContext, usages: &[pb::Usage]) {
     }
 }
 
-/// Appends a node's events where this node leads the audit's topic.
+/// Appends a batch of audit events. This node must lead the audit topic's partition.
 pub async fn append_audit(member: Arc<Member>, batch: Bytes) -> Result<(), ApiError> {
     let append = Append {
         partition: PartitionName { topic: audit::topic_name(), number: 0 },
@@ -81,7 +81,7 @@ pub async fn append_audit(member: Arc<Member>, batch: Bytes) -> Result<(), ApiEr
     append::take_in(member, append, Instant::now()).await?.answer().await.map(drop)
 }
 
-/// The links to the other nodes that answer.
+/// Returns the links to the other live nodes.
 pub(super) fn others(member: &Member) -> Vec<Arc<PeerLink>> {
     let metadata = member.metadata();
     let others = metadata.members().map(|(node, _)| node).filter(|node| *node != member.me());
@@ -106,7 +106,7 @@ async fn share_usage(ctx: &RequestContext, member: &Member) {
         let request =
             pb::ShareUsageRequest { cluster_id: cluster_id(member), usages: usages.collect() };
         if !request.usages.is_empty() {
-            // A node that does not hear of it lets the holder have a little more.
+            // Errors are ignored: a node that misses an update only allows a little extra usage.
             join_all(others(member).iter().map(|link| link.share_usage(request.clone()))).await;
         }
     }
@@ -125,7 +125,8 @@ async fn store_audit(ctx: &RequestContext, member: &Arc<Member>) {
     }
 }
 
-/// `None`: it is to be sent again. The node that leads the topic decides its retention.
+/// Sends a batch to the audit topic's leader, creating the topic if needed. Returns `None` if the
+/// batch must be sent again. The leader's configuration determines the topic's retention.
 async fn send_audit(ctx: &RequestContext, member: &Arc<Member>, batch: Bytes) -> Option<()> {
     let (name, metadata) = (audit::topic_name(), member.metadata());
     let deadline = Instant::now() + limits::CALL_WITHIN;

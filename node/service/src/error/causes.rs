@@ -1,4 +1,4 @@
-//! Failures of the node's parts as refusals: each says what it means for who asked.
+//! Converts the errors of the node's components to [`ApiError`]s that tell the client what to do.
 
 use node_core::features::FeatureLevel;
 use node_core::limits::{ACCESS_ROWS_MAX, PRODUCERS_MAX};
@@ -12,7 +12,8 @@ use node_replica::levels::LevelError;
 use node_replica::partition::{AppendError, BatchReadError, ReadError};
 
 impl ApiError {
-    /// Why a proposal of the node's own is not done. `NotLeader` is the caller's to name.
+    /// Converts the error of a Raft proposal. It names no leader: a caller that knows the leader's
+    /// address handles `NotLeader` itself.
     pub fn of_proposal(failure: RaftGroupError, what: &str, in_time: bool) -> Self {
         match failure {
             RaftGroupError::NotLeader { .. } | RaftGroupError::NoQuorum => {
@@ -27,7 +28,7 @@ impl ApiError {
         }
     }
 
-    /// Why an append is refused or its outcome not known.
+    /// Converts the error of an append.
     pub fn of_append(failure: AppendError, what: &str, leader: Option<String>) -> Self {
         match failure {
             AppendError::NotLeader { .. } => Self::not_leader(what, leader),
@@ -52,7 +53,7 @@ impl ApiError {
                 );
                 Self::new(ErrorCode::EndOffsetConflict, message).with(Detail::EndOffset(end_offset))
             }
-            // Who was asked knows the key, and has refused by its name.
+            // Only a fallback: `append` knows the key, and builds this error with it.
             AppendError::VersionConflict { version, .. } => {
                 Self::version_conflict(what, &[], version)
             }
@@ -87,7 +88,7 @@ impl ApiError {
         }
     }
 
-    /// Why a read is not answered.
+    /// Converts the error of a read.
     pub fn of_read(failure: &ReadError, what: &str, leader: Option<String>) -> Self {
         match failure {
             ReadError::NoLeader { .. } => Self::not_leader(what, leader),
@@ -136,8 +137,8 @@ impl ApiError {
         }
     }
 
-    /// A metadata command that was applied, and refused. `NotBootstrapped` is the caller's to
-    /// repeat.
+    /// Converts the outcome of a metadata command that the state machine rejected. Callers should
+    /// retry `NotBootstrapped` first.
     pub fn of_outcome(outcome: MetadataOutcome, topic: &str) -> Self {
         match outcome {
             MetadataOutcome::TopicExists { .. } => {
@@ -193,7 +194,8 @@ impl ApiError {
         }
     }
 
-    /// An older release in the cluster could not read what was asked for.
+    /// The request needs a feature level that is not finalized: an older node could not read its
+    /// result.
     pub(crate) fn level_too_low(needed: FeatureLevel) -> Self {
         let message = format!(
             "this needs feature level {needed}, which is not finalized yet: when every node runs a \
@@ -202,7 +204,7 @@ impl ApiError {
         Self::new(ErrorCode::NotSupported, message)
     }
 
-    /// Why a feature level was not finalized.
+    /// Converts the error of finalizing a feature level.
     pub fn of_level(failure: LevelError, in_time: bool) -> Self {
         let message = failure.to_string();
         match failure {
@@ -216,7 +218,7 @@ impl ApiError {
         }
     }
 
-    /// Why no cluster was formed.
+    /// Converts the error of bootstrapping a cluster.
     pub fn of_bootstrap(failure: &BootstrapError) -> Self {
         let message = failure.to_string();
         match failure {
@@ -232,7 +234,7 @@ impl ApiError {
             | BootstrapError::LevelNotSupported { .. }
             | BootstrapError::NotThere { .. }
             | BootstrapError::Malformed(_) => Self::invalid(message),
-            // Some of the nodes may have adopted the cluster; a repeat goes on with it.
+            // The outcome is unknown: some nodes may have adopted the cluster, and a retry resumes.
             BootstrapError::Unreachable { .. }
             | BootstrapError::Refused { .. }
             | BootstrapError::NoMetadataLeader { .. } => Self::open(ErrorCode::TimedOut, message),

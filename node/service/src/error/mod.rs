@@ -1,11 +1,9 @@
-//! Every failure as the public error that a client gets: its code, what is known of the outcome,
-//! whether to try again, and a message that says what to do.
+//! [`ApiError`], the error that clients get: a code, whether the outcome is known, whether to
+//! retry, and a message that says what to do.
 //!
-//! The only place that does so, whatever protocol the client speaks. docs/errors.md is the same
-//! table for people, and a test compares the two.
-//!
-//! - here: the table, and refusals that need no other failure;
-//! - `causes`: failures of the node's parts; `records`: what is wrong with a batch or its keys.
+//! All protocols use it. docs/errors.md has the same table of codes, and a test compares the two.
+//! This file has the table and the simple constructors. `causes` converts the errors of the node's
+//! components, and `records` those about a batch or its keys.
 
 mod causes;
 mod records;
@@ -18,80 +16,81 @@ use quipu_proto::v1::ErrorCode;
 
 use node_runtime::limits;
 
-/// A call that is not answered as asked. Made by [`ApiError::new`] and what builds on it, so that
-/// its outcome is one that its code may have.
+/// The error of a client's request. Build it with [`ApiError::new`] or another constructor, so that
+/// its outcome is consistent with its code.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApiError {
     pub code: ErrorCode,
     pub outcome: Outcome,
-    /// For people: what happened and what to do. At most [`limits::ERROR_MESSAGE_BYTES_MAX`].
+    /// What happened and what to do, for humans. At most [`limits::ERROR_MESSAGE_BYTES_MAX`] bytes.
     pub message: String,
     pub detail: Detail,
 }
 
-/// What is known of a call that was refused.
+/// Whether a failed request may have taken effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// It had no effect and never will.
+    /// The request had no effect and never will.
     Definite,
-    /// It may have had its effect, or may still have it.
+    /// The request may have taken effect, or may still do so.
     Unknown,
 }
 
-/// What a program needs beside the code to go on.
+/// Structured data that a client needs to handle the error.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Detail {
     None,
-    /// Who leads instead, as "host:port".
+    /// The current leader, as "host:port".
     Leader {
         address: String,
     },
-    /// Where the partition begins and ends.
+    /// The partition's range of offsets.
     Range {
         log_start: u64,
         high_watermark: u64,
     },
     /// The partition's actual end offset.
     EndOffset(u64),
-    /// What the topic allows.
+    /// The topic's limit on the size of a batch.
     BatchBytesMax(u32),
     /// The epoch that fenced the producer.
     ProducerEpoch(u16),
-    /// The next one that is taken.
+    /// The sequence number that the partition expects next.
     SequenceExpected(u32),
-    /// A key and its actual version; no key where the caller has named only one.
+    /// A key and its actual version. The key is empty if the request named only one.
     KeyVersion {
         key: Bytes,
         version: u64,
     },
-    /// What the group has committed.
+    /// The group's committed offset.
     CommittedOffset(u64),
-    /// That of the member that has the id.
+    /// The current generation of the member with this id.
     Generation(Generation),
-    /// The batch arrived as it was sent, so sending it again can't help. With the places of the
-    /// records that are at fault, if only some are.
+    /// The batch is invalid as sent, not damaged in transit, so a retry can't help. Holds the
+    /// indexes of the invalid records, if only some are.
     InvalidRecords(Vec<u32>),
-    /// The same where the fault is a timestamp.
+    /// Like `InvalidRecords`, for invalid timestamps.
     InvalidTimestamps(Vec<u32>),
-    /// What the caller has no permission for.
+    /// The kind of resource to which access was denied.
     Denied(node_core::access::ResourceKind),
 }
 
-/// What a code says beside itself.
+/// The outcome and retry policy that an error code implies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Rule {
     outcome: Certainty,
     retriable: bool,
-    /// Before this the same call can't succeed; zero where the client knows as much.
+    /// A retry can't succeed before this delay. Zero if the server has no better estimate than the
+    /// client.
     retry_after: Duration,
 }
 
-/// What is known of the outcome of a call that got a code.
+/// The outcomes that an error code can have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Certainty {
     Definite,
     Unknown,
-    /// The error's own field says which.
+    /// Depends on the error's `outcome` field.
     Either,
 }
 
@@ -137,7 +136,7 @@ fn rule(code: ErrorCode) -> Rule {
             rule(Definite, true)
         }
         ErrorCode::StaleReplica | ErrorCode::Overloaded | ErrorCode::CorruptEntry => later(100),
-        // Disks are looked at once a second.
+        // Free disk space is checked once a second.
         ErrorCode::DiskFull => later(1_000),
         ErrorCode::TimedOut => rule(Either, true),
         ErrorCode::LeadershipLost => rule(Unknown, true),
@@ -146,7 +145,7 @@ fn rule(code: ErrorCode) -> Rule {
 }
 
 impl ApiError {
-    /// An error by its code. Nothing of the call happened, unless the table says that nobody knows.
+    /// Creates an error. Its outcome is definite, unless the code always means an unknown outcome.
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         let outcome = match rule(code).outcome {
             Certainty::Definite | Certainty::Either => Outcome::Definite,
@@ -157,7 +156,7 @@ impl ApiError {
         Self { code, outcome, message, detail: Detail::None }
     }
 
-    /// An error after which the call may have had its effect.
+    /// Creates an error whose outcome is unknown.
     fn open(code: ErrorCode, message: impl Into<String>) -> Self {
         debug_assert_ne!(rule(code).outcome, Certainty::Definite, "{code:?}");
         Self { outcome: Outcome::Unknown, ..Self::new(code, message) }
@@ -167,12 +166,12 @@ impl ApiError {
         Self { detail, ..self }
     }
 
-    /// The caller may send the same call again by itself.
+    /// Whether the client may retry the same request automatically.
     pub fn retriable(&self) -> bool {
         rule(self.code).retriable
     }
 
-    /// Not before this long; zero where the caller knows as much.
+    /// The minimum delay before a retry. Zero leaves it to the client.
     pub fn retry_after(&self) -> Duration {
         rule(self.code).retry_after
     }
@@ -214,7 +213,7 @@ impl ApiError {
         Self::new(ErrorCode::NotInitialized, message)
     }
 
-    /// The node belongs to a cluster, and is opening what its disk has of it.
+    /// The node belongs to a cluster, and is still opening its stored state.
     pub fn starting() -> Self {
         let message = "this node is starting; ask another one, or again in a moment";
         Self::new(ErrorCode::LeaderUnknown, message)
@@ -224,7 +223,7 @@ impl ApiError {
         Self::new(ErrorCode::Stopping, "this node is stopping; ask another one")
     }
 
-    /// Somebody else leads, or nobody is known to.
+    /// Returns NOT_LEADER with the leader's address, or LEADER_UNKNOWN if there is none.
     pub fn not_leader(what: &str, leader_address: Option<String>) -> Self {
         match leader_address {
             Some(address) => {
@@ -241,7 +240,7 @@ impl ApiError {
         }
     }
 
-    /// This node's own replica does not answer yet; another one may.
+    /// This node's replica is not open yet; another replica may be able to serve the request.
     pub(crate) fn not_open(what: &str, why: &str, leader_address: Option<String>) -> Self {
         let code = match leader_address {
             Some(_) => ErrorCode::NotLeader,
@@ -256,18 +255,18 @@ impl ApiError {
         Self::new(code, message).with(leader.unwrap_or(Detail::None))
     }
 
-    /// Out of time before anything was done.
+    /// The request timed out before it had any effect.
     pub(crate) fn too_late(what: &str) -> Self {
         Self::new(ErrorCode::TimedOut, format!("{what} took too long; nothing was done"))
     }
 
-    /// Out of time, or cut off, while it was being done.
+    /// The request lost its leader (`in_time`) or timed out while it was in progress.
     pub fn outcome_unknown(what: &str, in_time: bool) -> Self {
         if in_time {
             let message = format!("leadership was lost while {what} was under way");
             Self::new(ErrorCode::LeadershipLost, message)
         } else {
-            // That it may still be done is said by the outcome, and told with it.
+            // The message omits that the request may still succeed, since clients show the outcome.
             let message = format!(
                 "{what} was not confirmed in time; if that lasts see `quipu cluster health`"
             );
@@ -275,7 +274,7 @@ impl ApiError {
         }
     }
 
-    /// A topic is deleted, and nodes that don't know it may go on serving it.
+    /// The topic is deleted, but nodes that have not learned of that may still serve it.
     pub(crate) fn topic_not_gone(topic: &str) -> Self {
         let message = format!(
             "topic {topic} is deleted, but may still acknowledge appends, which are lost: too few \
@@ -289,23 +288,23 @@ impl ApiError {
         Self::new(ErrorCode::StaleReplica, message)
     }
 
-    /// The committed offset of a group that a commit would have moved back.
+    /// A commit would move the group's offset back from `committed`.
     pub(crate) fn regression(message: String, committed: u64) -> Self {
         Self::new(ErrorCode::OffsetRegression, message).with(Detail::CommittedOffset(committed))
     }
 
-    /// An offset of a commit beyond the end of its partition.
+    /// A commit has an offset beyond the end of its partition.
     pub(crate) fn beyond_end(message: String, log_start: u64, high_watermark: u64) -> Self {
         let range = Detail::Range { log_start, high_watermark };
         Self::new(ErrorCode::OffsetBeyondEnd, message).with(range)
     }
 
-    /// A member id that is not in its group since the generation that was sent.
+    /// The member id is in the group, but was not at the generation that the request has.
     pub(crate) fn member_fenced(message: String, generation: Generation) -> Self {
         Self::new(ErrorCode::GroupMemberFenced, message).with(Detail::Generation(generation))
     }
 
-    /// Something that should not be possible; told to the log too.
+    /// Logs and returns an error that should be impossible.
     pub fn internal(what: &str) -> Self {
         tracing::error!(what, "a call met something impossible");
         Self::open(ErrorCode::Internal, format!("{what}; the node's log has more"))
@@ -318,8 +317,8 @@ mod tests {
 
     use super::*;
 
-    /// Outcome and retry by code, from the rows of docs/errors.md:
-    /// "| `CODE` | gRPC status | outcome | retry | what happened, and what to do |".
+    /// Parses each code's outcome and retry flag from the rows of docs/errors.md: "| `CODE` | gRPC
+    /// status | outcome | retry | what happened, and what to do |".
     fn page() -> BTreeMap<String, (String, bool)> {
         let page = include_str!("../../../../docs/errors.md");
         let rows = page.lines().filter_map(|line| line.strip_prefix("| `"));

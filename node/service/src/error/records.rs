@@ -1,4 +1,4 @@
-//! Refusals that are about records: their batch, or their keys.
+//! Constructors of [`ApiError`]s about a record batch or its keys.
 
 use bytes::Bytes;
 use node_core::limits::KEYS_MAX;
@@ -8,7 +8,7 @@ use quipu_proto::v1::ErrorCode;
 use super::{ApiError, Detail};
 
 impl ApiError {
-    /// Why bytes are not taken in as a batch.
+    /// Converts the error of parsing or validating a batch.
     pub(crate) fn of_batch(error: &BatchError) -> Self {
         let records_max = i64::from(RECORDS_MAX);
         let code = match error {
@@ -18,8 +18,8 @@ impl ApiError {
                 ErrorCode::BatchTooLarge
             }
             BatchError::DecompressedTooLarge { .. } => ErrorCode::BatchTooLarge,
-            // Bytes beyond the limit are refused by their number. A length that claims more than
-            // there is, or less than a header, is no size.
+            // An oversized batch is rejected earlier, by its actual size. So a length field that is
+            // too large or too small means corruption, not BATCH_TOO_LARGE.
             BatchError::UnsupportedMagic { .. }
             | BatchError::UnknownCodec { .. }
             | BatchError::Transactional
@@ -41,7 +41,7 @@ impl ApiError {
         };
         let detail = match error {
             BatchError::LogAppendTime => Detail::InvalidTimestamps(Vec::new()),
-            // These can be damage in transit.
+            // These can be caused by damage in transit, so a retry may help.
             BatchError::Checksum { .. }
             | BatchError::Length { .. }
             | BatchError::UnknownCodec { .. }
@@ -88,7 +88,7 @@ impl ApiError {
         Self::new(ErrorCode::TooManyKeys, message)
     }
 
-    /// Retention took records of the key that were asked for.
+    /// Retention has deleted some of the requested records of the key.
     pub(super) fn key_gone(what: &str, version: u64) -> Self {
         let message = format!(
             "the records of this key in {what} up to version {version} are gone; read after that \

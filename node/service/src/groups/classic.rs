@@ -1,5 +1,5 @@
-//! Classic groups, as Kafka's clients ask for them. Meetings and their rules are in
-//! `node_core::groups::classic`; what Kafka calls each error is the listener's business.
+//! Kafka's classic group protocol, in which the members assign partitions themselves. The rules of
+//! join rounds are in `node_core::groups::classic`; the Kafka listener maps the errors to codes.
 
 use futures::FutureExt as _;
 use node_core::groups::classic::ClassicOutcome;
@@ -20,12 +20,12 @@ use node_replica::member::LeaderClassicGroup;
 use node_runtime::env::random_uuid;
 use node_runtime::limits;
 
-/// Why a classic group's member did not get what it asked for.
+/// The error of a request about a classic group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ClassicGroupError {
-    /// By the rules of meetings; says what the member is to do.
+    /// An error of the group protocol, which tells the member what to do next.
     JoinRound(JoinRoundError),
-    /// For any other reason: it is another node's business, or not possible now.
+    /// Any other error, such as that this node is not the coordinator or is unavailable.
     Call(ApiError),
 }
 
@@ -35,17 +35,17 @@ impl From<ApiError> for ClassicGroupError {
     }
 }
 
-/// Offsets that a Kafka client commits. They may go back.
+/// Offsets that a Kafka client commits. They may be lower than the committed ones.
 #[derive(Debug)]
 pub struct ClassicCommit {
     pub group: GroupName,
-    /// Of partitions that exist.
+    /// The partitions must be known to exist.
     pub offsets: Vec<OffsetCommit>,
-    /// `None` for somebody from outside of the group.
+    /// `None` if the committer is not a member of the group.
     pub caller: Option<Caller>,
 }
 
-/// An id for a member that has none: its client id, as far as that may stand in one, and a UUID.
+/// Generates a member id: the client id, sanitized and truncated to fit, and a UUID.
 pub fn new_member_id(client: &str) -> MemberId {
     let uuid = random_uuid().to_string();
     let allowed = client.chars().map(|c| if c.is_control() || c.is_whitespace() { '-' } else { c });
@@ -59,7 +59,8 @@ pub fn new_member_id(client: &str) -> MemberId {
     MemberId::new(format!("{id}-{uuid}")).expect("neither too long nor with blanks")
 }
 
-/// Waits until the members of the group have met; that takes as long as the slowest may take.
+/// Joins a group, and waits for the join round to end, at most the members' longest rebalance
+/// timeout.
 pub async fn join(
     ctx: &RequestContext,
     asked: ApiResult<(GroupName, Join)>,
@@ -70,7 +71,7 @@ pub async fn join(
     }
 }
 
-/// Waits until the leader of the group has said who gets what.
+/// Waits for the group's leader to send the assignment, and returns this member's part.
 pub async fn sync(
     ctx: &RequestContext,
     asked: ApiResult<(GroupName, Sync)>,
@@ -81,12 +82,12 @@ pub async fn sync(
     }
 }
 
-/// Has members leave; the answer says of each whether it did.
+/// Removes members from a group, and returns a result for each.
 pub async fn leave_classic(
     ctx: &RequestContext,
     asked: ApiResult<(GroupName, Vec<Leaver>)>,
 ) -> Result<Vec<Result<(), JoinRoundError>>, ClassicGroupError> {
-    // Each one is searched for among the members, while the coordinator's other groups wait.
+    // Bounded, because searching for each member blocks the coordinator's other groups.
     let asked = asked.and_then(|(group, leavers)| match leavers.len() > GROUP_MEMBERS_MAX {
         true => Err(ApiError::invalid(format!("members: a group has at most {GROUP_MEMBERS_MAX}"))),
         false => Ok((group, Request::Leave(leavers))),
@@ -119,7 +120,7 @@ fn unexpected(reply: &Reply) -> ClassicGroupError {
     ClassicGroupError::Call(ApiError::internal(&format!("the meeting answered {reply:?}")))
 }
 
-/// Hears a member.
+/// Handles the heartbeat of a classic group's member.
 pub async fn hear_classic(
     ctx: &RequestContext,
     asked: ApiResult<(GroupName, Caller)>,
@@ -135,7 +136,7 @@ pub async fn hear_classic(
     ctx.unless_stopped(heard).await?.map_err(ClassicGroupError::JoinRound)
 }
 
-/// A group as the leader of its coordinator sees it.
+/// Describes a group. This node must lead its coordinator.
 pub async fn describe_led(
     ctx: &RequestContext,
     asked: ApiResult<GroupName>,
@@ -152,7 +153,7 @@ pub async fn describe_led(
     ctx.unless_stopped(described).await
 }
 
-/// The groups whose coordinators this node leads.
+/// Lists the groups whose coordinators this node leads.
 pub fn list_led(ctx: &RequestContext) -> Result<Vec<LeaderClassicGroup>, ApiError> {
     let (led, sees) = (ctx.member()?.led_groups(), ctx.sight()?);
     Ok(led.into_iter().filter(|it| sees(access::group(&it.name))).collect())
@@ -167,7 +168,7 @@ pub async fn commit_classic(
     let ClassicCommit { group, offsets, caller } = asked?;
     ctx.allow_reading(&group, offsets.iter().map(|it| &it.topic))?;
     let time = EntryTime::from_ms(member.clock().now_ms());
-    // It is checked at its largest: with the member that it may get in its group.
+    // The commit is checked at its largest size, with the committer that the group may add to it.
     let member_id = caller.as_ref().map(|caller| caller.member.clone());
     let committer = member_id.map(|member| Committer { member, generation: Generation(0) });
     let commit = CommitOffsets { group: group.clone(), offsets, committer, reset: true, time };

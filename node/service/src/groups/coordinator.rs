@@ -1,5 +1,4 @@
-//! The coordinator that keeps a group: which one it is, what is said where it is not here, and why
-//! it did not do what was asked.
+//! Finds and reads a group's coordinator, and converts its errors and outcomes to [`ApiError`]s.
 
 use futures::FutureExt as _;
 use node_core::groups::{GroupOutcome, GroupTable};
@@ -13,7 +12,7 @@ use node_raft::RaftGroupError;
 use node_replica::member::{CoordinatorError, Member};
 use node_runtime::limits;
 
-/// Looks at a group's coordinator, if this node has a replica of it.
+/// Runs a read on the state of a group's coordinator, of which this node must have a replica.
 pub(super) async fn look<R>(
     member: &Member,
     group: &GroupName,
@@ -26,7 +25,7 @@ pub(super) async fn look<R>(
 }
 
 pub(super) fn coordinator_of(member: &Member, group: &GroupName) -> Result<GroupId, ApiError> {
-    // None while the cluster is being formed.
+    // There are no coordinators during bootstrap.
     member.coordinator_of(group).ok_or_else(|| ApiError::not_leader("the coordinators", None))
 }
 
@@ -64,7 +63,7 @@ pub(super) fn refused_by(
     }
 }
 
-/// Why the coordinator did not do what was asked.
+/// Converts the outcome of a command that the coordinator rejected.
 pub(super) fn of_outcome(group: &GroupName, outcome: &GroupOutcome) -> ApiError {
     match outcome {
         GroupOutcome::UnknownGroup => ApiError::unknown_group(group.as_str()),

@@ -1,4 +1,4 @@
-//! Deleting offsets of single partitions of a group.
+//! Deletes a group's committed offsets of individual partitions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,21 +17,20 @@ use crate::{ApiResult, RequestContext};
 use node_replica::member::Member;
 use node_runtime::limits;
 
-/// Offsets that a group shall not have any more.
+/// A request to delete committed offsets.
 #[derive(Debug)]
 pub struct Forget {
     pub group: GroupName,
     pub partitions: Vec<PartitionName>,
 }
 
-/// What a look at the group says.
+/// A group's members and the topics they subscribe to, from one read of the coordinator.
 struct Seen {
     members: MembersSeen,
     consumed: BTreeSet<TopicName>,
 }
 
-/// Deletes the offsets, but for those of topics that a member of the group consumes: these topics
-/// are the answer.
+/// Deletes the offsets, except those of topics that a member subscribes to. Returns these topics.
 pub async fn forget(
     ctx: &RequestContext,
     asked: ApiResult<Forget>,
@@ -68,7 +67,8 @@ async fn forget_in(member: Arc<Member>, asked: Forget) -> Result<BTreeSet<TopicN
     }
 }
 
-/// What the members of a group consume. Of members that are no consumers nobody knows.
+/// Reads the subscriptions of a group's members. Fails for a non-empty classic group that is not of
+/// consumers, since its subscriptions can't be parsed.
 fn see(table: &GroupTable, group: &GroupName) -> Result<Seen, GroupOutcome> {
     if table.offsets(group).is_none() {
         return Err(GroupOutcome::UnknownGroup);

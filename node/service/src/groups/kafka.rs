@@ -1,5 +1,5 @@
-//! Kafka clients that leave sharing to the coordinator, as this cluster's own members do: their
-//! heartbeats in, their partitions out. What Kafka calls each error is the listener's business.
+//! KIP-848 consumer groups, whose partitions the coordinator assigns, as it does for native
+//! clients. The Kafka listener maps the errors to codes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,17 +18,17 @@ use node_replica::member::Assignment;
 pub use node_replica::member::{KafkaHeartbeatRequest, LeaderConsumerGroup};
 use node_runtime::limits;
 
-/// What a member is told.
+/// The response to a KIP-848 heartbeat.
 #[derive(Debug)]
 pub struct KafkaHeartbeatResponse {
     pub epoch: i32,
-    /// Nothing where it has heard of it.
+    /// The member's assignment. `None` if the member already has it.
     pub assigned: Option<BTreeMap<TopicId, BTreeSet<u32>>>,
-    /// The next heartbeat should come after so long.
+    /// The interval until the next heartbeat.
     pub pause: Duration,
 }
 
-/// Hears a member.
+/// Handles a KIP-848 heartbeat.
 pub async fn check_kafka_heartbeat(
     ctx: &RequestContext,
     asked: ApiResult<KafkaHeartbeatRequest>,
@@ -51,7 +51,7 @@ pub async fn check_kafka_heartbeat(
         let node_state =
             node_state.map_err(|failure| refused(&member, group, failure, deadline))?;
         let mut node_state = node_state.map_err(|removed| of_outcome(group, &removed))?;
-        // A pattern may match topics that the caller must not hear of.
+        // A subscription pattern may match topics that the caller may not see.
         let sees = ctx.sight()?;
         node_state.assigned.retain(|topic, _| sees(access::topic(topic)));
         let interval_ms = member.metadata().settings().group_heartbeat_interval_ms(group);
@@ -67,7 +67,7 @@ fn told(
     interval: Duration,
 ) -> KafkaHeartbeatResponse {
     let epoch = epoch_of(node_state.generation);
-    // Who says all of itself wants to hear all.
+    // A full heartbeat gets a full response, as KIP-848 requires.
     let says_all = says.rebalance_ms.is_some() && says.topics.is_some() && says.owned.is_some();
     let assigned = || {
         let assigned = node_state.assigned.iter();
@@ -86,8 +86,8 @@ fn told(
     }
 }
 
-/// Makes sure that a client is a member of its group, before it is told what to begin with. Of a
-/// group whose members share by themselves nothing is asked.
+/// Checks a member's id and epoch before it fetches committed offsets. Classic groups are not
+/// checked.
 pub async fn check_member(
     ctx: &RequestContext,
     asked: ApiResult<(GroupName, MemberId, i32)>,
@@ -113,8 +113,8 @@ pub async fn check_member(
     ctx.unless_stopped(checked).await
 }
 
-/// The members of a group and their partitions, where this node leads its coordinator; `None`: it
-/// is of another type.
+/// Describes a KIP-848 group; this node must lead its coordinator. Returns `None` if the group is
+/// of another type, or subscribes to a topic that the caller may not see.
 pub async fn describe_consumer_group(
     ctx: &RequestContext,
     asked: ApiResult<GroupName>,

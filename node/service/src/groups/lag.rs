@@ -1,5 +1,4 @@
-//! How far a group is behind, by the ends of the partitions themselves; and commits that lie beyond
-//! them, which are refused.
+//! Computes consumer lag from the partitions' high watermarks, and rejects commits beyond them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,21 +11,21 @@ use crate::error::ApiError;
 use node_replica::member::{Measured, Member, PositionAsked};
 use node_runtime::limits;
 
-/// How far a group is behind in a partition.
+/// A group's lag in one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lag {
     pub topic: TopicName,
     pub partition: u32,
-    /// What the group has committed.
+    /// The group's committed offset.
     pub offset: Option<u64>,
-    /// The member that has the partition.
+    /// The member to which the partition is assigned.
     pub owner: Option<MemberId>,
-    /// `None` where nobody who knows could be asked.
+    /// The partition's offsets. `None` if no node that knows them was reachable.
     pub measured: Option<Measured>,
 }
 
 impl Lag {
-    /// Records that the group has not consumed; of those that are gone it never will.
+    /// The number of records left to consume, not counting those that were deleted.
     pub fn records(&self) -> Option<u64> {
         let Measured { log_start, high_watermark, .. } = self.measured?;
         let next = self.offset.unwrap_or(0).max(log_start);
@@ -34,18 +33,19 @@ impl Lag {
     }
 }
 
-/// A partition that a group is about.
+/// A group's committed offset and assigned member for one partition.
 #[derive(Debug, Clone, Default)]
 struct Share {
     offset: Option<u64>,
     owner: Option<MemberId>,
 }
 
-/// The partitions that a group is about.
+/// A group's state for each of its partitions.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Shares(BTreeMap<(TopicName, u32), Share>);
 
-/// Those with an offset, and those that a member subscribes to, whoever is alive.
+/// Collects the partitions that have a committed offset or that a member, alive or not, subscribes
+/// to.
 pub(super) fn shares(table: &GroupTable, group: &GroupName) -> Shares {
     let mut shares: BTreeMap<(TopicName, u32), Share> = BTreeMap::new();
     for (place, committed) in table.offsets(group).into_iter().flatten() {
@@ -73,8 +73,8 @@ pub(super) fn shares(table: &GroupTable, group: &GroupName) -> Shares {
     Shares(shares)
 }
 
-/// The members of a classic group. What they were given only they know for sure, but consumers
-/// write it down in the same way.
+/// Returns the members of a classic group. Their assignments are opaque to the coordinator, but
+/// consumers encode them in a standard format.
 fn members_of<'a>(
     table: &'a GroupTable,
     group: &GroupName,
@@ -83,7 +83,7 @@ fn members_of<'a>(
     classic.flat_map(|classic| classic.members.iter().map(move |member| (classic, member)))
 }
 
-/// How far behind each is. Partitions of topics that are no more are left out.
+/// Measures the lag of each partition. Partitions of deleted topics are omitted.
 pub(super) async fn lags(member: &Member, Shares(shares): Shares) -> Vec<Lag> {
     let metadata = member.metadata();
     let mut asked = Vec::with_capacity(shares.len());
@@ -104,8 +104,8 @@ pub(super) async fn lags(member: &Member, Shares(shares): Shares) -> Vec<Lag> {
         .collect()
 }
 
-/// Refuses a commit that lies where no record can have been read. Where nobody can tell, it is
-/// taken: a group goes on committing while one of its partitions has no leader.
+/// Rejects a commit beyond a partition's end. If the end can't be determined, the commit is
+/// accepted, so that a group can keep committing while one of its partitions has no leader.
 pub(super) async fn within_ends(
     member: &Member,
     commit: &CommitOffsets,

@@ -1,4 +1,4 @@
-//! Names of groups, a page at a time: those of all coordinators, wherever their replicas are.
+//! Lists group names in pages, from all coordinators, including those on other nodes.
 
 use std::collections::BTreeSet;
 
@@ -15,8 +15,7 @@ pub use node_raft::peer::{GroupNames, GroupsPage};
 use node_replica::member::{CoordinatorError, Member};
 use node_runtime::limits;
 
-/// Lists groups. An answer has at most [`limits::GROUPS_LISTED_MAX`], and so it has with a limit
-/// of 0.
+/// Returns a page of at most [`limits::GROUPS_LISTED_MAX`] names. A limit of 0 means this maximum.
 pub async fn list(
     ctx: &RequestContext,
     asked: ApiResult<GroupsPage>,
@@ -57,14 +56,14 @@ fn limit_of(page: &GroupsPage) -> usize {
     }
 }
 
-/// The coordinators named; none means all.
+/// Returns the coordinators in `named`, or all if it is empty.
 fn coordinators(named: &[GroupId], count: u32) -> impl Iterator<Item = GroupId> {
     let first = GroupId::COORDINATOR_FIRST.0;
     let all = (first..first.saturating_add(count)).map(GroupId);
     all.filter(|id| named.is_empty() || named.contains(id))
 }
 
-/// A whole page of one coordinator's groups, however many are hidden from the caller.
+/// Fills a page with one coordinator's groups, reading past those that the caller may not see.
 async fn visible_names(
     ctx: &RequestContext,
     member: &Member,
@@ -84,7 +83,7 @@ async fn visible_names(
     }
 }
 
-/// Names of the groups of one coordinator: from this node's replica, else from another node's.
+/// Reads the group names of one coordinator from the local replica, or else from another node.
 async fn names_of(
     ctx: &RequestContext,
     member: &Member,
@@ -104,7 +103,7 @@ async fn names_of(
         Ok(names) => return Ok(names),
         Err(failure) => failure,
     };
-    // Who names coordinators asks this node, and nobody else.
+    // A request that names coordinators is never forwarded.
     let asks_only_this_node = !page.coordinators.is_empty();
     match failure {
         CoordinatorError::NotHere { .. } if !asks_only_this_node => {

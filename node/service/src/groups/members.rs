@@ -1,4 +1,4 @@
-//! Members of groups: their heartbeats in, their assignments out.
+//! Heartbeats, assignments and leaving, for the members of groups that use the native protocol.
 
 use std::time::Duration;
 
@@ -17,39 +17,40 @@ pub use node_replica::member::Assignment;
 use node_replica::member::Member;
 use node_runtime::limits;
 
-/// A member says that it is there.
+/// A member's heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberHeartbeat {
     pub group: GroupName,
     pub member: MemberId,
-    /// The last that it was told; 0 joins.
+    /// The last generation that the member received; 0 to join.
     pub generation: Generation,
     pub profile: MemberProfile,
-    /// Every partition that it was assigned and has not given up; no topic without partitions.
+    /// The partitions that the member was assigned and has not released. No topic has an empty set.
     pub owned: TopicPartitions,
-    /// The answer may wait so long for news; cut to [`limits::GROUP_HEARTBEAT_WAIT_MAX`].
+    /// How long to hold the response for a change, capped at [`limits::GROUP_HEARTBEAT_WAIT_MAX`].
     pub wait: Duration,
 }
 
-/// What a member is told.
+/// The response to a heartbeat.
 pub struct MemberHeartbeatResult {
     pub assignment: Assignment,
-    /// It differs from what the member said.
+    /// Whether the generation or the assignment differs from what the member reported.
     pub is_news: bool,
-    /// The next heartbeat should come after so long.
+    /// The interval until the next heartbeat.
     pub pause: Duration,
 }
 
-/// A member leaves.
+/// A request to leave a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leave {
     pub group: GroupName,
     pub member: MemberId,
-    /// For a moment: one with an instance id keeps its partitions until its session ends.
+    /// A temporary leave: a member with an instance id keeps its partitions until its session
+    /// expires.
     pub stays: bool,
 }
 
-/// Hears a member.
+/// Handles a member's heartbeat.
 pub async fn hear(
     ctx: &RequestContext,
     asked: ApiResult<MemberHeartbeat>,
@@ -85,7 +86,8 @@ async fn hear_in(
     };
     let assignment = news(member, &heartbeat, Instant::now() + wait).await?;
     let told = assignment.generation != heartbeat.generation;
-    // Who let the answer wait comes again at once, so that there is always one to answer.
+    // A member that long-polls sends its next heartbeat at once, so the coordinator always has one
+    // to respond to.
     let pause = match wait.is_zero() || (!told && lacks(&heartbeat, &assignment)) {
         true => (session / 3).min(limits::GROUP_HEARTBEAT_INTERVAL_MAX),
         false => Duration::ZERO,
@@ -94,7 +96,8 @@ async fn hear_in(
     Ok(MemberHeartbeatResult { assignment, is_news, pause })
 }
 
-/// Where the member stands, once that is news to it or `until` has come.
+/// Waits until the member has a new generation or new partitions, or until `until`, and returns its
+/// assignment.
 async fn news(
     member: &Member,
     heartbeat: &Heartbeat,
@@ -105,7 +108,7 @@ async fn news(
     let mut changes = member.group_changes(group).map_err(failed)?;
     loop {
         changes.mark_unchanged();
-        // Also asks whether this node still leads.
+        // This also checks that this node still leads the coordinator.
         let assignment =
             member.node_state(group, (id, profile.instance.as_ref())).map_err(failed)?;
         let assignment = assignment.map_err(|removed| of_outcome(group, &removed))?;
@@ -117,14 +120,14 @@ async fn news(
     }
 }
 
-/// The member should have something that it does not have.
+/// Returns whether the member is assigned a partition that it does not report as owned.
 fn lacks(heartbeat: &Heartbeat, assignment: &Assignment) -> bool {
     assignment.assigned.iter().any(|(topic, partitions)| {
         heartbeat.owned.get(topic).is_none_or(|owned| !partitions.is_subset(owned))
     })
 }
 
-/// Has a member leave.
+/// Removes a member from its group.
 pub async fn leave(ctx: &RequestContext, asked: ApiResult<Leave>) -> Result<(), ApiError> {
     let left = async {
         let member = ctx.member()?;

@@ -1,12 +1,13 @@
-//! Consumer groups: what they have consumed, and who is in them. Each group is kept by one
-//! coordinator; this node answers where it has a replica of it, and names its leader otherwise.
+//! Consumer groups: committed offsets and membership. Each group belongs to one coordinator, a Raft
+//! group. This node serves a request if it has a replica of the coordinator, and otherwise
+//! redirects to its leader.
 //!
-//! - here: offsets, describing and deleting a group; `list`: their names;
-//! - `classic`: groups of Kafka clients that share partitions by themselves; `kafka`: those that
-//!   leave it to the coordinator;
-//! - `deletion`: deleting single offsets;
-//! - `members`: heartbeats and leaving; `lag`: how far groups are behind;
-//! - `coordinator`: which one it is, and why it refuses.
+//! This file commits and fetches offsets, and describes and deletes groups.
+//!
+//! - `members`, `classic` and `kafka` handle membership: by the native protocol, Kafka's classic
+//!   protocol and KIP-848.
+//! - `list` lists groups, `lag` computes their lag, and `deletion` deletes individual offsets.
+//! - `coordinator` finds a group's coordinator and converts its errors.
 
 mod classic;
 mod coordinator;
@@ -49,29 +50,29 @@ use crate::access::{self, Operation};
 use node_replica::member::Member;
 use node_runtime::limits;
 
-/// Offsets that a group commits together.
+/// A request to commit offsets atomically.
 #[derive(Debug)]
 pub struct Commit {
     pub group: GroupName,
-    /// Made by [`offset_commit`], no more than [`check_count`] allows.
+    /// Built by [`offset_commit`]; their number must pass [`check_count`].
     pub offsets: Vec<OffsetCommit>,
-    /// The member that commits; `None` for somebody from outside of the group.
+    /// The committing member. `None` if the committer is not a member of the group.
     pub committer: Option<Committer>,
-    /// Offsets may go back.
+    /// Allows offsets lower than the committed ones.
     pub reset: bool,
-    /// Time for it; cut to [`limits::APPEND_WITHIN_MAX`].
+    /// The timeout, capped at [`limits::APPEND_WITHIN_MAX`].
     pub within: Duration,
 }
 
-/// A question for committed offsets.
+/// A request for committed offsets.
 #[derive(Debug)]
 pub struct FetchOffsets {
     pub group: GroupName,
-    /// By topic; `None` means all. A partition that is repeated is answered once.
+    /// Partition numbers by topic; `None` means all. A repeated partition is returned once.
     pub partitions: Option<Vec<(TopicName, Vec<u32>)>>,
 }
 
-/// What a group has committed of a partition.
+/// A group's committed offset of one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Committed {
     pub topic: TopicName,
@@ -79,31 +80,31 @@ pub struct Committed {
     pub at: GroupOffset,
 }
 
-/// A question for all that is known of a group.
+/// A request to describe a group.
 #[derive(Debug)]
 pub struct Describe {
     pub group: GroupName,
-    /// Costs a question to the leader of each of its partitions.
+    /// Whether to compute the lag, which costs a request to the leader of each partition.
     pub with_lag: bool,
 }
 
-/// All that is known of a group.
+/// A group's coordinator, offsets, members and lag.
 #[derive(Debug)]
 pub struct Description {
     pub group: GroupName,
     pub coordinator: GroupId,
-    /// Who leads the coordinator.
+    /// The node that leads the coordinator.
     pub leader: Option<NodeLabel>,
     pub offsets: Vec<Committed>,
-    /// `None` where it has no members of our own protocol.
+    /// The members, if the coordinator assigns their partitions (native protocol or KIP-848).
     pub consumer_group: Option<ConsumerGroup>,
-    /// Its members, if they are Kafka clients.
+    /// The members, if the group uses Kafka's classic protocol.
     pub classic: Option<ClassicGroup>,
-    /// Nothing unless it was asked for.
+    /// Empty unless `with_lag` was set.
     pub lags: Vec<Lag>,
 }
 
-/// Refuses more offsets than a commit may have, before anybody looks at them.
+/// Rejects a commit with too many offsets. Call it before converting them.
 pub fn check_count(count: usize) -> Result<(), ApiError> {
     if count > limits::GROUP_OFFSETS_PER_COMMIT_MAX {
         return Err(ApiError::invalid(format!(
@@ -114,7 +115,7 @@ pub fn check_count(count: usize) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// One offset of a commit, if it may be one.
+/// Validates one offset of a commit.
 pub fn offset_commit(
     topic: &str,
     partition: u32,
@@ -159,7 +160,7 @@ async fn commit_in(member: Arc<Member>, asked: Commit) -> Result<(), ApiError> {
     let commit = CommitOffsets { group: group.clone(), offsets, committer, reset, time };
     commit.check().map_err(|error| ApiError::invalid(format!("offsets: {error}")))?;
     let deadline = deadline(Instant::now(), within);
-    // Offsets of topics that are not there would be acknowledged and soon forgotten.
+    // Offsets of a topic that does not exist would be acknowledged, and soon garbage-collected.
     let partitions = commit.offsets.iter().map(|offset| (&offset.topic, offset.partition));
     route::partitions_exist(&member, partitions, deadline).await?;
     lag::within_ends(&member, &commit, deadline).boxed().await?;
@@ -173,7 +174,7 @@ async fn commit_in(member: Arc<Member>, asked: Commit) -> Result<(), ApiError> {
     }
 }
 
-/// The offsets that a group has committed; nothing of a group that there is not.
+/// Returns a group's committed offsets. The result is empty if the group does not exist.
 pub async fn fetch_offsets(
     ctx: &RequestContext,
     asked: ApiResult<FetchOffsets>,
@@ -182,7 +183,8 @@ pub async fn fetch_offsets(
         let member = ctx.member()?;
         let FetchOffsets { group, partitions } = asked?;
         ctx.allow(Operation::Describe, access::group(&group))?;
-        // BEFORE the offsets are looked at: they may be forgotten a moment later.
+        // Recreated topics are read BEFORE the offsets: their old offsets may be purged at any
+        // moment.
         let made_again = member.made_again(coordinator_of(&member, &group)?);
         let offsets =
             look(&member, &group, |table| offsets_of(table, &group, partitions.as_deref())).await?;
@@ -194,7 +196,6 @@ pub async fn fetch_offsets(
     ctx.unless_stopped(fetched).await
 }
 
-/// Describes a group.
 pub async fn describe(
     ctx: &RequestContext,
     asked: ApiResult<Describe>,
@@ -233,7 +234,7 @@ pub async fn describe(
     ctx.unless_stopped(described).await
 }
 
-/// Has a group's coordinator forget it.
+/// Deletes a group from its coordinator.
 pub async fn delete(ctx: &RequestContext, asked: ApiResult<GroupName>) -> Result<(), ApiError> {
     let (member, asked) = (ctx.member()?, asked?);
     let (name, what) = (asked.clone(), "delete");
@@ -249,12 +250,14 @@ async fn delete_in(member: Arc<Member>, group: GroupName) -> Result<(), ApiError
     }
 }
 
-/// A roster is shown only with all of these: a member's pattern may match hidden topics.
+/// Returns the topics that the members subscribe to. The members are shown only to a caller that
+/// may see all of these, because a member's pattern may match hidden topics.
 fn topics_of(consumer_group: &ConsumerGroup) -> impl Iterator<Item = &TopicName> {
     consumer_group.members().values().flat_map(|member| &member.profile.topics)
 }
 
-/// The offsets of a group for the partitions wanted, or for all. `None`: there is no such group.
+/// Returns a group's offsets of the `wanted` partitions, or of all. `None` if all are wanted and
+/// the group does not exist.
 fn offsets_of(
     table: &GroupTable,
     group: &GroupName,

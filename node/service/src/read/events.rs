@@ -1,4 +1,4 @@
-//! Reading a partition's records as events: through a filter, or by their ids and links.
+//! Reads a partition's records as events: through a filter, or from the index by id and link.
 
 use std::time::Duration;
 
@@ -20,17 +20,17 @@ use node_runtime::limits;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Find {
     pub partition: PartitionName,
-    /// An event with any of these is wanted.
+    /// An event matches if it has any of these terms.
     pub terms: Vec<(Role, Bytes)>,
     pub offset: u64,
-    /// Offsets of events that are not wanted.
+    /// Offsets to exclude from the result.
     pub except: Vec<u64>,
-    /// For an index that is behind; cut to [`limits::FETCH_WAIT_MAX`].
+    /// How long to wait for the index to catch up, capped at [`limits::FETCH_WAIT_MAX`].
     pub wait: Duration,
     pub level: Level,
 }
 
-/// Reads once, and returns what `filter` wants.
+/// Fetches records, and returns those that match `filter`.
 pub async fn select(
     ctx: &RequestContext,
     asked: ApiResult<Fetch>,
@@ -80,7 +80,8 @@ pub async fn find(
 }
 
 impl Source {
-    /// Only the newest metadata can say that a topic has no index.
+    /// Checks that the topic has an event index. The replica's settings may be stale, so a
+    /// rejection is confirmed by up-to-date metadata.
     async fn check_indexed(&self, deadline: Instant) -> Result<(), ApiError> {
         if self.partition.config().events.indexed {
             return Ok(());

@@ -1,5 +1,5 @@
-//! New topics. Whether one can be created is decided in `node/core`, by the same function whether
-//! the client only validates it or creates it.
+//! Creates topics. One function in `node/core` decides whether a topic can be created, so a
+//! validate-only request gets the same result as a real one.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +23,7 @@ use crate::{ApiResult, RequestContext, names};
 use node_replica::member::Member;
 use node_runtime::limits;
 
-/// A topic that a client asks for.
+/// A request to create a topic.
 #[derive(Debug)]
 pub struct NewTopic {
     name: TopicName,
@@ -35,7 +35,7 @@ pub struct NewTopic {
     nodes: Vec<Vec<NodeLabel>>,
 }
 
-/// What a new topic would be.
+/// The topic that a request would create.
 #[derive(Debug)]
 pub struct Planned {
     pub id: TopicId,
@@ -45,8 +45,8 @@ pub struct Planned {
 }
 
 impl NewTopic {
-    /// With a replication factor of 0 there are three replicas where there are three nodes, else
-    /// one. Settings that are not edited have the cluster's defaults.
+    /// A replication factor of 0 means three if the cluster has three nodes, and otherwise one.
+    /// Settings without an edit get the cluster's defaults.
     pub fn new(
         name: &str,
         partitions: Option<u32>,
@@ -62,13 +62,13 @@ impl NewTopic {
         Ok(Self { name, partitions, replication_factor, edits, nodes: Vec::new() })
     }
 
-    /// Puts each partition on the nodes of its list, of which the first should lead it.
+    /// Sets an explicit replica assignment. The first node of each list is the preferred leader.
     pub fn on_nodes(self, nodes: Vec<Vec<NodeLabel>>) -> Self {
         Self { nodes, ..self }
     }
 }
 
-/// Creates a topic, and waits for the leaders of its partitions as long as there is time.
+/// Creates a topic, and waits for its partitions to elect leaders, until the deadline.
 pub async fn create(ctx: &RequestContext, asked: ApiResult<NewTopic>) -> Result<Topic, ApiError> {
     let (member, asked) = (ctx.member()?, asked?);
     let count = asked.partitions.unwrap_or(member.metadata().settings().partitions_default());
@@ -92,7 +92,7 @@ async fn create_in(member: &Member, asked: &NewTopic) -> Result<Topic, ApiError>
     let deadline = Instant::now() + limits::CALL_WITHIN;
     let metadata = formed_metadata(member, deadline).await?;
     let (Planned { id, partitions, .. }, command) = plan(member, &metadata, asked)?;
-    // The id tells a repeat from a second topic.
+    // A retry is safe: the topic id distinguishes it from a second topic of the same name.
     match propose(member, command, Repeat::Harmless, deadline).await? {
         MetadataOutcome::TopicCreated => {}
         other => return Err(ApiError::of_topic_outcome(other, asked.name.as_str())),
@@ -111,7 +111,8 @@ fn plan(
     asked: &NewTopic,
 ) -> Result<(Planned, MetadataCommand), ApiError> {
     let refused = |outcome| ApiError::of_topic_outcome(outcome, asked.name.as_str());
-    // BEFORE the settings: programs that create their topics at each start go on after this error.
+    // Checked BEFORE the settings: programs that create their topics at each start ignore this
+    // error.
     if let Some(topic) = metadata.topics().get(&asked.name) {
         return Err(refused(MetadataOutcome::TopicExists { id: topic.id }));
     }
@@ -140,7 +141,7 @@ fn plan(
     Ok((Planned { id, partitions, replication_factor, config }, command))
 }
 
-/// The nodes that have these labels; `None` where a client chose none.
+/// Validates a replica assignment and resolves its labels. Returns `None` if `lists` is empty.
 pub(super) fn assignment(
     metadata: &MetadataState,
     lists: &[Vec<NodeLabel>],

@@ -1,5 +1,5 @@
-//! More partitions for a topic. Which a topic can have is decided in `node/core`, by the same
-//! function whether it is asked for or carried out.
+//! Adds partitions to a topic. One function in `node/core` decides whether that is possible, so a
+//! validate-only request gets the same result as a real one.
 
 use node_core::ids::{NodeLabel, TopicName};
 use node_core::metadata::{AddPartitions, MetadataCommand, MetadataOutcome};
@@ -12,37 +12,37 @@ use crate::error::ApiError;
 use crate::{ApiResult, RequestContext, names, route};
 use node_runtime::limits;
 
-/// More partitions for a topic.
+/// A request to add partitions to a topic.
 #[derive(Debug)]
 pub struct MorePartitions {
     topic: TopicName,
-    /// How many it has then.
+    /// The new total.
     partitions: u32,
     /// The nodes of each new partition; empty: the cluster chooses them.
     nodes: Vec<Vec<NodeLabel>>,
 }
 
-/// What more partitions would change.
+/// A validated request to add partitions.
 pub struct Growth {
     add: AddPartitions,
     command: MetadataCommand,
-    /// How many the topic has.
+    /// The topic's current number of partitions.
     pub partitions_now: u32,
 }
 
 impl MorePartitions {
-    /// The topic has so many then, those of before included.
+    /// `partitions` is the new total, including the existing ones.
     pub fn new(topic: &str, partitions: u32) -> ApiResult<Self> {
         Ok(Self { topic: names::topic(topic)?, partitions, nodes: Vec::new() })
     }
 
-    /// Puts each new partition on the nodes of its list, of which the first should lead it.
+    /// Sets an explicit replica assignment. The first node of each list is the preferred leader.
     pub fn on_nodes(self, nodes: Vec<Vec<NodeLabel>>) -> Self {
         Self { nodes, ..self }
     }
 }
 
-/// Whether a topic can get more partitions. Changes nothing.
+/// Validates a request to add partitions. Changes nothing.
 pub async fn check_growth(
     ctx: &RequestContext,
     asked: ApiResult<MorePartitions>,
@@ -71,8 +71,7 @@ pub async fn check_growth(
     Ok(Growth { add, command, partitions_now })
 }
 
-/// Gives a topic more partitions, and waits for their leaders as long as there is time. Harmless if
-/// it has them already.
+/// Adds the partitions, and waits for them to elect leaders, until the deadline. Idempotent.
 pub async fn grow(ctx: &RequestContext, growth: Growth) -> Result<Topic, ApiError> {
     let member = ctx.member()?;
     let deadline = Instant::now() + limits::CALL_WITHIN;

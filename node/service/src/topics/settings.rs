@@ -1,7 +1,7 @@
-//! Reading and changing settings: of topics, and of the cluster, its nodes and consumer groups.
+//! Reads and changes the settings of topics, the cluster, nodes and consumer groups.
 //!
-//! A change is computed from the newest metadata and replaces the settings only if they are still
-//! the same. Otherwise it is computed again.
+//! A change is a compare-and-swap: it is computed from up-to-date metadata, and computed again if
+//! the settings have changed meanwhile.
 
 use std::sync::Arc;
 
@@ -24,14 +24,14 @@ use crate::{ApiResult, RequestContext, route};
 use node_replica::member::Member;
 use node_runtime::limits;
 
-/// Whose settings.
+/// The resource to which settings belong.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Owner {
     Topic(TopicName),
     Scope(Scope),
 }
 
-/// All settings at one moment, as far as the caller may read them.
+/// A snapshot of all settings. Each accessor checks the caller's permission.
 pub struct View<'a> {
     ctx: &'a RequestContext,
     metadata: Arc<MetadataState>,
@@ -54,27 +54,27 @@ impl Owner {
 }
 
 impl<'a> View<'a> {
-    /// A view that knows for sure whether these topics exist.
+    /// Takes a snapshot that is fresh enough to tell whether these topics exist.
     pub async fn new(ctx: &'a RequestContext, topics: &[TopicName]) -> Result<View<'a>, ApiError> {
         let member = ctx.member()?;
         let metadata = ctx.unless_stopped(metadata_for_clients(&member, topics)).await?;
         Ok(View { ctx, metadata })
     }
 
-    /// A topic, and the settings that hold its defaults.
+    /// Returns a topic, and the cluster's settings, which hold its defaults.
     pub fn topic(&self, name: &TopicName) -> Result<(&TopicRecord, &Settings), ApiError> {
         self.ctx.allow(Operation::DescribeConfigs, access::topic(name))?;
         let topic = self.metadata.topics().get(name);
         Ok((topic.ok_or_else(|| ApiError::unknown_topic(name.as_str()))?, self.metadata.settings()))
     }
 
-    /// The settings in which to look up those of a scope.
+    /// Checks that the caller may read a scope's settings, and returns the table that holds them.
     pub fn scope(&self, scope: &Scope) -> Result<&Settings, ApiError> {
         self.ctx.allow(Operation::DescribeConfigs, resource(scope))?;
         Ok(self.metadata.settings())
     }
 
-    /// The topics and nodes, and the groups that have settings.
+    /// Lists the topics, the nodes, and the groups that have settings.
     pub fn owners(&self) -> Result<Vec<Owner>, ApiError> {
         let settings = self.scope(&Scope::Cluster)?;
         let topics = self.metadata.topics().keys().cloned().map(Owner::Topic);
@@ -87,12 +87,12 @@ impl<'a> View<'a> {
     }
 }
 
-/// Reads pairs in the notation of [`Edit::parse`].
+/// Parses name-value pairs in the notation of [`Edit::parse`].
 pub fn parse_edits<'a>(pairs: impl IntoIterator<Item = (&'a String, &'a String)>) -> Vec<Edit> {
     pairs.into_iter().map(|(name, value)| Edit::parse(name, value)).collect()
 }
 
-/// Makes all edits or none.
+/// Applies the edits atomically.
 pub async fn alter(ctx: &RequestContext, owner: &Owner, edits: &[Edit]) -> Result<(), ApiError> {
     let member = ctx.member()?;
     let altered = alter_in(&member, owner, edits).boxed();
@@ -107,7 +107,7 @@ pub async fn check(ctx: &RequestContext, owner: &Owner, edits: &[Edit]) -> Resul
     plan(&metadata, owner, edits).map(drop)
 }
 
-/// Edits a topic's settings, and describes what it has then.
+/// Edits a topic's settings, and returns the updated topic.
 pub async fn alter_topic(
     ctx: &RequestContext,
     name: ApiResult<TopicName>,
@@ -118,7 +118,7 @@ pub async fn alter_topic(
     describe_in(&member, &metadata, &name)
 }
 
-/// Edits the cluster's settings, and returns what it has then.
+/// Edits the cluster's settings, and returns the updated ones.
 pub async fn alter_cluster(ctx: &RequestContext, edits: &[Edit]) -> Result<Settings, ApiError> {
     Ok(altered(ctx, &Owner::Scope(Scope::Cluster), edits).await?.settings().clone())
 }
@@ -130,14 +130,14 @@ pub(super) fn invalid_config(error: &ConfigError) -> ApiError {
 /// Whether the edit is lost below level 5, which stores only settings that have an effect.
 pub(super) fn is_dropped(edit: &Edit) -> bool {
     let is_kept_only = |it: &Definition| it.effect.is_none() && it.default != edit.value;
-    // A majority has each append at every level, and clients could always say so.
+    // Not a loss: every append is on a majority at every level, and this value was always accepted.
     let is_majority = edit.name == "min.insync.replicas" && edit.value == "2";
     edit.kind != EditKind::Delete
         && Definition::of_topic(&edit.name).is_some_and(is_kept_only)
         && !is_majority
 }
 
-/// The metadata after the edits.
+/// Applies the edits, and returns the metadata that includes them.
 async fn altered(
     ctx: &RequestContext,
     owner: &Owner,
@@ -148,7 +148,7 @@ async fn altered(
         return Err(ApiError::invalid("configs: name at least one setting to change"));
     }
     alter(ctx, owner, edits).await?;
-    // The change is made, only its result can't be shown.
+    // The change has been applied; only reading its result failed.
     let unseen = |_| ApiError::outcome_unknown("the change of the settings", false);
     route::fresh_metadata(&member, deadline).await.map_err(unseen)
 }
@@ -166,7 +166,7 @@ async fn alter_in(member: &Member, owner: &Owner, edits: &[Edit]) -> Result<(), 
     }
 }
 
-/// The command that makes the edits; `None` where they change nothing.
+/// Builds the command that applies the edits. Returns `None` if they change nothing.
 fn plan(
     metadata: &MetadataState,
     owner: &Owner,
@@ -230,7 +230,8 @@ fn resource(scope: &Scope) -> Resource<'_> {
     }
 }
 
-/// Names the edits of known settings only: the value of another may be a password.
+/// Describes the edits for the audit log. Unknown settings are omitted, as their value may be a
+/// password.
 fn audit_text(owner: &Owner, edits: &[Edit]) -> String {
     let definitions = match owner {
         Owner::Topic(_) => node_core::settings::TOPIC.to_vec(),

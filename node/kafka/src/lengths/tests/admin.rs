@@ -1,4 +1,4 @@
-//! Requests of tools, with two of everything that may be there more than once.
+//! Examples of the requests about settings, log directories and the cluster.
 
 use kafka_protocol::messages::alter_configs_request::{
     AlterConfigsResource as ReplacedResource, AlterableConfig as ReplacedConfig,
