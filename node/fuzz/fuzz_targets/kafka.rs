@@ -18,7 +18,8 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     // Also parse the input without its frame, since most mutations invalidate the size.
     kafka::request(input.get(4..).unwrap_or_default());
     let largest = LARGEST.load(Relaxed);
-    assert!(largest <= limits::KAFKA_REQUEST_PREALLOCATED_BYTES + 16 * input.len(), "{largest} bytes");
+    let bytes_max = limits::KAFKA_REQUEST_PREALLOCATED_BYTES + 16 * input.len();
+    assert!(largest <= bytes_max, "{largest} bytes");
 });
 
 /// The parsers are visible only to their parent module, so this module stands in for it.
@@ -42,24 +43,25 @@ mod kafka {
         let cut = rest.last().map_or(0, |byte| usize::from(*byte) % rest.len());
         let mut reader = rest[..cut].chain(&rest[cut..]);
         while let Some((prefix, after)) = rest.split_first_chunk() {
-            let told = usize::try_from(u32::from_be_bytes(*prefix)).expect("32 bits");
+            let claimed = usize::try_from(u32::from_be_bytes(*prefix)).expect("32 bits");
             let size = now(frame::size(&mut reader)).ok();
-            if told > crate::limits::KAFKA_REQUEST_BYTES_MAX {
+            if claimed > crate::limits::KAFKA_REQUEST_BYTES_MAX {
                 return assert_eq!(size, None);
             }
-            assert_eq!(size, Some(Some(told)));
-            let message = now(frame::message(&mut reader, told)).ok();
-            assert_eq!(message.as_deref(), after.get(..told));
+            assert_eq!(size, Some(Some(claimed)));
+            let message = now(frame::message(&mut reader, claimed)).ok();
+            assert_eq!(message.as_deref(), after.get(..claimed));
             let Some(message) = message else { return };
             request(&message);
-            rest = &after[told..];
+            rest = &after[claimed..];
         }
         assert_eq!(now(frame::size(&mut reader)).ok(), rest.is_empty().then_some(None));
     }
 
     pub(super) fn request(message: &[u8]) {
         let Ok(header) = lengths::header(message) else { return };
-        let (version, body) = (header.version, &message[header.bytes..]);
+        let version = header.version;
+        let body = &message[header.bytes..];
         let Ok(key) = ApiKey::try_from(header.key) else { return };
         assert!(lengths::CLIENT_START + header.client_bytes <= header.bytes);
         if let Some(bytes) = decoded::<RequestHeader>(message, key.request_header_version(version))
@@ -90,22 +92,22 @@ mod kafka {
 
     fn now<T>(future: impl Future<Output = T>) -> T {
         match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(it) => it,
+            Poll::Ready(output) => output,
             Poll::Pending => unreachable!("a slice never waits"),
         }
     }
 }
 
 /// An allocator that records the largest allocation. libFuzzer's own limit needs a sanitizer.
-struct Watched;
+struct TrackingAllocator;
 
 static LARGEST: AtomicUsize = AtomicUsize::new(0);
 
 #[global_allocator]
-static ALLOCATOR: Watched = Watched;
+static ALLOCATOR: TrackingAllocator = TrackingAllocator;
 
 // SAFETY: each call goes unchanged to the system's allocator.
-unsafe impl GlobalAlloc for Watched {
+unsafe impl GlobalAlloc for TrackingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         LARGEST.fetch_max(layout.size(), Relaxed);
         // SAFETY: our caller keeps the same contract.

@@ -23,7 +23,11 @@ impl Access for AccessService {
         &self,
         request: Request<v1::DescribeAccessRequest>,
     ) -> Result<Response<v1::DescribeAccessResponse>, Status> {
-        answer(tables::newest(&context_of(&request)).await.map(|it| described(it.access())))
+        answer(
+            tables::newest(&context_of(&request))
+                .await
+                .map(|metadata| described(metadata.access())),
+        )
     }
 
     async fn change_access(
@@ -41,7 +45,8 @@ impl Access for AccessService {
         &self,
         request: Request<v1::CreateTokenRequest>,
     ) -> Result<Response<v1::CreateTokenResponse>, Status> {
-        let (ctx, request) = (context_of(&request), request.into_inner());
+        let ctx = context_of(&request);
+        let request = request.into_inner();
         let made =
             tables::create_token(&ctx, request.user, Duration::from_millis(request.lifetime_ms));
         answer(made.await.map(|(id, record, text)| v1::CreateTokenResponse {
@@ -54,8 +59,8 @@ impl Access for AccessService {
         &self,
         request: Request<v1::ExplainRequest>,
     ) -> Result<Response<v1::ExplainResponse>, Status> {
-        let (ctx, question) =
-            (context_of(&request), request.into_inner().question.unwrap_or_default());
+        let ctx = context_of(&request);
+        let question = request.into_inner().question.unwrap_or_default();
         let explained = async { tables::explain(&ctx, rule(question)?).await };
         answer(explained.await.map(|(allowed, reason)| v1::ExplainResponse { allowed, reason }))
     }

@@ -28,13 +28,13 @@ pub(super) struct Admission(pub(super) ConcurrencyLimit);
 #[derive(Debug, Clone)]
 pub(super) struct Admitted<S> {
     inner: S,
-    rooms: ConcurrencyLimit,
+    limit: ConcurrencyLimit,
 }
 
 impl Admission {
     /// Wraps `service`, so that calls over the limit get OVERLOADED.
     pub(super) fn over<S>(&self, service: S) -> Admitted<S> {
-        Admitted { inner: service, rooms: self.0.clone() }
+        Admitted { inner: service, limit: self.0.clone() }
     }
 }
 
@@ -56,10 +56,10 @@ where
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let room = match self.rooms.take() {
-            Ok(room) => room,
-            Err(api_error) => {
-                return Box::pin(async { Ok(api_error.into_status().into_http()) });
+        let permit = match self.limit.take() {
+            Ok(permit) => permit,
+            Err(error) => {
+                return Box::pin(async { Ok(error.into_status().into_http()) });
             }
         };
         let span = tracing::debug_span!("call", method = request.uri().path());
@@ -73,7 +73,7 @@ where
             off_runtime(call.boxed(), is_large).boxed()
         };
         let call = async move {
-            let _room = room;
+            let _permit = permit;
             call.await.map(super::delivery::watched)
         };
         Box::pin(call.instrument(span))
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_call_too_many_is_told_so_and_room_comes_back_with_the_end_of_another() {
+    async fn a_call_over_the_limit_is_rejected_until_another_ends() {
         let mut service = Admission(ConcurrencyLimit::new(1, "full")).over(Stuck);
         let first = service.call(Request::new(Body::empty()));
         let second = service.call(Request::new(Body::empty())).await.unwrap();

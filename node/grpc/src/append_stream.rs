@@ -18,66 +18,66 @@ use node_runtime::limits;
 use node_service::error::ApiError;
 
 /// The result of one append.
-pub(super) type Answer = Result<v1::AppendResponse, ApiError>;
+pub(super) type AppendResult = Result<v1::AppendResponse, ApiError>;
 /// Resolves to the result of a queued append.
-pub(super) type Answering = BoxFuture<'static, Answer>;
+pub(super) type PendingResult = BoxFuture<'static, AppendResult>;
 /// Resolves once an append is validated and queued on its partition.
-pub(super) type Taking = BoxFuture<'static, Result<Answering, ApiError>>;
+pub(super) type Enqueuing = BoxFuture<'static, Result<PendingResult, ApiError>>;
 
 /// The stream's interface to the rest of the node, which tests replace.
-pub(super) trait Taker: Send + 'static {
+pub(super) trait AppendQueue: Send + 'static {
     /// Starts to queue an append. The next one is not started until the future completes.
-    fn take(&mut self, request: v1::AppendRequest) -> Taking;
+    fn enqueue(&mut self, request: v1::AppendRequest) -> Enqueuing;
 }
 
 /// Returns the stream of responses to `requests`.
 pub(super) fn answers(
     requests: impl Stream<Item = Result<v1::AppendStreamRequest, Status>> + Send + 'static,
-    taker: impl Taker,
+    queue: impl AppendQueue,
     stop: CancellationToken,
 ) -> impl Stream<Item = Result<v1::AppendStreamResponse, Status>> + Send {
-    let conversation = Conversation {
+    let state = StreamState {
         requests: Some(requests.boxed()),
-        taker,
+        queue,
         stop,
-        taking: None,
+        enqueuing: None,
         unanswered: FuturesUnordered::new(),
         end: None,
     };
-    futures::stream::unfold(conversation, |mut conversation| async move {
-        let next = conversation.next().await?;
-        Some((next, conversation))
+    futures::stream::unfold(state, |mut state| async move {
+        let next = state.next().await?;
+        Some((next, state))
     })
 }
 
-struct Conversation<T> {
+struct StreamState<T> {
     /// `None` once reading has ended: the client closed its side, or the stream must end.
     requests: Option<futures::stream::BoxStream<'static, Result<v1::AppendStreamRequest, Status>>>,
-    taker: T,
+    queue: T,
     stop: CancellationToken,
     /// The one request that is still being queued, with its id.
-    taking: Option<(u64, Taking)>,
+    enqueuing: Option<(u64, Enqueuing)>,
     unanswered: FuturesUnordered<BoxFuture<'static, v1::AppendStreamResponse>>,
     /// The error that ends the stream after all responses are sent; `None` for a clean end.
     end: Option<Status>,
 }
 
-impl<T: Taker> Conversation<T> {
+impl<T: AppendQueue> StreamState<T> {
     async fn next(&mut self) -> Option<Result<v1::AppendStreamResponse, Status>> {
         loop {
-            let has_room = self.unanswered.len() < limits::APPEND_STREAM_UNANSWERED_MAX;
-            let may_read = has_room && self.taking.is_none();
+            let has_capacity = self.unanswered.len() < limits::APPEND_STREAM_UNANSWERED_MAX;
+            let may_read = has_capacity && self.enqueuing.is_none();
             tokio::select! {
                 // Responses first, because they free capacity.
                 biased;
-                Some(answer) = self.unanswered.next(), if !self.unanswered.is_empty() => {
-                    return Some(Ok(answer));
+                Some(result) = self.unanswered.next(), if !self.unanswered.is_empty() => {
+                    return Some(Ok(result));
                 }
-                (request_id, taken) = taken(&mut self.taking), if self.taking.is_some() => {
-                    self.taking = None;
+                (request_id, taken) = taken(&mut self.enqueuing), if self.enqueuing.is_some() => {
+                    self.enqueuing = None;
                     match taken {
-                        Ok(answering) => self.unanswered.push(numbered(request_id, answering)),
-                        Err(api_error) => return Some(Ok(response(request_id, Err(api_error)))),
+                        Ok(pending) => self.unanswered.push(numbered(request_id, pending)),
+                        Err(error) => return Some(Ok(response(request_id, Err(error)))),
                     }
                 }
                 () = self.stop.cancelled(), if self.requests.is_some() => {
@@ -100,12 +100,12 @@ impl<T: Taker> Conversation<T> {
     ) -> Option<v1::AppendStreamResponse> {
         match request {
             Some(Ok(v1::AppendStreamRequest { request_id, append: Some(append) })) => {
-                self.taking = Some((request_id, self.taker.take(append)));
+                self.enqueuing = Some((request_id, self.queue.enqueue(append)));
                 None
             }
             Some(Ok(v1::AppendStreamRequest { request_id, append: None })) => {
-                let api_error = ApiError::invalid("append: is missing");
-                Some(response(request_id, Err(api_error)))
+                let error = ApiError::invalid("append: is missing");
+                Some(response(request_id, Err(error)))
             }
             // An undecodable request ends the stream, because the start of the next one is unknown.
             // Earlier requests still get their responses.
@@ -122,9 +122,9 @@ impl<T: Taker> Conversation<T> {
     }
 }
 
-async fn taken(taking: &mut Option<(u64, Taking)>) -> (u64, Result<Answering, ApiError>) {
-    match taking {
-        Some((request_id, taking)) => (*request_id, taking.await),
+async fn taken(enqueuing: &mut Option<(u64, Enqueuing)>) -> (u64, Result<PendingResult, ApiError>) {
+    match enqueuing {
+        Some((request_id, enqueuing)) => (*request_id, enqueuing.await),
         None => std::future::pending().await,
     }
 }
@@ -136,23 +136,27 @@ async fn read<S: Stream + Unpin>(requests: &mut Option<S>) -> Option<S::Item> {
     }
 }
 
-fn numbered(request_id: u64, answering: Answering) -> BoxFuture<'static, v1::AppendStreamResponse> {
-    Box::pin(async move { response(request_id, answering.await) })
+fn numbered(
+    request_id: u64,
+    pending: PendingResult,
+) -> BoxFuture<'static, v1::AppendStreamResponse> {
+    Box::pin(async move { response(request_id, pending.await) })
 }
 
-fn response(request_id: u64, answer: Answer) -> v1::AppendStreamResponse {
-    let result = match answer {
+fn response(request_id: u64, result: AppendResult) -> v1::AppendStreamResponse {
+    let result = match result {
         Ok(appended) => StreamResult::Appended(appended),
-        Err(api_error) => StreamResult::Error(api_error.into_error()),
+        Err(error) => StreamResult::Error(error.into_error()),
     };
     v1::AppendStreamResponse { request_id, result: Some(result) }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Arc, Mutex};
+    use std::sync::Arc;
 
     use futures::FutureExt as _;
+    use parking_lot::Mutex;
     use quipu_proto::v1::ErrorCode;
     use tokio::sync::{mpsc, oneshot};
     use tokio_stream::wrappers::ReceiverStream;
@@ -162,47 +166,47 @@ mod tests {
     /// Queues each request at once, and responds on command. It rejects a request for the topic
     /// "bad", and queues one for "later" only when `held` is released.
     #[derive(Clone, Default)]
-    struct Bench {
+    struct FakeQueue {
         /// In the order in which they were queued.
         taken: Arc<Mutex<Vec<Taken>>>,
         held: Arc<Mutex<Option<oneshot::Sender<()>>>>,
     }
 
     /// A request's expected offset, which identifies it, and the sender of its result.
-    type Taken = (u64, oneshot::Sender<Answer>);
+    type Taken = (u64, oneshot::Sender<AppendResult>);
 
-    impl Taker for Bench {
-        fn take(&mut self, request: v1::AppendRequest) -> Taking {
+    impl AppendQueue for FakeQueue {
+        fn enqueue(&mut self, request: v1::AppendRequest) -> Enqueuing {
             if request.topic == "bad" {
-                let api_error = ApiError::invalid("bad");
-                return futures::future::ready(Err(api_error)).boxed();
+                let error = ApiError::invalid("bad");
+                return futures::future::ready(Err(error)).boxed();
             }
-            let bench = self.clone();
+            let queue = self.clone();
             let (release, released) = oneshot::channel();
             if request.topic == "later" {
-                *self.held.lock().unwrap() = Some(release);
+                *self.held.lock() = Some(release);
             } else {
                 drop(release);
             }
             async move {
                 drop(released.await);
-                let (sender, answer) = oneshot::channel();
+                let (sender, response) = oneshot::channel();
                 let name = request.expect_end_offset.unwrap();
-                bench.taken.lock().unwrap().push((name, sender));
-                Ok(answer.map(|answer| answer.unwrap()).boxed())
+                queue.taken.lock().push((name, sender));
+                Ok(response.map(|response| response.unwrap()).boxed())
             }
             .boxed()
         }
     }
 
-    impl Bench {
+    impl FakeQueue {
         fn names(&self) -> Vec<u64> {
-            self.taken.lock().unwrap().iter().map(|(name, _)| *name).collect()
+            self.taken.lock().iter().map(|(name, _)| *name).collect()
         }
 
         fn answer(&self, name: u64) {
-            let mut taken = self.taken.lock().unwrap();
-            let at = taken.iter().position(|(it, _)| *it == name).unwrap();
+            let mut taken = self.taken.lock();
+            let at = taken.iter().position(|(candidate, _)| *candidate == name).unwrap();
             let response = v1::AppendResponse::default();
             taken.remove(at).1.send(Ok(response)).unwrap();
         }
@@ -220,62 +224,63 @@ mod tests {
     type Requests = mpsc::Sender<Result<v1::AppendStreamRequest, Status>>;
     type Answers = futures::stream::BoxStream<'static, Result<v1::AppendStreamResponse, Status>>;
 
-    fn open() -> (Bench, Requests, Answers, CancellationToken) {
+    fn open() -> (FakeQueue, Requests, Answers, CancellationToken) {
         let (sender, requests) = mpsc::channel(1_000);
-        let (bench, stop) = (Bench::default(), CancellationToken::new());
-        let answers = answers(ReceiverStream::new(requests), bench.clone(), stop.clone()).boxed();
-        (bench, sender, answers, stop)
+        let queue = FakeQueue::default();
+        let stop = CancellationToken::new();
+        let answers = answers(ReceiverStream::new(requests), queue.clone(), stop.clone()).boxed();
+        (queue, sender, answers, stop)
     }
 
     /// Polls the stream until it yields a response or stalls. Yields between polls to renew tokio's
     /// cooperative budget, which runs out after a few dozen requests.
     async fn poll(answers: &mut Answers) -> Option<v1::AppendStreamResponse> {
         for _ in 0..16 {
-            if let Some(answer) = answers.next().now_or_never().flatten() {
-                return Some(answer.unwrap());
+            if let Some(response) = answers.next().now_or_never().flatten() {
+                return Some(response.unwrap());
             }
             tokio::task::yield_now().await;
         }
         None
     }
 
-    fn id(answer: Option<v1::AppendStreamResponse>) -> Option<u64> {
-        answer.map(|answer| answer.request_id)
+    fn id(response: Option<v1::AppendStreamResponse>) -> Option<u64> {
+        response.map(|response| response.request_id)
     }
 
     #[tokio::test]
     async fn requests_are_taken_in_order_and_answered_as_they_are_done() {
-        let (bench, requests, mut answers, _stop) = open();
+        let (queue, requests, mut answers, _stop) = open();
         for number in 1..=3 {
             requests.try_send(request(number, "t")).unwrap();
         }
         assert_eq!(poll(&mut answers).await, None);
-        assert_eq!(bench.names(), [1, 2, 3]);
-        bench.answer(3);
-        bench.answer(1);
+        assert_eq!(queue.names(), [1, 2, 3]);
+        queue.answer(3);
+        queue.answer(1);
         let mut answered = [id(poll(&mut answers).await), id(poll(&mut answers).await)];
         answered.sort_unstable();
         assert_eq!(answered, [Some(1), Some(3)]);
         assert_eq!(poll(&mut answers).await, None);
-        bench.answer(2);
+        queue.answer(2);
         assert_eq!(id(poll(&mut answers).await), Some(2));
     }
 
     #[tokio::test]
-    async fn the_next_request_waits_until_the_one_before_it_is_in_line() {
-        let (bench, requests, mut answers, _stop) = open();
+    async fn the_next_request_waits_until_the_previous_one_is_queued() {
+        let (queue, requests, mut answers, _stop) = open();
         requests.try_send(request(1, "later")).unwrap();
         requests.try_send(request(2, "t")).unwrap();
         assert_eq!(poll(&mut answers).await, None);
-        assert_eq!(bench.names(), [0_u64; 0]);
-        bench.held.lock().unwrap().take().unwrap().send(()).unwrap();
+        assert_eq!(queue.names(), [0_u64; 0]);
+        queue.held.lock().take().unwrap().send(()).unwrap();
         assert_eq!(poll(&mut answers).await, None);
-        assert_eq!(bench.names(), [1, 2]);
+        assert_eq!(queue.names(), [1, 2]);
     }
 
     #[tokio::test]
     async fn a_refused_request_does_not_end_the_stream() {
-        let (bench, requests, mut answers, _stop) = open();
+        let (queue, requests, mut answers, _stop) = open();
         requests.try_send(request(1, "bad")).unwrap();
         let nothing = v1::AppendStreamRequest { request_id: 2, append: None };
         requests.try_send(Ok(nothing)).unwrap();
@@ -287,43 +292,43 @@ mod tests {
             assert_eq!(error.code(), ErrorCode::InvalidArgument);
         }
         assert_eq!(poll(&mut answers).await, None);
-        bench.answer(3);
+        queue.answer(3);
         assert_eq!(id(poll(&mut answers).await), Some(3));
     }
 
     #[tokio::test]
     async fn no_more_are_read_than_may_be_unanswered() {
-        let (bench, requests, mut answers, _stop) = open();
-        let most = u64::try_from(limits::APPEND_STREAM_UNANSWERED_MAX).unwrap();
-        for number in 0..most + 10 {
+        let (queue, requests, mut answers, _stop) = open();
+        let max = u64::try_from(limits::APPEND_STREAM_UNANSWERED_MAX).unwrap();
+        for number in 0..max + 10 {
             requests.try_send(request(number, "t")).unwrap();
         }
         assert_eq!(poll(&mut answers).await, None);
-        assert_eq!(bench.names().len(), limits::APPEND_STREAM_UNANSWERED_MAX);
-        bench.answer(0);
+        assert_eq!(queue.names().len(), limits::APPEND_STREAM_UNANSWERED_MAX);
+        queue.answer(0);
         assert_eq!(id(poll(&mut answers).await), Some(0));
         assert_eq!(poll(&mut answers).await, None);
-        assert_eq!(bench.names().last(), Some(&most));
+        assert_eq!(queue.names().last(), Some(&max));
     }
 
     #[tokio::test]
-    async fn what_is_open_is_answered_after_the_client_has_closed_its_side() {
-        let (bench, requests, mut answers, _stop) = open();
+    async fn pending_appends_are_answered_after_the_client_has_closed_its_side() {
+        let (queue, requests, mut answers, _stop) = open();
         requests.try_send(request(1, "t")).unwrap();
         drop(requests);
         assert_eq!(poll(&mut answers).await, None);
-        bench.answer(1);
+        queue.answer(1);
         assert_eq!(id(poll(&mut answers).await), Some(1));
         assert!(answers.next().await.is_none());
     }
 
     #[tokio::test]
     async fn what_was_read_is_answered_before_the_stream_ends_with_an_error() {
-        let (bench, requests, mut answers, _stop) = open();
+        let (queue, requests, mut answers, _stop) = open();
         requests.try_send(request(1, "t")).unwrap();
         requests.try_send(Err(Status::internal("no request"))).unwrap();
         assert_eq!(poll(&mut answers).await, None);
-        bench.answer(1);
+        queue.answer(1);
         assert_eq!(id(poll(&mut answers).await), Some(1));
         let end = answers.next().await.unwrap().unwrap_err();
         assert_eq!(end.message(), "no request");
@@ -332,14 +337,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_that_stops_answers_what_it_has_taken_and_says_why_it_ends() {
-        let (bench, requests, mut answers, stop) = open();
+        let (queue, requests, mut answers, stop) = open();
         requests.try_send(request(1, "t")).unwrap();
         assert_eq!(poll(&mut answers).await, None);
         stop.cancel();
         requests.try_send(request(2, "t")).unwrap();
         assert_eq!(poll(&mut answers).await, None);
-        assert_eq!(bench.names(), [1]);
-        bench.answer(1);
+        assert_eq!(queue.names(), [1]);
+        queue.answer(1);
         assert_eq!(id(poll(&mut answers).await), Some(1));
         let end = answers.next().await.unwrap().unwrap_err();
         let error = quipu_proto::error_of_status(&end).unwrap();

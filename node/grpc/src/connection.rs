@@ -9,15 +9,15 @@ use node_runtime::env::Socket;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
-use crate::login::Visitor;
+use crate::login::ConnectionState;
 
 pub(crate) struct Connection(pub(crate) Socket);
 
 impl Connected for Connection {
-    type ConnectInfo = Arc<Visitor>;
+    type ConnectInfo = Arc<ConnectionState>;
 
-    fn connect_info(&self) -> Arc<Visitor> {
-        Arc::new(Visitor::new(self.0.line.clone()))
+    fn connect_info(&self) -> Arc<ConnectionState> {
+        Arc::new(ConnectionState::new(self.0.line.clone()))
     }
 }
 

@@ -3,11 +3,12 @@
 //! The HTTP library would use the system clock, which would make simulations irreproducible: the
 //! header's encoded size, and so the bytes on every connection, would depend on the real time.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use http::header::{DATE, HeaderValue};
 use http::{HeaderMap, Response};
+use parking_lot::Mutex;
 use tower::util::MapResponseLayer;
 
 use node_runtime::env::Clock;
@@ -15,19 +16,19 @@ use node_runtime::env::Clock;
 /// Caches the header's value for one second.
 struct DateHeader {
     clock: Arc<dyn Clock>,
-    told: Mutex<(u64, HeaderValue)>,
+    cached: Mutex<(u64, HeaderValue)>,
 }
 
 impl DateHeader {
     fn now(&self) -> HeaderValue {
         let second = self.clock.now_ms() / 1_000;
-        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
-        if told.0 != second
+        let mut cached = self.cached.lock();
+        if cached.0 != second
             && let Some(date) = header_of(second)
         {
-            *told = (second, date);
+            *cached = (second, date);
         }
-        told.1.clone()
+        cached.1.clone()
     }
 }
 
@@ -35,7 +36,8 @@ impl DateHeader {
 fn header_of(second: u64) -> Option<HeaderValue> {
     /// The first second of the year 10000, which the format can't represent.
     const SECOND_END: u64 = 253_402_300_800;
-    let time = UNIX_EPOCH + Duration::from_secs(Some(second).filter(|it| *it < SECOND_END)?);
+    let time =
+        UNIX_EPOCH + Duration::from_secs(Some(second).filter(|second| *second < SECOND_END)?);
     HeaderValue::from_str(&httpdate::fmt_http_date(time)).ok()
 }
 
@@ -44,7 +46,7 @@ pub(crate) fn layer<B>(
     clock: Arc<dyn Clock>,
 ) -> MapResponseLayer<impl Fn(Response<B>) -> Response<B> + Clone> {
     let first = header_of(0).expect("1970 is before 10000");
-    let header = Arc::new(DateHeader { clock, told: Mutex::new((0, first)) });
+    let header = Arc::new(DateHeader { clock, cached: Mutex::new((0, first)) });
     MapResponseLayer::new(move |mut response: Response<B>| {
         let headers: &mut HeaderMap = response.headers_mut();
         headers.insert(DATE, header.now());
@@ -65,8 +67,8 @@ mod tests {
     }
 
     fn date_at(ms: u64) -> HeaderValue {
-        let told = Mutex::new((0, header_of(0).expect("1970")));
-        DateHeader { clock: Arc::new(Fixed(ms)), told }.now()
+        let cached = Mutex::new((0, header_of(0).expect("1970")));
+        DateHeader { clock: Arc::new(Fixed(ms)), cached }.now()
     }
 
     #[test]

@@ -5,13 +5,14 @@
 //! keep the whole response in memory.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use hyper::body::{Body as HttpBody, Frame};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
@@ -69,7 +70,7 @@ pub(super) fn answer<T>(
     let mut response = status::answer(result)?;
     if memory.bytes() > limits::ANSWER_CHUNK_BYTES {
         let outbox = Outbox::new(ctx);
-        lock(&outbox.reserved).push(memory);
+        outbox.reserved.lock().push(memory);
         response.extensions_mut().insert(outbox);
     }
     Ok(response)
@@ -79,7 +80,8 @@ pub(super) fn answer<T>(
 pub(super) fn watched(mut response: http::Response<Body>) -> http::Response<Body> {
     let Some(outbox) = response.extensions_mut().remove::<Outbox>() else { return response };
     response.map(|body| {
-        let (rest, reserved) = (Bytes::new(), Vec::new());
+        let rest = Bytes::new();
+        let reserved = Vec::new();
         let sending = Sending { body, rest, reserved, step_since: None, step_bytes: 0 };
         let shared = Arc::new(Shared { sending: Mutex::new(Some(sending)), began: Notify::new() });
         let watchdog = tokio::spawn(end_if_stalled(shared.clone(), outbox.memory.clone()));
@@ -100,7 +102,7 @@ impl Outbox {
     ) -> Response<BoxStream<'static, Result<T, Status>>> {
         let reserved = self.reserved.clone();
         let messages = messages.map_ok(move |(message, memory)| {
-            lock(&reserved).push(memory);
+            reserved.lock().push(memory);
             message
         });
         let mut response = Response::new(messages.boxed());
@@ -118,7 +120,7 @@ impl HttpBody for Delivery {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let Delivery { shared, outbox, is_ended, .. } = self.get_mut();
-        let mut sending = lock(&shared.sending);
+        let mut sending = shared.sending.lock();
         let Some(sending) = sending.as_mut() else {
             return Poll::Ready((!std::mem::replace(is_ended, true)).then(stalled));
         };
@@ -128,11 +130,12 @@ impl HttpBody for Delivery {
                 Some(Ok(frame)) if frame.is_data() => frame.into_data().unwrap_or_default(),
                 other => return Poll::Ready(other),
             };
-            sending.reserved = std::mem::take(&mut *lock(&outbox.reserved));
+            sending.reserved = std::mem::take(&mut *outbox.reserved.lock());
             shared.began.notify_one();
         }
         if sending.step_since.is_none() || sending.step_bytes >= limits::ANSWER_STEP_BYTES {
-            (sending.step_since, sending.step_bytes) = (Some(Instant::now()), 0);
+            sending.step_since = Some(Instant::now());
+            sending.step_bytes = 0;
         }
         let chunk = sending.rest.split_to(sending.rest.len().min(limits::ANSWER_CHUNK_BYTES));
         sending.step_bytes += chunk.len();
@@ -151,8 +154,10 @@ async fn end_if_stalled(shared: Arc<Shared>, memory: ReadMemory) {
         loop {
             sleep(limits::ANSWER_STALL_POLL).await;
             // Don't block: the lock is held while the body is polled, which may read from disk.
-            let Ok(mut sending) = shared.sending.try_lock() else { continue };
-            let Some(since) = sending.as_ref().and_then(|it| it.step_since) else { break };
+            let Some(mut sending) = shared.sending.try_lock() else { continue };
+            let Some(since) = sending.as_ref().and_then(|sending| sending.step_since) else {
+                break;
+            };
             if since.elapsed() >= limits::ANSWER_STALL_MAX && memory.is_contended() {
                 tracing::info!("a call is ended: its client does not take the answer");
                 *sending = None;
@@ -168,8 +173,4 @@ fn stalled() -> Result<Frame<Bytes>, Status> {
     let mut trailers = http::HeaderMap::new();
     ApiError::overloaded(message).into_status().add_header(&mut trailers)?;
     Ok(Frame::trailers(trailers))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 
 use super::delivery::{self, Outbox};
 use super::login::context_of;
-use super::{convert, kept_with};
+use super::{convert, with_permit};
 use crate::status::IntoGrpc as _;
 use node_runtime::limits;
 use node_service::error::ApiError;
@@ -41,19 +41,21 @@ impl Events for EventsService {
         request: Request<v1::SelectRequest>,
     ) -> Result<Response<Self::FollowSelectedStream>, Status> {
         let ctx = context_of(&request);
-        let room = ctx.streams.take().map_err(ApiError::into_status)?;
+        let permit = ctx.streams.take().map_err(ApiError::into_status)?;
         let outbox = Outbox::new(&ctx);
         let first = (ctx, request.into_inner());
         let messages = futures::stream::try_unfold(first, |(ctx, mut request)| async move {
-            ctx.pace_stream().await;
+            ctx.throttle_stream().await;
             let mut memory = ctx.read_memory.reservation(limits::READ_WAIT_MAX);
             let message = select(&ctx, &request, &mut memory).await;
-            let message = message.map_err(|api_error| ctx.redirect(api_error).into_status())?;
+            let message = message.map_err(|error| ctx.redirect(error).into_status())?;
             let next = request.fetch.get_or_insert_default();
-            (next.offset, next.min_bytes, next.max_wait_ms) = (message.next_offset, 1, u32::MAX);
+            next.offset = message.next_offset;
+            next.min_bytes = 1;
+            next.max_wait_ms = u32::MAX;
             Ok(Some(((message, memory), (ctx, request))))
         });
-        Ok(outbox.stream(kept_with(room, messages)))
+        Ok(outbox.stream(with_permit(permit, messages)))
     }
 
     async fn find(
@@ -96,7 +98,8 @@ async fn select(
 fn search(request: v1::FindRequest) -> ApiResult<Find> {
     let roles =
         [(Role::Id, request.ids), (Role::Cause, request.causes), (Role::Story, request.stories)];
-    let terms = roles.into_iter().flat_map(|(role, all)| all.into_iter().map(move |it| (role, it)));
+    let terms =
+        roles.into_iter().flat_map(|(role, all)| all.into_iter().map(move |value| (role, value)));
     Ok(Find {
         partition: names::partition(&request.topic, request.partition)?,
         terms: terms.collect(),

@@ -7,9 +7,9 @@ use futures::stream::BoxStream;
 use quipu_proto::v1;
 use tokio::time::Instant;
 
-use super::convert::{self, FollowWish};
+use super::convert::{self, FollowOptions};
 use super::delivery::Message;
-use super::kept_with;
+use super::with_permit;
 use crate::status::IntoGrpc as _;
 use node_runtime::limits;
 use node_service::RequestContext;
@@ -26,15 +26,15 @@ pub(super) async fn follow(
 ) -> Result<Following, ApiError> {
     let begun = async {
         ctx.member()?;
-        let FollowWish { partition, offset, bytes_max, level } = convert::follow(request)?;
-        let room = ctx.streams.take()?;
+        let FollowOptions { partition, offset, bytes_max, level } = convert::follow(request)?;
+        let permit = ctx.streams.take()?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
         let source = Source::open(ctx, partition, deadline).await?;
         let ctx = ctx.clone();
-        let follower = Follower { ctx, source, bytes_max, level, offset, told: None };
-        Ok((follower, room))
+        let follower = Follower { ctx, source, bytes_max, level, offset, last_sent_at: None };
+        Ok((follower, permit))
     };
-    let (follower, room) = counted(ctx, begun.await)?;
+    let (follower, permit) = counted(ctx, begun.await)?;
     // HTTP/2 drives the stream, so the log is read only as fast as the client reads. An error ends
     // the stream.
     let messages = futures::stream::unfold(Some(follower), |follower| async move {
@@ -42,10 +42,10 @@ pub(super) async fn follow(
         let mut memory = follower.ctx.read_memory.reservation(limits::READ_WAIT_MAX);
         match follower.next(&mut memory).await {
             Ok(message) => Some((Ok((message, memory)), Some(follower))),
-            Err(api_error) => Some((Err(follower.ctx.redirect(api_error).into_status()), None)),
+            Err(error) => Some((Err(follower.ctx.redirect(error).into_status()), None)),
         }
     });
-    Ok(kept_with(room, messages))
+    Ok(with_permit(permit, messages))
 }
 
 /// The state of one `Follow` call.
@@ -57,7 +57,7 @@ struct Follower {
     /// The next offset to send.
     offset: u64,
     /// When the last message was sent; `None` before the first.
-    told: Option<Instant>,
+    last_sent_at: Option<Instant>,
 }
 
 impl Follower {
@@ -71,25 +71,25 @@ impl Follower {
 
     async fn read(&mut self, memory: &mut Reservation) -> Result<v1::FetchResponse, ApiError> {
         loop {
-            self.ctx.pace_stream().await;
+            self.ctx.throttle_stream().await;
             let now = Instant::now();
-            let (level, wait) = match self.told {
+            let (level, wait) = match self.last_sent_at {
                 None => (self.level, Duration::ZERO),
                 Some(_) => self.later_level(),
             };
             let query = FetchQuery {
                 offset: self.offset,
-                bytes_max: self.ctx.portion(self.bytes_max),
+                bytes_max: self.ctx.cap_response_bytes(self.bytes_max),
                 bytes_min: 1,
                 wait_until: now + wait,
                 level,
                 deadline: now + limits::CALL_WITHIN,
             };
             let fetched = self.source.read(&self.ctx, query, memory).await?;
-            let is_due = self.told.is_none_or(|at| at.elapsed() >= limits::FETCH_WAIT_MAX);
+            let is_due = self.last_sent_at.is_none_or(|at| at.elapsed() >= limits::FETCH_WAIT_MAX);
             if is_due || !fetched.record_set.is_empty() {
                 self.offset = fetched.next_offset;
-                self.told = Some(Instant::now());
+                self.last_sent_at = Some(Instant::now());
                 return Ok(convert::fetched(fetched, self.ctx.node_ctx.label.0));
             }
         }

@@ -36,10 +36,10 @@ impl Groups for GroupsService {
         &self,
         request: Request<v1::FetchOffsetsRequest>,
     ) -> Result<Response<v1::FetchOffsetsResponse>, Status> {
-        let asked = convert::fetch_offsets(request.get_ref());
+        let parsed = convert::fetch_offsets(request.get_ref());
         let offsets =
-            groups::fetch_offsets(&context_of(&request), asked).await.map(convert::offsets);
-        answer(offsets.and_then(|offsets| fitting(v1::FetchOffsetsResponse { offsets })))
+            groups::fetch_offsets(&context_of(&request), parsed).await.map(convert::offsets);
+        answer(offsets.and_then(|offsets| check_size(v1::FetchOffsetsResponse { offsets })))
     }
 
     async fn list_groups(
@@ -48,7 +48,7 @@ impl Groups for GroupsService {
     ) -> Result<Response<v1::ListGroupsResponse>, Status> {
         let listed =
             groups::list(&context_of(&request), convert::groups_page(request.get_ref())).await;
-        answer(listed.map(convert::listed).and_then(fitting))
+        answer(listed.map(convert::listed).and_then(check_size))
     }
 
     async fn describe_group(
@@ -57,7 +57,7 @@ impl Groups for GroupsService {
     ) -> Result<Response<v1::DescribeGroupResponse>, Status> {
         let described =
             groups::describe(&context_of(&request), convert::describe(request.get_ref())).await;
-        answer(described.map(convert::described).and_then(fitting))
+        answer(described.map(convert::described).and_then(check_size))
     }
 
     async fn delete_group(
@@ -75,7 +75,9 @@ async fn heartbeat(
     request: v1::GroupHeartbeatRequest,
 ) -> Result<v1::GroupHeartbeatResponse, ApiError> {
     match convert::heartbeat(request) {
-        Heartbeat::MemberHeartbeat(hear) => groups::hear(ctx, hear).await.map(convert::heard),
+        Heartbeat::MemberHeartbeat(heartbeat) => {
+            groups::heartbeat(ctx, heartbeat).await.map(convert::heartbeat_response)
+        }
         Heartbeat::Leave { leave, generation } => {
             groups::leave(ctx, leave).await?;
             Ok(v1::GroupHeartbeatResponse { generation, ..v1::GroupHeartbeatResponse::default() })
@@ -84,9 +86,9 @@ async fn heartbeat(
 }
 
 /// Rejects a response that is larger than clients accept.
-fn fitting<M: prost::Message>(answer: M) -> Result<M, ApiError> {
-    if answer.encoded_len() <= MESSAGE_BYTES_MAX {
-        return Ok(answer);
+fn check_size<M: prost::Message>(response: M) -> Result<M, ApiError> {
+    if response.encoded_len() <= MESSAGE_BYTES_MAX {
+        return Ok(response);
     }
     let message = format!(
         "the answer would have more than {MESSAGE_BYTES_MAX} bytes; ask for some partitions at a \

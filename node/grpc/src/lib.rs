@@ -28,15 +28,15 @@ mod delivery;
 mod events;
 mod follow;
 mod groups;
+mod health;
 mod log;
 mod login;
+mod peer_access;
 mod peer_server;
 mod read_stream;
 mod reflection;
 mod serve;
-mod serving;
 mod status;
-mod warden;
 
 use std::sync::Arc;
 
@@ -56,20 +56,20 @@ use self::admin::AdminService;
 use self::admission::Admission;
 use self::events::EventsService;
 use self::groups::GroupsService;
+use self::health::Serving;
 use self::log::LogService;
 use self::login::for_clients;
 pub use self::serve::serve;
-use self::serving::Serving;
 use node_runtime::limits;
 use node_service::{Permit, RequestContext};
 
 /// Holds a permit for as long as the stream exists.
-fn kept_with<T>(
-    room: Permit,
+fn with_permit<T>(
+    permit: Permit,
     messages: impl Stream<Item = T> + Send + 'static,
 ) -> BoxStream<'static, T> {
     let messages = messages.inspect(move |_| {
-        let _kept = &room;
+        let _kept = &permit;
     });
     messages.boxed()
 }

@@ -9,11 +9,11 @@ use quipu_proto::v1::log_server::Log;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::append_stream::{self, Taker, Taking};
+use super::append_stream::{self, AppendQueue, Enqueuing};
 use super::delivery::{self, Outbox};
 use super::login::context_of;
 use super::status::answer;
-use super::{convert, follow, kept_with, read_stream};
+use super::{convert, follow, read_stream, with_permit};
 use crate::status::IntoGrpc as _;
 use node_runtime::limits;
 use node_service::access::Meter;
@@ -39,8 +39,11 @@ impl Log for LogService {
     ) -> Result<Response<v1::AppendResponse>, Status> {
         let ctx = context_of(&request);
         let appended = async {
-            let appending = append::take(&ctx, convert::append(request.into_inner())).await?;
-            appending.answer().await.map(|it| convert::appended(it, ctx.window(Meter::BytesIn)))
+            let appending = append::enqueue(&ctx, convert::append(request.into_inner())).await?;
+            appending
+                .answer()
+                .await
+                .map(|appended| convert::appended(appended, ctx.window(Meter::BytesIn)))
         };
         answer(appended.await)
     }
@@ -49,20 +52,21 @@ impl Log for LogService {
         &self,
         request: Request<Streaming<v1::AppendStreamRequest>>,
     ) -> Result<Response<Self::AppendStreamStream>, Status> {
-        let (ctx, room) = begin_stream(&request)?;
-        let (stop, appends) = (ctx.node_ctx.stop.clone(), Appends(ctx));
-        let answers = append_stream::answers(request.into_inner(), appends, stop);
-        Ok(Response::new(kept_with(room, answers)))
+        let (ctx, permit) = begin_stream(&request)?;
+        let stop = ctx.node_ctx.stop.clone();
+        let appends = Appends(ctx);
+        let responses = append_stream::answers(request.into_inner(), appends, stop);
+        Ok(Response::new(with_permit(permit, responses)))
     }
 
     async fn read_stream(
         &self,
         request: Request<Streaming<v1::ReadStreamRequest>>,
     ) -> Result<Response<Self::ReadStreamStream>, Status> {
-        let (ctx, room) = begin_stream(&request)?;
+        let (ctx, permit) = begin_stream(&request)?;
         let outbox = Outbox::new(&ctx);
-        let answers = read_stream::answers(request.into_inner(), ctx);
-        Ok(outbox.stream(kept_with(room, answers)))
+        let responses = read_stream::answers(request.into_inner(), ctx);
+        Ok(outbox.stream(with_permit(permit, responses)))
     }
 
     async fn fetch(
@@ -139,21 +143,20 @@ pub(super) async fn list_offsets(
 
 fn begin_stream<T>(request: &Request<T>) -> Result<(Arc<RequestContext>, Permit), Status> {
     let ctx = context_of(request);
-    let room = ctx.member().and_then(|_| ctx.streams.take()).map_err(ApiError::into_status)?;
-    Ok((ctx, room))
+    let permit = ctx.member().and_then(|_| ctx.streams.take()).map_err(ApiError::into_status)?;
+    Ok((ctx, permit))
 }
 
-impl Taker for Appends {
-    fn take(&mut self, request: v1::AppendRequest) -> Taking {
+impl AppendQueue for Appends {
+    fn enqueue(&mut self, request: v1::AppendRequest) -> Enqueuing {
         let ctx = self.0.clone();
         async move {
-            ctx.pace(Meter::Requests, 1).await?;
-            let appending = append::take(&ctx, convert::append(request)).await;
-            let appending = appending.map_err(|api_error| ctx.redirect(api_error))?;
+            ctx.throttle(Meter::Requests, 1).await?;
+            let appending = append::enqueue(&ctx, convert::append(request)).await;
+            let appending = appending.map_err(|error| ctx.redirect(error))?;
             Ok(async move {
-                let appended =
-                    appending.answer().await.map_err(|api_error| ctx.redirect(api_error));
-                appended.map(|it| convert::appended(it, ctx.window(Meter::BytesIn)))
+                let appended = appending.answer().await.map_err(|error| ctx.redirect(error));
+                appended.map(|appended| convert::appended(appended, ctx.window(Meter::BytesIn)))
             }
             .boxed())
         }

@@ -33,12 +33,12 @@ const WITHOUT_QUOTA: [&str; 3] = [
 ];
 
 /// The values of the `authorization` and client id headers.
-type Said = [Option<HeaderValue>; 2];
+type LoginHeaders = [Option<HeaderValue>; 2];
 
 /// A connection, with its last login.
-pub(crate) struct Visitor {
-    line: ConnectionInfo,
-    last: Mutex<Option<(Said, Arc<RequestContext>)>>,
+pub(crate) struct ConnectionState {
+    connection: ConnectionInfo,
+    last: Mutex<Option<(LoginHeaders, Arc<RequestContext>)>>,
 }
 
 /// A service that requires a client's login or a node's certificate.
@@ -49,9 +49,9 @@ pub(super) struct Checked<S> {
     is_for_nodes: bool,
 }
 
-impl Visitor {
-    pub(super) fn new(line: ConnectionInfo) -> Self {
-        Self { line, last: Mutex::default() }
+impl ConnectionState {
+    pub(super) fn new(connection: ConnectionInfo) -> Self {
+        Self { connection, last: Mutex::default() }
     }
 }
 
@@ -68,29 +68,30 @@ pub(super) fn context_of<T>(request: &tonic::Request<T>) -> Arc<RequestContext> 
     request.extensions().get::<Arc<RequestContext>>().expect("the call was checked").clone()
 }
 
-impl Visitor {
+impl ConnectionState {
     async fn ctx(
         &self,
         node: &RequestContext,
         headers: &HeaderMap,
     ) -> Result<Arc<RequestContext>, ApiError> {
-        let said = ["authorization", quipu_proto::CLIENT_ID].map(|name| headers.get(name).cloned());
+        let login_headers =
+            ["authorization", quipu_proto::CLIENT_ID].map(|name| headers.get(name).cloned());
         let mut last = self.last.lock().await;
-        if let Some((_, ctx)) = last.as_ref().filter(|(before, _)| *before == said) {
+        if let Some((_, ctx)) = last.as_ref().filter(|(before, _)| *before == login_headers) {
             match ctx.check_login() {
-                Err(api_error) if !api_error.retriable() => {}
+                Err(error) if !error.retriable() => {}
                 checked => return checked.map(|()| ctx.clone()),
             }
         }
         let [login, client] =
-            said.each_ref().map(|value| value.as_ref().map(HeaderValue::as_bytes));
-        let stranger = node.for_line(&self.line, client.unwrap_or_default(), false);
+            login_headers.each_ref().map(|value| value.as_ref().map(HeaderValue::as_bytes));
+        let anonymous = node.for_connection(&self.connection, client.unwrap_or_default(), false);
         // Without security, the header may be meant for a proxy.
         let ctx = match login.filter(|_| node.step() > Security::Off) {
-            Some(login) => stranger.log_in(Credentials::of_header(login)).boxed().await?,
-            None => stranger.log_in_by_certificate().boxed().await?,
+            Some(login) => anonymous.log_in(Credentials::of_header(login)).boxed().await?,
+            None => anonymous.log_in_by_certificate().boxed().await?,
         };
-        Ok(last.insert((said, ctx)).1.clone())
+        Ok(last.insert((login_headers, ctx)).1.clone())
     }
 }
 
@@ -115,15 +116,15 @@ where
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let (Checked { inner, ctx, is_for_nodes }, (mut head, body)) =
-            (self.clone(), request.into_parts());
+        let Checked { inner, ctx, is_for_nodes } = self.clone();
+        let (mut head, body) = request.into_parts();
         Box::pin(async move {
             match check(&ctx, is_for_nodes, &mut head).await {
                 Ok(()) => {
                     let response = inner.oneshot(Request::from_parts(head, body)).await?;
                     Ok(redirected(&ctx, &response).unwrap_or(response))
                 }
-                Err(api_error) => Ok(api_error.into_status().into_http()),
+                Err(error) => Ok(error.into_status().into_http()),
             }
         })
     }
@@ -146,13 +147,15 @@ async fn check(
     is_for_nodes: bool,
     head: &mut http::request::Parts,
 ) -> Result<(), ApiError> {
-    let visitor: &Arc<Visitor> = head.extensions.get().expect("each connection has one");
+    let connection_state: &Arc<ConnectionState> =
+        head.extensions.get().expect("each connection has one");
     if is_for_nodes {
-        return node.check_node(&visitor.line, head.uri.path().ends_with("/StoreAudit"));
+        return node
+            .check_node(&connection_state.connection, head.uri.path().ends_with("/StoreAudit"));
     }
-    let ctx = visitor.ctx(node, &head.headers).await?;
+    let ctx = connection_state.ctx(node, &head.headers).await?;
     if !WITHOUT_QUOTA.contains(&head.uri.path()) {
-        ctx.pace(Meter::Requests, 1).await?;
+        ctx.throttle(Meter::Requests, 1).await?;
     }
     head.headers.remove("authorization");
     head.extensions.insert(ctx);

@@ -36,7 +36,7 @@ pub(crate) struct RaftServer {
     stop: CancellationToken,
 }
 
-fn refused(failure: &BootstrapError) -> Status {
+fn bootstrap_status(failure: &BootstrapError) -> Status {
     match failure {
         BootstrapError::LabelReserved { .. } | BootstrapError::LabelNeeded { .. } => {
             Status::new(LABEL_HELD, failure.to_string())
@@ -45,7 +45,7 @@ fn refused(failure: &BootstrapError) -> Status {
     }
 }
 
-fn not_served(failure: &ServeError) -> Status {
+fn serve_status(failure: &ServeError) -> Status {
     let text = failure.to_string();
     match failure {
         ServeError::Malformed(_) => Status::invalid_argument(text),
@@ -82,25 +82,25 @@ impl pb::peer_server::Peer for PeerServer {
 
     async fn adopt(&self, request: Request<pb::AdoptRequest>) -> Answer<pb::AdoptResponse> {
         let adopted = self.0.adopt(request.get_ref()).await;
-        adopted.map_err(|failure| refused(&failure))?;
+        adopted.map_err(|failure| bootstrap_status(&failure))?;
         Ok(Response::new(pb::AdoptResponse {}))
     }
 
     async fn join(&self, request: Request<pb::JoinRequest>) -> Answer<pb::JoinResponse> {
         let response = self.0.take_in(request.get_ref()).await;
-        Ok(Response::new(response.map_err(|failure| refused(&failure))?))
+        Ok(Response::new(response.map_err(|failure| bootstrap_status(&failure))?))
     }
 
     async fn beat(&self, request: Request<pb::BeatRequest>) -> Answer<pb::BeatResponse> {
         let request = request.get_ref();
         let member = member(&self.0, &request.cluster_id)?;
-        let mut answer = member.liveness().answer(request);
+        let mut response = member.liveness().answer(request);
         if let Ok(from) = Uuid::from_slice(&request.from_node).map(NodeUuid) {
-            answer.removed = member.has_left(from);
+            response.removed = member.has_left(from);
             let replica = request.metadata_replica.map(ReplicaId);
-            answer.replaced = member.metadata().was_replaced(from, replica);
+            response.replaced = member.metadata().was_replaced(from, replica);
         }
-        Ok(Response::new(answer))
+        Ok(Response::new(response))
     }
 
     async fn survey(&self, request: Request<pb::SurveyRequest>) -> Answer<pb::SurveyResponse> {
@@ -119,7 +119,7 @@ impl pb::peer_server::Peer for PeerServer {
             .map_err(|malformed| Status::invalid_argument(malformed.to_string()))?;
         let deadline = Instant::now() + limits::PROPOSAL_MAX;
         let outcome = member.propose_here(request.command, deadline).await;
-        let outcome = outcome.map_err(|failure| not_served(&ServeError::Raft(failure)))?;
+        let outcome = outcome.map_err(|failure| serve_status(&ServeError::Raft(failure)))?;
         Ok(Response::new(pb::ProposeMetadataResponse { outcome: outcome.encode() }))
     }
 
@@ -155,14 +155,14 @@ impl RaftServer {
         &self,
         request: pb::AppendEntriesRequest,
     ) -> pb::heartbeats_response::Result {
-        let answer = match self.replica(request.target.as_ref()) {
+        let result = match self.replica(request.target.as_ref()) {
             Ok(replica) => {
-                let answer = replica.raft().serve_append(request).await;
-                answer.map_err(|failure| failure.to_string())
+                let result = replica.raft().serve_append(request).await;
+                result.map_err(|failure| failure.to_string())
             }
             Err(status) => Err(status.message().to_owned()),
         };
-        match answer {
+        match result {
             Ok(response) => {
                 pb::heartbeats_response::Result { response: Some(response), error: String::new() }
             }
@@ -191,10 +191,11 @@ impl pb::raft_server::Raft for RaftServer {
         let target = first.target.clone();
         let all = futures::stream::iter([first]).chain(rest);
         // A stream is for one replica, and ends if the sender changes the target.
-        let all = all.take_while(move |it| futures::future::ready(it.target == target));
-        let answers = replica.raft().serve_appends(all);
-        let answers = answers.map(|answer| answer.map_err(|failure| not_served(&failure)));
-        Ok(Response::new(Box::pin(answers)))
+        let all = all.take_while(move |request| futures::future::ready(request.target == target));
+        let responses = replica.raft().serve_appends(all);
+        let responses =
+            responses.map(|response| response.map_err(|failure| serve_status(&failure)));
+        Ok(Response::new(Box::pin(responses)))
     }
 
     async fn heartbeats(
@@ -216,16 +217,16 @@ impl pb::raft_server::Raft for RaftServer {
     ) -> Answer<ConfirmStream> {
         let server = self.clone();
         let requests = request.into_inner().take_until(self.stop.clone().cancelled_owned());
-        let answers = requests.map(move |request| {
+        let responses = requests.map(move |request| {
             let request = request?;
-            let stands_by = |asked: &pb::ConfirmLeaderRequest| {
-                let replica = server.replica(asked.target.as_ref());
-                replica.is_ok_and(|replica| replica.raft().stands_by(asked))
+            let stands_by = |confirm: &pb::ConfirmLeaderRequest| {
+                let replica = server.replica(confirm.target.as_ref());
+                replica.is_ok_and(|replica| replica.raft().stands_by(confirm))
             };
             let more = request.more.iter().map(stands_by).collect();
             Ok(pb::ConfirmLeaderResponse { confirmed: stands_by(&request), more, takes_more: true })
         });
-        Ok(Response::new(Box::pin(answers)))
+        Ok(Response::new(Box::pin(responses)))
     }
 
     async fn vote(&self, request: Request<pb::VoteRequest>) -> Answer<pb::VoteResponse> {
@@ -236,7 +237,7 @@ impl pb::raft_server::Raft for RaftServer {
         // and be able to campaign.
         replica.initialize().await;
         let response = replica.raft().serve_vote(request).await;
-        Ok(Response::new(response.map_err(|failure| not_served(&failure))?))
+        Ok(Response::new(response.map_err(|failure| serve_status(&failure))?))
     }
 
     async fn transfer_leader(
@@ -246,7 +247,7 @@ impl pb::raft_server::Raft for RaftServer {
         let request = request.into_inner();
         let replica = self.replica(request.target.as_ref())?;
         let served = replica.raft().serve_transfer(request).await;
-        served.map_err(|failure| not_served(&failure))?;
+        served.map_err(|failure| serve_status(&failure))?;
         Ok(Response::new(pb::TransferLeaderResponse {}))
     }
 
@@ -257,7 +258,7 @@ impl pb::raft_server::Raft for RaftServer {
         let request = request.into_inner();
         let replica = self.replica(request.target.as_ref())?;
         let response = replica.raft().serve_snapshot(request).await;
-        Ok(Response::new(response.map_err(|failure| not_served(&failure))?))
+        Ok(Response::new(response.map_err(|failure| serve_status(&failure))?))
     }
 
     async fn read_index(
@@ -266,7 +267,7 @@ impl pb::raft_server::Raft for RaftServer {
     ) -> Answer<pb::ReadIndexResponse> {
         let replica = self.replica(request.get_ref().target.as_ref())?;
         let response = replica.raft().serve_read_index().await;
-        Ok(Response::new(response.map_err(|failure| not_served(&failure))?))
+        Ok(Response::new(response.map_err(|failure| serve_status(&failure))?))
     }
 
     async fn read_entry(
@@ -280,7 +281,7 @@ impl pb::raft_server::Raft for RaftServer {
         let group = GroupId(target.group);
         let response = in_place(|| member.registry_ref().serve_entry(group, request));
         let response = response.ok_or_else(no_replica)?;
-        Ok(Response::new(response.map_err(|failure| not_served(&failure))?))
+        Ok(Response::new(response.map_err(|failure| serve_status(&failure))?))
     }
 }
 

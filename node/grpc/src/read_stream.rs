@@ -28,19 +28,19 @@ pub(super) fn answers(
 ) -> impl Stream<Item = Message<v1::ReadStreamResponse>> + Send {
     let stop = ctx.node_ctx.stop.clone();
     let requests = requests.take_until(stop.clone().cancelled_owned());
-    let answers = requests.map(move |request| {
+    let responses = requests.map(move |request| {
         let ctx = ctx.clone();
         async move {
             let mut memory = ctx.read_memory.reservation(limits::CALL_WITHIN);
-            let answer = answer(&ctx, request?, &mut memory).await;
-            Ok((answer, memory))
+            let response = answer(&ctx, request?, &mut memory).await;
+            Ok((response, memory))
         }
     });
     let why = futures::stream::once(async move { stop.is_cancelled() }).filter_map(|is_stopping| {
         let stopping = || Err(ApiError::stopping().into_status());
         futures::future::ready(is_stopping.then(stopping))
     });
-    answers.buffer_unordered(limits::READ_STREAM_UNANSWERED_MAX).chain(why)
+    responses.buffer_unordered(limits::READ_STREAM_UNANSWERED_MAX).chain(why)
 }
 
 async fn answer(
@@ -49,7 +49,7 @@ async fn answer(
     memory: &mut Reservation,
 ) -> v1::ReadStreamResponse {
     let read = async {
-        ctx.pace(Meter::Requests, 1).await?;
+        ctx.throttle(Meter::Requests, 1).await?;
         match request.read {
             Some(Read::Fetch(read)) => fetch(ctx, &read, memory).await.map(Answered::Fetched),
             Some(Read::ListOffsets(read)) => list_offsets(ctx, &read).await.map(Answered::Offsets),
@@ -59,8 +59,7 @@ async fn answer(
             }
         }
     };
-    let result = read
-        .await
-        .unwrap_or_else(|api_error| Answered::Error(ctx.redirect(api_error).into_error()));
+    let result =
+        read.await.unwrap_or_else(|error| Answered::Error(ctx.redirect(error).into_error()));
     v1::ReadStreamResponse { request_id: request.request_id, result: Some(result) }
 }

@@ -9,8 +9,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::connection::Connection;
 use super::login::for_nodes;
+use super::peer_access::PeerAccessService;
 use super::services;
-use super::warden::WardenService;
 use crate::peer_server::PeerServer;
 use node_raft::peer::NodeCheck;
 use node_replica::bootstrap::ClusterBootstrap;
@@ -28,15 +28,16 @@ pub fn serve(
 ) {
     let (peer, raft) = PeerServer::services(bootstrap, &stop);
     let clock = ctx.clock();
-    let warden = WardenServer::new(WardenService(ctx.clone()));
+    let peer_access = WardenServer::new(PeerAccessService(ctx.clone()));
     let routes = services(ctx.clone())
         .add_service(for_nodes(&ctx, peer))
         .add_service(for_nodes(&ctx, raft))
-        .add_service(for_nodes(&ctx, warden));
+        .add_service(for_nodes(&ctx, peer_access));
     // Weak: connections may outlive the node, and must not keep its store open.
     let formed = Arc::downgrade(bootstrap);
-    let has_cluster =
-        move || formed.upgrade().is_none_or(|it| it.member().is_some() || it.resumes());
+    let has_cluster = move || {
+        formed.upgrade().is_none_or(|bootstrap| bootstrap.member().is_some() || bootstrap.resumes())
+    };
     let server = tonic::transport::Server::builder()
         .initial_stream_window_size(limits::PEER_STREAM_WINDOW_BYTES)
         .initial_connection_window_size(limits::PEER_CONNECTION_WINDOW_BYTES)

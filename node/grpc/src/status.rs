@@ -50,7 +50,7 @@ impl IntoGrpc for ApiError {
                 error.key_version = Some(v1::KeyVersion { key, version });
             }
             Detail::CommittedOffset(offset) => error.committed_offset = Some(offset),
-            Detail::Generation(it) => error.generation = Some(generation_out(it)),
+            Detail::Generation(current) => error.generation = Some(generation_out(current)),
         }
         error
     }
@@ -73,12 +73,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_has_all_that_the_refusal_says() {
-        let told = ApiError::not_leader("t/0", Some("a:1".to_owned())).into_error();
-        assert_eq!((told.code(), told.outcome()), (ErrorCode::NotLeader, v1::Outcome::Definite));
-        assert_eq!((told.retriable, told.retry_after_ms), (true, 0));
-        assert_eq!(told.leader_address, "a:1");
-        assert!(told.message.contains("does not lead t/0"), "{}", told.message);
+    fn a_grpc_error_has_all_fields_of_the_api_error() {
+        let error = ApiError::not_leader("t/0", Some("a:1".to_owned())).into_error();
+        assert_eq!((error.code(), error.outcome()), (ErrorCode::NotLeader, v1::Outcome::Definite));
+        assert_eq!((error.retriable, error.retry_after_ms), (true, 0));
+        assert_eq!(error.leader_address, "a:1");
+        assert!(error.message.contains("does not lead t/0"), "{}", error.message);
         let open = ApiError::outcome_unknown("the append", false).into_error();
         assert_eq!((open.code(), open.outcome()), (ErrorCode::TimedOut, v1::Outcome::Unknown));
         let later = ApiError::overloaded("later").into_error();
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_program_needs_stands_in_its_field() {
+    fn each_detail_is_in_its_own_field() {
         let error = |detail| {
             let api_error = ApiError { detail, ..ApiError::invalid("it") };
             v1::Error { message: String::new(), ..api_error.into_error() }
@@ -97,20 +97,27 @@ mod tests {
             set(&mut error);
             error
         };
-        assert_eq!(error(Detail::EndOffset(7)), with(|it| it.end_offset = Some(7)));
-        assert_eq!(error(Detail::BatchBytesMax(7)), with(|it| it.batch_bytes_max = Some(7)));
-        assert_eq!(error(Detail::ProducerEpoch(7)), with(|it| it.producer_epoch = Some(7)));
-        assert_eq!(error(Detail::SequenceExpected(7)), with(|it| it.sequence_expected = Some(7)));
-        assert_eq!(error(Detail::CommittedOffset(7)), with(|it| it.committed_offset = Some(7)));
+        assert_eq!(error(Detail::EndOffset(7)), with(|error| error.end_offset = Some(7)));
+        assert_eq!(error(Detail::BatchBytesMax(7)), with(|error| error.batch_bytes_max = Some(7)));
+        assert_eq!(error(Detail::ProducerEpoch(7)), with(|error| error.producer_epoch = Some(7)));
+        assert_eq!(
+            error(Detail::SequenceExpected(7)),
+            with(|error| error.sequence_expected = Some(7))
+        );
+        assert_eq!(
+            error(Detail::CommittedOffset(7)),
+            with(|error| error.committed_offset = Some(7))
+        );
         let generation = Detail::Generation(node_core::ids::Generation(7));
-        assert_eq!(error(generation), with(|it| it.generation = Some(7)));
+        assert_eq!(error(generation), with(|error| error.generation = Some(7)));
         let range = Detail::Range { log_start: 2, high_watermark: 7 };
-        let told = with(|it| (it.log_start_offset, it.high_watermark) = (Some(2), Some(7)));
-        assert_eq!(error(range), told);
+        let expected =
+            with(|error| (error.log_start_offset, error.high_watermark) = (Some(2), Some(7)));
+        assert_eq!(error(range), expected);
         let version = Detail::KeyVersion { key: "a".into(), version: 7 };
-        let told = with(|it| {
-            it.key_version = Some(v1::KeyVersion { key: "a".into(), version: 7 });
+        let expected = with(|error| {
+            error.key_version = Some(v1::KeyVersion { key: "a".into(), version: 7 });
         });
-        assert_eq!(error(version), told);
+        assert_eq!(error(version), expected);
     }
 }

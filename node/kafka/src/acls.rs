@@ -15,13 +15,13 @@ use kafka_protocol::protocol::StrBytes;
 use node_core::access::{ANY, AccessChange, Operation, Pattern, Resource, ResourceKind, Rule};
 use node_core::limits::ACCESS_CHANGES_MAX;
 
-use super::errors::told;
+use super::errors::code_and_message;
 use node_service::access::tables;
 use node_service::error::ApiError;
 use node_service::{ApiResult, RequestContext};
 
 /// Kafka's `ANY`: in a filter, it matches every value of a numeric field.
-const WHICHEVER: i8 = 1;
+const MATCH_ANY: i8 = 1;
 /// Pattern types. In a filter, `MATCH` selects all ACLs whose pattern matches the name.
 const MATCH: i8 = 2;
 const LITERAL: i8 = 3;
@@ -44,7 +44,7 @@ pub(super) async fn describe(
         .with_operation(request.operation)
         .with_permission_type(request.permission_type);
     let found = matching(ctx, &filter).await;
-    let resources = found.iter().flatten().map(in_kafkas_words).map(|acl| {
+    let resources = found.iter().flatten().map(to_kafka_acl).map(|acl| {
         let entry = AclDescription::default().with_principal(acl.principal).with_host(acl.host);
         let entry = entry.with_operation(acl.operation).with_permission_type(acl.permission_type);
         DescribeAclsResource::default()
@@ -53,15 +53,16 @@ pub(super) async fn describe(
             .with_pattern_type(acl.pattern_type)
             .with_acls(vec![entry])
     });
-    let (code, message) = told(&found);
+    let (code, message) = code_and_message(&found);
     let response = DescribeAclsResponse::default().with_resources(resources.collect());
     response.with_error_code(code).with_error_message(message)
 }
 
 /// Creates all ACLs or none.
 pub(super) async fn create(ctx: &RequestContext, request: CreateAclsRequest) -> CreateAclsResponse {
-    let rules = request.creations.iter().map(|it| rule_of(it).map(AccessChange::AddRule)).collect();
-    let (code, message) = told(&tables::change(ctx, rules).await);
+    let rules =
+        request.creations.iter().map(|acl| rule_of(acl).map(AccessChange::AddRule)).collect();
+    let (code, message) = code_and_message(&tables::change(ctx, rules).await);
     let result = AclCreationResult::default().with_error_code(code).with_error_message(message);
     CreateAclsResponse::default().with_results(vec![result; request.creations.len()])
 }
@@ -73,16 +74,16 @@ pub(super) async fn delete(ctx: &RequestContext, request: DeleteAclsRequest) -> 
             tables::check_admin(ctx)?;
             // Bounded, because each filter scans all rules and becomes a separate command.
             if request.filters.len() > ACCESS_CHANGES_MAX {
-                let most = format!("one request has at most {ACCESS_CHANGES_MAX} filters");
-                return Err(ApiError::invalid(most));
+                let reason = format!("one request has at most {ACCESS_CHANGES_MAX} filters");
+                return Err(ApiError::invalid(reason));
             }
             let rules = matching(ctx, filter).await?;
             let changes = rules.iter().cloned().map(AccessChange::RemoveRule).collect();
             tables::change(ctx, Ok(changes)).await.map(|()| rules)
         };
         let deleted = deleted.await;
-        let (acls, (code, message)) =
-            (deleted.iter().flatten().map(in_kafkas_words), told(&deleted));
+        let acls = deleted.iter().flatten().map(to_kafka_acl);
+        let (code, message) = code_and_message(&deleted);
         let result = DeleteAclsFilterResult::default().with_matching_acls(acls.collect());
         results.push(result.with_error_code(code).with_error_message(message));
     }
@@ -90,10 +91,12 @@ pub(super) async fn delete(ctx: &RequestContext, request: DeleteAclsRequest) -> 
 }
 
 async fn matching(ctx: &RequestContext, filter: &DeleteAclsFilter) -> Result<Vec<Rule>, ApiError> {
-    let number = |wanted, actual| wanted == WHICHEVER || wanted == actual;
-    let text = |wanted: &Option<StrBytes>, actual| wanted.as_ref().is_none_or(|it| *it == actual);
+    let number = |wanted, actual| wanted == MATCH_ANY || wanted == actual;
+    let text =
+        |wanted: &Option<StrBytes>, actual| wanted.as_ref().is_none_or(|wanted| *wanted == actual);
     let matches = |rule: &&Rule| {
-        let (acl, name) = (in_kafkas_words(rule), &filter.resource_name_filter);
+        let acl = to_kafka_acl(rule);
+        let name = &filter.resource_name_filter;
         let has = |name: &StrBytes| rule.resources.has(Resource(rule.resources.kind, name));
         let is_named = match filter.pattern_type_filter {
             MATCH => name.as_ref().is_some_and(has) || text(name, acl.resource_name),
@@ -109,7 +112,7 @@ async fn matching(ctx: &RequestContext, filter: &DeleteAclsFilter) -> Result<Vec
     Ok(tables::newest(ctx).await?.access().rules().filter(matches).cloned().collect())
 }
 
-fn in_kafkas_words(rule: &Rule) -> DeleteAclsMatchingAcl {
+fn to_kafka_acl(rule: &Rule) -> DeleteAclsMatchingAcl {
     let Pattern { kind, name } = &rule.resources;
     let (name, pattern) = match name.strip_suffix(ANY) {
         _ if *kind == ResourceKind::Cluster => (CLUSTER, LITERAL),

@@ -12,7 +12,7 @@ use kafka_protocol::messages::{ApiKey, ApiVersionsResponse, ResponseHeader};
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion};
 
 use super::connection::Peer;
-use super::lengths::{self, CLIENT_START, Malformed};
+use super::lengths::{self, CLIENT_START, MalformedError};
 use super::{admin, fetch, metadata, offsets, partitions, produce, producers, topics};
 use node_runtime::limits;
 use node_service::RequestContext;
@@ -20,7 +20,7 @@ use node_service::error::ApiError;
 use node_service::large::off_runtime;
 
 /// Resolves to a whole response frame, or to `None` if the client expects no response.
-pub(super) type Answering = BoxFuture<'static, Option<BytesMut>>;
+pub(super) type PendingResponse = BoxFuture<'static, Option<BytesMut>>;
 
 /// A supported API and its versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,20 +89,20 @@ pub(super) const APIS: &[Api] = &[
 impl Api {
     /// The oldest version that ApiVersions advertises. librdkafka before 2.8.1 does not compress
     /// unless Produce starts at version 0, although it then sends the newest version.
-    fn min_told(self) -> i16 {
+    fn min_advertised(self) -> i16 {
         if self.key == ApiKey::Produce { 0 } else { self.min }
     }
 }
 
 /// An error for which the protocol has no response, so it closes the connection.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum NotARequest {
+pub(super) enum RequestError {
     #[error("a request that is none: {0}")]
-    Malformed(#[from] Malformed),
+    Malformed(#[from] MalformedError),
     #[error("a request that can't be read: {what}: {reason}")]
     Undecodable { what: String, reason: String },
     #[error("records with acks=0 were refused: {error:?}")]
-    Unheard { error: ResponseError },
+    FailedWithoutAcks { error: ResponseError },
     #[error("a request that is not supported: {} version {version}; see docs/kafka.md", name(*key))]
     Unsupported { key: i16, version: i16 },
     #[error("{0}")]
@@ -113,9 +113,9 @@ fn name(key: i16) -> String {
     ApiKey::try_from(key).map_or_else(|_| format!("key {key}"), |api| format!("{api:?}"))
 }
 
-impl From<ApiError> for NotARequest {
-    fn from(api_error: ApiError) -> Self {
-        Self::Refused(api_error.message)
+impl From<ApiError> for RequestError {
+    fn from(error: ApiError) -> Self {
+        Self::Refused(error.message)
     }
 }
 
@@ -130,7 +130,7 @@ pub(super) enum Read {
 pub(super) struct Request {
     pub(super) version: i16,
     correlation_id: i32,
-    pub(super) what: Api,
+    pub(super) api: Api,
     /// The client id.
     pub(super) client: Bytes,
     /// The client's address, in Kafka's notation.
@@ -147,107 +147,109 @@ pub(super) fn waits_for_members(message: &[u8]) -> bool {
 }
 
 /// Parses the header of a message from `host`, and checks the lengths in its body.
-pub(super) fn read(host: Arc<str>, message: Bytes) -> Result<Read, NotARequest> {
+pub(super) fn read(host: Arc<str>, message: Bytes) -> Result<Read, RequestError> {
     let header = lengths::header(&message)?;
-    let (key, version) = (header.key, header.version);
+    let key = header.key;
+    let version = header.version;
     let found = APIS.iter().find(|api| api.key as i16 == key);
-    let what = match found {
+    let api = match found {
         Some(api) if (api.min..=api.max).contains(&version) => *api,
         // Clients send their newest version first, and retry with one from this response.
         Some(Api { key: ApiKey::ApiVersions, .. }) => {
-            let answer = api_versions(ResponseError::UnsupportedVersion.code());
-            return Ok(Read::Answered(encode(header.correlation_id, 0, &answer)));
+            let response = api_versions(ResponseError::UnsupportedVersion.code());
+            return Ok(Read::Answered(encode(header.correlation_id, 0, &response)));
         }
-        _ => return Err(NotARequest::Unsupported { key, version }),
+        _ => return Err(RequestError::Unsupported { key, version }),
     };
     let client = message.slice(CLIENT_START..CLIENT_START + header.client_bytes);
     let mut body = message;
     body.advance(header.bytes);
-    let elements = lengths::check(what.key, version, &body)?;
+    let elements = lengths::check(api.key, version, &body)?;
     let is_large = elements > limits::LARGE_REQUEST_ELEMENTS
-        || what.key != ApiKey::Produce && body.len() > limits::LARGE_REQUEST_BYTES;
+        || api.key != ApiKey::Produce && body.len() > limits::LARGE_REQUEST_BYTES;
     let correlation_id = header.correlation_id;
-    let request = Request { version, correlation_id, what, client, host, body, is_large };
-    Ok(match what.key {
-        ApiKey::ApiVersions => Read::Answered(request.answer(&api_versions(0))),
+    let request = Request { version, correlation_id, api, client, host, body, is_large };
+    Ok(match api.key {
+        ApiKey::ApiVersions => Read::Answered(request.respond(&api_versions(0))),
         _ => Read::Request(request),
     })
 }
 
 /// Dispatches a request and returns the future of its response. The batches of a Produce request
 /// are already queued when this returns.
-pub(super) async fn take(
+pub(super) async fn handle(
     ctx: Arc<RequestContext>,
     peer: &Arc<Peer>,
     request: Request,
-) -> Result<Answering, NotARequest> {
+) -> Result<PendingResponse, RequestError> {
     if !request.is_large {
         return dispatch(ctx, peer, request).await;
     }
-    let answering = off_runtime(dispatch(ctx, peer, request).boxed(), || true).await?;
-    Ok(off_runtime(answering, || true).boxed())
+    let pending = off_runtime(dispatch(ctx, peer, request).boxed(), || true).await?;
+    Ok(off_runtime(pending, || true).boxed())
 }
 
 async fn dispatch(
     ctx: Arc<RequestContext>,
     peer: &Arc<Peer>,
     request: Request,
-) -> Result<Answering, NotARequest> {
-    Ok(match request.what.key {
-        ApiKey::Produce => produce::take(ctx, request).await?,
-        ApiKey::Fetch => fetch::take(ctx, peer.clone(), request)?,
+) -> Result<PendingResponse, RequestError> {
+    Ok(match request.api.key {
+        ApiKey::Produce => produce::handle(ctx, request).await?,
+        ApiKey::Fetch => fetch::handle(ctx, peer.clone(), request)?,
         ApiKey::ListOffsets => {
             let list = request.decode()?;
-            async move { request.answer(&offsets::list(&ctx, list, request.version).await) }.boxed()
+            async move { request.respond(&offsets::list(&ctx, list, request.version).await) }
+                .boxed()
         }
         ApiKey::OffsetForLeaderEpoch => {
             let ends = request.decode()?;
-            async move { request.answer(&offsets::ends_of_epochs(&ctx, ends).await) }.boxed()
+            async move { request.respond(&offsets::ends_of_epochs(&ctx, ends).await) }.boxed()
         }
         ApiKey::Metadata => {
-            let asked = request.decode()?;
-            async move { request.answer(&metadata::answer(&ctx, asked, request.version).await) }
+            let body = request.decode()?;
+            async move { request.respond(&metadata::answer(&ctx, body, request.version).await) }
                 .boxed()
         }
         ApiKey::CreateTopics => {
             let create = request.decode()?;
-            async move { request.answer(&topics::create(&ctx, create).await) }.boxed()
+            async move { request.respond(&topics::create(&ctx, create).await) }.boxed()
         }
         ApiKey::DeleteTopics => {
             let delete = request.decode()?;
-            async move { request.answer(&topics::delete(&ctx, delete).await) }.boxed()
+            async move { request.respond(&topics::delete(&ctx, delete).await) }.boxed()
         }
         ApiKey::CreatePartitions => {
             let create = request.decode()?;
-            async move { request.answer(&partitions::create(&ctx, create).await) }.boxed()
+            async move { request.respond(&partitions::create(&ctx, create).await) }.boxed()
         }
         ApiKey::DeleteRecords => {
             let delete = request.decode()?;
-            async move { request.answer(&partitions::delete_records(&ctx, delete).await) }.boxed()
+            async move { request.respond(&partitions::delete_records(&ctx, delete).await) }.boxed()
         }
         ApiKey::InitProducerId => {
             let init = request.decode()?;
-            async move { request.answer(&producers::init(&ctx, &init).await) }.boxed()
+            async move { request.respond(&producers::init(&ctx, &init).await) }.boxed()
         }
-        _ => return admin::take(ctx, request),
+        _ => return admin::handle(ctx, request),
     })
 }
 
 impl Request {
-    pub(super) fn decode<T: Decodable>(&self) -> Result<T, NotARequest> {
-        T::decode(&mut self.body.clone(), self.version).map_err(|error| NotARequest::Undecodable {
-            what: format!("{:?} version {}", self.what.key, self.version),
+    pub(super) fn decode<T: Decodable>(&self) -> Result<T, RequestError> {
+        T::decode(&mut self.body.clone(), self.version).map_err(|error| RequestError::Undecodable {
+            what: format!("{:?} version {}", self.api.key, self.version),
             reason: error.to_string(),
         })
     }
 
-    pub(super) fn answer<T: Encodable + HeaderVersion>(&self, answer: &T) -> Option<BytesMut> {
-        encode(self.correlation_id, self.version, answer)
+    pub(super) fn respond<T: Encodable + HeaderVersion>(&self, response: &T) -> Option<BytesMut> {
+        encode(self.correlation_id, self.version, response)
     }
 }
 
-pub(super) fn ready(answer: Option<BytesMut>) -> Answering {
-    futures::future::ready(answer).boxed()
+pub(super) fn ready(response: Option<BytesMut>) -> PendingResponse {
+    futures::future::ready(response).boxed()
 }
 
 /// The empty frame, which closes the connection when no response can be sent. Without it the client
@@ -284,13 +286,13 @@ fn encode<T: Encodable + HeaderVersion>(
 }
 
 fn api_versions(error_code: i16) -> ApiVersionsResponse {
-    let told = APIS.iter().map(|api| {
+    let advertised = APIS.iter().map(|api| {
         ApiVersion::default()
             .with_api_key(api.key as i16)
-            .with_min_version(api.min_told())
+            .with_min_version(api.min_advertised())
             .with_max_version(api.max)
     });
-    ApiVersionsResponse::default().with_error_code(error_code).with_api_keys(told.collect())
+    ApiVersionsResponse::default().with_error_code(error_code).with_api_keys(advertised.collect())
 }
 
 #[cfg(test)]

@@ -38,10 +38,14 @@ pub(super) fn of_node(config: &NodeConfig) -> Vec<BrokerSetting> {
     let mut settings = vec![
         set("node.id", id.clone(), "node-id of the configuration."),
         set("broker.id", id, "node-id of the configuration."),
-        set("listeners", urls(|it| it.listen.to_string()), "kafka-listen of the configuration."),
+        set(
+            "listeners",
+            urls(|listener| listener.listen.to_string()),
+            "kafka-listen of the configuration.",
+        ),
         set(
             "advertised.listeners",
-            urls(|it| it.advertise.to_string()),
+            urls(|listener| listener.advertise.to_string()),
             "kafka-advertise of the configuration.",
         ),
         set("log.dirs", config.data_dir.display().to_string(), "data-dir of the configuration."),
@@ -66,8 +70,8 @@ mod tests {
         };
         let advertised = |config: &NodeConfig| {
             let settings = of_node(config);
-            let found = settings.into_iter().find(|it| it.name == "advertised.listeners");
-            found.map(|it| it.value)
+            let found = settings.into_iter().find(|setting| setting.name == "advertised.listeners");
+            found.map(|setting| setting.value)
         };
         assert_eq!(advertised(&config).as_deref(), Some("PLAINTEXT://node-1.example:9092"));
         config.kafka_advertise = None;

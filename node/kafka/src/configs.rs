@@ -21,7 +21,7 @@ use quipu_proto::v1::ErrorCode;
 
 use super::broker_settings;
 use super::settings::{self, Entry};
-use super::topics::{concurrently, once_each, told};
+use super::topics::{code_and_message, concurrently, once_each};
 use node_runtime::limits;
 use node_service::error::ApiError;
 use node_service::topics::settings::{self as service, Owner, View};
@@ -54,7 +54,8 @@ pub(super) async fn describe(
     let topics = wanted.keys().filter(|(kind, _)| *kind == TOPIC);
     let topics: Vec<_> = topics.filter_map(|(_, name)| names::topic(name).ok()).collect();
     let view = View::new(ctx, &topics).await;
-    let (mut results, mut groups) = (Vec::new(), 0);
+    let mut results = Vec::new();
+    let mut groups = 0;
     for resource in &request.resources {
         let (kind, name) = (resource.resource_type, &resource.resource_name);
         let Some(names) = wanted.remove(&(kind, name)) else { continue };
@@ -63,11 +64,12 @@ pub(super) async fn describe(
         let entries = match &view {
             _ if kind == GROUP && groups > limits::KAFKA_CONFIG_RESOURCES_MAX => Err(too_many()),
             Ok(view) => owner(kind, name).and_then(|owner| entries(ctx, view, &owner)),
-            Err(api_error) => Err(api_error.clone()),
+            Err(error) => Err(error.clone()),
         };
-        let (code, message) = told(&entries);
+        let (code, message) = code_and_message(&entries);
         let shown = entries.into_iter().flatten();
-        let shown = shown.filter(|entry| names.as_ref().is_none_or(|it| it.contains(entry.name)));
+        let shown =
+            shown.filter(|entry| names.as_ref().is_none_or(|names| names.contains(entry.name)));
         let shown = shown
             .map(|entry| entry.described(request.include_synonyms, request.include_documentation));
         let result = DescribeConfigsResult::default()
@@ -85,14 +87,16 @@ pub(super) async fn alter(
     request: IncrementalAlterConfigsRequest,
 ) -> IncrementalAlterConfigsResponse {
     let validate_only = request.validate_only;
-    let resources = once_each(request.resources, |it| (it.resource_type, it.resource_name.clone()));
+    let resources = once_each(request.resources, |resource| {
+        (resource.resource_type, resource.resource_name.clone())
+    });
     let responses = concurrently(limited(resources), |(resource, is_once)| async move {
         let (kind, name) = (resource.resource_type, resource.resource_name);
-        let asked = is_once.and_then(|()| {
+        let parsed = is_once.and_then(|()| {
             let edits = resource.configs.iter().map(edit).collect::<ApiResult<Vec<Edit>>>()?;
             Ok((owner(kind, &name)?, edits))
         });
-        let (code, message) = told(&change(ctx, asked, validate_only).await);
+        let (code, message) = code_and_message(&change(ctx, parsed, validate_only).await);
         let response = AlterConfigsResourceResponse::default()
             .with_resource_type(kind)
             .with_resource_name(name);
@@ -107,17 +111,22 @@ pub(super) async fn replace(
     request: AlterConfigsRequest,
 ) -> AlterConfigsResponse {
     let validate_only = request.validate_only;
-    let resources = once_each(request.resources, |it| (it.resource_type, it.resource_name.clone()));
+    let resources = once_each(request.resources, |resource| {
+        (resource.resource_type, resource.resource_name.clone())
+    });
     let responses = concurrently(limited(resources), |(resource, is_once)| async move {
         let (kind, name) = (resource.resource_type, resource.resource_name);
-        let asked = is_once.and_then(|()| owner(kind, &name)).map(|owner| {
-            let is_named = |name: &str| resource.configs.iter().any(|it| *it.name == *name);
-            let others = definitions(&owner).into_iter().filter(|it| !is_named(it.name));
-            let named = resource.configs.iter().map(|it| set(&it.name, it.value.as_deref()));
-            let edits: Vec<Edit> = named.chain(others.map(|it| set(it.name, None))).collect();
+        let parsed = is_once.and_then(|()| owner(kind, &name)).map(|owner| {
+            let is_named = |name: &str| resource.configs.iter().any(|config| *config.name == *name);
+            let others =
+                definitions(&owner).into_iter().filter(|definition| !is_named(definition.name));
+            let named =
+                resource.configs.iter().map(|config| set(&config.name, config.value.as_deref()));
+            let edits: Vec<Edit> =
+                named.chain(others.map(|definition| set(definition.name, None))).collect();
             (owner, edits)
         });
-        let (code, message) = told(&change(ctx, asked, validate_only).await);
+        let (code, message) = code_and_message(&change(ctx, parsed, validate_only).await);
         let response = Replaced::default().with_resource_type(kind).with_resource_name(name);
         response.with_error_code(code).with_error_message(message)
     });
@@ -138,7 +147,7 @@ pub(super) async fn list(
     if owners.is_ok() && !kinds.iter().all(is_known) {
         return response.with_error_code(ResponseError::UnsupportedVersion.code());
     }
-    let response = response.with_error_code(told(&owners).0);
+    let response = response.with_error_code(code_and_message(&owners).0);
     let named = owners.into_iter().flatten().map(|owner| match owner {
         Owner::Topic(name) => (TOPIC, name.to_string()),
         Owner::Scope(Scope::Cluster) => (BROKER, String::new()),
@@ -234,9 +243,10 @@ fn edit(config: &AlterableConfig) -> ApiResult<Edit> {
 /// Builds the edit that sets a value. A null value resets to the default, and so does an empty one
 /// unless the setting is a list.
 fn set(name: &str, value: Option<&str>) -> Edit {
-    let is_list = |it: &Definition| matches!(it.values, Values::Words(_) | Values::Replicas);
+    let is_list =
+        |definition: &Definition| matches!(definition.values, Values::Words(_) | Values::Replicas);
     let value =
-        value.filter(|it| !it.is_empty() || Definition::of_topic(name).is_some_and(is_list));
+        value.filter(|value| !value.is_empty() || Definition::of_topic(name).is_some_and(is_list));
     let kind = if value.is_some() { EditKind::Set } else { EditKind::Delete };
     Edit { name: name.to_owned(), kind, value: value.unwrap_or_default().to_owned() }
 }
@@ -244,36 +254,38 @@ fn set(name: &str, value: Option<&str>) -> Edit {
 /// Rejects edits of unknown settings. As in Kafka, deleting one is ignored: MirrorMaker deletes all
 /// settings that its source has, of whatever version.
 fn known(definitions: &[Definition], mut edits: Vec<Edit>) -> ApiResult<Vec<Edit>> {
-    let is_known = |edit: &Edit| definitions.iter().any(|it| it.name == edit.name);
+    let is_known = |edit: &Edit| definitions.iter().any(|definition| definition.name == edit.name);
     edits.retain(|edit| edit.kind != EditKind::Delete || is_known(edit));
     let Some(Edit { name, .. }) = edits.iter().find(|edit| !is_known(edit)) else {
         return Ok(edits);
     };
-    let reason = match Scope::Cluster.definitions().iter().any(|it| it.name == name.as_str()) {
-        true => "is a setting of the whole cluster: change it for brokers with --entity-default",
-        false => "is unknown for this resource, or can't be changed here; see docs/settings.md",
-    };
+    let reason =
+        if Scope::Cluster.definitions().iter().any(|definition| definition.name == name.as_str()) {
+            "is a setting of the whole cluster: change it for brokers with --entity-default"
+        } else {
+            "is unknown for this resource, or can't be changed here; see docs/settings.md"
+        };
     Err(ApiError::new(ErrorCode::InvalidConfig, format!("{name} {reason}")))
 }
 
 async fn change(
     ctx: &RequestContext,
-    asked: ApiResult<(Owner, Vec<Edit>)>,
+    request: ApiResult<(Owner, Vec<Edit>)>,
     validate_only: bool,
 ) -> ApiResult<()> {
-    let (owner, edits) = asked?;
+    let (owner, edits) = request?;
     if edits.iter().map(|edit| &edit.name).collect::<BTreeSet<_>>().len() < edits.len() {
         return Err(ApiError::invalid("a setting is named twice"));
     }
     let changed = match known(&definitions(&owner), edits) {
         Ok(edits) if validate_only => service::check(ctx, &owner, &edits).await,
         Ok(edits) => service::alter(ctx, &owner, &edits).await,
-        Err(api_error) => Err(api_error),
+        Err(error) => Err(error),
     };
     let is_broker = matches!(owner, Owner::Scope(Scope::Cluster | Scope::Node(_)));
-    changed.map_err(|api_error| match api_error.code {
+    changed.map_err(|error| match error.code {
         // Kafka returns INVALID_REQUEST for any invalid broker setting.
-        ErrorCode::InvalidConfig if is_broker => ApiError::invalid(api_error.message),
-        _ => api_error,
+        ErrorCode::InvalidConfig if is_broker => ApiError::invalid(error.message),
+        _ => error,
     })
 }

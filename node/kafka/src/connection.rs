@@ -7,7 +7,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use super::api::{self, Answering, NotARequest};
+use super::api::{self, PendingResponse, RequestError};
 use super::fetch::Fetches;
 use super::frame::{self, FrameError};
 use super::session::Session;
@@ -17,11 +17,11 @@ use node_service::{Permit, RequestContext};
 
 /// The reason why a connection is closed.
 #[derive(Debug, thiserror::Error)]
-enum Ending {
+enum ConnectionError {
     #[error(transparent)]
     Frame(#[from] FrameError),
     #[error(transparent)]
-    Request(#[from] NotARequest),
+    Request(#[from] RequestError),
 }
 
 /// The per-connection state that handlers use.
@@ -32,10 +32,10 @@ pub(super) struct Peer {
 }
 
 /// A request whose response is not written yet.
-struct UnderWay {
-    answering: Answering,
+struct InFlight {
+    pending: PendingResponse,
     /// The permits that the request holds until its response is written.
-    room: Vec<Permit>,
+    permits: Vec<Permit>,
     /// The request is small and waits for other clients, so it releases its permits early: a
     /// rebalance of thousands of members must not block all other requests.
     is_idle: bool,
@@ -46,17 +46,17 @@ pub(super) async fn serve(socket: Socket, ctx: Arc<RequestContext>) {
     let peer = Arc::new(Peer { host, fetches: Fetches::default() });
     let session = Session::new(ctx.clone(), socket.line.clone());
     let (reader, writer) = tokio::io::split(socket);
-    let (sender, answers) = mpsc::channel(limits::KAFKA_REQUESTS_UNDER_WAY_MAX);
+    let (sender, responses) = mpsc::channel(limits::KAFKA_REQUESTS_UNDER_WAY_MAX);
     let stop = ctx.node_ctx.stop.clone();
     let reading = async {
         let ended = tokio::select! {
             biased;
             () = stop.cancelled() => Ok(()),
-            ended = read(reader, (&ctx, &peer), session, sender) => ended,
+            ended = read(reader, &ctx, &peer, session, sender) => ended,
         };
         match ended {
             // A client that disconnects in mid-request is not worth logging.
-            Ok(()) | Err(Ending::Frame(FrameError::Io(_))) => {}
+            Ok(()) | Err(ConnectionError::Frame(FrameError::Io(_))) => {}
             Err(ending) => {
                 let from = peer.host.trim_start_matches('/');
                 tracing::warn!(reason = %ending, from, "a Kafka client's connection is closed");
@@ -71,7 +71,7 @@ pub(super) async fn serve(socket: Socket, ctx: Arc<RequestContext>) {
     };
     tokio::select! {
         () = reading => {}
-        () = write(writer, &peer, answers) => {}
+        () = write(writer, &peer, responses) => {}
         () = cut => {}
     }
 }
@@ -80,25 +80,27 @@ pub(super) async fn serve(socket: Socket, ctx: Arc<RequestContext>) {
 /// invalid request.
 async fn read(
     mut reader: impl AsyncRead + Unpin,
-    (ctx, peer): (&Arc<RequestContext>, &Arc<Peer>),
+    ctx: &Arc<RequestContext>,
+    peer: &Arc<Peer>,
     mut session: Session,
-    answers: mpsc::Sender<UnderWay>,
-) -> Result<(), Ending> {
+    responses: mpsc::Sender<InFlight>,
+) -> Result<(), ConnectionError> {
     while let Some(size) = next(&mut reader).await? {
-        session.await_turn().await;
-        let room = match session.is_stranger() {
-            true if size > limits::BYTES_BEFORE_LOGIN_MAX => {
-                return Err(NotARequest::Refused("a large request before a login".into()).into());
+        session.await_quota().await;
+        let permits = if session.is_unauthenticated() {
+            if size > limits::BYTES_BEFORE_LOGIN_MAX {
+                return Err(RequestError::Refused("a large request before a login".into()).into());
             }
-            true => Vec::new(),
-            false => room(ctx, size).await,
+            Vec::new()
+        } else {
+            acquire_permits(ctx, size).await
         };
         let message = timeout(limits::KAFKA_TRANSFER_MAX, frame::message(&mut reader, size));
         let message = message.await.map_err(|_| FrameError::CutShort)??;
         let is_idle =
             size <= limits::KAFKA_REQUEST_PREALLOCATED_BYTES && api::waits_for_members(&message);
-        let answering = session.take(peer, message).await?;
-        if answers.send(UnderWay { answering, room, is_idle }).await.is_err() {
+        let pending = session.handle(peer, message).await?;
+        if responses.send(InFlight { pending, permits, is_idle }).await.is_err() {
             return Ok(());
         }
     }
@@ -112,11 +114,11 @@ async fn next(reader: &mut (impl AsyncRead + Unpin)) -> Result<Option<usize>, Fr
 
 /// Acquires permits BEFORE a request is read, several for a large one. Nothing is read from the
 /// client meanwhile, which is how Kafka applies backpressure.
-async fn room(ctx: &RequestContext, size: usize) -> Vec<Permit> {
+async fn acquire_permits(ctx: &RequestContext, size: usize) -> Vec<Permit> {
     let count = size.div_ceil(quipu_proto::MESSAGE_BYTES_MAX).max(1);
     loop {
         match (0..count).map(|_| ctx.calls.take()).collect() {
-            Ok(room) => return room,
+            Ok(permits) => return permits,
             Err(_) => sleep(limits::KAFKA_ROOM_LOOK).await,
         }
     }
@@ -126,20 +128,20 @@ async fn room(ctx: &RequestContext, size: usize) -> Vec<Permit> {
 async fn write(
     mut writer: impl AsyncWrite + Unpin,
     peer: &Peer,
-    mut answers: mpsc::Receiver<UnderWay>,
+    mut responses: mpsc::Receiver<InFlight>,
 ) {
-    while let Some(UnderWay { answering, mut room, is_idle }) = answers.recv().await {
+    while let Some(InFlight { pending, mut permits, is_idle }) = responses.recv().await {
         if is_idle {
-            room.clear();
+            permits.clear();
         }
-        if let Some(answer) = answering.await {
+        if let Some(response) = pending.await {
             // An empty frame closes the connection; see `api::hang_up`.
-            if answer.is_empty() {
+            if response.is_empty() {
                 break;
             }
             // Flush, because TLS buffers what the socket does not accept at once.
             let written = async {
-                peer.fetches.write(&mut writer, &answer).await?;
+                peer.fetches.write(&mut writer, &response).await?;
                 writer.flush().await
             };
             let written = timeout(limits::KAFKA_TRANSFER_MAX, written).await;
@@ -147,7 +149,7 @@ async fn write(
                 return;
             }
         }
-        drop(room);
+        drop(permits);
     }
     drop(timeout(limits::KAFKA_TRANSFER_MAX, writer.shutdown()).await);
 }
@@ -159,7 +161,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_without_a_request_for_ten_minutes_is_let_go() {
+    async fn a_client_that_is_idle_for_ten_minutes_is_disconnected() {
         let (mut client, mut node) = tokio::io::duplex(64);
         client.write_all(&[0, 0, 0, 9]).await.expect("there is room");
         assert_eq!(next(&mut node).await.expect("a size"), Some(9));

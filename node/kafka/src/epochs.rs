@@ -40,23 +40,23 @@ impl Epochs {
 
     /// Replaces the Raft term in each batch header by the epoch. The checksum does not cover that
     /// field.
-    pub(super) fn place(self, record_set: Bytes) -> Bytes {
+    pub(super) fn stamp(self, record_set: Bytes) -> Bytes {
         if record_set.is_empty() {
             return record_set;
         }
         // Copies nothing: a record set that was just read has no other owner.
-        let mut placed = BytesMut::from(record_set);
+        let mut stamped = BytesMut::from(record_set);
         let mut at = 0;
-        while let Some(Ok(header)) = placed.get(at..).map(quipu_batch::BatchHeader::parse) {
+        while let Some(Ok(header)) = stamped.get(at..).map(quipu_batch::BatchHeader::parse) {
             let term = u64::try_from(header.partition_leader_epoch).unwrap_or(0);
             let epoch = u32::try_from(self.epoch(term)).unwrap_or(0);
             let end = at + header.size_bytes();
-            if let Some(batch) = placed.get_mut(at..end) {
+            if let Some(batch) = stamped.get_mut(at..end) {
                 quipu_batch::patch(batch, header.base_offset, epoch);
             }
             at = end;
         }
-        placed.freeze()
+        stamped.freeze()
     }
 }
 
@@ -88,13 +88,13 @@ mod tests {
             batch
         };
         let epochs = Epochs::since(BEGIN_MS + 5_000);
-        let placed = epochs.place([batch(0), batch(1)].concat().into());
-        let headers = quipu_batch::split(placed).map(|it| quipu_batch::verify(&it.unwrap()));
+        let stamped = epochs.stamp([batch(0), batch(1)].concat().into());
+        let headers = quipu_batch::split(stamped).map(|batch| quipu_batch::verify(&batch.unwrap()));
         let found: Vec<(u64, i32)> = headers
-            .map(|it| it.unwrap())
-            .map(|it| (it.base_offset, it.partition_leader_epoch))
+            .map(|header| header.unwrap())
+            .map(|header| (header.base_offset, header.partition_leader_epoch))
             .collect();
         assert_eq!(found, [(0, 13), (1, 13)]);
-        assert!(epochs.place(Bytes::new()).is_empty());
+        assert!(epochs.stamp(Bytes::new()).is_empty());
     }
 }

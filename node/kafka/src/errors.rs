@@ -11,27 +11,27 @@ use node_service::error::{ApiError, Detail};
 use node_service::groups::ClassicGroupError;
 
 /// Maps the error of an append.
-pub(super) fn of_append(api_error: &ApiError) -> ResponseError {
-    match api_error.code {
-        _ if matches!(api_error.detail, Detail::InvalidRecords(_)) => ResponseError::InvalidRecord,
-        _ if matches!(api_error.detail, Detail::InvalidTimestamps(_)) => {
+pub(super) fn of_append(error: &ApiError) -> ResponseError {
+    match error.code {
+        _ if matches!(error.detail, Detail::InvalidRecords(_)) => ResponseError::InvalidRecord,
+        _ if matches!(error.detail, Detail::InvalidTimestamps(_)) => {
             ResponseError::InvalidTimestamp
         }
         // The feature level does not allow the codec yet.
         ErrorCode::NotSupported => ResponseError::UnsupportedCompressionType,
         ErrorCode::BatchUnsupported => ResponseError::UnsupportedForMessageFormat,
-        _ => of(api_error),
+        _ => of(error),
     }
 }
 
 /// Maps the error of a read to one of the few codes that the Java consumer handles.
-pub(super) fn of_read(api_error: &ApiError) -> ResponseError {
-    match api_error.code {
+pub(super) fn of_read(error: &ApiError) -> ResponseError {
+    match error.code {
         ErrorCode::OffsetOutOfRange
         | ErrorCode::UnknownTopic
         | ErrorCode::UnknownPartition
         | ErrorCode::PermissionDenied
-        | ErrorCode::InvalidArgument => of(api_error),
+        | ErrorCode::InvalidArgument => of(error),
         ErrorCode::CorruptEntry => ResponseError::KafkaStorageError,
         ErrorCode::Internal | ErrorCode::Unspecified => ResponseError::UnknownServerError,
         _ => ResponseError::NotLeaderOrFollower,
@@ -39,8 +39,8 @@ pub(super) fn of_read(api_error: &ApiError) -> ResponseError {
 }
 
 /// The default mapping.
-pub(super) fn of(api_error: &ApiError) -> ResponseError {
-    match api_error.code {
+pub(super) fn of(error: &ApiError) -> ResponseError {
+    match error.code {
         ErrorCode::UnknownTopic | ErrorCode::UnknownPartition => {
             ResponseError::UnknownTopicOrPartition
         }
@@ -61,7 +61,7 @@ pub(super) fn of(api_error: &ApiError) -> ResponseError {
         ErrorCode::TopicExists => ResponseError::TopicAlreadyExists,
         ErrorCode::InvalidConfig => ResponseError::InvalidConfig,
         ErrorCode::InvalidReplication => ResponseError::InvalidReplicationFactor,
-        ErrorCode::PermissionDenied | ErrorCode::Unauthenticated => match api_error.detail {
+        ErrorCode::PermissionDenied | ErrorCode::Unauthenticated => match error.detail {
             Detail::Denied(ResourceKind::Topic) => ResponseError::TopicAuthorizationFailed,
             Detail::Denied(ResourceKind::Group) => ResponseError::GroupAuthorizationFailed,
             _ => ResponseError::ClusterAuthorizationFailed,
@@ -116,14 +116,11 @@ fn of_join_round(error: &JoinRoundError) -> ResponseError {
 }
 
 /// Returns the error message, for versions that have a field for it.
-pub(super) fn text(api_error: &ApiError) -> StrBytes {
-    StrBytes::from_string(api_error.message.clone())
+pub(super) fn text(error: &ApiError) -> StrBytes {
+    StrBytes::from_string(error.message.clone())
 }
 
 /// Returns the error code and message of a result.
-pub(super) fn told<T>(result: &Result<T, ApiError>) -> (i16, Option<StrBytes>) {
-    result
-        .as_ref()
-        .err()
-        .map_or((0, None), |api_error| (of(api_error).code(), Some(text(api_error))))
+pub(super) fn code_and_message<T>(result: &Result<T, ApiError>) -> (i16, Option<StrBytes>) {
+    result.as_ref().err().map_or((0, None), |error| (of(error).code(), Some(text(error))))
 }

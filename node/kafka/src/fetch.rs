@@ -3,10 +3,10 @@
 //! Fetch sessions are not supported: every response has session id 0, so clients name all their
 //! partitions in each request.
 
-mod wanted;
+mod requested;
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,39 +17,40 @@ use kafka_protocol::messages::fetch_request::FetchPartition;
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::{BrokerId, FetchRequest, FetchResponse};
 use node_core::ids::RackName;
+use parking_lot::Mutex;
 use quipu_proto::v1::ErrorCode;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::time::Instant;
 
-use self::wanted::Wanted;
-use super::ahead::{Ahead, FetchPosition};
-use super::api::{Answering, NotARequest, Request};
+use self::requested::RequestedPartitions;
+use super::api::{PendingResponse, Request, RequestError};
 use super::connection::Peer;
 use super::epochs::Epochs;
-use super::led::Led;
-use super::near::Reader;
-use super::{errors, led, near};
+use super::follower_fetch::Reader;
+use super::read_ahead::{FetchPosition, ReadAhead};
+use super::read_replica::ReadReplica;
+use super::{errors, follower_fetch, read_replica};
 use node_replica::partition::Partition;
 use node_runtime::limits;
 use node_service::RequestContext;
 use node_service::access::{self, Meter, Operation};
 use node_service::error::ApiError;
-use node_service::names::PartitionName;
+use node_service::names::TopicPartition;
 use node_service::read::{self, Fetch, Fetched, Level, Reservation};
 
 /// The fetch state of one connection, whose fetches run one at a time.
 #[derive(Default)]
 pub(super) struct Fetches {
-    ahead: Ahead,
+    read_ahead: ReadAhead,
     /// The first partition that the last response omitted for lack of memory. The next fetch starts
     /// there, so no partition starves, whatever the order of the client's request.
-    left_out: Mutex<Option<PartitionName>>,
+    left_out: Mutex<Option<TopicPartition>>,
     /// The memory reservation of the response that is written next.
     unwritten: Mutex<Option<Reservation>>,
 }
 
 /// The state of one Fetch request.
-struct Reading<'a> {
+struct FetchState<'a> {
     ctx: &'a Arc<RequestContext>,
     fetches: &'a Fetches,
     /// The consumer's rack, if it sent one.
@@ -59,37 +60,37 @@ struct Reading<'a> {
 }
 
 /// A replica's state when it was read, so that the fetch can wait for a change.
-struct Seen {
+struct ObservedReplica {
     partition: Arc<Partition>,
     high_watermark: u64,
-    led: bool,
+    was_leader: bool,
 }
 
 /// The result of reading one partition.
 enum Read {
     /// Records, with the epochs of their topic.
-    Records(Epochs, Fetched, Seen),
+    Records(Epochs, Fetched, ObservedReplica),
     /// A redirect to a replica in the consumer's rack, with the local replica's range of offsets.
-    Elsewhere { nearer: BrokerId, log_start: u64, high_watermark: u64 },
+    Redirect { nearer: BrokerId, log_start: u64, high_watermark: u64 },
 }
 
 /// How long the read of a partition may wait, and for how many bytes.
 #[derive(Debug, Clone, Copy)]
-struct Patience {
+struct WaitPolicy {
     /// Whether this is the request's only partition.
     is_alone: bool,
     bytes_min: usize,
     wait: Duration,
 }
 
-const NOW: Patience = Patience { is_alone: false, bytes_min: 0, wait: Duration::ZERO };
+const NO_WAIT: WaitPolicy = WaitPolicy { is_alone: false, bytes_min: 0, wait: Duration::ZERO };
 
 /// The result of one pass over all partitions of the request.
 #[derive(Default)]
-struct Look {
-    /// In the order of [`Wanted::partitions`].
+struct FetchPass {
+    /// In the order of [`RequestedPartitions::partitions`].
     partitions: Vec<PartitionData>,
-    seen: Vec<Seen>,
+    observed: Vec<ObservedReplica>,
     bytes: usize,
     /// Whether to respond without waiting: there is an error or redirect, or a partition has
     /// reached its limit.
@@ -99,20 +100,20 @@ struct Look {
     /// Whether the response is smaller than requested because memory is short.
     is_short: bool,
     /// The first partition that has records but returns none.
-    left_out: Option<PartitionName>,
+    left_out: Option<TopicPartition>,
 }
 
-pub(super) fn take(
+pub(super) fn handle(
     ctx: Arc<RequestContext>,
     peer: Arc<Peer>,
     request: Request,
-) -> Result<Answering, NotARequest> {
+) -> Result<PendingResponse, RequestError> {
     let fetch = request.decode()?;
-    let answer = async move {
-        let fetched = answer((&ctx, &peer.fetches), fetch, request.version).await;
-        request.answer(&fetched)
+    let response = async move {
+        let fetched = answer(&ctx, &peer.fetches, fetch, request.version).await;
+        request.respond(&fetched)
     };
-    Ok(answer.boxed())
+    Ok(response.boxed())
 }
 
 impl Fetches {
@@ -121,13 +122,13 @@ impl Fetches {
     pub(super) async fn write(
         &self,
         writer: &mut (impl AsyncWrite + Unpin),
-        answer: &[u8],
+        response: &[u8],
     ) -> io::Result<()> {
-        let memory = self.unwritten.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let memory = self.unwritten.lock().take();
         let Some(memory) = memory.filter(|memory| memory.bytes() > 0) else {
-            return writer.write_all(answer).await;
+            return writer.write_all(response).await;
         };
-        for step in answer.chunks(limits::ANSWER_STEP_BYTES) {
+        for step in response.chunks(limits::ANSWER_STEP_BYTES) {
             tokio::select! {
                 biased;
                 written = writer.write_all(step) => written?,
@@ -142,14 +143,15 @@ impl Fetches {
 }
 
 async fn answer(
-    (ctx, fetches): (&Arc<RequestContext>, &Fetches),
+    ctx: &Arc<RequestContext>,
+    fetches: &Fetches,
     request: FetchRequest,
     version: i16,
 ) -> FetchResponse {
     // An invalid rack name matches no replica, so it is ignored.
     let rack = RackName::new(request.rack_id.as_str()).ok();
     let memory = ctx.read_memory.reservation(limits::READ_WAIT_MAX);
-    let mut reading = Reading { ctx, fetches, rack, memory };
+    let mut reading = FetchState { ctx, fetches, rack, memory };
     if request.session_id != 0 && request.session_epoch > 0 {
         let unknown = ResponseError::FetchSessionIdNotFound.code();
         return FetchResponse::default().with_error_code(unknown);
@@ -158,75 +160,77 @@ async fn answer(
     let until = Instant::now() + wait.min(limits::FETCH_WAIT_MAX);
     let bytes_min = usize::try_from(request.min_bytes).unwrap_or(0);
     let bytes_max = usize::try_from(request.max_bytes).unwrap_or(0);
-    let bytes_max = ctx.portion(bytes_max).clamp(1, limits::FETCH_BYTES_MAX);
-    let wanted = Wanted::of(ctx, request.topics, version).await;
-    let is_alone = wanted.partitions.len() == 1;
+    let bytes_max = ctx.cap_response_bytes(bytes_max).clamp(1, limits::FETCH_BYTES_MAX);
+    let targets = RequestedPartitions::of(ctx, request.topics, version).await;
+    let is_alone = targets.partitions.len() == 1;
     loop {
         let left = until.saturating_duration_since(Instant::now());
-        let patience = if is_alone { Patience { is_alone, bytes_min, wait: left } } else { NOW };
-        let look = look(&mut reading, &wanted, bytes_max, patience).await;
-        let enough = look.is_due || look.bytes >= bytes_min || is_alone;
+        let wait_policy =
+            if is_alone { WaitPolicy { is_alone, bytes_min, wait: left } } else { NO_WAIT };
+        let pass = read_all(&mut reading, &targets, bytes_max, wait_policy).await;
+        let enough = pass.is_due || pass.bytes >= bytes_min || is_alone;
         if enough || Instant::now() >= until {
-            let left_out = look.left_out.filter(|_| look.is_short);
-            *fetches.left_out.lock().unwrap_or_else(PoisonError::into_inner) = left_out;
-            *fetches.unwritten.lock().unwrap_or_else(PoisonError::into_inner) =
-                Some(reading.memory);
-            ctx.charge(Meter::BytesOut, look.bytes);
+            let left_out = pass.left_out.filter(|_| pass.is_short);
+            *fetches.left_out.lock() = left_out;
+            *fetches.unwritten.lock() = Some(reading.memory);
+            ctx.charge(Meter::BytesOut, pass.bytes);
             let throttle_ms = super::session::throttle_ms(ctx, Meter::BytesOut);
             return FetchResponse::default()
                 .with_throttle_time_ms(throttle_ms)
-                .with_responses(wanted.answer(look.partitions, request.isolation_level));
+                .with_responses(targets.answer(pass.partitions, request.isolation_level));
         }
         // Release the memory while waiting.
-        drop(look.partitions);
+        drop(pass.partitions);
         reading.memory.resize(0);
-        changed(ctx, &look.seen, until).await;
+        changed(ctx, &pass.observed, until).await;
     }
 }
 
-async fn look(
-    reading: &mut Reading<'_>,
-    wanted: &Wanted,
+async fn read_all(
+    reading: &mut FetchState<'_>,
+    targets: &RequestedPartitions,
     bytes_max: usize,
-    patience: Patience,
-) -> Look {
+    wait_policy: WaitPolicy,
+) -> FetchPass {
     let allowance = reading.memory.allowance();
-    let mut look = Look { is_short: allowance < bytes_max, ..Look::default() };
+    let mut pass = FetchPass { is_short: allowance < bytes_max, ..FetchPass::default() };
     let bytes_max = bytes_max.min(allowance);
-    let left_out = reading.fetches.left_out.lock().unwrap_or_else(PoisonError::into_inner).clone();
-    let first = left_out.and_then(|name| wanted.position(&name)).unwrap_or(0);
-    let (earlier, later) = wanted.partitions.split_at(first);
-    for (_, asked, name) in later.iter().chain(earlier) {
-        let left = if look.is_full { 0 } else { bytes_max.saturating_sub(look.bytes) };
+    let left_out = reading.fetches.left_out.lock().clone();
+    let first = left_out.and_then(|name| targets.position(&name)).unwrap_or(0);
+    let (earlier, later) = targets.partitions.split_at(first);
+    for (_, requested, name) in later.iter().chain(earlier) {
+        let left = if pass.is_full { 0 } else { bytes_max.saturating_sub(pass.bytes) };
         let read = match name {
-            Ok(name) => read(reading, name, asked, left, patience).await.map(|it| (name, it)),
+            Ok(name) => {
+                read(reading, name, requested, left, wait_policy).await.map(|read| (name, read))
+            }
             Err(error) => Err(*error),
         };
         let data = match read {
-            Ok((name, read)) => look.take(name, asked, read, left),
+            Ok((name, read)) => pass.add(name, requested, read, left),
             Err(error) => {
-                look.is_due = true;
+                pass.is_due = true;
                 PartitionData::default()
                     .with_error_code(error.code())
                     .with_high_watermark(-1)
                     .with_records(Some(Bytes::new()))
             }
         };
-        look.partitions.push(data.with_partition_index(asked.partition));
-        reading.memory.resize(look.bytes);
+        pass.partitions.push(data.with_partition_index(requested.partition));
+        reading.memory.resize(pass.bytes);
         tokio::task::coop::consume_budget().await;
     }
-    look.partitions.rotate_right(first);
-    look
+    pass.partitions.rotate_right(first);
+    pass
 }
 
-impl Look {
+impl FetchPass {
     /// Builds the response for a partition that was read with `left` bytes of the size limit
     /// remaining.
-    fn take(
+    fn add(
         &mut self,
-        name: &PartitionName,
-        asked: &FetchPartition,
+        name: &TopicPartition,
+        requested: &FetchPartition,
         read: Read,
         left: usize,
     ) -> PartitionData {
@@ -236,29 +240,31 @@ impl Look {
                 .with_last_stable_offset(offset(high_watermark))
                 .with_log_start_offset(offset(log_start))
         };
-        let (epochs, mut fetched, seen) = match read {
-            Read::Records(epochs, fetched, seen) => (epochs, fetched, seen),
-            Read::Elsewhere { nearer, log_start, high_watermark } => {
+        let (epochs, mut fetched, observed) = match read {
+            Read::Records(epochs, fetched, observed) => (epochs, fetched, observed),
+            Read::Redirect { nearer, log_start, high_watermark } => {
                 self.is_due = true;
                 return data(log_start, high_watermark)
                     .with_preferred_read_replica(nearer)
                     .with_records(Some(Bytes::new()));
             }
         };
-        self.seen.push(seen);
+        self.observed.push(observed);
         let has_more = fetched.next_offset < fetched.high_watermark;
         let is_denied = has_more && fetched.record_set.is_empty();
         // Only the first batch of a response may exceed the size limit.
         if self.bytes > 0 && (is_denied || fetched.record_set.len() > left) {
             self.is_short |= is_denied && left > 0;
             self.left_out.get_or_insert_with(|| name.clone());
-            (self.is_full, self.is_due, fetched.record_set) = (true, true, Bytes::new());
+            self.is_full = true;
+            self.is_due = true;
+            fetched.record_set = Bytes::new();
         }
         // Waiting adds nothing to a partition that has reached its limit.
-        self.is_due |= has_more || fetched.record_set.len() >= most(asked, left);
+        self.is_due |= has_more || fetched.record_set.len() >= partition_bytes_max(requested, left);
         self.bytes += fetched.record_set.len();
         data(fetched.log_start, fetched.high_watermark)
-            .with_records(Some(epochs.place(fetched.record_set)))
+            .with_records(Some(epochs.stamp(fetched.record_set)))
     }
 }
 
@@ -268,44 +274,47 @@ fn offset(offset: u64) -> i64 {
 
 /// Returns a partition's size limit. It is at least 1, or an empty read would count as full and
 /// never wait.
-fn most(asked: &FetchPartition, left: usize) -> usize {
-    usize::try_from(asked.partition_max_bytes).unwrap_or(0).min(left).max(1)
+fn partition_bytes_max(requested: &FetchPartition, left: usize) -> usize {
+    usize::try_from(requested.partition_max_bytes).unwrap_or(0).min(left).max(1)
 }
 
 async fn read(
-    reading: &mut Reading<'_>,
-    name: &PartitionName,
-    asked: &FetchPartition,
+    reading: &mut FetchState<'_>,
+    name: &TopicPartition,
+    requested: &FetchPartition,
     left: usize,
-    patience: Patience,
+    wait_policy: WaitPolicy,
 ) -> Result<Read, ResponseError> {
     let ctx = reading.ctx;
-    ctx.allow(Operation::Read, access::topic(&name.topic)).map_err(|it| errors::of_read(&it))?;
+    ctx.allow(Operation::Read, access::topic(&name.topic))
+        .map_err(|error| errors::of_read(&error))?;
     let member = ctx.member().map_err(|api_error| errors::of_read(&api_error))?;
     let deadline = Instant::now() + limits::CALL_WITHIN;
-    let epoch = asked.current_leader_epoch;
-    let offset = u64::try_from(asked.fetch_offset).map_err(|_| ResponseError::OffsetOutOfRange)?;
-    let Led { partition, epochs, level, .. } = match &reading.rack {
-        None => led::find(&member, name, epoch, deadline).await?,
+    let epoch = requested.current_leader_epoch;
+    let offset =
+        u64::try_from(requested.fetch_offset).map_err(|_| ResponseError::OffsetOutOfRange)?;
+    let ReadReplica { partition, epochs, level, .. } = match &reading.rack {
+        None => read_replica::find(&member, name, epoch, deadline).await?,
         Some(rack) => {
             let reader = Reader { rack, offset, listener: ctx.listener };
-            let (led, nearer) = near::find(&member, name, epoch, reader, deadline).await?;
+            let (local, nearer) =
+                follower_fetch::find(&member, name, epoch, reader, deadline).await?;
             if let Some(nearer) = nearer {
-                let view = led.partition.view();
+                let view = local.partition.view();
                 let (log_start, high_watermark) = (view.log_start, view.high_watermark);
-                return Ok(Read::Elsewhere { nearer, log_start, high_watermark });
+                return Ok(Read::Redirect { nearer, log_start, high_watermark });
             }
-            led
+            local
         }
     };
-    let led = partition.leads();
+    let was_leader = partition.leads();
     let fetch = Fetch {
         partition: name.clone(),
         topic_id: None,
         offset,
-        bytes_max: most(asked, left),
-        bytes_min: patience.bytes_min,
-        wait: patience.wait,
+        bytes_max: partition_bytes_max(requested, left),
+        bytes_min: wait_policy.bytes_min,
+        wait: wait_policy.wait,
         level,
     };
     let fetched = if left == 0 {
@@ -318,27 +327,30 @@ async fn read(
             staleness: None,
             is_validated: false,
         }
-    } else if patience.is_alone {
-        read_on(reading, &partition, fetch).await?
+    } else if wait_policy.is_alone {
+        read_sequentially(reading, &partition, fetch).await?
     } else {
         read_now(reading, fetch).await?
     };
-    let seen = Seen { partition, high_watermark: fetched.high_watermark, led };
-    Ok(Read::Records(epochs, fetched, seen))
+    let observed =
+        ObservedReplica { partition, high_watermark: fetched.high_watermark, was_leader };
+    Ok(Read::Records(epochs, fetched, observed))
 }
 
 /// Reads the only partition of a request, with read-ahead.
-async fn read_on(
-    reading: &mut Reading<'_>,
+async fn read_sequentially(
+    reading: &mut FetchState<'_>,
     partition: &Partition,
     fetch: Fetch,
 ) -> Result<Fetched, ResponseError> {
-    let (ctx, Fetches { ahead, .. }) = (reading.ctx, reading.fetches);
+    let ctx = reading.ctx;
+    let Fetches { read_ahead, .. } = reading.fetches;
     let bytes_max = fetch.bytes_max;
-    let place = |offset| FetchPosition { partition: partition.group(), offset, bytes_max };
-    let (found, goes_on) = ahead.take(place(fetch.offset)).await;
+    let position = |offset| FetchPosition { partition: partition.group(), offset, bytes_max };
+    let (found, is_sequential) = read_ahead.take(position(fetch.offset)).await;
     let view = partition.view();
-    let found = found.filter(|(it, _)| !it.record_set.is_empty() && view.log_start <= fetch.offset);
+    let found = found
+        .filter(|(fetched, _)| !fetched.record_set.is_empty() && view.log_start <= fetch.offset);
     let next = |offset| Fetch { offset, bytes_min: 0, wait: Duration::ZERO, ..fetch.clone() };
     let fetched = match found {
         Some((found, memory)) => {
@@ -350,12 +362,16 @@ async fn read_on(
     };
     let offset = fetched.next_offset;
     let has_more = offset < fetched.high_watermark && bytes_max <= limits::KAFKA_AHEAD_BYTES_MAX;
-    ahead.expect(place(offset), (goes_on && has_more).then(|| (Arc::clone(ctx), next(offset))));
+    read_ahead.expect(
+        position(offset),
+        (is_sequential && has_more).then(|| (Arc::clone(ctx), next(offset))),
+    );
     Ok(fetched)
 }
 
-async fn read_now(reading: &mut Reading<'_>, fetch: Fetch) -> Result<Fetched, ResponseError> {
-    let (ctx, memory) = (reading.ctx, &mut reading.memory);
+async fn read_now(reading: &mut FetchState<'_>, fetch: Fetch) -> Result<Fetched, ResponseError> {
+    let ctx = reading.ctx;
+    let memory = &mut reading.memory;
     let level = fetch.level;
     let fetched = match read::fetch(ctx, Ok(fetch.clone()), memory).await {
         // A deposed leader that does not know it yet may lack the latest records. Clients reset
@@ -365,15 +381,15 @@ async fn read_now(reading: &mut Reading<'_>, fetch: Fetch) -> Result<Fetched, Re
         }
         other => other,
     };
-    fetched.map_err(|api_error| errors::of_read(&api_error))
+    fetched.map_err(|error| errors::of_read(&error))
 }
 
 /// Waits until a partition has new records or can't be read any more, the node stops, or `until`.
-async fn changed(ctx: &RequestContext, seen: &[Seen], until: Instant) {
+async fn changed(ctx: &RequestContext, observed: &[ObservedReplica], until: Instant) {
     let mut changes = vec![tokio::time::sleep_until(until).boxed()];
     changes.push(ctx.node_ctx.stop.cancelled().boxed());
-    for Seen { partition, high_watermark, led } in seen {
-        changes.push(partition.changed(*high_watermark, *led).boxed());
+    for ObservedReplica { partition, high_watermark, was_leader } in observed {
+        changes.push(partition.changed(*high_watermark, *was_leader).boxed());
     }
     drop(select_all(changes).await);
 }

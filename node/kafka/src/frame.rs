@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_speaks_another_protocol_is_told_by_the_first_four_bytes() {
+    fn other_protocols_are_recognized_by_the_first_four_bytes() {
         assert!(matches!(check([0x16, 0x03, 0x01, 0x05]), Err(FrameError::Tls)));
         for method in HTTP_METHODS {
             assert!(matches!(check(*method), Err(FrameError::Http)));
@@ -91,8 +91,8 @@ mod tests {
             let refused = check(bytes.to_be_bytes());
             assert!(matches!(refused, Err(FrameError::TooLarge { bytes: b }) if b == bytes));
         }
-        let most = u32::try_from(limits::KAFKA_REQUEST_BYTES_MAX).unwrap();
-        assert_eq!(check(most.to_be_bytes()).unwrap(), limits::KAFKA_REQUEST_BYTES_MAX);
+        let max = u32::try_from(limits::KAFKA_REQUEST_BYTES_MAX).unwrap();
+        assert_eq!(check(max.to_be_bytes()).unwrap(), limits::KAFKA_REQUEST_BYTES_MAX);
     }
 
     #[tokio::test]

@@ -22,11 +22,11 @@ use node_core::groups::classic::join_rounds::JoinRoundState;
 use quipu_proto::v1::ErrorCode;
 
 use super::authorized;
-use super::groups::{AnswerSize, code_of, distinct, readable_partitions};
-use super::members::text;
+use super::classic_protocol::text;
+use super::groups::{ResponseSize, code_of, distinct, readable_partitions};
 use node_replica::member::LeaderClassicGroup;
 use node_service::access::Resource;
-use node_service::groups::{self, Forget};
+use node_service::groups::{self, DeleteOffsetsRequest};
 use node_service::{RequestContext, names};
 
 /// The protocol type of consumer groups, as opposed to Kafka Connect's and others.
@@ -37,38 +37,40 @@ pub(super) async fn describe(
     request: DescribeGroupsRequest,
     version: i16,
 ) -> DescribeGroupsResponse {
-    let (mut described, mut size) = (Vec::new(), AnswerSize::new(version));
+    let mut described = Vec::new();
+    let mut size = ResponseSize::new(version);
     for group in distinct(request.groups) {
-        let led = match size.check() {
-            Ok(()) => match groups::describe_led(ctx, names::group(&group)).await {
-                Ok(led) => Ok(Some(led)),
-                Err(api_error) if api_error.code == ErrorCode::UnknownGroup => Ok(None),
-                Err(api_error) => Err(code_of(api_error)),
+        let found = match size.check() {
+            Ok(()) => match groups::describe_local(ctx, names::group(&group)).await {
+                Ok(found) => Ok(Some(found)),
+                Err(error) if error.code == ErrorCode::UnknownGroup => Ok(None),
+                Err(error) => Err(code_of(error)),
             },
             Err(code) => Err(code),
         };
-        let is_requested = request.include_authorized_operations && led.is_ok();
+        let is_requested = request.include_authorized_operations && found.is_ok();
         let resource = Resource(ResourceKind::Group, group.as_str());
-        let answer = DescribedGroup::default()
+        let response = DescribedGroup::default()
             .with_authorized_operations(authorized::operations(ctx, is_requested, resource))
             .with_group_id(group);
-        let answer = match led {
-            Ok(Some(led)) => described_group(answer, led),
+        let response = match found {
+            Ok(Some(found)) => described_group(response, found),
             // Kafka's state for a group that does not exist.
-            Ok(None) => answer.with_group_state(StrBytes::from_static_str("Dead")),
-            Err(code) => answer.with_error_code(code),
+            Ok(None) => response.with_group_state(StrBytes::from_static_str("Dead")),
+            Err(code) => response.with_error_code(code),
         };
-        size.add(&answer).await;
-        described.push(answer);
+        size.add(&response).await;
+        described.push(response);
     }
     DescribeGroupsResponse::default().with_groups(described)
 }
 
-fn described_group(answer: DescribedGroup, led: LeaderClassicGroup) -> DescribedGroup {
-    let answer = answer.with_group_state(state(led.state)).with_protocol_type(protocol_type(&led));
-    let Some(ClassicGroup { protocol, members, .. }) = led.classic else { return answer };
+fn described_group(response: DescribedGroup, found: LeaderClassicGroup) -> DescribedGroup {
+    let response =
+        response.with_group_state(state(found.state)).with_protocol_type(protocol_type(&found));
+    let Some(ClassicGroup { protocol, members, .. }) = found.classic else { return response };
     // During a rebalance, the protocol and the assignments are not settled.
-    let is_stable = led.state == JoinRoundState::Stable;
+    let is_stable = found.state == JoinRoundState::Stable;
     let members = members.into_iter().map(|member| {
         let metadata = if is_stable { member.metadata(&protocol) } else { Bytes::new() };
         DescribedGroupMember::default()
@@ -81,14 +83,14 @@ fn described_group(answer: DescribedGroup, led: LeaderClassicGroup) -> Described
     });
     let members = members.collect();
     let protocol = if is_stable { protocol.into() } else { StrBytes::default() };
-    answer.with_members(members).with_protocol_data(protocol)
+    response.with_members(members).with_protocol_data(protocol)
 }
 
 /// Returns the group's protocol type. Clients call a group without one a simple consumer group.
-fn protocol_type(led: &LeaderClassicGroup) -> StrBytes {
-    match &led.classic {
+fn protocol_type(found: &LeaderClassicGroup) -> StrBytes {
+    match &found.classic {
         Some(classic) => text(&classic.protocol_type),
-        None if led.group_type == GroupType::Simple => StrBytes::default(),
+        None if found.group_type == GroupType::Simple => StrBytes::default(),
         None => StrBytes::from_static_str(CONSUMERS),
     }
 }
@@ -104,23 +106,23 @@ fn state(state: JoinRoundState) -> StrBytes {
 
 /// Lists the groups whose coordinators this node leads. Tools query all nodes.
 pub(super) fn list(ctx: &RequestContext, request: &ListGroupsRequest) -> ListGroupsResponse {
-    let led = match groups::list_led(ctx) {
-        Ok(led) => led,
-        Err(api_error) => return ListGroupsResponse::default().with_error_code(code_of(api_error)),
+    let found = match groups::list_local(ctx) {
+        Ok(found) => found,
+        Err(error) => return ListGroupsResponse::default().with_error_code(code_of(error)),
     };
     let [states, types] = [&request.states_filter, &request.types_filter].map(|filter| {
-        filter.iter().map(|it| it.to_ascii_lowercase()).collect::<BTreeSet<String>>()
+        filter.iter().map(|value| value.to_ascii_lowercase()).collect::<BTreeSet<String>>()
     });
     let wanted = |filter: &BTreeSet<String>, text: &str| {
         filter.is_empty() || filter.contains(&text.to_ascii_lowercase())
     };
-    let groups = led.into_iter().map(|led| {
-        let is_consumer = led.group_type == GroupType::Consumer;
+    let groups = found.into_iter().map(|found| {
+        let is_consumer = found.group_type == GroupType::Consumer;
         let group_type = if is_consumer { "consumer" } else { "classic" };
         ListedGroup::default()
-            .with_group_id(GroupId(text(&led.name)))
-            .with_protocol_type(protocol_type(&led))
-            .with_group_state(match led.state {
+            .with_group_id(GroupId(text(&found.name)))
+            .with_protocol_type(protocol_type(&found))
+            .with_group_state(match found.state {
                 JoinRoundState::PreparingRebalance if is_consumer => {
                     StrBytes::from_static_str("Reconciling")
                 }
@@ -128,8 +130,8 @@ pub(super) fn list(ctx: &RequestContext, request: &ListGroupsRequest) -> ListGro
             })
             .with_group_type(StrBytes::from_static_str(group_type))
     });
-    let groups =
-        groups.filter(|it| wanted(&states, &it.group_state) && wanted(&types, &it.group_type));
+    let groups = groups
+        .filter(|group| wanted(&states, &group.group_state) && wanted(&types, &group.group_type));
     ListGroupsResponse::default().with_groups(groups.collect())
 }
 
@@ -151,23 +153,29 @@ pub(super) async fn delete_offsets(
     request: OffsetDeleteRequest,
 ) -> OffsetDeleteResponse {
     let named = request.topics.iter().map(|topic| {
-        (&topic.name, topic.partitions.iter().map(|it| it.partition_index).collect::<Vec<_>>())
+        (
+            &topic.name,
+            topic.partitions.iter().map(|partition| partition.partition_index).collect::<Vec<_>>(),
+        )
     });
     let named: Vec<_> = named.collect();
-    let refused = |api_error| OffsetDeleteResponse::default().with_error_code(code_of(api_error));
+    let refused = |error| OffsetDeleteResponse::default().with_error_code(code_of(error));
     let known = match readable_partitions(ctx, &named).await {
         Ok(known) => known,
-        Err(api_error) => return refused(api_error),
+        Err(error) => return refused(error),
     };
     let partitions = known.iter().flatten().cloned().collect();
-    let asked = names::group(&request.group_id).map(|group| Forget { group, partitions });
-    let consumed = match groups::forget(ctx, asked).await {
+    let parsed =
+        names::group(&request.group_id).map(|group| DeleteOffsetsRequest { group, partitions });
+    let consumed = match groups::delete_offsets(ctx, parsed).await {
         Ok(consumed) => consumed,
-        Err(api_error) => return refused(api_error),
+        Err(error) => return refused(error),
     };
-    let mut codes = known.into_iter().map(|it| match it {
+    let mut codes = known.into_iter().map(|partition| match partition {
         Err(code) => code,
-        Ok(it) if consumed.contains(&it.topic) => ResponseError::GroupSubscribedToTopic.code(),
+        Ok(partition) if consumed.contains(&partition.topic) => {
+            ResponseError::GroupSubscribedToTopic.code()
+        }
         Ok(_) => 0,
     });
     let topics = request.topics.into_iter().map(|topic| {

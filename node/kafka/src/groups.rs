@@ -10,12 +10,12 @@ use kafka_protocol::protocol::Encodable;
 use node_core::limits::COMMIT_OFFSETS_MAX;
 use tokio::time::Instant;
 
-use super::api::{Answering, NotARequest, Request};
-use super::{consumed, errors, group_admin, members, sharers};
+use super::api::{PendingResponse, Request, RequestError};
+use super::{classic_protocol, consumer_protocol, errors, group_admin, group_offsets};
 use node_runtime::limits;
 use node_service::access::{self, Operation};
 use node_service::error::ApiError;
-use node_service::names::PartitionName;
+use node_service::names::TopicPartition;
 use node_service::{RequestContext, names, route};
 
 /// The client id and address of a request's sender, as shown in group descriptions.
@@ -26,12 +26,12 @@ pub(super) struct Sender {
 }
 
 /// Tracks the size of a response about several groups.
-pub(super) struct AnswerSize {
+pub(super) struct ResponseSize {
     version: i16,
     bytes: usize,
 }
 
-impl AnswerSize {
+impl ResponseSize {
     pub(super) fn new(version: i16) -> Self {
         Self { version, bytes: 0 }
     }
@@ -39,9 +39,10 @@ impl AnswerSize {
     /// Fails once the response is full. The error is retriable, so clients request the remaining
     /// groups again.
     pub(super) fn check(&self) -> Result<(), i16> {
-        match self.bytes < limits::KAFKA_GROUPS_ANSWER_BYTES_MAX {
-            true => Ok(()),
-            false => Err(ResponseError::CoordinatorLoadInProgress.code()),
+        if self.bytes < limits::KAFKA_GROUPS_ANSWER_BYTES_MAX {
+            Ok(())
+        } else {
+            Err(ResponseError::CoordinatorLoadInProgress.code())
         }
     }
 
@@ -61,73 +62,94 @@ impl Request {
 
 /// Decodes a group request and returns the future of its response. JoinGroup and SyncGroup wait for
 /// other members.
-pub(super) fn take(ctx: Arc<RequestContext>, request: Request) -> Result<Answering, NotARequest> {
+pub(super) fn handle(
+    ctx: Arc<RequestContext>,
+    request: Request,
+) -> Result<PendingResponse, RequestError> {
     let version = request.version;
-    Ok(match request.what.key {
+    Ok(match request.api.key {
         ApiKey::JoinGroup => {
             let join = request.decode()?;
             let client = request.sender();
-            async move { request.answer(&members::join(&ctx, client, join, version).await) }.boxed()
+            async move {
+                let response = classic_protocol::join(&ctx, client, join, version).await;
+                request.respond(&response)
+            }
+            .boxed()
         }
         ApiKey::SyncGroup => {
             let sync = request.decode()?;
-            async move { request.answer(&members::sync(&ctx, sync, version).await) }.boxed()
+            async move { request.respond(&classic_protocol::sync(&ctx, sync, version).await) }
+                .boxed()
         }
         ApiKey::Heartbeat => {
             let heartbeat = request.decode()?;
-            async move { request.answer(&members::heartbeat(&ctx, heartbeat).await) }.boxed()
+            async move { request.respond(&classic_protocol::heartbeat(&ctx, heartbeat).await) }
+                .boxed()
         }
         ApiKey::LeaveGroup => {
             let leave = request.decode()?;
-            async move { request.answer(&members::leave(&ctx, leave, version).await) }.boxed()
+            async move { request.respond(&classic_protocol::leave(&ctx, leave, version).await) }
+                .boxed()
         }
         ApiKey::OffsetCommit => {
             let commit = request.decode()?;
-            async move { request.answer(&consumed::commit(&ctx, commit).await) }.boxed()
+            async move { request.respond(&group_offsets::commit(&ctx, commit).await) }.boxed()
         }
         ApiKey::OffsetFetch => {
             let fetch = request.decode()?;
-            async move { request.answer(&consumed::fetch(&ctx, fetch, version).await) }.boxed()
+            async move { request.respond(&group_offsets::fetch(&ctx, fetch, version).await) }
+                .boxed()
         }
         ApiKey::FindCoordinator => {
             let find = request.decode()?;
-            async move { request.answer(&consumed::find_coordinator(&ctx, find, version).await) }
-                .boxed()
+            async move {
+                let response = group_offsets::find_coordinator(&ctx, find, version).await;
+                request.respond(&response)
+            }
+            .boxed()
         }
         ApiKey::ConsumerGroupHeartbeat => {
             let heartbeat = request.decode()?;
             let client = request.sender();
-            async move { request.answer(&sharers::heartbeat(&ctx, client, heartbeat).await) }
-                .boxed()
+            async move {
+                let response = consumer_protocol::heartbeat(&ctx, client, heartbeat).await;
+                request.respond(&response)
+            }
+            .boxed()
         }
         ApiKey::ConsumerGroupDescribe => {
             let describe = request.decode()?;
-            async move { request.answer(&sharers::describe(&ctx, describe, version).await) }.boxed()
+            async move {
+                let response = consumer_protocol::describe(&ctx, describe, version).await;
+                request.respond(&response)
+            }
+            .boxed()
         }
         ApiKey::DescribeGroups => {
             let describe = request.decode()?;
-            async move { request.answer(&group_admin::describe(&ctx, describe, version).await) }
+            async move { request.respond(&group_admin::describe(&ctx, describe, version).await) }
                 .boxed()
         }
         ApiKey::ListGroups => {
             let list = request.decode()?;
-            async move { request.answer(&group_admin::list(&ctx, &list)) }.boxed()
+            async move { request.respond(&group_admin::list(&ctx, &list)) }.boxed()
         }
         ApiKey::DeleteGroups => {
             let delete = request.decode()?;
-            async move { request.answer(&group_admin::delete(&ctx, delete).await) }.boxed()
+            async move { request.respond(&group_admin::delete(&ctx, delete).await) }.boxed()
         }
         ApiKey::OffsetDelete => {
             let delete = request.decode()?;
-            async move { request.answer(&group_admin::delete_offsets(&ctx, delete).await) }.boxed()
+            async move { request.respond(&group_admin::delete_offsets(&ctx, delete).await) }.boxed()
         }
-        key => return Err(NotARequest::Unsupported { key: key as i16, version }),
+        key => return Err(RequestError::Unsupported { key: key as i16, version }),
     })
 }
 
 /// Returns the error code for a failed group request.
-pub(super) fn code_of(api_error: ApiError) -> i16 {
-    errors::of_group(&api_error.into()).code()
+pub(super) fn code_of(error: ApiError) -> i16 {
+    errors::of_group(&error.into()).code()
 }
 
 /// Removes duplicates, and keeps the order.
@@ -142,7 +164,7 @@ pub(super) fn distinct(mut groups: Vec<GroupId>) -> Vec<GroupId> {
 pub(super) async fn readable_partitions(
     ctx: &RequestContext,
     topics: &[(&TopicName, Vec<i32>)],
-) -> Result<Vec<Result<PartitionName, i16>>, ApiError> {
+) -> Result<Vec<Result<TopicPartition, i16>>, ApiError> {
     let member = ctx.member()?;
     let count: usize = topics.iter().map(|(_, numbers)| numbers.len()).sum();
     if count > COMMIT_OFFSETS_MAX {
@@ -156,22 +178,25 @@ pub(super) async fn readable_partitions(
             ctx.allow(Operation::Read, access::topic(&topic)).map_err(code_of)?;
             Ok(topic)
         });
-        partitions.extend(numbers.iter().map(|number| -> Result<PartitionName, i16> {
+        partitions.extend(numbers.iter().map(|number| -> Result<TopicPartition, i16> {
             let topic = topic.clone()?;
-            Ok(PartitionName { topic, number: u32::try_from(*number).map_err(|_| unknown)? })
+            Ok(TopicPartition { topic, number: u32::try_from(*number).map_err(|_| unknown)? })
         }));
     }
-    let (mut metadata, mut missing) = (member.metadata(), unknown);
-    let is_missing = |it: &PartitionName| metadata.partition_group(&it.topic, it.number).is_none();
+    let mut metadata = member.metadata();
+    let mut missing = unknown;
+    let is_missing = |partition: &TopicPartition| {
+        metadata.partition_group(&partition.topic, partition.number).is_none()
+    };
     if partitions.iter().flatten().any(is_missing) {
         match route::fresh_metadata(&member, Instant::now() + limits::CALL_WITHIN).await {
             Ok(fresh) => metadata = fresh,
-            Err(api_error) => missing = code_of(api_error),
+            Err(error) => missing = code_of(error),
         }
     }
-    let existing = |it: PartitionName| match metadata.partition_group(&it.topic, it.number) {
-        Some(_) => Ok(it),
-        None => Err(missing),
+    let existing = |partition: TopicPartition| {
+        let group = metadata.partition_group(&partition.topic, partition.number);
+        group.map(|_| partition).ok_or(missing)
     };
-    Ok(partitions.into_iter().map(|it| it.and_then(existing)).collect())
+    Ok(partitions.into_iter().map(|partition| partition.and_then(existing)).collect())
 }

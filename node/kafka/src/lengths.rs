@@ -14,7 +14,7 @@ use node_runtime::limits;
 
 /// The reason why a message is malformed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Malformed {
+pub(super) enum MalformedError {
     #[error("it is cut short")]
     CutShort,
     #[error("it has more than {} elements", limits::KAFKA_REQUEST_ELEMENTS_MAX)]
@@ -25,7 +25,7 @@ pub(super) enum Malformed {
     Length,
 }
 
-type Walked = Result<(), Malformed>;
+type Walked = Result<(), MalformedError>;
 
 /// The request header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub(super) struct Header {
 /// The offset of the client id: after the API key, version, correlation id and its own length.
 pub(super) const CLIENT_START: usize = 2 + 2 + 4 + 2;
 
-pub(super) fn header(message: &[u8]) -> Result<Header, Malformed> {
+pub(super) fn header(message: &[u8]) -> Result<Header, MalformedError> {
     let mut walk = Walk::new(message, false);
     let [key, version] = [i16::from_be_bytes(walk.take()?), i16::from_be_bytes(walk.take()?)];
     let correlation_id = i32::from_be_bytes(walk.take()?);
@@ -63,12 +63,12 @@ pub(super) fn header(message: &[u8]) -> Result<Header, Malformed> {
 }
 
 /// Checks the body of a request in a supported version, and returns its number of elements.
-pub(super) fn check(key: ApiKey, version: i16, body: &[u8]) -> Result<usize, Malformed> {
+pub(super) fn check(key: ApiKey, version: i16, body: &[u8]) -> Result<usize, MalformedError> {
     use ApiKey::{DeleteRecords, Produce};
     let mut walk = Walk::new(body, key.request_header_version(version) >= 2);
     request(&mut walk, key, version)?;
     if matches!(key, Produce | DeleteRecords) && walk.elements > limits::KAFKA_REQUEST_WRITES_MAX {
-        return Err(Malformed::TooManyWrites);
+        return Err(MalformedError::TooManyWrites);
     }
     Ok(walk.elements)
 }
@@ -241,13 +241,14 @@ fn create_topics(walk: &mut Walk<'_>) -> Walked {
 }
 
 fn delete_topics(walk: &mut Walk<'_>, version: i16) -> Walked {
-    match version >= 6 {
-        true => walk.array(|topic| {
+    if version >= 6 {
+        walk.array(|topic| {
             topic.string()?;
             topic.fixed(16)?;
             topic.tags()
-        })?,
-        false => walk.array(Walk::string)?,
+        })?;
+    } else {
+        walk.array(Walk::string)?;
     }
     walk.fixed(4)
 }
@@ -302,10 +303,10 @@ fn sync_group(walk: &mut Walk<'_>, version: i16) -> Walked {
         3..=4 => 2,
         _ => 4,
     })?;
-    walk.array(|share| {
-        share.string()?;
-        share.bytes()?;
-        share.tags()
+    walk.array(|assignment| {
+        assignment.string()?;
+        assignment.bytes()?;
+        assignment.tags()
     })
 }
 
@@ -351,12 +352,13 @@ fn offset_fetch(walk: &mut Walk<'_>, version: i16) -> Walked {
             topic.tags()
         })
     };
-    match version >= 8 {
-        true => walk.array(|group| {
+    if version >= 8 {
+        walk.array(|group| {
             one(group)?;
             group.tags()
-        })?,
-        false => one(walk)?,
+        })?;
+    } else {
+        one(walk)?;
     }
     // Require-stable flag.
     walk.fixed(usize::from(version >= 7))
@@ -391,22 +393,23 @@ impl<'a> Walk<'a> {
         Self { rest, flexible, elements: 0 }
     }
 
-    fn take<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
-        let (taken, rest) = self.rest.split_first_chunk().ok_or(Malformed::CutShort)?;
+    fn take<const N: usize>(&mut self) -> Result<[u8; N], MalformedError> {
+        let (taken, rest) = self.rest.split_first_chunk().ok_or(MalformedError::CutShort)?;
         self.rest = rest;
         Ok(*taken)
     }
 
     fn fixed(&mut self, bytes: usize) -> Walked {
-        self.rest = self.rest.get(bytes..).ok_or(Malformed::CutShort)?;
+        self.rest = self.rest.get(bytes..).ok_or(MalformedError::CutShort)?;
         Ok(())
     }
 
     /// Skips a nullable string.
     fn string(&mut self) -> Walked {
-        let length = match self.flexible {
-            true => self.compact_length()?,
-            false => length(i16::from_be_bytes(self.take()?).into())?,
+        let length = if self.flexible {
+            self.compact_length()?
+        } else {
+            length(i16::from_be_bytes(self.take()?).into())?
         };
         self.fixed(length.unwrap_or(0))
     }
@@ -432,7 +435,7 @@ impl<'a> Walk<'a> {
     /// Counts elements against the limit, since decoding allocates memory for each.
     fn count(&mut self, more: usize) -> Walked {
         if more > limits::KAFKA_REQUEST_ELEMENTS_MAX - self.elements {
-            return Err(Malformed::TooMany);
+            return Err(MalformedError::TooMany);
         }
         self.elements += more;
         Ok(())
@@ -452,20 +455,17 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    fn length(&mut self) -> Result<Option<usize>, Malformed> {
-        match self.flexible {
-            true => self.compact_length(),
-            false => length(i32::from_be_bytes(self.take()?)),
-        }
+    fn length(&mut self) -> Result<Option<usize>, MalformedError> {
+        if self.flexible { self.compact_length() } else { length(i32::from_be_bytes(self.take()?)) }
     }
 
     /// Reads a compact length: a varint of the length plus one, or 0 for null.
-    fn compact_length(&mut self) -> Result<Option<usize>, Malformed> {
+    fn compact_length(&mut self) -> Result<Option<usize>, MalformedError> {
         let length = self.varint()?.checked_sub(1);
         Ok(length.map(|length| usize::try_from(length).unwrap_or(usize::MAX)))
     }
 
-    fn varint(&mut self) -> Result<u32, Malformed> {
+    fn varint(&mut self) -> Result<u32, MalformedError> {
         let mut value: u32 = 0;
         for shift in (0..u32::BITS).step_by(7) {
             let [byte] = self.take()?;
@@ -474,14 +474,14 @@ impl<'a> Walk<'a> {
                 return Ok(value);
             }
         }
-        Err(Malformed::Length)
+        Err(MalformedError::Length)
     }
 }
 
-fn length(length: i32) -> Result<Option<usize>, Malformed> {
+fn length(length: i32) -> Result<Option<usize>, MalformedError> {
     match length {
         -1 => Ok(None),
-        _ => usize::try_from(length).map(Some).map_err(|_| Malformed::Length),
+        _ => usize::try_from(length).map(Some).map_err(|_| MalformedError::Length),
     }
 }
 

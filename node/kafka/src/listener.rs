@@ -33,7 +33,7 @@ async fn accept(listeners: Vec<Listener>, ctx: Arc<RequestContext>) {
     let mut incoming = futures::stream::select_all(all);
     let full = "too many Kafka clients are connected to this node";
     let connections = ConcurrencyLimit::new(limits::KAFKA_CONNECTIONS_MAX, full);
-    let mut told = None;
+    let mut last_logged = None;
     while let Some((socket, ctx)) = incoming.next().await {
         let socket = match socket {
             Ok(socket) => socket,
@@ -42,20 +42,20 @@ async fn accept(listeners: Vec<Listener>, ctx: Arc<RequestContext>) {
                 continue;
             }
         };
-        let room = ready(&ctx).and_then(|()| connections.take().map_err(|it| it.message));
-        match room {
-            Ok(room) => {
-                told = None;
+        let permit = ready(&ctx).and_then(|()| connections.take().map_err(|error| error.message));
+        match permit {
+            Ok(permit) => {
+                last_logged = None;
                 node_runtime::env::spawn(async move {
                     connection::serve(socket, ctx).await;
-                    drop(room);
+                    drop(permit);
                 });
             }
             // Clients reconnect constantly, so a reason is logged only when it changes.
             Err(reason) => {
-                if told.as_ref() != Some(&reason) {
+                if last_logged.as_ref() != Some(&reason) {
                     tracing::info!(reason, "Kafka clients are turned away");
-                    told = Some(reason);
+                    last_logged = Some(reason);
                 }
             }
         }
@@ -64,13 +64,14 @@ async fn accept(listeners: Vec<Listener>, ctx: Arc<RequestContext>) {
 
 /// Checks the feature level from which the metadata has the nodes' addresses for this listener.
 fn ready(ctx: &RequestContext) -> Result<(), String> {
-    let level = ctx.member().map_err(|api_error| api_error.message)?.metadata().level();
+    let level = ctx.member().map_err(|error| error.message)?.metadata().level();
     let needed = if ctx.listener == 0 { FeatureLevel::KAFKA } else { FeatureLevel::LISTENERS };
-    match level >= needed {
-        true => Ok(()),
-        false => Err(format!(
+    if level >= needed {
+        Ok(())
+    } else {
+        Err(format!(
             "they need feature level {needed}, which is not finalized yet: when every node runs a \
              build that speaks it, run `quipu upgrade finalize`"
-        )),
+        ))
     }
 }

@@ -19,14 +19,15 @@ pub(super) fn describe(
 ) -> DescribeLogDirsResponse {
     let response = DescribeLogDirsResponse::default();
     let allowed = ctx.allow(Operation::Describe, Resource::CLUSTER);
-    let (member, sees) = match allowed.and_then(|()| Ok((ctx.member()?, ctx.sight()?))) {
-        Ok(both) => both,
-        Err(api_error) => return response.with_error_code(errors::of(&api_error).code()),
-    };
+    let (member, is_visible) =
+        match allowed.and_then(|()| Ok((ctx.member()?, ctx.visibility_filter()?))) {
+            Ok(both) => both,
+            Err(error) => return response.with_error_code(errors::of(&error).code()),
+        };
     let metadata = member.metadata();
-    let wanted = request
-        .topics
-        .map(|topics| distinct_partitions(topics.into_iter().map(|it| (it.topic, it.partitions))));
+    let wanted = request.topics.map(|topics| {
+        distinct_partitions(topics.into_iter().map(|topic| (topic.topic, topic.partitions)))
+    });
     let mut topics = Vec::new();
     for (valid, topic) in metadata.topics() {
         let name = TopicName(StrBytes::from_string(valid.to_string()));
@@ -35,7 +36,7 @@ pub(super) fn describe(
             Some(Some(numbers)) => here(&member, topic, |number| numbers.contains(&number)),
             Some(None) => continue,
         };
-        if !partitions.is_empty() && sees(access::topic(valid)) {
+        if !partitions.is_empty() && is_visible(access::topic(valid)) {
             let topic = DescribeLogDirsTopic::default().with_name(name);
             topics.push(topic.with_partitions(partitions));
         }

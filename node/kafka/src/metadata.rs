@@ -48,21 +48,21 @@ pub(super) async fn answer(
         Some(topics) if may_create => with_new(ctx, &member, metadata, topics).await,
         _ => metadata,
     };
-    let Ok(sees) = ctx.sight() else { return response };
+    let Ok(is_visible) = ctx.visibility_filter() else { return response };
     let found: Vec<_> = match &wanted {
         None => {
-            let seen = metadata.topics().iter().filter(|(name, _)| sees(access::topic(name)));
+            let seen = metadata.topics().iter().filter(|(name, _)| is_visible(access::topic(name)));
             seen.map(Ok).collect()
         }
         Some(topics) => {
             let found = topics.iter().zip(find_all(&metadata, topics));
-            let seen = found.map(|(asked, found)| {
-                visible(ctx, asked.name.as_ref(), found).map_err(|error| (asked, error))
+            let seen = found.map(|(requested, found)| {
+                visible(ctx, requested.name.as_ref(), found).map_err(|error| (requested, error))
             });
             seen.collect()
         }
     };
-    let look = || {
+    let describe_topics = || {
         let described = found.iter().map(|found| match *found {
             Ok((name, topic)) => {
                 let is_requested = request.include_topic_authorized_operations;
@@ -70,10 +70,10 @@ pub(super) async fn answer(
                 describe(&member, &metadata, name, topic, ctx.listener)
                     .with_topic_authorized_operations(operations)
             }
-            Err((asked, error)) => MetadataResponseTopic::default()
+            Err((requested, error)) => MetadataResponseTopic::default()
                 .with_error_code(error.code())
-                .with_name(asked.name.clone())
-                .with_topic_id(asked.topic_id),
+                .with_name(requested.name.clone())
+                .with_topic_id(requested.topic_id),
         });
         described.collect()
     };
@@ -85,7 +85,7 @@ pub(super) async fn answer(
         // missing from them.
         let brokers =
             metadata.members().filter_map(|(uuid, node)| broker(&member, uuid, node, ctx.listener));
-        let (brokers, topics): (Vec<_>, Vec<_>) = (brokers.collect(), look());
+        let (brokers, topics): (Vec<_>, Vec<_>) = (brokers.collect(), describe_topics());
         if !topics.iter().any(is_electing) || Instant::now() >= deadline {
             break (brokers, topics);
         }
@@ -158,10 +158,7 @@ async fn newest(member: &Member) -> Arc<MetadataState> {
 async fn with_topics(member: &Member, topics: &[MetadataRequestTopic]) -> Arc<MetadataState> {
     let metadata = member.metadata();
     let has_all = find_all(&metadata, topics).iter().all(Result::is_ok);
-    match has_all {
-        true => metadata,
-        false => newest(member).await,
-    }
+    if has_all { metadata } else { newest(member).await }
 }
 
 /// Auto-creates the topics that don't exist, and returns the metadata afterwards.
@@ -179,8 +176,8 @@ async fn with_new(
         let is_late = Instant::now() >= deadline;
         if !is_late && by_name(&metadata, name).map(drop) == unknown {
             any = true;
-            if let Err(api_error) = topics::create_unasked(ctx, name).await {
-                tracing::debug!(message = api_error.message, "a topic was not made");
+            if let Err(error) = topics::auto_create(ctx, name).await {
+                tracing::debug!(message = error.message, "a topic was not made");
             }
         }
     }
@@ -208,11 +205,15 @@ fn by_name<'a>(metadata: &'a MetadataState, name: &TopicName) -> Found<'a> {
 /// Passes the result of a lookup through if the caller may describe the topic.
 fn visible<'a>(ctx: &RequestContext, name: Option<&TopicName>, known: Found<'a>) -> Found<'a> {
     // The response is the same whether a hidden topic exists or not.
-    let named = known.ok().map(|it| it.0.clone()).or_else(|| names::topic(name?).ok());
-    let allowed = named.map_or(Ok(()), |it| ctx.allow(Operation::Describe, access::topic(&it)));
-    let refused = |it: ApiError| match it.retriable() {
-        true => ResponseError::LeaderNotAvailable,
-        false => ResponseError::TopicAuthorizationFailed,
+    let named = known.ok().map(|(name, _)| name.clone()).or_else(|| names::topic(name?).ok());
+    let allowed =
+        named.map_or(Ok(()), |topic| ctx.allow(Operation::Describe, access::topic(&topic)));
+    let refused = |error: ApiError| {
+        if error.retriable() {
+            ResponseError::LeaderNotAvailable
+        } else {
+            ResponseError::TopicAuthorizationFailed
+        }
     };
     allowed.map_err(refused).and(known)
 }
@@ -227,7 +228,7 @@ fn describe(
     let epochs = Epochs::of(topic);
     let partitions = (0..).zip(&topic.partitions);
     let partitions = partitions
-        .map(|(index, group)| partition(member, metadata, epochs, (index, *group), listener));
+        .map(|(index, group)| partition(member, metadata, epochs, index, *group, listener));
     MetadataResponseTopic::default()
         .with_name(Some(TopicName(StrBytes::from_string(name.to_string()))))
         .with_is_internal(topic.id == AUDIT_ID)
@@ -239,7 +240,8 @@ fn partition(
     member: &Member,
     metadata: &MetadataState,
     epochs: Epochs,
-    (index, group): (i32, GroupId),
+    index: i32,
+    group: GroupId,
     listener: usize,
 ) -> MetadataResponsePartition {
     let mut response = MetadataResponsePartition::default()
@@ -248,7 +250,7 @@ fn partition(
     let leader = member.live_leader_of(group);
     // As in Kafka, a replica that is being moved away is listed until it is gone.
     let record = metadata.groups().get(&group);
-    for replica in record.iter().flat_map(|it| it.replicas.iter().chain(&it.retiring)) {
+    for replica in record.iter().flat_map(|record| record.replicas.iter().chain(&record.retiring)) {
         let Some(node) = metadata.nodes().get(&replica.node) else { continue };
         let id = broker_id(node.label.0);
         // A lost replica has the label of the one that replaces it.
@@ -256,7 +258,7 @@ fn partition(
             continue;
         }
         response.replica_nodes.push(id);
-        let leads = leader.is_some_and(|(place, _)| place.replica == replica.id);
+        let leads = leader.is_some_and(|(leader, _)| leader.replica == replica.id);
         if leads || member.liveness().is_in_sync(group, replica.id, replica.node) {
             response.isr_nodes.push(id);
         } else if member.liveness().was_found_dead(replica.node) {

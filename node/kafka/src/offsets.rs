@@ -20,10 +20,10 @@ use kafka_protocol::messages::{
 use node_core::ids::TopicName;
 use tokio::time::Instant;
 
-use super::{errors, led};
+use super::{errors, read_replica};
 use node_runtime::limits;
 use node_service::access::{self, Operation};
-use node_service::names::{self, PartitionName};
+use node_service::names::{self, TopicPartition};
 use node_service::read::{self, FindOffset, Level, OffsetPosition};
 use node_service::{RequestContext, route};
 
@@ -55,12 +55,13 @@ pub(super) async fn list(
     let until = Instant::now() + limits::READ_WAIT_MAX;
     let names = Vec::from_iter(request.topics.iter().map(|topic| topic_of(&topic.name)));
     // As in Kafka, a repeated partition gets one error, so a request can't repeat a search.
-    let (mut all, mut counts) = (Vec::new(), BTreeMap::new());
+    let mut all = Vec::new();
+    let mut counts = BTreeMap::new();
     for (position, (topic, name)) in request.topics.iter().zip(&names).enumerate() {
-        for asked in &topic.partitions {
-            let key = (name.as_ref().map_err(|_| position), asked.partition_index);
+        for requested in &topic.partitions {
+            let key = (name.as_ref().map_err(|_| position), requested.partition_index);
             let count = counts.entry(key).or_insert(0_usize);
-            all.extend((*count == 0).then_some((position, key, asked)));
+            all.extend((*count == 0).then_some((position, key, requested)));
             *count += 1;
         }
     }
@@ -68,18 +69,20 @@ pub(super) async fn list(
     let mut topics = Vec::from_iter(request.topics.iter().map(|topic| empty(topic.name.clone())));
     for some in all.chunks(limits::OFFSET_LOOKUPS_AT_ONCE) {
         let mut lookups = Vec::new();
-        for (position, key, asked) in some {
-            let (name, is_repeated) = (&names[*position], counts[key] > 1);
+        for (position, key, requested) in some {
+            let name = &names[*position];
+            let is_repeated = counts[key] > 1;
             lookups.push(async move {
-                let found = match is_repeated {
-                    true => Err(ResponseError::InvalidRequest),
-                    false => find(ctx, name, asked, version, until).await,
+                let found = if is_repeated {
+                    Err(ResponseError::InvalidRequest)
+                } else {
+                    find(ctx, name, requested, version, until).await
                 };
-                (*position, answer(asked, found, version))
+                (*position, answer(requested, found, version))
             });
         }
-        for (position, answer) in join_all(lookups).await {
-            topics[position].partitions.push(answer);
+        for (position, response) in join_all(lookups).await {
+            topics[position].partitions.push(response);
         }
     }
     topics.retain(|topic| !topic.partitions.is_empty());
@@ -87,14 +90,14 @@ pub(super) async fn list(
 }
 
 fn answer(
-    asked: &ListOffsetsPartition,
+    requested: &ListOffsetsPartition,
     found: Result<Found, ResponseError>,
     version: i16,
 ) -> ListOffsetsPartitionResponse {
     let error_code = found.as_ref().err().map_or(0, ResponseError::code);
     let found = found.unwrap_or(NOTHING);
     ListOffsetsPartitionResponse::default()
-        .with_partition_index(asked.partition_index)
+        .with_partition_index(requested.partition_index)
         .with_error_code(error_code)
         .with_offset(found.offset)
         .with_timestamp(found.timestamp_ms)
@@ -106,23 +109,23 @@ fn topic_of(name: &str) -> Topic {
     names::topic(name).map_err(|_| ResponseError::UnknownTopicOrPartition)
 }
 
-fn partition(topic: &Topic, number: i32) -> Result<PartitionName, ResponseError> {
-    Ok(PartitionName { topic: topic.clone()?, number: u32::try_from(number).unwrap_or(u32::MAX) })
+fn partition(topic: &Topic, number: i32) -> Result<TopicPartition, ResponseError> {
+    Ok(TopicPartition { topic: topic.clone()?, number: u32::try_from(number).unwrap_or(u32::MAX) })
 }
 
 /// Looks up one offset. `until` is the deadline of the whole request.
 async fn find(
     ctx: &RequestContext,
     topic: &Topic,
-    asked: &ListOffsetsPartition,
+    requested: &ListOffsetsPartition,
     version: i16,
     until: Instant,
 ) -> Result<Found, ResponseError> {
-    let refused = |api_error| errors::of_read(&api_error);
+    let refused = |error| errors::of_read(&error);
     let member = ctx.member().map_err(refused)?;
-    let partition = partition(topic, asked.partition_index)?;
+    let partition = partition(topic, requested.partition_index)?;
     ctx.allow(Operation::Describe, access::topic(&partition.topic)).map_err(refused)?;
-    let position = match (asked.timestamp, version) {
+    let position = match (requested.timestamp, version) {
         (LATEST, _) => Some(OffsetPosition::Latest),
         (EARLIEST, _) | (EARLIEST_LOCAL, 8..) => Some(OffsetPosition::Earliest),
         (GREATEST_TIME, 7..) => Some(OffsetPosition::GreatestTime),
@@ -134,23 +137,24 @@ async fn find(
     // Any replica can answer, because the read is linearizable. aiokafka needs that: it keeps
     // asking the former leader until its metadata is five minutes old.
     let replica = route::partition(&member, &partition, deadline).await.map_err(refused)?;
-    let led = led::in_epoch(&member, &partition, replica, asked.current_leader_epoch)?;
+    let local =
+        read_replica::in_epoch(&member, &partition, replica, requested.current_leader_epoch)?;
     let Some(position) = position else { return Ok(NOTHING) };
-    let sought = FindOffset { partition, position, level: Level::Linearizable };
-    let found = read::find_offset(ctx, Ok(sought), until).await.map_err(refused)?;
+    let query = FindOffset { partition, position, level: Level::Linearizable };
+    let found = read::find_offset(ctx, Ok(query), until).await.map_err(refused)?;
     // Read the term again: a follower may have learned of a new leader during the lookup.
-    let current = led.partition.raft().summary().term;
+    let current = local.partition.raft().summary().term;
     let (timestamp_ms, term) = match (position, found.record) {
         (_, Some(record)) => (record.timestamp_ms, Some(record.term)),
         (OffsetPosition::Earliest, _) if found.offset < found.high_watermark => {
-            (-1, led.partition.term_at(found.offset).await)
+            (-1, local.partition.term_at(found.offset).await)
         }
         (OffsetPosition::Earliest | OffsetPosition::Latest, _) => (-1, Some(current)),
         // There is no such record.
         _ => return Ok(NOTHING),
     };
     let offset = i64::try_from(found.offset).unwrap_or(i64::MAX);
-    Ok(Found { offset, timestamp_ms, epoch: term.map_or(-1, |term| led.epochs.epoch(term)) })
+    Ok(Found { offset, timestamp_ms, epoch: term.map_or(-1, |term| local.epochs.epoch(term)) })
 }
 
 /// OffsetForLeaderEpoch. Clients use it to detect log truncation, so only committed records count.
@@ -162,25 +166,25 @@ pub(super) async fn ends_of_epochs(
     let names = Vec::from_iter(request.topics.iter().map(|topic| topic_of(&topic.topic)));
     let mut all = Vec::new();
     for (topic, name) in request.topics.iter().zip(&names) {
-        all.extend(topic.partitions.iter().map(|asked| (name, asked)));
+        all.extend(topic.partitions.iter().map(|requested| (name, requested)));
     }
-    let mut answers = Vec::with_capacity(all.len());
+    let mut responses = Vec::with_capacity(all.len());
     for some in all.chunks(limits::OFFSET_LOOKUPS_AT_ONCE) {
         let mut lookups = Vec::new();
-        for (name, asked) in some.iter().copied() {
+        for (name, requested) in some.iter().copied() {
             lookups.push(async move {
-                let response = EpochEndOffset::default().with_partition(asked.partition);
-                match end_of_epoch(ctx, name, asked, until).await {
+                let response = EpochEndOffset::default().with_partition(requested.partition);
+                match end_of_epoch(ctx, name, requested, until).await {
                     Ok((epoch, end)) => response.with_leader_epoch(epoch).with_end_offset(end),
                     Err(error) => response.with_error_code(error.code()),
                 }
             });
         }
-        answers.extend(join_all(lookups).await);
+        responses.extend(join_all(lookups).await);
     }
-    let mut answers = answers.into_iter();
+    let mut responses = responses.into_iter();
     let topics = request.topics.iter().map(|topic| {
-        let ends = answers.by_ref().take(topic.partitions.len()).collect();
+        let ends = responses.by_ref().take(topic.partitions.len()).collect();
         OffsetForLeaderTopicResult::default().with_topic(topic.topic.clone()).with_partitions(ends)
     });
     OffsetForLeaderEpochResponse::default().with_topics(topics.collect())
@@ -189,22 +193,23 @@ pub(super) async fn ends_of_epochs(
 async fn end_of_epoch(
     ctx: &RequestContext,
     topic: &Topic,
-    asked: &OffsetForLeaderPartition,
+    requested: &OffsetForLeaderPartition,
     until: Instant,
 ) -> Result<(i32, i64), ResponseError> {
-    let refused = |api_error| errors::of_read(&api_error);
+    let refused = |error| errors::of_read(&error);
     let member = ctx.member().map_err(refused)?;
-    let partition = partition(topic, asked.partition)?;
+    let partition = partition(topic, requested.partition)?;
     ctx.allow(Operation::Describe, access::topic(&partition.topic)).map_err(refused)?;
     let deadline = until.min(Instant::now() + limits::CALL_WITHIN);
-    let led = led::find(&member, &partition, asked.current_leader_epoch, deadline).await?;
-    if asked.leader_epoch > led.epoch {
+    let local =
+        read_replica::find(&member, &partition, requested.current_leader_epoch, deadline).await?;
+    if requested.leader_epoch > local.epoch {
         return Ok((-1, -1));
     }
     // An epoch from a deleted topic of the same name ends where the current topic begins.
-    let term = led.epochs.term(asked.leader_epoch).unwrap_or(0);
-    let end = led.partition.end_of_term(term, deadline).await;
+    let term = local.epochs.term(requested.leader_epoch).unwrap_or(0);
+    let end = local.partition.end_of_term(term, deadline).await;
     let end = end.map_err(|_| ResponseError::NotLeaderOrFollower)?;
-    let epoch = end.term.map_or(asked.leader_epoch, |term| led.epochs.epoch(term));
+    let epoch = end.term.map_or(requested.leader_epoch, |term| local.epochs.epoch(term));
     Ok((epoch, i64::try_from(end.offset).unwrap_or(i64::MAX)))
 }

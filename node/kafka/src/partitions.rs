@@ -29,13 +29,13 @@ pub(super) async fn create(
     request: CreatePartitionsRequest,
 ) -> CreatePartitionsResponse {
     let validate_only = request.validate_only;
-    let asked = topics::once_each(request.topics, |topic| topic.name.clone());
-    let results = topics::concurrently(asked, |(topic, is_once)| async move {
+    let requested = topics::once_each(request.topics, |topic| topic.name.clone());
+    let results = topics::concurrently(requested, |(topic, is_once)| async move {
         let grown = match is_once {
             Ok(()) => create_in(ctx, &topic, validate_only).await,
             refused => refused,
         };
-        let (code, message) = topics::told(&grown);
+        let (code, message) = topics::code_and_message(&grown);
         let result = CreatePartitionsTopicResult::default().with_name(topic.name);
         result.with_error_code(code).with_error_message(message)
     });
@@ -60,7 +60,8 @@ async fn create_in(
 }
 
 fn more(topic: &CreatePartitionsTopic) -> ApiResult<MorePartitions> {
-    let nodes = topic.assignments.iter().flatten().map(|it| topics::labels(&it.broker_ids));
+    let nodes =
+        topic.assignments.iter().flatten().map(|assignment| topics::labels(&assignment.broker_ids));
     let nodes = nodes.collect::<ApiResult<Vec<_>>>()?;
     // A negative count becomes 0, which is rejected as fewer than the topic has.
     Ok(MorePartitions::new(&topic.name, u32::try_from(topic.count).unwrap_or(0))?.on_nodes(nodes))
@@ -74,15 +75,16 @@ pub(super) async fn delete_records(
     // Of a partition that is named several times the last offset counts, as in Kafka.
     let mut wanted: BTreeMap<TopicName, BTreeMap<i32, DeleteRecordsPartition>> = BTreeMap::new();
     for topic in request.topics {
-        let partitions = topic.partitions.into_iter().map(|it| (it.partition_index, it));
+        let partitions =
+            topic.partitions.into_iter().map(|partition| (partition.partition_index, partition));
         wanted.entry(topic.name).or_default().extend(partitions);
     }
     let topics = wanted.into_iter().map(async |(name, partitions)| {
         let name = &name;
-        let partitions = partitions.into_values().map(async |asked| {
-            let result =
-                DeleteRecordsPartitionResult::default().with_partition_index(asked.partition_index);
-            match delete_first(ctx, name, &asked).await {
+        let partitions = partitions.into_values().map(async |requested| {
+            let result = DeleteRecordsPartitionResult::default()
+                .with_partition_index(requested.partition_index);
+            match delete_first(ctx, name, &requested).await {
                 Ok(log_start) => {
                     result.with_low_watermark(i64::try_from(log_start).unwrap_or(i64::MAX))
                 }
@@ -98,14 +100,14 @@ pub(super) async fn delete_records(
 async fn delete_first(
     ctx: &RequestContext,
     topic: &TopicName,
-    asked: &DeleteRecordsPartition,
+    requested: &DeleteRecordsPartition,
 ) -> Result<u64, ResponseError> {
-    let before = match asked.offset {
+    let before = match requested.offset {
         ALL_RECORDS => None,
         offset => Some(u64::try_from(offset).map_err(|_| ResponseError::OffsetOutOfRange)?),
     };
-    let number = u32::try_from(asked.partition_index).unwrap_or(u32::MAX);
+    let number = u32::try_from(requested.partition_index).unwrap_or(u32::MAX);
     let partition = names::partition(topic, number);
     let deleted = trim(ctx, partition.map(|partition| Trim { partition, before })).await;
-    deleted.map_err(|api_error| errors::of(&api_error))
+    deleted.map_err(|error| errors::of(&error))
 }

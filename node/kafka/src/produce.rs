@@ -15,37 +15,37 @@ use kafka_protocol::messages::produce_response::{
 use kafka_protocol::messages::{ProduceRequest, ProduceResponse, TopicName};
 use node_core::zoo::{self, Bug};
 
-use super::api::{Answering, NotARequest, Request};
+use super::api::{PendingResponse, Request, RequestError};
 use super::errors;
 use node_runtime::limits;
 use node_service::access::{self, Meter};
-use node_service::append::{Append, AppendRequest, Appended, Appending};
+use node_service::append::{Append, AppendRequest, Appended, PendingAppend};
 use node_service::error::{ApiError, Detail};
-use node_service::names::{self, PartitionName};
+use node_service::names::{self, TopicPartition};
 use node_service::{ApiResult, RequestContext};
 
 /// One partition's batch, queued or failed.
 struct Sent {
     number: i32,
     /// The partition whose log start offset is reported. `None` if the request itself is invalid.
-    partition: Option<PartitionName>,
-    appending: Result<Appending, Failure>,
+    partition: Option<TopicPartition>,
+    appending: Result<PendingAppend, ProduceError>,
 }
 
 /// The reason why a batch was not appended.
-struct Failure {
+struct ProduceError {
     error: ResponseError,
     api_error: Option<ApiError>,
 }
 
-pub(super) async fn take(
+pub(super) async fn handle(
     ctx: Arc<RequestContext>,
     request: Request,
-) -> Result<Answering, NotARequest> {
+) -> Result<PendingResponse, RequestError> {
     let produce: ProduceRequest = request.decode()?;
     let refused = check(&produce);
-    let least = limits::KAFKA_APPEND_WITHIN_MIN;
-    let within = Duration::from_millis(u64::try_from(produce.timeout_ms).unwrap_or(0)).max(least);
+    let min = limits::KAFKA_APPEND_WITHIN_MIN;
+    let within = Duration::from_millis(u64::try_from(produce.timeout_ms).unwrap_or(0)).max(min);
     let appends = AppendRequest::of_kafka();
     // Queue concurrently, so that looking for one partition's leader delays no other.
     let topics = produce.topic_data.into_iter().map(async |topic| {
@@ -56,7 +56,7 @@ pub(super) async fn take(
             let mut batches = quipu_batch::split(data.records.clone().unwrap_or_default());
             let is_one_batch = matches!((batches.next(), batches.next()), (Some(Ok(_)), None));
             let appending = match refused {
-                Some(error) => Err(Failure { error, api_error: None }),
+                Some(error) => Err(ProduceError { error, api_error: None }),
                 None => append(&ctx, &appends, partition.clone(), data.records, within).await,
             };
             let partition = partition.ok().filter(|_| is_one_batch && refused.is_none());
@@ -71,14 +71,14 @@ pub(super) async fn take(
         // producer look for the leader.
         let mut sent = topics.iter().flat_map(|(_, sent)| sent);
         if let Some(failure) = sent.find_map(|sent| sent.appending.as_ref().err()) {
-            return Err(NotARequest::Unheard { error: failure.error });
+            return Err(RequestError::FailedWithoutAcks { error: failure.error });
         }
         return Ok(futures::future::ready(None).boxed());
     }
     Ok(async move {
         let responses = join_all(topics.into_iter().map(|topic| answer_topic(&ctx, topic))).await;
         let throttle_ms = super::session::throttle_ms(&ctx, Meter::BytesIn);
-        request.answer(
+        request.respond(
             &ProduceResponse::default()
                 .with_throttle_time_ms(throttle_ms)
                 .with_responses(responses),
@@ -98,20 +98,21 @@ fn check(produce: &ProduceRequest) -> Option<ResponseError> {
 async fn append(
     ctx: &RequestContext,
     appends: &AppendRequest,
-    partition: ApiResult<PartitionName>,
+    partition: ApiResult<TopicPartition>,
     records: Option<Bytes>,
     within: Duration,
-) -> Result<Appending, Failure> {
+) -> Result<PendingAppend, ProduceError> {
     let batch = records.unwrap_or_default();
-    let (expect_end_offset, expect_versions) = (None, Vec::new());
-    let asked = partition.map(|partition| Append {
+    let expect_end_offset = None;
+    let expect_versions = Vec::new();
+    let request = partition.map(|partition| Append {
         partition,
         batch,
         expect_end_offset,
         expect_versions,
         within,
     });
-    appends.take(ctx, asked).await.map_err(Failure::from)
+    appends.enqueue(ctx, request).await.map_err(ProduceError::from)
 }
 
 async fn answer_topic(
@@ -127,20 +128,20 @@ async fn answer(ctx: &RequestContext, sent: Sent) -> PartitionProduceResponse {
         .with_index(sent.number)
         .with_base_offset(-1)
         .with_log_append_time_ms(-1)
-        .with_log_start_offset(sent.partition.map_or(-1, |it| log_start(ctx, &it)));
-    let is_stamped = sent.appending.as_ref().is_ok_and(|it| it.log_append_time);
+        .with_log_start_offset(sent.partition.map_or(-1, |partition| log_start(ctx, &partition)));
+    let is_stamped = sent.appending.as_ref().is_ok_and(|pending| pending.log_append_time);
     let appended = match sent.appending {
         Ok(appending) => match appending.answer().await {
             Ok(appended) if appended.duplicate && zoo::is(Bug::DuplicateOutOfOrder) => {
                 let error = ResponseError::OutOfOrderSequenceNumber;
-                Err(Failure { error, api_error: None })
+                Err(ProduceError { error, api_error: None })
             }
-            answer => answer.map_err(Failure::from),
+            result => result.map_err(ProduceError::from),
         },
         Err(failure) => Err(failure),
     };
     let stamped = appended.as_ref().ok().filter(|_| is_stamped);
-    let time_ms = stamped.and_then(|it| i64::try_from(it.entry_time_ms).ok());
+    let time_ms = stamped.and_then(|appended| i64::try_from(appended.entry_time_ms).ok());
     let response = response.with_log_append_time_ms(time_ms.unwrap_or(-1));
     let failure = match appended {
         Ok(Appended { base_offset: Some(base_offset), .. }) => {
@@ -150,7 +151,7 @@ async fn answer(ctx: &RequestContext, sent: Sent) -> PartitionProduceResponse {
         Ok(appended) if !appended.repeats.places.is_empty() => return response,
         // A retry of a batch so old that its offset is forgotten. Producers treat this error as
         // success.
-        Ok(_) => Failure { error: ResponseError::DuplicateSequenceNumber, api_error: None },
+        Ok(_) => ProduceError { error: ResponseError::DuplicateSequenceNumber, api_error: None },
         Err(failure) => failure,
     };
     let text = failure.api_error.as_ref().map(errors::text);
@@ -173,9 +174,9 @@ fn record_errors(api_error: &ApiError) -> Vec<BatchIndexAndErrorMessage> {
         return Vec::new();
     };
     let mut text = Some(errors::text(api_error));
-    let error = |place: &u32| {
+    let error = |index: &u32| {
         BatchIndexAndErrorMessage::default()
-            .with_batch_index(i32::try_from(*place).unwrap_or(i32::MAX))
+            .with_batch_index(i32::try_from(*index).unwrap_or(i32::MAX))
             .with_batch_index_error_message(text.take())
     };
     places.iter().map(error).collect()
@@ -183,16 +184,17 @@ fn record_errors(api_error: &ApiError) -> Vec<BatchIndexAndErrorMessage> {
 
 /// Returns the log start offset, or -1. An unknown producer uses it to tell whether retention
 /// deleted its records.
-fn log_start(ctx: &RequestContext, partition: &PartitionName) -> i64 {
+fn log_start(ctx: &RequestContext, partition: &TopicPartition) -> i64 {
     let found = ctx.member().ok().and_then(|member| {
         let partition = member.partition(&partition.topic, partition.number).ok()?;
         i64::try_from(partition.view().log_start).ok()
     });
-    let is_seen = ctx.sight().is_ok_and(|sees| sees(access::topic(&partition.topic)));
+    let is_seen =
+        ctx.visibility_filter().is_ok_and(|is_visible| is_visible(access::topic(&partition.topic)));
     found.filter(|_| is_seen).unwrap_or(-1)
 }
 
-impl From<ApiError> for Failure {
+impl From<ApiError> for ProduceError {
     fn from(api_error: ApiError) -> Self {
         Self { error: errors::of_append(&api_error), api_error: Some(api_error) }
     }

@@ -12,7 +12,7 @@ use kafka_protocol::messages::{
 use node_core::partition::ProducerSummary;
 use tokio::time::Instant;
 
-use super::admin::{Failure, distinct_partitions, failure, outcome};
+use super::admin::{ItemError, distinct_partitions, failure, outcome};
 use super::errors;
 use node_runtime::limits;
 use node_service::access::{self, Operation};
@@ -41,8 +41,9 @@ pub(super) async fn describe(
         let deadline = Instant::now() + limits::METADATA_FRESH_WITHIN;
         drop(route::fresh_metadata(&member, deadline).await);
     }
-    let wanted = request.topics.into_iter().map(|it| (it.name, it.partition_indexes));
-    let (mut topics, mut count) = (Vec::new(), 0);
+    let wanted = request.topics.into_iter().map(|topic| (topic.name, topic.partition_indexes));
+    let mut topics = Vec::new();
+    let mut count = 0;
     for (name, numbers) in distinct_partitions(wanted) {
         let topic = readable(ctx, &name);
         let mut partitions = Vec::new();
@@ -74,11 +75,10 @@ pub(super) fn list_transactions(request: ListTransactionsRequest) -> ListTransac
 
 /// Checks that the caller may read the topic. The messages are short, as each partition repeats
 /// them.
-fn readable(ctx: &RequestContext, name: &str) -> Result<node_core::ids::TopicName, Failure> {
+fn readable(ctx: &RequestContext, name: &str) -> Result<node_core::ids::TopicName, ItemError> {
     let invalid = |_| failure(ResponseError::InvalidTopicException, "no topic can have this name");
     let name = names::topic(name).map_err(invalid)?;
-    let denied =
-        |api_error: ApiError| failure(errors::of(&api_error), "it needs read on the topic");
+    let denied = |error: ApiError| failure(errors::of(&error), "it needs read on the topic");
     ctx.allow(Operation::Read, access::topic(&name)).map_err(denied)?;
     Ok(name)
 }
@@ -87,10 +87,11 @@ async fn producers(
     ctx: &RequestContext,
     topic: &node_core::ids::TopicName,
     number: i32,
-) -> Result<Vec<ProducerSummary>, Failure> {
-    let member = ctx.member().map_err(|it| (errors::of(&it), errors::text(&it)))?;
-    let group =
-        u32::try_from(number).ok().and_then(|it| member.metadata().partition_group(topic, it));
+) -> Result<Vec<ProducerSummary>, ItemError> {
+    let member = ctx.member().map_err(|error| (errors::of(&error), errors::text(&error)))?;
+    let group = u32::try_from(number)
+        .ok()
+        .and_then(|number| member.metadata().partition_group(topic, number));
     let group =
         group.ok_or(failure(ResponseError::UnknownTopicOrPartition, "no such partition"))?;
     let partition = member.registry_ref().partition(group);

@@ -11,7 +11,7 @@ use node_core::cluster_report::{LeaderReport, ReplicaProgress};
 use node_core::ids::GroupId;
 use node_core::metadata::NodeRecord;
 
-use super::admin::{Failure, failure, outcome};
+use super::admin::{ItemError, failure, outcome};
 use super::errors;
 use super::metadata::broker_id;
 use node_service::access::{Operation, Resource};
@@ -39,8 +39,8 @@ async fn quorum(
     ctx: &RequestContext,
     request: &DescribeQuorumRequest,
     version: i16,
-) -> Result<DescribeQuorumResponse, Failure> {
-    let refused = |api_error: ApiError| (errors::of(&api_error), errors::text(&api_error));
+) -> Result<DescribeQuorumResponse, ItemError> {
+    let refused = |error: ApiError| (errors::of(&error), errors::text(&error));
     ctx.allow(Operation::Describe, Resource::CLUSTER).map_err(refused)?;
     let is_metadata = matches!(&request.topics[..], [topic] if topic.topic_name.as_str() == TOPIC
         && matches!(&topic.partitions[..], [partition] if partition.partition_index == 0));
@@ -49,25 +49,28 @@ async fn quorum(
         return Err(failure(ResponseError::UnknownTopicOrPartition, why));
     }
     let member = ctx.member().map_err(refused)?;
-    let (cluster_report, metadata) = (member.cluster_report().boxed().await, member.metadata());
+    let cluster_report = member.cluster_report().boxed().await;
+    let metadata = member.metadata();
     let (leader, lead) = cluster_report.lead(GroupId::METADATA).ok_or_else(|| {
         failure(ResponseError::NotLeaderOrFollower, "no node leads the cluster's metadata now")
     })?;
     let now_ms = i64::try_from(ctx.clock().now_ms()).unwrap_or(-1);
     let state = |replica: &ReplicaProgress| {
-        let answers = cluster_report.nodes.contains_key(&replica.node);
+        let is_reachable = cluster_report.nodes.contains_key(&replica.node);
         let has_all = replica.matched == Some(lead.last_index);
         ReplicaState::default()
             .with_replica_id(broker_id(replicas::label(&metadata, replica.node)))
-            .with_replica_directory_id(match version >= WITH_NODES {
-                true => replica.node.0,
-                false => uuid::Uuid::nil(),
+            .with_replica_directory_id(if version >= WITH_NODES {
+                replica.node.0
+            } else {
+                uuid::Uuid::nil()
             })
             .with_log_end_offset(end(replica))
-            .with_last_fetch_timestamp(if answers { now_ms } else { -1 })
-            .with_last_caught_up_timestamp(if answers && has_all { now_ms } else { -1 })
+            .with_last_fetch_timestamp(if is_reachable { now_ms } else { -1 })
+            .with_last_caught_up_timestamp(if is_reachable && has_all { now_ms } else { -1 })
     };
-    let states = |voter| lead.members.values().filter(|it| it.voter == voter).map(state).collect();
+    let states =
+        |voter| lead.members.values().filter(|replica| replica.voter == voter).map(state).collect();
     let partition = PartitionData::default()
         .with_error_message(None)
         .with_leader_id(broker_id(replicas::label(&metadata, leader)))
@@ -76,8 +79,8 @@ async fn quorum(
         .with_current_voters(states(true))
         .with_observers(states(false));
     let topic = TopicData::default().with_topic_name(TopicName(TOPIC.into()));
-    let voters = lead.members.values().filter(|it| it.voter && version >= WITH_NODES);
-    let nodes = voters.filter_map(|it| node(metadata.nodes().get(&it.node)?));
+    let voters = lead.members.values().filter(|replica| replica.voter && version >= WITH_NODES);
+    let nodes = voters.filter_map(|replica| node(metadata.nodes().get(&replica.node)?));
     Ok(DescribeQuorumResponse::default()
         .with_error_message(None)
         .with_topics(vec![topic.with_partitions(vec![partition])])
@@ -91,7 +94,7 @@ fn end(replica: &ReplicaProgress) -> i64 {
 
 /// The end of the entries that a majority has.
 fn high_watermark(lead: &LeaderReport) -> i64 {
-    let mut ends = Vec::from_iter(lead.members.values().filter(|it| it.voter).map(end));
+    let mut ends = Vec::from_iter(lead.members.values().filter(|replica| replica.voter).map(end));
     ends.sort_unstable();
     ends.into_iter().nth_back(lead.majority() - 1).unwrap_or(-1)
 }

@@ -15,7 +15,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use node_core::access::{AccessChange, AccessChanges, Hidden, Holder, Quota};
 
-use super::errors::told;
+use super::errors::code_and_message;
 use node_service::access::tables;
 use node_service::error::ApiError;
 use node_service::{ApiResult, RequestContext};
@@ -40,8 +40,9 @@ pub(super) async fn describe(
     request: DescribeClientQuotasRequest,
 ) -> DescribeClientQuotasResponse {
     let metadata = tables::newest(ctx).await;
-    let metadata = metadata.and_then(|it| check_filter(&request.components).map(|()| it));
-    let (code, message) = told(&metadata);
+    let metadata =
+        metadata.and_then(|metadata| check_filter(&request.components).map(|()| metadata));
+    let (code, message) = code_and_message(&metadata);
     let response = DescribeClientQuotasResponse::default().with_error_code(code);
     let response = response.with_error_message(message);
     let Ok(metadata) = metadata else { return response.with_entries(None) };
@@ -54,7 +55,7 @@ pub(super) async fn describe(
         for (kind, name) in entities(holder) {
             if !values.is_empty() && matches(&request, kind, name) {
                 let entity = described::EntityData::default().with_entity_type(kind.into());
-                let entity = entity.with_entity_name(name.map(|it| it.to_owned().into()));
+                let entity = entity.with_entity_name(name.map(|name| name.to_owned().into()));
                 let entry = described::EntryData::default().with_entity(vec![entity]);
                 entries.push(entry.with_values(values.clone()));
             }
@@ -88,16 +89,18 @@ pub(super) async fn alter(
             Ok(())
         }));
     }
-    let changes = Vec::from_iter(quotas.into_iter().map(|(of, it)| AccessChange::SetQuota(of, it)));
-    let stored = match request.validate_only || changes.is_empty() {
-        true => Ok(()),
-        false => tables::change(ctx, Ok(changes)).await,
+    let changes =
+        Vec::from_iter(quotas.into_iter().map(|(of, quota)| AccessChange::SetQuota(of, quota)));
+    let stored = if request.validate_only || changes.is_empty() {
+        Ok(())
+    } else {
+        tables::change(ctx, Ok(changes)).await
     };
     let entries = request.entries.into_iter().zip(checked).map(|(entry, checked)| {
-        let (code, message) = told(if checked.is_err() { &checked } else { &stored });
-        let entity = entry.entity.into_iter().map(|it| {
-            let entity = altered::EntityData::default().with_entity_type(it.entity_type);
-            entity.with_entity_name(it.entity_name)
+        let (code, message) = code_and_message(if checked.is_err() { &checked } else { &stored });
+        let entity = entry.entity.into_iter().map(|part| {
+            let entity = altered::EntityData::default().with_entity_type(part.entity_type);
+            entity.with_entity_name(part.entity_name)
         });
         let entry = altered::EntryData::default().with_entity(entity.collect());
         entry.with_error_code(code).with_error_message(message)
@@ -166,12 +169,12 @@ fn changed(mut quota: Quota, operations: &[OpData]) -> ApiResult<Quota> {
             return Err(ApiError::invalid("a quota is named twice"));
         }
         match RATES.iter().position(|rate| *rate == key) {
-            Some(place) if *remove => quota[place] = 0,
-            Some(place) => {
+            Some(index) if *remove => quota[index] = 0,
+            Some(index) => {
                 // Only a whole number prints as digits alone.
                 let rate = value.to_string().parse::<u64>().ok().filter(|rate| *rate > 0);
                 let wrong = || ApiError::invalid(format!("{key} is a whole number above 0"));
-                quota[place] = rate.ok_or_else(wrong)?;
+                quota[index] = rate.ok_or_else(wrong)?;
             }
             None if *remove && UNSUPPORTED.contains(&key) => {}
             None => {

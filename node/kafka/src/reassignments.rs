@@ -29,22 +29,22 @@ use quipu_proto::v1::ErrorCode;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
-use super::admin::{Failure, distinct_partitions, failure, outcome};
+use super::admin::{ItemError, distinct_partitions, failure, outcome};
 use super::errors;
 use super::metadata::broker_id;
 use node_replica::member::Member;
 use node_runtime::limits;
 use node_service::access::{Operation, Resource};
 use node_service::error::ApiError;
-use node_service::names::{self, PartitionName};
+use node_service::names::{self, TopicPartition};
 use node_service::{RequestContext, replicas, route};
 
 /// Election types.
 const PREFERRED: i8 = 0;
 const UNCLEAN: i8 = 1;
 
-/// The permission that Kafka requires for elections and reassignments.
-const PERMISSION: (Operation, Resource<'static>) = (Operation::Alter, Resource::CLUSTER);
+/// The operation on the cluster that Kafka requires for elections and reassignments.
+const OPERATION: Operation = Operation::Alter;
 
 /// The state of an authorized request that changes partitions.
 struct Change<'a> {
@@ -72,7 +72,7 @@ pub(super) async fn elect(
     let is_for_all = request.topic_partitions.is_none();
     let wanted = match (request.topic_partitions, &change) {
         (Some(topics), _) => {
-            distinct_partitions(topics.into_iter().map(|it| (it.topic, it.partitions)))
+            distinct_partitions(topics.into_iter().map(|topic| (topic.topic, topic.partitions)))
         }
         (None, Ok(change)) => all_partitions(&change.metadata),
         (None, Err(_)) => BTreeMap::new(),
@@ -91,7 +91,8 @@ pub(super) async fn elect(
             }
         }
         if is_for_all {
-            partitions.retain(|it| it.error_code != ResponseError::ElectionNotNeeded.code());
+            partitions
+                .retain(|result| result.error_code != ResponseError::ElectionNotNeeded.code());
         }
         let result = ReplicaElectionResult::default().with_topic(topic);
         results.push(result.with_partition_result(partitions));
@@ -108,13 +109,13 @@ pub(super) async fn alter(ctx: &RequestContext, request: AlterRequest) -> AlterR
     let mut responses = Vec::new();
     for topic in request.topics {
         let mut partitions = Vec::new();
-        for asked in topic.partitions {
+        for requested in topic.partitions {
             let (code, message) = outcome(match &change {
-                Ok(change) => change.reassign(&topic.name, &asked, may_resize).await,
+                Ok(change) => change.reassign(&topic.name, &requested, may_resize).await,
                 Err(failure) => Err(failure.clone()),
             });
             let response = ReassignablePartitionResponse::default();
-            let response = response.with_partition_index(asked.partition_index);
+            let response = response.with_partition_index(requested.partition_index);
             partitions.push(response.with_error_code(code).with_error_message(message));
         }
         let response = ReassignableTopicResponse::default().with_name(topic.name);
@@ -132,20 +133,23 @@ pub(super) async fn alter(ctx: &RequestContext, request: AlterRequest) -> AlterR
 pub(super) async fn list(ctx: &RequestContext, request: ListRequest) -> ListResponse {
     let moves = match replicas::reassignments(ctx).await {
         Ok(moves) => moves,
-        Err(api_error) => {
-            let (code, message) = outcome::<()>(Err(refused(api_error)));
+        Err(error) => {
+            let (code, message) = outcome::<()>(Err(refused(error)));
             return ListResponse::default().with_error_code(code).with_error_message(message);
         }
     };
     let wanted = request.topics.map(|topics| {
-        distinct_partitions(topics.into_iter().map(|it| (it.name, it.partition_indexes)))
+        distinct_partitions(topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)))
     });
     let brokers = |labels: &[u64]| Vec::from_iter(labels.iter().copied().map(broker_id));
     let mut topics: BTreeMap<TopicName, Vec<OngoingPartitionReassignment>> = BTreeMap::new();
     for moved in moves {
         let name = TopicName(StrBytes::from_string(moved.partition.topic.to_string()));
         let number = i32::try_from(moved.partition.number).unwrap_or(i32::MAX);
-        if wanted.as_ref().is_none_or(|it| it.get(&name).is_some_and(|it| it.contains(&number))) {
+        if wanted
+            .as_ref()
+            .is_none_or(|topics| topics.get(&name).is_some_and(|numbers| numbers.contains(&number)))
+        {
             let ongoing = OngoingPartitionReassignment::default()
                 .with_partition_index(number)
                 .with_replicas([brokers(&moved.nodes), brokers(&moved.removing)].concat())
@@ -161,14 +165,14 @@ pub(super) async fn list(ctx: &RequestContext, request: ListRequest) -> ListResp
 }
 
 impl<'a> Change<'a> {
-    async fn begin(ctx: &'a RequestContext, timeout_ms: i32) -> Result<Self, Failure> {
-        ctx.allow(PERMISSION.0, PERMISSION.1).map_err(refused)?;
-        let (least, most) = limits::KAFKA_ADMIN_WITHIN.into_inner();
+    async fn begin(ctx: &'a RequestContext, timeout_ms: i32) -> Result<Self, ItemError> {
+        ctx.allow(OPERATION, Resource::CLUSTER).map_err(refused)?;
+        let (min, max) = limits::KAFKA_ADMIN_WITHIN.into_inner();
         let within = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0));
         let now = Instant::now();
         let member = ctx.member().map_err(refused)?;
-        let metadata = route::fresh_metadata(&member, now + least).await.map_err(refused)?;
-        let deadline = now + within.clamp(least, most);
+        let metadata = route::fresh_metadata(&member, now + min).await.map_err(refused)?;
+        let deadline = now + within.clamp(min, max);
         Ok(Self { ctx, member, metadata, cluster_report: OnceCell::new(), deadline })
     }
 
@@ -177,14 +181,14 @@ impl<'a> Change<'a> {
         topic: &str,
         numbers: &[i32],
         election_type: i8,
-    ) -> Vec<Result<(), Failure>> {
+    ) -> Vec<Result<(), ItemError>> {
         join_all(numbers.iter().map(|number| self.elect(topic, *number, election_type))).await
     }
 
-    async fn elect(&self, topic: &str, number: i32, election_type: i8) -> Result<(), Failure> {
+    async fn elect(&self, topic: &str, number: i32, election_type: i8) -> Result<(), ItemError> {
         let (name, id, group) = self.find(topic, number)?;
         let unavailable = |why| failure(ResponseError::PreferredLeaderNotAvailable, why);
-        let leader = self.member.live_leader_of(id).map(|(place, _)| place.node);
+        let leader = self.member.live_leader_of(id).map(|(replica, _)| replica.node);
         let preferred = group.preferred_leader().ok_or_else(|| unavailable("it has no replica"))?;
         match leader {
             Some(node) if node == preferred.node || election_type == UNCLEAN => {
@@ -206,30 +210,36 @@ impl<'a> Change<'a> {
         }
         self.check_time()?;
         let name = name.to_string();
-        let moved = replicas::move_leader_anywhere(&self.member, (id, &name), preferred.node);
+        let moved = replicas::move_leader_anywhere(&self.member, id, &name, preferred.node);
         let what = format!("elect the preferred leader of {name}");
-        let moved = self.ctx.act(PERMISSION, what, self.ctx.unless_stopped(moved).boxed()).await;
-        moved.map_err(|api_error| match api_error.retriable() {
-            true => (ResponseError::PreferredLeaderNotAvailable, errors::text(&api_error)),
-            false => refused(api_error),
+        let moved = self
+            .ctx
+            .run_audited(OPERATION, Resource::CLUSTER, what, self.ctx.unless_stopped(moved).boxed())
+            .await;
+        moved.map_err(|error| {
+            if error.retriable() {
+                (ResponseError::PreferredLeaderNotAvailable, errors::text(&error))
+            } else {
+                refused(error)
+            }
         })
     }
 
     async fn reassign(
         &self,
         topic: &str,
-        asked: &ReassignablePartition,
+        requested: &ReassignablePartition,
         may_resize: bool,
-    ) -> Result<(), Failure> {
-        let (name, id, group) = self.find(topic, asked.partition_index)?;
-        let Some(brokers) = &asked.replicas else {
+    ) -> Result<(), ItemError> {
+        let (name, id, group) = self.find(topic, requested.partition_index)?;
+        let Some(brokers) = &requested.replicas else {
             return Err(self.not_cancelled(id, group).await);
         };
         if !may_resize && brokers.len() != group.replicas.len() {
             let why = "the request does not allow another replication factor";
             return Err(failure(ResponseError::InvalidReplicationFactor, why));
         }
-        let labels = brokers.iter().take(limits::PLACES_MAX).map(|it| u64::try_from(it.0));
+        let labels = brokers.iter().take(limits::PLACES_MAX).map(|broker| u64::try_from(broker.0));
         let labels: Vec<u64> = labels.collect::<Result<_, _>>().map_err(|_| {
             failure(ResponseError::InvalidReplicaAssignment, "a broker id is negative")
         })?;
@@ -237,20 +247,23 @@ impl<'a> Change<'a> {
         let deadline = Instant::now() + limits::CALL_WITHIN;
         let moved = replicas::reassign(&self.member, &name, &labels, deadline);
         let what = format!("move the replicas of {name} to nodes {labels:?}");
-        let moved = self.ctx.act(PERMISSION, what, self.ctx.unless_stopped(moved).boxed()).await;
-        moved.map_err(|api_error| match api_error.code {
+        let moved = self
+            .ctx
+            .run_audited(OPERATION, Resource::CLUSTER, what, self.ctx.unless_stopped(moved).boxed())
+            .await;
+        moved.map_err(|error| match error.code {
             ErrorCode::InvalidArgument => {
-                (ResponseError::InvalidReplicaAssignment, errors::text(&api_error))
+                (ResponseError::InvalidReplicaAssignment, errors::text(&error))
             }
             ErrorCode::StaleReplica => {
-                (ResponseError::ReassignmentInProgress, errors::text(&api_error))
+                (ResponseError::ReassignmentInProgress, errors::text(&error))
             }
-            _ => refused(api_error),
+            _ => refused(error),
         })
     }
 
     /// Returns the error for a cancellation, which is not supported.
-    async fn not_cancelled(&self, id: GroupId, group: &GroupRecord) -> Failure {
+    async fn not_cancelled(&self, id: GroupId, group: &GroupRecord) -> ItemError {
         let cluster_report =
             self.cluster_report.get_or_init(|| self.member.cluster_report().boxed()).await;
         if !replicas::is_moving(cluster_report, id, group) {
@@ -264,7 +277,7 @@ impl<'a> Change<'a> {
         &self,
         topic: &str,
         number: i32,
-    ) -> Result<(PartitionName, GroupId, &GroupRecord), Failure> {
+    ) -> Result<(TopicPartition, GroupId, &GroupRecord), ItemError> {
         let found = u32::try_from(number).ok().and_then(|number| {
             let name = names::partition(topic, number).ok()?;
             let id = self.metadata.partition_group(&name.topic, number)?;
@@ -274,7 +287,7 @@ impl<'a> Change<'a> {
         found.ok_or_else(|| failure(ResponseError::UnknownTopicOrPartition, why))
     }
 
-    fn check_time(&self) -> Result<(), Failure> {
+    fn check_time(&self) -> Result<(), ItemError> {
         let why = "the request's time was over before this partition was changed";
         let is_in_time = Instant::now() < self.deadline;
         if is_in_time { Ok(()) } else { Err(failure(ResponseError::RequestTimedOut, why)) }
@@ -290,7 +303,7 @@ fn all_partitions(metadata: &MetadataState) -> BTreeMap<TopicName, BTreeSet<i32>
 
 /// Maps an error. These requests don't go to a partition's leader, so clients must not be sent to
 /// look for one.
-fn refused(api_error: ApiError) -> Failure {
+fn refused(api_error: ApiError) -> ItemError {
     let error = match errors::of(&api_error) {
         ResponseError::NotLeaderOrFollower => ResponseError::RequestTimedOut,
         error => error,

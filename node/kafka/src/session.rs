@@ -15,7 +15,7 @@ use node_core::access::Mechanism;
 use quipu_secure::Credentials;
 use tokio::time::{Instant, sleep};
 
-use super::api::{self, Answering, NotARequest, Read, Request, ready};
+use super::api::{self, PendingResponse, Read, Request, RequestError, ready};
 use super::connection::Peer;
 use super::errors;
 use node_runtime::config::Security;
@@ -32,52 +32,59 @@ const INVALID_TOKEN: &str = r#"{"status":"invalid_token"}"#;
 /// The login and quota state of one connection.
 pub(super) struct Session {
     ctx: Arc<RequestContext>,
-    line: ConnectionInfo,
+    connection: ConnectionInfo,
     state: State,
     /// The mechanism of the first handshake. Reauthentication must use the same.
-    way: Option<Way>,
+    mechanism: Option<SaslMechanism>,
     /// After version 0 of the handshake, SASL messages are sent without a Kafka request header.
-    is_bare: bool,
+    is_unframed_sasl: bool,
     /// The quota that the last request used.
     meter: Meter,
 }
 
 enum State {
     New,
-    Chosen(Way),
-    Proving(Box<Scram>),
+    Chosen(SaslMechanism),
+    ScramInProgress(Box<Scram>),
     /// The token was rejected. The client gets this error after it acknowledges [`INVALID_TOKEN`].
     Challenged(Box<ApiError>),
-    In,
+    Authenticated,
     Failed,
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Way {
+enum SaslMechanism {
     Scram(Mechanism),
     Plain,
     Bearer,
 }
 
 impl Session {
-    pub(super) fn new(ctx: Arc<RequestContext>, line: ConnectionInfo) -> Self {
-        Self { ctx, line, state: State::New, way: None, is_bare: false, meter: Meter::Requests }
+    pub(super) fn new(ctx: Arc<RequestContext>, connection: ConnectionInfo) -> Self {
+        Self {
+            ctx,
+            connection,
+            state: State::New,
+            mechanism: None,
+            is_unframed_sasl: false,
+            meter: Meter::Requests,
+        }
     }
 
     /// Whether the client still has to log in. Its requests must then be small, and take no
     /// permits.
-    pub(super) fn is_stranger(&self) -> bool {
-        self.ctx.step() >= Security::Require && !self.line.logged_in.is_cancelled()
+    pub(super) fn is_unauthenticated(&self) -> bool {
+        self.ctx.step() >= Security::Require && !self.connection.logged_in.is_cancelled()
     }
 
     /// Waits out the client's quota debt, BEFORE the next request is read.
-    pub(super) async fn await_turn(&mut self) {
+    pub(super) async fn await_quota(&mut self) {
         // A certificate lifts the limits before login at once, since the first request may be
         // large.
-        if matches!(self.state, State::New) && self.line.certified.is_some() {
-            self.line.logged_in.cancel();
+        if matches!(self.state, State::New) && self.connection.certified.is_some() {
+            self.connection.logged_in.cancel();
         }
-        if !matches!(self.state, State::In) {
+        if !matches!(self.state, State::Authenticated) {
             return;
         }
         let debt = || self.ctx.debt(self.meter).max(self.ctx.debt(Meter::Requests));
@@ -89,111 +96,121 @@ impl Session {
     }
 
     /// Handles a SASL message, or checks the login and dispatches a request.
-    pub(super) async fn take(
+    pub(super) async fn handle(
         &mut self,
         peer: &Arc<Peer>,
         message: Bytes,
-    ) -> Result<Answering, NotARequest> {
-        if self.is_bare && !matches!(self.state, State::In) {
-            let answer = self.step(&message).boxed().await?;
+    ) -> Result<PendingResponse, RequestError> {
+        if self.is_unframed_sasl && !matches!(self.state, State::Authenticated) {
+            let response = self.step(&message).boxed().await?;
             let mut frame = BytesMut::new();
-            frame.put_u32(u32::try_from(answer.len()).unwrap_or(u32::MAX));
-            frame.put_slice(answer.as_bytes());
+            frame.put_u32(u32::try_from(response.len()).unwrap_or(u32::MAX));
+            frame.put_slice(response.as_bytes());
             return Ok(ready(Some(frame)));
         }
         let request = match api::read(peer.host.clone(), message)? {
-            Read::Answered(answer) => return Ok(ready(answer)),
+            Read::Answered(response) => return Ok(ready(response)),
             Read::Request(request) => request,
         };
         if matches!(self.state, State::New) {
-            self.ctx = self.ctx.for_line(&self.line, &request.client, true);
+            self.ctx = self.ctx.for_connection(&self.connection, &request.client, true);
         }
-        match (request.what.key, &self.state) {
+        match (request.api.key, &self.state) {
             (ApiKey::SaslHandshake, _) => return Ok(ready(self.handshake(&request)?)),
             (ApiKey::SaslAuthenticate, _) => {
                 return Ok(ready(self.authenticate(&request).boxed().await?));
             }
             (_, State::New) => {
                 self.ctx = self.ctx.log_in_by_certificate().boxed().await?;
-                self.state = State::In;
+                self.state = State::Authenticated;
             }
-            (_, State::In) => self.ctx.check_login()?,
-            _ => return Err(out_of_turn().into()),
+            (_, State::Authenticated) => self.ctx.check_login()?,
+            _ => return Err(illegal_state().into()),
         }
         let before = self.meter;
-        self.meter = match request.what.key {
+        self.meter = match request.api.key {
             ApiKey::Produce => Meter::BytesIn,
             ApiKey::Fetch => Meter::BytesOut,
             _ => Meter::Requests,
         };
         // Wait on the new meter too, or each new connection would get one large request for free.
         if self.meter != before {
-            self.await_turn().await;
+            self.await_quota().await;
         }
         self.ctx.charge(Meter::Requests, 1);
-        api::take(self.ctx.clone(), peer, request).await
+        api::handle(self.ctx.clone(), peer, request).await
     }
 
-    fn handshake(&mut self, request: &Request) -> Result<Option<BytesMut>, NotARequest> {
-        let asked: SaslHandshakeRequest = request.decode()?;
-        let mut ways = Vec::new();
+    fn handshake(&mut self, request: &Request) -> Result<Option<BytesMut>, RequestError> {
+        let body: SaslHandshakeRequest = request.decode()?;
+        let mut mechanisms = Vec::new();
         if self.ctx.step() > Security::Off {
-            ways.extend(Mechanism::ALL.map(|it| (it.name(), Way::Scram(it))));
+            mechanisms.extend(
+                Mechanism::ALL.map(|mechanism| (mechanism.name(), SaslMechanism::Scram(mechanism))),
+            );
         }
-        if self.line.is_encrypted {
-            ways.push(("PLAIN", Way::Plain));
-            ways.push(("OAUTHBEARER", Way::Bearer));
+        if self.connection.is_encrypted {
+            mechanisms.push(("PLAIN", SaslMechanism::Plain));
+            mechanisms.push(("OAUTHBEARER", SaslMechanism::Bearer));
         }
-        let chosen = ways.iter().find(|(name, _)| **name == *asked.mechanism).map(|(_, way)| *way);
-        let is_again = matches!(self.state, State::In) && request.version > 0 && chosen == self.way;
+        let chosen = mechanisms
+            .iter()
+            .find(|(name, _)| **name == *body.mechanism)
+            .map(|(_, mechanism)| *mechanism);
+        let is_again = matches!(self.state, State::Authenticated)
+            && request.version > 0
+            && chosen == self.mechanism;
         let code = match (&self.state, chosen) {
-            (state, Some(way)) if is_again || matches!(state, State::New) => {
-                (self.state, self.way) = (State::Chosen(way), chosen);
-                self.is_bare = request.version == 0;
+            (state, Some(mechanism)) if is_again || matches!(state, State::New) => {
+                self.state = State::Chosen(mechanism);
+                self.mechanism = chosen;
+                self.is_unframed_sasl = request.version == 0;
                 0
             }
             (State::New, None) => ResponseError::UnsupportedSaslMechanism.code(),
             _ => ResponseError::IllegalSaslState.code(),
         };
-        let names = ways.into_iter().map(|(name, _)| name.into()).collect();
-        Ok(request
-            .answer(&SaslHandshakeResponse::default().with_error_code(code).with_mechanisms(names)))
+        let names = mechanisms.into_iter().map(|(name, _)| name.into()).collect();
+        Ok(request.respond(
+            &SaslHandshakeResponse::default().with_error_code(code).with_mechanisms(names),
+        ))
     }
 
-    async fn authenticate(&mut self, request: &Request) -> Result<Option<BytesMut>, NotARequest> {
-        let asked: SaslAuthenticateRequest = request.decode()?;
+    async fn authenticate(&mut self, request: &Request) -> Result<Option<BytesMut>, RequestError> {
+        let body: SaslAuthenticateRequest = request.decode()?;
         let response = SaslAuthenticateResponse::default().with_error_message(None);
-        Ok(request.answer(&match self.step(&asked.auth_bytes).await {
-            Ok(answer) => response
-                .with_auth_bytes(answer.into())
+        Ok(request.respond(&match self.step(&body.auth_bytes).await {
+            Ok(result) => response
+                .with_auth_bytes(result.into())
                 .with_session_lifetime_ms(if request.version > 0 { self.lifetime_ms() } else { 0 }),
             // Close the connection: clients give up after any error code here, but retry after a
             // disconnect.
-            Err(api_error) if api_error.retriable() => return Err(api_error.into()),
-            Err(api_error) => response
+            Err(error) if error.retriable() => return Err(error.into()),
+            Err(error) => response
                 .with_error_code(ResponseError::SaslAuthenticationFailed.code())
-                .with_error_message(Some(errors::text(&api_error))),
+                .with_error_message(Some(errors::text(&error))),
         }))
     }
 
     /// The time within which the client must log in again; 0 for no limit.
     fn lifetime_ms(&self) -> i64 {
-        let left_ms = self.ctx.token_left_ms().filter(|_| matches!(self.state, State::In));
+        let left_ms =
+            self.ctx.token_left_ms().filter(|_| matches!(self.state, State::Authenticated));
         left_ms.map_or(0, |ms| i64::try_from(ms).unwrap_or(i64::MAX).max(1))
     }
 
     /// Handles one SASL message. After a failure, no further requests are served.
     async fn step(&mut self, message: &[u8]) -> Result<String, ApiError> {
-        let (ctx, answer) = match std::mem::replace(&mut self.state, State::Failed) {
-            State::Chosen(Way::Plain) => {
+        let (ctx, response) = match std::mem::replace(&mut self.state, State::Failed) {
+            State::Chosen(SaslMechanism::Plain) => {
                 (self.ctx.log_in(Credentials::of_plain(message)).await?, String::new())
             }
-            State::Chosen(Way::Bearer) => {
+            State::Chosen(SaslMechanism::Bearer) => {
                 let token = Credentials::of_bearer(message);
                 let is_token = token.is_some();
                 let ctx = match self.ctx.log_in(token).await {
-                    Err(api_error) if is_token && !api_error.retriable() => {
-                        self.state = State::Challenged(Box::new(api_error));
+                    Err(error) if is_token && !error.retriable() => {
+                        self.state = State::Challenged(Box::new(error));
                         return Ok(INVALID_TOKEN.to_owned());
                     }
                     entered => entered?,
@@ -201,18 +218,19 @@ impl Session {
                 ctx.check_user(Credentials::bearer_acts_as(message).as_deref())?;
                 (ctx, String::new())
             }
-            State::Challenged(api_error) => return Err(*api_error),
-            State::Chosen(Way::Scram(mechanism)) => {
+            State::Challenged(error) => return Err(*error),
+            State::Chosen(SaslMechanism::Scram(mechanism)) => {
                 let (scram, challenge) = self.ctx.begin_scram(mechanism, message)?;
-                self.state = State::Proving(Box::new(scram));
+                self.state = State::ScramInProgress(Box::new(scram));
                 return Ok(challenge);
             }
-            State::Proving(scram) => self.ctx.finish_scram(*scram, message).await?,
-            State::New | State::In | State::Failed => return Err(out_of_turn()),
+            State::ScramInProgress(scram) => self.ctx.finish_scram(*scram, message).await?,
+            State::New | State::Authenticated | State::Failed => return Err(illegal_state()),
         };
         ctx.check_user(self.ctx.user())?;
-        (self.ctx, self.state) = (ctx, State::In);
-        Ok(answer)
+        self.ctx = ctx;
+        self.state = State::Authenticated;
+        Ok(response)
     }
 }
 
@@ -221,6 +239,6 @@ pub(super) fn throttle_ms(ctx: &RequestContext, meter: Meter) -> i32 {
     i32::try_from(ctx.debt(meter).max(ctx.debt(Meter::Requests)).as_millis()).unwrap_or(i32::MAX)
 }
 
-fn out_of_turn() -> ApiError {
+fn illegal_state() -> ApiError {
     ApiError::invalid("a request that does not fit the state of its login")
 }

@@ -97,7 +97,8 @@ impl Entry {
             Values::Ratio => DOUBLE,
             Values::Words(_) | Values::Replicas => LIST,
         };
-        let (name, documentation) = (definition.name, definition.effect.unwrap_or(WITHOUT_EFFECT));
+        let name = definition.name;
+        let documentation = definition.effect.unwrap_or(WITHOUT_EFFECT);
         Entry { name, value, source, read_only: false, kind, documentation, inherited: Vec::new() }
     }
 

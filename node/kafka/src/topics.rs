@@ -35,17 +35,19 @@ pub(super) async fn create(
     let validate_only = request.validate_only;
     let topics = configs::limited(once_each(request.topics, |topic| topic.name.clone()));
     let results = concurrently(topics, |(topic, is_taken)| async move {
-        let asked = is_taken.and_then(|()| new_topic(ctx, &topic));
-        let created = match validate_only {
-            true => topics::check_creation(ctx, asked).await,
+        let parsed = is_taken.and_then(|()| new_topic(ctx, &topic));
+        let created = if validate_only {
+            topics::check_creation(ctx, parsed).await
+        } else {
             // This waits for the leaders, because producers start right after the response.
-            false => topics::create(ctx, asked).await.map(|topic| {
+            topics::create(ctx, parsed).await.map(|topic| {
                 let partitions = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
-                let (replication_factor, config) = (topic.replication_factor, topic.config);
+                let replication_factor = topic.replication_factor;
+                let config = topic.config;
                 Planned { id: topic.id, partitions, replication_factor, config }
-            }),
+            })
         };
-        let (code, message) = told(&created);
+        let (code, message) = code_and_message(&created);
         let result = CreatableTopicResult::default().with_name(topic.name);
         let result = result.with_error_code(code).with_error_message(message);
         match created {
@@ -59,9 +61,9 @@ pub(super) async fn create(
 /// Processes the items with bounded concurrency, and returns the results in order.
 pub(super) async fn concurrently<T, F: Future>(
     items: Vec<T>,
-    answer: impl FnMut(T) -> F,
+    handle: impl FnMut(T) -> F,
 ) -> Vec<F::Output> {
-    futures::stream::iter(items).map(answer).buffered(limits::KAFKA_TOPICS_AT_ONCE).collect().await
+    futures::stream::iter(items).map(handle).buffered(limits::KAFKA_TOPICS_AT_ONCE).collect().await
 }
 
 /// Removes duplicates, and keeps the order. An item that was repeated is paired with an error.
@@ -114,10 +116,10 @@ fn new_topic(ctx: &RequestContext, topic: &CreatableTopic) -> ApiResult<NewTopic
         // A cluster of two nodes can't hold three replicas, so it keeps two.
         2 if nodes(ctx) == 2 => 2,
         // Round up to an odd number: an even number of voters tolerates no more failures than one
-        // voter fewer. With three replicas, each record has the two copies that were requested.
+        // voter fewer. A client that wants two copies gets them as a majority of three.
         number => u32::try_from(number).unwrap_or(u32::MAX) | 1,
     };
-    let given = topic.configs.iter().map(|it| (it.name.as_str(), it.value.as_deref()));
+    let given = topic.configs.iter().map(|config| (config.name.as_str(), config.value.as_deref()));
     let edits = configs::of_new_topic(given)?;
     Ok(NewTopic::new(&topic.name, partitions, replicas, edits)?.on_nodes(lists))
 }
@@ -125,11 +127,11 @@ fn new_topic(ctx: &RequestContext, topic: &CreatableTopic) -> ApiResult<NewTopic
 /// Returns the client's replica assignment, ordered by partition.
 fn assigned(topic: &CreatableTopic) -> ApiResult<Vec<Vec<NodeLabel>>> {
     let mut assignments: Vec<_> = topic.assignments.iter().collect();
-    assignments.sort_unstable_by_key(|it| it.partition_index);
-    if !(0..).zip(&assignments).all(|(index, it)| it.partition_index == index) {
+    assignments.sort_unstable_by_key(|assignment| assignment.partition_index);
+    if !(0..).zip(&assignments).all(|(index, assignment)| assignment.partition_index == index) {
         return Err(ApiError::assignment("it must name each partition once, from 0 on"));
     }
-    assignments.into_iter().map(|it| labels(&it.broker_ids)).collect()
+    assignments.into_iter().map(|assignment| labels(&assignment.broker_ids)).collect()
 }
 
 /// Converts broker ids to node labels.
@@ -148,49 +150,52 @@ fn nodes(ctx: &RequestContext) -> usize {
 }
 
 /// Returns the error code and message of a result, with the codes for topic requests.
-pub(super) fn told<T>(result: &Result<T, ApiError>) -> (i16, Option<StrBytes>) {
-    result.as_ref().err().map_or((0, None), |it| (error(it).code(), Some(errors::text(it))))
+pub(super) fn code_and_message<T>(result: &Result<T, ApiError>) -> (i16, Option<StrBytes>) {
+    result
+        .as_ref()
+        .err()
+        .map_or((0, None), |error| (kafka_error(error).code(), Some(errors::text(error))))
 }
 
-fn error(api_error: &ApiError) -> ResponseError {
-    match api_error.code {
-        ErrorCode::InvalidArgument if api_error.message.starts_with("topic:") => {
+fn kafka_error(error: &ApiError) -> ResponseError {
+    match error.code {
+        ErrorCode::InvalidArgument if error.message.starts_with("topic:") => {
             ResponseError::InvalidTopicException
         }
-        ErrorCode::InvalidArgument if api_error.message.starts_with("partitions:") => {
+        ErrorCode::InvalidArgument if error.message.starts_with("partitions:") => {
             ResponseError::InvalidPartitions
         }
-        ErrorCode::InvalidReplication if api_error.message.starts_with("assignment:") => {
+        ErrorCode::InvalidReplication if error.message.starts_with("assignment:") => {
             ResponseError::InvalidReplicaAssignment
         }
         // Only this error makes clients look for the controller again.
         ErrorCode::NotLeader | ErrorCode::LeaderUnknown | ErrorCode::LeadershipLost => {
             ResponseError::NotController
         }
-        _ => errors::of(api_error),
+        _ => errors::of(error),
     }
 }
 
 /// Kafka's internal topics. sarama requests the first when it finds no coordinator.
-const OF_KAFKA: [&str; 2] = ["__consumer_offsets", "__transaction_state"];
+const INTERNAL_TOPICS: [&str; 2] = ["__consumer_offsets", "__transaction_state"];
 
 /// Auto-creates a topic, if the cluster's settings allow it.
-pub(super) async fn create_unasked(ctx: &RequestContext, name: &TopicName) -> Result<(), ApiError> {
-    if OF_KAFKA.contains(&name.as_str()) {
+pub(super) async fn auto_create(ctx: &RequestContext, name: &TopicName) -> Result<(), ApiError> {
+    if INTERNAL_TOPICS.contains(&name.as_str()) {
         return Err(ApiError::invalid("topic: Kafka keeps one of this name for itself"));
     }
     if !ctx.member()?.metadata().settings().auto_create_topics() {
         return Err(ApiError::unknown_topic(name));
     }
-    let asked = NewTopic::new(name, None, 0, Vec::new());
-    match topics::create(ctx, asked).await {
+    let request = NewTopic::new(name, None, 0, Vec::new());
+    match topics::create(ctx, request).await {
         Ok(topic) => {
             let topic = topic.name.as_str();
             tracing::info!(topic, "made for a Kafka client that asked for it");
             Ok(())
         }
-        Err(api_error) if api_error.code == ErrorCode::TopicExists => Ok(()),
-        Err(api_error) => Err(api_error),
+        Err(error) if error.code == ErrorCode::TopicExists => Ok(()),
+        Err(error) => Err(error),
     }
 }
 
@@ -200,26 +205,28 @@ pub(super) async fn delete(
 ) -> DeleteTopicsResponse {
     let named = request.topic_names.into_iter().map(|name| (Some(name), Uuid::nil()));
     let either = request.topics.into_iter().map(|topic| (topic.name, topic.topic_id));
-    let asked = once_each(named.chain(either).collect(), Clone::clone);
-    let by_id = match asked.iter().any(|((name, _), _)| name.is_none()) {
-        true => names_by_id(ctx),
-        false => BTreeMap::new(),
+    let requested = once_each(named.chain(either).collect(), Clone::clone);
+    let by_id = if requested.iter().any(|((name, _), _)| name.is_none()) {
+        names_by_id(ctx)
+    } else {
+        BTreeMap::new()
     };
     let by_id = &by_id;
-    let responses = concurrently(asked, |((name, id), is_once)| async move {
-        let is_clear = match name.is_some() == id.is_nil() {
-            true => is_once,
-            false => Err(ApiError::invalid("name a topic by either its name or its id")),
+    let responses = concurrently(requested, |((name, id), is_once)| async move {
+        let is_clear = if name.is_some() == id.is_nil() {
+            is_once
+        } else {
+            Err(ApiError::invalid("name a topic by either its name or its id"))
         };
         let name = name.or_else(|| by_id.get(&id).cloned());
         let mut result = DeletableTopicResult::default().with_topic_id(id);
         let (code, message) = match (is_clear, &name) {
             (Ok(()), Some(name)) => {
                 let deleted = topics::delete(ctx, names::topic(name)).await;
-                told(&deleted.map(|id| result.topic_id = id.0))
+                code_and_message(&deleted.map(|id| result.topic_id = id.0))
             }
             (Ok(()), None) => (ResponseError::UnknownTopicId.code(), None),
-            (refused, _) => told(&refused),
+            (refused, _) => code_and_message(&refused),
         };
         result.with_name(name).with_error_code(code).with_error_message(message)
     });
@@ -228,8 +235,10 @@ pub(super) async fn delete(
 
 /// Maps the ids of the topics that the caller may see to their names.
 fn names_by_id(ctx: &RequestContext) -> BTreeMap<Uuid, TopicName> {
-    let (Ok(member), Ok(sees)) = (ctx.member(), ctx.sight()) else { return BTreeMap::new() };
+    let (Ok(member), Ok(is_visible)) = (ctx.member(), ctx.visibility_filter()) else {
+        return BTreeMap::new();
+    };
     let metadata = member.metadata();
-    let seen = metadata.topics().iter().filter(|(name, _)| sees(access::topic(name)));
+    let seen = metadata.topics().iter().filter(|(name, _)| is_visible(access::topic(name)));
     seen.map(|(name, topic)| (topic.id.0, TopicName(name.to_string().into()))).collect()
 }

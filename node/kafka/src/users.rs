@@ -17,7 +17,7 @@ use kafka_protocol::messages::{
 use node_core::access::{Access, AccessChange, Hidden, Mechanism, Verifier};
 use node_core::limits::ACCESS_CHANGES_MAX;
 
-use super::errors::told;
+use super::errors::code_and_message;
 use node_service::access::login::hash_of;
 use node_service::access::tables;
 use node_service::error::ApiError;
@@ -25,7 +25,7 @@ use node_service::{ApiResult, RequestContext};
 
 pub(super) async fn describe(ctx: &RequestContext, request: DescribeRequest) -> DescribeResponse {
     let metadata = tables::newest(ctx).await;
-    let (code, message) = told(&metadata);
+    let (code, message) = code_and_message(&metadata);
     let response = DescribeResponse::default().with_error_code(code).with_error_message(message);
     let Ok(metadata) = metadata else { return response };
     let users = &metadata.access().users;
@@ -35,7 +35,12 @@ pub(super) async fn describe(ctx: &RequestContext, request: DescribeRequest) -> 
         names.entry(user.name.to_string()).and_modify(|repeats| *repeats = true).or_insert(false);
     }
     if names.is_empty() {
-        names.extend(users.iter().filter(|it| !it.1.is_empty()).map(|it| (it.0.clone(), false)));
+        names.extend(
+            users
+                .iter()
+                .filter(|(_, passwords)| !passwords.is_empty())
+                .map(|(name, _)| (name.clone(), false)),
+        );
     }
     let results = names.into_iter().map(|(name, is_repeated)| {
         if is_repeated {
@@ -58,36 +63,40 @@ pub(super) async fn describe(ctx: &RequestContext, request: DescribeRequest) -> 
 
 /// Changes all users atomically, except those with a deletion of a credential that does not exist.
 pub(super) async fn alter(ctx: &RequestContext, mut request: AlterRequest) -> AlterResponse {
-    let deleted = request.deletions.iter().map(|it| it.name.clone());
-    let names =
-        BTreeSet::from_iter(deleted.chain(request.upsertions.iter().map(|it| it.name.clone())));
+    let deleted = request.deletions.iter().map(|deletion| deletion.name.clone());
+    let names = BTreeSet::from_iter(
+        deleted.chain(request.upsertions.iter().map(|upsertion| upsertion.name.clone())),
+    );
     let mut missing = BTreeSet::new();
     let altered = async {
         tables::check_admin(ctx)?;
         // Check the limit BEFORE any key is derived.
         if request.deletions.len() + request.upsertions.len() > ACCESS_CHANGES_MAX {
-            let most = format!("one request makes at most {ACCESS_CHANGES_MAX} changes");
-            return Err(ApiError::invalid(most));
+            let reason = format!("one request makes at most {ACCESS_CHANGES_MAX} changes");
+            return Err(ApiError::invalid(reason));
         }
         let metadata = tables::fresh(ctx).await?;
         for old in &request.deletions {
             let passwords = metadata.access().users.get(old.name.as_str());
             let mechanism = Mechanism::of_number(old.mechanism.cast_unsigned());
-            if mechanism.is_some_and(|it| passwords.is_none_or(|all| !all.contains_key(&it))) {
+            if mechanism
+                .is_some_and(|mechanism| passwords.is_none_or(|all| !all.contains_key(&mechanism)))
+            {
                 missing.insert(old.name.clone());
             }
         }
-        request.deletions.retain(|it| !missing.contains(&it.name));
-        request.upsertions.retain(|it| !missing.contains(&it.name));
+        request.deletions.retain(|deletion| !missing.contains(&deletion.name));
+        request.upsertions.retain(|upsertion| !missing.contains(&upsertion.name));
         let mut changes = changes(ctx, &request)?;
         changes.extend(outdated(metadata.access(), &changes));
         if changes.is_empty() { Ok(()) } else { tables::change(ctx, Ok(changes)).await }
     };
-    let ended = told(&altered.await);
+    let ended = code_and_message(&altered.await);
     let results = names.into_iter().map(|name| {
-        let (code, message) = match missing.contains(&name) {
-            true => (ResponseError::ResourceNotFound.code(), Some("no such credential".into())),
-            false => ended.clone(),
+        let (code, message) = if missing.contains(&name) {
+            (ResponseError::ResourceNotFound.code(), Some("no such credential".into()))
+        } else {
+            ended.clone()
         };
         let result = altered::AlterUserScramCredentialsResult::default().with_user(name);
         result.with_error_code(code).with_error_message(message)
@@ -111,12 +120,14 @@ fn changes(ctx: &RequestContext, request: &AlterRequest) -> ApiResult<Vec<Access
     for new in &request.upsertions {
         // A salted password is enough to log in, so it requires TLS.
         ctx.check_encrypted()?;
-        let (name, mechanism) = (new.name.to_string(), mechanism(new.mechanism)?);
+        let name = new.name.to_string();
+        let mechanism = mechanism(new.mechanism)?;
         if new.salted_password.len() != hash_of(mechanism).output_bytes() {
             return Err(ApiError::invalid("a salted password does not fit its mechanism"));
         }
         let keys = Hidden(hash_of(mechanism).keys(&new.salted_password).into());
-        let (salt, iterations) = (new.salt.clone(), new.iterations.cast_unsigned());
+        let salt = new.salt.clone();
+        let iterations = new.iterations.cast_unsigned();
         changes.push(AccessChange::AddUser(name.clone()));
         changes.push(AccessChange::SetPassword(
             name,
@@ -141,7 +152,8 @@ fn outdated(access: &Access, changes: &[AccessChange]) -> Vec<AccessChange> {
         let Some((passwords, new)) = access.users.get(user).zip(new.as_ref()) else { continue };
         if passwords.get(&mechanism).is_some_and(|old| old != new) {
             let others = passwords.keys().filter(|other| !set.contains_key(&(user, **other)));
-            removals.extend(others.map(|it| AccessChange::SetPassword(user.clone(), *it, None)));
+            removals
+                .extend(others.map(|other| AccessChange::SetPassword(user.clone(), *other, None)));
         }
     }
     removals

@@ -1,5 +1,5 @@
-//! Appends a batch in two steps: [`take`] validates it and queues it on its partition, and
-//! [`Appending::answer`] waits for the result. A caller with several batches queues them one by
+//! Appends a batch in two steps: [`enqueue`] validates it and queues it on its partition, and
+//! [`PendingAppend::answer`] waits for the result. A caller with several batches queues them one by
 //! one, which fixes their order in the log, and then awaits all results concurrently.
 
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout_at};
 
 use super::error::{ApiError, Detail};
-use super::names::PartitionName;
+use super::names::TopicPartition;
 use super::unacknowledged::{Arrival, Turn};
 use super::validate::{Budget, Protocol, Rules, Validated};
 use super::{ApiResult, KeyVersion, RequestContext, deadline, route};
@@ -30,7 +30,7 @@ use node_runtime::metrics::{InFlight, Metrics};
 /// topic.
 #[derive(Debug)]
 pub struct Append {
-    pub partition: PartitionName,
+    pub partition: TopicPartition,
     /// One whole record batch, as received.
     pub batch: Bytes,
     /// If set, the batch is appended only if the partition ends at this offset.
@@ -48,18 +48,18 @@ pub struct AppendRequest {
 }
 
 /// A batch of an idempotent Kafka producer, tracked until it is acknowledged.
-struct Tracked {
+struct TrackedBatch {
     arrival: Arrival,
     record_count: u32,
 }
 
 /// An append that is queued on its partition and awaits its result.
-pub struct Appending {
-    pub place: AppendTarget,
+pub struct PendingAppend {
+    pub target: AppendTarget,
     /// Whether the topic uses LogAppendTime: the records' timestamp is then the result's entry
     /// time.
     pub log_append_time: bool,
-    tracked: Option<Tracked>,
+    tracked: Option<TrackedBatch>,
     ticket: Ticket,
     size: Size,
     arrived: Instant,
@@ -72,7 +72,7 @@ pub struct AppendTarget {
     member: Arc<Member>,
     /// Public so that a listener can report the log start offset with the response.
     pub partition: Arc<Partition>,
-    name: PartitionName,
+    name: TopicPartition,
     expect_versions: Vec<KeyVersion>,
 }
 
@@ -83,16 +83,19 @@ struct Size {
 }
 
 /// Authorizes and validates an append, and queues it on its partition.
-pub async fn take(ctx: &RequestContext, asked: ApiResult<Append>) -> Result<Appending, ApiError> {
-    AppendRequest::new(Protocol::Native).take(ctx, asked).await
+pub async fn enqueue(
+    ctx: &RequestContext,
+    request: ApiResult<Append>,
+) -> Result<PendingAppend, ApiError> {
+    AppendRequest::new(Protocol::Native).enqueue(ctx, request).await
 }
 
-/// Like [`take`], without authorization and quotas, for the node's own records.
+/// Like [`enqueue`], without authorization and quotas, for the node's own records.
 pub async fn take_in(
     member: Arc<Member>,
     append: Append,
     arrived: Instant,
-) -> Result<Appending, ApiError> {
+) -> Result<PendingAppend, ApiError> {
     AppendRequest::new(Protocol::Native).take_in(member, append, arrived, None).await
 }
 
@@ -105,35 +108,35 @@ impl AppendRequest {
         Self { protocol, budget: Mutex::default() }
     }
 
-    /// Like [`take`], for one of the request's batches.
-    pub async fn take(
+    /// Like [`enqueue`], for one of the request's batches.
+    pub async fn enqueue(
         &self,
         ctx: &RequestContext,
-        asked: ApiResult<Append>,
-    ) -> Result<Appending, ApiError> {
+        request: ApiResult<Append>,
+    ) -> Result<PendingAppend, ApiError> {
         let mut tracked = None;
-        let taken = async {
+        let queued = async {
             let member = ctx.member()?;
-            let append = asked?;
+            let append = request?;
             ctx.allow(Operation::Write, access::topic(&append.partition.topic))?;
             if self.protocol == Protocol::Kafka
                 && member.metadata().level() >= FeatureLevel::FORGOTTEN_PRODUCERS
             {
-                tracked = Tracked::of(ctx, &append);
+                tracked = TrackedBatch::of(ctx, &append);
             }
             if ctx.window(Meter::BytesIn).is_some() {
-                ctx.pace(Meter::BytesIn, append.batch.len()).await?;
+                ctx.throttle(Meter::BytesIn, append.batch.len()).await?;
                 // The permission may have been revoked during the wait.
                 ctx.allow(Operation::Write, access::topic(&append.partition.topic))?;
             }
-            let turn = tracked.as_ref().map(|it| it.arrival.turn);
+            let turn = tracked.as_ref().map(|tracked| tracked.arrival.turn);
             self.take_in(member, append, Instant::now(), turn).await
         };
-        match taken.await {
-            Ok(appending) => Ok(Appending { tracked, ..appending }),
-            Err(api_error) => {
-                ctx.node_ctx.metrics.append.errors.at(api_error.code).inc();
-                Err(refused(tracked.as_ref(), api_error))
+        match queued.await {
+            Ok(appending) => Ok(PendingAppend { tracked, ..appending }),
+            Err(error) => {
+                ctx.node_ctx.metrics.append.errors.at(error.code).inc();
+                Err(map_error(tracked.as_ref(), error))
             }
         }
     }
@@ -144,16 +147,16 @@ impl AppendRequest {
         append: Append,
         arrived: Instant,
         turn: Option<Turn>,
-    ) -> Result<Appending, ApiError> {
+    ) -> Result<PendingAppend, ApiError> {
         let Append { partition: name, batch, expect_end_offset, expect_versions, within } = append;
         let deadline = deadline(arrived, within);
         let in_flight = member.metrics().append.in_flight_bytes.hold(batch.len());
         let routed_by = deadline.min(arrived + limits::CALL_WITHIN);
         let partition = route::partition_to_append_to(&member, &name, routed_by).await?;
-        let place = AppendTarget { member, partition, name, expect_versions };
-        let rules = place.rules(self.protocol)?;
+        let target = AppendTarget { member, partition, name, expect_versions };
+        let rules = target.rules(self.protocol)?;
         let header = check(&batch, rules.config.max_batch_bytes)?;
-        check_codec(&place.member, header.compression)?;
+        check_codec(&target.member, header.compression)?;
         let size = Size { records: header.record_count, bytes: batch.len() };
         let log_append_time = rules.config.timestamps.log_append_time;
         let validated = rules.level >= FeatureLevel::FORGOTTEN_PRODUCERS;
@@ -164,7 +167,7 @@ impl AppendRequest {
         let mut budget = timeout_at(deadline, self.budget.lock()).await.map_err(busy)?;
         let checked = timeout_at(deadline, budget.validate(batch, &header, rules).boxed()).await;
         let Validated { batch, keys, ids } = checked.map_err(busy)??;
-        let any_sequence = turn.is_some_and(|turn| place.takes_any_sequence(turn));
+        let any_sequence = turn.is_some_and(|turn| target.takes_any_sequence(turn));
         let append = NewAppend {
             batch,
             expect_end_offset,
@@ -175,12 +178,12 @@ impl AppendRequest {
             validated,
             log_append_time,
         };
-        let ticket = place.partition.enqueue(append).await;
-        let ticket = ticket.map_err(|failure| place.refused(failure))?;
+        let ticket = target.partition.enqueue(append).await;
+        let ticket = ticket.map_err(|failure| target.map_error(failure))?;
         let tracked = None;
-        Ok(Appending {
+        Ok(PendingAppend {
             ticket,
-            place,
+            target,
             log_append_time,
             tracked,
             size,
@@ -202,7 +205,7 @@ fn check(bytes: &[u8], max_batch_bytes: u32) -> Result<BatchHeader, ApiError> {
     }
 }
 
-impl Tracked {
+impl TrackedBatch {
     fn of(ctx: &RequestContext, append: &Append) -> Option<Self> {
         let header = BatchHeader::parse(&append.batch).ok()?;
         let arrival = ctx.unacknowledged.arrive(&append.partition, header.producer()?);
@@ -211,24 +214,24 @@ impl Tracked {
 }
 
 /// Maps the error of a tracked batch, and stops tracking it if the producer won't send it again.
-fn refused(tracked: Option<&Tracked>, api_error: ApiError) -> ApiError {
-    let Some(Tracked { arrival, record_count }) = tracked else { return api_error };
-    let comes_again = match api_error.code {
+fn map_error(tracked: Option<&TrackedBatch>, error: ApiError) -> ApiError {
+    let Some(TrackedBatch { arrival, record_count }) = tracked else { return error };
+    let will_be_resent = match error.code {
         ErrorCode::UnknownProducer => {
             let message =
                 "an earlier batch of this producer may be missing; send them again in order";
             return ApiError::new(ErrorCode::TimedOut, message);
         }
         ErrorCode::UnknownTopic | ErrorCode::UnknownPartition => true,
-        ErrorCode::BatchCorrupt => api_error.detail == Detail::None,
+        ErrorCode::BatchCorrupt => error.detail == Detail::None,
         // The producer splits the batch and sends the parts.
         ErrorCode::BatchTooLarge => *record_count > 1,
-        _ => api_error.retriable(),
+        _ => error.retriable(),
     };
-    if !comes_again {
+    if !will_be_resent {
         arrival.failed();
     }
-    api_error
+    error
 }
 
 /// Rejects a codec that nodes at the cluster's feature level may be unable to read.
@@ -237,32 +240,34 @@ fn check_codec(member: &Member, codec: Compression) -> Result<(), ApiError> {
         Compression::None | Compression::Lz4 | Compression::Zstd => return Ok(()),
         Compression::Gzip | Compression::Snappy => FeatureLevel::KAFKA,
     };
-    match needed <= member.metadata().level() {
-        true => Ok(()),
-        false => Err(ApiError::of_outcome(MetadataOutcome::LevelTooLow { needed }, "")),
+    if needed <= member.metadata().level() {
+        Ok(())
+    } else {
+        Err(ApiError::of_outcome(MetadataOutcome::LevelTooLow { needed }, ""))
     }
 }
 
-impl Appending {
+impl PendingAppend {
     /// Waits until the batch is committed, and returns its offsets. Dropping the future does not
     /// cancel the append.
     pub async fn answer(self) -> Result<Appended, ApiError> {
-        let place = self.place;
-        let answer = match self.ticket.answer().await {
-            Ok(appended) => Ok(place.partition.place_of(appended).await),
-            Err(failure) => Err(place.refused(failure)),
+        let target = self.target;
+        let response = match self.ticket.answer().await {
+            Ok(appended) => Ok(target.partition.place_of(appended).await),
+            Err(failure) => Err(target.map_error(failure)),
         };
-        count(place.member.metrics(), &answer, self.size, self.arrived);
-        if let (Ok(_), Some(tracked)) = (&answer, &self.tracked) {
+        count(target.member.metrics(), &response, self.size, self.arrived);
+        if let (Ok(_), Some(tracked)) = (&response, &self.tracked) {
             tracked.arrival.acknowledged();
         }
-        answer.map_err(|api_error| refused(self.tracked.as_ref(), api_error))
+        response.map_err(|error| map_error(self.tracked.as_ref(), error))
     }
 }
 
 impl AppendTarget {
     fn rules(&self, protocol: Protocol) -> Result<Rules, ApiError> {
-        let (metadata, topic) = (self.member.metadata(), &self.name.topic);
+        let metadata = self.member.metadata();
+        let topic = &self.name.topic;
         let record = metadata.topics().get(topic);
         let count = record.and_then(|record| u32::try_from(record.partitions.len()).ok());
         // A replica opens with the settings it was created with and learns of changes later, so the
@@ -297,11 +302,11 @@ impl AppendTarget {
         }
     }
 
-    fn refused(&self, failure: AppendError) -> ApiError {
+    fn map_error(&self, failure: AppendError) -> ApiError {
         let leader = match &failure {
-            AppendError::VersionConflict { place, version } => {
-                let place = usize::try_from(*place).unwrap_or(usize::MAX);
-                let key = self.expect_versions.get(place).map_or(&[][..], |expected| &expected.key);
+            AppendError::VersionConflict { place: index, version } => {
+                let index = usize::try_from(*index).unwrap_or(usize::MAX);
+                let key = self.expect_versions.get(index).map_or(&[][..], |expected| &expected.key);
                 return ApiError::version_conflict(&self.name.to_string(), key, *version);
             }
             AppendError::NotLeader { leader } => {
@@ -313,9 +318,9 @@ impl AppendTarget {
     }
 }
 
-fn count(metrics: &Metrics, answer: &Result<Appended, ApiError>, size: Size, arrived: Instant) {
+fn count(metrics: &Metrics, response: &Result<Appended, ApiError>, size: Size, arrived: Instant) {
     let metrics = &metrics.append;
-    match answer {
+    match response {
         Ok(appended) if appended.duplicate => {
             metrics.duplicates.inc();
             metrics.duration.observe(arrived.elapsed());
@@ -327,8 +332,8 @@ fn count(metrics: &Metrics, answer: &Result<Appended, ApiError>, size: Size, arr
             metrics.bytes.inc_by(u64::try_from(size.bytes).unwrap_or(u64::MAX));
             metrics.duration.observe(arrived.elapsed());
         }
-        Err(api_error) => {
-            metrics.errors.at(api_error.code).inc();
+        Err(error) => {
+            metrics.errors.at(error.code).inc();
         }
     }
 }
@@ -355,7 +360,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_too_large_for_the_topic_is_not_even_looked_at() {
+    fn a_batch_over_the_topics_limit_is_rejected_before_it_is_parsed() {
         let code = |bytes: &[u8], limit| check(bytes, limit).expect_err("no batch").code;
         assert_eq!(code(&[0; 129], 128), ErrorCode::BatchTooLarge);
         assert_eq!(code(&[0; 128], 128), ErrorCode::BatchUnsupported);

@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use super::access::{Caller, Warden};
+use super::access::{AccessState, Caller};
+use super::concurrency_limit::ConcurrencyLimit;
 use super::error::ApiError;
 use super::filters::Filters;
-use super::room::ConcurrencyLimit;
 use super::unacknowledged::Unacknowledged;
 use crate::acceptor::Acceptor;
 use node_replica::bootstrap::ClusterBootstrap;
@@ -28,7 +28,7 @@ pub struct RequestContext {
 /// The state that all request contexts of a node share.
 pub struct ServiceState {
     pub acceptor: Arc<Acceptor>,
-    pub(super) warden: Warden,
+    pub(super) access_state: AccessState,
     pub node_ctx: NodeContext,
     pub bootstrap: Arc<ClusterBootstrap>,
     /// Limits concurrent calls. A permit is taken before the message is read: a message can have
@@ -62,7 +62,7 @@ impl RequestContext {
         let read_memory = ReadMemory::new(node_ctx.metrics.fetch.reserved_bytes.clone());
         let service_state = ServiceState {
             acceptor,
-            warden: Warden::default(),
+            access_state: AccessState::default(),
             node_ctx,
             bootstrap,
             calls: ConcurrencyLimit::new(limits::CALLS_AT_ONCE_MAX, calls),
@@ -81,7 +81,8 @@ impl RequestContext {
 
     /// Returns an anonymous context for the listener with this index.
     pub fn on_listener(&self, listener: usize) -> Arc<RequestContext> {
-        let (service_state, read_memory) = (self.service_state.clone(), self.read_memory.clone());
+        let service_state = self.service_state.clone();
+        let read_memory = self.read_memory.clone();
         Arc::new(RequestContext { service_state, caller: Caller::default(), listener, read_memory })
     }
 
@@ -120,7 +121,7 @@ impl RequestContext {
     ) -> Result<T, ApiError> {
         tokio::select! {
             biased;
-            answer = call => answer,
+            response = call => response,
             () = self.node_ctx.stop.cancelled() => Err(ApiError::stopping()),
         }
     }

@@ -2,8 +2,9 @@
 //! avoids compiling it each time.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quipu_cel::Filter;
 
 use super::error::ApiError;
@@ -15,28 +16,24 @@ use node_runtime::limits;
 pub(crate) struct Filters(Mutex<VecDeque<Arc<Filter>>>);
 
 impl Filters {
-    pub(super) async fn checked(&self, text: &str) -> Result<Arc<Filter>, ApiError> {
-        if let Some(filter) = self.known(text) {
+    pub(super) async fn get_or_compile(&self, text: &str) -> Result<Arc<Filter>, ApiError> {
+        if let Some(filter) = self.get(text) {
             return Ok(filter);
         }
         let filter = beside_tasks(DiskReader::Filter, || Filter::new(text)).await;
         let filter =
             Arc::new(filter.map_err(|error| ApiError::invalid(format!("filter: {error}")))?);
-        let mut all = self.lock();
+        let mut all = self.0.lock();
         all.push_front(filter.clone());
         all.truncate(limits::FILTERS_KEPT_MAX);
         Ok(filter)
     }
 
-    fn known(&self, text: &str) -> Option<Arc<Filter>> {
-        let mut all = self.lock();
-        let place = all.iter().position(|filter| filter.text() == text)?;
-        let filter = all.remove(place)?;
+    fn get(&self, text: &str) -> Option<Arc<Filter>> {
+        let mut all = self.0.lock();
+        let index = all.iter().position(|filter| filter.text() == text)?;
+        let filter = all.remove(index)?;
         all.push_front(filter.clone());
         Some(filter)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Arc<Filter>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

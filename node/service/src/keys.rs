@@ -38,7 +38,8 @@ fn read_keys(records: &Records, expected: &[KeyVersion]) -> Result<BatchKeys, Ap
             "expect_versions: an append has at most {EXPECTED_VERSIONS_MAX}, this one has {count}"
         )));
     }
-    let records = Vec::from_iter(records.views().flatten().map(|it| it.key.map(KeyHash::of)));
+    let records =
+        Vec::from_iter(records.views().flatten().map(|record| record.key.map(KeyHash::of)));
     let own: BTreeSet<KeyHash> = match expected {
         [] => BTreeSet::new(),
         [..] => records.iter().copied().flatten().collect(),
@@ -46,12 +47,13 @@ fn read_keys(records: &Records, expected: &[KeyVersion]) -> Result<BatchKeys, Ap
     let expected = expected.iter().map(|expected| {
         let key = KeyHash::of(&expected.key);
         // A key that is not in the batch may belong to another partition, which counts its version.
-        match own.contains(&key) {
-            true => Ok(ExpectedVersion { key, version: expected.version }),
-            false => Err(ApiError::invalid(format!(
+        if own.contains(&key) {
+            Ok(ExpectedVersion { key, version: expected.version })
+        } else {
+            Err(ApiError::invalid(format!(
                 "expect_versions: no record of the batch has the key {:?}",
                 String::from_utf8_lossy(&expected.key)
-            ))),
+            )))
         }
     });
     Ok(BatchKeys { expected: expected.collect::<Result<_, _>>()?, records })

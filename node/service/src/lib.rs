@@ -41,11 +41,11 @@ pub mod route;
 pub mod topics;
 pub mod trim;
 
+mod concurrency_limit;
 mod context;
 mod filters;
 mod ids;
 mod keys;
-mod room;
 mod unacknowledged;
 mod validate;
 
@@ -53,9 +53,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+pub use concurrency_limit::{ConcurrencyLimit, Permit};
 pub use context::RequestContext;
 pub use keys::KeyVersion;
-pub use room::{ConcurrencyLimit, Permit};
 
 use self::error::ApiError;
 use node_runtime::limits;

@@ -24,7 +24,7 @@ impl RequestContext {
         if self.listener == 0 {
             return address;
         }
-        let Some(metadata) = self.bootstrap.member().map(|it| it.metadata()) else {
+        let Some(metadata) = self.bootstrap.member().map(|member| member.metadata()) else {
             return address;
         };
         let node = metadata.members().find(|(_, node)| node.address.as_str() == address);
@@ -33,24 +33,27 @@ impl RequestContext {
     }
 
     /// Translates the leader's address in an error to the caller's listener.
-    pub fn redirect(&self, mut api_error: ApiError) -> ApiError {
-        if let Detail::Leader { address } = &mut api_error.detail {
+    pub fn redirect(&self, mut error: ApiError) -> ApiError {
+        if let Detail::Leader { address } = &mut error.detail {
             *address = self.advertised(std::mem::take(address));
         }
-        api_error
+        error
     }
 }
 
 /// Returns the problems with this node's addresses. Nodes with the same problem produce the same
 /// text, so the health check lists it once.
 pub(super) fn problems(ctx: &RequestContext, member: &Member) -> Vec<Problem> {
-    let (config, metadata, mut found) = (&ctx.node_ctx.config, member.metadata(), Vec::new());
+    let config = &ctx.node_ctx.config;
+    let metadata = member.metadata();
+    let mut found = Vec::new();
     let others = metadata.members().filter(|(uuid, _)| *uuid != member.me());
     let others = Vec::from_iter(others.map(|(_, node)| node));
-    let of_others = others.iter().flat_map(|it| it.grpc_addresses().chain(it.kafka_addresses()));
+    let of_others =
+        others.iter().flat_map(|node| node.grpc_addresses().chain(node.kafka_addresses()));
     let of_others = Vec::from_iter(of_others);
-    let grpc_max = others.iter().map(|it| it.grpc_addresses().count()).max();
-    let kafka_max = others.iter().map(|it| it.kafka_addresses().count()).max();
+    let grpc_max = others.iter().map(|node| node.grpc_addresses().count()).max();
+    let kafka_max = others.iter().map(|node| node.kafka_addresses().count()).max();
     let (grpc, kafka) = (config.grpc_listeners(), config.kafka_listeners());
     // With a peer certificate and more than one listener, the first listener is only for nodes.
     let is_for_nodes = config.security.peer_certificate.is_some() && grpc.len() > 1;
@@ -66,7 +69,8 @@ pub(super) fn problems(ctx: &RequestContext, member: &Member) -> Vec<Problem> {
             found.push((what, "run `quipu upgrade finalize`"));
         }
         for (index, listener) in own.iter().enumerate() {
-            let (address, host) = (listener.advertise.to_string(), listener.advertise.host());
+            let address = listener.advertise.to_string();
+            let host = listener.advertise.host();
             if of_others.iter().any(|other| other.as_str().eq_ignore_ascii_case(&address)) {
                 let what = format!("the {protocol} address {address} is shared by several nodes");
                 found

@@ -8,12 +8,12 @@ use super::error::ApiError;
 
 /// A topic and partition number from a request. The partition may not exist.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PartitionName {
+pub struct TopicPartition {
     pub topic: TopicName,
     pub number: u32,
 }
 
-impl fmt::Display for PartitionName {
+impl fmt::Display for TopicPartition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.topic, self.number)
     }
@@ -27,8 +27,8 @@ pub fn group(name: &str) -> Result<GroupName, ApiError> {
     name.parse().map_err(|error| ApiError::invalid(format!("group: {error}")))
 }
 
-pub fn partition(topic_name: &str, number: u32) -> Result<PartitionName, ApiError> {
-    Ok(PartitionName { topic: topic(topic_name)?, number })
+pub fn partition(topic_name: &str, number: u32) -> Result<TopicPartition, ApiError> {
+    Ok(TopicPartition { topic: topic(topic_name)?, number })
 }
 
 #[cfg(test)]
@@ -39,9 +39,9 @@ mod tests {
 
     #[test]
     fn names_in_a_request_are_checked_and_named() {
-        let api_error = topic("a b").expect_err("a blank");
-        assert_eq!(api_error.code, ErrorCode::InvalidArgument);
-        assert!(api_error.message.starts_with("topic: "), "{}", api_error.message);
+        let error = topic("a b").expect_err("a blank");
+        assert_eq!(error.code, ErrorCode::InvalidArgument);
+        assert!(error.message.starts_with("topic: "), "{}", error.message);
         assert_eq!(group("").expect_err("nothing").code, ErrorCode::InvalidArgument);
     }
 }

@@ -16,7 +16,7 @@ use node_core::ids::TopicId;
 use tokio::time::Instant;
 
 use super::error::ApiError;
-use super::names::PartitionName;
+use super::names::TopicPartition;
 use super::{ApiResult, RequestContext, route};
 use crate::access::{self, Meter, Operation};
 use node_replica::member::Member;
@@ -30,7 +30,7 @@ use node_runtime::metrics;
 /// A request for the records from an offset on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fetch {
-    pub partition: PartitionName,
+    pub partition: TopicPartition,
     /// The id of the topic that the offset refers to, if the caller knows it.
     pub topic_id: Option<TopicId>,
     pub offset: u64,
@@ -46,7 +46,7 @@ pub struct Fetch {
 /// A request to look up an offset.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FindOffset {
-    pub partition: PartitionName,
+    pub partition: TopicPartition,
     pub position: OffsetPosition,
     pub level: Level,
 }
@@ -54,7 +54,7 @@ pub struct FindOffset {
 /// A request for the records of one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReadKey {
-    pub partition: PartitionName,
+    pub partition: TopicPartition,
     pub key: Bytes,
     /// Only records with a later version are returned.
     pub after_version: u64,
@@ -66,11 +66,11 @@ pub struct ReadKey {
 /// Fetches records from one partition.
 pub async fn fetch(
     ctx: &RequestContext,
-    asked: ApiResult<Fetch>,
+    request: ApiResult<Fetch>,
     memory: &mut Reservation,
 ) -> Result<Fetched, ApiError> {
     let fetched = async {
-        let (source, query) = Source::of_fetch(ctx, asked).await?;
+        let (source, query) = Source::of_fetch(ctx, request).await?;
         source.read(ctx, query, memory).await
     };
     counted(ctx, ctx.unless_stopped(fetched).await)
@@ -97,12 +97,12 @@ impl Fetch {
 /// Finds an offset by position or time. A search by time reads the log until `search_until`.
 pub async fn find_offset(
     ctx: &RequestContext,
-    asked: ApiResult<FindOffset>,
+    request: ApiResult<FindOffset>,
     search_until: Instant,
 ) -> Result<OffsetsFound, ApiError> {
     let found = async {
         ctx.member()?;
-        let FindOffset { partition, position, level } = asked?;
+        let FindOffset { partition, position, level } = request?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
         let source = Source::open_to(ctx, Operation::Describe, partition, deadline).await?;
         let may_store = source.member.metadata().level() >= FeatureLevel::TIME_RANGES;
@@ -110,7 +110,7 @@ pub async fn find_offset(
         let wait_max = search_until.saturating_duration_since(Instant::now());
         let mut memory = ctx.read_memory.reservation(wait_max);
         let found = source.partition.find_offset(query, &mut memory).boxed().await;
-        found.map_err(|failure| source.refused(&failure))
+        found.map_err(|failure| source.map_error(&failure))
     };
     counted(ctx, ctx.unless_stopped(found).await)
 }
@@ -118,23 +118,23 @@ pub async fn find_offset(
 /// Reads the records of one key.
 pub async fn read_key(
     ctx: &RequestContext,
-    asked: ApiResult<ReadKey>,
+    request: ApiResult<ReadKey>,
     memory: &mut Reservation,
 ) -> Result<KeyRead, ApiError> {
     let found = async {
         ctx.member()?;
-        let ReadKey { partition, key, after_version, bytes_max, level } = asked?;
-        ctx.pace(Meter::BytesOut, 0).await?;
+        let ReadKey { partition, key, after_version, bytes_max, level } = request?;
+        ctx.throttle(Meter::BytesOut, 0).await?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
-        let bytes_max = ctx.portion(bytes_max).min(limits::FETCH_BYTES_MAX);
+        let bytes_max = ctx.cap_response_bytes(bytes_max).min(limits::FETCH_BYTES_MAX);
         let query = KeyQuery { key, after_version, bytes_max, level, deadline };
         let source = Source::open(ctx, partition, deadline).await?;
         if !source.partition.config().keys_indexed {
             return Err(ApiError::keys_not_indexed(source.name.topic.as_str()));
         }
         let found = source.partition.read_key(query, memory).boxed().await;
-        let found = found.map_err(|failure| source.refused(&failure))?;
-        source.hand_out(ctx, level, found.record_set.len())?;
+        let found = found.map_err(|failure| source.map_error(&failure))?;
+        source.authorize_and_count(ctx, level, found.record_set.len())?;
         Ok(found)
     };
     counted(ctx, ctx.unless_stopped(found).await)
@@ -144,13 +144,13 @@ pub async fn read_key(
 pub struct Source {
     member: Arc<Member>,
     partition: Arc<Partition>,
-    name: PartitionName,
+    name: TopicPartition,
 }
 
 impl Source {
     pub async fn open(
         ctx: &RequestContext,
-        name: PartitionName,
+        name: TopicPartition,
         deadline: Instant,
     ) -> Result<Self, ApiError> {
         Self::open_to(ctx, Operation::Read, name, deadline).await
@@ -159,7 +159,7 @@ impl Source {
     async fn open_to(
         ctx: &RequestContext,
         operation: Operation,
-        name: PartitionName,
+        name: TopicPartition,
         deadline: Instant,
     ) -> Result<Self, ApiError> {
         let member = ctx.member()?;
@@ -170,12 +170,12 @@ impl Source {
 
     async fn of_fetch(
         ctx: &RequestContext,
-        asked: ApiResult<Fetch>,
+        request: ApiResult<Fetch>,
     ) -> Result<(Self, FetchQuery), ApiError> {
         ctx.member()?;
-        let mut fetch = asked?;
-        ctx.pace(Meter::BytesOut, 0).await?;
-        fetch.bytes_max = ctx.portion(fetch.bytes_max);
+        let mut fetch = request?;
+        ctx.throttle(Meter::BytesOut, 0).await?;
+        fetch.bytes_max = ctx.cap_response_bytes(fetch.bytes_max);
         let now = Instant::now();
         let query = fetch.query(now);
         let source = Source::open(ctx, fetch.partition, query.deadline).await?;
@@ -194,7 +194,7 @@ impl Source {
         }
         let view = self.partition.view();
         let (log_start, high_watermark) = (view.log_start, view.high_watermark);
-        Err(self.refused(&ReadError::OutOfRange { offset, log_start, high_watermark }))
+        Err(self.map_error(&ReadError::OutOfRange { offset, log_start, high_watermark }))
     }
 
     /// Fetches records. The caller must pass an error to [`counted`], so it is counted once.
@@ -205,14 +205,19 @@ impl Source {
         memory: &mut Reservation,
     ) -> Result<Fetched, ApiError> {
         let fetched = self.partition.fetch_within(query, memory).boxed().await;
-        let fetched = fetched.map_err(|failure| self.refused(&failure))?;
-        self.hand_out(ctx, query.level, fetched.record_set.len())?;
+        let fetched = fetched.map_err(|failure| self.map_error(&failure))?;
+        self.authorize_and_count(ctx, query.level, fetched.record_set.len())?;
         Ok(fetched)
     }
 
     /// Checks the permission again, since the read may have waited long, and then charges the quota
     /// and updates the metrics.
-    fn hand_out(&self, ctx: &RequestContext, level: Level, bytes: usize) -> Result<(), ApiError> {
+    fn authorize_and_count(
+        &self,
+        ctx: &RequestContext,
+        level: Level,
+        bytes: usize,
+    ) -> Result<(), ApiError> {
         ctx.allow(Operation::Read, access::topic(&self.name.topic))?;
         ctx.charge_read(bytes);
         let level = match level {
@@ -226,7 +231,7 @@ impl Source {
         Ok(())
     }
 
-    fn refused(&self, failure: &ReadError) -> ApiError {
+    fn map_error(&self, failure: &ReadError) -> ApiError {
         let leader = match failure {
             ReadError::NoLeader { leader } => {
                 route::leader_address(&self.member, self.partition.group(), *leader)
@@ -239,8 +244,8 @@ impl Source {
 
 /// Counts a failed read in the metrics, and passes the result through.
 pub fn counted<T>(ctx: &RequestContext, read: Result<T, ApiError>) -> Result<T, ApiError> {
-    if let Err(api_error) = &read {
-        ctx.node_ctx.metrics.fetch.errors.at(api_error.code).inc();
+    if let Err(error) = &read {
+        ctx.node_ctx.metrics.fetch.errors.at(error.code).inc();
     }
     read
 }
@@ -263,7 +268,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_fetch_is_cut_to_what_the_node_gives() {
+    async fn a_fetch_is_capped_by_the_nodes_limits() {
         let now = Instant::now();
         let query = fetch().query(now);
         assert_eq!(query.bytes_max, limits::FETCH_BYTES_MAX);
@@ -272,7 +277,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_asks_for_no_bytes_does_not_wait() {
+    async fn a_fetch_with_a_minimum_of_zero_bytes_does_not_wait() {
         let now = Instant::now();
         let wait = Duration::from_millis(500);
         let until = |bytes_min| Fetch { bytes_min, wait, ..fetch() }.query(now).wait_until;

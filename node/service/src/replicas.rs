@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::access::{Operation, Resource};
 use super::error::ApiError;
-use super::names::PartitionName;
+use super::names::TopicPartition;
 use super::{RequestContext, route};
 use node_raft::RaftGroupError;
 use node_replica::member::Member;
@@ -24,7 +24,7 @@ use node_runtime::limits;
 /// A partition whose replicas are being moved. Nodes are given by their labels.
 #[derive(Debug)]
 pub struct Reassignment {
-    pub partition: PartitionName,
+    pub partition: TopicPartition,
     /// The target nodes.
     pub nodes: Vec<u64>,
     /// The target nodes whose replica is not a voter yet.
@@ -54,7 +54,7 @@ pub async fn reassignments(ctx: &RequestContext) -> Result<Vec<Reassignment>, Ap
             // A replica that replaces a lost one has the same label.
             removing.retain(|node| !nodes.contains(node));
             let adding = labels(&adding(&cluster_report, *id, group));
-            let partition = PartitionName { topic: topic.clone(), number };
+            let partition = TopicPartition { topic: topic.clone(), number };
             found.push(Reassignment { partition, nodes, adding, removing });
         }
     }
@@ -79,7 +79,7 @@ fn adding(cluster_report: &ClusterReport, id: GroupId, group: &GroupRecord) -> V
 /// Starts moving a partition's replicas to the nodes with these labels. Idempotent.
 pub async fn reassign(
     member: &Member,
-    name: &PartitionName,
+    name: &TopicPartition,
     labels: &[u64],
     deadline: Instant,
 ) -> Result<(), ApiError> {
@@ -105,11 +105,11 @@ pub async fn reassign(
 /// Stores the desired placement of a group's replicas. `name` is for error messages.
 pub async fn place(
     member: &Member,
-    place: PlaceGroup,
+    placement: PlaceGroup,
     name: &str,
     deadline: Instant,
 ) -> Result<(), ApiError> {
-    let proposed = member.propose(MetadataCommand::PlaceGroup(place), deadline).boxed().await;
+    let proposed = member.propose(MetadataCommand::PlaceGroup(placement), deadline).boxed().await;
     let in_time = Instant::now() < deadline;
     let what = "the new places of the replicas";
     match proposed.map_err(|failure| ApiError::of_proposal(failure, what, in_time))? {
@@ -138,13 +138,14 @@ pub async fn place(
 /// Transfers the leadership of the group `name`, which this node leads, and waits for the result.
 pub async fn move_leader(
     member: &Member,
-    (group, name): (GroupId, &str),
+    group: GroupId,
+    name: &str,
     to: NodeUuid,
     deadline: Instant,
 ) -> Result<(), ApiError> {
     loop {
-        let leader = member.leader_of(group).map(|(place, _)| place);
-        if leader.is_some_and(|place| place.node == to) && to != member.me() {
+        let leader = member.leader_of(group).map(|(replica, _)| replica);
+        if leader.is_some_and(|replica| replica.node == to) && to != member.me() {
             return Ok(());
         }
         let Err(failure) = member.move_leader(group, to, deadline).boxed().await else {
@@ -177,13 +178,14 @@ pub async fn move_leader(
 /// Like [`move_leader`], but forwards the request if another node leads the group.
 pub async fn move_leader_anywhere(
     member: &Member,
-    (group, name): (GroupId, &str),
+    group: GroupId,
+    name: &str,
     to: NodeUuid,
 ) -> Result<(), ApiError> {
-    let leader = member.live_leader_of(group).map(|(place, _)| place.node);
+    let leader = member.live_leader_of(group).map(|(replica, _)| replica.node);
     let Some(link) = leader.filter(|node| *node != member.me()).and_then(|node| member.peer(node))
     else {
-        return move_leader(member, (group, name), to, Instant::now() + limits::CALL_WITHIN).await;
+        return move_leader(member, group, name, to, Instant::now() + limits::CALL_WITHIN).await;
     };
     let to_node = label(&member.metadata(), to);
     // The timeout is longer than the leader's own, so that its error arrives.

@@ -8,7 +8,7 @@ use node_core::metadata::MetadataState;
 use tokio::time::Instant;
 
 use super::error::ApiError;
-use super::names::PartitionName;
+use super::names::TopicPartition;
 use node_raft::{ReplicaAddr, Role};
 use node_replica::member::{Member, RouteError};
 use node_replica::partition::Partition;
@@ -17,12 +17,12 @@ use node_replica::partition::Partition;
 /// before the partition is reported as unknown.
 pub async fn partition(
     member: &Member,
-    name: &PartitionName,
+    name: &TopicPartition,
     deadline: Instant,
 ) -> Result<Arc<Partition>, ApiError> {
     let failure = match member.partition(&name.topic, name.number) {
         Ok(partition) => return Ok(partition),
-        Err(RouteError::NotHere { group }) => return Err(elsewhere(member, name, group)),
+        Err(RouteError::NotHere { group }) => return Err(redirect_to_leader(member, name, group)),
         Err(RouteError::NotOpen { group, why }) => {
             return Err(not_open(member, &name.to_string(), group, &why));
         }
@@ -35,46 +35,50 @@ pub async fn partition(
         RouteError::UnknownPartition { count } => {
             ApiError::unknown_partition(name.topic.as_str(), name.number, count)
         }
-        RouteError::NotHere { group } => elsewhere(member, name, group),
+        RouteError::NotHere { group } => redirect_to_leader(member, name, group),
         RouteError::NotOpen { group, why } => not_open(member, &name.to_string(), group, &why),
     })
 }
 
 /// Like [`partition`], but this node must be the leader.
-pub async fn led_partition(
+pub async fn leader_partition(
     member: &Member,
-    name: &PartitionName,
+    name: &TopicPartition,
     deadline: Instant,
 ) -> Result<Arc<Partition>, ApiError> {
-    led(member, name, partition(member, name, deadline).await?)
+    require_leader(member, name, partition(member, name, deadline).await?)
 }
 
-/// Like [`led_partition`], but also succeeds during a leadership transfer. The append then waits in
-/// the queue until it can be redirected to the new leader.
+/// Like [`leader_partition`], but also succeeds during a leadership transfer. The append then waits
+/// in the queue until it can be redirected to the new leader.
 pub(super) async fn partition_to_append_to(
     member: &Member,
-    name: &PartitionName,
+    name: &TopicPartition,
     deadline: Instant,
 ) -> Result<Arc<Partition>, ApiError> {
     let partition = partition(member, name, deadline).await?;
-    if partition.raft().is_handing_over() { Ok(partition) } else { led(member, name, partition) }
+    if partition.raft().is_handing_over() {
+        Ok(partition)
+    } else {
+        require_leader(member, name, partition)
+    }
 }
 
-fn led(
+fn require_leader(
     member: &Member,
-    name: &PartitionName,
+    name: &TopicPartition,
     partition: Arc<Partition>,
 ) -> Result<Arc<Partition>, ApiError> {
     match partition.raft().summary().role {
         // A stopped replica returns its own error when it is used.
         Role::Leader | Role::Stopped => Ok(partition),
         Role::Follower | Role::Candidate | Role::Learner => {
-            Err(elsewhere(member, name, partition.group()))
+            Err(redirect_to_leader(member, name, partition.group()))
         }
     }
 }
 
-fn elsewhere(member: &Member, name: &PartitionName, group: GroupId) -> ApiError {
+fn redirect_to_leader(member: &Member, name: &TopicPartition, group: GroupId) -> ApiError {
     ApiError::not_leader(&name.to_string(), leader_address(member, group, None))
 }
 
@@ -90,11 +94,11 @@ pub fn leader_address(
     group: GroupId,
     hint: Option<ReplicaAddr>,
 ) -> Option<String> {
-    let heard = || member.leader_of(group).map(|(place, _)| place);
-    let fit = |place: &ReplicaAddr| {
-        place.node != member.me() && !member.liveness().was_found_dead(place.node)
+    let last_known = || member.leader_of(group).map(|(replica, _)| replica);
+    let is_usable = |replica: &ReplicaAddr| {
+        replica.node != member.me() && !member.liveness().was_found_dead(replica.node)
     };
-    let leader = hint.filter(fit).or_else(|| heard().filter(fit))?;
+    let leader = hint.filter(is_usable).or_else(|| last_known().filter(is_usable))?;
     member.address_of(leader.node)
 }
 
@@ -121,7 +125,7 @@ pub async fn partitions_exist(
     let metadata = fresh_metadata(member, deadline).await?;
     match missing(&metadata, partitions) {
         None => Ok(metadata),
-        Some(api_error) => Err(api_error),
+        Some(error) => Err(error),
     }
 }
 

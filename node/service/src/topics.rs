@@ -120,7 +120,7 @@ async fn formed_metadata(
 }
 
 /// The result of creating a topic or adding partitions.
-struct Made {
+struct Created {
     id: TopicId,
     /// The topic now has at least this many partitions.
     partitions: u32,
@@ -129,29 +129,30 @@ struct Made {
 }
 
 /// Waits until all partitions of the topic have a leader, or until the deadline, and describes it.
-async fn served(
+async fn await_leaders(
     member: &Member,
     name: &TopicName,
-    made: Made,
+    created: Created,
     deadline: Instant,
 ) -> Result<Topic, ApiError> {
-    let least = usize::try_from(made.partitions).unwrap_or(usize::MAX);
-    let is_made = |it: &&TopicRecord| it.id == made.id && it.partitions.len() >= least;
+    let min = usize::try_from(created.partitions).unwrap_or(usize::MAX);
+    let is_created =
+        |record: &&TopicRecord| record.id == created.id && record.partitions.len() >= min;
     loop {
         let metadata = member.metadata();
-        let topic = metadata.topics().get(name).filter(is_made);
+        let topic = metadata.topics().get(name).filter(is_created);
         let is_late = Instant::now() + limits::LEADERS_POLL >= deadline;
-        let is_led = |topic: &TopicRecord| {
+        let has_leaders = |topic: &TopicRecord| {
             topic.partitions.iter().all(|group| member.leader_of(*group).is_some())
         };
         match topic {
-            Some(topic) if is_late || is_led(topic) => {
+            Some(topic) if is_late || has_leaders(topic) => {
                 return Ok(describe_record(member, &metadata, name, topic));
             }
             // The topic was created, but this node has not applied that yet, or it was deleted
             // since.
             None if is_late => {
-                return Err(ApiError::outcome_unknown(made.what, false));
+                return Err(ApiError::outcome_unknown(created.what, false));
             }
             Some(_) | None => tokio::time::sleep(limits::LEADERS_POLL).await,
         }
@@ -164,8 +165,8 @@ pub async fn list(ctx: &RequestContext) -> Result<Vec<TopicSummary>, ApiError> {
         let member = ctx.member()?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
         let metadata = route::fresh_metadata(&member, deadline).await?;
-        let sees = ctx.sight()?;
-        let topics = metadata.topics().iter().filter(|(name, _)| sees(access::topic(name)));
+        let is_visible = ctx.visibility_filter()?;
+        let topics = metadata.topics().iter().filter(|(name, _)| is_visible(access::topic(name)));
         let topics = topics.map(|(name, topic)| TopicSummary {
             name: name.clone(),
             partition_count: u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX),
@@ -181,11 +182,11 @@ pub async fn list(ctx: &RequestContext) -> Result<Vec<TopicSummary>, ApiError> {
 pub async fn describe(
     ctx: &RequestContext,
     operation: Operation,
-    asked: ApiResult<Vec<TopicName>>,
+    request: ApiResult<Vec<TopicName>>,
 ) -> Result<Vec<Result<Topic, ApiError>>, ApiError> {
     let described = async {
         let member = ctx.member()?;
-        let names = asked?;
+        let names = request?;
         let metadata = metadata_for_clients(&member, &names).await?;
         let topics = names.iter().map(|name| {
             ctx.allow(operation, access::topic(name))?;
@@ -204,10 +205,10 @@ async fn metadata_for_clients(
     names: &[TopicName],
 ) -> Result<Arc<MetadataState>, ApiError> {
     let now = Instant::now();
-    let led = member.leader_of(GroupId::METADATA);
-    let led = led.is_some_and(|(place, _)| member.liveness().is_alive(place.node));
-    let patience = if led { limits::METADATA_FRESH_WITHIN } else { Duration::ZERO };
-    if let Ok(fresh) = route::fresh_metadata(member, now + patience).await {
+    let leader = member.leader_of(GroupId::METADATA);
+    let has_leader = leader.is_some_and(|(replica, _)| member.liveness().is_alive(replica.node));
+    let wait = if has_leader { limits::METADATA_FRESH_WITHIN } else { Duration::ZERO };
+    if let Ok(fresh) = route::fresh_metadata(member, now + wait).await {
         return Ok(fresh);
     }
     let own = member.metadata();
@@ -230,11 +231,19 @@ fn describe_in(
 /// Deletes a topic, and waits until it can't acknowledge appends any more. Returns its id.
 pub async fn delete(
     ctx: &RequestContext,
-    asked: ApiResult<TopicName>,
+    request: ApiResult<TopicName>,
 ) -> Result<TopicId, ApiError> {
-    let (member, asked) = (ctx.member()?, asked?);
-    let (name, what) = (asked.clone(), "delete");
-    ctx.act((Operation::Delete, access::topic(&name)), what, delete_in(member, asked).boxed()).await
+    let member = ctx.member()?;
+    let request = request?;
+    let name = request.clone();
+    let what = "delete";
+    ctx.run_audited(
+        Operation::Delete,
+        access::topic(&name),
+        what,
+        delete_in(member, request).boxed(),
+    )
+    .await
 }
 
 async fn delete_in(member: Arc<Member>, name: TopicName) -> Result<TopicId, ApiError> {
@@ -243,9 +252,10 @@ async fn delete_in(member: Arc<Member>, name: TopicName) -> Result<TopicId, ApiE
     let Some(topic) = metadata.topics().get(&name) else {
         // This may be the retry of a deletion whose outcome was unknown.
         let remains = metadata.remains_of(&name).collect();
-        return Err(match member.are_gone(remains, deadline).await {
-            true => ApiError::unknown_topic(name.as_str()),
-            false => ApiError::topic_not_gone(name.as_str()),
+        return Err(if member.are_gone(remains, deadline).await {
+            ApiError::unknown_topic(name.as_str())
+        } else {
+            ApiError::topic_not_gone(name.as_str())
         });
     };
     let command = MetadataCommand::DeleteTopic { name: name.clone(), id: topic.id };
@@ -258,9 +268,10 @@ async fn delete_in(member: Arc<Member>, name: TopicName) -> Result<TopicId, ApiE
     let metadata = route::fresh_metadata(&member, deadline).await;
     let metadata = metadata.map_err(|_| ApiError::topic_not_gone(name.as_str()))?;
     let remains = metadata.remains_of(&name).chain(topic.partitions.iter().copied()).collect();
-    match member.are_gone(remains, deadline).await {
-        true => Ok(topic.id),
-        false => Err(ApiError::topic_not_gone(name.as_str())),
+    if member.are_gone(remains, deadline).await {
+        Ok(topic.id)
+    } else {
+        Err(ApiError::topic_not_gone(name.as_str()))
     }
 }
 
@@ -314,9 +325,9 @@ fn describe_partition(
     record: Option<&GroupRecord>,
     group: GroupId,
 ) -> PartitionInfo {
-    let leader = member.live_leader_of(group).map(|(place, epoch)| Leader {
-        node: member.label_of(place.node),
-        address: member.address_of(place.node),
+    let leader = member.live_leader_of(group).map(|(replica, epoch)| Leader {
+        node: member.label_of(replica.node),
+        address: member.address_of(replica.node),
         epoch,
     });
     let replicas = record.map_or(&[][..], |record| &record.replicas).iter();

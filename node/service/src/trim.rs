@@ -5,7 +5,7 @@ use node_core::features::FeatureLevel;
 use tokio::time::Instant;
 
 use super::error::ApiError;
-use super::names::PartitionName;
+use super::names::TopicPartition;
 use super::{ApiResult, RequestContext, route};
 use crate::access::{self, Operation};
 use node_replica::partition::{ReadError, TrimError};
@@ -14,18 +14,18 @@ use node_runtime::limits;
 /// A request to trim a partition.
 #[derive(Debug)]
 pub struct Trim {
-    pub partition: PartitionName,
+    pub partition: TopicPartition,
     /// Records before this offset are deleted; `None` deletes all.
     pub before: Option<u64>,
 }
 
 /// Trims a partition that this node leads, and returns its new log start offset. Idempotent.
-pub async fn trim(ctx: &RequestContext, asked: ApiResult<Trim>) -> Result<u64, ApiError> {
+pub async fn trim(ctx: &RequestContext, request: ApiResult<Trim>) -> Result<u64, ApiError> {
     let member = ctx.member()?;
-    let Trim { partition: name, before } = asked?;
+    let Trim { partition: name, before } = request?;
     let trimmed = async {
         let deadline = Instant::now() + limits::CALL_WITHIN;
-        let partition = route::led_partition(&member, &name, deadline).await?;
+        let partition = route::leader_partition(&member, &name, deadline).await?;
         let needed = FeatureLevel::TOPICS_GROW;
         if member.metadata().level() < needed {
             return Err(ApiError::level_too_low(needed));
@@ -51,8 +51,9 @@ pub async fn trim(ctx: &RequestContext, asked: ApiResult<Trim>) -> Result<u64, A
     };
     let end = before.map_or_else(|| "its end".to_owned(), |offset| offset.to_string());
     let what = format!("trim partition {} before {end}", name.number);
-    ctx.act(
-        (Operation::Delete, access::topic(&name.topic)),
+    ctx.run_audited(
+        Operation::Delete,
+        access::topic(&name.topic),
         what,
         ctx.unless_stopped(trimmed).boxed(),
     )

@@ -6,13 +6,14 @@
 //! arbitrary sequence number.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use node_core::ids::TopicName;
+use parking_lot::Mutex;
 use quipu_batch::ProducerIdentity;
 use tokio::time::Instant;
 
-use super::names::PartitionName;
+use super::names::TopicPartition;
 use node_runtime::limits;
 
 /// Producer id, topic and partition.
@@ -49,11 +50,11 @@ pub(super) enum Turn {
 }
 
 impl Unacknowledged {
-    pub(super) fn arrive(&self, name: &PartitionName, batch: ProducerIdentity) -> Arrival {
+    pub(super) fn arrive(&self, name: &TopicPartition, batch: ProducerIdentity) -> Arrival {
         let key = (batch.id, name.topic.clone(), name.number);
         let now = Instant::now();
         let is_fresh = |at: &Instant| now < *at + limits::UNACKNOWLEDGED_KEPT;
-        let mut table = self.lock();
+        let mut table = self.0.lock();
         if !table.swept_at.as_ref().is_some_and(is_fresh) {
             table.swept_at = Some(now);
             table.oldest.retain(|_, (_, at)| is_fresh(at));
@@ -69,16 +70,12 @@ impl Unacknowledged {
         }
         Arrival { table: self.clone(), key, turn }
     }
-
-    fn lock(&self) -> MutexGuard<'_, Table> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Arrival {
     /// Stops tracking: the batch is in the log, so the partition knows its producer.
     pub(super) fn acknowledged(&self) {
-        self.table.lock().oldest.remove(&self.key);
+        self.table.0.lock().oldest.remove(&self.key);
     }
 
     /// Stops tracking a batch that the producer will not send again.
@@ -96,7 +93,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_batch_waits_for_earlier_ones_until_they_are_settled_or_expire() {
-        let (table, name) = (Unacknowledged::default(), names::partition("t", 0).unwrap());
+        let table = Unacknowledged::default();
+        let name = names::partition("t", 0).unwrap();
         let arrive = |epoch, sequence_first| {
             table.arrive(&name, ProducerIdentity { id: 7, epoch, sequence_first })
         };

@@ -13,7 +13,7 @@ use node_core::topic_config::{Partitioner, TopicConfig};
 use quipu_batch::{BatchError, BatchHeader, Compression, DECOMPRESSED_BYTES_MAX, Records};
 
 use super::error::{ApiError, Detail};
-use super::names::PartitionName;
+use super::names::TopicPartition;
 use super::{KeyVersion, ids, keys};
 use node_replica::partition::{Partition, decode};
 use node_runtime::limits;
@@ -38,7 +38,7 @@ pub(super) struct Budget {
 /// The topic's settings and other inputs against which a batch is validated.
 pub(super) struct Rules {
     pub(super) partition: Arc<Partition>,
-    pub(super) name: PartitionName,
+    pub(super) name: TopicPartition,
     pub(super) partition_count: u32,
     pub(super) config: TopicConfig,
     pub(super) protocol: Protocol,
@@ -62,7 +62,7 @@ struct Findings {
     /// Indexes of the records that lack a required key.
     keyless: Vec<u32>,
     /// Indexes of the records whose timestamp is out of range.
-    untimely: Vec<u32>,
+    bad_timestamps: Vec<u32>,
     /// The index of the first record whose key belongs to another partition, and that partition.
     misplaced: Option<(u32, u32)>,
 }
@@ -114,22 +114,24 @@ impl Rules {
     fn apply(&self, batch: Bytes, records: &Records) -> Result<Validated, ApiError> {
         let found = self.examine(records).map_err(|error| ApiError::of_batch(&error))?;
         let topic = &self.name.topic;
-        if let Some(first) = found.untimely.first() {
+        if let Some(first) = found.bad_timestamps.first() {
             let (earliest, latest) = self.timestamps().into_inner();
             let message = format!(
                 "the timestamp of record {first} of the batch is outside {earliest}..={latest} ms, \
                  which message.timestamp.before.max.ms and message.timestamp.after.max.ms of topic \
                  {topic} allow"
             );
-            return Err(ApiError::invalid(message).with(Detail::InvalidTimestamps(found.untimely)));
+            return Err(
+                ApiError::invalid(message).with(Detail::InvalidTimestamps(found.bad_timestamps))
+            );
         }
         if let Some(first) = found.keyless.first() {
             let message =
                 format!("record {first} of the batch has no key, and topic {topic} is compacted");
             return Err(ApiError::invalid(message).with(Detail::InvalidRecords(found.keyless)));
         }
-        if let Some((place, home)) = found.misplaced {
-            self.on_misplaced(place, home)?;
+        if let Some((index, home)) = found.misplaced {
+            self.on_misplaced(index, home)?;
         }
         let keys = keys::of_batch(self, records)?;
         let ids = ids::of_batch(self, records)?;
@@ -149,28 +151,29 @@ impl Rules {
         let needs_key = self.protocol == Protocol::Kafka
             && self.level >= FeatureLevel::SETTINGS
             && config.cleanup.is_compact();
-        let is_placed = config.keys_indexed && self.partition_count > 1;
+        let checks_partition = config.keys_indexed && self.partition_count > 1;
         let timestamps = self.timestamps();
-        let note = |places: &mut Vec<u32>, place| {
-            if places.len() < limits::INVALID_RECORDS_TOLD_MAX {
-                places.push(place);
+        let note = |indexes: &mut Vec<u32>, index| {
+            if indexes.len() < limits::INVALID_RECORDS_TOLD_MAX {
+                indexes.push(index);
             }
         };
-        let (mut found, mut place) = (Findings::default(), 0);
+        let mut found = Findings::default();
+        let mut index = 0;
         records.validate(|record| {
             found.timestamp_max = found.timestamp_max.max(Some(record.timestamp_ms));
             if !timestamps.contains(&record.timestamp_ms) && record.timestamp_ms != NO_TIMESTAMP {
-                note(&mut found.untimely, place);
+                note(&mut found.bad_timestamps, index);
             }
             match record.key {
-                None if needs_key => note(&mut found.keyless, place),
-                Some(key) if is_placed && found.misplaced.is_none() => {
+                None if needs_key => note(&mut found.keyless, index),
+                Some(key) if checks_partition && found.misplaced.is_none() => {
                     let home = Partition::of_key(config.partitioner, key, self.partition_count);
-                    found.misplaced = (home != self.name.number).then_some((place, home));
+                    found.misplaced = (home != self.name.number).then_some((index, home));
                 }
                 _ => {}
             }
-            place += 1;
+            index += 1;
         })?;
         Ok(found)
     }
@@ -188,7 +191,7 @@ impl Rules {
 
     /// Handles a key in the wrong partition: rejects it if the topic sets a partitioner, and
     /// otherwise only reports it.
-    fn on_misplaced(&self, place: u32, home: u32) -> Result<(), ApiError> {
+    fn on_misplaced(&self, index: u32, home: u32) -> Result<(), ApiError> {
         let advice = match (self.config.partitioner, self.protocol) {
             // Native clients partition by murmur2, so the application chose this partition
             // explicitly.
@@ -209,14 +212,15 @@ impl Rules {
         };
         let name = &self.name;
         let message = format!(
-            "the key of record {place} of the batch belongs in partition {home}, not {name}; \
+            "the key of record {index} of the batch belongs in partition {home}, not {name}; \
              {advice}"
         );
         let is_refused = self.config.partitioner.is_some();
         self.partition.report_misplaced_key(&message, is_refused);
-        match is_refused {
-            true => Err(ApiError::invalid(message).with(Detail::InvalidRecords(Vec::new()))),
-            false => Ok(()),
+        if is_refused {
+            Err(ApiError::invalid(message).with(Detail::InvalidRecords(Vec::new())))
+        } else {
+            Ok(())
         }
     }
 }

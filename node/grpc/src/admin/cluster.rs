@@ -45,20 +45,20 @@ pub(super) fn describe(ctx: &RequestContext) -> Result<v1::DescribeClusterRespon
                 ..v1::DescribeClusterResponse::default()
             });
         }
-        Err(api_error) => return Err(api_error),
+        Err(error) => return Err(error),
     };
-    let held = held(&member, &member.metadata());
+    let load = load(&member, &member.metadata());
     let silent = member.liveness().silent();
     let cluster = cluster::describe(&member);
     let nodes = cluster.nodes.into_iter().map(|node| {
-        let held = held.get(&node.uuid).copied().unwrap_or_default();
+        let load = load.get(&node.uuid).copied().unwrap_or_default();
         v1::NodeInfo {
             node_id: node.label.0,
             uuid: node.uuid.to_string(),
             address: ctx.advertised(node.address),
             alive: node.alive,
-            leaders: held.leaders,
-            replicas: held.replicas,
+            leaders: load.leaders,
+            replicas: load.replicas,
             version: node.version,
             standing: standing_of(node.node_state).into(),
             rack: node.rack.unwrap_or_default(),
@@ -87,25 +87,25 @@ fn standing_of(node_state: NodeState) -> v1::Standing {
 
 /// The number of partition leaders and replicas on a node.
 #[derive(Debug, Clone, Copy, Default)]
-struct Held {
+struct NodeLoad {
     leaders: u32,
     replicas: u32,
 }
 
-fn held(member: &Member, metadata: &MetadataState) -> BTreeMap<NodeUuid, Held> {
-    let mut held: BTreeMap<NodeUuid, Held> = BTreeMap::new();
+fn load(member: &Member, metadata: &MetadataState) -> BTreeMap<NodeUuid, NodeLoad> {
+    let mut load: BTreeMap<NodeUuid, NodeLoad> = BTreeMap::new();
     for (group, record) in metadata.groups() {
         if !matches!(record.kind, GroupKind::Partition { .. }) || record.is_deleted() {
             continue;
         }
         for replica in &record.replicas {
-            held.entry(replica.node).or_default().replicas += 1;
+            load.entry(replica.node).or_default().replicas += 1;
         }
-        if let Some((place, _)) = member.leader_of(*group) {
-            held.entry(place.node).or_default().leaders += 1;
+        if let Some((leader, _)) = member.leader_of(*group) {
+            load.entry(leader.node).or_default().leaders += 1;
         }
     }
-    held
+    load
 }
 
 pub(super) async fn health(
@@ -115,21 +115,21 @@ pub(super) async fn health(
     let member = match ctx.member() {
         Ok(member) => member,
         Err(_) if !ctx.node_ctx.stop.is_cancelled() => {
-            return Ok(response(vec![not_ready(ctx)], Figures::default()));
+            return Ok(response(vec![not_ready(ctx)], HealthCounts::default()));
         }
-        Err(api_error) => return Err(api_error),
+        Err(error) => return Err(error),
     };
     let metadata = member.metadata();
     if metadata.cluster_id().is_none() {
-        return Ok(response(vec![not_ready(ctx)], Figures::default()));
+        return Ok(response(vec![not_ready(ctx)], HealthCounts::default()));
     }
     // A node of release 0.1 sends no node report, so the groups that it leads would look
     // leaderless.
-    let answers = |(_, node): (NodeUuid, &NodeRecord)| {
+    let sends_reports = |(_, node): (NodeUuid, &NodeRecord)| {
         node.version.levels().contains(FeatureLevel::MEMBERSHIP)
     };
-    let all_answer = metadata.members().all(answers);
-    if request.all_nodes && all_answer {
+    let all_send_reports = metadata.members().all(sends_reports);
+    if request.all_nodes && all_send_reports {
         let concerns = access::findings::of_all(ctx, &member).boxed();
         let (cluster_report, concerns) = futures::join!(member.cluster_report().boxed(), concerns);
         let metadata = member.metadata();
@@ -138,10 +138,11 @@ pub(super) async fn health(
             .into_iter()
             .fold(response_of(&metadata, &cluster_report, &found), with_concern));
     }
-    let (mut problems, mut figures) = (Vec::new(), Figures::default());
-    look_at_nodes(&member, &metadata, &mut problems, &mut figures);
-    look_at_groups(&member, &metadata, &mut problems, &mut figures);
-    look_at_own_replicas(&member, &metadata, &mut problems);
+    let mut problems = Vec::new();
+    let mut counts = HealthCounts::default();
+    check_nodes(&member, &metadata, &mut problems, &mut counts);
+    check_groups(&member, &metadata, &mut problems, &mut counts);
+    check_local_replicas(&member, &metadata, &mut problems);
     if !member.liveness().clock_is_trusted() {
         problems.push(format!(
             "the clock of node {} is far from those of the others: retention waits; set the clock",
@@ -158,9 +159,9 @@ pub(super) async fn health(
             advice: "while a node of 0.1 is there, one node alone tells what it sees".to_owned(),
         };
         findings.extend(problems.iter().map(alone));
-        findings.extend(mixed_versions(&metadata).as_ref().map(told));
+        findings.extend(mixed_versions(&metadata).as_ref().map(finding_message));
     }
-    Ok(v1::HealthResponse { findings, ..response(problems, figures) })
+    Ok(v1::HealthResponse { findings, ..response(problems, counts) })
 }
 
 /// Adds a security finding of some nodes. The cluster still counts as healthy, so that a rolling
@@ -186,20 +187,20 @@ fn not_ready(ctx: &RequestContext) -> String {
 }
 
 #[derive(Debug, Clone, Copy, Default)]
-struct Figures {
+struct HealthCounts {
     groups: usize,
     leaderless_groups: usize,
     dead_nodes: usize,
 }
 
-fn response(problems: Vec<String>, figures: Figures) -> v1::HealthResponse {
+fn response(problems: Vec<String>, counts: HealthCounts) -> v1::HealthResponse {
     let number = |count| u32::try_from(count).unwrap_or(u32::MAX);
     v1::HealthResponse {
         healthy: problems.is_empty(),
         problems,
-        groups: number(figures.groups),
-        leaderless_groups: number(figures.leaderless_groups),
-        dead_nodes: number(figures.dead_nodes),
+        groups: number(counts.groups),
+        leaderless_groups: number(counts.leaderless_groups),
+        dead_nodes: number(counts.dead_nodes),
         findings: Vec::new(),
     }
 }
@@ -211,18 +212,18 @@ fn response_of(
     found: &[Finding],
 ) -> v1::HealthResponse {
     let silent = metadata.members().filter(|(node, _)| !cluster_report.nodes.contains_key(node));
-    let figures = Figures {
+    let counts = HealthCounts {
         groups: metadata.groups().values().filter(|group| !group.is_deleted()).count(),
         leaderless_groups: not_served(metadata, cluster_report),
         dead_nodes: silent.count(),
     };
     let bad = found.iter().filter(|finding| finding.is_unhealthy(metadata.level()));
     let problems = bad.map(|finding| format!("{}: {}", finding.what, finding.advice)).collect();
-    let findings = found.iter().map(told).collect();
-    v1::HealthResponse { findings, ..response(problems, figures) }
+    let findings = found.iter().map(finding_message).collect();
+    v1::HealthResponse { findings, ..response(problems, counts) }
 }
 
-fn told(finding: &Finding) -> v1::Finding {
+fn finding_message(finding: &Finding) -> v1::Finding {
     v1::Finding {
         trouble: finding.trouble.code().to_owned(),
         severity: match finding.severity {
@@ -237,15 +238,15 @@ fn told(finding: &Finding) -> v1::Finding {
     }
 }
 
-fn look_at_nodes(
+fn check_nodes(
     member: &Member,
     metadata: &MetadataState,
     problems: &mut Vec<String>,
-    figures: &mut Figures,
+    counts: &mut HealthCounts,
 ) {
     for (uuid, node) in metadata.members() {
         if !member.liveness().is_alive(uuid) {
-            figures.dead_nodes += 1;
+            counts.dead_nodes += 1;
             problems.push(format!(
                 "node {} ({}) does not answer: start it, or look at its log and network; until \
                  then the groups on it survive one loss less",
@@ -261,16 +262,16 @@ fn look_at_nodes(
     }
 }
 
-fn look_at_groups(
+fn check_groups(
     member: &Member,
     metadata: &MetadataState,
     problems: &mut Vec<String>,
-    figures: &mut Figures,
+    counts: &mut HealthCounts,
 ) {
     let groups = metadata.groups().iter().filter(|(_, record)| !record.is_deleted());
     let mut leaderless = Vec::new();
     for (group, record) in groups {
-        figures.groups += 1;
+        counts.groups += 1;
         let is_alive = |node| member.liveness().is_alive(node);
         let leader = member.leader_of(*group);
         // A leader that has lost its majority still believes that it leads, so count the live
@@ -278,24 +279,24 @@ fn look_at_groups(
         let voters = record.replicas.iter().filter(|replica| replica.voter);
         let alive = voters.clone().filter(|replica| is_alive(replica.node)).count();
         let has_majority = alive > voters.count() / 2;
-        if !has_majority || !leader.is_some_and(|(place, _)| is_alive(place.node)) {
+        if !has_majority || !leader.is_some_and(|(replica, _)| is_alive(replica.node)) {
             leaderless.push(name_of(metadata, *group, record));
         }
     }
-    figures.leaderless_groups = leaderless.len();
+    counts.leaderless_groups = leaderless.len();
     if !leaderless.is_empty() {
         problems.push(format!(
             "{} of {} groups have no leader ({}): an election is under way, or a majority of \
              their nodes is down; start those nodes",
             leaderless.len(),
-            figures.groups,
+            counts.groups,
             named(&leaderless)
         ));
     }
 }
 
 /// Reports replicas that should run on this node, but are not open or have stopped.
-fn look_at_own_replicas(member: &Member, metadata: &MetadataState, problems: &mut Vec<String>) {
+fn check_local_replicas(member: &Member, metadata: &MetadataState, problems: &mut Vec<String>) {
     let placed = metadata.replicas_on(member.me());
     let works = |group: GroupId| {
         let replica = member.registry_ref().replica(group);
@@ -334,7 +335,7 @@ mod tests {
 
     #[test]
     fn a_node_with_a_problem_is_not_healthy() {
-        assert!(response(Vec::new(), Figures::default()).healthy);
-        assert!(!response(vec!["a".to_owned()], Figures::default()).healthy);
+        assert!(response(Vec::new(), HealthCounts::default()).healthy);
+        assert!(!response(vec!["a".to_owned()], HealthCounts::default()).healthy);
     }
 }

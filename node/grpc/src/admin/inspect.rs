@@ -16,7 +16,8 @@ use node_service::error::ApiError;
 pub(super) fn inspect(ctx: &RequestContext) -> Result<v1::InspectNodeResponse, ApiError> {
     let member = ctx.member()?;
     let metadata = member.metadata();
-    let (mut led, mut closed) = (Vec::new(), Vec::new());
+    let mut led = Vec::new();
+    let mut closed = Vec::new();
     for (group, record, _) in metadata.replicas_on(member.me()) {
         let name = name_of(&metadata, group, record);
         let Some(replica) = member.registry_ref().replica(group) else {
@@ -26,7 +27,8 @@ pub(super) fn inspect(ctx: &RequestContext) -> Result<v1::InspectNodeResponse, A
         match replica.raft().summary().role {
             Role::Stopped => closed.push(name),
             Role::Leader => {
-                let (own, status) = (replica.raft().replica(), replica.raft().status());
+                let own = replica.raft().replica();
+                let status = replica.raft().status();
                 led.push(v1::LedGroup { name, voters: lags(&member, &metadata, own, &status) });
             }
             _ => {}
@@ -53,9 +55,10 @@ fn lags(
     let lag = |voter: &ReplicaId| {
         let node = status.members.get(voter)?;
         let matched = status.matched.get(voter).copied().flatten();
-        let behind = match *voter == own {
-            true => Some(0),
-            false => matched.map(|index| end(status.last_index).saturating_sub(index + 1)),
+        let behind = if *voter == own {
+            Some(0)
+        } else {
+            matched.map(|index| end(status.last_index).saturating_sub(index + 1))
         };
         let label = member.label_of(*node);
         let label = label.or_else(|| metadata.nodes().get(node).map(|record| record.label))?;

@@ -35,19 +35,23 @@ use node_service::error::ApiError;
 pub(super) struct AdminService;
 
 /// Returns the caller's context, if it may describe the cluster.
-fn observer<T>(request: &Request<T>) -> Result<Arc<RequestContext>, Status> {
+fn authorize_describe<T>(request: &Request<T>) -> Result<Arc<RequestContext>, Status> {
     let ctx = context_of(request);
     ctx.allow(Operation::Describe, Resource::CLUSTER).map_err(ApiError::into_status)?;
     Ok(ctx)
 }
 
 /// Runs a cluster action if the caller is authorized, and records the request in the audit log.
-async fn operate<T>(
+async fn run_cluster_action<T>(
     request: &Request<impl std::fmt::Debug>,
-    act: BoxFuture<'_, Result<T, ApiError>>,
+    action: BoxFuture<'_, Result<T, ApiError>>,
 ) -> Result<Response<T>, Status> {
     let what = format!("{:?}", request.get_ref());
-    answer(context_of(request).act((Operation::ClusterAction, Resource::CLUSTER), what, act).await)
+    answer(
+        context_of(request)
+            .run_audited(Operation::ClusterAction, Resource::CLUSTER, what, action)
+            .await,
+    )
 }
 
 #[tonic::async_trait]
@@ -57,7 +61,7 @@ impl Admin for AdminService {
         request: Request<v1::InitClusterRequest>,
     ) -> Result<Response<v1::InitClusterResponse>, Status> {
         let ctx = context_of(&request);
-        operate(&request, cluster::init(&ctx, request.get_ref().clone()).boxed()).await
+        run_cluster_action(&request, cluster::init(&ctx, request.get_ref().clone()).boxed()).await
     }
 
     async fn describe_cluster(
@@ -71,7 +75,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::HealthRequest>,
     ) -> Result<Response<v1::HealthResponse>, Status> {
-        let ctx = observer(&request)?;
+        let ctx = authorize_describe(&request)?;
         answer(ctx.unless_stopped(cluster::health(&ctx, request.get_ref())).await)
     }
 
@@ -79,14 +83,14 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::InspectNodeRequest>,
     ) -> Result<Response<v1::InspectNodeResponse>, Status> {
-        answer(inspect::inspect(&*observer(&request)?))
+        answer(inspect::inspect(&*authorize_describe(&request)?))
     }
 
     async fn describe_features(
         &self,
         request: Request<v1::DescribeFeaturesRequest>,
     ) -> Result<Response<v1::DescribeFeaturesResponse>, Status> {
-        let ctx = observer(&request)?;
+        let ctx = authorize_describe(&request)?;
         answer(ctx.unless_stopped(features::describe(&ctx)).await)
     }
 
@@ -95,7 +99,7 @@ impl Admin for AdminService {
         request: Request<v1::FinalizeLevelRequest>,
     ) -> Result<Response<v1::FinalizeLevelResponse>, Status> {
         let ctx = context_of(&request);
-        operate(&request, features::finalize(&ctx, request.get_ref()).boxed()).await
+        run_cluster_action(&request, features::finalize(&ctx, request.get_ref()).boxed()).await
     }
 
     async fn create_topic(
@@ -165,7 +169,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::DescribeNodesRequest>,
     ) -> Result<Response<v1::DescribeNodesResponse>, Status> {
-        let ctx = observer(&request)?;
+        let ctx = authorize_describe(&request)?;
         answer(ctx.unless_stopped(nodes::describe(&ctx, request.get_ref())).await)
     }
 
@@ -174,7 +178,11 @@ impl Admin for AdminService {
         request: Request<v1::DrainNodeRequest>,
     ) -> Result<Response<v1::DrainNodeResponse>, Status> {
         let ctx = context_of(&request);
-        operate(&request, ctx.unless_stopped(nodes::drain(&ctx, request.get_ref())).boxed()).await
+        run_cluster_action(
+            &request,
+            ctx.unless_stopped(nodes::drain(&ctx, request.get_ref())).boxed(),
+        )
+        .await
     }
 
     async fn resume_node(
@@ -182,7 +190,11 @@ impl Admin for AdminService {
         request: Request<v1::ResumeNodeRequest>,
     ) -> Result<Response<v1::ResumeNodeResponse>, Status> {
         let ctx = context_of(&request);
-        operate(&request, ctx.unless_stopped(nodes::resume(&ctx, request.get_ref())).boxed()).await
+        run_cluster_action(
+            &request,
+            ctx.unless_stopped(nodes::resume(&ctx, request.get_ref())).boxed(),
+        )
+        .await
     }
 
     async fn remove_node(
@@ -190,7 +202,11 @@ impl Admin for AdminService {
         request: Request<v1::RemoveNodeRequest>,
     ) -> Result<Response<v1::RemoveNodeResponse>, Status> {
         let ctx = context_of(&request);
-        operate(&request, ctx.unless_stopped(nodes::remove(&ctx, request.get_ref())).boxed()).await
+        run_cluster_action(
+            &request,
+            ctx.unless_stopped(nodes::remove(&ctx, request.get_ref())).boxed(),
+        )
+        .await
     }
 
     async fn cancel_removal(
@@ -198,14 +214,18 @@ impl Admin for AdminService {
         request: Request<v1::CancelRemovalRequest>,
     ) -> Result<Response<v1::CancelRemovalResponse>, Status> {
         let ctx = context_of(&request);
-        operate(&request, ctx.unless_stopped(nodes::cancel(&ctx, request.get_ref())).boxed()).await
+        run_cluster_action(
+            &request,
+            ctx.unless_stopped(nodes::cancel(&ctx, request.get_ref())).boxed(),
+        )
+        .await
     }
 
     async fn plan_rebalance(
         &self,
         request: Request<v1::PlanRebalanceRequest>,
     ) -> Result<Response<v1::PlanRebalanceResponse>, Status> {
-        let ctx = observer(&request)?;
+        let ctx = authorize_describe(&request)?;
         answer(ctx.unless_stopped(rebalance::plan(&ctx, request.get_ref())).await)
     }
 
@@ -214,8 +234,11 @@ impl Admin for AdminService {
         request: Request<v1::PlaceReplicasRequest>,
     ) -> Result<Response<v1::PlaceReplicasResponse>, Status> {
         let ctx = context_of(&request);
-        operate(&request, ctx.unless_stopped(rebalance::place(&ctx, request.get_ref())).boxed())
-            .await
+        run_cluster_action(
+            &request,
+            ctx.unless_stopped(rebalance::place(&ctx, request.get_ref())).boxed(),
+        )
+        .await
     }
 
     async fn move_replicas(
@@ -224,7 +247,7 @@ impl Admin for AdminService {
     ) -> Result<Response<v1::MoveReplicasResponse>, Status> {
         let ctx = context_of(&request);
         let moved = rebalance::move_replicas(&ctx, request.get_ref());
-        operate(&request, ctx.unless_stopped(moved).boxed()).await
+        run_cluster_action(&request, ctx.unless_stopped(moved).boxed()).await
     }
 
     async fn list_moves(
@@ -239,7 +262,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::DescribeReplicaRequest>,
     ) -> Result<Response<v1::DescribeReplicaResponse>, Status> {
-        let ctx = observer(&request)?;
+        let ctx = authorize_describe(&request)?;
         answer(ctx.unless_stopped(replica::describe(&ctx, request.get_ref())).await)
     }
 
@@ -248,6 +271,6 @@ impl Admin for AdminService {
         request: Request<v1::MoveLeaderRequest>,
     ) -> Result<Response<v1::MoveLeaderResponse>, Status> {
         let ctx = context_of(&request);
-        operate(&request, replica::move_leader(&ctx, request.get_ref()).boxed()).await
+        run_cluster_action(&request, replica::move_leader(&ctx, request.get_ref()).boxed()).await
     }
 }

@@ -43,7 +43,7 @@ pub(super) async fn drain(
     ctx: &RequestContext,
     request: &v1::DrainNodeRequest,
 ) -> Result<v1::DrainNodeResponse, ApiError> {
-    let node = Some(stand(ctx, request.node_id, NodeState::Drained).await?);
+    let node = Some(set_state(ctx, request.node_id, NodeState::Drained).await?);
     Ok(v1::DrainNodeResponse { node })
 }
 
@@ -57,7 +57,7 @@ pub(super) async fn resume(
     if node_state == NodeState::Removing {
         return Err(is_removing(request.node_id));
     }
-    let node = Some(stand_in(&member, node, request.node_id, NodeState::Active).await?);
+    let node = Some(propose_state(&member, node, request.node_id, NodeState::Active).await?);
     Ok(v1::ResumeNodeResponse { node })
 }
 
@@ -69,23 +69,23 @@ pub(super) async fn remove(
     let metadata = fresh(&member).await?;
     let (node, _) = known(&metadata, request.node_id)?;
     if let Some(group) = metadata.would_lack_a_node(node) {
-        return Err(not_kept(&metadata, group, request.node_id));
+        return Err(too_few_nodes(&metadata, group, request.node_id));
     }
     let cluster_report = member.cluster_report().boxed().await;
     let serves = |node| cluster_report.nodes.contains_key(&node);
     let planned = metadata.moves_of_removal(node, serves);
-    let told = |planned: &[Move]| -> Vec<v1::ReplicaMove> {
-        planned.iter().map(|next| told(&metadata, &cluster_report, next)).collect()
+    let moves_of = |planned: &[Move]| -> Vec<v1::ReplicaMove> {
+        planned.iter().map(|next| move_message(&metadata, &cluster_report, next)).collect()
     };
     if request.dry_run {
         let mut status = status_of(&member, &metadata, &cluster_report, node);
         status.moves_left = u32::try_from(planned.len()).unwrap_or(u32::MAX);
         let bytes = planned.iter().map(|next| cluster_report.bytes_of(next.place.group));
         status.bytes_left = bytes.fold(0, u64::saturating_add);
-        return Ok(v1::RemoveNodeResponse { node: Some(status), moves: told(&planned) });
+        return Ok(v1::RemoveNodeResponse { node: Some(status), moves: moves_of(&planned) });
     }
-    let status = stand_in(&member, node, request.node_id, NodeState::Removing).await?;
-    Ok(v1::RemoveNodeResponse { node: Some(status), moves: told(&planned) })
+    let status = propose_state(&member, node, request.node_id, NodeState::Removing).await?;
+    Ok(v1::RemoveNodeResponse { node: Some(status), moves: moves_of(&planned) })
 }
 
 pub(super) async fn cancel(
@@ -97,7 +97,7 @@ pub(super) async fn cancel(
     let label = request.node_id;
     match known(&metadata, label)? {
         (node, NodeState::Removing) => {
-            let node = Some(stand_in(&member, node, label, NodeState::Active).await?);
+            let node = Some(propose_state(&member, node, label, NodeState::Active).await?);
             Ok(v1::CancelRemovalResponse { node })
         }
         _ => Err(ApiError::invalid(format!(
@@ -106,7 +106,7 @@ pub(super) async fn cancel(
     }
 }
 
-async fn stand(
+async fn set_state(
     ctx: &RequestContext,
     label: u64,
     node_state: NodeState,
@@ -114,11 +114,11 @@ async fn stand(
     let member = ctx.member()?;
     let metadata = fresh(&member).await?;
     let (node, _) = known(&metadata, label)?;
-    stand_in(&member, node, label, node_state).await
+    propose_state(&member, node, label, node_state).await
 }
 
 /// Stores a node's new state in the metadata, and returns its status. Idempotent.
-async fn stand_in(
+async fn propose_state(
     member: &Member,
     node: NodeUuid,
     label: u64,
@@ -135,7 +135,9 @@ async fn stand_in(
             let cluster_report = member.cluster_report().boxed().await;
             Ok(status_of(member, &metadata, &cluster_report, node))
         }
-        MetadataOutcome::ReplicationNotKept { group } => Err(not_kept(&metadata, group, label)),
+        MetadataOutcome::ReplicationNotKept { group } => {
+            Err(too_few_nodes(&metadata, group, label))
+        }
         MetadataOutcome::NodeIsRemoving => Err(is_removing(label)),
         MetadataOutcome::UnknownNode => Err(unknown_node(&metadata, label)),
         other => Err(ApiError::of_outcome(other, "")),
@@ -170,7 +172,7 @@ fn is_removing(label: u64) -> ApiError {
 }
 
 /// The error for a removal that would leave too few nodes for a group's replicas.
-fn not_kept(metadata: &MetadataState, group: GroupId, label: u64) -> ApiError {
+fn too_few_nodes(metadata: &MetadataState, group: GroupId, label: u64) -> ApiError {
     if group == GroupId::METADATA {
         let what = format!("node {label} is the last one; there is nobody to take its replicas");
         return ApiError::invalid(what);
@@ -189,7 +191,11 @@ fn not_kept(metadata: &MetadataState, group: GroupId, label: u64) -> ApiError {
     )
 }
 
-fn told(metadata: &MetadataState, cluster_report: &ClusterReport, next: &Move) -> v1::ReplicaMove {
+fn move_message(
+    metadata: &MetadataState,
+    cluster_report: &ClusterReport,
+    next: &Move,
+) -> v1::ReplicaMove {
     let label = |node| metadata.nodes().get(&node).map_or(0, |node| node.label.0);
     v1::ReplicaMove {
         what: names(metadata, &[next.place.group]).pop().unwrap_or_default(),
@@ -291,7 +297,7 @@ fn waits(
                 {
                     waits.push(format!("{name}: node {node} misses {entries} entries"));
                 }
-                (Some(told), Some(_)) if !told.voter && replica.voter => {
+                (Some(progress), Some(_)) if !progress.voter && replica.voter => {
                     waits.push(format!("{name}: node {node} is about to vote"));
                 }
                 _ => {}

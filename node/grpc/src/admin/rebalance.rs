@@ -36,13 +36,13 @@ pub(super) async fn plan(
     let under_way =
         metadata.groups().iter().filter(|(id, group)| is_moving(&cluster_report, **id, group));
     Ok(v1::PlanRebalanceResponse {
-        changes: changes.iter().map(|change| told(&metadata, change)).collect(),
+        changes: changes.iter().map(|change| change_message(&metadata, change)).collect(),
         leaders,
         under_way: u32::try_from(under_way.count()).unwrap_or(u32::MAX),
     })
 }
 
-fn told(metadata: &MetadataState, change: &Change) -> v1::PlannedChange {
+fn change_message(metadata: &MetadataState, change: &Change) -> v1::PlannedChange {
     let labels = |nodes: &[NodeUuid]| nodes.iter().map(|node| label(metadata, *node)).collect();
     v1::PlannedChange {
         group: change.place.group.0,

@@ -16,7 +16,7 @@ use node_replica::partition::{Partition, PartitionView};
 use node_runtime::limits;
 use node_service::RequestContext;
 use node_service::error::ApiError;
-use node_service::names::{self, PartitionName};
+use node_service::names::{self, TopicPartition};
 use node_service::{replicas, route};
 
 pub(super) async fn describe(
@@ -76,7 +76,7 @@ pub(super) async fn move_leader(
 ) -> Result<v1::MoveLeaderResponse, ApiError> {
     let member = ctx.member()?;
     let deadline = Instant::now() + limits::CALL_WITHIN;
-    let (group, name, metadata) = group_asked(&member, request, deadline).await?;
+    let (group, name, metadata) = requested_group(&member, request, deadline).await?;
     let to = target(&metadata, group, &name, NodeLabel(request.to_node))?;
     if metadata.nodes().get(&to).is_some_and(|node| !node.node_state.takes_leaderships()) {
         let label = request.to_node;
@@ -85,12 +85,12 @@ pub(super) async fn move_leader(
              `quipu node status {label}`"
         )));
     }
-    replicas::move_leader(&member, (group, &name), to, deadline).await?;
+    replicas::move_leader(&member, group, &name, to, deadline).await?;
     Ok(v1::MoveLeaderResponse {})
 }
 
 /// Resolves a request's group, and returns its id, its display name and the metadata used.
-async fn group_asked(
+async fn requested_group(
     member: &Member,
     request: &v1::MoveLeaderRequest,
     deadline: Instant,
@@ -112,7 +112,7 @@ async fn group_asked(
 /// Returns a partition's Raft group, and the metadata used.
 async fn group_of(
     member: &Member,
-    name: &PartitionName,
+    name: &TopicPartition,
     deadline: Instant,
 ) -> Result<(GroupId, Arc<MetadataState>), ApiError> {
     let partition = [(&name.topic, name.number)];
@@ -144,7 +144,7 @@ fn not_here(
     member: &Member,
     metadata: &MetadataState,
     group: GroupId,
-    name: &PartitionName,
+    name: &TopicPartition,
 ) -> ApiError {
     let record = metadata.groups().get(&group);
     let placed = record
@@ -152,7 +152,8 @@ fn not_here(
     if placed {
         return ApiError::stale(format!("this node has not opened its replica of {name} yet"));
     }
-    let (label, holders) = (member.label(), holders(metadata, group));
+    let label = member.label();
+    let holders = holders(metadata, group);
     let message = format!("node {label} has no replica of {name}; {holders}");
     ApiError::new(ErrorCode::UnknownPartition, message)
 }

@@ -22,8 +22,8 @@ pub(super) async fn create(
     request: v1::CreateTopicRequest,
 ) -> Result<v1::CreateTopicResponse, ApiError> {
     let v1::CreateTopicRequest { topic, partitions, replication_factor, configs } = request;
-    let asked = NewTopic::new(&topic, Some(partitions), replication_factor, parse_edits(&configs));
-    let topic = Some(info(ctx, topics::create(ctx, asked).await?));
+    let parsed = NewTopic::new(&topic, Some(partitions), replication_factor, parse_edits(&configs));
+    let topic = Some(info(ctx, topics::create(ctx, parsed).await?));
     Ok(v1::CreateTopicResponse { topic })
 }
 
@@ -52,7 +52,8 @@ pub(super) async fn alter(
     ctx: &RequestContext,
     request: v1::AlterTopicRequest,
 ) -> Result<v1::AlterTopicResponse, ApiError> {
-    let (name, edits) = (names::topic(&request.topic), parse_edits(&request.configs));
+    let name = names::topic(&request.topic);
+    let edits = parse_edits(&request.configs);
     let topic = Some(info(ctx, settings::alter_topic(ctx, name, &edits).await?));
     Ok(v1::AlterTopicResponse { topic })
 }
@@ -69,8 +70,8 @@ pub(super) async fn add_partitions(
     ctx: &RequestContext,
     request: &v1::AddPartitionsRequest,
 ) -> Result<v1::AddPartitionsResponse, ApiError> {
-    let asked = MorePartitions::new(&request.topic, request.partitions);
-    let growth = topics::check_growth(ctx, asked).await?;
+    let parsed = MorePartitions::new(&request.topic, request.partitions);
+    let growth = topics::check_growth(ctx, parsed).await?;
     let topic = Some(info(ctx, topics::grow(ctx, growth).await?));
     Ok(v1::AddPartitionsResponse { topic })
 }
@@ -81,8 +82,8 @@ pub(super) async fn trim(
 ) -> Result<v1::TrimPartitionResponse, ApiError> {
     let partition = names::partition(&request.topic, request.partition);
     let before = request.before_offset;
-    let asked = partition.map(|partition| Trim { partition, before });
-    let log_start_offset = trim::trim(ctx, asked).await?;
+    let parsed = partition.map(|partition| Trim { partition, before });
+    let log_start_offset = trim::trim(ctx, parsed).await?;
     Ok(v1::TrimPartitionResponse { log_start_offset })
 }
 
@@ -113,7 +114,8 @@ fn cluster_configs(settings: &Settings) -> BTreeMap<String, String> {
 
 fn info(ctx: &RequestContext, topic: Topic) -> v1::TopicInfo {
     let sees_all = ctx.may(Operation::DescribeConfigs, access::topic(&topic.name)) == Ok(true);
-    let is_shown = |name: &str| sees_all || FOR_CLIENTS.iter().any(|it| it.name() == name);
+    let is_shown =
+        |name: &str| sees_all || FOR_CLIENTS.iter().any(|setting| setting.name() == name);
     let configs = topic.config.pairs().into_iter().filter(|(name, _)| is_shown(name));
     let partitions = (0..).zip(topic.partitions);
     v1::TopicInfo {
@@ -121,7 +123,9 @@ fn info(ctx: &RequestContext, topic: Topic) -> v1::TopicInfo {
         topic_id: topic.id.to_string(),
         replication_factor: topic.replication_factor,
         configs: configs.map(|(name, value)| (name.to_owned(), value)).collect(),
-        partitions: partitions.map(|(number, it)| partition_info(ctx, number, it)).collect(),
+        partitions: partitions
+            .map(|(number, partition)| partition_info(ctx, number, partition))
+            .collect(),
     }
 }
 
@@ -132,7 +136,7 @@ fn partition_info(ctx: &RequestContext, partition: u32, info: PartitionInfo) -> 
         partition,
         group: group.0,
         leader: leader.node.map_or(0, |label| label.0),
-        leader_address: leader.address.map(|it| ctx.advertised(it)).unwrap_or_default(),
+        leader_address: leader.address.map(|address| ctx.advertised(address)).unwrap_or_default(),
         leader_epoch: leader.epoch,
         replicas: replicas.iter().map(|label| label.0).collect(),
     }

@@ -36,7 +36,7 @@ pub(crate) fn heartbeat(request: v1::GroupHeartbeatRequest) -> Heartbeat {
         generation @ (LEAVES | LEAVES_FOR_A_MOMENT) => {
             Heartbeat::Leave { leave: leave(&request), generation }
         }
-        _ => Heartbeat::MemberHeartbeat(hear(request)),
+        _ => Heartbeat::MemberHeartbeat(member_heartbeat(request)),
     }
 }
 
@@ -51,7 +51,7 @@ fn leave(request: &v1::GroupHeartbeatRequest) -> ApiResult<Leave> {
     Ok(Leave { group, member, stays })
 }
 
-fn hear(request: v1::GroupHeartbeatRequest) -> ApiResult<MemberHeartbeat> {
+fn member_heartbeat(request: v1::GroupHeartbeatRequest) -> ApiResult<MemberHeartbeat> {
     let instance = (!request.instance_id.is_empty())
         .then(|| InstanceId::new(request.instance_id).map_err(invalid("instance_id")));
     let or = |ms: u32, otherwise| if ms == 0 { otherwise } else { ms };
@@ -78,12 +78,12 @@ fn hear(request: v1::GroupHeartbeatRequest) -> ApiResult<MemberHeartbeat> {
     })
 }
 
-pub(crate) fn heard(heard: MemberHeartbeatResult) -> v1::GroupHeartbeatResponse {
-    let MemberHeartbeatResult { assignment, is_news, pause } = heard;
+pub(crate) fn heartbeat_response(result: MemberHeartbeatResult) -> v1::GroupHeartbeatResponse {
+    let MemberHeartbeatResult { assignment, has_changed, pause } = result;
     v1::GroupHeartbeatResponse {
         generation: generation_out(assignment.generation),
         heartbeat_interval_ms: ms_rounded_up(pause),
-        assignment: is_news.then(|| assigned_out(&assignment)),
+        assignment: has_changed.then(|| assigned_out(&assignment)),
     }
 }
 
@@ -138,14 +138,15 @@ pub(crate) fn fetch_offsets(request: &v1::FetchOffsetsRequest) -> ApiResult<Fetc
     }
     let group = names::group(&request.group)?;
     let partitions = request.partitions.iter();
-    let partitions = partitions.map(|it| Ok((names::topic(&it.topic)?, vec![it.partition])));
+    let partitions =
+        partitions.map(|wanted| Ok((names::topic(&wanted.topic)?, vec![wanted.partition])));
     let partitions = partitions.collect::<ApiResult<Vec<_>>>()?;
     Ok(FetchOffsets { group, partitions: (count > 0).then_some(partitions) })
 }
 
 /// A negative offset that a Kafka client committed counts as none.
 pub(crate) fn offsets(offsets: Vec<Committed>) -> Vec<v1::GroupOffset> {
-    let offsets = offsets.into_iter().filter(|it| it.at.position().is_some());
+    let offsets = offsets.into_iter().filter(|committed| committed.at.position().is_some());
     let offsets = offsets.map(|Committed { topic, partition, at }| v1::GroupOffset {
         topic: topic.to_string(),
         partition,
@@ -189,7 +190,7 @@ pub(crate) fn described(description: Description) -> v1::DescribeGroupResponse {
         generation: classic.map_or_else(own, |classic| classic.generation.0.into()),
         members: consumer_group.map(members).or(classic.map(classic_members)).unwrap_or_default(),
         settled: consumer_group.is_none_or(ConsumerGroup::is_settled)
-            && classic.is_none_or(|it| it.assigned),
+            && classic.is_none_or(|group| group.assigned),
         lags: description.lags.iter().map(lag).collect(),
     }
 }
@@ -243,10 +244,10 @@ fn lag(lag: &Lag) -> v1::PartitionLag {
         topic: lag.topic.to_string(),
         partition: lag.partition,
         group_offset: lag.offset,
-        log_start_offset: lag.measured.map(|it| it.log_start),
-        high_watermark: lag.measured.map(|it| it.high_watermark),
+        log_start_offset: lag.measured.map(|measured| measured.log_start),
+        high_watermark: lag.measured.map(|measured| measured.high_watermark),
         lag: lag.records(),
-        lag_ms: lag.measured.map(|it| ms(it.waiting)),
+        lag_ms: lag.measured.map(|measured| ms(measured.waiting)),
         member_id: lag.owner.as_ref().map(ToString::to_string).unwrap_or_default(),
     }
 }

@@ -12,7 +12,7 @@ use uuid::Uuid;
 use node_runtime::limits;
 use node_service::append::{Append, Appended};
 use node_service::error::ApiError;
-use node_service::names::{self, PartitionName};
+use node_service::names::{self, TopicPartition};
 use node_service::read::{
     Fetch, Fetched, FindOffset, KeyRead, Level, OffsetPosition, OffsetsFound, ReadKey,
 };
@@ -20,8 +20,8 @@ use node_service::{ApiResult, KeyVersion};
 
 /// A `Follow` request, with this node's limits applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct FollowWish {
-    pub(super) partition: PartitionName,
+pub(super) struct FollowOptions {
+    pub(super) partition: TopicPartition,
     pub(super) offset: u64,
     pub(super) bytes_max: usize,
     pub(super) level: Level,
@@ -66,8 +66,8 @@ pub(super) fn read_key(request: v1::ReadKeyRequest) -> ApiResult<ReadKey> {
     })
 }
 
-pub(super) fn follow(request: &v1::FollowRequest) -> ApiResult<FollowWish> {
-    Ok(FollowWish {
+pub(super) fn follow(request: &v1::FollowRequest) -> ApiResult<FollowOptions> {
+    Ok(FollowOptions {
         partition: names::partition(&request.topic, request.partition)?,
         offset: request.offset,
         bytes_max: fetch_bytes(request.max_bytes).min(limits::FETCH_BYTES_MAX),
@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     fn code<T>(result: Result<T, ApiError>) -> ErrorCode {
-        result.err().map_or(ErrorCode::Unspecified, |api_error| api_error.code)
+        result.err().map_or(ErrorCode::Unspecified, |error| error.code)
     }
 
     fn fetch_request() -> v1::FetchRequest {
@@ -207,23 +207,23 @@ mod tests {
     }
 
     #[test]
-    fn a_fetch_without_a_word_is_linearizable_and_of_the_default_size() {
-        let wish = fetch(&fetch_request()).unwrap();
-        assert_eq!(wish.level, Level::Linearizable);
-        assert_eq!(wish.bytes_max, limits::FETCH_BYTES_DEFAULT);
-        assert_eq!((wish.bytes_min, wish.wait), (0, Duration::ZERO));
-        assert_eq!(wish.topic_id, None);
+    fn a_fetch_defaults_to_linearizable_and_the_default_size() {
+        let request = fetch(&fetch_request()).unwrap();
+        assert_eq!(request.level, Level::Linearizable);
+        assert_eq!(request.bytes_max, limits::FETCH_BYTES_DEFAULT);
+        assert_eq!((request.bytes_min, request.wait), (0, Duration::ZERO));
+        assert_eq!(request.topic_id, None);
     }
 
     #[test]
-    fn what_is_no_topic_id_is_that_of_no_topic() {
+    fn an_invalid_topic_id_matches_no_topic() {
         let id = TopicId(Uuid::from_u128(7));
         assert_eq!(topic_id(&id.to_string()), Some(id));
         assert_eq!(topic_id("a"), Some(TopicId(Uuid::nil())));
     }
 
     #[test]
-    fn a_level_that_there_is_not_is_refused() {
+    fn an_unknown_read_level_is_rejected() {
         assert_eq!(code(level(4, Some(0))), ErrorCode::InvalidArgument);
         assert_eq!(code(level(-1, Some(0))), ErrorCode::InvalidArgument);
         assert_eq!(code(level(3, None)), ErrorCode::InvalidArgument);
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn staleness_is_never_told_too_small() {
+    fn staleness_is_rounded_up() {
         assert_eq!(ms_rounded_up(Duration::ZERO), 0);
         assert_eq!(ms_rounded_up(Duration::from_micros(1)), 1);
         assert_eq!(ms_rounded_up(Duration::MAX), u32::MAX);

@@ -98,8 +98,8 @@ fn a_client_with_a_newer_apiversions_is_answered_in_the_first_version_with_the_l
     let frame = encode(7, 0, &api_versions(ResponseError::UnsupportedVersion.code())).unwrap();
     assert_eq!(&frame[4..10], [0, 0, 0, 7, 0, 35]);
     let mut body = frame.freeze().slice(8..);
-    let answer = ApiVersionsResponse::decode(&mut body, 0).unwrap();
-    let produce = answer.api_keys.iter().find(|api| api.api_key == 0).unwrap();
+    let response = ApiVersionsResponse::decode(&mut body, 0).unwrap();
+    let produce = response.api_keys.iter().find(|api| api.api_key == 0).unwrap();
     assert_eq!((produce.min_version, produce.max_version), (0, 9));
 }
 
@@ -109,6 +109,6 @@ fn an_answer_over_the_limit_is_not_encoded() {
     assert!(encode(7, 1, &megabyte).unwrap().len() > 1 << 20);
     let member = join_group_response::JoinGroupResponseMember::default();
     let members = vec![member.with_metadata(megabyte.auth_bytes); limits::ANSWER_BYTES_MAX >> 20];
-    let answer = JoinGroupResponse::default().with_members(members);
-    assert_eq!(encode(7, 1, &answer), Some(hang_up()));
+    let response = JoinGroupResponse::default().with_members(members);
+    assert_eq!(encode(7, 1, &response), Some(hang_up()));
 }

@@ -2,7 +2,7 @@
 
 use kafka_protocol::messages::ApiKey;
 
-use super::{Malformed, Walk, Walked};
+use super::{MalformedError, Walk, Walked};
 
 pub(super) fn check(walk: &mut Walk<'_>, key: ApiKey) -> Walked {
     match key {
@@ -10,10 +10,10 @@ pub(super) fn check(walk: &mut Walk<'_>, key: ApiKey) -> Walked {
         ApiKey::SaslAuthenticate => walk.bytes(),
         ApiKey::DescribeAcls => acl(walk),
         ApiKey::CreateAcls | ApiKey::DeleteAcls => {
-            walk.array(|it| acl(it).and_then(|()| it.tags()))
+            walk.array(|entry| acl(entry).and_then(|()| entry.tags()))
         }
         ApiKey::DescribeUserScramCredentials => {
-            walk.array(|it| it.string().and_then(|()| it.tags()))
+            walk.array(|user| user.string().and_then(|()| user.tags()))
         }
         ApiKey::AlterUserScramCredentials => {
             walk.array(|deleted| {
@@ -30,7 +30,7 @@ pub(super) fn check(walk: &mut Walk<'_>, key: ApiKey) -> Walked {
                 new.tags()
             })
         }
-        _ => Err(Malformed::Length),
+        _ => Err(MalformedError::Length),
     }
 }
 

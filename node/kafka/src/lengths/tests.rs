@@ -139,7 +139,8 @@ fn example(key: ApiKey, version: i16) -> Bytes {
 
 /// Like [`example`], for the classic group protocol.
 fn group_example(key: ApiKey, version: i16) -> Bytes {
-    let (group, member) = (GroupId(text("billing")), text("m-1"));
+    let group = GroupId(text("billing"));
+    let member = text("m-1");
     let instance = |since| (version >= since).then(|| text("pod-a"));
     match key {
         ApiKey::JoinGroup => {
@@ -151,11 +152,11 @@ fn group_example(key: ApiKey, version: i16) -> Bytes {
             encoded(&request.with_protocols(vec![protocol; 2]), version)
         }
         ApiKey::SyncGroup => {
-            let share = SyncGroupRequestAssignment::default().with_member_id(member.clone());
-            let share = share.with_assignment(Bytes::from_static(b"partitions"));
+            let assignment = SyncGroupRequestAssignment::default().with_member_id(member.clone());
+            let assignment = assignment.with_assignment(Bytes::from_static(b"partitions"));
             let request = SyncGroupRequest::default().with_group_id(group).with_member_id(member);
             let request = request.with_group_instance_id(instance(3));
-            encoded(&request.with_assignments(vec![share; 2]), version)
+            encoded(&request.with_assignments(vec![assignment; 2]), version)
         }
         ApiKey::Heartbeat => {
             let request = HeartbeatRequest::default().with_group_id(group).with_member_id(member);
@@ -179,7 +180,8 @@ fn group_example(key: ApiKey, version: i16) -> Bytes {
 
 /// Like [`example`], for committed offsets and the administration of groups.
 fn offsets_example(key: ApiKey, version: i16) -> Bytes {
-    let (group, member) = (GroupId(text("billing")), text("m-1"));
+    let group = GroupId(text("billing"));
+    let member = text("m-1");
     let instance = (version >= 7).then(|| text("pod-a"));
     match key {
         ApiKey::OffsetCommit => {
@@ -196,9 +198,10 @@ fn offsets_example(key: ApiKey, version: i16) -> Bytes {
             let topic = topic.with_partition_indexes(vec![0, 1]);
             let wanted = OffsetFetchRequestGroup::default().with_group_id(group);
             let wanted = wanted.with_topics(Some(vec![topic; 2]));
-            let wanted = match version >= 9 {
-                true => wanted.with_member_id(Some(member)).with_member_epoch(3),
-                false => wanted,
+            let wanted = if version >= 9 {
+                wanted.with_member_id(Some(member)).with_member_epoch(3)
+            } else {
+                wanted
             };
             encoded(&OffsetFetchRequest::default().with_groups(vec![wanted; 2]), version)
         }
@@ -210,9 +213,10 @@ fn offsets_example(key: ApiKey, version: i16) -> Bytes {
         }
         ApiKey::FindCoordinator => {
             let request = FindCoordinatorRequest::default();
-            let request = match version >= 4 {
-                true => request.with_coordinator_keys(vec![text("billing"); 2]),
-                false => request.with_key(text("billing")),
+            let request = if version >= 4 {
+                request.with_coordinator_keys(vec![text("billing"); 2])
+            } else {
+                request.with_key(text("billing"))
             };
             encoded(&request, version)
         }
@@ -235,13 +239,14 @@ fn offsets_example(key: ApiKey, version: i16) -> Bytes {
             let request = OffsetDeleteRequest::default().with_group_id(group).with_topics(topics);
             encoded(&request, version)
         }
-        key => sharers_example(key, version),
+        key => consumer_protocol_example(key, version),
     }
 }
 
 /// Like [`example`], for KIP-848 consumer groups.
-fn sharers_example(key: ApiKey, version: i16) -> Bytes {
-    let (group, member) = (GroupId(text("billing")), text("m-1"));
+fn consumer_protocol_example(key: ApiKey, version: i16) -> Bytes {
+    let group = GroupId(text("billing"));
+    let member = text("m-1");
     match key {
         ApiKey::ConsumerGroupHeartbeat => {
             let owned = TopicPartitions::default().with_partitions(vec![0, 1]);
@@ -268,18 +273,15 @@ fn fetch_example(version: i16) -> Bytes {
     let partitions = vec![FetchPartition::default(); 2];
     let topic = FetchTopic::default().with_partitions(partitions);
     let forgotten = ForgottenTopic::default().with_partitions(vec![1, 2]);
-    let (topic, forgotten) = match version >= 13 {
-        true => {
-            let id = Uuid::from_u128(7);
-            (topic.with_topic_id(id), forgotten.with_topic_id(id))
-        }
-        false => (topic.with_topic(name()), forgotten.with_topic(name())),
+    let (topic, forgotten) = if version >= 13 {
+        let id = Uuid::from_u128(7);
+        (topic.with_topic_id(id), forgotten.with_topic_id(id))
+    } else {
+        (topic.with_topic(name()), forgotten.with_topic(name()))
     };
     let request = FetchRequest::default().with_topics(vec![topic; 2]);
-    let request = match version >= 7 {
-        true => request.with_forgotten_topics_data(vec![forgotten; 2]),
-        false => request,
-    };
+    let request =
+        if version >= 7 { request.with_forgotten_topics_data(vec![forgotten; 2]) } else { request };
     let rack = if version >= 11 { text("a") } else { StrBytes::new() };
     encoded(&request.with_rack_id(rack), version)
 }
@@ -296,7 +298,7 @@ fn every_request_is_walked_to_its_end_and_no_further() {
         let what = format!("{key:?} version {version}");
         assert_eq!(check(key, version, &body).map(drop), Ok(()), "{what}");
         for end in 0..body.len() {
-            assert_eq!(check(key, version, &body[..end]), Err(Malformed::CutShort), "{what}");
+            assert_eq!(check(key, version, &body[..end]), Err(MalformedError::CutShort), "{what}");
         }
         let header = RequestHeader::default()
             .with_request_api_key(key as i16)
@@ -306,7 +308,8 @@ fn every_request_is_walked_to_its_end_and_no_further() {
         let header = encoded(&header, key.request_header_version(version));
         let bytes = header.len();
         let read = super::header(&[header, body].concat());
-        let (key, client_bytes) = (key as i16, 2);
+        let key = key as i16;
+        let client_bytes = 2;
         let expected = Header { key, version, correlation_id: 7, client_bytes, bytes };
         assert_eq!(read, Ok(expected), "{what}");
     }
@@ -316,12 +319,12 @@ fn every_request_is_walked_to_its_end_and_no_further() {
 fn a_count_costs_nothing_before_its_elements_are_found() {
     // A topic count of 2^31-1.
     let many = i32::MAX.to_be_bytes();
-    assert_eq!(check(ApiKey::Metadata, 1, &many), Err(Malformed::TooMany));
+    assert_eq!(check(ApiKey::Metadata, 1, &many), Err(MalformedError::TooMany));
     let compact = [0xff, 0xff, 0xff, 0xff, 0x0f];
-    assert_eq!(check(ApiKey::Metadata, 9, &compact), Err(Malformed::TooMany));
+    assert_eq!(check(ApiKey::Metadata, 9, &compact), Err(MalformedError::TooMany));
     let some = 1_000_i32.to_be_bytes();
-    assert_eq!(check(ApiKey::Metadata, 1, &some), Err(Malformed::CutShort));
-    assert_eq!(check(ApiKey::Metadata, 1, &(-2_i32).to_be_bytes()), Err(Malformed::Length));
+    assert_eq!(check(ApiKey::Metadata, 1, &some), Err(MalformedError::CutShort));
+    assert_eq!(check(ApiKey::Metadata, 1, &(-2_i32).to_be_bytes()), Err(MalformedError::Length));
 }
 
 proptest! {

@@ -40,7 +40,9 @@ pub(super) fn check(walk: &mut Walk<'_>, key: ApiKey, version: i16) -> Walked {
             walk.fixed(4)?;
             topics(walk, |number| number.fixed(4))
         }
-        ApiKey::DescribeQuorum => topics(walk, |it| it.fixed(4).and_then(|()| it.tags())),
+        ApiKey::DescribeQuorum => {
+            topics(walk, |partition| partition.fixed(4).and_then(|()| partition.tags()))
+        }
         ApiKey::DescribeProducers => topics(walk, |number| number.fixed(4)),
         ApiKey::ListTransactions => {
             // Filters by state, producer, duration and name.

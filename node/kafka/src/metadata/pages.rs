@@ -27,7 +27,8 @@ pub(crate) async fn describe(
     ctx: &RequestContext,
     request: DescribeTopicPartitionsRequest,
 ) -> Option<DescribeTopicPartitionsResponse> {
-    let (member, sees) = (ctx.member().ok()?, ctx.sight().ok()?);
+    let member = ctx.member().ok()?;
+    let is_visible = ctx.visibility_filter().ok()?;
     let metadata = newest(&member).await;
     let mut names = BTreeSet::from_iter(request.topics.into_iter().map(|topic| topic.name));
     let cursor = request.cursor.unwrap_or_default();
@@ -37,14 +38,15 @@ pub(crate) async fn describe(
         return Some(response.with_topics(topics.collect()));
     };
     if names.is_empty() {
-        let seen = metadata.topics().keys().filter(|name| sees(access::topic(name)));
+        let seen = metadata.topics().keys().filter(|name| is_visible(access::topic(name)));
         names.extend(seen.map(|name| TopicName(StrBytes::from_string(name.to_string()))));
     }
     let limit = usize::try_from(request.response_partition_limit).unwrap_or(0);
-    let mut room = limit.clamp(1, limits::KAFKA_PAGE_PARTITIONS_MAX);
-    let (mut topics, mut next) = (Vec::new(), None);
+    let mut remaining = limit.clamp(1, limits::KAFKA_PAGE_PARTITIONS_MAX);
+    let mut topics = Vec::new();
+    let mut next = None;
     for name in names.split_off(&cursor.topic_name) {
-        if room == 0 {
+        if remaining == 0 {
             next = Some(Cursor::default().with_topic_name(name));
             break;
         }
@@ -57,16 +59,17 @@ pub(crate) async fn describe(
         };
         let first = if name == cursor.topic_name { cursor_number } else { 0 };
         let mut rest = (0..).zip(&topic.partitions).skip(first);
-        let partitions = Vec::from_iter(rest.by_ref().take(room).map(|(number, group)| {
+        let partitions = Vec::from_iter(rest.by_ref().take(remaining).map(|(number, group)| {
             described(partition(
                 &member,
                 &metadata,
                 Epochs::of(topic),
-                (number, *group),
+                number,
+                *group,
                 ctx.listener,
             ))
         }));
-        room -= partitions.len();
+        remaining -= partitions.len();
         let described = Topic::default()
             .with_name(Some(name.clone()))
             .with_topic_id(topic.id.0)

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::CancellationToken;
 
@@ -17,66 +18,68 @@ use node_runtime::limits;
 
 /// Counts open connections by IP address.
 #[derive(Clone)]
-pub(super) struct Seats {
-    taken: Arc<Mutex<BTreeMap<IpAddr, Taken>>>,
-    each_max: u64,
+pub(super) struct ConnectionCounts {
+    counts: Arc<Mutex<BTreeMap<IpAddr, AddressCount>>>,
+    per_address_max: u64,
 }
 
 #[derive(Default)]
-struct Taken {
+struct AddressCount {
     all: u64,
     /// Connections that have not authenticated yet.
-    strangers: usize,
+    unauthenticated: usize,
 }
 
 /// Counts one connection until it is dropped.
 pub(super) struct ConnectionPermit {
-    seats: Seats,
+    connection_counts: ConnectionCounts,
     address: Option<IpAddr>,
-    is_stranger: bool,
+    is_unauthenticated: bool,
 }
 
 /// A stream that enforces the limits for unauthenticated connections.
 pub(super) struct Guarded<S> {
     stream: S,
-    seat: ConnectionPermit,
+    permit: ConnectionPermit,
     /// Resolves to whether the client logged in before the timeout. `None` once it has resolved, or
     /// if no login is required.
     login: Option<BoxFuture<'static, bool>>,
     bytes_left: usize,
 }
 
-impl Seats {
-    pub(super) fn new(each_max: u64) -> Self {
-        Self { taken: Arc::default(), each_max }
+impl ConnectionCounts {
+    pub(super) fn new(per_address_max: u64) -> Self {
+        Self { counts: Arc::default(), per_address_max }
     }
 
     /// Counts a new connection. Returns `None` if the address is over a limit.
     pub(super) fn take(&self, address: Option<IpAddr>) -> Option<ConnectionPermit> {
-        let seat = ConnectionPermit { seats: self.clone(), address, is_stranger: true };
+        let permit =
+            ConnectionPermit { connection_counts: self.clone(), address, is_unauthenticated: true };
         let mut fits = true;
-        seat.count(|taken| {
-            (taken.all, taken.strangers) = (taken.all + 1, taken.strangers + 1);
-            fits = taken.all <= self.each_max
-                && taken.strangers <= limits::UNAUTHENTICATED_PER_ADDRESS_MAX;
+        permit.count(|counts| {
+            counts.all += 1;
+            counts.unauthenticated += 1;
+            fits = counts.all <= self.per_address_max
+                && counts.unauthenticated <= limits::UNAUTHENTICATED_PER_ADDRESS_MAX;
         });
-        fits.then_some(seat)
+        fits.then_some(permit)
     }
 }
 
 impl ConnectionPermit {
-    fn settle(&mut self) {
-        if std::mem::take(&mut self.is_stranger) {
-            self.count(|taken| taken.strangers -= 1);
+    fn mark_authenticated(&mut self) {
+        if std::mem::take(&mut self.is_unauthenticated) {
+            self.count(|counts| counts.unauthenticated -= 1);
         }
     }
 
-    fn count(&self, change: impl FnOnce(&mut Taken)) {
+    fn count(&self, change: impl FnOnce(&mut AddressCount)) {
         let Some(address) = self.address else { return };
-        let mut all = self.seats.taken.lock().unwrap_or_else(PoisonError::into_inner);
-        let taken = all.entry(address).or_default();
-        change(taken);
-        if taken.all == 0 {
+        let mut all = self.connection_counts.counts.lock();
+        let counts = all.entry(address).or_default();
+        change(counts);
+        if counts.all == 0 {
             all.remove(&address);
         }
     }
@@ -84,8 +87,8 @@ impl ConnectionPermit {
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        self.settle();
-        self.count(|taken| taken.all -= 1);
+        self.mark_authenticated();
+        self.count(|counts| counts.all -= 1);
     }
 }
 
@@ -93,7 +96,7 @@ impl<S> Guarded<S> {
     /// Applies the limits for unauthenticated connections until `logged_in` is cancelled.
     pub(super) fn new(
         stream: S,
-        mut seat: ConnectionPermit,
+        mut permit: ConnectionPermit,
         logged_in: Option<CancellationToken>,
     ) -> Self {
         let login = logged_in.map(|logged_in| {
@@ -101,23 +104,24 @@ impl<S> Guarded<S> {
             login.map(|in_time| in_time.is_ok()).boxed()
         });
         if login.is_none() {
-            seat.settle();
+            permit.mark_authenticated();
         }
-        Self { stream, seat, login, bytes_left: limits::BYTES_BEFORE_LOGIN_MAX }
+        Self { stream, permit, login, bytes_left: limits::BYTES_BEFORE_LOGIN_MAX }
     }
 
     /// Returns whether the connection still has to log in, or an error after the login timeout.
     /// Writes call this too, so a client that reads no responses also times out.
-    fn is_stranger(&mut self, cx: &mut Context<'_>) -> io::Result<bool> {
+    fn is_unauthenticated(&mut self, cx: &mut Context<'_>) -> io::Result<bool> {
         if let Some(Poll::Ready(is_in)) = self.login.as_mut().map(|login| login.poll_unpin(cx)) {
             self.login = None;
             if is_in {
-                self.seat.settle();
+                self.permit.mark_authenticated();
             }
         }
-        match self.seat.is_stranger && self.login.is_none() {
-            true => Err(io::ErrorKind::TimedOut.into()),
-            false => Ok(self.seat.is_stranger),
+        if self.permit.is_unauthenticated && self.login.is_none() {
+            Err(io::ErrorKind::TimedOut.into())
+        } else {
+            Ok(self.permit.is_unauthenticated)
         }
     }
 }
@@ -128,15 +132,15 @@ impl<S: AsyncRead + Unpin> AsyncRead for Guarded<S> {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if !self.is_stranger(cx)? {
+        if !self.is_unauthenticated(cx)? {
             return Pin::new(&mut self.stream).poll_read(cx, buffer);
         }
         // The rest of a large first request is not read until its password has been checked.
         if self.bytes_left == 0 {
             return Poll::Pending;
         }
-        let room = buffer.remaining().min(self.bytes_left);
-        let mut part = ReadBuf::new(buffer.initialize_unfilled_to(room));
+        let limit = buffer.remaining().min(self.bytes_left);
+        let mut part = ReadBuf::new(buffer.initialize_unfilled_to(limit));
         ready!(Pin::new(&mut self.stream).poll_read(cx, &mut part))?;
         let read = part.filled().len();
         buffer.advance(read);
@@ -151,7 +155,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Guarded<S> {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.is_stranger(cx)?;
+        self.is_unauthenticated(cx)?;
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
 
@@ -160,7 +164,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Guarded<S> {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.is_stranger(cx)?;
+        self.is_unauthenticated(cx)?;
         Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
     }
 
@@ -169,12 +173,12 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Guarded<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.is_stranger(cx)?;
+        self.is_unauthenticated(cx)?;
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.is_stranger(cx)?;
+        self.is_unauthenticated(cx)?;
         Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }
@@ -188,24 +192,26 @@ mod tests {
     const HERE: Option<IpAddr> = Some(IpAddr::V4(std::net::Ipv4Addr::LOCALHOST));
 
     #[test]
-    fn an_address_has_few_strangers_and_a_limit_of_all_connections() {
-        let seats = Seats::new(300);
-        let fill = || Vec::from_iter((0..1_000).filter_map(|_| seats.take(HERE)));
+    fn an_address_is_limited_in_unauthenticated_and_total_connections() {
+        let connection_counts = ConnectionCounts::new(300);
+        let fill = || Vec::from_iter((0..1_000).filter_map(|_| connection_counts.take(HERE)));
         let mut first = fill();
         assert_eq!(first.len(), limits::UNAUTHENTICATED_PER_ADDRESS_MAX);
-        assert!(seats.take(Some([127, 0, 0, 2].into())).is_some());
-        first.iter_mut().for_each(ConnectionPermit::settle);
+        assert!(connection_counts.take(Some([127, 0, 0, 2].into())).is_some());
+        first.iter_mut().for_each(ConnectionPermit::mark_authenticated);
         assert_eq!(first.len() + fill().len(), 300);
         drop(first);
-        assert!(seats.taken.lock().unwrap().is_empty());
+        assert!(connection_counts.counts.lock().is_empty());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_stranger_is_read_only_so_far_and_so_long() {
+    async fn an_unauthenticated_connection_is_limited_in_bytes_and_time() {
         for logs_in in [false, true] {
-            let (login, mut read) = (CancellationToken::new(), Vec::new());
-            let (sent, seat) = (tokio::io::repeat(1).take(1 << 20), Seats::new(1).take(HERE));
-            let mut guarded = Guarded::new(sent, seat.unwrap(), Some(login.clone()));
+            let login = CancellationToken::new();
+            let mut read = Vec::new();
+            let sent = tokio::io::repeat(1).take(1 << 20);
+            let permit = ConnectionCounts::new(1).take(HERE);
+            let mut guarded = Guarded::new(sent, permit.unwrap(), Some(login.clone()));
             let later = tokio::time::sleep(limits::LOGIN_WITHIN / 2);
             let later = later.map(|()| logs_in.then(|| login.cancel()));
             assert_eq!(tokio::join!(guarded.read_to_end(&mut read), later).0.is_ok(), logs_in);

@@ -9,16 +9,17 @@ mod users;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures::future::{BoxFuture, join_all, ready};
 use futures::{FutureExt as _, StreamExt as _};
+use parking_lot::{Mutex, MutexGuard};
 pub use quipu_secure::Protocol;
 use quipu_secure::{Accepted, Certificate, NodeKeyring};
 use regex::Regex;
 use tokio::time::{Instant, timeout};
 
-use self::guarded::{Guarded, Seats};
+use self::guarded::{ConnectionCounts, Guarded};
 use node_runtime::config::{NodeConfig, Security, SecurityConfig};
 use node_runtime::env::{Certified, ConnectionInfo, Listener, Network, Socket};
 use node_runtime::limits;
@@ -33,9 +34,9 @@ pub struct Acceptor {
     config: SecurityConfig,
     pub(crate) keyring: Option<NodeKeyring>,
     user_rule: Regex,
-    seats: Seats,
+    connection_counts: ConnectionCounts,
     /// The error of the last TLS handshake with each peer address, if it failed.
-    troubles: Mutex<BTreeMap<String, String>>,
+    tls_errors: Mutex<BTreeMap<String, String>>,
     probed_at: Mutex<Option<Instant>>,
 }
 
@@ -50,10 +51,10 @@ impl Acceptor {
                 .tls()
                 .map(NodeKeyring::open)
                 .transpose()
-                .map_err(|it| it.to_string())?,
+                .map_err(|error| error.to_string())?,
             user_rule: security.user_rule().map_err(|error| error.to_string())?,
-            seats: Seats::new(security.connections_per_address_max),
-            troubles: Mutex::default(),
+            connection_counts: ConnectionCounts::new(security.connections_per_address_max),
+            tls_errors: Mutex::default(),
             probed_at: Mutex::default(),
             config: security.clone(),
         };
@@ -61,24 +62,26 @@ impl Acceptor {
     }
 
     /// Returns why the last TLS handshake with the node at `address` failed, if it did.
-    pub(crate) fn trouble_with(&self, address: &str) -> Option<String> {
-        self.troubles().get(address).cloned()
+    pub(crate) fn tls_error_with(&self, address: &str) -> Option<String> {
+        self.tls_errors().get(address).cloned()
     }
 
-    /// Refreshes [`Self::trouble_with`] by a new handshake with each of these nodes. An open
+    /// Refreshes [`Self::tls_error_with`] by a new handshake with each of these nodes. An open
     /// connection outlives a change of certificates, so it does not prove that a new one would
     /// work.
     pub async fn probe(self: &Arc<Self>, addresses: Vec<String>) {
         if self.keyring.is_some() && self.begin_probe() {
-            let all = join_all(addresses.into_iter().map(|it| self.clone().connect_to(it).boxed()));
+            let all = join_all(
+                addresses.into_iter().map(|address| self.clone().connect_to(address).boxed()),
+            );
             drop(timeout(limits::ACCESS_CALL_WITHIN / 2, all).await);
         }
     }
 
     /// Limits probes to one a second, because each change of users or rules triggers one too.
     fn begin_probe(&self) -> bool {
-        let mut probed_at = self.probed_at.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_due = probed_at.is_none_or(|it| it.elapsed() >= limits::ACCESS_CALL_WITHIN);
+        let mut probed_at = self.probed_at.lock();
+        let is_due = probed_at.is_none_or(|at| at.elapsed() >= limits::ACCESS_CALL_WITHIN);
         if is_due {
             *probed_at = Some(Instant::now());
         }
@@ -94,13 +97,14 @@ impl Acceptor {
     ) -> Listener {
         let acceptor = self.clone();
         let admit = move |socket: io::Result<Socket>| {
-            let (acceptor, refused) = (acceptor.clone(), refused.clone());
+            let acceptor = acceptor.clone();
+            let refused = refused.clone();
             async move {
                 let socket = socket?;
-                let line = socket.line.clone();
+                let connection = socket.line.clone();
                 acceptor.admit(socket, protocol).await.inspect_err(|error| {
                     if error.kind() == io::ErrorKind::PermissionDenied {
-                        refused(&line, &error.to_string());
+                        refused(&connection, &error.to_string());
                     }
                 })
             }
@@ -116,32 +120,35 @@ impl Acceptor {
 
     async fn admit(&self, socket: Socket, protocol: Protocol) -> io::Result<Socket> {
         let denied = |why| io::Error::new(io::ErrorKind::PermissionDenied, why);
-        let mut line =
+        let mut connection =
             ConnectionInfo { is_encrypted: self.config.is_simulated, ..socket.line.clone() };
-        let seat = self.seats.take(line.address).ok_or_else(|| denied("too many connections"))?;
+        let permit = self
+            .connection_counts
+            .take(connection.address)
+            .ok_or_else(|| denied("too many connections"))?;
         let Some(keyring) = &self.keyring else {
-            return Ok(Socket::new(Guarded::new(socket, seat, None)).on(line));
+            return Ok(Socket::new(Guarded::new(socket, permit, None)).on(connection));
         };
         let Accepted { stream, is_encrypted, certificate } =
             timeout(limits::LOGIN_WITHIN, keyring.accept(socket, protocol)).await??;
         if !is_encrypted && self.config.step == Security::Closed {
             return Err(denied("a connection without TLS"));
         }
-        line.is_encrypted = is_encrypted;
+        connection.is_encrypted = is_encrypted;
         if let Some(certificate) = certificate {
-            line.certified = self.owner_of(keyring, &certificate);
-            line.unnamed = line.certified.is_none().then(|| certificate.to_string());
+            connection.certified = self.owner_of(keyring, &certificate);
+            connection.unnamed = connection.certified.is_none().then(|| certificate.to_string());
         }
-        let is_stranger = self.config.step >= Security::Require && !line.is_of_node();
-        let until = is_stranger.then(|| line.logged_in.clone());
-        Ok(Socket::new(Guarded::new(stream, seat, until)).on(line))
+        let is_unauthenticated = self.config.step >= Security::Require && !connection.is_of_node();
+        let until = is_unauthenticated.then(|| connection.logged_in.clone());
+        Ok(Socket::new(Guarded::new(stream, permit, until)).on(connection))
     }
 
     fn owner_of(&self, keyring: &NodeKeyring, certificate: &Certificate) -> Option<Certified> {
         if keyring.is_of_node(certificate) {
             return Some(Certified::Node(certificate.to_string()));
         }
-        let name = users::named_by(certificate, &self.user_rule)?;
+        let name = users::user_of(certificate, &self.user_rule)?;
         Some(Certified::User { name, ends_ms: certificate.ends_ms })
     }
 
@@ -150,12 +157,12 @@ impl Acceptor {
         let Some(keyring) = &self.keyring else { return Ok(socket) };
         let why = match keyring.connect(socket, host_of(&address)).await {
             Ok(stream) => {
-                self.troubles().remove(&address);
+                self.tls_errors().remove(&address);
                 return Ok(Socket::new(stream));
             }
             Err(why) => why.to_string(),
         };
-        if self.troubles().insert(address.clone(), why.clone()).is_none() {
+        if self.tls_errors().insert(address.clone(), why.clone()).is_none() {
             tracing::warn!(address, why, "there is no TLS to another node");
         }
         match self.config.step {
@@ -165,8 +172,8 @@ impl Acceptor {
         }
     }
 
-    fn troubles(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
-        self.troubles.lock().unwrap_or_else(PoisonError::into_inner)
+    fn tls_errors(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
+        self.tls_errors.lock()
     }
 }
 

@@ -6,7 +6,7 @@ use regex::Regex;
 /// Returns the first capture group of `rule`, from the one part of the subject that it matches;
 /// several matches name no user. If no part matches, tries the alternative names in order, and then
 /// `DN:` followed by the whole subject.
-pub(super) fn named_by(certificate: &Certificate, rule: &Regex) -> Option<String> {
+pub(super) fn user_of(certificate: &Certificate, rule: &Regex) -> Option<String> {
     let group = |name: &String| Some(rule.captures(name)?.get(1)?.as_str().to_owned());
     let mut in_subject = certificate.subject.iter().filter_map(group);
     match (in_subject.next(), in_subject.next()) {
@@ -37,7 +37,7 @@ mod tests {
         };
         let mut config = SecurityConfig::default();
         config.user_subject = rule.map_or(config.user_subject, str::to_owned);
-        named_by(&certificate, &config.user_rule().unwrap())
+        user_of(&certificate, &config.user_rule().unwrap())
     }
 
     #[test]

@@ -5,18 +5,18 @@
 
 use std::collections::VecDeque;
 use std::fmt::Display;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
 use node_core::access::{AUDIT_ID, AUDIT_TOPIC};
 use node_core::ids::TopicName;
+use parking_lot::Mutex;
 use quipu_batch::{BatchBuilder, Compression, Header, Record, names};
 use serde_json::json;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout};
 
-use super::{Operation, Resource, locked};
+use super::{Operation, Resource};
 use crate::RequestContext;
 use crate::error::ApiError;
 use node_runtime::config::Security;
@@ -27,7 +27,7 @@ use node_runtime::limits;
 #[derive(Default)]
 pub(super) struct Audit {
     queue: Mutex<Queue>,
-    pub(super) news: Notify,
+    pub(super) has_events: Notify,
 }
 
 #[derive(Default)]
@@ -47,20 +47,20 @@ pub(super) fn topic_name() -> TopicName {
 
 impl RequestContext {
     /// Authorizes an administrative action, runs it, and records its outcome in the audit log.
-    pub async fn act<T>(
+    pub async fn run_audited<T>(
         &self,
-        (operation, resource): (Operation, Resource<'_>),
+        operation: Operation,
+        resource: Resource<'_>,
         what: impl Display,
-        act: impl Future<Output = Result<T, ApiError>>,
+        action: impl Future<Output = Result<T, ApiError>>,
     ) -> Result<T, ApiError> {
         self.allow(operation, resource)?;
         if self.step() == Security::Off {
-            return act.await;
+            return action.await;
         }
-        let mut begun = Begun { ctx: self, what: Some(format!("{resource}: {what}")) };
-        let ended = act.await;
-        let outcome =
-            ended.as_ref().map_or_else(|api_error| api_error.code.as_str_name(), |_| "ok");
+        let mut begun = ActionGuard { ctx: self, what: Some(format!("{resource}: {what}")) };
+        let ended = action.await;
+        let outcome = ended.as_ref().map_or_else(|error| error.code.as_str_name(), |_| "ok");
         if let Some(stored) = begun.end(outcome) {
             drop(timeout(limits::AUDIT_STORED_WITHIN, stored).await);
         }
@@ -68,22 +68,26 @@ impl RequestContext {
     }
 
     /// Records a rejected connection in the audit log.
-    pub fn turned_away(&self, line: &ConnectionInfo, why: &str) {
-        self.for_line(line, b"", false).note("refusal", why, "denied");
+    pub fn turned_away(&self, connection: &ConnectionInfo, why: &str) {
+        self.for_connection(connection, b"", false).record_limited("refusal", why, "denied");
     }
 
     /// Records a login or a denial, subject to the rate limit.
-    pub(super) fn note(&self, kind: &str, what: &str, outcome: &str) {
-        let has_room =
-            locked(&self.warden.audit.queue).count_note(self.caller.who == super::Who::Anonymous);
-        if has_room {
+    pub(super) fn record_limited(&self, kind: &str, what: &str, outcome: &str) {
+        let is_allowed = self
+            .access_state
+            .audit
+            .queue
+            .lock()
+            .admit_limited(self.caller.who == super::Principal::Anonymous);
+        if is_allowed {
             self.record(kind, what, outcome);
         }
     }
 
     /// Records how many events were dropped, if any were.
-    pub(super) fn note_dropped(&self) {
-        let mut queue = locked(&self.warden.audit.queue);
+    pub(super) fn record_dropped(&self) {
+        let mut queue = self.access_state.audit.queue.lock();
         if queue.dropped > 0 && queue.events.len() < limits::AUDIT_WAITING_MAX {
             let what = format!("{} events", std::mem::take(&mut queue.dropped));
             drop(queue);
@@ -92,17 +96,19 @@ impl RequestContext {
     }
 
     /// Returns whether the operation would modify the audit topic, which no caller may do.
-    pub(super) fn is_sealed(&self, operation: Operation, resource: Resource<'_>) -> bool {
-        let looks = [Operation::Read, Operation::Describe, Operation::DescribeConfigs];
-        resource == Resource::AUDIT && !looks.contains(&operation) && {
+    pub(super) fn modifies_audit(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        let read_only = [Operation::Read, Operation::Describe, Operation::DescribeConfigs];
+        resource == Resource::AUDIT && !read_only.contains(&operation) && {
             let metadata = self.bootstrap.member().map(|member| member.metadata());
-            let id = metadata.and_then(|it| Some(it.topics().get(&topic_name())?.id));
+            let id = metadata.and_then(|metadata| Some(metadata.topics().get(&topic_name())?.id));
             id.map_or(self.step() > Security::Off, |id| id == AUDIT_ID)
         }
     }
 
     fn record(&self, kind: &str, what: &str, outcome: &str) -> oneshot::Receiver<()> {
-        let (who, from, client) = (self.caller.to_string(), &self.caller.host, &self.caller.client);
+        let who = self.caller.to_string();
+        let from = &self.caller.host;
+        let client = &self.caller.client;
         let what = &what[..what.floor_char_boundary(limits::AUDIT_TEXT_BYTES_MAX)];
         tracing::info!(kind, who, from, what, outcome, "audit");
         let data =
@@ -119,12 +125,13 @@ impl RequestContext {
             Header::new("content-type", "application/json"),
         ];
         let (key, value) = (Some(who.into()), Some(data.to_string().into()));
-        let (mut queue, (sender, stored)) = (locked(&self.warden.audit.queue), oneshot::channel());
+        let mut queue = self.access_state.audit.queue.lock();
+        let (sender, stored) = oneshot::channel();
         if queue.events.len() >= limits::AUDIT_WAITING_MAX {
             queue.dropped += 1;
         } else if self.step() > Security::Off {
             queue.events.push_back((Record { timestamp_ms, key, value, headers }, sender));
-            self.warden.audit.news.notify_one();
+            self.access_state.audit.has_events.notify_one();
         }
         stored
     }
@@ -132,18 +139,18 @@ impl RequestContext {
 
 /// An action in progress. Dropping it records the outcome as unknown, so the action is audited even
 /// if its caller disconnects.
-struct Begun<'a> {
+struct ActionGuard<'a> {
     ctx: &'a RequestContext,
     what: Option<String>,
 }
 
-impl Begun<'_> {
+impl ActionGuard<'_> {
     fn end(&mut self, outcome: &str) -> Option<oneshot::Receiver<()>> {
         Some(self.ctx.record("act", &self.what.take()?, outcome))
     }
 }
 
-impl Drop for Begun<'_> {
+impl Drop for ActionGuard<'_> {
     fn drop(&mut self) {
         self.end("unknown");
     }
@@ -153,31 +160,36 @@ impl Audit {
     /// Returns the oldest events as one batch, and their number.
     pub(super) fn oldest(&self) -> Option<(Bytes, usize)> {
         let mut batch = BatchBuilder::new(Compression::Lz4, 3 << 20);
-        let count =
-            locked(&self.queue).events.iter().take_while(|it| batch.push(&it.0).is_ok()).count();
+        let count = self
+            .queue
+            .lock()
+            .events
+            .iter()
+            .take_while(|event| batch.push(&event.0).is_ok())
+            .count();
         Some((batch.build(None).ok()?, count))
     }
 
     pub(super) fn stored(&self, count: usize) {
-        locked(&self.queue).events.drain(..count);
+        self.queue.lock().events.drain(..count);
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        locked(&self.queue).events.is_empty()
+        self.queue.lock().events.is_empty()
     }
 }
 
 impl Queue {
     /// Counts a login or denial, and returns whether it may be queued. Half of the queue is
     /// reserved for administrative actions.
-    fn count_note(&mut self, is_stranger: bool) -> bool {
+    fn admit_limited(&mut self, is_unauthenticated: bool) -> bool {
         self.second.take_if(|(begun, _)| begun.elapsed() >= Duration::from_secs(1));
         let (_, counts) = self.second.get_or_insert((Instant::now(), [0; 2]));
-        let count = &mut counts[usize::from(is_stranger)];
+        let count = &mut counts[usize::from(is_unauthenticated)];
         *count = count.saturating_add(1);
-        let has_room = *count <= limits::AUDIT_NOTES_PER_S_MAX
+        let is_allowed = *count <= limits::AUDIT_NOTES_PER_S_MAX
             && self.events.len() < limits::AUDIT_WAITING_MAX / 2;
-        self.dropped += u64::from(!has_room);
-        has_room
+        self.dropped += u64::from(!is_allowed);
+        is_allowed
     }
 }

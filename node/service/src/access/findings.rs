@@ -32,12 +32,15 @@ pub async fn of_all(ctx: &RequestContext, member: &Member) -> Vec<(pb::Concern, 
     let links = upkeep::others(member);
     let others = join_all(links.iter().map(|link| link.inspect_access(request.clone())));
     let (own, others) = futures::join!(of_node(ctx, member), others);
-    let mut answers = Vec::from_iter(others.into_iter().flatten().chain([own]));
-    answers.sort_by_key(|answer| answer.node_id);
+    let mut responses = Vec::from_iter(others.into_iter().flatten().chain([own]));
+    responses.sort_by_key(|response| response.node_id);
     let mut all = BTreeMap::new();
-    for answer in answers {
-        for concern in answer.concerns {
-            all.entry(concern.what.clone()).or_insert((concern, Vec::new())).1.push(answer.node_id);
+    for response in responses {
+        for concern in response.concerns {
+            all.entry(concern.what.clone())
+                .or_insert((concern, Vec::new()))
+                .1
+                .push(response.node_id);
         }
     }
     all.into_values().collect()
@@ -48,7 +51,9 @@ pub async fn of_node(ctx: &RequestContext, member: &Member) -> pb::InspectAccess
     futures::join!(upkeep::confirm(ctx, member), ctx.acceptor.probe(live_addresses(member)));
     let mut concerns = Vec::new();
     let mut add = |trouble: &str, what: &str, advice: &str| {
-        let (what, advice, is_warning) = (what.into(), advice.into(), trouble != "open");
+        let what = what.into();
+        let advice = advice.into();
+        let is_warning = trouble != "open";
         concerns.push(pb::Concern { trouble: trouble.into(), is_warning, what, advice });
     };
     let open = match ctx.step() {
@@ -65,7 +70,7 @@ pub async fn of_node(ctx: &RequestContext, member: &Member) -> pb::InspectAccess
             add("certificate", &fault.to_string(), REFUSED_FILES);
         }
         for (file, certificate) in keyring.in_use() {
-            if let Some(end) = ending(certificate.ends_ms, member.clock().now_ms()) {
+            if let Some(end) = expiry(certificate.ends_ms, member.clock().now_ms()) {
                 let what = format!("the certificate of {certificate} in {} {end}", file.display());
                 add("certificate", &what, "replace its file; no restart is needed");
             }
@@ -81,7 +86,7 @@ pub async fn of_node(ctx: &RequestContext, member: &Member) -> pb::InspectAccess
         add("ineffective_rule", &what, "add the user, or correct the rule with `quipu acl`");
     }
     for (_, node) in metadata.members() {
-        if let Some(why) = ctx.acceptor.trouble_with(node.address.as_ref()) {
+        if let Some(why) = ctx.acceptor.tls_error_with(node.address.as_ref()) {
             let what = format!("there is no TLS to node {}: {why}", node.label);
             add("no_tls", &what, NO_TLS);
         }
@@ -90,7 +95,7 @@ pub async fn of_node(ctx: &RequestContext, member: &Member) -> pb::InspectAccess
         if metadata.level() < FeatureLevel::ACCESS {
             add("no_audit", "there are no users and no audit yet", "run `quipu upgrade finalize`");
         }
-        if metadata.topics().get(&audit::topic_name()).is_some_and(|it| it.id != AUDIT_ID) {
+        if metadata.topics().get(&audit::topic_name()).is_some_and(|topic| topic.id != AUDIT_ID) {
             add("no_audit", "another topic has the name _audit", "copy it, and delete it");
         }
     }
@@ -106,7 +111,7 @@ fn live_addresses(member: &Member) -> Vec<String> {
 }
 
 /// Describes a certificate's expiry. Returns `None` if it is too far off for a warning.
-fn ending(ends_ms: u64, now_ms: u64) -> Option<String> {
+fn expiry(ends_ms: u64, now_ms: u64) -> Option<String> {
     match ends_ms.saturating_sub(now_ms).div_ceil(DAY_MS) {
         0 => Some("has ended".to_owned()),
         days if days <= limits::CERTIFICATE_WARNING_DAYS => {

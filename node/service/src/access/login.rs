@@ -11,7 +11,7 @@ use quipu_proto::v1::ErrorCode;
 use quipu_secure::scram::{Exchange, Hash, Stored};
 use quipu_secure::{Certificate, Credentials, Secret, Token};
 
-use super::{Caller, Proof, Who};
+use super::{Caller, Principal, Proof};
 use crate::RequestContext;
 use crate::error::ApiError;
 use node_runtime::env::{Certified, ConnectionInfo, DiskReader, beside_tasks, random_uuid};
@@ -26,37 +26,40 @@ pub struct Scram {
 
 impl RequestContext {
     /// Returns the anonymous context of a new connection.
-    pub fn for_line(
+    pub fn for_connection(
         &self,
-        line: &ConnectionInfo,
+        connection: &ConnectionInfo,
         client: &[u8],
-        waits_ahead: bool,
+        is_throttled_by_connection: bool,
     ) -> Arc<RequestContext> {
         self.for_caller(Caller {
-            who: Who::Anonymous,
-            host: line.address.map(|address| address.to_string()).unwrap_or_default(),
-            line: line.clone(),
+            who: Principal::Anonymous,
+            host: connection.address.map(|address| address.to_string()).unwrap_or_default(),
+            connection: connection.clone(),
             client: String::from_utf8_lossy(&client[..client.len().min(ACCESS_NAME_BYTES_MAX)])
                 .into(),
-            waits_ahead,
+            is_throttled_by_connection,
         })
     }
 
     /// Logs in by the connection's client certificate. Without one the caller stays anonymous, if
     /// the cluster allows that.
     pub async fn log_in_by_certificate(&self) -> Result<Arc<RequestContext>, ApiError> {
-        match self.caller.line.certified.clone() {
+        match self.caller.connection.certified.clone() {
             None => {
-                self.check_login().map_err(|api_error| self.without_login(api_error))?;
+                self.check_login().map_err(|error| self.without_login(error))?;
                 Ok(self.for_caller(self.caller.clone()))
             }
-            Some(Certified::Node(subject)) => Ok(self.enter(Who::Node(subject), "certificate")),
+            Some(Certified::Node(subject)) => {
+                Ok(self.complete_login(Principal::Node(subject), "certificate"))
+            }
             Some(Certified::User { name, ends_ms }) => {
                 let proved = async |access: &Access| {
                     // The user's name may include the certificate's escape sequences, as in Kafka.
-                    let user = match access.users.contains_key(&name) {
-                        true => name.clone(),
-                        false => Certificate::unescape(&name),
+                    let user = if access.users.contains_key(&name) {
+                        name.clone()
+                    } else {
+                        Certificate::unescape(&name)
                     };
                     Some((user, Proof::Certificate { ends_ms }))
                 };
@@ -67,20 +70,23 @@ impl RequestContext {
 
     /// Logs in by password or token. `sent` is `None` if the credentials could not be parsed.
     pub async fn log_in(&self, sent: Option<Credentials>) -> Result<Arc<RequestContext>, ApiError> {
-        self.check_encrypted().inspect_err(|_| self.note("login", "without TLS", "failed"))?;
+        self.check_encrypted()
+            .inspect_err(|_| self.record_limited("login", "without TLS", "failed"))?;
         match sent {
             None => self.attempt("", "malformed", async |_| None).await,
             Some(Credentials::Token(text)) => {
                 let token = Token::of(&text);
                 let proved = async |access: &Access| {
-                    let (token, kept) = (token?, access.tokens.get(&token?.id)?);
+                    let token = token?;
+                    let record = access.tokens.get(&token.id)?;
                     token
-                        .has_hash(&kept.hash.0)
-                        .then(|| (kept.user.clone(), Proof::Token(token.id)))
+                        .has_hash(&record.hash.0)
+                        .then(|| (record.user.clone(), Proof::Token(token.id)))
                 };
                 // Throttled by token id, so a program with an old token does not slow others on its
                 // host.
-                self.attempt(&format!(":{}", token.map_or(0, |it| it.id)), "token", proved).await
+                self.attempt(&format!(":{}", token.map_or(0, |token| token.id)), "token", proved)
+                    .await
             }
             Some(Credentials::Password(user, password)) => {
                 let proved = async |access: &Access| {
@@ -116,11 +122,11 @@ impl RequestContext {
         message: &[u8],
     ) -> Result<(Arc<RequestContext>, String), ApiError> {
         let Scram { exchange, mechanism, verifier } = scram;
-        let answer = exchange.finish(stored(mechanism, &verifier), message);
+        let response = exchange.finish(stored(mechanism, &verifier), message);
         let proof =
-            answer.is_some().then(|| (exchange.user.clone(), Proof::Password(verifier.keys)));
+            response.is_some().then(|| (exchange.user.clone(), Proof::Password(verifier.keys)));
         let ctx = self.attempt(&exchange.user, mechanism.name(), async |_| proof).await?;
-        Ok((ctx, answer.unwrap_or_default()))
+        Ok((ctx, response.unwrap_or_default()))
     }
 
     /// The authenticated user, if any.
@@ -133,25 +139,24 @@ impl RequestContext {
         if expected.is_none() || expected == self.user() {
             return Ok(());
         }
-        self.note("refusal", "act as another user", "denied");
+        self.record_limited("refusal", "act as another user", "denied");
         let message = format!("{} can't act as another user", self.caller);
         Err(ApiError::new(ErrorCode::Unauthenticated, message))
     }
 
     /// How long the token of this login is still valid. `None` for other logins.
     pub fn token_left_ms(&self) -> Option<u64> {
-        let Who::User(_, Proof::Token(id)) = &self.caller.who else { return None };
+        let Principal::User(_, Proof::Token(id)) = &self.caller.who else { return None };
         let ends_ms = self.member().ok()?.metadata().access().tokens.get(id)?.ends_ms;
         Some(ends_ms.saturating_sub(self.node_ctx.clock.now_ms()))
     }
 
     /// Rejects an unencrypted connection, on which others could read a secret.
     pub fn check_encrypted(&self) -> Result<(), ApiError> {
-        match self.caller.line.is_encrypted {
-            true => Ok(()),
-            false => {
-                Err(ApiError::new(ErrorCode::Unauthenticated, "passwords and tokens need TLS"))
-            }
+        if self.caller.connection.is_encrypted {
+            Ok(())
+        } else {
+            Err(ApiError::new(ErrorCode::Unauthenticated, "passwords and tokens need TLS"))
         }
     }
 
@@ -161,19 +166,21 @@ impl RequestContext {
         how: &str,
         prove: impl AsyncFnOnce(&Access) -> Option<(String, Proof)>,
     ) -> Result<Arc<RequestContext>, ApiError> {
-        let (login_throttle, host) = (&self.warden.login_throttle, self.caller.line.address);
+        let login_throttle = &self.access_state.login_throttle;
+        let host = self.caller.connection.address;
         login_throttle.wait(host, claimed).await?;
         let metadata = self.confirmed()?;
-        let (access, now_ms) = (metadata.access(), self.node_ctx.clock.now_ms());
+        let access = metadata.access();
+        let now_ms = self.node_ctx.clock.now_ms();
         let proved = prove(access).await.filter(|(user, proof)| proof.holds(access, user, now_ms));
-        login_throttle.note(host, claimed, proved.is_some());
+        login_throttle.record_attempt(host, claimed, proved.is_some());
         if let Some((user, proof)) = proved {
-            return Ok(self.enter(Who::User(user, proof), how));
+            return Ok(self.complete_login(Principal::User(user, proof), how));
         }
         // An unknown name is not logged: it may be a password typed into the wrong field.
         let is_name = how == "certificate" || access.users.contains_key(claimed);
         let user = if is_name { claimed } else { "an unknown user" };
-        self.note("login", &format!("{how} of {user}"), "failed");
+        self.record_limited("login", &format!("{how} of {user}"), "failed");
         if how == "certificate" {
             let message = format!(
                 "there is no user {}, or its certificate has ended; see `quipu user add`",
@@ -185,23 +192,23 @@ impl RequestContext {
     }
 
     /// Audits a missing login. If the caller's certificate maps to no user, adds that to the error.
-    fn without_login(&self, api_error: ApiError) -> ApiError {
-        let Some(subject) = &self.caller.line.unnamed else {
-            self.note("refusal", "no login", "denied");
-            return api_error;
+    fn without_login(&self, error: ApiError) -> ApiError {
+        let Some(subject) = &self.caller.connection.unnamed else {
+            self.record_limited("refusal", "no login", "denied");
+            return error;
         };
         let why = format!(
             "the certificate of {subject} names no user: tls-user-subject must match one part of \
              its subject, or an alternative name"
         );
-        self.note("refusal", &why, "denied");
-        ApiError { message: format!("{}; {why}", api_error.message), ..api_error }
+        self.record_limited("refusal", &why, "denied");
+        ApiError { message: format!("{}; {why}", error.message), ..error }
     }
 
-    fn enter(&self, who: Who, how: &str) -> Arc<RequestContext> {
-        self.caller.line.logged_in.cancel();
+    fn complete_login(&self, who: Principal, how: &str) -> Arc<RequestContext> {
+        self.caller.connection.logged_in.cancel();
         let ctx = self.for_caller(Caller { who, ..self.caller.clone() });
-        ctx.note("login", how, "ok");
+        ctx.record_limited("login", how, "ok");
         ctx
     }
 }
@@ -230,7 +237,12 @@ fn verifier_of(access: &Access, user: &str, mechanism: Mechanism) -> Verifier {
         iterations: limits::PASSWORD_ITERATIONS,
         keys: Hidden(vec![0; 2 * hash_of(mechanism).output_bytes()].into()),
     };
-    access.users.get(user).and_then(|it| it.get(&mechanism)).cloned().unwrap_or(made_up)
+    access
+        .users
+        .get(user)
+        .and_then(|verifiers| verifiers.get(&mechanism))
+        .cloned()
+        .unwrap_or(made_up)
 }
 
 fn stored(mechanism: Mechanism, Verifier { salt, iterations, keys }: &Verifier) -> Stored<'_> {

@@ -9,12 +9,11 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::Mutex;
 
 use node_core::partition::KeyHash;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
-use super::locked;
 use crate::error::ApiError;
 use node_runtime::limits;
 
@@ -47,8 +46,10 @@ impl LoginThrottle {
         Ok(())
     }
 
-    pub(super) fn note(&self, host: Option<IpAddr>, user: &str, has_succeeded: bool) {
-        let (mut all, now, [own, shared]) = (locked(&self.0), Instant::now(), keys(host, user));
+    pub(super) fn record_attempt(&self, host: Option<IpAddr>, user: &str, has_succeeded: bool) {
+        let mut all = self.0.lock();
+        let now = Instant::now();
+        let [own, shared] = keys(host, user);
         if has_succeeded {
             all.remove(&own);
             return;
@@ -58,21 +59,25 @@ impl LoginThrottle {
                 all.pop_last();
             }
             let failures = all.entry(key).or_insert(Failures { count: 0, last: now, turn: now });
-            (failures.count, failures.last) = (failures.count.saturating_add(1), now);
+            failures.count = failures.count.saturating_add(1);
+            failures.last = now;
         }
     }
 
     pub(super) fn forget_old(&self) {
-        locked(&self.0).retain(|_, it| it.last.elapsed() < limits::LOGIN_FAILURES_KEPT_FOR);
+        self.0
+            .lock()
+            .retain(|_, failures| failures.last.elapsed() < limits::LOGIN_FAILURES_KEPT_FOR);
     }
 
     fn turn(&self, key: Key) -> Result<Option<Instant>, ApiError> {
-        let (mut all, now) = (locked(&self.0), Instant::now());
+        let mut all = self.0.lock();
+        let now = Instant::now();
         let Some(failures) = all.get_mut(&key) else { return Ok(None) };
-        let (least, most) = limits::LOGIN_PAUSE.into_inner();
+        let (min, max) = limits::LOGIN_PAUSE.into_inner();
         let pause = match key {
-            (_, Some(_)) => most.min(least * 2_u32.saturating_pow(failures.count - 1)),
-            (_, None) if failures.count >= limits::LOGIN_FAILURES_FREE => least,
+            (_, Some(_)) => max.min(min * 2_u32.saturating_pow(failures.count - 1)),
+            (_, None) if failures.count >= limits::LOGIN_FAILURES_FREE => min,
             (_, None) => return Ok(None),
         };
         if failures.turn > now + limits::LOGIN_WITHIN / 2 {
@@ -95,9 +100,10 @@ mod tests {
     async fn guesses_are_slowed_for_their_user_and_address_and_for_nobody_else() {
         let login_throttle = LoginThrottle::default();
         let guess = async |host: u8, user: &str| {
-            let (begun, host) = (Instant::now(), Some([127, 0, 0, host].into()));
+            let begun = Instant::now();
+            let host = Some([127, 0, 0, host].into());
             login_throttle.wait(host, user).await.ok()?;
-            login_throttle.note(host, user, false);
+            login_throttle.record_attempt(host, user, false);
             Some(begun.elapsed().as_millis())
         };
         for waited_ms in [0, 50, 100, 200, 400, 800, 1_000, 1_000] {
@@ -114,9 +120,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_full_queue_says_why_and_opens_when_the_failures_stop() {
-        let (login_throttle, host) = (LoginThrottle::default(), Some(IpAddr::from([127, 0, 0, 1])));
+        let login_throttle = LoginThrottle::default();
+        let host = Some(IpAddr::from([127, 0, 0, 1]));
         for _ in 0..limits::LOGIN_FAILURES_FREE {
-            login_throttle.note(host, "app", false);
+            login_throttle.record_attempt(host, "app", false);
         }
         let [own, shared] = keys(host, "app");
         let fill = |key: Key| (0..1_000).find_map(|_| login_throttle.turn(key).err()).unwrap();

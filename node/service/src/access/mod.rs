@@ -19,13 +19,14 @@ pub mod tables;
 pub mod upkeep;
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use node_core::access::{Access, Hidden, ResourceKind};
 pub use node_core::access::{Operation, Resource};
 use node_core::ids::{GroupName, TopicName};
 use node_core::metadata::MetadataState;
 use node_core::zoo::{self, Bug};
+use parking_lot::Mutex;
 use quipu_proto::v1::ErrorCode;
 use tokio::time::Instant;
 
@@ -38,7 +39,7 @@ use node_runtime::limits;
 
 /// A node's in-memory state for access control.
 #[derive(Default)]
-pub(super) struct Warden {
+pub(super) struct AccessState {
     /// When the last read began that confirmed this node's access tables as current.
     confirmed_at: Mutex<Option<Instant>>,
     login_throttle: login_throttle::LoginThrottle,
@@ -49,19 +50,19 @@ pub(super) struct Warden {
 /// The identity and connection of the sender of a request.
 #[derive(Debug, Clone, Default)]
 pub struct Caller {
-    who: Who,
-    line: ConnectionInfo,
+    who: Principal,
+    connection: ConnectionInfo,
     /// The caller's IP address, in the form that rules use.
     host: String,
     /// The client id that the caller sent.
     client: String,
     /// Whether the connection waits out quota debt before it reads each request, as Kafka's do. Its
     /// calls then don't wait again.
-    waits_ahead: bool,
+    is_throttled_by_connection: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq)]
-enum Who {
+enum Principal {
     #[default]
     Anonymous,
     /// The caller has a node certificate with this subject, and has every permission.
@@ -91,13 +92,14 @@ impl RequestContext {
         if self.may(operation, resource)? {
             return Ok(());
         }
-        let message = match self.is_sealed(operation, resource) {
-            true => format!("nobody may {operation} {resource}: only its retention changes it"),
-            false => format!("{} may not {operation} {resource}; see `quipu acl why`", self.caller),
+        let message = if self.modifies_audit(operation, resource) {
+            format!("nobody may {operation} {resource}: only its retention changes it")
+        } else {
+            format!("{} may not {operation} {resource}; see `quipu acl why`", self.caller)
         };
-        self.note("refusal", &format!("{operation} {resource}"), "denied");
-        let api_error = ApiError::new(ErrorCode::PermissionDenied, message);
-        Err(ApiError { detail: Detail::Denied(resource.0), ..api_error })
+        self.record_limited("refusal", &format!("{operation} {resource}"), "denied");
+        let error = ApiError::new(ErrorCode::PermissionDenied, message);
+        Err(ApiError { detail: Detail::Denied(resource.0), ..error })
     }
 
     /// Checks that the caller may read these topics as a member of this group.
@@ -111,12 +113,12 @@ impl RequestContext {
     }
 
     /// Returns a predicate for filtering listings: whether the caller may describe a resource.
-    pub fn sight(&self) -> Result<impl Fn(Resource<'_>) -> bool + Sync, ApiError> {
+    pub fn visibility_filter(&self) -> Result<impl Fn(Resource<'_>) -> bool + Sync, ApiError> {
         let tables = self.tables()?;
         Ok(move |resource: Resource<'_>| {
-            tables
-                .as_ref()
-                .is_none_or(|it| self.caller.may(it.access(), Operation::Describe, resource))
+            tables.as_ref().is_none_or(|metadata| {
+                self.caller.may(metadata.access(), Operation::Describe, resource)
+            })
         })
     }
 
@@ -127,13 +129,17 @@ impl RequestContext {
 
     /// Requires a node certificate for a call between nodes, from the security step `require` on. A
     /// call that writes to the audit log needs one at earlier steps too.
-    pub fn check_node(&self, line: &ConnectionInfo, writes_audit: bool) -> Result<(), ApiError> {
+    pub fn check_node(
+        &self,
+        connection: &ConnectionInfo,
+        writes_audit: bool,
+    ) -> Result<(), ApiError> {
         let is_needed = self.step() >= Security::Require
             || writes_audit && !self.node_ctx.config.security.is_simulated;
-        if !is_needed || line.is_of_node() {
+        if !is_needed || connection.is_of_node() {
             return Ok(());
         }
-        self.turned_away(line, "a call between nodes without a node's certificate");
+        self.turned_away(connection, "a call between nodes without a node's certificate");
         Err(ApiError::new(ErrorCode::Unauthenticated, "this call needs the certificate of a node"))
     }
 
@@ -143,49 +149,53 @@ impl RequestContext {
 
     /// Whether the caller has a permission. Unlike [`RequestContext::allow`], it records nothing.
     pub fn may(&self, operation: Operation, resource: Resource<'_>) -> Result<bool, ApiError> {
-        let by_rules = |it: Arc<MetadataState>| self.caller.may(it.access(), operation, resource);
-        Ok(self.tables()?.is_none_or(by_rules) && !self.is_sealed(operation, resource))
+        let by_rules =
+            |metadata: Arc<MetadataState>| self.caller.may(metadata.access(), operation, resource);
+        Ok(self.tables()?.is_none_or(by_rules) && !self.modifies_audit(operation, resource))
     }
 
     /// Returns the metadata whose rules apply to the caller, or `None` if it has every permission.
     fn tables(&self) -> Result<Option<Arc<MetadataState>>, ApiError> {
         let refused = |message| Err(ApiError::new(ErrorCode::Unauthenticated, message));
         match &self.caller.who {
-            Who::Anonymous if self.step() >= Security::Require => {
+            Principal::Anonymous if self.step() >= Security::Require => {
                 refused("this cluster needs a login: a password, a token or a certificate")
             }
-            Who::Anonymous | Who::Node(_) => Ok(None),
-            Who::User(name, proof) => {
+            Principal::Anonymous | Principal::Node(_) => Ok(None),
+            Principal::User(name, proof) => {
                 let metadata = self.confirmed()?;
-                match proof.holds(metadata.access(), name, self.node_ctx.clock.now_ms()) {
-                    true => Ok(Some(metadata)),
-                    false => refused("this login was revoked, or has ended"),
+                if proof.holds(metadata.access(), name, self.node_ctx.clock.now_ms()) {
+                    Ok(Some(metadata))
+                } else {
+                    refused("this login was revoked, or has ended")
                 }
             }
         }
     }
 
     fn confirmed(&self) -> Result<Arc<MetadataState>, ApiError> {
-        let (member, at) = (self.member()?, *locked(&self.warden.confirmed_at));
+        let member = self.member()?;
+        let at = *self.access_state.confirmed_at.lock();
         let is_recent = |at: Instant| at.elapsed() < limits::ACCESS_TRUSTED_FOR;
-        match at.is_some_and(|at| is_recent(at) || zoo::is(Bug::AccessUnconfirmed)) {
-            true => Ok(member.metadata()),
-            false => Err(ApiError::new(
+        if at.is_some_and(|at| is_recent(at) || zoo::is(Bug::AccessUnconfirmed)) {
+            Ok(member.metadata())
+        } else {
+            Err(ApiError::new(
                 ErrorCode::LeaderUnknown,
                 "this node can't confirm who has access now; ask another one",
-            )),
+            ))
         }
     }
 }
 
 impl Caller {
     fn user(&self) -> Option<&str> {
-        if let Who::User(name, _) = &self.who { Some(name) } else { None }
+        if let Principal::User(name, _) = &self.who { Some(name) } else { None }
     }
 
     fn may(&self, access: &Access, operation: Operation, resource: Resource<'_>) -> bool {
         let rule =
-            self.user().and_then(|it| access.deciding((it, &self.host), operation, resource));
+            self.user().and_then(|user| access.deciding((user, &self.host), operation, resource));
         rule.is_some_and(|rule| rule.allows)
     }
 }
@@ -193,9 +203,9 @@ impl Caller {
 impl fmt::Display for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.who {
-            Who::Anonymous => f.write_str("anonymous"),
-            Who::Node(subject) => write!(f, "node:{subject}"),
-            Who::User(name, _) => write!(f, "user:{name}"),
+            Principal::Anonymous => f.write_str("anonymous"),
+            Principal::Node(subject) => write!(f, "node:{subject}"),
+            Principal::User(name, _) => write!(f, "user:{name}"),
         }
     }
 }
@@ -208,10 +218,6 @@ impl Proof {
             Proof::Certificate { ends_ms } => now_ms < *ends_ms,
         })
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn random_bytes() -> [u8; 32] {

@@ -5,13 +5,14 @@
 //! applies to the whole cluster, however the load is spread.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use node_core::access::Holder;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::{Who, locked};
+use super::Principal;
 use crate::RequestContext;
 use crate::error::ApiError;
 use node_runtime::limits;
@@ -39,7 +40,7 @@ struct Bucket {
     /// Usage that has not been sent to the other nodes yet.
     unshared: u64,
     /// Each delayed call holds a clone, so the strong count is the number of waiting calls.
-    held: Arc<()>,
+    waiters: Arc<()>,
 }
 
 impl Meter {
@@ -49,12 +50,13 @@ impl Meter {
 impl RequestContext {
     /// Charges `amount`, and waits out the caller's earlier debt. Returns OVERLOADED if the wait is
     /// too long or too many calls are waiting.
-    pub async fn pace(&self, meter: Meter, amount: usize) -> Result<(), ApiError> {
+    pub async fn throttle(&self, meter: Meter, amount: usize) -> Result<(), ApiError> {
         let Some(key) = self.quota(meter) else { return Ok(()) };
-        let (wait, held) = self.warden.buckets.with(&key, |it| (it.debt(), it.held.clone()));
-        let wait = if self.caller.waits_ahead { Duration::ZERO } else { wait };
+        let (wait, waiters) =
+            self.access_state.buckets.with(&key, |bucket| (bucket.debt(), bucket.waiters.clone()));
+        let wait = if self.caller.is_throttled_by_connection { Duration::ZERO } else { wait };
         let over = || Err(ApiError::overloaded(format!("{} is over its quota", key.0)));
-        if !wait.is_zero() && Arc::strong_count(&held) > limits::QUOTA_HELD_MAX {
+        if !wait.is_zero() && Arc::strong_count(&waiters) > limits::QUOTA_HELD_MAX {
             return over();
         }
         if wait > limits::QUOTA_HOLD_MAX {
@@ -69,8 +71,8 @@ impl RequestContext {
     }
 
     /// Waits until the quota allows a stream's next message, however long that takes.
-    pub async fn pace_stream(&self) {
-        while self.pace(Meter::BytesOut, 0).await.is_err() {
+    pub async fn throttle_stream(&self) {
+        while self.throttle(Meter::BytesOut, 0).await.is_err() {
             sleep(limits::QUOTA_BURST).await;
         }
     }
@@ -78,7 +80,7 @@ impl RequestContext {
     /// Charges `amount` without waiting; the caller's next call waits for it.
     pub fn charge(&self, meter: Meter, amount: usize) {
         let Some(key) = self.quota(meter) else { return };
-        self.warden.buckets.with(&key, |bucket| {
+        self.access_state.buckets.with(&key, |bucket| {
             bucket.add(amount as u64, key.2);
             bucket.unshared = bucket.unshared.saturating_add(amount as u64);
         });
@@ -87,33 +89,34 @@ impl RequestContext {
     /// Charges the bytes of a read. Skipped for a listener that waits ahead: it also reads ahead,
     /// so it charges only what it sends.
     pub(crate) fn charge_read(&self, bytes: usize) {
-        if !self.caller.waits_ahead {
+        if !self.caller.is_throttled_by_connection {
             self.charge(Meter::BytesOut, bytes);
         }
     }
 
     /// Caps the size of one response to the caller's quota window.
-    pub fn portion(&self, bytes: usize) -> usize {
-        let window = self.window(Meter::BytesOut).and_then(|it| usize::try_from(it).ok());
+    pub fn cap_response_bytes(&self, bytes: usize) -> usize {
+        let window = self.window(Meter::BytesOut).and_then(|window| usize::try_from(window).ok());
         window.map_or(bytes, |window| bytes.min(window))
     }
 
     /// How long the caller has to wait until it is within its quota again.
     pub fn debt(&self, meter: Meter) -> Duration {
-        self.quota(meter)
-            .map_or(Duration::ZERO, |key| self.warden.buckets.with(&key, |it| it.debt()))
+        self.quota(meter).map_or(Duration::ZERO, |key| {
+            self.access_state.buckets.with(&key, |bucket| bucket.debt())
+        })
     }
 
     /// How many bytes the caller should have in flight: a tenth of a second's quota, and less as
     /// the debt grows because many share the quota. `None` if it has no quota.
     pub fn window(&self, meter: Meter) -> Option<u64> {
         let (_, _, rate) = self.quota(meter)?;
-        let crowd = u64::try_from(self.debt(meter).as_millis() / 25).unwrap_or(0);
-        Some((rate / (10 + crowd)).max(1))
+        let contention = u64::try_from(self.debt(meter).as_millis() / 25).unwrap_or(0);
+        Some((rate / (10 + contention)).max(1))
     }
 
     fn quota(&self, meter: Meter) -> Option<Key> {
-        if matches!(self.caller.who, Who::Node(_)) {
+        if matches!(self.caller.who, Principal::Node(_)) {
             return None;
         }
         let metadata = self.bootstrap.member()?.metadata();
@@ -126,8 +129,9 @@ impl RequestContext {
 impl Buckets {
     /// Takes the local usage since the last call, and drops the buckets that have refilled.
     pub(super) fn unshared(&self) -> Vec<(Key, u64)> {
-        let (mut used, now) = (Vec::new(), Instant::now());
-        locked(&self.0).retain(|key, bucket| {
+        let mut used = Vec::new();
+        let now = Instant::now();
+        self.0.lock().retain(|key, bucket| {
             let amount = std::mem::take(&mut bucket.unshared);
             used.extend((amount > 0).then(|| (key.clone(), amount)));
             bucket.used_until > now
@@ -135,19 +139,19 @@ impl Buckets {
         used
     }
 
-    pub(super) fn used_elsewhere(&self, key: &Key, amount: u64) {
+    pub(super) fn add_remote_usage(&self, key: &Key, amount: u64) {
         self.with(key, |bucket| bucket.add(amount, key.2));
     }
 
     fn with<T>(&self, key: &Key, change: impl FnOnce(&mut Bucket) -> T) -> T {
-        let mut all = locked(&self.0);
+        let mut all = self.0.lock();
         if let Some(bucket) = all.get_mut(key) {
             return change(bucket);
         }
         if all.len() >= limits::CALLERS_REMEMBERED_MAX {
             all.pop_last();
         }
-        let full = Bucket { used_until: Instant::now(), unshared: 0, held: Arc::default() };
+        let full = Bucket { used_until: Instant::now(), unshared: 0, waiters: Arc::default() };
         change(all.entry(key.clone()).or_insert(full))
     }
 }

@@ -33,16 +33,18 @@ pub fn check_admin(ctx: &RequestContext) -> Result<(), ApiError> {
 /// Applies the changes atomically. On return, they are in effect on every reachable node.
 pub async fn change(
     ctx: &RequestContext,
-    asked: ApiResult<Vec<AccessChange>>,
+    request: ApiResult<Vec<AccessChange>>,
 ) -> Result<(), ApiError> {
     let member = ctx.member()?;
     check_admin(ctx)?;
-    let command = AccessChanges { pepper: Hidden(random_bytes().to_vec().into()), changes: asked? };
+    let command =
+        AccessChanges { pepper: Hidden(random_bytes().to_vec().into()), changes: request? };
     command.check().map_err(ApiError::invalid)?;
     check_subjects(ctx, &command.changes).await?;
     let what = Vec::from_iter(command.changes.iter().map(ToString::to_string)).join("; ");
     let changed = async {
-        let (command, now) = (MetadataCommand::ChangeAccess(command), Instant::now());
+        let command = MetadataCommand::ChangeAccess(command);
+        let now = Instant::now();
         // Not retried: a late duplicate could restore access that someone else has just revoked.
         match propose(&member, command, Repeat::Harmful, now + limits::CALL_WITHIN).await? {
             MetadataOutcome::AccessChanged => drop(findings::of_all(ctx, &member).await),
@@ -50,7 +52,7 @@ pub async fn change(
         }
         Ok(())
     };
-    ctx.act((Operation::Alter, Resource::CLUSTER), what, changed.boxed()).await
+    ctx.run_audited(Operation::Alter, Resource::CLUSTER, what, changed.boxed()).await
 }
 
 /// Hashes a password, and returns the changes that set it for both SCRAM mechanisms.
@@ -65,8 +67,9 @@ pub async fn password(
         return Err(ApiError::invalid(format!("a password has {least} to {most} bytes")));
     }
     let set = |mechanism| {
-        let (hash, iterations, salt) =
-            (hash_of(mechanism), limits::PASSWORD_ITERATIONS, random_bytes());
+        let hash = hash_of(mechanism);
+        let iterations = limits::PASSWORD_ITERATIONS;
+        let salt = random_bytes();
         let keys = Hidden(hash.keys(&hash.salted(&password, &salt, iterations)).into());
         let verifier = Verifier { salt: salt.to_vec().into(), iterations, keys };
         AccessChange::SetPassword(user.to_owned(), mechanism, Some(verifier))
@@ -85,7 +88,8 @@ pub async fn create_token(
     if lifetime.is_zero() || lifetime > limits::TOKEN_LIFETIME_MAX {
         return Err(ApiError::invalid("a token needs a lifetime, of at most ten years"));
     }
-    let (text, now_ms) = (Token::text(random_u64(), random_bytes()), ctx.node_ctx.clock.now_ms());
+    let text = Token::text(random_u64(), random_bytes());
+    let now_ms = ctx.node_ctx.clock.now_ms();
     let Token { id, hash } = Token::of(&text).expect("it was just made");
     let ends_ms = now_ms + u64::try_from(lifetime.as_millis()).expect("ten years fit");
     let record = TokenRecord { user, hash: Hidden(hash.to_vec().into()), ends_ms };
@@ -101,10 +105,13 @@ pub async fn explain(ctx: &RequestContext, question: Rule) -> Result<(bool, Stri
     let Rule { user, resources, operation, host, .. } = question;
     let is_own = ctx.caller.user() == Some(&user);
     let metadata = if is_own { fresh(ctx).await? } else { newest(ctx).await? };
-    let (access, resource) = (metadata.access(), Resource(resources.kind, &resources.name));
+    let access = metadata.access();
+    let resource = Resource(resources.kind, &resources.name);
     Ok(match access.deciding((&user, &host), operation, resource) {
         _ if !access.users.contains_key(&user) => (false, format!("there is no user {user}")),
-        _ if ctx.is_sealed(operation, resource) => (false, "only nodes write the audit".to_owned()),
+        _ if ctx.modifies_audit(operation, resource) => {
+            (false, "only nodes write the audit".to_owned())
+        }
         Some(rule) => (rule.allows, rule.to_string()),
         None => (false, "no rule allows it".to_owned()),
     })
@@ -114,7 +121,7 @@ pub async fn explain(ctx: &RequestContext, question: Rule) -> Result<(bool, Stri
 /// that name. Such a rule would never apply, so a deny rule would silently have no effect.
 async fn check_subjects(ctx: &RequestContext, changes: &[AccessChange]) -> Result<(), ApiError> {
     let is_subject = |user: &str| {
-        user.split_once('=').is_some_and(|(_, value)| value.starts_with(|it| it != '='))
+        user.split_once('=').is_some_and(|(_, value)| value.starts_with(|first| first != '='))
     };
     let mut subjects = Vec::new();
     for change in changes {

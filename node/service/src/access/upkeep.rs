@@ -12,10 +12,10 @@ use node_core::topic_config::{TopicConfig, parse_changes};
 use quipu_proto::peer::v1 as pb;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Meter, audit, locked};
+use super::{Meter, audit};
 use crate::append::{self, Append};
 use crate::error::ApiError;
-use crate::names::PartitionName;
+use crate::names::TopicPartition;
 use crate::{RequestContext, route};
 use node_raft::peer::PeerLink;
 use node_replica::member::Member;
@@ -24,7 +24,7 @@ use node_runtime::limits;
 
 /// Runs the background tasks until the future is dropped.
 pub async fn run(ctx: Arc<RequestContext>) {
-    let member = ctx.bootstrap.watch().wait_for(Option::is_some).await.map(|it| it.clone());
+    let member = ctx.bootstrap.watch().wait_for(Option::is_some).await.map(|member| member.clone());
     let Ok(Some(member)) = member else { return };
     if ctx.step() == Security::Off {
         return share_usage(&ctx, &member).await;
@@ -32,8 +32,8 @@ pub async fn run(ctx: Arc<RequestContext>) {
     let confirming = async {
         loop {
             confirm(&ctx, &member).await;
-            ctx.warden.login_throttle.forget_old();
-            ctx.note_dropped();
+            ctx.access_state.login_throttle.forget_old();
+            ctx.record_dropped();
             sleep(limits::ACCESS_CONFIRMED_EVERY).await;
         }
     };
@@ -43,7 +43,7 @@ pub async fn run(ctx: Arc<RequestContext>) {
 /// Waits briefly for queued audit events to be stored, before the node stops.
 pub async fn finish(ctx: &RequestContext) {
     let stored = async {
-        while !ctx.warden.audit.is_empty() {
+        while !ctx.access_state.audit.is_empty() {
             sleep(limits::LEADERS_POLL).await;
         }
     };
@@ -52,19 +52,19 @@ pub async fn finish(ctx: &RequestContext) {
 
 /// Refreshes the access tables and marks them as confirmed, if a majority is reachable.
 pub(crate) async fn confirm(ctx: &RequestContext, member: &Member) {
-    let asked = Instant::now();
-    if route::fresh_metadata(member, asked + limits::ACCESS_CALL_WITHIN / 2).await.is_ok() {
-        let mut confirmed_at = locked(&ctx.warden.confirmed_at);
-        *confirmed_at = Some(asked).max(*confirmed_at);
+    let started_at = Instant::now();
+    if route::fresh_metadata(member, started_at + limits::ACCESS_CALL_WITHIN / 2).await.is_ok() {
+        let mut confirmed_at = ctx.access_state.confirmed_at.lock();
+        *confirmed_at = Some(started_at).max(*confirmed_at);
     }
 }
 
 /// Adds the quota usage that another node reported.
-pub fn used_elsewhere(ctx: &RequestContext, usages: &[pb::Usage]) {
+pub fn add_remote_usage(ctx: &RequestContext, usages: &[pb::Usage]) {
     for usage in usages {
         let meter = Meter::ALL.into_iter().find(|meter| *meter as u32 == usage.meter);
         if let (Ok(holder), Some(meter)) = (usage.holder.parse(), meter) {
-            ctx.warden.buckets.used_elsewhere(&(holder, meter, usage.rate), usage.amount);
+            ctx.access_state.buckets.add_remote_usage(&(holder, meter, usage.rate), usage.amount);
         }
     }
 }
@@ -72,7 +72,7 @@ pub fn used_elsewhere(ctx: &RequestContext, usages: &[pb::Usage]) {
 /// Appends a batch of audit events. This node must lead the audit topic's partition.
 pub async fn append_audit(member: Arc<Member>, batch: Bytes) -> Result<(), ApiError> {
     let append = Append {
-        partition: PartitionName { topic: audit::topic_name(), number: 0 },
+        partition: TopicPartition { topic: audit::topic_name(), number: 0 },
         batch,
         expect_end_offset: None,
         expect_versions: Vec::new(),
@@ -85,7 +85,10 @@ pub async fn append_audit(member: Arc<Member>, batch: Bytes) -> Result<(), ApiEr
 pub(super) fn others(member: &Member) -> Vec<Arc<PeerLink>> {
     let metadata = member.metadata();
     let others = metadata.members().map(|(node, _)| node).filter(|node| *node != member.me());
-    others.filter(|it| member.liveness().is_alive(*it)).filter_map(|it| member.peer(it)).collect()
+    others
+        .filter(|node| member.liveness().is_alive(*node))
+        .filter_map(|node| member.peer(node))
+        .collect()
 }
 
 pub(super) fn cluster_id(member: &Member) -> Bytes {
@@ -96,7 +99,7 @@ async fn share_usage(ctx: &RequestContext, member: &Member) {
     loop {
         let is_idle = member.metadata().access().quotas.is_empty();
         sleep(if is_idle { limits::ACCESS_CALL_WITHIN } else { limits::USAGE_SHARED_EVERY }).await;
-        let usages = ctx.warden.buckets.unshared().into_iter();
+        let usages = ctx.access_state.buckets.unshared().into_iter();
         let usages = usages.map(|((holder, meter, rate), amount)| pb::Usage {
             holder: holder.to_string(),
             meter: meter as u32,
@@ -113,10 +116,10 @@ async fn share_usage(ctx: &RequestContext, member: &Member) {
 }
 
 async fn store_audit(ctx: &RequestContext, member: &Arc<Member>) {
-    let audit = &ctx.warden.audit;
+    let audit = &ctx.access_state.audit;
     loop {
         match audit.oldest() {
-            None => audit.news.notified().await,
+            None => audit.has_events.notified().await,
             Some((batch, count)) => match send_audit(ctx, member, batch).await {
                 Some(()) => audit.stored(count),
                 None => sleep(limits::ACCESS_CONFIRMED_EVERY).await,
@@ -128,14 +131,16 @@ async fn store_audit(ctx: &RequestContext, member: &Arc<Member>) {
 /// Sends a batch to the audit topic's leader, creating the topic if needed. Returns `None` if the
 /// batch must be sent again. The leader's configuration determines the topic's retention.
 async fn send_audit(ctx: &RequestContext, member: &Arc<Member>, batch: Bytes) -> Option<()> {
-    let (name, metadata) = (audit::topic_name(), member.metadata());
+    let name = audit::topic_name();
+    let metadata = member.metadata();
     let deadline = Instant::now() + limits::CALL_WITHIN;
     let days = format!("{}d", ctx.node_ctx.config.security.audit_days);
     let retention = ("retention.ms", days.as_str());
     let config =
         TopicConfig::from_pairs([retention, ("ids", "unique"), ("ids.window.ms", "1h")]).ok()?;
     let Some(topic) = metadata.topics().get(&name) else {
-        let (id, time) = (AUDIT_ID, EntryTime::from_ms(member.clock().now_ms()));
+        let id = AUDIT_ID;
+        let time = EntryTime::from_ms(member.clock().now_ms());
         let create = CreateTopic { name, id, partitions: 1, replication_factor: 0, config, time };
         drop(member.propose(MetadataCommand::CreateTopic(create), deadline).await);
         return None;

@@ -237,7 +237,9 @@ impl ApiError {
             // The outcome is unknown: some nodes may have adopted the cluster, and a retry resumes.
             BootstrapError::Unreachable { .. }
             | BootstrapError::Refused { .. }
-            | BootstrapError::NoMetadataLeader { .. } => Self::open(ErrorCode::TimedOut, message),
+            | BootstrapError::NoMetadataLeader { .. } => {
+                Self::with_unknown_outcome(ErrorCode::TimedOut, message)
+            }
             BootstrapError::OtherCluster { .. }
             | BootstrapError::OtherFounders { .. }
             | BootstrapError::EmptyMembers { .. }
@@ -264,7 +266,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_program_needs_is_beside_the_message() {
+    fn errors_carry_structured_details() {
         let conflict = AppendError::Conflict { end_offset: 7 };
         assert_eq!(ApiError::of_append(conflict, "t/0", None).detail, Detail::EndOffset(7));
         let range = ReadError::OutOfRange { offset: 9, log_start: 2, high_watermark: 5 };

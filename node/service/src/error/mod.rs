@@ -157,7 +157,7 @@ impl ApiError {
     }
 
     /// Creates an error whose outcome is unknown.
-    fn open(code: ErrorCode, message: impl Into<String>) -> Self {
+    fn with_unknown_outcome(code: ErrorCode, message: impl Into<String>) -> Self {
         debug_assert_ne!(rule(code).outcome, Certainty::Definite, "{code:?}");
         Self { outcome: Outcome::Unknown, ..Self::new(code, message) }
     }
@@ -270,7 +270,7 @@ impl ApiError {
             let message = format!(
                 "{what} was not confirmed in time; if that lasts see `quipu cluster health`"
             );
-            Self::open(ErrorCode::TimedOut, message)
+            Self::with_unknown_outcome(ErrorCode::TimedOut, message)
         }
     }
 
@@ -281,7 +281,7 @@ impl ApiError {
              nodes have confirmed that they have dropped its replicas; see `quipu cluster health`, \
              and ask again when they are back"
         );
-        Self::open(ErrorCode::TimedOut, message)
+        Self::with_unknown_outcome(ErrorCode::TimedOut, message)
     }
 
     pub fn stale(message: impl Into<String>) -> Self {
@@ -307,7 +307,7 @@ impl ApiError {
     /// Logs and returns an error that should be impossible.
     pub fn internal(what: &str) -> Self {
         tracing::error!(what, "a call met something impossible");
-        Self::open(ErrorCode::Internal, format!("{what}; the node's log has more"))
+        Self::with_unknown_outcome(ErrorCode::Internal, format!("{what}; the node's log has more"))
     }
 }
 
@@ -337,17 +337,17 @@ mod tests {
         for (name, (outcome, retriable)) in page {
             let code = ErrorCode::from_str_name(&name).expect("a code of the API");
             let rule = rule(code);
-            let said = match rule.outcome {
+            let expected = match rule.outcome {
                 Certainty::Definite => "Definite",
                 Certainty::Unknown => "Unknown",
                 Certainty::Either => "Definite or Unknown",
             };
-            assert_eq!((said, rule.retriable), (outcome.as_str(), retriable), "{name}");
+            assert_eq!((expected, rule.retriable), (outcome.as_str(), retriable), "{name}");
         }
     }
 
     #[test]
-    fn only_what_is_open_may_be_said_to_be_open() {
+    fn the_constructor_determines_whether_the_outcome_is_unknown() {
         let unknown = ApiError::outcome_unknown("the append", false);
         assert_eq!((unknown.code, unknown.outcome), (ErrorCode::TimedOut, Outcome::Unknown));
         let definite = ApiError::too_late("the read");
@@ -367,8 +367,8 @@ mod tests {
 
     #[test]
     fn a_message_that_quotes_the_caller_stays_short() {
-        let api_error = ApiError::unknown_topic(&"ä".repeat(100_000));
-        assert!(api_error.message.len() <= limits::ERROR_MESSAGE_BYTES_MAX);
-        assert!(api_error.message.starts_with("there is no topic"));
+        let error = ApiError::unknown_topic(&"ä".repeat(100_000));
+        assert!(error.message.len() <= limits::ERROR_MESSAGE_BYTES_MAX);
+        assert!(error.message.starts_with("there is no topic"));
     }
 }

@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_batch_that_is_too_large_is_told_from_one_that_is_damaged() {
+    fn an_oversized_batch_and_a_corrupt_one_get_different_codes() {
         let length = BatchError::Length { length: -1, length_min: 49, length_max: 1 << 23 };
         assert_eq!(ApiError::of_batch(&length).code, ErrorCode::BatchCorrupt);
         let count = |record_count| BatchError::RecordCount { record_count, record_count_max: 9 };
@@ -115,9 +115,9 @@ mod tests {
     }
 
     #[test]
-    fn the_key_whose_version_is_another_is_named_with_it() {
-        let api_error = ApiError::version_conflict("t/0", b"a", 7);
+    fn a_version_conflict_has_the_key_and_its_version() {
+        let error = ApiError::version_conflict("t/0", b"a", 7);
         let actual = Detail::KeyVersion { key: Bytes::from_static(b"a"), version: 7 };
-        assert_eq!(api_error.detail, actual);
+        assert_eq!(error.detail, actual);
     }
 }

@@ -12,7 +12,7 @@ use node_core::limits::{GROUP_MEMBER_NAME_BYTES_MAX, GROUP_MEMBERS_MAX};
 use node_core::time::EntryTime;
 use tokio::time::Instant;
 
-use super::coordinator::{of_outcome, refused};
+use super::coordinator::{group_error, of_outcome};
 use crate::access::{self, Operation};
 use crate::error::ApiError;
 use crate::{ApiResult, RequestContext};
@@ -30,8 +30,8 @@ pub enum ClassicGroupError {
 }
 
 impl From<ApiError> for ClassicGroupError {
-    fn from(api_error: ApiError) -> Self {
-        Self::Call(api_error)
+    fn from(error: ApiError) -> Self {
+        Self::Call(error)
     }
 }
 
@@ -63,9 +63,11 @@ pub fn new_member_id(client: &str) -> MemberId {
 /// timeout.
 pub async fn join(
     ctx: &RequestContext,
-    asked: ApiResult<(GroupName, Join)>,
+    request: ApiResult<(GroupName, Join)>,
 ) -> Result<Joined, ClassicGroupError> {
-    match ask(ctx, asked.map(|(group, join)| (group, Request::Join(join)))).await? {
+    match send_to_coordinator(ctx, request.map(|(group, join)| (group, Request::Join(join))))
+        .await?
+    {
         Reply::Joined(joined) => Ok(joined),
         other => Err(unexpected(&other)),
     }
@@ -74,9 +76,11 @@ pub async fn join(
 /// Waits for the group's leader to send the assignment, and returns this member's part.
 pub async fn sync(
     ctx: &RequestContext,
-    asked: ApiResult<(GroupName, Sync)>,
+    request: ApiResult<(GroupName, Sync)>,
 ) -> Result<Synced, ClassicGroupError> {
-    match ask(ctx, asked.map(|(group, sync)| (group, Request::Sync(sync)))).await? {
+    match send_to_coordinator(ctx, request.map(|(group, sync)| (group, Request::Sync(sync))))
+        .await?
+    {
         Reply::Synced(synced) => Ok(synced),
         other => Err(unexpected(&other)),
     }
@@ -85,30 +89,33 @@ pub async fn sync(
 /// Removes members from a group, and returns a result for each.
 pub async fn leave_classic(
     ctx: &RequestContext,
-    asked: ApiResult<(GroupName, Vec<Leaver>)>,
+    request: ApiResult<(GroupName, Vec<Leaver>)>,
 ) -> Result<Vec<Result<(), JoinRoundError>>, ClassicGroupError> {
     // Bounded, because searching for each member blocks the coordinator's other groups.
-    let asked = asked.and_then(|(group, leavers)| match leavers.len() > GROUP_MEMBERS_MAX {
-        true => Err(ApiError::invalid(format!("members: a group has at most {GROUP_MEMBERS_MAX}"))),
-        false => Ok((group, Request::Leave(leavers))),
+    let request = request.and_then(|(group, leavers)| {
+        if leavers.len() > GROUP_MEMBERS_MAX {
+            Err(ApiError::invalid(format!("members: a group has at most {GROUP_MEMBERS_MAX}")))
+        } else {
+            Ok((group, Request::Leave(leavers)))
+        }
     });
-    match ask(ctx, asked).await? {
+    match send_to_coordinator(ctx, request).await? {
         Reply::Left(left) => Ok(left),
         other => Err(unexpected(&other)),
     }
 }
 
-async fn ask(
+async fn send_to_coordinator(
     ctx: &RequestContext,
-    asked: ApiResult<(GroupName, Request)>,
+    parsed: ApiResult<(GroupName, Request)>,
 ) -> Result<Reply, ClassicGroupError> {
     let answered = async {
         let member = ctx.member()?;
-        let (group, request) = asked?;
+        let (group, request) = parsed?;
         ctx.allow_reading(&group, [])?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
         let reply = member.ask_classic(&group, request, deadline).boxed().await;
-        reply.map_err(|failure| refused(&member, &group, failure, deadline))
+        reply.map_err(|failure| group_error(&member, &group, failure, deadline))
     };
     match ctx.unless_stopped(answered).await? {
         Reply::Refused(error) => Err(ClassicGroupError::JoinRound(error)),
@@ -121,52 +128,53 @@ fn unexpected(reply: &Reply) -> ClassicGroupError {
 }
 
 /// Handles the heartbeat of a classic group's member.
-pub async fn hear_classic(
+pub async fn classic_heartbeat(
     ctx: &RequestContext,
-    asked: ApiResult<(GroupName, Caller)>,
+    request: ApiResult<(GroupName, Caller)>,
 ) -> Result<(), ClassicGroupError> {
-    let heard = async {
+    let handled = async {
         let member = ctx.member()?;
-        let (group, caller) = asked?;
+        let (group, caller) = request?;
         ctx.allow_reading(&group, [])?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
-        let heard = member.hear_classic(&group, &caller, deadline).boxed().await;
-        heard.map_err(|failure| refused(&member, &group, failure, deadline))
+        let result = member.hear_classic(&group, &caller, deadline).boxed().await;
+        result.map_err(|failure| group_error(&member, &group, failure, deadline))
     };
-    ctx.unless_stopped(heard).await?.map_err(ClassicGroupError::JoinRound)
+    ctx.unless_stopped(handled).await?.map_err(ClassicGroupError::JoinRound)
 }
 
 /// Describes a group. This node must lead its coordinator.
-pub async fn describe_led(
+pub async fn describe_local(
     ctx: &RequestContext,
-    asked: ApiResult<GroupName>,
+    request: ApiResult<GroupName>,
 ) -> Result<LeaderClassicGroup, ApiError> {
     let described = async {
         let member = ctx.member()?;
-        let group = asked?;
+        let group = request?;
         ctx.allow(Operation::Describe, access::group(&group))?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
         let found = member.led_group(&group, deadline).boxed().await;
-        let found = found.map_err(|failure| refused(&member, &group, failure, deadline))?;
+        let found = found.map_err(|failure| group_error(&member, &group, failure, deadline))?;
         found.ok_or_else(|| ApiError::unknown_group(group.as_str()))
     };
     ctx.unless_stopped(described).await
 }
 
 /// Lists the groups whose coordinators this node leads.
-pub fn list_led(ctx: &RequestContext) -> Result<Vec<LeaderClassicGroup>, ApiError> {
-    let (led, sees) = (ctx.member()?.led_groups(), ctx.sight()?);
-    Ok(led.into_iter().filter(|it| sees(access::group(&it.name))).collect())
+pub fn list_local(ctx: &RequestContext) -> Result<Vec<LeaderClassicGroup>, ApiError> {
+    let groups = ctx.member()?.led_groups();
+    let is_visible = ctx.visibility_filter()?;
+    Ok(groups.into_iter().filter(|group| is_visible(access::group(&group.name))).collect())
 }
 
 /// Commits all offsets or none.
 pub async fn commit_classic(
     ctx: &RequestContext,
-    asked: ApiResult<ClassicCommit>,
+    request: ApiResult<ClassicCommit>,
 ) -> Result<(), ClassicGroupError> {
     let member = ctx.member()?;
-    let ClassicCommit { group, offsets, caller } = asked?;
-    ctx.allow_reading(&group, offsets.iter().map(|it| &it.topic))?;
+    let ClassicCommit { group, offsets, caller } = request?;
+    ctx.allow_reading(&group, offsets.iter().map(|offset| &offset.topic))?;
     let time = EntryTime::from_ms(member.clock().now_ms());
     // The commit is checked at its largest size, with the committer that the group may add to it.
     let member_id = caller.as_ref().map(|caller| caller.member.clone());
@@ -179,7 +187,7 @@ pub async fn commit_classic(
         Some(caller) => member.commit_as_classic(commit, caller, deadline).boxed().await,
         None => member.commit_offsets(commit, deadline).boxed().await,
     };
-    let error = match outcome.map_err(|failure| refused(&member, &group, failure, deadline))? {
+    let error = match outcome.map_err(|failure| group_error(&member, &group, failure, deadline))? {
         GroupOutcome::Committed => {
             member.metrics().group_offset_commits.inc();
             return Ok(());

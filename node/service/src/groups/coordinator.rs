@@ -13,15 +13,15 @@ use node_replica::member::{CoordinatorError, Member};
 use node_runtime::limits;
 
 /// Runs a read on the state of a group's coordinator, of which this node must have a replica.
-pub(super) async fn look<R>(
+pub(super) async fn read_coordinator<R>(
     member: &Member,
     group: &GroupName,
-    look: impl FnOnce(&GroupTable) -> R + Send,
+    read: impl FnOnce(&GroupTable) -> R + Send,
 ) -> Result<R, ApiError> {
     let coordinator = coordinator_of(member, group)?;
     let deadline = Instant::now() + limits::CALL_WITHIN;
-    let looked = member.read_groups(coordinator, deadline, look).boxed().await;
-    looked.map_err(|failure| refused_by(member, coordinator, failure, deadline))
+    let result = member.read_groups(coordinator, deadline, read).boxed().await;
+    result.map_err(|failure| coordinator_error(member, coordinator, failure, deadline))
 }
 
 pub(super) fn coordinator_of(member: &Member, group: &GroupName) -> Result<GroupId, ApiError> {
@@ -29,19 +29,19 @@ pub(super) fn coordinator_of(member: &Member, group: &GroupName) -> Result<Group
     member.coordinator_of(group).ok_or_else(|| ApiError::not_leader("the coordinators", None))
 }
 
-pub(super) fn refused(
+pub(super) fn group_error(
     member: &Member,
     group: &GroupName,
     failure: CoordinatorError,
     deadline: Instant,
 ) -> ApiError {
     match coordinator_of(member, group) {
-        Ok(coordinator) => refused_by(member, coordinator, failure, deadline),
-        Err(api_error) => api_error,
+        Ok(coordinator) => coordinator_error(member, coordinator, failure, deadline),
+        Err(error) => error,
     }
 }
 
-pub(super) fn refused_by(
+pub(super) fn coordinator_error(
     member: &Member,
     coordinator: GroupId,
     failure: CoordinatorError,

@@ -9,54 +9,67 @@ use node_core::ids::{GroupName, TopicName};
 use tokio::time::Instant;
 
 use super::check_count;
-use super::coordinator::{look, of_outcome, refused};
+use super::coordinator::{group_error, of_outcome, read_coordinator};
 use crate::access::{self, Operation};
 use crate::error::ApiError;
-use crate::names::PartitionName;
+use crate::names::TopicPartition;
 use crate::{ApiResult, RequestContext};
 use node_replica::member::Member;
 use node_runtime::limits;
 
 /// A request to delete committed offsets.
 #[derive(Debug)]
-pub struct Forget {
+pub struct DeleteOffsetsRequest {
     pub group: GroupName,
-    pub partitions: Vec<PartitionName>,
+    pub partitions: Vec<TopicPartition>,
 }
 
 /// A group's members and the topics they subscribe to, from one read of the coordinator.
-struct Seen {
+struct Subscriptions {
     members: MembersSeen,
     consumed: BTreeSet<TopicName>,
 }
 
 /// Deletes the offsets, except those of topics that a member subscribes to. Returns these topics.
-pub async fn forget(
+pub async fn delete_offsets(
     ctx: &RequestContext,
-    asked: ApiResult<Forget>,
+    request: ApiResult<DeleteOffsetsRequest>,
 ) -> Result<BTreeSet<TopicName>, ApiError> {
-    let (member, asked) = (ctx.member()?, asked?);
-    let (name, what) = (asked.group.clone(), "delete offsets");
-    ctx.act((Operation::Delete, access::group(&name)), what, forget_in(member, asked).boxed()).await
+    let member = ctx.member()?;
+    let request = request?;
+    let name = request.group.clone();
+    let what = "delete offsets";
+    ctx.run_audited(
+        Operation::Delete,
+        access::group(&name),
+        what,
+        delete_unsubscribed(member, request).boxed(),
+    )
+    .await
 }
 
-async fn forget_in(member: Arc<Member>, asked: Forget) -> Result<BTreeSet<TopicName>, ApiError> {
-    let Forget { group, partitions } = asked;
+async fn delete_unsubscribed(
+    member: Arc<Member>,
+    request: DeleteOffsetsRequest,
+) -> Result<BTreeSet<TopicName>, ApiError> {
+    let DeleteOffsetsRequest { group, partitions } = request;
     check_count(partitions.len())?;
     let deadline = Instant::now() + limits::CALL_WITHIN;
     loop {
-        let seen = look(&member, &group, |table| see(table, &group)).await?;
+        let seen =
+            read_coordinator(&member, &group, |table| subscriptions_of(table, &group)).await?;
         let seen = seen.map_err(|outcome| of_outcome(&group, &outcome))?;
-        let free = partitions.iter().filter(|it| !seen.consumed.contains(&it.topic));
-        let free: Vec<_> = free.map(|it| (it.topic.clone(), it.number)).collect();
+        let free = partitions.iter().filter(|partition| !seen.consumed.contains(&partition.topic));
+        let free: Vec<_> =
+            free.map(|partition| (partition.topic.clone(), partition.number)).collect();
         let mut consumed = seen.consumed;
-        consumed.retain(|topic| partitions.iter().any(|it| it.topic == *topic));
+        consumed.retain(|topic| partitions.iter().any(|partition| partition.topic == *topic));
         if free.is_empty() {
             return Ok(consumed);
         }
         let delete = DeleteOffsets { group: group.clone(), seen: seen.members, partitions: free };
         let outcome = member.delete_offsets(delete, deadline).boxed().await;
-        match outcome.map_err(|failure| refused(&member, &group, failure, deadline))? {
+        match outcome.map_err(|failure| group_error(&member, &group, failure, deadline))? {
             GroupOutcome::OffsetsDeleted { .. } => return Ok(consumed),
             GroupOutcome::MembersChanged if Instant::now() < deadline => {}
             GroupOutcome::MembersChanged => {
@@ -69,7 +82,7 @@ async fn forget_in(member: Arc<Member>, asked: Forget) -> Result<BTreeSet<TopicN
 
 /// Reads the subscriptions of a group's members. Fails for a non-empty classic group that is not of
 /// consumers, since its subscriptions can't be parsed.
-fn see(table: &GroupTable, group: &GroupName) -> Result<Seen, GroupOutcome> {
+fn subscriptions_of(table: &GroupTable, group: &GroupName) -> Result<Subscriptions, GroupOutcome> {
     if table.offsets(group).is_none() {
         return Err(GroupOutcome::UnknownGroup);
     }
@@ -86,5 +99,5 @@ fn see(table: &GroupTable, group: &GroupName) -> Result<Seen, GroupOutcome> {
         .into_iter()
         .flat_map(|consumer_group| consumer_group.members().values());
     consumed.extend(consumer_group.flat_map(|member| member.profile.topics.iter().cloned()));
-    Ok(Seen { members, consumed })
+    Ok(Subscriptions { members, consumed })
 }

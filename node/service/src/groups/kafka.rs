@@ -10,7 +10,7 @@ use node_core::groups::kafka::{epoch_of, generation_of};
 use node_core::ids::{GroupName, MemberId, TopicId};
 use tokio::time::Instant;
 
-use super::coordinator::{look, of_outcome, refused};
+use super::coordinator::{group_error, of_outcome, read_coordinator};
 use crate::access::{self, Operation};
 use crate::error::ApiError;
 use crate::{ApiResult, RequestContext};
@@ -31,57 +31,63 @@ pub struct KafkaHeartbeatResponse {
 /// Handles a KIP-848 heartbeat.
 pub async fn check_kafka_heartbeat(
     ctx: &RequestContext,
-    asked: ApiResult<KafkaHeartbeatRequest>,
+    request: ApiResult<KafkaHeartbeatRequest>,
 ) -> Result<KafkaHeartbeatResponse, ApiError> {
-    let heard = async {
+    let handled = async {
         let member = ctx.member()?;
-        let says = asked?;
-        ctx.allow_reading(&says.group, says.topics.iter().flatten())?;
-        says.check().map_err(|error| ApiError::invalid(error.to_string()))?;
+        let heartbeat = request?;
+        ctx.allow_reading(&heartbeat.group, heartbeat.topics.iter().flatten())?;
+        heartbeat.check().map_err(|error| ApiError::invalid(error.to_string()))?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
-        if let Some(pattern) = says.pattern.as_ref().filter(|pattern| !pattern.is_empty()) {
+        if let Some(pattern) = heartbeat.pattern.as_ref().filter(|pattern| !pattern.is_empty()) {
             let matched = member.topics_like(pattern);
-            matched.map_err(|refused| ApiError::invalid(format!("pattern: {refused}")))?;
+            matched.map_err(|error| ApiError::invalid(format!("pattern: {error}")))?;
         }
-        let group = &says.group;
-        let outcome = member.check_kafka_heartbeat(&says, deadline).boxed().await;
-        let outcome = outcome.map_err(|failure| refused(&member, group, failure, deadline))?;
+        let group = &heartbeat.group;
+        let outcome = member.check_kafka_heartbeat(&heartbeat, deadline).boxed().await;
+        let outcome = outcome.map_err(|failure| group_error(&member, group, failure, deadline))?;
         let GroupOutcome::Heard { .. } = outcome else { return Err(of_outcome(group, &outcome)) };
-        let node_state = member.node_state(group, (&says.member, says.instance.as_ref()));
-        let node_state =
-            node_state.map_err(|failure| refused(&member, group, failure, deadline))?;
-        let mut node_state = node_state.map_err(|removed| of_outcome(group, &removed))?;
+        let assignment = member.node_state(group, (&heartbeat.member, heartbeat.instance.as_ref()));
+        let assignment =
+            assignment.map_err(|failure| group_error(&member, group, failure, deadline))?;
+        let mut assignment = assignment.map_err(|removed| of_outcome(group, &removed))?;
         // A subscription pattern may match topics that the caller may not see.
-        let sees = ctx.sight()?;
-        node_state.assigned.retain(|topic, _| sees(access::topic(topic)));
+        let is_visible = ctx.visibility_filter()?;
+        assignment.assigned.retain(|topic, _| is_visible(access::topic(topic)));
         let interval_ms = member.metadata().settings().group_heartbeat_interval_ms(group);
         let interval = interval_ms.map(|ms| Duration::from_millis(ms.into()));
-        Ok(told(&says, &node_state, interval.unwrap_or(limits::KAFKA_HEARTBEAT_INTERVAL)))
+        Ok(response_of(
+            &heartbeat,
+            &assignment,
+            interval.unwrap_or(limits::KAFKA_HEARTBEAT_INTERVAL),
+        ))
     };
-    ctx.unless_stopped(heard).await
+    ctx.unless_stopped(handled).await
 }
 
-fn told(
-    says: &KafkaHeartbeatRequest,
-    node_state: &Assignment,
+fn response_of(
+    heartbeat: &KafkaHeartbeatRequest,
+    assignment: &Assignment,
     interval: Duration,
 ) -> KafkaHeartbeatResponse {
-    let epoch = epoch_of(node_state.generation);
+    let epoch = epoch_of(assignment.generation);
     // A full heartbeat gets a full response, as KIP-848 requires.
-    let says_all = says.rebalance_ms.is_some() && says.topics.is_some() && says.owned.is_some();
+    let is_full_heartbeat =
+        heartbeat.rebalance_ms.is_some() && heartbeat.topics.is_some() && heartbeat.owned.is_some();
     let assigned = || {
-        let assigned = node_state.assigned.iter();
+        let assigned = assignment.assigned.iter();
         let by_id = |(topic, partitions): (_, &BTreeSet<u32>)| {
-            Some((*node_state.topic_ids.get(topic)?, partitions.clone()))
+            Some((*assignment.topic_ids.get(topic)?, partitions.clone()))
         };
         assigned.filter_map(by_id).collect()
     };
     KafkaHeartbeatResponse {
         epoch,
-        assigned: (says_all || epoch != says.epoch).then(assigned),
-        pause: match node_state.moves {
-            true => interval.min(limits::KAFKA_HEARTBEAT_INTERVAL_MOVING),
-            false => interval,
+        assigned: (is_full_heartbeat || epoch != heartbeat.epoch).then(assigned),
+        pause: if assignment.moves {
+            interval.min(limits::KAFKA_HEARTBEAT_INTERVAL_MOVING)
+        } else {
+            interval
         },
     }
 }
@@ -90,13 +96,13 @@ fn told(
 /// checked.
 pub async fn check_member(
     ctx: &RequestContext,
-    asked: ApiResult<(GroupName, MemberId, i32)>,
+    request: ApiResult<(GroupName, MemberId, i32)>,
 ) -> Result<(), ApiError> {
     let checked = async {
         let member = ctx.member()?;
-        let (group, id, epoch) = asked?;
+        let (group, id, epoch) = request?;
         ctx.allow(Operation::Describe, access::group(&group))?;
-        let outcome = look(&member, &group, |table| {
+        let outcome = read_coordinator(&member, &group, |table| {
             let consumer_group = table.consumer_group(&group)?;
             let Some((joined, found)) = consumer_group.member(&id) else {
                 return Some(GroupOutcome::UnknownMember);
@@ -107,7 +113,7 @@ pub async fn check_member(
         });
         match outcome.await? {
             None => Ok(()),
-            Some(refused) => Err(of_outcome(&group, &refused)),
+            Some(outcome) => Err(of_outcome(&group, &outcome)),
         }
     };
     ctx.unless_stopped(checked).await
@@ -117,18 +123,19 @@ pub async fn check_member(
 /// of another type, or subscribes to a topic that the caller may not see.
 pub async fn describe_consumer_group(
     ctx: &RequestContext,
-    asked: ApiResult<GroupName>,
+    request: ApiResult<GroupName>,
 ) -> Result<Option<LeaderConsumerGroup>, ApiError> {
     let described = async {
         let member = ctx.member()?;
-        let group = asked?;
+        let group = request?;
         ctx.allow(Operation::Describe, access::group(&group))?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
         let found = member.leader_consumer_group(&group, deadline).boxed().await;
-        let found = found.map_err(|failure| refused(&member, &group, failure, deadline))?;
-        let sees = ctx.sight()?;
-        Ok(found
-            .filter(|it| super::topics_of(&it.consumer_group).all(|it| sees(access::topic(it)))))
+        let found = found.map_err(|failure| group_error(&member, &group, failure, deadline))?;
+        let is_visible = ctx.visibility_filter()?;
+        Ok(found.filter(|found| {
+            super::topics_of(&found.consumer_group).all(|topic| is_visible(access::topic(topic)))
+        }))
     };
     ctx.unless_stopped(described).await
 }

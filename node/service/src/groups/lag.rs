@@ -35,42 +35,42 @@ impl Lag {
 
 /// A group's committed offset and assigned member for one partition.
 #[derive(Debug, Clone, Default)]
-struct Share {
+struct PartitionState {
     offset: Option<u64>,
     owner: Option<MemberId>,
 }
 
 /// A group's state for each of its partitions.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Shares(BTreeMap<(TopicName, u32), Share>);
+pub(super) struct PartitionStates(BTreeMap<(TopicName, u32), PartitionState>);
 
 /// Collects the partitions that have a committed offset or that a member, alive or not, subscribes
 /// to.
-pub(super) fn shares(table: &GroupTable, group: &GroupName) -> Shares {
-    let mut shares: BTreeMap<(TopicName, u32), Share> = BTreeMap::new();
-    for (place, committed) in table.offsets(group).into_iter().flatten() {
-        shares.entry(place.clone()).or_default().offset = committed.position();
+pub(super) fn states(table: &GroupTable, group: &GroupName) -> PartitionStates {
+    let mut states: BTreeMap<(TopicName, u32), PartitionState> = BTreeMap::new();
+    for (key, committed) in table.offsets(group).into_iter().flatten() {
+        states.entry(key.clone()).or_default().offset = committed.position();
     }
     for (classic, member) in members_of(table, group) {
         for (topic, partitions) in classic.assigned(member) {
             for partition in partitions {
-                let share = shares.entry((topic.clone(), partition)).or_default();
-                share.owner = Some(member.id.clone());
+                let state = states.entry((topic.clone(), partition)).or_default();
+                state.owner = Some(member.id.clone());
             }
         }
     }
-    let Some(consumer_group) = table.consumer_group(group) else { return Shares(shares) };
+    let Some(consumer_group) = table.consumer_group(group) else { return PartitionStates(states) };
     let topics = consumer_group.members().values().flat_map(|member| &member.profile.topics);
     for topic in topics.collect::<BTreeSet<_>>() {
         let count = table.topics().get(topic).map_or(0, |fact| fact.partitions);
         for partition in 0..count {
-            let share = shares.entry((topic.clone(), partition)).or_default();
+            let state = states.entry((topic.clone(), partition)).or_default();
             let owner = consumer_group.owner(topic, partition);
             let owner = owner.and_then(|hold| consumer_group.members().get(&hold.member));
-            share.owner = owner.map(|member| member.id.clone());
+            state.owner = owner.map(|member| member.id.clone());
         }
     }
-    Shares(shares)
+    PartitionStates(states)
 }
 
 /// Returns the members of a classic group. Their assignments are opaque to the coordinator, but
@@ -84,21 +84,21 @@ fn members_of<'a>(
 }
 
 /// Measures the lag of each partition. Partitions of deleted topics are omitted.
-pub(super) async fn lags(member: &Member, Shares(shares): Shares) -> Vec<Lag> {
+pub(super) async fn lags(member: &Member, PartitionStates(states): PartitionStates) -> Vec<Lag> {
     let metadata = member.metadata();
-    let mut asked = Vec::with_capacity(shares.len());
-    let mut rows = Vec::with_capacity(shares.len());
-    for ((topic, partition), share) in shares {
+    let mut queries = Vec::with_capacity(states.len());
+    let mut rows = Vec::with_capacity(states.len());
+    for ((topic, partition), state) in states {
         let Some(group) = metadata.partition_group(&topic, partition) else { continue };
-        asked.push(PositionAsked { group, offset: share.offset });
-        rows.push((topic, partition, share));
+        queries.push(PositionAsked { group, offset: state.offset });
+        rows.push((topic, partition, state));
     }
     let deadline = Instant::now() + limits::POSITIONS_WITHIN;
-    let measured = member.measure(&asked, deadline).await;
+    let measured = member.measure(&queries, deadline).await;
     rows.into_iter()
         .zip(measured)
-        .map(|((topic, partition, share), measured)| {
-            let Share { offset, owner } = share;
+        .map(|((topic, partition, state), measured)| {
+            let PartitionState { offset, owner } = state;
             Lag { topic, partition, offset, owner, measured }
         })
         .collect()
@@ -112,14 +112,14 @@ pub(super) async fn within_ends(
     deadline: Instant,
 ) -> Result<(), ApiError> {
     let metadata = member.metadata();
-    let asked = commit.offsets.iter().filter_map(|wanted| {
+    let queries = commit.offsets.iter().filter_map(|wanted| {
         let group = metadata.partition_group(&wanted.topic, wanted.partition)?;
-        let place = PositionAsked { group, offset: Some(wanted.offset) };
-        Some((wanted, place))
+        let query = PositionAsked { group, offset: Some(wanted.offset) };
+        Some((wanted, query))
     });
-    let (wanted, asked): (Vec<_>, Vec<PositionAsked>) = asked.unzip();
+    let (wanted, queries): (Vec<_>, Vec<PositionAsked>) = queries.unzip();
     let deadline = deadline.min(Instant::now() + limits::POSITIONS_WITHIN);
-    let Some((at, measured)) = member.beyond_end(&asked, deadline).await else { return Ok(()) };
+    let Some((at, measured)) = member.beyond_end(&queries, deadline).await else { return Ok(()) };
     let wanted = wanted[at];
     let message = format!(
         "offset {} of {}/{} lies beyond its end, {}; nobody can have consumed so far: was the \

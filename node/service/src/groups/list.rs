@@ -7,7 +7,7 @@ use node_core::groups::GroupTable;
 use node_core::ids::{GroupId, GroupName};
 use tokio::time::Instant;
 
-use super::coordinator::refused_by;
+use super::coordinator::coordinator_error;
 use crate::access::{self, Operation};
 use crate::error::ApiError;
 use crate::{ApiResult, RequestContext, route};
@@ -18,7 +18,7 @@ use node_runtime::limits;
 /// Returns a page of at most [`limits::GROUPS_LISTED_MAX`] names. A limit of 0 means this maximum.
 pub async fn list(
     ctx: &RequestContext,
-    asked: ApiResult<GroupsPage>,
+    request: ApiResult<GroupsPage>,
 ) -> Result<GroupNames, ApiError> {
     let listed = async {
         let member = ctx.member()?;
@@ -27,7 +27,7 @@ pub async fn list(
         if count == 0 {
             return Err(ApiError::not_leader("the coordinators", None));
         }
-        let page = asked?;
+        let page = request?;
         if let Some(topic) = &page.topic {
             ctx.allow(Operation::Describe, access::topic(topic))?;
         }
@@ -71,11 +71,14 @@ async fn visible_names(
     coordinator: GroupId,
     deadline: Instant,
 ) -> Result<GroupNames, ApiError> {
-    let (mut next, mut names, sees) = (page.clone(), Vec::new(), ctx.sight()?);
+    let mut next = page.clone();
+    let mut names = Vec::new();
+    let is_visible = ctx.visibility_filter()?;
     loop {
         let mut found = names_of(ctx, member, &next, coordinator, deadline).await?;
-        (next.after, next.limit) = (found.names.last().and_then(|it| it.parse().ok()), 0);
-        found.names.retain(|name| name.parse().is_ok_and(|name| sees(access::group(&name))));
+        next.after = found.names.last().and_then(|name| name.parse().ok());
+        next.limit = 0;
+        found.names.retain(|name| name.parse().is_ok_and(|name| is_visible(access::group(&name))));
         names.append(&mut found.names);
         if !found.more || next.after.is_none() || names.len() >= limit_of(page) {
             return Ok(GroupNames { names, ..found });
@@ -110,7 +113,7 @@ async fn names_of(
             let page = GroupsPage { coordinators: vec![coordinator], ..page.clone() };
             names_elsewhere(ctx, member, page, coordinator, deadline).await
         }
-        failure => Err(refused_by(member, coordinator, failure, deadline)),
+        failure => Err(coordinator_error(member, coordinator, failure, deadline)),
     }
 }
 

@@ -10,7 +10,7 @@ use node_core::ids::{Generation, GroupName, MemberId};
 use node_core::time::EntryTime;
 use tokio::time::Instant;
 
-use super::coordinator::{of_outcome, refused};
+use super::coordinator::{group_error, of_outcome};
 use crate::error::ApiError;
 use crate::{ApiResult, RequestContext};
 pub use node_replica::member::Assignment;
@@ -35,7 +35,7 @@ pub struct MemberHeartbeat {
 pub struct MemberHeartbeatResult {
     pub assignment: Assignment,
     /// Whether the generation or the assignment differs from what the member reported.
-    pub is_news: bool,
+    pub has_changed: bool,
     /// The interval until the next heartbeat.
     pub pause: Duration,
 }
@@ -51,21 +51,22 @@ pub struct Leave {
 }
 
 /// Handles a member's heartbeat.
-pub async fn hear(
+pub async fn heartbeat(
     ctx: &RequestContext,
-    asked: ApiResult<MemberHeartbeat>,
+    request: ApiResult<MemberHeartbeat>,
 ) -> Result<MemberHeartbeatResult, ApiError> {
-    let (member, hear) = (ctx.member()?, asked?);
-    ctx.allow_reading(&hear.group, &hear.profile.topics)?;
-    ctx.unless_stopped(hear_in(&member, hear)).await
+    let member = ctx.member()?;
+    let request = request?;
+    ctx.allow_reading(&request.group, &request.profile.topics)?;
+    ctx.unless_stopped(handle_heartbeat(&member, request)).await
 }
 
-async fn hear_in(
+async fn handle_heartbeat(
     member: &Member,
-    hear: MemberHeartbeat,
+    request: MemberHeartbeat,
 ) -> Result<MemberHeartbeatResult, ApiError> {
     let deadline = Instant::now() + limits::CALL_WITHIN;
-    let MemberHeartbeat { group, member: id, generation, profile, owned, wait } = hear;
+    let MemberHeartbeat { group, member: id, generation, profile, owned, wait } = request;
     let session = Duration::from_millis(profile.session_ms.into());
     let heartbeat = Heartbeat {
         group,
@@ -80,31 +81,33 @@ async fn hear_in(
     let wait = wait.min(session / 3).min(limits::GROUP_HEARTBEAT_WAIT_MAX);
     let outcome = member.hear_member(heartbeat.clone(), deadline).boxed().await;
     let outcome =
-        outcome.map_err(|failure| refused(member, &heartbeat.group, failure, deadline))?;
+        outcome.map_err(|failure| group_error(member, &heartbeat.group, failure, deadline))?;
     let GroupOutcome::Heard { .. } = outcome else {
         return Err(of_outcome(&heartbeat.group, &outcome));
     };
-    let assignment = news(member, &heartbeat, Instant::now() + wait).await?;
-    let told = assignment.generation != heartbeat.generation;
+    let assignment = await_assignment(member, &heartbeat, Instant::now() + wait).await?;
+    let is_new_generation = assignment.generation != heartbeat.generation;
     // A member that long-polls sends its next heartbeat at once, so the coordinator always has one
     // to respond to.
-    let pause = match wait.is_zero() || (!told && lacks(&heartbeat, &assignment)) {
-        true => (session / 3).min(limits::GROUP_HEARTBEAT_INTERVAL_MAX),
-        false => Duration::ZERO,
-    };
-    let is_news = told || heartbeat.owned != assignment.assigned;
-    Ok(MemberHeartbeatResult { assignment, is_news, pause })
+    let pause =
+        if wait.is_zero() || (!is_new_generation && has_new_partitions(&heartbeat, &assignment)) {
+            (session / 3).min(limits::GROUP_HEARTBEAT_INTERVAL_MAX)
+        } else {
+            Duration::ZERO
+        };
+    let has_changed = is_new_generation || heartbeat.owned != assignment.assigned;
+    Ok(MemberHeartbeatResult { assignment, has_changed, pause })
 }
 
 /// Waits until the member has a new generation or new partitions, or until `until`, and returns its
 /// assignment.
-async fn news(
+async fn await_assignment(
     member: &Member,
     heartbeat: &Heartbeat,
     until: Instant,
 ) -> Result<Assignment, ApiError> {
     let Heartbeat { group, member: id, profile, .. } = heartbeat;
-    let failed = |failure| refused(member, group, failure, until);
+    let failed = |failure| group_error(member, group, failure, until);
     let mut changes = member.group_changes(group).map_err(failed)?;
     loop {
         changes.mark_unchanged();
@@ -112,8 +115,11 @@ async fn news(
         let assignment =
             member.node_state(group, (id, profile.instance.as_ref())).map_err(failed)?;
         let assignment = assignment.map_err(|removed| of_outcome(group, &removed))?;
-        let told = assignment.generation != heartbeat.generation;
-        if told || lacks(heartbeat, &assignment) || Instant::now() >= until {
+        let is_new_generation = assignment.generation != heartbeat.generation;
+        if is_new_generation
+            || has_new_partitions(heartbeat, &assignment)
+            || Instant::now() >= until
+        {
             return Ok(assignment);
         }
         member.group_changed(group, &mut changes, until).await.map_err(failed)?;
@@ -121,23 +127,23 @@ async fn news(
 }
 
 /// Returns whether the member is assigned a partition that it does not report as owned.
-fn lacks(heartbeat: &Heartbeat, assignment: &Assignment) -> bool {
+fn has_new_partitions(heartbeat: &Heartbeat, assignment: &Assignment) -> bool {
     assignment.assigned.iter().any(|(topic, partitions)| {
         heartbeat.owned.get(topic).is_none_or(|owned| !partitions.is_subset(owned))
     })
 }
 
 /// Removes a member from its group.
-pub async fn leave(ctx: &RequestContext, asked: ApiResult<Leave>) -> Result<(), ApiError> {
+pub async fn leave(ctx: &RequestContext, request: ApiResult<Leave>) -> Result<(), ApiError> {
     let left = async {
         let member = ctx.member()?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
-        let Leave { group, member: id, stays } = asked?;
+        let Leave { group, member: id, stays } = request?;
         ctx.allow_reading(&group, [])?;
         let time = EntryTime::from_ms(member.clock().now_ms());
         let leave = LeaveGroup { group: group.clone(), member: id, stays, time };
         let outcome = member.leave_group(leave, deadline).boxed().await;
-        match outcome.map_err(|failure| refused(&member, &group, failure, deadline))? {
+        match outcome.map_err(|failure| group_error(&member, &group, failure, deadline))? {
             GroupOutcome::Left => Ok(()),
             other => Err(of_outcome(&group, &other)),
         }

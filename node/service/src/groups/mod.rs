@@ -32,18 +32,20 @@ use node_core::time::EntryTime;
 use tokio::time::Instant;
 
 pub use self::classic::{
-    ClassicCommit, ClassicGroupError, commit_classic, describe_led, hear_classic, join,
-    leave_classic, list_led, new_member_id, sync,
+    ClassicCommit, ClassicGroupError, classic_heartbeat, commit_classic, describe_local, join,
+    leave_classic, list_local, new_member_id, sync,
 };
-use self::coordinator::{coordinator_of, look, of_outcome, refused};
-pub use self::deletion::{Forget, forget};
+use self::coordinator::{coordinator_of, group_error, of_outcome, read_coordinator};
+pub use self::deletion::{DeleteOffsetsRequest, delete_offsets};
 pub use self::kafka::{
     KafkaHeartbeatRequest, KafkaHeartbeatResponse, LeaderConsumerGroup, check_kafka_heartbeat,
     check_member, describe_consumer_group,
 };
 pub use self::lag::Lag;
 pub use self::list::{GroupNames, GroupsPage, list};
-pub use self::members::{Assignment, Leave, MemberHeartbeat, MemberHeartbeatResult, hear, leave};
+pub use self::members::{
+    Assignment, Leave, MemberHeartbeat, MemberHeartbeatResult, heartbeat, leave,
+};
 use super::error::ApiError;
 use super::{ApiResult, RequestContext, deadline, names, route};
 use crate::access::{self, Operation};
@@ -139,23 +141,25 @@ pub fn offset_commit(
 }
 
 /// Commits all offsets or none.
-pub async fn commit(ctx: &RequestContext, asked: ApiResult<Commit>) -> Result<(), ApiError> {
-    let (member, asked) = (ctx.member()?, asked?);
-    ctx.allow_reading(&asked.group, asked.offsets.iter().map(|it| &it.topic))?;
-    if !asked.reset || asked.committer.is_some() {
-        return commit_in(member, asked).await;
+pub async fn commit(ctx: &RequestContext, request: ApiResult<Commit>) -> Result<(), ApiError> {
+    let member = ctx.member()?;
+    let request = request?;
+    ctx.allow_reading(&request.group, request.offsets.iter().map(|offset| &offset.topic))?;
+    if !request.reset || request.committer.is_some() {
+        return commit_in(member, request).await;
     }
-    let name = asked.group.clone();
-    ctx.act(
-        (Operation::Read, access::group(&name)),
+    let name = request.group.clone();
+    ctx.run_audited(
+        Operation::Read,
+        access::group(&name),
         "reset offsets",
-        commit_in(member, asked).boxed(),
+        commit_in(member, request).boxed(),
     )
     .await
 }
 
-async fn commit_in(member: Arc<Member>, asked: Commit) -> Result<(), ApiError> {
-    let Commit { group, offsets, committer, reset, within } = asked;
+async fn commit_in(member: Arc<Member>, request: Commit) -> Result<(), ApiError> {
+    let Commit { group, offsets, committer, reset, within } = request;
     let time = EntryTime::from_ms(member.clock().now_ms());
     let commit = CommitOffsets { group: group.clone(), offsets, committer, reset, time };
     commit.check().map_err(|error| ApiError::invalid(format!("offsets: {error}")))?;
@@ -165,7 +169,7 @@ async fn commit_in(member: Arc<Member>, asked: Commit) -> Result<(), ApiError> {
     route::partitions_exist(&member, partitions, deadline).await?;
     lag::within_ends(&member, &commit, deadline).boxed().await?;
     let outcome = member.commit_offsets(commit, deadline).boxed().await;
-    match outcome.map_err(|failure| refused(&member, &group, failure, deadline))? {
+    match outcome.map_err(|failure| group_error(&member, &group, failure, deadline))? {
         GroupOutcome::Committed => {
             member.metrics().group_offset_commits.inc();
             Ok(())
@@ -177,20 +181,24 @@ async fn commit_in(member: Arc<Member>, asked: Commit) -> Result<(), ApiError> {
 /// Returns a group's committed offsets. The result is empty if the group does not exist.
 pub async fn fetch_offsets(
     ctx: &RequestContext,
-    asked: ApiResult<FetchOffsets>,
+    request: ApiResult<FetchOffsets>,
 ) -> Result<Vec<Committed>, ApiError> {
     let fetched = async {
         let member = ctx.member()?;
-        let FetchOffsets { group, partitions } = asked?;
+        let FetchOffsets { group, partitions } = request?;
         ctx.allow(Operation::Describe, access::group(&group))?;
         // Recreated topics are read BEFORE the offsets: their old offsets may be purged at any
         // moment.
         let made_again = member.made_again(coordinator_of(&member, &group)?);
-        let offsets =
-            look(&member, &group, |table| offsets_of(table, &group, partitions.as_deref())).await?;
+        let offsets = read_coordinator(&member, &group, |table| {
+            offsets_of(table, &group, partitions.as_deref())
+        })
+        .await?;
         let mut offsets = offsets.unwrap_or_default();
-        let sees = ctx.sight()?;
-        offsets.retain(|it| !made_again.contains(&it.topic) && sees(access::topic(&it.topic)));
+        let is_visible = ctx.visibility_filter()?;
+        offsets.retain(|offset| {
+            !made_again.contains(&offset.topic) && is_visible(access::topic(&offset.topic))
+        });
         Ok(offsets)
     };
     ctx.unless_stopped(fetched).await
@@ -198,53 +206,64 @@ pub async fn fetch_offsets(
 
 pub async fn describe(
     ctx: &RequestContext,
-    asked: ApiResult<Describe>,
+    request: ApiResult<Describe>,
 ) -> Result<Description, ApiError> {
     let described = async {
         let member = ctx.member()?;
-        let Describe { group, with_lag } = asked?;
+        let Describe { group, with_lag } = request?;
         ctx.allow(Operation::Describe, access::group(&group))?;
-        let (offsets, consumer_group, classic, shares) = look(&member, &group, |table| {
-            let shares = with_lag.then(|| lag::shares(table, &group));
-            let classic = table.classic(&group).cloned();
-            (
-                offsets_of(table, &group, None),
-                table.consumer_group(&group).cloned(),
-                classic,
-                shares,
-            )
-        })
-        .await?;
+        let (offsets, consumer_group, classic, states) =
+            read_coordinator(&member, &group, |table| {
+                let states = with_lag.then(|| lag::states(table, &group));
+                let classic = table.classic(&group).cloned();
+                (
+                    offsets_of(table, &group, None),
+                    table.consumer_group(&group).cloned(),
+                    classic,
+                    states,
+                )
+            })
+            .await?;
         let mut offsets = offsets.ok_or_else(|| ApiError::unknown_group(group.as_str()))?;
         let coordinator = coordinator_of(&member, &group)?;
         let leader = member.leader_of(coordinator);
-        let leader = leader.and_then(|(place, _)| member.label_of(place.node));
-        let mut lags = match shares {
-            Some(shares) => lag::lags(&member, shares).boxed().await,
+        let leader = leader.and_then(|(replica, _)| member.label_of(replica.node));
+        let mut lags = match states {
+            Some(states) => lag::lags(&member, states).boxed().await,
             None => Vec::new(),
         };
-        let sees = ctx.sight()?;
-        offsets.retain(|it| sees(access::topic(&it.topic)));
-        lags.retain(|it| sees(access::topic(&it.topic)));
-        let consumer_group =
-            consumer_group.filter(|it| topics_of(it).all(|it| sees(access::topic(it))));
-        let classic = classic.filter(|it| it.subscribed().iter().all(|it| sees(access::topic(it))));
+        let is_visible = ctx.visibility_filter()?;
+        offsets.retain(|offset| is_visible(access::topic(&offset.topic)));
+        lags.retain(|lag| is_visible(access::topic(&lag.topic)));
+        let consumer_group = consumer_group
+            .filter(|group| topics_of(group).all(|topic| is_visible(access::topic(topic))));
+        let classic = classic.filter(|group| {
+            group.subscribed().iter().all(|topic| is_visible(access::topic(topic)))
+        });
         Ok(Description { group, coordinator, leader, offsets, consumer_group, classic, lags })
     };
     ctx.unless_stopped(described).await
 }
 
 /// Deletes a group from its coordinator.
-pub async fn delete(ctx: &RequestContext, asked: ApiResult<GroupName>) -> Result<(), ApiError> {
-    let (member, asked) = (ctx.member()?, asked?);
-    let (name, what) = (asked.clone(), "delete");
-    ctx.act((Operation::Delete, access::group(&name)), what, delete_in(member, asked).boxed()).await
+pub async fn delete(ctx: &RequestContext, request: ApiResult<GroupName>) -> Result<(), ApiError> {
+    let member = ctx.member()?;
+    let request = request?;
+    let name = request.clone();
+    let what = "delete";
+    ctx.run_audited(
+        Operation::Delete,
+        access::group(&name),
+        what,
+        delete_in(member, request).boxed(),
+    )
+    .await
 }
 
 async fn delete_in(member: Arc<Member>, group: GroupName) -> Result<(), ApiError> {
     let deadline = Instant::now() + limits::CALL_WITHIN;
     let outcome = member.delete_group(group.clone(), deadline).boxed().await;
-    match outcome.map_err(|failure| refused(&member, &group, failure, deadline))? {
+    match outcome.map_err(|failure| group_error(&member, &group, failure, deadline))? {
         GroupOutcome::Deleted => Ok(()),
         other => Err(of_outcome(&group, &other)),
     }
@@ -272,7 +291,8 @@ fn offsets_of(
         let all = table.offsets(group)?.iter();
         return Some(all.map(|((topic, number), at)| committed(topic, *number, at)).collect());
     };
-    let (mut found, mut answered) = (Vec::new(), BTreeSet::new());
+    let mut found = Vec::new();
+    let mut answered = BTreeSet::new();
     for (topic, numbers) in wanted {
         for number in numbers {
             let at = table.offset(group, topic, *number);

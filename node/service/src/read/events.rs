@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::{Fetch, Level, Reservation, Source, counted};
 use crate::access::Meter;
 use crate::error::ApiError;
-use crate::names::PartitionName;
+use crate::names::TopicPartition;
 use crate::{ApiResult, RequestContext, route};
 use node_replica::partition::FindQuery;
 pub use node_replica::partition::{Found, Picked, Selected};
@@ -19,7 +19,7 @@ use node_runtime::limits;
 /// A search in the event index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Find {
-    pub partition: PartitionName,
+    pub partition: TopicPartition,
     /// An event matches if it has any of these terms.
     pub terms: Vec<(Role, Bytes)>,
     pub offset: u64,
@@ -33,17 +33,17 @@ pub struct Find {
 /// Fetches records, and returns those that match `filter`.
 pub async fn select(
     ctx: &RequestContext,
-    asked: ApiResult<Fetch>,
+    request: ApiResult<Fetch>,
     filter: &str,
     memory: &mut Reservation,
 ) -> Result<Selected, ApiError> {
     let selected = async {
-        let (source, query) = Source::of_fetch(ctx, asked).await?;
-        let filter = ctx.filters.checked(filter).await?;
+        let (source, query) = Source::of_fetch(ctx, request).await?;
+        let filter = ctx.filters.get_or_compile(filter).await?;
         let selected =
             source.partition.select(query, &filter, source.name.number, memory).boxed().await;
-        let selected = selected.map_err(|failure| source.refused(&failure))?;
-        source.hand_out(ctx, query.level, selected.picking.bytes)?;
+        let selected = selected.map_err(|failure| source.map_error(&failure))?;
+        source.authorize_and_count(ctx, query.level, selected.picking.bytes)?;
         Ok(selected)
     };
     counted(ctx, ctx.unless_stopped(selected).await)
@@ -52,28 +52,29 @@ pub async fn select(
 /// Finds events by their ids and links.
 pub async fn find(
     ctx: &RequestContext,
-    asked: ApiResult<Find>,
+    request: ApiResult<Find>,
     memory: &mut Reservation,
 ) -> Result<Found, ApiError> {
     let found = async {
         ctx.member()?;
-        let Find { partition, mut terms, offset, except, wait, level } = asked?;
-        let (count, most) = (terms.len(), limits::FIND_TERMS_MAX);
+        let Find { partition, mut terms, offset, except, wait, level } = request?;
+        let count = terms.len();
+        let most = limits::FIND_TERMS_MAX;
         if count > most {
             return Err(ApiError::invalid(format!(
                 "a search has at most {most} values, not {count}"
             )));
         }
         terms.sort_unstable();
-        ctx.pace(Meter::BytesOut, 0).await?;
+        ctx.throttle(Meter::BytesOut, 0).await?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
         let source = Source::open(ctx, partition, deadline).await?;
         source.check_indexed(deadline).await?;
         let wait_until = Instant::now() + wait.min(limits::FETCH_WAIT_MAX);
         let query = FindQuery { terms, offset, except, wait_until, level, deadline };
         let found = source.partition.find(&query, memory).boxed().await;
-        let found = found.map_err(|failure| source.refused(&failure))?;
-        source.hand_out(ctx, level, found.picking.bytes)?;
+        let found = found.map_err(|failure| source.map_error(&failure))?;
+        source.authorize_and_count(ctx, level, found.picking.bytes)?;
         Ok(found)
     };
     counted(ctx, ctx.unless_stopped(found).await)
@@ -86,12 +87,14 @@ impl Source {
         if self.partition.config().events.indexed {
             return Ok(());
         }
-        let (topic, metadata) = (&self.name.topic, route::fresh_metadata(&self.member, deadline));
-        match metadata.await?.topics().get(topic).is_some_and(|it| it.config.events.indexed) {
-            true => Ok(()),
-            false => Err(ApiError::invalid(format!(
+        let topic = &self.name.topic;
+        let metadata = route::fresh_metadata(&self.member, deadline);
+        if metadata.await?.topics().get(topic).is_some_and(|record| record.config.events.indexed) {
+            Ok(())
+        } else {
+            Err(ApiError::invalid(format!(
                 "topic {topic} does not index its events; give it the setting events=indexed"
-            ))),
+            )))
         }
     }
 }

@@ -16,7 +16,7 @@ use node_core::topic_config::TopicConfig;
 use tokio::time::Instant;
 
 use super::settings::{invalid_config, is_dropped};
-use super::{Made, Repeat, Topic, formed_metadata, propose, served};
+use super::{Created, Repeat, Topic, await_leaders, formed_metadata, propose};
 use crate::access::{self, Operation};
 use crate::error::ApiError;
 use crate::{ApiResult, RequestContext, names};
@@ -54,7 +54,8 @@ impl NewTopic {
         edits: Vec<Edit>,
     ) -> ApiResult<Self> {
         let name = names::topic(name)?;
-        if let Some(wanted) = partitions.filter(|it| !(1..=TOPIC_PARTITIONS_MAX).contains(it)) {
+        if let Some(wanted) = partitions.filter(|count| !(1..=TOPIC_PARTITIONS_MAX).contains(count))
+        {
             let refused =
                 MetadataOutcome::InvalidPartitions { wanted, limit: TOPIC_PARTITIONS_MAX };
             return Err(ApiError::of_topic_outcome(refused, name.as_str()));
@@ -69,69 +70,72 @@ impl NewTopic {
 }
 
 /// Creates a topic, and waits for its partitions to elect leaders, until the deadline.
-pub async fn create(ctx: &RequestContext, asked: ApiResult<NewTopic>) -> Result<Topic, ApiError> {
-    let (member, asked) = (ctx.member()?, asked?);
-    let count = asked.partitions.unwrap_or(member.metadata().settings().partitions_default());
+pub async fn create(ctx: &RequestContext, request: ApiResult<NewTopic>) -> Result<Topic, ApiError> {
+    let member = ctx.member()?;
+    let request = request?;
+    let count = request.partitions.unwrap_or(member.metadata().settings().partitions_default());
     let what = format!("create with {count} partitions");
-    let created = create_in(&member, &asked).boxed();
-    ctx.act((Operation::Create, access::topic(&asked.name)), what, created).await
+    let created = create_in(&member, &request).boxed();
+    ctx.run_audited(Operation::Create, access::topic(&request.name), what, created).await
 }
 
 /// Checks all that [`create`] checks. Changes nothing.
 pub async fn check_creation(
     ctx: &RequestContext,
-    asked: ApiResult<NewTopic>,
+    request: ApiResult<NewTopic>,
 ) -> Result<Planned, ApiError> {
-    let (member, asked) = (ctx.member()?, asked?);
-    ctx.allow(Operation::Create, access::topic(&asked.name))?;
+    let member = ctx.member()?;
+    let request = request?;
+    ctx.allow(Operation::Create, access::topic(&request.name))?;
     let metadata = formed_metadata(&member, Instant::now() + limits::CALL_WITHIN).await?;
-    plan(&member, &metadata, &asked).map(|(planned, _)| planned)
+    plan(&member, &metadata, &request).map(|(planned, _)| planned)
 }
 
-async fn create_in(member: &Member, asked: &NewTopic) -> Result<Topic, ApiError> {
+async fn create_in(member: &Member, request: &NewTopic) -> Result<Topic, ApiError> {
     let deadline = Instant::now() + limits::CALL_WITHIN;
     let metadata = formed_metadata(member, deadline).await?;
-    let (Planned { id, partitions, .. }, command) = plan(member, &metadata, asked)?;
+    let (Planned { id, partitions, .. }, command) = plan(member, &metadata, request)?;
     // A retry is safe: the topic id distinguishes it from a second topic of the same name.
     match propose(member, command, Repeat::Harmless, deadline).await? {
         MetadataOutcome::TopicCreated => {}
-        other => return Err(ApiError::of_topic_outcome(other, asked.name.as_str())),
+        other => return Err(ApiError::of_topic_outcome(other, request.name.as_str())),
     }
-    if metadata.level() < FeatureLevel::SETTINGS && asked.edits.iter().any(is_dropped) {
-        let topic = asked.name.as_str();
+    if metadata.level() < FeatureLevel::SETTINGS && request.edits.iter().any(is_dropped) {
+        let topic = request.name.as_str();
         tracing::warn!(topic, "settings without effect are not stored before feature level 5");
     }
-    let made = Made { id, partitions, what: "the creation of the topic" };
-    served(member, &asked.name, made, deadline).await
+    let created = Created { id, partitions, what: "the creation of the topic" };
+    await_leaders(member, &request.name, created, deadline).await
 }
 
 fn plan(
     member: &Member,
     metadata: &MetadataState,
-    asked: &NewTopic,
+    request: &NewTopic,
 ) -> Result<(Planned, MetadataCommand), ApiError> {
-    let refused = |outcome| ApiError::of_topic_outcome(outcome, asked.name.as_str());
+    let refused = |outcome| ApiError::of_topic_outcome(outcome, request.name.as_str());
     // Checked BEFORE the settings: programs that create their topics at each start ignore this
     // error.
-    if let Some(topic) = metadata.topics().get(&asked.name) {
+    if let Some(topic) = metadata.topics().get(&request.name) {
         return Err(refused(MetadataOutcome::TopicExists { id: topic.id }));
     }
-    let mut config = TopicConfig::of_new_topic(&asked.edits, metadata.settings(), metadata.level())
-        .map_err(|error| invalid_config(&error))?;
+    let mut config =
+        TopicConfig::of_new_topic(&request.edits, metadata.settings(), metadata.level())
+            .map_err(|error| invalid_config(&error))?;
     if metadata.level() < FeatureLevel::SETTINGS {
         config.overrides = Overrides::default();
     }
     let id = TopicId(node_runtime::env::random_uuid());
-    let partitions = asked.partitions.unwrap_or(metadata.settings().partitions_default());
+    let partitions = request.partitions.unwrap_or(metadata.settings().partitions_default());
     let create = CreateTopic {
-        name: asked.name.clone(),
+        name: request.name.clone(),
         id,
         partitions,
-        replication_factor: asked.replication_factor,
+        replication_factor: request.replication_factor,
         config: config.clone(),
         time: EntryTime::from_ms(member.clock().now_ms()),
     };
-    let assignment = assignment(metadata, &asked.nodes)?;
+    let assignment = assignment(metadata, &request.nodes)?;
     let possible = metadata.may_create_topic(&create, assignment.as_ref());
     let command = match assignment {
         Some(assignment) => MetadataCommand::CreateAssignedTopic(create, assignment),

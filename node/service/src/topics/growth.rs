@@ -6,7 +6,7 @@ use node_core::metadata::{AddPartitions, MetadataCommand, MetadataOutcome};
 use tokio::time::Instant;
 
 use super::creation::assignment;
-use super::{Made, Repeat, Topic, propose, served};
+use super::{Created, Repeat, Topic, await_leaders, propose};
 use crate::access::{self, Operation};
 use crate::error::ApiError;
 use crate::{ApiResult, RequestContext, names, route};
@@ -45,10 +45,10 @@ impl MorePartitions {
 /// Validates a request to add partitions. Changes nothing.
 pub async fn check_growth(
     ctx: &RequestContext,
-    asked: ApiResult<MorePartitions>,
+    request: ApiResult<MorePartitions>,
 ) -> Result<Growth, ApiError> {
     let member = ctx.member()?;
-    let MorePartitions { topic: name, partitions, nodes } = asked?;
+    let MorePartitions { topic: name, partitions, nodes } = request?;
     ctx.allow(Operation::Alter, access::topic(&name))?;
     let metadata = route::fresh_metadata(&member, Instant::now() + limits::CALL_WITHIN).await?;
     let topic = metadata.topics().get(&name);
@@ -83,7 +83,7 @@ pub async fn grow(ctx: &RequestContext, growth: Growth) -> Result<Topic, ApiErro
         }
     };
     let what = format!("grow to {partitions} partitions");
-    ctx.act((Operation::Alter, access::topic(&name)), what, Box::pin(grown)).await?;
-    let made = Made { id, partitions, what: "the creation of the partitions" };
-    served(&member, &name, made, deadline).await
+    ctx.run_audited(Operation::Alter, access::topic(&name), what, Box::pin(grown)).await?;
+    let created = Created { id, partitions, what: "the creation of the partitions" };
+    await_leaders(&member, &name, created, deadline).await
 }

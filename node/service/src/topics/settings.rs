@@ -81,9 +81,9 @@ impl<'a> View<'a> {
         let nodes = self.metadata.members().map(|(_, node)| Scope::Node(node.label));
         let groups = settings.scopes().filter(|scope| matches!(scope, Scope::Group(_))).cloned();
         let all = topics.chain(nodes.chain(groups).map(Owner::Scope));
-        let sees = self.ctx.sight()?;
+        let is_visible = self.ctx.visibility_filter()?;
         let is_node = |owner: &Owner| matches!(owner, Owner::Scope(Scope::Node(_)));
-        Ok(all.filter(|owner| is_node(owner) || sees(owner.resource())).collect())
+        Ok(all.filter(|owner| is_node(owner) || is_visible(owner.resource())).collect())
     }
 }
 
@@ -96,7 +96,8 @@ pub fn parse_edits<'a>(pairs: impl IntoIterator<Item = (&'a String, &'a String)>
 pub async fn alter(ctx: &RequestContext, owner: &Owner, edits: &[Edit]) -> Result<(), ApiError> {
     let member = ctx.member()?;
     let altered = alter_in(&member, owner, edits).boxed();
-    ctx.act((Operation::AlterConfigs, owner.resource()), audit_text(owner, edits), altered).await
+    ctx.run_audited(Operation::AlterConfigs, owner.resource(), audit_text(owner, edits), altered)
+        .await
 }
 
 /// Checks all that [`alter`] checks. Changes nothing.
@@ -113,7 +114,8 @@ pub async fn alter_topic(
     name: ApiResult<TopicName>,
     edits: &[Edit],
 ) -> Result<Topic, ApiError> {
-    let (member, name) = (ctx.member()?, name?);
+    let member = ctx.member()?;
+    let name = name?;
     let metadata = altered(ctx, &Owner::Topic(name.clone()), edits).await?;
     describe_in(&member, &metadata, &name)
 }
@@ -129,7 +131,8 @@ pub(super) fn invalid_config(error: &ConfigError) -> ApiError {
 
 /// Whether the edit is lost below level 5, which stores only settings that have an effect.
 pub(super) fn is_dropped(edit: &Edit) -> bool {
-    let is_kept_only = |it: &Definition| it.effect.is_none() && it.default != edit.value;
+    let is_kept_only =
+        |definition: &Definition| definition.effect.is_none() && definition.default != edit.value;
     // Not a loss: every append is on a majority at every level, and this value was always accepted.
     let is_majority = edit.name == "min.insync.replicas" && edit.value == "2";
     edit.kind != EditKind::Delete
@@ -143,7 +146,8 @@ async fn altered(
     owner: &Owner,
     edits: &[Edit],
 ) -> Result<Arc<MetadataState>, ApiError> {
-    let (member, deadline) = (ctx.member()?, Instant::now() + limits::CALL_WITHIN);
+    let member = ctx.member()?;
+    let deadline = Instant::now() + limits::CALL_WITHIN;
     if edits.is_empty() {
         return Err(ApiError::invalid("configs: name at least one setting to change"));
     }
@@ -177,8 +181,8 @@ fn plan(
         Owner::Scope(scope) => plan_scope(metadata, scope, edits)?,
     };
     let possible = match &command {
-        Some(MetadataCommand::ConfigureTopic(it)) => metadata.may_configure_topic(it),
-        Some(MetadataCommand::Configure(it)) => metadata.may_configure(it),
+        Some(MetadataCommand::ConfigureTopic(change)) => metadata.may_configure_topic(change),
+        Some(MetadataCommand::Configure(change)) => metadata.may_configure(change),
         _ => Ok(()),
     };
     let admitted = command.as_ref().map_or(Ok(()), |command| metadata.admits(command));
@@ -194,7 +198,8 @@ fn plan_topic(
     let topic = metadata.topics().get(name);
     let topic = topic.ok_or_else(|| ApiError::unknown_topic(name.as_str()))?;
     let config = topic.config.edited(edits, metadata.settings());
-    let (name, config) = (name.clone(), config.map_err(|error| invalid_config(&error))?);
+    let name = name.clone();
+    let config = config.map_err(|error| invalid_config(&error))?;
     if metadata.level() >= FeatureLevel::SETTINGS {
         let is_changed = config != topic.config;
         let configure =
@@ -217,7 +222,8 @@ fn plan_scope(
         return Err(ApiError::invalid(format!("there is no {scope}; see `quipu node ls`")));
     }
     let expected = metadata.settings().overrides(scope);
-    let overrides = metadata.settings().edited(scope, edits).map_err(|it| invalid_config(&it))?;
+    let overrides =
+        metadata.settings().edited(scope, edits).map_err(|error| invalid_config(&error))?;
     let is_changed = overrides != expected;
     let configure = Configure { scope: scope.clone(), expected, overrides };
     Ok(is_changed.then_some(MetadataCommand::Configure(configure)))
@@ -238,8 +244,8 @@ fn audit_text(owner: &Owner, edits: &[Edit]) -> String {
         Owner::Scope(scope) => scope.definitions(),
     };
     let is_known = |edit: &&Edit| {
-        definitions.iter().any(|it| it.name == edit.name)
-            || Setting::ALL.iter().any(|it| it.name() == edit.name)
+        definitions.iter().any(|definition| definition.name == edit.name)
+            || Setting::ALL.iter().any(|setting| setting.name() == edit.name)
     };
     let known = edits.iter().filter(is_known).take(CONFIG_CHANGES_MAX);
     let texts: Vec<String> =

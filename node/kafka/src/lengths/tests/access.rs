@@ -6,7 +6,8 @@ use kafka_protocol::messages::{self as m, create_acls_request::AclCreation};
 use super::*;
 
 pub(super) fn example(key: ApiKey, version: i16) -> Bytes {
-    let (user, bytes) = (text("User:ann"), Bytes::from_static(b"bytes"));
+    let user = text("User:ann");
+    let bytes = Bytes::from_static(b"bytes");
     match key {
         ApiKey::SaslHandshake => {
             encoded(&m::SaslHandshakeRequest::default().with_mechanism(text("PLAIN")), version)

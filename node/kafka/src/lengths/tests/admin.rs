@@ -16,7 +16,8 @@ use kafka_protocol::messages::{
 use super::*;
 
 pub(super) fn example(key: ApiKey, version: i16) -> Bytes {
-    let (setting, value) = (text("retention.ms"), Some(text("1")));
+    let setting = text("retention.ms");
+    let value = Some(text("1"));
     match key {
         ApiKey::DescribeConfigs => {
             let resource = DescribeConfigsResource::default().with_resource_name(text("orders"));

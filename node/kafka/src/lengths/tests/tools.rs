@@ -13,9 +13,9 @@ fn two<T: Default + Clone>(fill: impl FnOnce(&mut T)) -> Vec<T> {
 
 pub(super) fn example(key: ApiKey, version: i16) -> Bytes {
     macro_rules! example {
-        ($request:ident, $list:ident: $element:ty, |$it:ident| $fill:expr) => {{
+        ($request:ident, $list:ident: $element:ty, |$item:ident| $fill:expr) => {{
             let mut request = m::$request::default();
-            request.$list = two(|$it: &mut $element| $fill).into();
+            request.$list = two(|$item: &mut $element| $fill).into();
             encoded(&request, version)
         }};
     }
@@ -23,40 +23,40 @@ pub(super) fn example(key: ApiKey, version: i16) -> Bytes {
         ApiKey::DescribeClientQuotas => example!(
             DescribeClientQuotasRequest,
             components: m::describe_client_quotas_request::ComponentData,
-            |it| it.entity_type = text("user")
+            |component| component.entity_type = text("user")
         ),
         ApiKey::AlterClientQuotas => example!(
             AlterClientQuotasRequest,
             entries: m::alter_client_quotas_request::EntryData,
-            |it| (it.entity, it.ops) = (two(|_| {}), two(|_| {}))
+            |entry| (entry.entity, entry.ops) = (two(|_| {}), two(|_| {}))
         ),
         ApiKey::ElectLeaders => example!(
             ElectLeadersRequest,
             topic_partitions: m::elect_leaders_request::TopicPartitions,
-            |it| (it.topic, it.partitions) = (name(), vec![0, 1])
+            |topic| (topic.topic, topic.partitions) = (name(), vec![0, 1])
         ),
         ApiKey::AlterPartitionReassignments => example!(
             AlterPartitionReassignmentsRequest,
             topics: m::alter_partition_reassignments_request::ReassignableTopic,
-            |it| {
-                it.partitions = two(|_| {});
-                it.partitions[0].replicas = Some(vec![BrokerId(1); 2]);
+            |topic| {
+                topic.partitions = two(|_| {});
+                topic.partitions[0].replicas = Some(vec![BrokerId(1); 2]);
             }
         ),
         ApiKey::ListPartitionReassignments => example!(
             ListPartitionReassignmentsRequest,
             topics: m::list_partition_reassignments_request::ListPartitionReassignmentsTopics,
-            |it| (it.name, it.partition_indexes) = (name(), vec![0, 1])
+            |topic| (topic.name, topic.partition_indexes) = (name(), vec![0, 1])
         ),
         ApiKey::DescribeQuorum => example!(
             DescribeQuorumRequest,
             topics: m::describe_quorum_request::TopicData,
-            |it| (it.topic_name, it.partitions) = (name(), two(|_| {}))
+            |topic| (topic.topic_name, topic.partitions) = (name(), two(|_| {}))
         ),
         ApiKey::DescribeProducers => example!(
             DescribeProducersRequest,
             topics: m::describe_producers_request::TopicRequest,
-            |it| (it.name, it.partition_indexes) = (name(), vec![0, 1])
+            |topic| (topic.name, topic.partition_indexes) = (name(), vec![0, 1])
         ),
         ApiKey::ListTransactions => {
             let request = m::ListTransactionsRequest::default();

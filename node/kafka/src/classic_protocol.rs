@@ -53,13 +53,13 @@ pub(super) async fn join(
                 .with_member_id(text(&joined.member))
                 .with_members(members.collect())
         }
-        Err(api_error) => {
-            let member_id = match &api_error {
+        Err(error) => {
+            let member_id = match &error {
                 ClassicGroupError::JoinRound(JoinRoundError::MemberIdRequired(id)) => text(id),
                 _ => member_id,
             };
             JoinGroupResponse::default()
-                .with_error_code(errors::of_group(&api_error).code())
+                .with_error_code(errors::of_group(&error).code())
                 .with_generation_id(-1)
                 .with_protocol_name((version < 7).then(StrBytes::default))
                 .with_member_id(member_id)
@@ -116,24 +116,23 @@ pub(super) async fn sync(
                 .with_protocol_name(since(synced.protocol))
                 .with_assignment(synced.assignment)
         }
-        Err(api_error) => {
-            SyncGroupResponse::default().with_error_code(errors::of_group(&api_error).code())
-        }
+        Err(error) => SyncGroupResponse::default().with_error_code(errors::of_group(&error).code()),
     }
 }
 
 fn sync_of(request: SyncGroupRequest) -> ApiResult<(GroupName, Sync)> {
     let SyncGroupRequest { generation_id, member_id, group_instance_id, .. } = &request;
     let caller = caller(member_id, group_instance_id.as_ref(), *generation_id)?;
-    let shares = request.assignments.into_iter();
+    let assignments = request.assignments.into_iter();
     // An invalid id can't belong to a member, so its assignment is dropped.
-    let shares =
-        shares.filter_map(|it| Some((MemberId::new(it.member_id.as_str()).ok()?, it.assignment)));
+    let assignments = assignments.filter_map(|assignment| {
+        Some((MemberId::new(assignment.member_id.as_str()).ok()?, assignment.assignment))
+    });
     let sync = Sync {
         caller,
-        protocol_type: request.protocol_type.map(|it| it.to_string()),
-        protocol: request.protocol_name.map(|it| it.to_string()),
-        assignments: shares.collect(),
+        protocol_type: request.protocol_type.map(|name| name.to_string()),
+        protocol: request.protocol_name.map(|name| name.to_string()),
+        assignments: assignments.collect(),
     };
     Ok((names::group(&request.group_id)?, sync))
 }
@@ -143,10 +142,10 @@ pub(super) async fn heartbeat(
     request: HeartbeatRequest,
 ) -> HeartbeatResponse {
     let HeartbeatRequest { group_id, generation_id, member_id, group_instance_id, .. } = request;
-    let asked = names::group(&group_id).and_then(|group| {
+    let parsed = names::group(&group_id).and_then(|group| {
         Ok((group, caller(&member_id, group_instance_id.as_ref(), generation_id)?))
     });
-    let error = match groups::hear_classic(ctx, asked).await {
+    let error = match groups::classic_heartbeat(ctx, parsed).await {
         Ok(()) => 0,
         Err(api_error) => errors::of_group(&api_error).code(),
     };
@@ -158,17 +157,18 @@ pub(super) async fn leave(
     request: LeaveGroupRequest,
     version: i16,
 ) -> LeaveGroupResponse {
-    let members = match version >= LEAVES_TOGETHER {
-        true => request.members,
-        false => vec![MemberIdentity::default().with_member_id(request.member_id)],
+    let members = if version >= LEAVES_TOGETHER {
+        request.members
+    } else {
+        vec![MemberIdentity::default().with_member_id(request.member_id)]
     };
     let leavers = members.iter().map(|member| -> ApiResult<Leaver> {
         let instance = instance(member.group_instance_id.as_ref())?;
         Ok(Leaver { member: known_member(&member.member_id)?, instance })
     });
-    let asked = names::group(&request.group_id)
+    let parsed = names::group(&request.group_id)
         .and_then(|group| Ok((group, leavers.collect::<ApiResult<Vec<Leaver>>>()?)));
-    let left = match groups::leave_classic(ctx, asked).await {
+    let left = match groups::leave_classic(ctx, parsed).await {
         Ok(left) => left,
         Err(api_error) => {
             let error = errors::of_group(&api_error).code();
@@ -198,20 +198,21 @@ pub(super) fn caller(
     generation: i32,
 ) -> ApiResult<Caller> {
     Ok(Caller {
-        member: known_member(member)?.ok_or_else(nobody)?,
+        member: known_member(member)?.ok_or_else(unknown_member)?,
         instance: instance(instance_id)?,
         generation: ClassicGeneration(u32::try_from(generation).unwrap_or(0)),
     })
 }
 
-fn nobody() -> ApiError {
+fn unknown_member() -> ApiError {
     ApiError::new(ErrorCode::UnknownMember, "member id: no member was given such a one")
 }
 
 pub(super) fn known_member(id: &StrBytes) -> ApiResult<Option<MemberId>> {
-    match id.is_empty() {
-        true => Ok(None),
-        false => MemberId::new(id.as_str()).map(Some).map_err(|_| nobody()),
+    if id.is_empty() {
+        Ok(None)
+    } else {
+        MemberId::new(id.as_str()).map(Some).map_err(|_| unknown_member())
     }
 }
 

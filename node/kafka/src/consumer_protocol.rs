@@ -24,8 +24,8 @@ use node_core::ids::{MemberId, TopicId};
 use node_core::limits::REBALANCE_MS;
 use quipu_proto::v1::ErrorCode;
 
-use super::groups::{AnswerSize, Sender, code_of, distinct};
-use super::members::{instance, known_member, shortened, text};
+use super::classic_protocol::{instance, known_member, shortened, text};
+use super::groups::{ResponseSize, Sender, code_of, distinct};
 use super::{authorized, errors};
 use node_service::access::Resource;
 use node_service::error::ApiError;
@@ -56,21 +56,21 @@ pub(super) async fn heartbeat(
     let response = ConsumerGroupHeartbeatResponse::default()
         .with_member_id(Some(request.member_id.clone()))
         .with_member_epoch(epoch);
-    let told = match epoch {
+    let result = match epoch {
         LEAVES | LEAVES_TO_RETURN => match groups::leave(ctx, leave_of(&request)).await {
             Ok(()) => return response,
-            Err(api_error) => Err(api_error),
+            Err(error) => Err(error),
         },
-        _ => groups::check_kafka_heartbeat(ctx, says_of(ctx, sender, request)).await,
+        _ => groups::check_kafka_heartbeat(ctx, heartbeat_of(ctx, sender, request)).await,
     };
-    match told {
+    match result {
         Ok(KafkaHeartbeatResponse { epoch, assigned, pause }) => response
             .with_member_epoch(epoch)
             .with_heartbeat_interval_ms(i32::try_from(pause.as_millis()).unwrap_or(i32::MAX))
             .with_assignment(assigned.map(assignment)),
-        Err(api_error) => ConsumerGroupHeartbeatResponse::default()
-            .with_error_code(refused(&api_error, epoch).code())
-            .with_error_message(Some(errors::text(&api_error))),
+        Err(error) => ConsumerGroupHeartbeatResponse::default()
+            .with_error_code(heartbeat_error(&error, epoch).code())
+            .with_error_message(Some(errors::text(&error))),
     }
 }
 
@@ -86,7 +86,7 @@ fn no_id() -> ApiError {
     ApiError::invalid("member id: it is empty")
 }
 
-fn says_of(
+fn heartbeat_of(
     ctx: &RequestContext,
     sender: Sender,
     request: ConsumerGroupHeartbeatRequest,
@@ -135,7 +135,8 @@ fn assignor_of(ctx: &RequestContext, name: &str) -> ApiResult<Assignor> {
 fn owned(topics: Vec<OwnedPartitions>) -> BTreeMap<TopicId, BTreeSet<u32>> {
     let mut owned: BTreeMap<TopicId, BTreeSet<u32>> = BTreeMap::new();
     for topic in topics {
-        let partitions = topic.partitions.into_iter().filter_map(|it| u32::try_from(it).ok());
+        let partitions =
+            topic.partitions.into_iter().filter_map(|number| u32::try_from(number).ok());
         owned.entry(TopicId(topic.topic_id)).or_default().extend(partitions);
     }
     owned
@@ -149,12 +150,12 @@ fn assignment(assigned: BTreeMap<TopicId, BTreeSet<u32>>) -> Assignment {
 }
 
 fn numbers(partitions: &BTreeSet<u32>) -> Vec<i32> {
-    partitions.iter().filter_map(|it| i32::try_from(*it).ok()).collect()
+    partitions.iter().filter_map(|number| i32::try_from(*number).ok()).collect()
 }
 
 /// Maps the error of a heartbeat. The Java consumer treats an unexpected code as fatal.
-fn refused(api_error: &ApiError, epoch: i32) -> ResponseError {
-    match api_error.code {
+fn heartbeat_error(error: &ApiError, epoch: i32) -> ResponseError {
+    match error.code {
         // A group without members or offsets is deleted, so its former members are unknown.
         ErrorCode::UnknownGroup => ResponseError::UnknownMemberId,
         ErrorCode::GroupMemberFenced => ResponseError::FencedMemberEpoch,
@@ -163,14 +164,14 @@ fn refused(api_error: &ApiError, epoch: i32) -> ResponseError {
         ErrorCode::GroupFull => ResponseError::GroupMaxSizeReached,
         // The group has members that use another protocol.
         ErrorCode::GroupNotEmpty => ResponseError::InconsistentGroupProtocol,
-        ErrorCode::NotSupported if api_error.message.starts_with("server assignor") => {
+        ErrorCode::NotSupported if error.message.starts_with("server assignor") => {
             ResponseError::UnsupportedAssignor
         }
-        ErrorCode::InvalidArgument if api_error.message.starts_with("pattern:") => {
+        ErrorCode::InvalidArgument if error.message.starts_with("pattern:") => {
             ResponseError::InvalidRegularExpression
         }
         ErrorCode::InvalidArgument => ResponseError::InvalidRequest,
-        _ => errors::of_group(&ClassicGroupError::Call(api_error.clone())),
+        _ => errors::of_group(&ClassicGroupError::Call(error.clone())),
     }
 }
 
@@ -178,16 +179,17 @@ fn refused(api_error: &ApiError, epoch: i32) -> ResponseError {
 pub(super) async fn check(
     ctx: &RequestContext,
     group: &GroupId,
-    (member, epoch): (Option<&StrBytes>, i32),
+    member: Option<&StrBytes>,
+    epoch: i32,
 ) -> Result<(), ApiError> {
     let Some(member) = member.filter(|member| epoch >= 0 && !member.is_empty()) else {
         return Ok(());
     };
-    let asked = names::group(group).and_then(|group| {
+    let request = names::group(group).and_then(|group| {
         let member: MemberId = known_member(member)?.ok_or_else(no_id)?;
         Ok((group, member, epoch))
     });
-    check_member(ctx, asked).await
+    check_member(ctx, request).await
 }
 
 pub(super) async fn describe(
@@ -195,50 +197,53 @@ pub(super) async fn describe(
     request: ConsumerGroupDescribeRequest,
     version: i16,
 ) -> ConsumerGroupDescribeResponse {
-    let (mut described, mut size) = (Vec::new(), AnswerSize::new(version));
+    let mut described = Vec::new();
+    let mut size = ResponseSize::new(version);
     for group in distinct(request.group_ids) {
-        let answer = DescribedGroup::default().with_group_id(group.clone());
+        let response = DescribedGroup::default().with_group_id(group.clone());
         if let Err(code) = size.check() {
-            described.push(answer.with_error_code(code));
+            described.push(response.with_error_code(code));
             continue;
         }
-        let answer = match groups::describe_consumer_group(ctx, names::group(&group)).await {
-            Ok(Some(led)) => {
+        let response = match groups::describe_consumer_group(ctx, names::group(&group)).await {
+            Ok(Some(found)) => {
                 let is_requested = request.include_authorized_operations;
                 let resource = Resource(ResourceKind::Group, group.as_str());
                 let operations = authorized::operations(ctx, is_requested, resource);
-                described_group(answer, &led).with_authorized_operations(operations)
+                described_group(response, &found).with_authorized_operations(operations)
             }
             // On this error, clients fall back to DescribeGroups.
             Ok(None) => {
-                answer.with_error_code(ResponseError::GroupIdNotFound.code()).with_error_message(
+                response.with_error_code(ResponseError::GroupIdNotFound.code()).with_error_message(
                     Some(StrBytes::from_static_str("there is no such group of type consumer")),
                 )
             }
-            Err(api_error) => answer
-                .with_error_message(Some(errors::text(&api_error)))
-                .with_error_code(code_of(api_error)),
+            Err(error) => response
+                .with_error_message(Some(errors::text(&error)))
+                .with_error_code(code_of(error)),
         };
-        size.add(&answer).await;
-        described.push(answer);
+        size.add(&response).await;
+        described.push(response);
     }
     ConsumerGroupDescribeResponse::default().with_groups(described)
 }
 
-fn described_group(answer: DescribedGroup, led: &LeaderConsumerGroup) -> DescribedGroup {
-    let epoch = epoch_of(led.consumer_group.generation());
-    let state = match led.consumer_group.is_settled() {
-        _ if led.consumer_group.members().is_empty() => "Empty",
-        true => "Stable",
-        false => "Reconciling",
+fn described_group(response: DescribedGroup, group: &LeaderConsumerGroup) -> DescribedGroup {
+    let epoch = epoch_of(group.consumer_group.generation());
+    let state = if group.consumer_group.members().is_empty() {
+        "Empty"
+    } else if group.consumer_group.is_settled() {
+        "Stable"
+    } else {
+        "Reconciling"
     };
-    let assignor = match led.consumer_group.assignor() {
+    let assignor = match group.consumer_group.assignor() {
         Assignor::Uniform => UNIFORM,
         Assignor::Range => RANGE,
     };
-    let members = led.consumer_group.members_with_partitions();
-    let members = members.map(|(member, partitions)| described_member(led, member, partitions));
-    answer
+    let members = group.consumer_group.members_with_partitions();
+    let members = members.map(|(member, partitions)| described_member(group, member, partitions));
+    response
         .with_group_state(StrBytes::from_static_str(state))
         .with_group_epoch(epoch)
         .with_assignment_epoch(epoch)
@@ -247,7 +252,7 @@ fn described_group(answer: DescribedGroup, led: &LeaderConsumerGroup) -> Describ
 }
 
 fn described_member(
-    led: &LeaderConsumerGroup,
+    group: &LeaderConsumerGroup,
     member: &GroupMember,
     partitions: MemberPartitions,
 ) -> DescribedMember {
@@ -255,9 +260,9 @@ fn described_member(
     let topics = topics.map(|topic| TopicName(text(topic)));
     let kafka = member.kafka.as_ref();
     let pattern = kafka.and_then(|kafka| kafka.pattern.as_ref());
-    let MemberPartitions { assigned: mut has, giving_up, waiting_for } = partitions;
-    let mut gets = has.clone();
-    for (partitions, more) in [(&mut has, giving_up), (&mut gets, waiting_for)] {
+    let MemberPartitions { assigned: mut current, giving_up, waiting_for } = partitions;
+    let mut target = current.clone();
+    for (partitions, more) in [(&mut current, giving_up), (&mut target, waiting_for)] {
         for (topic, numbers) in more {
             partitions.entry(topic).or_default().extend(numbers);
         }
@@ -269,16 +274,21 @@ fn described_member(
         .with_client_id(member.profile.client.clone().into())
         .with_client_host(kafka.map_or_else(String::new, |kafka| kafka.host.clone()).into())
         .with_subscribed_topic_names(topics.collect())
-        .with_subscribed_topic_regex(Some(pattern.map(|it| text(&it.text)).unwrap_or_default()))
-        .with_assignment(described_assignment(led, &has))
-        .with_target_assignment(described_assignment(led, &gets))
+        .with_subscribed_topic_regex(Some(
+            pattern.map(|pattern| text(&pattern.text)).unwrap_or_default(),
+        ))
+        .with_assignment(described_assignment(group, &current))
+        .with_target_assignment(described_assignment(group, &target))
         .with_member_type(MEMBER_TYPE)
 }
 
-fn described_assignment(led: &LeaderConsumerGroup, partitions: &Partitions) -> DescribedAssignment {
+fn described_assignment(
+    group: &LeaderConsumerGroup,
+    partitions: &Partitions,
+) -> DescribedAssignment {
     let topics = partitions.iter().filter_map(|(topic, partitions)| {
         let described = DescribedPartitions::default().with_topic_name(TopicName(text(topic)));
-        let described = described.with_topic_id(led.topic_ids.get(topic)?.0);
+        let described = described.with_topic_id(group.topic_ids.get(topic)?.0);
         Some(described.with_partitions(numbers(partitions)))
     });
     DescribedAssignment::default().with_topic_partitions(topics.collect())

@@ -20,12 +20,12 @@ use tokio::time::{Instant, sleep};
 
 pub(super) use self::fetch::fetch;
 use super::groups::readable_partitions;
-use super::{errors, members, metadata};
+use super::{classic_protocol, errors, metadata};
 use node_runtime::limits;
 use node_service::access::{self, Operation};
 use node_service::error::ApiError;
 use node_service::groups::{self, ClassicCommit, ClassicGroupError};
-use node_service::names::PartitionName;
+use node_service::names::TopicPartition;
 use node_service::{ApiResult, RequestContext, names};
 
 /// The key types of FindCoordinator.
@@ -43,16 +43,17 @@ pub(super) async fn commit(
 ) -> OffsetCommitResponse {
     let (own_codes, committed) = match offsets_of(ctx, &request).await {
         Ok(offsets) => {
-            let codes = offsets.iter().map(|it| it.as_ref().err().copied()).collect();
+            let codes = offsets.iter().map(|offset| offset.as_ref().err().copied()).collect();
             let offsets: Vec<OffsetCommit> = offsets.into_iter().flatten().collect();
-            match offsets.is_empty() {
-                true => (codes, Ok(())),
-                false => (codes, groups::commit_classic(ctx, commit_of(&request, offsets)).await),
+            if offsets.is_empty() {
+                (codes, Ok(()))
+            } else {
+                (codes, groups::commit_classic(ctx, commit_of(&request, offsets)).await)
             }
         }
-        Err(api_error) => (Vec::new(), Err(api_error.into())),
+        Err(error) => (Vec::new(), Err(error.into())),
     };
-    let code = committed.err().map_or(0, |api_error| commit_error(&api_error).code());
+    let code = committed.err().map_or(0, |error| commit_error(&error).code());
     let mut own_codes = own_codes.into_iter();
     let topics = request.topics.into_iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|partition| {
@@ -68,14 +69,14 @@ pub(super) async fn commit(
 
 /// Maps the error of a commit. One that is too large or finds the table full gets Kafka's error for
 /// a commit that can't be stored, which clients report to the application and don't retry.
-fn commit_error(api_error: &ClassicGroupError) -> ResponseError {
-    match api_error {
-        ClassicGroupError::Call(it)
-            if it.code == ErrorCode::GroupFull || it.message.starts_with("offsets:") =>
+fn commit_error(error: &ClassicGroupError) -> ResponseError {
+    match error {
+        ClassicGroupError::Call(cause)
+            if cause.code == ErrorCode::GroupFull || cause.message.starts_with("offsets:") =>
         {
             ResponseError::InvalidCommitOffsetSize
         }
-        _ => errors::of_group(api_error),
+        _ => errors::of_group(error),
     }
 }
 
@@ -87,7 +88,7 @@ fn commit_of(
 ) -> ApiResult<ClassicCommit> {
     let OffsetCommitRequest { member_id, group_instance_id, .. } = request;
     let generation = request.generation_id_or_member_epoch;
-    let caller = || members::caller(member_id, group_instance_id.as_ref(), generation);
+    let caller = || classic_protocol::caller(member_id, group_instance_id.as_ref(), generation);
     let group = names::group(&request.group_id)?;
     Ok(ClassicCommit { group, offsets, caller: (generation >= 0).then(caller).transpose()? })
 }
@@ -100,7 +101,10 @@ async fn offsets_of(
     ctx.allow_reading(&names::group(&request.group_id)?, [])?;
     let level = ctx.member()?.metadata().level();
     let named = request.topics.iter().map(|topic| {
-        (&topic.name, topic.partitions.iter().map(|it| it.partition_index).collect::<Vec<_>>())
+        (
+            &topic.name,
+            topic.partitions.iter().map(|partition| partition.partition_index).collect::<Vec<_>>(),
+        )
     });
     let named: Vec<_> = named.collect();
     let partitions = readable_partitions(ctx, &named).await?.into_iter();
@@ -109,18 +113,20 @@ async fn offsets_of(
 }
 
 fn offset_of(
-    partition: &PartitionName,
+    partition: &TopicPartition,
     wanted: &OffsetCommitRequestPartition,
     level: FeatureLevel,
 ) -> Result<OffsetCommit, i16> {
     let offset = wanted.committed_offset;
-    let kafka = match level >= FeatureLevel::KAFKA_OFFSETS {
-        true => KafkaFields {
+    let kafka = if level >= FeatureLevel::KAFKA_OFFSETS {
+        KafkaFields {
             leader_epoch: u32::try_from(wanted.committed_leader_epoch).ok(),
             negative_offset: (offset < 0).then_some(offset),
-        },
-        false if offset < 0 => return Err(ResponseError::OffsetOutOfRange.code()),
-        false => KafkaFields::default(),
+        }
+    } else if offset < 0 {
+        return Err(ResponseError::OffsetOutOfRange.code());
+    } else {
+        KafkaFields::default()
     };
     let text = wanted.committed_metadata.as_ref().map(ToString::to_string);
     let metadata = text.filter(|text| !text.is_empty());
@@ -138,10 +144,7 @@ pub(super) async fn find_coordinator(
     request: FindCoordinatorRequest,
     version: i16,
 ) -> FindCoordinatorResponse {
-    let keys = match version >= FINDS_MANY {
-        true => request.coordinator_keys,
-        false => vec![request.key],
-    };
+    let keys = if version >= FINDS_MANY { request.coordinator_keys } else { vec![request.key] };
     let deadline = Instant::now() + limits::KAFKA_COORDINATOR_WITHIN;
     if let (KEY_OF_TRANSACTION, Some(id)) = (request.key_type, keys.first()) {
         tracing::warn!(id = id.as_str(), "a producer is refused: {NO_TRANSACTIONS}");
@@ -160,10 +163,10 @@ pub(super) async fn find_coordinator(
                 "this cluster does not support share groups".to_owned(),
             )),
         };
-        let answer = Coordinator::default().with_key(key);
+        let response = Coordinator::default().with_key(key);
         found.push(match coordinator {
-            Ok((node, host, port)) => answer.with_node_id(node).with_host(host).with_port(port),
-            Err((error, message)) => answer
+            Ok((node, host, port)) => response.with_node_id(node).with_host(host).with_port(port),
+            Err((error, message)) => response
                 .with_node_id(BrokerId(-1))
                 .with_port(-1)
                 .with_error_code(error.code())

@@ -14,16 +14,16 @@ use node_service::access::{findings, upkeep};
 use node_service::error::ApiError;
 
 /// quipu.peer.v1.Warden.
-pub(super) struct WardenService(pub(super) Arc<RequestContext>);
+pub(super) struct PeerAccessService(pub(super) Arc<RequestContext>);
 
 #[tonic::async_trait]
-impl Warden for WardenService {
+impl Warden for PeerAccessService {
     async fn share_usage(
         &self,
         request: Request<pb::ShareUsageRequest>,
     ) -> Result<Response<pb::ShareUsageResponse>, Status> {
         self.member(&request.get_ref().cluster_id)?;
-        upkeep::used_elsewhere(&self.0, &request.get_ref().usages);
+        upkeep::add_remote_usage(&self.0, &request.get_ref().usages);
         Ok(Response::new(pb::ShareUsageResponse {}))
     }
 
@@ -45,12 +45,13 @@ impl Warden for WardenService {
     }
 }
 
-impl WardenService {
+impl PeerAccessService {
     fn member(&self, cluster_id: &[u8]) -> Result<Arc<Member>, Status> {
         let member = self.0.member().map_err(ApiError::into_status)?;
-        match member.cluster_id().0.as_bytes() == cluster_id {
-            true => Ok(member),
-            false => Err(ApiError::invalid("this node is of another cluster").into_status()),
+        if member.cluster_id().0.as_bytes() == cluster_id {
+            Ok(member)
+        } else {
+            Err(ApiError::invalid("this node is of another cluster").into_status())
         }
     }
 }

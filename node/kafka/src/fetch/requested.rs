@@ -16,29 +16,30 @@ use crate::errors;
 use node_replica::member::Member;
 use node_runtime::limits;
 use node_service::access::{self, Operation};
-use node_service::names::{self, PartitionName};
+use node_service::names::{self, TopicPartition};
 use node_service::{RequestContext, route};
 
 const READ_COMMITTED: i8 = 1;
 
 /// The requested topics and partitions, in request order.
 #[derive(Default)]
-pub(super) struct Wanted {
+pub(super) struct RequestedPartitions {
     /// The topics of the response, still without their partitions.
     topics: Vec<FetchableTopicResponse>,
     /// Each partition with its index into `topics`. Of duplicates the last one counts, as in Kafka.
-    pub(super) partitions: Vec<(usize, FetchPartition, Result<PartitionName, ResponseError>)>,
+    pub(super) partitions: Vec<(usize, FetchPartition, Result<TopicPartition, ResponseError>)>,
 }
 
-impl Wanted {
+impl RequestedPartitions {
     pub(super) async fn of(ctx: &RequestContext, topics: Vec<FetchTopic>, version: i16) -> Self {
         let member = ctx.member().map_err(|api_error| errors::of_read(&api_error));
         let by_id = match &member {
             Ok(member) if version >= 13 => names_by_id(member, &topics).await,
             _ => BTreeMap::new(),
         };
-        let mut wanted = Self::default();
-        let (mut topic_at, mut partition_at) = (BTreeMap::new(), BTreeMap::new());
+        let mut targets = Self::default();
+        let mut topic_at = BTreeMap::new();
+        let mut partition_at = BTreeMap::new();
         for FetchTopic { topic, topic_id, partitions, .. } in topics {
             let name = match (&member, version) {
                 (Err(error), _) => Err(*error),
@@ -48,38 +49,38 @@ impl Wanted {
                 _ => names::topic(&topic).map_err(|_| ResponseError::UnknownTopicOrPartition),
             };
             let position = *topic_at.entry((topic.clone(), topic_id)).or_insert_with(|| {
-                let answer = FetchableTopicResponse::default();
-                wanted.topics.push(answer.with_topic(topic).with_topic_id(topic_id));
-                wanted.topics.len() - 1
+                let response = FetchableTopicResponse::default();
+                targets.topics.push(response.with_topic(topic).with_topic_id(topic_id));
+                targets.topics.len() - 1
             });
-            for asked in partitions {
-                let next = wanted.partitions.len();
-                let at = *partition_at.entry((position, asked.partition)).or_insert(next);
-                let number = u32::try_from(asked.partition).unwrap_or(u32::MAX);
-                let name = name.clone().map(|topic| PartitionName { topic, number });
-                match wanted.partitions.get_mut(at) {
-                    Some((_, earlier, _)) => *earlier = asked,
-                    None => wanted.partitions.push((position, asked, name)),
+            for requested in partitions {
+                let next = targets.partitions.len();
+                let at = *partition_at.entry((position, requested.partition)).or_insert(next);
+                let number = u32::try_from(requested.partition).unwrap_or(u32::MAX);
+                let name = name.clone().map(|topic| TopicPartition { topic, number });
+                match targets.partitions.get_mut(at) {
+                    Some((_, earlier, _)) => *earlier = requested,
+                    None => targets.partitions.push((position, requested, name)),
                 }
             }
         }
         if let Ok(member) = &member {
-            wanted.refuse_unknown(ctx, member).await;
+            targets.refuse_unknown(ctx, member).await;
         }
-        wanted
+        targets
     }
 
-    pub(super) fn position(&self, partition: &PartitionName) -> Option<usize> {
+    pub(super) fn position(&self, partition: &TopicPartition) -> Option<usize> {
         self.partitions.iter().position(|(.., name)| name.as_ref() == Ok(partition))
     }
 
     /// Groups the responses for [`Self::partitions`] by topic.
     pub(super) fn answer(
         mut self,
-        answers: Vec<PartitionData>,
+        responses: Vec<PartitionData>,
         isolation_level: i8,
     ) -> Vec<FetchableTopicResponse> {
-        for ((topic, _, name), data) in self.partitions.iter().zip(answers) {
+        for ((topic, _, name), data) in self.partitions.iter().zip(responses) {
             // As in Kafka, a partition that was read lists aborted transactions only for
             // read_committed.
             let is_read_committed = isolation_level == READ_COMMITTED && data.error_code == 0;
@@ -91,11 +92,14 @@ impl Wanted {
 
     /// Marks unknown partitions as failed, after refreshing the metadata, which may be stale.
     async fn refuse_unknown(&mut self, ctx: &RequestContext, member: &Member) {
-        let lacks = |metadata: &MetadataState, name: &PartitionName| {
+        let lacks = |metadata: &MetadataState, name: &TopicPartition| {
             metadata.partition_group(&name.topic, name.number).is_none()
         };
         let local = member.metadata();
-        if !self.partitions.iter().any(|(.., name)| name.as_ref().is_ok_and(|it| lacks(&local, it)))
+        if !self
+            .partitions
+            .iter()
+            .any(|(.., name)| name.as_ref().is_ok_and(|name| lacks(&local, name)))
         {
             return;
         }
@@ -105,7 +109,7 @@ impl Wanted {
             Err(api_error) => (local, errors::of_read(&api_error)),
         };
         for (.., name) in &mut self.partitions {
-            if let Some(unknown) = name.as_ref().ok().filter(|it| lacks(&metadata, it)) {
+            if let Some(unknown) = name.as_ref().ok().filter(|name| lacks(&metadata, name)) {
                 let allowed = ctx.allow(Operation::Read, access::topic(&unknown.topic));
                 *name =
                     Err(allowed.map_or_else(|api_error| errors::of_read(&api_error), |()| error));

@@ -9,9 +9,9 @@ use kafka_protocol::messages::offset_fetch_response::{
 use kafka_protocol::messages::{GroupId, OffsetFetchRequest, OffsetFetchResponse, TopicName};
 use node_core::groups::GroupOffset;
 
-use crate::groups::{AnswerSize, code_of};
-use crate::members::text;
-use crate::sharers;
+use crate::classic_protocol::text;
+use crate::consumer_protocol;
+use crate::groups::{ResponseSize, code_of};
 use node_service::access::{self, Operation};
 use node_service::error::ApiError;
 use node_service::groups::{self, Committed, FetchOffsets};
@@ -41,12 +41,13 @@ pub(crate) async fn fetch(
         return fetch_one(ctx, request, version).await;
     }
     let mut requested: BTreeMap<GroupId, Requested> = BTreeMap::new();
-    let (mut groups, mut size) = (Vec::new(), AnswerSize::new(version));
+    let mut groups = Vec::new();
+    let mut size = ResponseSize::new(version);
     for group in request.groups {
         let is_repeated = requested.contains_key(&group.group_id);
         let before = requested.entry(group.group_id.clone()).or_default();
         let named = group.topics.map(|topics| {
-            before.only_new(topics.into_iter().map(|it| (it.name, it.partition_indexes)))
+            before.only_new(topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)))
         });
         let adds_nothing = match &named {
             None => std::mem::replace(&mut before.all, true),
@@ -55,19 +56,21 @@ pub(crate) async fn fetch(
         if adds_nothing {
             continue;
         }
-        let member = (group.member_id.as_ref(), group.member_epoch);
+        let member = group.member_id.as_ref();
         let topics = async {
             size.check()?;
-            sharers::check(ctx, &group.group_id, member).await.map_err(code_of)?;
+            consumer_protocol::check(ctx, &group.group_id, member, group.member_epoch)
+                .await
+                .map_err(code_of)?;
             offsets(ctx, &group.group_id, named.as_ref()).await.map_err(code_of)
         };
-        let answer = OffsetFetchResponseGroup::default().with_group_id(group.group_id.clone());
-        let answer = match topics.await {
-            Ok(topics) => answer.with_topics(topics),
-            Err(code) => answer.with_error_code(code),
+        let response = OffsetFetchResponseGroup::default().with_group_id(group.group_id.clone());
+        let response = match topics.await {
+            Ok(topics) => response.with_topics(topics),
+            Err(code) => response.with_error_code(code),
         };
-        size.add(&answer).await;
-        groups.push(answer);
+        size.add(&response).await;
+        groups.push(response);
     }
     OffsetFetchResponse::default().with_groups(groups)
 }
@@ -79,12 +82,13 @@ async fn fetch_one(
     version: i16,
 ) -> OffsetFetchResponse {
     let named = request.topics.map(|topics| {
-        Requested::default().only_new(topics.into_iter().map(|it| (it.name, it.partition_indexes)))
+        Requested::default()
+            .only_new(topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)))
     });
     let (topics, code) = match offsets(ctx, &request.group_id, named.as_ref()).await {
         Ok(topics) => (topics, 0),
-        Err(api_error) => {
-            let code = code_of(api_error);
+        Err(error) => {
+            let code = code_of(error);
             (named.iter().flatten().map(|topic| refused(topic, code)).collect(), code)
         }
     };
@@ -130,9 +134,9 @@ async fn offsets(
         });
         valid.collect()
     });
-    let asked = names::group(group).map(|group| FetchOffsets { group, partitions });
+    let request = names::group(group).map(|group| FetchOffsets { group, partitions });
     let mut found: BTreeMap<TopicName, BTreeMap<i32, GroupOffset>> = BTreeMap::new();
-    for Committed { topic, partition, at } in groups::fetch_offsets(ctx, asked).await? {
+    for Committed { topic, partition, at } in groups::fetch_offsets(ctx, request).await? {
         let number = i32::try_from(partition).unwrap_or(i32::MAX);
         found.entry(TopicName(text(&topic))).or_default().insert(number, at);
     }
@@ -146,9 +150,9 @@ async fn offsets(
         let (name, numbers) = topic;
         // A hidden topic gets an error: on "no offset" a consumer would reset its position.
         let allowed =
-            names::topic(name).map(|it| ctx.allow(Operation::Describe, access::topic(&it)));
-        if let Ok(Err(api_error)) = allowed {
-            return refused(topic, code_of(api_error));
+            names::topic(name).map(|topic| ctx.allow(Operation::Describe, access::topic(&topic)));
+        if let Ok(Err(error)) = allowed {
+            return refused(topic, code_of(error));
         }
         let mut offsets = found.get_mut(name);
         let partitions = numbers.iter().map(|number| {
@@ -160,7 +164,8 @@ async fn offsets(
 }
 
 fn refused((name, numbers): &(TopicName, Vec<i32>), code: i16) -> OffsetFetchResponseTopics {
-    let partitions = numbers.iter().map(|it| partition_out(*it, None).with_error_code(code));
+    let partitions =
+        numbers.iter().map(|number| partition_out(*number, None).with_error_code(code));
     topic_out(name.clone(), partitions)
 }
 

@@ -10,7 +10,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::Health;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
-use super::kept_with;
+use super::with_permit;
 use crate::status::IntoGrpc as _;
 use node_service::RequestContext;
 use node_service::error::ApiError;
@@ -67,29 +67,30 @@ impl Health for Serving {
     ) -> Result<Response<Self::WatchStream>, Status> {
         // The protocol requires the stream to stay open for an unknown service.
         let is_known = is_known(request.get_ref());
-        let room = self.0.watches.take().map_err(ApiError::into_status)?;
+        let permit = self.0.watches.take().map_err(ApiError::into_status)?;
         let serving = Self(self.0.clone());
         let member = self.0.bootstrap.watch();
-        let told: Option<ServingStatus> = None;
+        let last_sent: Option<ServingStatus> = None;
         // Sends each change of status, and ends after reporting the node's shutdown.
-        let watched = futures::stream::unfold((member, told), move |(mut member, told)| {
-            let serving = Self(serving.0.clone());
-            async move {
-                let mut now = serving.now(is_known);
-                while told == Some(now) {
-                    if serving.0.node_ctx.stop.is_cancelled() {
-                        return None;
+        let watched =
+            futures::stream::unfold((member, last_sent), move |(mut member, last_sent)| {
+                let serving = Self(serving.0.clone());
+                async move {
+                    let mut now = serving.now(is_known);
+                    while last_sent == Some(now) {
+                        if serving.0.node_ctx.stop.is_cancelled() {
+                            return None;
+                        }
+                        tokio::select! {
+                            biased;
+                            () = serving.0.node_ctx.stop.cancelled() => {}
+                            changed = member.changed() => changed.ok()?,
+                        }
+                        now = serving.now(is_known);
                     }
-                    tokio::select! {
-                        biased;
-                        () = serving.0.node_ctx.stop.cancelled() => {}
-                        changed = member.changed() => changed.ok()?,
-                    }
-                    now = serving.now(is_known);
+                    Some((Ok(response(now)), (member, Some(now))))
                 }
-                Some((Ok(response(now)), (member, Some(now))))
-            }
-        });
-        Ok(Response::new(kept_with(room, watched)))
+            });
+        Ok(Response::new(with_permit(permit, watched)))
     }
 }

@@ -7,12 +7,12 @@ use kafka_protocol::messages::BrokerId;
 use node_core::ids::RackName;
 use tokio::time::Instant;
 
-use super::led::{self, Led};
+use super::read_replica::{self, ReadReplica};
 use super::{errors, metadata};
 use node_raft::Role;
 use node_replica::member::Member;
 use node_replica::partition::Partition;
-use node_service::names::PartitionName;
+use node_service::names::TopicPartition;
 use node_service::route;
 
 /// A consumer's rack and fetch offset.
@@ -27,13 +27,13 @@ pub(super) struct Reader<'a> {
 /// Returns the local replica, and the consumer's preferred read replica if it should be redirected.
 pub(super) async fn find(
     member: &Member,
-    name: &PartitionName,
+    name: &TopicPartition,
     epoch: i32,
     reader: Reader<'_>,
     deadline: Instant,
-) -> Result<(Led, Option<BrokerId>), ResponseError> {
+) -> Result<(ReadReplica, Option<BrokerId>), ResponseError> {
     let partition = route::partition(member, name, deadline).await;
-    let partition = partition.map_err(|api_error| errors::of_read(&api_error))?;
+    let partition = partition.map_err(|error| errors::of_read(&error))?;
     let leads = match partition.raft().summary().role {
         Role::Leader | Role::Stopped => true,
         Role::Follower if !partition.misses_much() => false,
@@ -41,9 +41,9 @@ pub(super) async fn find(
             return Err(ResponseError::NotLeaderOrFollower);
         }
     };
-    let led = led::in_epoch(member, name, partition, epoch)?;
-    let nearer = if leads { nearer(member, &led.partition, reader).await } else { None };
-    Ok((led, nearer))
+    let local = read_replica::in_epoch(member, name, partition, epoch)?;
+    let nearer = if leads { nearer(member, &local.partition, reader).await } else { None };
+    Ok((local, nearer))
 }
 
 /// Finds another node in the consumer's rack whose replica has the entry at the fetch offset.

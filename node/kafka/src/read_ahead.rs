@@ -3,10 +3,11 @@
 //!
 //! Read-ahead runs only while memory is plentiful, and its result expires quickly.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use node_core::ids::GroupId;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
@@ -25,12 +26,12 @@ pub(super) struct FetchPosition {
 
 /// The read-ahead state of one connection.
 #[derive(Debug, Default)]
-pub(super) struct Ahead(Mutex<Option<Next>>);
+pub(super) struct ReadAhead(Mutex<Option<Next>>);
 
 /// The fetch that is expected next if the consumer reads sequentially.
 #[derive(Debug)]
 struct Next {
-    place: FetchPosition,
+    position: FetchPosition,
     /// Started only after a sequential fetch, so random access causes no extra reads.
     reading: Option<Reading>,
 }
@@ -38,41 +39,45 @@ struct Next {
 /// A task that reads ahead, and keeps the result until it is claimed or expires.
 #[derive(Debug)]
 struct Reading {
-    ask: oneshot::Sender<()>,
+    claim: oneshot::Sender<()>,
     task: AbortOnDropHandle<Option<(Fetched, Reservation)>>,
 }
 
-impl Ahead {
+impl ReadAhead {
     /// Returns the records that were read ahead for this position, if any, and whether the fetch
     /// continues where the last one ended.
     pub(super) async fn take(
         &self,
-        place: FetchPosition,
+        position: FetchPosition,
     ) -> (Option<(Fetched, Reservation)>, bool) {
-        let next = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let Some(next) = next.filter(|next| next.place == place) else {
+        let next = self.0.lock().take();
+        let Some(next) = next.filter(|next| next.position == position) else {
             return (None, false);
         };
-        let Some(Reading { ask, task }) = next.reading else { return (None, true) };
-        let _ = ask.send(());
+        let Some(Reading { claim, task }) = next.reading else { return (None, true) };
+        let _ = claim.send(());
         (task.await.ok().flatten(), true)
     }
 
     /// Records the position of the next expected fetch, and starts `fetch` if it is given and
     /// memory is plentiful.
-    pub(super) fn expect(&self, place: FetchPosition, fetch: Option<(Arc<RequestContext>, Fetch)>) {
+    pub(super) fn expect(
+        &self,
+        position: FetchPosition,
+        fetch: Option<(Arc<RequestContext>, Fetch)>,
+    ) {
         let read = |(ctx, fetch): (Arc<RequestContext>, Fetch)| {
-            let (ask, asked) = oneshot::channel();
+            let (claim, claimed) = oneshot::channel();
             let task = tokio::spawn(async move {
                 let mut memory = ctx.read_memory.reservation(Duration::ZERO);
                 let fetched = read::fetch(&ctx, Ok(fetch), &mut memory).await.ok()?;
-                timeout(limits::KAFKA_AHEAD_KEPT, asked).await.ok()?.ok()?;
+                timeout(limits::KAFKA_AHEAD_KEPT, claimed).await.ok()?.ok()?;
                 Some((fetched, memory))
             });
-            Reading { ask, task: AbortOnDropHandle::new(task) }
+            Reading { claim, task: AbortOnDropHandle::new(task) }
         };
         let fetch = fetch.filter(|(ctx, _)| ctx.read_memory.is_plentiful());
-        let next = Next { place, reading: fetch.map(read) };
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(next);
+        let next = Next { position, reading: fetch.map(read) };
+        *self.0.lock() = Some(next);
     }
 }

@@ -10,12 +10,12 @@ use super::errors;
 use node_raft::Role;
 use node_replica::member::Member;
 use node_replica::partition::Partition;
-use node_service::names::PartitionName;
+use node_service::names::TopicPartition;
 use node_service::read::Level;
 use node_service::route;
 
 /// A local replica whose leader epoch agrees with the client's.
-pub(super) struct Led {
+pub(super) struct ReadReplica {
     pub(super) partition: Arc<Partition>,
     pub(super) epochs: Epochs,
     pub(super) epoch: i32,
@@ -26,21 +26,21 @@ pub(super) struct Led {
 
 pub(super) async fn find(
     member: &Member,
-    name: &PartitionName,
+    name: &TopicPartition,
     epoch: i32,
     deadline: Instant,
-) -> Result<Led, ResponseError> {
-    let partition = route::led_partition(member, name, deadline).await;
-    in_epoch(member, name, partition.map_err(|api_error| errors::of_read(&api_error))?, epoch)
+) -> Result<ReadReplica, ResponseError> {
+    let partition = route::leader_partition(member, name, deadline).await;
+    in_epoch(member, name, partition.map_err(|error| errors::of_read(&error))?, epoch)
 }
 
 /// Checks the client's epoch against a local replica, leader or follower.
 pub(super) fn in_epoch(
     member: &Member,
-    name: &PartitionName,
+    name: &TopicPartition,
     partition: Arc<Partition>,
     epoch: i32,
-) -> Result<Led, ResponseError> {
+) -> Result<ReadReplica, ResponseError> {
     let metadata = member.metadata();
     let topic = metadata.topics().get(&name.topic);
     let epochs = Epochs::of(topic.ok_or(ResponseError::UnknownTopicOrPartition)?);
@@ -49,13 +49,13 @@ pub(super) fn in_epoch(
     check(epoch, actual)?;
     let knows = summary.committed_in_term || summary.role == Role::Follower;
     let level = if knows { Level::Committed } else { Level::Linearizable };
-    Ok(Led { partition, epochs, epoch: actual, level })
+    Ok(ReadReplica { partition, epochs, epoch: actual, level })
 }
 
 /// Compares leader epochs. A client with an older one looks for the new leader; one with a newer
 /// one retries until this node catches up.
-fn check(asked: i32, actual: i32) -> Result<(), ResponseError> {
-    match asked {
+fn check(client_epoch: i32, actual: i32) -> Result<(), ResponseError> {
+    match client_epoch {
         // The client sent no epoch.
         -1 => Ok(()),
         older if older < actual => Err(ResponseError::FencedLeaderEpoch),
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_with_another_epoch_is_told_which_of_the_two_is_behind() {
+    fn an_epoch_mismatch_says_whether_client_or_node_is_behind() {
         assert_eq!(check(-1, 5), Ok(()));
         assert_eq!(check(5, 5), Ok(()));
         assert_eq!(check(4, 5), Err(ResponseError::FencedLeaderEpoch));
