@@ -17,7 +17,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let path = std::path::PathBuf::from(std::env::var("OUT_DIR")?).join("descriptors.bin");
     std::fs::write(path, descriptors.encode_to_vec())?;
     let with_secrets = [".quipu.v1.NewUser", ".quipu.v1.CreateTokenResponse"];
-    // Maps in order: the same message has the same bytes, in every run of a simulation.
+    // Sorted maps give a message the same bytes in every run of a simulation.
     tonic_prost_build::configure()
         .bytes(".")
         .btree_map(".")

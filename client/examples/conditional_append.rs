@@ -1,8 +1,7 @@
-//! An account in a log of its own: withdraw only what is there, though others withdraw too.
+//! An account stored in its own log: concurrent withdrawals never overdraw it.
 //!
-//! Read the whole log, decide, and append on the condition that nobody has appended since. Who
-//! loses the race decides again. Needs a cluster; its addresses are the arguments, or
-//! 127.0.0.1:9400.
+//! Read the whole log, decide, and append on the condition that the end offset is unchanged. On a
+//! conflict, decide again. Needs a cluster; its addresses are the arguments, or 127.0.0.1:9400.
 //!
 //! ```text
 //! cargo run -p quipu-client --example conditional_append -- 127.0.0.1:9400
@@ -32,7 +31,7 @@ async fn main() -> Result<()> {
     let deposit = vec![AppendRecord::new("100")];
     client.append(TOPIC, 0, deposit, AppendOptions::default()).await?;
 
-    // Ten at once want 30 each.
+    // Ten customers concurrently try to withdraw 30 each.
     let customers = (0..10).map(|customer| {
         let client = client.clone();
         tokio::spawn(async move { withdraw(&client, customer, 30).await })
@@ -61,10 +60,10 @@ async fn withdraw(client: &Client, customer: usize, amount: i64) -> Result<bool>
                 println!("customer {customer}: took {amount} of {balance}");
                 return Ok(true);
             }
-            // Somebody was quicker: decide again.
+            // Another writer appended first: decide again.
             Err(AppendError::EndOffsetConflict { .. }) => {}
-            // `error.outcome()` tells whether it may have happened all the same; a real program
-            // would mark the record with an id and look for it before trying again.
+            // `error.outcome()` shows whether the append may have happened; a real program would
+            // give the record an id and look for it before retrying.
             Err(error) => return Err(error.into()),
         }
     }

@@ -1,7 +1,8 @@
-//! Consumes a topic together with whoever else is in the group, and prints what it gets.
+//! Consumes a topic as a member of a group, and prints the records.
 //!
-//! Start it in several shells: they share the partitions. End one with Ctrl-C and the others have
-//! its partitions at once; kill one, and they have them when its session ends. Needs a cluster.
+//! Start it in several shells: they share the partitions. If you stop one with Ctrl-C, the others
+//! take over its partitions at once; if you kill it, they do when its session times out. Needs a
+//! cluster.
 //!
 //! ```text
 //! cargo run -p quipu-client --example consume_in_group -- orders billing 127.0.0.1:9400
@@ -14,7 +15,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use quipu_client::{Client, ClientConfig, GroupConfig, Listener};
 
-/// Ends after so long without a record.
+/// The program exits after this long without a record.
 const IDLE: Duration = Duration::from_secs(8);
 
 #[tokio::main]
@@ -34,7 +35,7 @@ async fn main() -> Result<()> {
     loop {
         tokio::select! {
             record = consumer.next() => match record {
-                // Asking for the next record says that this one is dealt with.
+                // Requesting the next record marks this one as processed.
                 Ok(record) => println!("{} {}", record.partition, record.offset),
                 Err(error) if error.retriable() => println!("# {error}"),
                 Err(error) => return Err(error.into()),

@@ -1,8 +1,8 @@
-//! An event-sourced aggregate: load it by its key, decide, append if nobody was quicker.
+//! An event-sourced aggregate: load it by key, decide, and append if it has not changed.
 //!
-//! A `Repository` does all three. A writer that loses the race loads what is new and decides again,
-//! so no update is lost and no rule is broken. Needs a cluster; its addresses are the arguments, or
-//! 127.0.0.1:9400.
+//! A `Repository` does all three. A writer that loses the race loads the new events and decides
+//! again, so no update is lost and no rule is broken. Needs a cluster; its addresses are the
+//! arguments, or 127.0.0.1:9400.
 //!
 //! ```text
 //! cargo run -p quipu-client --example event_sourced_aggregate -- 127.0.0.1:9400
@@ -55,7 +55,7 @@ impl Aggregate for Stock {
     }
 }
 
-/// Its commands: each checks a rule, and says what follows.
+/// The commands. Each checks a rule, and returns the resulting events.
 impl Stock {
     fn fill_up(&self) -> Result<Vec<NewEvent>, StockError> {
         let missing = APPLES - self.apples;
@@ -79,7 +79,7 @@ async fn main() -> Result<()> {
     run(nodes).await
 }
 
-/// Sixteen writers at one aggregate.
+/// Runs sixteen concurrent writers on one aggregate.
 pub async fn run(nodes: Vec<String>) -> Result<()> {
     let client = Client::connect(ClientConfig::new(nodes)).await?;
     for name in [TOPIC, SNAPSHOTS] {
@@ -102,12 +102,12 @@ pub async fn run(nodes: Vec<String>) -> Result<()> {
     let stock = stocks.load(KEY, Moment::Now).await?;
     let (events, left) = (stock.version - delivered, stock.state.apples);
     println!("{WRITERS} writers: {taken} apples taken, {events} events, {left} left");
-    // A lost update would be an apple that two were given, or an event that is not there.
+    // A lost update would show as an apple given out twice, or as a missing event.
     ensure!(events == taken && i64::try_from(taken)? == APPLES && left == 0, "an update was lost");
     Ok(())
 }
 
-/// Orders one apple after the other. Answers how many it got.
+/// Orders one apple at a time, and returns how many it got.
 async fn writer(stocks: Repository<Stock>) -> Result<u64> {
     for taken in 0..ORDERS_EACH {
         match stocks.execute(KEY, Stock::take_one).await {

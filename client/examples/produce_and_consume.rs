@@ -69,8 +69,8 @@ async fn consume(client: &Client) -> Result<()> {
         let Some(batch) = consumer.next_batch().await else { break };
         let batch = batch?;
         billed += batch.len();
-        // What is committed before the work is done is lost if the work fails; what is committed
-        // after it may be done twice. This is the second kind.
+        // Commit after the work, for at-least-once processing. Committing before it would lose
+        // records if the work failed.
         if let Some(last) = batch.last() {
             let next = GroupOffset::new(TOPIC, last.partition, last.offset + 1);
             groups.commit(GROUP, vec![next]).await?;

@@ -36,7 +36,7 @@ const BOOK: &str = "
     INSERT INTO accounts VALUES (?1, ?2 ->> 'amount', 1)
     ON CONFLICT DO UPDATE SET balance = balance + excluded.balance, version = version + 1";
 
-/// One database, and the task that keeps it up with the topic.
+/// One database, and the task that keeps it up to date with the topic.
 struct ReadModel {
     database: Connection,
     /// Changes with each transaction.
@@ -45,7 +45,7 @@ struct ReadModel {
 }
 
 impl ReadModel {
-    /// Goes on where the file has stopped; a new file begins at the start.
+    /// Resumes from the offsets in the file; a new file starts at the beginning.
     async fn open(client: &Client, file: &Path) -> Result<ReadModel> {
         let database = Connection::open(file)?;
         database.execute_batch(SCHEMA)?;
@@ -92,14 +92,14 @@ impl ReadModel {
         }
     }
 
-    /// Ends it between any two transactions, as a crash would.
+    /// Stops the projection between two transactions, as a crash would.
     async fn stop(self) {
         self.projection.abort();
         drop(self.projection.await);
     }
 }
 
-/// Ends only with an error.
+/// Applies events to the database until an error occurs.
 async fn project(
     mut consumer: Consumer,
     mut database: Connection,
@@ -114,7 +114,7 @@ async fn project(
     }
 }
 
-/// Books events of one partition, and notes how far it has come: both or neither.
+/// Books events of one partition and stores the next offset, in one transaction.
 fn book(database: &mut Connection, events: &[ConsumedRecord]) -> Result<()> {
     let transaction = database.transaction()?;
     for event in events {
@@ -168,7 +168,7 @@ pub async fn run(nodes: Vec<String>) -> Result<()> {
     Ok(())
 }
 
-/// Pays 10 into two accounts, and reads their balances with it.
+/// Deposits 10 into two accounts, and reads balances that include the deposits.
 async fn deposit(client: &Client, model: &mut ReadModel, when: &str) -> Result<()> {
     for name in ["ann", "bob"] {
         let account = client.read_key(TOPIC, name, ReadKeyOptions::default()).await?;

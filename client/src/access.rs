@@ -14,29 +14,29 @@ use crate::calls::Target;
 use crate::connections::Channel;
 use crate::{CallError, Client, Secret};
 
-/// The fullest tables, with the longest names.
+/// Response size limit: enough for full access tables with the longest names.
 const ANSWER_BYTES_MAX: usize = 32 << 20;
 
-/// Reads and changes them. [`Client::access`] makes it.
+/// Reads and changes users, tokens, rules and quotas. Created by [`Client::access`].
 #[derive(Debug, Clone)]
 pub struct Access(Client);
 
-/// The rules that a common job needs.
+/// A preset of access rules for a common job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     /// Appends to topics.
     Producer,
-    /// Reads topics, and is a member of groups.
+    /// Reads topics and joins consumer groups.
     Consumer,
-    /// Sees everything but records, and moves, drains and upgrades nodes.
+    /// Describes everything but cannot read records; moves replicas, drains and upgrades nodes.
     Operator,
-    /// Does everything, also to users, and reads the audit.
+    /// May do everything, including managing users and reading the audit log.
     Admin,
 }
 
 impl Role {
-    /// Its rules for a user. A producer and a consumer get them for `resources`, such as
-    /// `topic:orders` and `group:billing`; the others for the whole cluster.
+    /// Returns the rules that give `user` this role. The producer and consumer roles apply to
+    /// `resources`, such as `topic:orders` and `group:billing`; the others to the whole cluster.
     #[must_use]
     pub fn rules(self, user: &str, resources: &[&str]) -> Vec<Rule> {
         let everything = &["cluster", "topic:*", "group:*"][..];
@@ -57,7 +57,7 @@ impl Role {
     }
 }
 
-/// A rule that allows one thing, from anywhere.
+/// Returns a rule that allows `user` to perform `operation` on `resource` from any host.
 #[must_use]
 pub fn allow(user: &str, operation: &str, resource: &str) -> Rule {
     let [user, operation, resource, host] = [user, operation, resource, "*"].map(str::to_owned);
@@ -65,7 +65,7 @@ pub fn allow(user: &str, operation: &str, resource: &str) -> Rule {
 }
 
 impl Client {
-    /// Users, tokens, rules and quotas.
+    /// Returns the API for users, tokens, rules and quotas.
     #[must_use]
     pub fn access(&self) -> Access {
         Access(self.clone())
@@ -73,7 +73,7 @@ impl Client {
 }
 
 impl Access {
-    /// All of them, without any secret.
+    /// Returns all users, tokens, rules and quotas, without their secrets.
     ///
     /// # Errors
     /// `PERMISSION_DENIED` without `describe` on the cluster.
@@ -84,10 +84,11 @@ impl Access {
         .await
     }
 
-    /// Makes all changes or none. They hold on every node within 5 s.
+    /// Applies all changes atomically. They take effect on every node within 5 s.
     ///
     /// # Errors
-    /// `PERMISSION_DENIED` without `alter` on the cluster. An unknown outcome is not repeated.
+    /// `PERMISSION_DENIED` without `alter` on the cluster. A call with an unknown outcome is not
+    /// retried.
     pub async fn change(&self, changes: Changes) -> Result<(), CallError> {
         let has_secret = changes.set_users.iter().any(|user| !user.password.is_empty());
         if has_secret && self.0.shared.connections.is_plain {
@@ -98,7 +99,7 @@ impl Access {
             .map(drop)
     }
 
-    /// A new token of a user, and its text, which can't be had again.
+    /// Creates a token for `user`. Returns it with its secret, which cannot be retrieved later.
     ///
     /// # Errors
     /// As [`Access::change`].
@@ -114,7 +115,7 @@ impl Access {
         Ok((made.token.unwrap_or_default(), made.secret.into()))
     }
 
-    /// Whether what `question` would allow is allowed, and by which rule.
+    /// Checks whether the operation that `question` describes is allowed, and by which rule.
     ///
     /// # Errors
     /// As [`Access::tables`], for a question about another user.

@@ -1,6 +1,7 @@
-//! Reaches nodes from outside their network. Where the address that a node advertises can't be
-//! reached and one of the configured addresses leads to the same node, as a container's published
-//! port does, that one is used in its place.
+//! Reaches nodes from outside their network.
+//!
+//! If a node's advertised address is unreachable and a configured address leads to the same node,
+//! as a container's published port does, the client uses that address as an alias.
 
 use crate::client::Shared;
 use crate::connections::Connection;
@@ -8,10 +9,11 @@ use crate::contacts::first_answer;
 use crate::error::CallError;
 
 impl Shared {
-    /// The connection to a node of this cluster; remembers when it can't be reached.
+    /// Returns the connection to a node of this cluster, and records if the node is unreachable.
     ///
     /// # Errors
-    /// Always definite: nothing has been sent. `WRONG_CLUSTER`: the address is another cluster's.
+    /// Always definite: nothing has been sent. `WRONG_CLUSTER` if the address belongs to another
+    /// cluster.
     pub(crate) async fn connection(&self, address: &str) -> Result<Connection, CallError> {
         let error = match self.greeted(address).await {
             Ok((connection, node)) => {
@@ -29,7 +31,7 @@ impl Shared {
         Box::pin(self.through_seed(address, error)).await
     }
 
-    /// `error` is why `address` itself can't be used.
+    /// Tries to reach the node through a seed address. `error` is why `address` itself failed.
     async fn through_seed(&self, address: &str, error: CallError) -> Result<Connection, CallError> {
         let seeds = self.routing().seeds_instead_of(address);
         if seeds.is_empty() {

@@ -1,8 +1,8 @@
-//! The one-shot append: one batch, one call, optionally on a condition.
+//! The one-shot append: one batch in one call, with optional conditions.
 //!
-//! Sent again only where that cannot write twice: after definite refusals, or, when the caller
-//! gives the batch an identity, after any failure. Many records in order are the producer's
-//! business.
+//! The call is retried only when that cannot write a duplicate: after a definite rejection, or
+//! after any failure if the batch has a producer identity. For many ordered records, see
+//! `producer`.
 
 use bytes::Bytes;
 use quipu_batch::{BATCH_BYTES_MAX, BatchBuilder, ProducerIdentity, Record};
@@ -16,51 +16,51 @@ use crate::key::KeyVersion;
 use crate::read::log_client;
 use crate::record::AppendRecord;
 
-/// How to append.
+/// Options for [`Client::append`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct AppendOptions {
-    /// Append only if the partition's end offset is this. Checked when the batch is applied, so
-    /// that nobody can come between.
+    /// Append only if the partition's end offset equals this. The check is atomic with the append.
     pub expect_end_offset: Option<u64>,
-    /// Append only if each of these keys has this version; they are keys of the records. The topic
-    /// was made with `keys=indexed`. Checked when the batch is applied, too. Default: none.
+    /// Append only if each of these keys, which must be keys of the records, has the given version.
+    /// Requires a topic with `keys=indexed`. The check is atomic with the append. Default: none.
     pub expect_versions: Vec<KeyVersion>,
-    /// Default: none.
+    /// Compression of the records. Default: none.
     pub compression: Compression,
-    /// Makes the append safe to repeat: the partition remembers who sent which sequence. Id and
-    /// epoch come from [`Client::new_producer`]; the first batch of a producer to a partition has
-    /// sequence 0, the next one as much more as the first had records.
+    /// Makes the append idempotent: the partition deduplicates by producer id and sequence. Id and
+    /// epoch come from [`Client::new_producer`]. A producer's first batch to a partition has
+    /// sequence 0, and each batch advances the sequence by its record count.
     pub identity: Option<ProducerIdentity>,
 }
 
 /// An acknowledged append.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Appended {
-    /// Where it was appended.
+    /// The topic that was appended to.
     pub topic: String,
-    /// Where it was appended.
+    /// The partition that was appended to.
     pub partition: u32,
-    /// Offset of the first record. `None` for a repetition so old that its place is forgotten: it
-    /// was appended, once. `None` too where a topic with `ids=unique` had taken some of the
-    /// records before, at other offsets; a [`Producer`](crate::Producer) tells that of each.
+    /// Offset of the first record. `None` for a duplicate so old that its offset is no longer
+    /// known; it was still appended exactly once. Also `None` if a topic with `ids=unique` already
+    /// had some of the records at other offsets; a [`Producer`](crate::Producer) reports those for
+    /// each record.
     pub base_offset: Option<u64>,
-    /// Records appended, at offsets one after the other.
+    /// Number of records appended, at consecutive offsets.
     pub record_count: u32,
-    /// An earlier attempt had been appended already.
+    /// Whether an earlier attempt had already been appended.
     pub duplicate: bool,
-    /// Raft term under which it was first appended.
+    /// The Raft term in which the batch was first appended.
     pub leader_epoch: u64,
-    /// The leader's time for the batch, milliseconds since 1970.
+    /// The leader's timestamp for the batch, in milliseconds since 1970.
     pub entry_time_ms: u64,
 }
 
 impl Client {
-    /// Appends `records` to a partition, all or nothing, visible together.
+    /// Appends `records` to a partition atomically: all become visible together, or none does.
     ///
     /// # Errors
-    /// [`AppendError::EndOffsetConflict`] or [`AppendError::VersionConflict`] where a condition
-    /// does not hold. `outcome()` is unknown where the records may have been appended: read back
-    /// before trying again, or give the append an identity.
+    /// [`AppendError::EndOffsetConflict`] or [`AppendError::VersionConflict`] if a condition does
+    /// not hold. If `outcome()` is unknown, the records may have been appended: read back before
+    /// retrying, or set [`AppendOptions::identity`].
     pub async fn append(
         &self,
         topic: &str,
@@ -99,8 +99,8 @@ impl Client {
         })
     }
 
-    /// A producer id and its epoch, never given out before. For [`AppendOptions::identity`]; a
-    /// [`Producer`](crate::Producer) gets its own.
+    /// Allocates a new, unique producer id and its epoch, for [`AppendOptions::identity`]. A
+    /// [`Producer`](crate::Producer) allocates its own.
     ///
     /// # Errors
     /// What prevents asking.

@@ -1,19 +1,21 @@
-//! The circuit breaker: calls don't wait again and again for a node that never answers.
+//! The circuit breaker, which stops calls from repeatedly waiting for an unresponsive node.
 //!
-//! Only new connections that time out count. A refused one costs no time, and a node that answers
-//! with an error is alive. So a call that fails here was never sent, and may be repeated.
+//! Only new connections that time out count as failures: a refused connection costs no time, and a
+//! node that returns an error is alive. So a call that fails here was never sent, and may be
+//! retried.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// When calls to a node fail at once, instead of waiting for it.
+/// Configures when calls to an unresponsive node fail immediately instead of waiting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CircuitBreaker {
-    /// After so many connections in a row that got no answer in time. Default: 3.
+    /// The circuit opens after this many consecutive connection timeouts. Default: 3.
     pub failures: u32,
-    /// For so long; then one connection is tried. Zero turns it off. Default: 1 s.
+    /// How long the circuit stays open before one connection is tried. Zero disables the breaker.
+    /// Default: 1 s.
     pub pause: Duration,
 }
 
@@ -23,7 +25,7 @@ impl Default for CircuitBreaker {
     }
 }
 
-/// By address: its failures in a row, and when the last was.
+/// For each address: the number of consecutive failures, and the time of the last one.
 #[derive(Debug, Default)]
 pub(crate) struct Circuits(BTreeMap<String, (u32, Instant)>);
 

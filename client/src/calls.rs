@@ -1,8 +1,8 @@
-//! One unary call to the right node, with its retries.
+//! Routes a unary call to the right node and retries it.
 //!
-//! `call` is the one place where a unary call meets time limits, routing and retries. Whoever
-//! uses it says what the call is about ([`Target`]) and whether sending it twice does harm.
-//! What is not known about the cluster yet is asked by `discovery`.
+//! `call` is the only place where timeouts, routing and retries are applied to unary calls. The
+//! caller supplies the [`Target`] and whether the call is idempotent. Missing cluster metadata is
+//! fetched by `discovery`.
 
 use std::time::Duration;
 
@@ -16,49 +16,49 @@ use crate::error::{CallError, ErrorCode};
 use crate::retry::{Attempts, Next};
 use crate::routing::Lookup;
 
-/// What a call is about, and so which node can answer it.
+/// The node that a call must go to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Target {
     /// The leader of a partition.
     Leader(String, u32),
-    /// The leader of the Raft group that keeps this consumer group.
+    /// The leader of the Raft group that stores this consumer group.
     Coordinator(String),
     /// The leader of the metadata group.
     Metadata,
     /// Any node.
     Any,
-    /// The node of this label and no other.
+    /// Only the node with this id.
     Node(u64),
-    /// The node at this address and no other.
+    /// Only the node at this address.
     Address(String),
 }
 
-/// A leader that has not answered for so long is suspected: the others are asked whether it leads.
+/// After a leader has been silent this long, the client checks with other nodes whether it still
+/// leads.
 pub(crate) const SUSPECT_AFTER: Duration = Duration::from_millis(500);
-/// While it stays silent they are asked again so often: a new leader is elected within a second.
+/// Interval of that check while the leader stays silent. An election takes less than a second.
 pub(crate) const SUSPECT_AGAIN: Duration = Duration::from_millis(150);
 
-/// How long and how often.
+/// The timeouts and retry rules of a call.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Patience {
-    /// Sending the call twice does no harm.
+    /// The call is idempotent, so it may be retried after an unknown outcome.
     pub(crate) repeatable: bool,
-    /// For one attempt, besides `may_wait`.
+    /// Timeout of one attempt, in addition to `may_wait`.
     pub(crate) request_timeout: Duration,
-    /// How long the node is asked to wait before it answers.
+    /// How long the node may hold the request before responding (long polling).
     pub(crate) may_wait: Duration,
-    /// For all of them.
+    /// Deadline for all attempts together.
     pub(crate) deadline: Instant,
-    /// One attempt is all.
+    /// Disables retries.
     pub(crate) once: bool,
 }
 
 impl Shared {
-    /// Sends a call to the node that can answer it, follows redirects, retries what may be
-    /// retried.
+    /// Sends a call to its target, follows redirects, and retries when that is safe.
     ///
     /// # Errors
-    /// The last failure; unknown if any attempt may have had its effect.
+    /// The last failure. Its outcome is unknown if any attempt may have taken effect.
     pub(crate) async fn call<T, F, R>(
         &self,
         target: &Target,
@@ -75,7 +75,7 @@ impl Shared {
             let error = match self.attempt(target, patience, &request).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) if patience.once => return Err(error),
-                // A node may not have joined yet; that no cluster is there all must say.
+                // This node may not have joined yet, so try as many times as there are nodes.
                 Err(error) if error.is(ErrorCode::NotInitialized) => {
                     strangers += 1;
                     if strangers < self.routing().nodes_count() {
@@ -109,7 +109,7 @@ impl Shared {
         let address = self.resolve(target, patience.deadline).await?;
         let attempt = async {
             let connection = match target {
-                // Whoever names an address means what is there, of whichever cluster.
+                // A call to an explicit address accepts any node there, of any cluster.
                 Target::Address(_) => self.connect(&address).await?,
                 _ => self.connection(&address).await?,
             };
@@ -138,8 +138,8 @@ impl Shared {
         })
     }
 
-    /// Returns when another node is said to lead instead of `address`, which does not answer. So a
-    /// failover is noticed though the old leader was cut off and no connection breaks.
+    /// Completes when the metadata names a leader other than the unresponsive `address`. This
+    /// detects a failover even if the old leader is partitioned away and no connection breaks.
     async fn deposed(
         &self,
         topic: &str,
@@ -150,7 +150,7 @@ impl Shared {
         sleep(patience.may_wait + SUSPECT_AFTER).await;
         loop {
             self.routing().on_suspected(address, Instant::now());
-            // Where nobody knows, there is nobody else to ask.
+            // If the refresh fails, there is no other leader to try; keep waiting.
             let _ = self.refresh_topic(topic, Instant::now(), patience.deadline).await;
             let lookup = self.routing().leader(topic, partition);
             if matches!(lookup, Lookup::Leader(leader) if leader != address) {
@@ -160,7 +160,7 @@ impl Shared {
         }
     }
 
-    /// One attempt at one node.
+    /// Makes one attempt at the node at `address`.
     pub(crate) async fn attempt_at<T, F, R>(
         &self,
         address: &str,
@@ -175,7 +175,7 @@ impl Shared {
         self.attempt_on(address, &connection, patience, request).await
     }
 
-    /// One attempt on a connection.
+    /// Makes one attempt on a connection, and records whether the node was reachable.
     pub(crate) async fn attempt_on<T, F, R>(
         &self,
         address: &str,
@@ -205,8 +205,8 @@ impl Shared {
         answer
     }
 
-    /// Whether a refusal shows that `address` has led to another node than the cluster's member
-    /// there, as a stale name does. Only a new connection resolves the name again.
+    /// Whether an error shows that `address` led to a different node than the cluster's member at
+    /// that address, as with a stale DNS name. Only a new connection resolves the name again.
     pub(crate) fn is_from_wrong_node(
         &self,
         address: &str,
@@ -219,7 +219,7 @@ impl Shared {
                 && connection.node.get().is_some_and(is_elsewhere))
     }
 
-    /// The connection to whoever is at an address; remembers when nobody can be reached.
+    /// Connects to `address` without checking which node is there, and records a failure.
     pub(crate) async fn connect(&self, address: &str) -> Result<Connection, CallError> {
         let connected = self.connections.get(address).await;
         if connected.is_err() {
@@ -228,13 +228,13 @@ impl Shared {
         connected
     }
 
-    /// The node or its connection failed.
+    /// Discards a failed connection and marks its node as unreachable.
     pub(crate) fn on_broken(&self, address: &str, connection: &Connection) {
         self.connections.discard(address, connection);
         self.routing().on_unreachable(address, Instant::now());
     }
 
-    /// What the answer of `address` says about who is responsible for `target`.
+    /// Updates the cached route for `target` from the response of `address`.
     fn learn_from(&self, target: &Target, address: &str, error: Option<&CallError>) {
         if error.is_some_and(CallError::is_about_the_connection) {
             return;
@@ -279,7 +279,7 @@ impl Shared {
         }
     }
 
-    /// The next node that can be reached. One that hangs is not waited for.
+    /// Returns the next reachable node, without waiting for one that hangs.
     async fn any_node(&self) -> Result<String, CallError> {
         let nodes = self.routing().nodes_in_turn(Instant::now());
         let reach = |address: String| async move {

@@ -1,4 +1,4 @@
-//! The client: what all its parts share, and the doors to them.
+//! The [`Client`] handle, and the state that its producers, consumers and other APIs share.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -21,13 +21,13 @@ use crate::options::ConnectOptions;
 use crate::producer::{Producer, ProducerConfig};
 use crate::routing::Routing;
 
-/// A connection to a cluster: appends, reads, and makes producers and consumers.
+/// A connection to a cluster: appends, reads, and creates producers and consumers.
 ///
-/// Cheap to clone; clones share connections and what is known of the cluster.
+/// Cloning is cheap; clones share connections and cached cluster metadata.
 #[derive(Debug, Clone)]
 pub struct Client {
     pub(crate) shared: Arc<Shared>,
-    /// Ends with the last clone.
+    /// Aborts the background refresh when the last clone is dropped.
     _lookout: Arc<Lookout>,
 }
 
@@ -45,33 +45,34 @@ pub(crate) struct Shared {
     pub(crate) config: ClientConfig,
     pub(crate) clock: Clock,
     pub(crate) connections: Connections,
-    /// Bytes that a producer may hold under its quota, as a node said last; 0: it has none.
+    /// Bytes that a producer may buffer under its quota, as last reported by a node; 0: no quota.
     window_bytes: AtomicU64,
     routing: Mutex<Routing>,
     rng: Mutex<fastrand::Rng>,
-    /// Held while a node is asked about topics, so that a thousand calls that lost one leader ask
-    /// once and not a thousand times.
+    /// Held during a topic metadata refresh, so that all calls that lost the same leader share one
+    /// request.
     pub(crate) refreshing: tokio::sync::Mutex<()>,
 }
 
 impl Client {
-    /// Connects to the first of `config.nodes` that answers, and learns of the other nodes. While
-    /// the client lives it learns where they are, and goes on when they move.
+    /// Connects to the first of `config.nodes` that responds, and discovers the other nodes. The
+    /// client keeps their addresses up to date, so it continues to work when they move.
     ///
-    /// Works with nodes that have not formed a cluster yet, so that
+    /// Also works with nodes that have not formed a cluster yet, so that
     /// [`Admin::init_cluster`](crate::Admin::init_cluster) can be called.
     ///
     /// # Errors
-    /// [`ConnectError::Unreachable`] if none answers, [`ConnectError::InvalidConfig`] before
-    /// anything is opened.
+    /// [`ConnectError::Unreachable`] if no node responds; [`ConnectError::InvalidConfig`] before
+    /// any connection is opened.
     pub async fn connect(config: ClientConfig) -> Result<Client, ConnectError> {
         Client::connect_with(config, ConnectOptions::default()).await
     }
 
-    /// As [`Client::connect`], with TLS and a login.
+    /// Like [`Client::connect`], with TLS and authentication.
     ///
     /// # Errors
-    /// The same. A login that is refused is `UNAUTHENTICATED` in the reasons of `Unreachable`.
+    /// As [`Client::connect`]. A rejected login appears as `UNAUTHENTICATED` among the reasons of
+    /// `Unreachable`.
     pub async fn connect_with(
         config: ClientConfig,
         options: ConnectOptions,
@@ -99,7 +100,7 @@ impl Client {
         Ok(Client { shared, _lookout: Arc::new(Lookout(lookout)) })
     }
 
-    /// A producer: many records, batched, in order, each written once.
+    /// Creates a producer, which batches records, keeps their order and writes each once.
     ///
     /// # Errors
     /// [`ConnectError::InvalidConfig`].
@@ -107,7 +108,7 @@ impl Client {
         Producer::start(self.clone(), config)
     }
 
-    /// A consumer, to which partitions can be assigned.
+    /// Creates a consumer with manually assigned partitions.
     ///
     /// # Errors
     /// [`ConnectError::InvalidConfig`].
@@ -115,7 +116,8 @@ impl Client {
         Consumer::start(self.clone(), config)
     }
 
-    /// A consumer that shares topics with the other members of a group. It joins by itself.
+    /// Creates a consumer that shares topics with the other members of a group. It joins the group
+    /// in the background.
     ///
     /// # Errors
     /// [`ConnectError::InvalidConfig`].
@@ -123,33 +125,33 @@ impl Client {
         GroupConsumer::start(self.clone(), config, None)
     }
 
-    /// Group offsets.
+    /// Returns the API for consumer groups and their offsets.
     #[must_use]
     pub fn groups(&self) -> Groups {
         Groups::new(self.clone())
     }
 
-    /// Topics, partitions, nodes.
+    /// Returns the API for managing topics, partitions and nodes.
     #[must_use]
     pub fn admin(&self) -> Admin {
         Admin::new(self.clone())
     }
 
-    /// How many partitions the topic has, or had within the last half minute.
+    /// Returns the topic's partition count, which is cached for 30 s.
     ///
     /// # Errors
-    /// `UNKNOWN_TOPIC`, or what prevents asking.
+    /// `UNKNOWN_TOPIC`, or a failure to reach the cluster.
     pub async fn partition_count(&self, topic: &str) -> Result<u32, CallError> {
         let (shared, now) = (&self.shared, Instant::now());
         let learned_at = shared.routing().learned_at(topic);
         if learned_at.is_some_and(|at| at + PARTITIONS_KNOWN_FOR <= now) {
-            // Where nobody can tell, what is known is the best there is.
+            // If the refresh fails, use the cached count.
             let _ = shared.refresh_topic(topic, now, shared.deadline()).await;
         }
         Ok(shared.shape(topic, shared.deadline()).await?.partition_count)
     }
 
-    /// The configuration as given.
+    /// Returns the configuration that the client was created with.
     #[must_use]
     pub fn config(&self) -> &ClientConfig {
         &self.shared.config
@@ -161,8 +163,8 @@ impl Shared {
         self.window_bytes.store(bytes.unwrap_or(0), Ordering::Relaxed);
     }
 
-    /// How much of a producer's buffer a record takes. Under a quota it takes more than its size,
-    /// so that `send` waits, and no record expires in a full buffer.
+    /// Returns how many bytes of the producer's buffer a record is charged. Under a quota that is
+    /// more than its size, so that `send` blocks instead of records expiring in a full buffer.
     pub(crate) fn room_for(&self, bytes: usize, buffer_bytes: usize) -> usize {
         let window = usize::try_from(self.window_bytes.load(Ordering::Relaxed)).unwrap_or(0);
         let times = buffer_bytes.checked_div(window).unwrap_or(1);
@@ -173,7 +175,7 @@ impl Shared {
         self.routing.lock().expect("no panic while the lock is held")
     }
 
-    /// A generator of its own for a part of the client.
+    /// Returns an independent random generator for a component of the client.
     pub(crate) fn fork_rng(&self) -> fastrand::Rng {
         self.rng.lock().expect("no panic while the lock is held").fork()
     }
@@ -182,12 +184,12 @@ impl Shared {
         self.config.backoff
     }
 
-    /// When a call that begins now gives up.
+    /// The deadline of a call that starts now.
     pub(crate) fn deadline(&self) -> Instant {
         Instant::now() + self.config.retry_timeout
     }
 
-    /// The limits of an ordinary call that begins now.
+    /// The default policy for a call that starts now.
     pub(crate) fn patience(&self, repeatable: bool) -> Patience {
         Patience {
             repeatable,
@@ -198,8 +200,8 @@ impl Shared {
         }
     }
 
-    /// What a node is told of our patience: it answers a little earlier than we give up, so that
-    /// we hear from it what happened.
+    /// The timeout sent to the node. It is slightly shorter than the client's own, so that the
+    /// node's error arrives before the client gives up.
     pub(crate) fn request_timeout_ms(&self) -> u32 {
         millis_u32(self.config.request_timeout.mul_f64(0.9)).max(1)
     }
@@ -209,7 +211,7 @@ impl Shared {
     }
 }
 
-/// Whole milliseconds; what is beyond the field's range counts as its greatest value.
+/// Converts to whole milliseconds, saturating at `u32::MAX`.
 pub(crate) fn millis_u32(wait: Duration) -> u32 {
     u32::try_from(wait.as_millis()).unwrap_or(u32::MAX)
 }

@@ -1,17 +1,17 @@
-//! How this library compresses what it sends. What it reads may be compressed in any way that the
-//! format knows: Kafka clients have more.
+//! The compression codecs that this library writes. It reads every codec of the batch format,
+//! because Kafka clients use more of them.
 
 use std::fmt;
 
 /// How the records of a batch are compressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Compression {
-    /// Not at all.
+    /// No compression.
     #[default]
     None,
-    /// LZ4: quick.
+    /// LZ4: faster.
     Lz4,
-    /// Zstandard: smaller.
+    /// Zstandard: smaller output.
     Zstd,
 }
 

@@ -1,7 +1,7 @@
-//! How a client behaves: addresses, time limits, the doors to network, clock and randomness.
+//! Client configuration: addresses, timeouts, and replaceable network, clock and randomness.
 //!
-//! Plain structs with a `Default`; what contradicts itself is refused by `validate`, before
-//! anything is opened.
+//! These are plain structs with a `Default`. `validate` rejects inconsistent values before any
+//! connection is opened.
 
 use std::fmt;
 use std::io;
@@ -17,40 +17,38 @@ use tower::ServiceExt as _;
 
 use crate::error::ConnectError;
 
-/// How to reach a cluster, and how patient to be.
+/// Addresses, timeouts and retry settings of a [`Client`](crate::Client).
 #[derive(Debug, Clone)]
 pub struct ClientConfig {
-    /// "host:port" of some nodes of the cluster. One that answers is enough: it tells of the
-    /// others.
+    /// "host:port" of some nodes of the cluster. One reachable node is enough to discover the rest.
     pub nodes: Vec<String>,
-    /// Longest wait for one connection. Default: 2 s.
+    /// Timeout for opening a connection. Default: 2 s.
     pub connect_timeout: Duration,
-    /// Longest wait for the answer to one attempt of a call. Default: 5 s.
+    /// Timeout for one attempt of a call. Default: 5 s.
     pub request_timeout: Duration,
-    /// Longest wait for a call with all its retries. Default: 30 s.
+    /// Timeout for a call including all its retries. Default: 30 s.
     pub retry_timeout: Duration,
-    /// Longest wait for one node's answer about who leads what, before another node is asked.
-    /// Default: 1 s.
+    /// Timeout for a metadata request to one node, after which another node is tried. Default: 1 s.
     pub metadata_timeout: Duration,
-    /// Waits between the attempts of a call.
+    /// Delays between the attempts of a call.
     pub backoff: Backoff,
-    /// A connection on which calls wait is probed after so long a silence, and given up if the
-    /// probe stays unanswered as long again. Default: 2 s: two busy processors delay a probe.
+    /// A connection with pending calls is pinged after this much silence, and closed if the ping
+    /// stays unanswered for as long again. Default: 2 s, because a busy machine delays pings.
     pub keep_alive: Duration,
-    /// Opens connections in place of TCP. For simulations and tests.
+    /// Replaces TCP for opening connections. For simulations and tests.
     pub connector: Option<Connector>,
-    /// Seed of the jitter and of the choice of partitions and nodes. Without it: entropy.
+    /// Seed for backoff jitter and for choosing partitions and nodes. Default: random.
     pub seed: Option<u64>,
-    /// Gives records without a timestamp theirs. Without it: the machine's clock.
+    /// Supplies the timestamp of records that have none. Default: the system clock.
     pub clock: Option<Clock>,
 }
 
-/// Waits that grow from attempt to attempt, each drawn between half of it and all of it.
+/// Exponential backoff with jitter: each delay is drawn from 50 % to 100 % of its nominal value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Backoff {
-    /// After the first failure. Default: 20 ms.
+    /// The delay after the first failure. Default: 20 ms.
     pub initial: Duration,
-    /// Never longer than this. Default: 250 ms.
+    /// The longest delay. Default: 250 ms.
     pub max: Duration,
 }
 
@@ -78,16 +76,16 @@ impl Default for Backoff {
 }
 
 impl ClientConfig {
-    /// The defaults, for these nodes.
+    /// Returns the default configuration with these seed addresses.
     #[must_use]
     pub fn new(nodes: impl IntoIterator<Item = impl Into<String>>) -> ClientConfig {
         ClientConfig { nodes: nodes.into_iter().map(Into::into).collect(), ..Default::default() }
     }
 
-    /// Checks that the configuration makes sense, without opening anything.
+    /// Validates the configuration without opening a connection.
     ///
     /// # Errors
-    /// [`ConnectError::InvalidConfig`] names the first field that does not.
+    /// [`ConnectError::InvalidConfig`] names the first invalid field.
     pub fn validate(&self) -> Result<(), ConnectError> {
         if self.nodes.is_empty() {
             return Err(invalid("nodes: at least one address is needed"));
@@ -134,7 +132,7 @@ fn invalid(reason: impl Into<String>) -> ConnectError {
     ConnectError::InvalidConfig(reason.into())
 }
 
-/// A connection: bytes both ways.
+/// A bidirectional byte stream, as returned by a [`Connector`].
 pub trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
@@ -143,7 +141,7 @@ pub(crate) type BoxSocket = TokioIo<Box<dyn Socket>>;
 
 type Connecting = Pin<Box<dyn Future<Output = io::Result<BoxSocket>> + Send>>;
 
-/// Opens connections. A simulator passes its own sockets through it.
+/// Opens connections. A simulator uses it to supply its own sockets.
 ///
 /// ```
 /// use quipu_client::Connector;
@@ -195,12 +193,12 @@ impl fmt::Debug for Connector {
     }
 }
 
-/// Tells the time of day, in milliseconds since 1970.
+/// A wall clock, in milliseconds since 1970.
 #[derive(Clone)]
 pub struct Clock(Arc<dyn Fn() -> i64 + Send + Sync>);
 
 impl Clock {
-    /// A clock that asks `now_ms`.
+    /// Creates a clock that calls `now_ms`.
     pub fn new(now_ms: impl Fn() -> i64 + Send + Sync + 'static) -> Clock {
         Clock(Arc::new(now_ms))
     }

@@ -1,9 +1,9 @@
-//! One connection for each node, opened when first needed and shared by all calls.
+//! The connection pool: one lazily opened connection for each node, shared by all calls.
 //!
-//! A connection that failed or has ended is discarded, so that the next call opens a new one and
-//! learns at once whether the node can be reached: what fails before a connection is there has
-//! certainly not been sent. On a new connection the node is first asked who it is
-//! (`Shared::connection`): its address may have gone to another one.
+//! A failed or closed connection is discarded, so the next call opens a new one and learns
+//! immediately whether the node is reachable. A call that fails before it has a connection was
+//! certainly not sent. Each new connection starts by identifying the node (`Shared::connection`),
+//! because the address may have been reassigned.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -23,11 +23,11 @@ use crate::options::{Badge, ConnectOptions};
 use crate::read_stream::ReadStream;
 use crate::socket::{Ended, Once};
 
-/// Bytes of an HTTP/2 frame that a node may send. Each frame is a system call on both sides, and
-/// the protocol's default is 16 KiB.
+/// The largest HTTP/2 frame that a node may send. Each frame is a system call on both sides, and
+/// the protocol's default is only 16 KiB.
 const FRAME_BYTES_MAX: u32 = 64 << 10;
 
-/// Puts the login into each call.
+/// A gRPC channel that adds the credentials to each call.
 pub(crate) type Channel = InterceptedService<tonic::transport::Channel, Badge>;
 
 /// The connections of one client.
@@ -36,20 +36,20 @@ pub(crate) struct Connections {
     connect_timeout: Duration,
     keep_alive: Duration,
     connector: Connector,
-    /// Nothing is encrypted.
+    /// The connections are not encrypted.
     pub(crate) is_plain: bool,
     badge: Badge,
     breaker: CircuitBreaker,
     circuits: Mutex<Circuits>,
     open: Mutex<Open>,
-    /// Told when a connection has ended.
+    /// Notified when a connection closes.
     pub(crate) trouble: Arc<Notify>,
 }
 
 #[derive(Debug, Default)]
 struct Open {
     by_address: BTreeMap<String, Slot>,
-    /// By advertised address, the one that is used in its place (`aliases`).
+    /// Maps an advertised address to the address that is used instead (`aliases`).
     aliases: BTreeMap<String, String>,
     /// Numbers the slots, so that a late failure does not discard a newer connection.
     slots: u64,
@@ -59,7 +59,7 @@ struct Open {
 struct Slot {
     begun_at: Instant,
     number: u64,
-    /// Shared: many calls wait for one connection, and for one refusal.
+    /// Shared, so that concurrent calls wait for the same connection attempt and its result.
     connecting: Shared<BoxFuture<'static, Result<Channel, CallError>>>,
     ended: Arc<Ended>,
     reads: Arc<ReadStream>,
@@ -67,8 +67,9 @@ struct Slot {
 }
 
 impl Slot {
-    /// An attempt to connect makes progress only while a call waits for it, but its time limit and
-    /// the node's limit for a login run on. If it was left for long, it would fail the next call.
+    /// Whether nobody has awaited this connection attempt for a long time. An attempt progresses
+    /// only while polled, but its timeout and the node's login timeout keep running, so reusing it
+    /// would fail the next call.
     fn is_abandoned(&self, connect_timeout: Duration) -> bool {
         self.connecting.peek().is_none()
             && self.connecting.strong_count() == Some(1)
@@ -81,9 +82,9 @@ impl Slot {
 pub(crate) struct Connection {
     pub(crate) channel: Channel,
     pub(crate) reads: Arc<ReadStream>,
-    /// Label of the node, once it has said that it belongs to the cluster.
+    /// The node's id, set once the node is known to belong to this cluster.
     pub(crate) node: Arc<OnceCell<u64>>,
-    /// It goes to another address than the one that was asked for.
+    /// The connection goes to an alias instead of the requested address.
     pub(crate) is_alias: bool,
     number: u64,
 }
@@ -137,13 +138,13 @@ impl Connections {
         }
     }
 
-    /// The connection failed a call: open another one next time.
+    /// Discards a connection on which a call failed, so that the next call opens a new one.
     pub(crate) fn discard(&self, address: &str, connection: &Connection) {
         let alias = self.open().aliases.get(address).cloned();
         self.discard_slot(alias.as_deref().unwrap_or(address), connection.number);
     }
 
-    /// Connects to `alias` whenever `address` is asked for. `None` ends that.
+    /// Redirects connections for `address` to `alias`. `None` removes the alias.
     pub(crate) fn set_alias(&self, address: &str, alias: Option<String>) {
         let aliases = &mut self.open().aliases;
         aliases.remove(address);
@@ -184,7 +185,7 @@ impl Connections {
         slot
     }
 
-    /// Answers whether it was still there.
+    /// Returns whether the slot was still present.
     fn discard_slot(&self, address: &str, number: u64) -> bool {
         let mut open = self.open();
         open.by_address.get(address).is_some_and(|slot| slot.number == number)
@@ -238,7 +239,7 @@ mod tests {
 
     const ADDRESS: &str = "node:9400";
 
-    /// Connections to a node that never answers, and how many sockets were opened.
+    /// Returns connections to a node that never responds, and a counter of the opened sockets.
     fn to_a_silent_node() -> (Connections, Arc<AtomicUsize>) {
         let opened = Arc::new(AtomicUsize::new(0));
         let count = Arc::clone(&opened);

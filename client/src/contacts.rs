@@ -1,5 +1,5 @@
-//! First contacts: nodes are asked one after the other, and the next one also while those before it
-//! are silent, so that a node that hangs costs a moment and not a time-out.
+//! Hedged requests: tries nodes in order, and starts the next while earlier ones are still pending,
+//! so that a hung node costs a short delay instead of a timeout.
 
 use std::time::Duration;
 
@@ -9,22 +9,22 @@ use tokio::time::sleep;
 
 use crate::error::CallError;
 
-/// Silence after which the next node is asked, too. A node answers from memory in a millisecond;
-/// one that is only busy has a chance to answer first.
+/// Delay before the next node is tried too. A node responds from memory in a millisecond, so this
+/// leaves a merely busy node time to respond first.
 const NEXT_AFTER: Duration = Duration::from_millis(150);
 
-/// How first contacts ended.
+/// The outcome of a hedged request.
 #[derive(Debug)]
 pub(crate) struct Contacts<T> {
-    /// The first answer.
+    /// The first successful response.
     pub(crate) answer: Option<T>,
-    /// Who refused or could not be reached, in this order.
+    /// The addresses that returned an error or were unreachable, in order of failure.
     pub(crate) failed: Vec<(String, CallError)>,
-    /// Who had not answered when another did.
+    /// The addresses that were still pending when another one responded.
     pub(crate) silent: Vec<String>,
 }
 
-/// Asks `addresses` in their order until one answers.
+/// Tries `addresses` in order until one responds successfully.
 pub(crate) async fn first_answer<T, F>(
     addresses: Vec<String>,
     ask: impl Fn(String) -> F,
@@ -72,7 +72,7 @@ mod tests {
         of.iter().map(ToString::to_string).collect()
     }
 
-    /// Nodes "hangs", "refuses", and others, which answer after 10 ms.
+    /// Simulates the nodes "hangs" and "refuses"; any other responds after 10 ms.
     async fn ask(address: String) -> Result<String, CallError> {
         match address.as_str() {
             "hangs" => std::future::pending().await,

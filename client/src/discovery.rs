@@ -1,6 +1,7 @@
-//! Learns the cluster: its nodes, its topics, who leads what.
+//! Fetches cluster metadata: nodes, topics and leaders.
 //!
-//! Asking changes nothing, so every failure here is definite for the call that wanted to know.
+//! Metadata requests change nothing, so every failure here is definite for the call that needed
+//! them.
 
 use std::time::Duration;
 
@@ -16,11 +17,11 @@ use crate::error::{CallError, ErrorCode, Outcome};
 use crate::retry::{Attempts, Next};
 use crate::routing::{KnownNode, LeaderNews, Lookup, Shape};
 
-/// How long whoever uses a whole topic goes on with the partitions it knows: there may be more.
+/// How long a cached partition count is used before checking for new partitions.
 pub(crate) const PARTITIONS_KNOWN_FOR: Duration = Duration::from_secs(30);
 
 impl Shared {
-    /// The address of the node with this label.
+    /// Returns the address of the node with this id.
     pub(crate) async fn node(&self, node: u64) -> Result<String, CallError> {
         if let Some(address) = self.routing().node(node) {
             return Ok(address);
@@ -34,7 +35,7 @@ impl Shared {
         found.ok_or_else(|| CallError::invalid_input(format!("the cluster has no node {node}")))
     }
 
-    /// Who leads the partition; asks the cluster if that is not known.
+    /// Returns the address of the partition's leader, refreshing the metadata if it is unknown.
     ///
     /// # Errors
     /// Always definite: the call itself has not been sent.
@@ -45,7 +46,7 @@ impl Shared {
         deadline: Instant,
     ) -> Result<String, CallError> {
         let asked_at = Instant::now();
-        // A topic may have got the partition since it was asked about.
+        // An unknown partition also causes a refresh: it may have been added since the last one.
         if let Some(Ok(found)) = self.known_leader(topic, partition) {
             return Ok(found);
         }
@@ -70,7 +71,7 @@ impl Shared {
         }
     }
 
-    /// How many partitions the topic has, and what it takes.
+    /// Returns the topic's partition count and producer settings, fetching them if not cached.
     pub(crate) async fn shape(&self, topic: &str, deadline: Instant) -> Result<Shape, CallError> {
         let mut attempts = Attempts::new(self.backoff(), deadline, true);
         loop {
@@ -87,14 +88,14 @@ impl Shared {
         }
     }
 
-    /// Learns about the topic from the first node that knows it, unless that has happened since
-    /// `wanted_at`.
+    /// Refreshes the topic's metadata from the first node that knows the topic, unless it was
+    /// refreshed since `wanted_at`.
     ///
-    /// A node may not have heard of a topic that another has just created, so that the topic is
-    /// unknown only if every node that answers says so.
+    /// A node may not know a topic that another has just created, so the topic counts as unknown
+    /// only if every responding node reports that.
     ///
     /// # Errors
-    /// Always definite: asking changes nothing.
+    /// Always definite: the request changes nothing.
     pub(crate) async fn refresh_topic(
         &self,
         topic: &str,
@@ -115,7 +116,7 @@ impl Shared {
             self.learn_topic(&topic);
             return Ok(());
         }
-        // What a node says tells more than that another could not be reached.
+        // Prefer a node's own error to a connection error, which is less informative.
         let failed = failed.into_iter().map(|(_, error)| error);
         let refusal = failed.reduce(|known, error| {
             let tells_more = error.detail.is_some() || known.detail.is_none();
@@ -128,7 +129,7 @@ impl Shared {
         Err(not_sent(refusal))
     }
 
-    /// Takes what a node says of a topic.
+    /// Updates the cache from a node's description of a topic.
     pub(crate) fn learn_topic(&self, topic: &v1::TopicInfo) {
         let news: Vec<LeaderNews> = topic
             .partitions
@@ -169,10 +170,10 @@ impl Shared {
         answer.topic.ok_or_else(|| CallError::bad_answer(address, "described no topic"))
     }
 
-    /// Learns the nodes of the cluster from the first of `addresses` that answers.
+    /// Fetches the node list from the first of `addresses` that responds.
     ///
     /// # Errors
-    /// Why each did not.
+    /// The error of each address.
     pub(crate) async fn learn_cluster_from(
         &self,
         addresses: Vec<String>,
@@ -183,43 +184,42 @@ impl Shared {
         answer.ok_or(failed)
     }
 
-    /// Nodes may have moved: learns where they are from any that can still be reached, also where
-    /// one was before.
+    /// Refreshes the node list, in case nodes have moved. Falls back to their former addresses.
     pub(crate) async fn look_for_nodes(&self) {
         let (nodes, former) = {
             let mut routing = self.routing();
             (routing.nodes_in_turn(Instant::now()), routing.former_nodes())
         };
         if self.learn_cluster_from(nodes).await.is_err() {
-            // Asked again later.
+            // A failure is retried in the next round.
             let _ = self.learn_cluster_from(former).await;
         }
     }
 
-    /// Nodes that were slower than others are asked after them for a while.
+    /// Tries nodes that were slower than others last for a while.
     pub(crate) fn suspect(&self, silent: &[String]) {
         let now = Instant::now();
         silent.iter().for_each(|address| self.routing().on_suspected(address, now));
     }
 
-    /// Learns the nodes of the cluster from one of them.
+    /// Fetches the node list from one node.
     async fn learn_cluster(&self, address: &str) -> Result<(), CallError> {
         let connection = self.connect(address).await?;
         let patience = self.metadata_patience(self.deadline());
         let node = self.greet(address, &connection, patience).await?;
-        // Where others greet it too, they hear the same.
+        // A concurrent handshake may have set the id already, to the same value.
         let _ = connection.node.set(node);
         Ok(())
     }
 
-    /// The connection to an address, and the label of the node there.
+    /// Returns the connection to an address, and the id of the node there.
     ///
     /// # Errors
     /// As [`Shared::connection`].
     pub(crate) async fn greeted(&self, address: &str) -> Result<(Connection, u64), CallError> {
         let connection = self.connect(address).await?;
         let patience = self.metadata_patience(self.deadline());
-        // Who is there belongs to making a connection.
+        // Identifying the node is part of connecting, so it gets the connect timeout.
         let patience = Patience { request_timeout: self.config.connect_timeout, ..patience };
         let greeted =
             connection.node.get_or_try_init(|| self.greet(address, &connection, patience));
@@ -227,7 +227,7 @@ impl Shared {
         Ok((connection, node))
     }
 
-    /// Hears which node is at the other end of a connection, and of the others.
+    /// Identifies the node at the other end of a connection, and updates the node list from it.
     async fn greet(
         &self,
         address: &str,
@@ -257,20 +257,20 @@ impl Shared {
         Ok(answer.asked_node)
     }
 
-    /// Takes the cluster's list of nodes.
+    /// Updates the cached node list.
     ///
     /// # Errors
-    /// It is that of another cluster; this client's is the one told.
+    /// The list belongs to another cluster. The error holds the id of this client's cluster.
     pub(crate) fn learn_nodes(&self, cluster: &v1::DescribeClusterResponse) -> Result<(), String> {
-        // A node that hears no majority may be the one that is cut off. Believing it would make
-        // it the first choice for every call.
+        // A node that sees no live majority may itself be partitioned away. Trusting its view would
+        // make it the first choice for every call.
         let alive = cluster.nodes.iter().filter(|node| node.alive).count();
         let hears_majority = 2 * alive > cluster.nodes.len();
         let nodes = cluster.nodes.iter().filter(|node| !node.address.is_empty());
         let nodes = nodes.map(|node| KnownNode {
             label: node.node_id,
             address: node.address.clone(),
-            // What an older node has to say about it.
+            // Older nodes don't report `silent`, so derive it.
             is_silent: node.silent.unwrap_or(hears_majority && !node.alive),
         });
         self.routing().learn_nodes(&cluster.cluster_id, nodes)
@@ -288,7 +288,7 @@ impl Shared {
     }
 }
 
-/// A failure to learn where to send a call: the call itself has not been sent.
+/// Marks a routing failure as definite: the call itself has not been sent.
 fn not_sent(error: CallError) -> CallError {
     CallError { outcome: Outcome::Definite, ..error }
 }

@@ -1,10 +1,10 @@
-//! What can go wrong, one enum for each area of operations.
+//! The library's errors, with one enum for each kind of operation.
 //!
-//! Every error answers three questions: [`Code`] says what happened, [`Outcome`] says whether the
-//! call may have had its effect, `retriable` says whether the same call may succeed later without
-//! a change. The library has retried by itself, within its time limits, before it reports an error.
+//! Every error has a [`Code`] (what happened), an [`Outcome`] (whether the call may have taken
+//! effect) and a `retriable` flag (whether the same call may succeed later). The library has
+//! already retried within its timeouts before it returns an error.
 //!
-//! How a gRPC status becomes a [`CallError`] is decided in `status`.
+//! `status` converts a gRPC status into a [`CallError`].
 
 use std::fmt;
 use std::time::Duration;
@@ -16,61 +16,61 @@ pub use quipu_proto::v1::ErrorCode;
 
 use crate::key::KeyVersion;
 
-/// Whether a failed call may have had its effect.
+/// Whether a failed call may have taken effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Outcome {
-    /// Nothing happened, and nothing of this call will.
+    /// The call had no effect, and never will.
     Definite,
-    /// It may have happened, or may happen still.
+    /// The call may have taken effect, or may still do so.
     Unknown,
 }
 
-/// What happened: said by a node, or found by this library.
+/// The kind of an error, as reported by a node or detected by this library.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Code {
-    /// A node refused; the table of these codes is docs/errors.md.
+    /// A node rejected the call. docs/errors.md lists these codes.
     Server(ErrorCode),
     /// No connection could be made, so nothing was sent.
     Unreachable,
-    /// The connection broke before the answer came.
+    /// The connection broke before the response arrived.
     ConnectionLost,
-    /// The answer did not come in time.
+    /// The response did not arrive in time.
     DeadlinePassed,
     /// The producer or consumer was closed.
     Closed,
-    /// The caller's input cannot be sent as it is.
+    /// The caller's input is invalid and was not sent.
     InvalidInput,
-    /// A node answered something that makes no sense or fails its checksum.
+    /// A node's response is malformed or fails its checksum.
     BadAnswer,
 }
 
 /// A call that failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CallError {
-    /// What happened.
+    /// The kind of error.
     pub code: Code,
-    /// Whether the call may have had its effect, in any of its attempts.
+    /// Whether any attempt of the call may have taken effect.
     pub outcome: Outcome,
-    /// The same call may succeed later.
+    /// Whether the same call may succeed later.
     pub retriable: bool,
-    /// The node asks to wait at least so long.
+    /// The minimum delay before a retry, if the node requested one.
     pub retry_after: Option<Duration>,
-    /// For people: what happened and what to do.
+    /// A human-readable description, with advice on what to do.
     pub message: String,
-    /// The node's error as it came.
+    /// The node's original error, if the error came from a node.
     pub detail: Option<Box<v1::Error>>,
 }
 
-/// Why [`Client::connect`](crate::Client::connect) gave no client.
+/// Why a client, producer or consumer could not be created.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConnectError {
-    /// The configuration contradicts itself or leaves its bounds.
+    /// The configuration is inconsistent or out of bounds.
     #[error("invalid configuration: {0}")]
     InvalidConfig(String),
-    /// None of the nodes answered in time. The last reason is told for each.
+    /// No node responded in time, or none accepted the login.
     #[error("no node {}: {}", what_none_did(.tried), join_tried(.tried))]
     Unreachable {
-        /// Address and reason.
+        /// Each address that was tried, with its last error.
         tried: Vec<(String, CallError)>,
     },
 }
@@ -81,21 +81,21 @@ pub enum AppendError {
     /// The partition's end offset is not the one expected; nothing was appended.
     #[error("the end offset is {end_offset}, not {expected}")]
     EndOffsetConflict {
-        /// What the caller expected.
+        /// The end offset that the caller expected.
         expected: u64,
-        /// What it is.
+        /// The actual end offset.
         end_offset: u64,
     },
     /// A key's version is not the one expected; nothing was appended.
     #[error("{actual}, not the expected version")]
     VersionConflict {
-        /// The first key that was written meanwhile, and its version.
+        /// The first conflicting key, with its actual version.
         actual: KeyVersion,
     },
-    /// No batch can be made of the records.
+    /// The records cannot be encoded as a batch.
     #[error("invalid records: {0}")]
     InvalidRecords(String),
-    /// Everything else.
+    /// Any other failure of the call.
     #[error(transparent)]
     Call(#[from] CallError),
 }
@@ -103,110 +103,110 @@ pub enum AppendError {
 /// Why a record was not acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProduceError {
-    /// The record fits into no batch or not into the producer's buffer.
+    /// The record is too large for a batch or for the producer's buffer.
     #[error("invalid record: {0}")]
     InvalidRecord(String),
     /// The topic has no such partition.
     #[error("topic {topic} has {partition_count} partitions, no partition {partition}")]
     UnknownPartition {
-        /// Topic asked for.
+        /// The requested topic.
         topic: String,
-        /// Partition asked for.
+        /// The requested partition.
         partition: u32,
-        /// Partitions that there are.
+        /// The topic's partition count.
         partition_count: u32,
     },
-    /// The producer was closed before it took the record, or gave up when it was closed.
+    /// The producer was closed before it accepted the record, or stopped before it was
+    /// acknowledged.
     #[error("the producer is closed")]
     Closed {
         /// `Unknown` if the record had been sent.
         outcome: Outcome,
     },
-    /// Not acknowledged within `delivery_timeout`.
+    /// The record was not acknowledged within `delivery_timeout`.
     #[error("not acknowledged within {after:?}; last failure: {last}")]
     Expired {
         /// The producer's `delivery_timeout`.
         after: Duration,
-        /// `Unknown` if the record had been sent and no answer settled its fate.
+        /// `Unknown` if the record was sent and no response showed whether it was appended.
         outcome: Outcome,
-        /// What the last attempt ended with, or what was waited for.
+        /// The error of the last attempt, or what the record was waiting for.
         last: String,
     },
-    /// An earlier record of the partition ended with an unknown outcome while this one had been
-    /// sent behind it, so that its own outcome is unknown too.
+    /// This record was in flight behind an earlier record of the partition that failed with an
+    /// unknown outcome, so its own outcome is unknown too.
     #[error("sent behind a record whose outcome is unknown: {cause}")]
     BehindUnknown {
-        /// How the earlier one ended.
+        /// The error of the earlier record.
         cause: String,
     },
-    /// A node refused it for good.
+    /// A node rejected the record permanently.
     #[error(transparent)]
     Call(#[from] CallError),
 }
 
-/// Why a read failed: fetch and offset lookup.
+/// Why a fetch, a read by key or an offset lookup failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// The partition does not hold the offset asked for.
+    /// The requested offset is outside the partition's range.
     #[error("offset {offset} is outside {log_start_offset}..={high_watermark}")]
     OffsetOutOfRange {
-        /// Offset asked for.
+        /// The requested offset.
         offset: u64,
-        /// First offset kept.
+        /// The first offset that is still retained.
         log_start_offset: u64,
-        /// End (exclusive) of what may be read.
+        /// The end offset (exclusive) of the readable records.
         high_watermark: u64,
     },
-    /// Retention has taken records of the key that were asked for.
+    /// Retention has deleted some of the key's requested records.
     #[error("the records of the key up to version {version} are gone")]
     KeyGone {
-        /// The last that is gone: whoever reads after it gets what is left.
+        /// The last deleted version. Read after it to get the remaining records.
         version: u64,
     },
-    /// The bytes that came fail their checksum or are no record batch.
+    /// The received data fails its checksum or is not a valid record batch.
     #[error("what was read at offset {offset} is damaged: {reason}")]
     Corrupt {
-        /// Offset asked for.
+        /// The requested offset.
         offset: u64,
-        /// The fault.
+        /// What is wrong with the data.
         reason: String,
     },
-    /// Records are missing between what was asked for and what came. Nothing is skipped in
-    /// silence.
+    /// The response does not start at the expected offset. Records are never skipped silently.
     #[error("records {expected}..{found} are missing")]
     Gap {
-        /// Next offset wanted.
+        /// The offset that was expected next.
         expected: u64,
-        /// Offset that came.
+        /// The offset that was received.
         found: u64,
     },
-    /// Everything else.
+    /// Any other failure of the call.
     #[error(transparent)]
     Call(#[from] CallError),
 }
 
-/// Why a consumer cannot go on with a partition.
+/// Why a consumer operation on a partition failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConsumeError {
     /// Reading failed.
     #[error("topic {topic}, partition {partition}: {source}")]
     Read {
-        /// The partition's topic.
+        /// The topic name.
         topic: String,
-        /// The partition.
+        /// The partition number.
         partition: u32,
-        /// The consumer gives out nothing more of this partition until it is sought again. When
-        /// false, it keeps trying.
+        /// If true, the consumer delivers nothing more from this partition until the next seek. If
+        /// false, it keeps retrying.
         stopped: bool,
-        /// What went wrong.
+        /// The underlying error.
         source: ReadError,
     },
     /// The partition is not assigned to this consumer.
     #[error("topic {topic}, partition {partition} is not assigned")]
     NotAssigned {
-        /// The partition's topic.
+        /// The topic name.
         topic: String,
-        /// The partition.
+        /// The partition number.
         partition: u32,
     },
 }
@@ -214,21 +214,21 @@ pub enum ConsumeError {
 /// Why an operation on group offsets failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum GroupError {
-    /// A committed offset does not go back without `reset`. Nothing was committed.
+    /// The offset is below the committed one, which requires `reset`. Nothing was committed.
     #[error("the group has committed offset {committed_offset}; use reset to go back")]
     OffsetRegression {
-        /// What the group has committed.
+        /// The group's committed offset.
         committed_offset: u64,
     },
-    /// Nobody can have consumed beyond the end of a partition. Nothing was committed.
+    /// The offset is beyond the end of the partition. Nothing was committed.
     #[error("{message}")]
     OffsetBeyondEnd {
-        /// End (exclusive) of the partition.
+        /// The partition's end offset (exclusive).
         end_offset: u64,
-        /// Which offset of which partition.
+        /// A description that names the offset and the partition.
         message: String,
     },
-    /// Everything else.
+    /// Any other failure of the call.
     #[error(transparent)]
     Call(#[from] CallError),
 }
@@ -236,48 +236,48 @@ pub enum GroupError {
 /// Why an administrative call failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AdminError {
-    /// A topic of this name is there already.
+    /// A topic with this name already exists.
     #[error("topic {topic} exists")]
     TopicExists {
-        /// Its name.
+        /// The topic name.
         topic: String,
     },
     /// There is no such topic.
     #[error("there is no topic {topic}")]
     UnknownTopic {
-        /// The name asked for.
+        /// The requested topic.
         topic: String,
     },
-    /// The cluster has no node of this label.
+    /// The cluster has no node with this id.
     #[error("the cluster has no node {node}")]
     UnknownNode {
-        /// The label asked for.
+        /// The requested node id.
         node: u64,
     },
-    /// Everything else.
+    /// Any other failure of the call.
     #[error(transparent)]
     Call(#[from] CallError),
 }
 
-/// The three answers of an error, in one value.
+/// An error's code, its outcome, and whether it is retriable.
 type Facts = (Code, Outcome, bool);
 
 macro_rules! answers {
     ($($error:ty),+ $(,)?) => {$(
         impl $error {
-            /// What happened.
+            /// Returns the kind of error.
             #[must_use]
             pub fn code(&self) -> Code {
                 self.facts().0
             }
 
-            /// Whether the call may have had its effect.
+            /// Returns whether the call may have taken effect.
             #[must_use]
             pub fn outcome(&self) -> Outcome {
                 self.facts().1
             }
 
-            /// The same call may succeed later without a change.
+            /// Whether the same call may succeed later.
             #[must_use]
             pub fn retriable(&self) -> bool {
                 self.facts().2
@@ -306,7 +306,7 @@ impl CallError {
         (self.code, self.outcome, self.retriable)
     }
 
-    /// Whether a node said exactly this.
+    /// Whether the error has this server error code.
     #[must_use]
     pub fn is(&self, code: ErrorCode) -> bool {
         self.code == Code::Server(code)
@@ -397,7 +397,7 @@ impl From<PushError> for ProduceError {
 }
 
 impl Code {
-    /// The code's name in capitals, as in docs/errors.md and docs/client.md.
+    /// Returns the code's upper-case name, as in docs/errors.md and docs/client.md.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -439,7 +439,7 @@ impl fmt::Display for CallError {
 
 impl std::error::Error for CallError {}
 
-/// Why each node could not be asked; most reasons begin with its address.
+/// Completes the message "no node …", depending on whether a login was rejected.
 fn what_none_did(tried: &[(String, CallError)]) -> &'static str {
     let is_refused = tried.iter().any(|(_, error)| error.is(ErrorCode::Unauthenticated));
     if is_refused { "let this client in" } else { "answered" }

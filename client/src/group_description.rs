@@ -1,4 +1,4 @@
-//! What the cluster says of a group: its members, their partitions, and how far it is behind.
+//! The description of a consumer group: its members, their partitions, and its lag.
 
 use std::time::Duration;
 
@@ -7,76 +7,76 @@ use quipu_proto::v1;
 use crate::groups::{GroupOffset, sorted};
 use crate::record::TopicPartition;
 
-/// A group: who keeps it, who is in it, what it has committed, how far it is behind.
+/// A consumer group's coordinator, members, committed offsets and lag.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupDescription {
-    /// Its name.
+    /// The group name.
     pub group: String,
-    /// Raft group that keeps it.
+    /// Id of the Raft group that stores the consumer group.
     pub coordinator: u32,
-    /// Label of the node that leads that Raft group; `None`: none known.
+    /// Node id of that Raft group's leader, if known.
     pub leader_node: Option<u64>,
-    /// Of the last change of its members; 0 without members.
+    /// The generation of the last membership change; 0 without members.
     pub generation: i64,
-    /// Every partition is with the member that should have it.
+    /// Whether every partition has reached its target member, so that no rebalance is in progress.
     pub settled: bool,
-    /// In the order they joined.
+    /// The members, in the order in which they joined.
     pub members: Vec<GroupMember>,
-    /// What it has committed, by topic and partition.
+    /// The committed offsets, sorted by topic and partition.
     pub offsets: Vec<GroupOffset>,
-    /// By topic and partition: all that it has an offset for or that a member subscribes to, but
-    /// none of topics that were deleted.
+    /// The lag in each partition that has a committed offset or a subscriber, sorted by topic and
+    /// partition. Deleted topics are left out.
     pub lags: Vec<PartitionLag>,
 }
 
 /// A member of a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupMember {
-    /// Drawn by its process when it started.
+    /// A random id that the member's process chose at startup.
     pub member_id: String,
-    /// Kept over restarts, where it has one.
+    /// The stable name of a static member.
     pub instance_id: Option<String>,
-    /// What it says of itself.
+    /// The member's description of itself.
     pub client: String,
-    /// Of the last change of its assignment.
+    /// The generation in which the member's assignment last changed.
     pub generation: i64,
-    /// Silence after which it is expired.
+    /// How long the member may miss heartbeats before it is expired.
     pub session_timeout: Duration,
-    /// Time it has to give up a partition that should go to another.
+    /// How long the member may take to release a revoked partition.
     pub max_processing: Duration,
-    /// Milliseconds since 1970.
+    /// When the member joined, in milliseconds since 1970.
     pub joined_at_ms: u64,
-    /// It left for a moment and is expected back.
+    /// Whether the member has left temporarily and is expected back.
     pub away: bool,
-    /// What it subscribes to.
+    /// The subscribed topics.
     pub topics: Vec<String>,
-    /// What it has and keeps.
+    /// The partitions that the member owns and keeps.
     pub assigned: Vec<TopicPartition>,
-    /// What it still has and is to give up.
+    /// The partitions that the member still owns but must release.
     pub giving_up: Vec<TopicPartition>,
-    /// What it will get when others have given it up.
+    /// The partitions that the member will get once other members release them.
     pub waiting_for: Vec<TopicPartition>,
 }
 
-/// How far a group is behind in one partition, by the partition's own end.
+/// A group's lag in one partition, measured against the partition's end offset.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionLag {
-    /// The partition's topic.
+    /// The topic name.
     pub topic: String,
-    /// The partition.
+    /// The partition number.
     pub partition: u32,
-    /// The next offset the group will consume; `None`: it has committed nothing.
+    /// The next offset that the group will consume; `None` if it has committed nothing.
     pub group_offset: Option<u64>,
-    /// First offset kept. Above `group_offset`, records were purged before the group saw them.
-    /// `None`, as the three that follow: no replica that knows could be asked.
+    /// The first retained offset. If above `group_offset`, records were deleted before the group
+    /// read them. This and the next three fields are `None` if no replica could provide them.
     pub log_start_offset: Option<u64>,
-    /// End (exclusive) of the partition.
+    /// The partition's end offset (exclusive).
     pub high_watermark: Option<u64>,
-    /// Records between the group's offset and the end that are still there; without an offset all.
+    /// Number of retained records from the group's offset to the end; all if it has no offset.
     pub lag: Option<u64>,
-    /// How long the first of them has been waiting; zero without any.
+    /// How long the oldest of those records has been waiting; zero if there are none.
     pub lag_time: Option<Duration>,
-    /// The member that has the partition.
+    /// The member that owns the partition.
     pub member_id: Option<String>,
 }
 

@@ -1,7 +1,7 @@
-//! Group offsets: what groups have consumed.
+//! Consumer group offsets and administration.
 //!
-//! Each group is kept by one coordinator group of the cluster; calls go to its leader, which is
-//! found by asking any node and following its answer.
+//! Each consumer group is stored in one coordinator Raft group. Calls go to its leader, which the
+//! client finds by calling any node and following the redirect.
 
 use quipu_proto::MESSAGE_BYTES_MAX;
 use quipu_proto::v1;
@@ -15,38 +15,38 @@ use crate::error::{CallError, ErrorCode, GroupError, Outcome};
 use crate::group_description::{GroupDescription, PartitionLag};
 use crate::record::TopicPartition;
 
-/// The calls about groups of a [`Client`].
+/// The consumer group API of a [`Client`].
 #[derive(Debug, Clone)]
 pub struct Groups {
     client: Client,
 }
 
-/// What a group has consumed of a partition.
+/// A group's offset in one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupOffset {
-    /// The partition's topic.
+    /// The topic name.
     pub topic: String,
-    /// The partition.
+    /// The partition number.
     pub partition: u32,
     /// The next offset to consume.
     pub offset: u64,
-    /// Free text of the committer, at most 4 KiB.
+    /// Free-form text from the committer, at most 4 KiB.
     pub metadata: Option<String>,
-    /// When it was committed, milliseconds since 1970. `None` in what is to be committed.
+    /// When the offset was committed, in milliseconds since 1970. `None` in an offset to commit.
     pub committed_at_ms: Option<u64>,
 }
 
-/// Some of the names of all groups.
+/// One page of group names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupsPage {
-    /// In order.
+    /// The names, sorted.
     pub groups: Vec<String>,
-    /// There are others after the last one.
+    /// Whether more groups follow this page.
     pub more: bool,
 }
 
 impl GroupOffset {
-    /// The group will consume `offset` next.
+    /// Creates an offset to commit. `offset` is the next record to consume.
     pub fn new(topic: impl Into<String>, partition: u32, offset: u64) -> GroupOffset {
         GroupOffset {
             topic: topic.into(),
@@ -63,7 +63,7 @@ impl Groups {
         Groups { client }
     }
 
-    /// Commits all of `offsets`, or none. Repeating a commit does no harm, so it is retried.
+    /// Commits `offsets` atomically. A commit is idempotent, so it is retried.
     ///
     /// # Errors
     /// [`GroupError::OffsetRegression`] if one of them is below what the group has committed,
@@ -72,12 +72,13 @@ impl Groups {
         self.send_commit(group, offsets, (false, None)).await
     }
 
-    /// As [`Groups::commit`], by a member of the group for partitions that it owns: its id and the
-    /// last generation it was told. For programs that keep up a membership of their own; a
+    /// Like [`Groups::commit`], as a group member for partitions that it owns. `member` is its id
+    /// and latest generation. This is for programs that manage their own membership; a
     /// [`GroupConsumer`](crate::GroupConsumer) commits by itself.
     ///
     /// # Errors
-    /// `UNKNOWN_MEMBER`, `GROUP_MEMBER_FENCED` or `PARTITION_NOT_OWNED` if it is no owner.
+    /// `UNKNOWN_MEMBER`, `GROUP_MEMBER_FENCED` or `PARTITION_NOT_OWNED` if the member is not the
+    /// owner.
     pub async fn commit_as(
         &self,
         group: &str,
@@ -87,12 +88,12 @@ impl Groups {
         self.send_commit(group, offsets, (false, Some(member))).await
     }
 
-    /// Sets all of `offsets`, or none; they may go back.
+    /// Sets `offsets` atomically. Unlike a commit, this may move them backwards.
     ///
-    /// Not sent again once it may have had its effect: it could undo a later commit.
+    /// Not retried after an unknown outcome, because a retry could undo a later commit.
     ///
     /// # Errors
-    /// What prevents it.
+    /// Fails if the coordinator cannot be reached or rejects the request.
     pub async fn reset(&self, group: &str, offsets: Vec<GroupOffset>) -> Result<(), GroupError> {
         self.send_commit(group, offsets, (true, None)).await
     }
@@ -124,8 +125,8 @@ impl Groups {
         }
     }
 
-    /// What the group has committed for `partitions`; for an empty list, all of it. Sees every
-    /// commit acknowledged before. Partitions without a commit are left out.
+    /// Returns the group's committed offsets for `partitions`, or all of them for an empty list.
+    /// Sees every commit acknowledged before the call. Partitions without a commit are left out.
     ///
     /// # Errors
     /// What prevents asking.
@@ -149,7 +150,7 @@ impl Groups {
         Ok(sorted(answer.offsets))
     }
 
-    /// The names of all groups, in order, asked for page by page.
+    /// Returns the names of all groups, sorted. They are fetched page by page.
     ///
     /// # Errors
     /// What prevents asking.
@@ -158,7 +159,7 @@ impl Groups {
         loop {
             let after = groups.last().cloned().unwrap_or_default();
             let mut page = self.list_page(&after, 0).await?;
-            // A page that brought nothing new would be asked for without end.
+            // Stop at a page without new names, which would otherwise be requested forever.
             page.groups.retain(|name| *name > after);
             let goes_on = page.more && !page.groups.is_empty();
             groups.extend(page.groups);
@@ -168,8 +169,8 @@ impl Groups {
         }
     }
 
-    /// Names of groups after `after` (empty: from the first on), in order: at most `limit`, or as
-    /// many as the node gives at once, and whether there are more.
+    /// Returns one page of the sorted group names that follow `after` (empty for the first page). A
+    /// page has at most `limit` names, or the node's own page size.
     ///
     /// # Errors
     /// What prevents asking.
@@ -180,9 +181,8 @@ impl Groups {
         Ok(GroupsPage { groups: answer.groups, more: answer.more })
     }
 
-    /// The names of the groups that read a topic, in order: those that have committed offsets of
-    /// it, or members that subscribe to it. `None` where the cluster has nodes of 0.2, which can't
-    /// tell.
+    /// Returns the sorted names of the groups that have committed offsets for a topic or subscribe
+    /// to it. `None` if the cluster has nodes of version 0.2, which don't support this.
     ///
     /// # Errors
     /// What prevents asking.
@@ -197,7 +197,7 @@ impl Groups {
             if !answer.of_topic {
                 return Ok(None);
             }
-            // A page that brought nothing new would be asked for without end.
+            // Stop at a page without new names, which would otherwise be requested forever.
             answer.groups.retain(|name| *name > after);
             let goes_on = answer.more && !answer.groups.is_empty();
             groups.extend(answer.groups);
@@ -222,7 +222,7 @@ impl Groups {
         Ok(answer)
     }
 
-    /// A group: who keeps it, who is in it, what it has committed, and how far it is behind.
+    /// Describes a group's coordinator, members, committed offsets and lag.
     ///
     /// # Errors
     /// `UNKNOWN_GROUP`.
@@ -237,7 +237,7 @@ impl Groups {
         Ok(answer.into())
     }
 
-    /// Forgets a group and all it has committed.
+    /// Deletes a group and its committed offsets.
     ///
     /// # Errors
     /// `UNKNOWN_GROUP`.
@@ -251,8 +251,8 @@ impl Groups {
         Ok(())
     }
 
-    /// How far the group is behind in each partition that it has an offset for or that a member
-    /// subscribes to, by the partitions' own ends, whether its members are alive or not.
+    /// Returns the group's lag in each partition that has a committed offset or a subscriber. Lag
+    /// is measured against the partitions' end offsets, whether or not the members are alive.
     ///
     /// # Errors
     /// `UNKNOWN_GROUP`.

@@ -1,7 +1,7 @@
-//! One key's records, of a topic that indexes its keys: how an event-sourced aggregate is loaded.
+//! Reads the records of one key from a topic with a key index, as for loading an aggregate.
 //!
-//! The answer is checked as a fetch is: the checksum of what came, that every record has the key,
-//! and that versions follow each other without a gap.
+//! The response is validated like a fetch: the checksum matches, every record has the key, and
+//! versions are consecutive.
 
 use std::fmt;
 use std::time::Duration;
@@ -17,27 +17,27 @@ use crate::error::{CallError, ErrorCode, ReadError};
 use crate::read::ReadLevel;
 use crate::record::ConsumedRecord;
 
-/// A key and how many records it ever had in its partition. 0: it was never written.
+/// A key and its version: the number of records ever written for it in its partition.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyVersion {
     /// The key.
     pub key: Bytes,
-    /// Its version.
+    /// The version; 0 if the key was never written.
     pub version: u64,
 }
 
-/// How to read by key.
+/// Options for [`Client::read_key`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReadKeyOptions {
-    /// Only records after this version, as that of a state that is known already. Default: 0, all.
+    /// Return only records after this version, such as that of a cached state. Default: 0, all.
     pub after_version: u64,
-    /// Default: linearizable.
+    /// The consistency level. Default: linearizable.
     pub level: ReadLevel,
-    /// At most so many bytes of records, but always at least one record. Default: 1 MiB.
+    /// Size limit of a page, which always has at least one record. Default: 1 MiB.
     pub max_bytes: u32,
-    /// Where the key's records are. Default: the partition that a producer chooses by the key.
+    /// The partition to read. Default: the one that a producer chooses for the key.
     pub partition: Option<u32>,
-    /// Read at the replica of the node with this label. Default: at the leader.
+    /// Read from the replica on the node with this id. Default: the leader.
     pub node: Option<u64>,
 }
 
@@ -53,10 +53,10 @@ impl Default for ReadKeyOptions {
     }
 }
 
-/// A record with its place among those of its key.
+/// A record with its version in its key's history.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VersionedRecord {
-    /// The key's version with this record; the first of a key has 1.
+    /// The key's version after this record. A key's first record has version 1.
     pub version: u64,
     /// The record.
     pub record: ConsumedRecord,
@@ -65,21 +65,21 @@ pub struct VersionedRecord {
 /// One page of a key's records.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyPage {
-    /// In the order of their versions, without a gap.
+    /// The records, with consecutive versions.
     pub records: Vec<VersionedRecord>,
-    /// The key's version when it was read. There are more pages while it is greater than that of
-    /// the last record.
+    /// The key's version at the time of the read. If it is greater than that of the last record,
+    /// there are more pages.
     pub version: u64,
-    /// Where the key's records are: an append that expects a version goes there.
+    /// The key's partition, to which an append that expects a version must go.
     pub partition: u32,
-    /// How far the replica may have lagged, where it can know.
+    /// Upper bound on the replica's lag at the time of the read, if known.
     pub staleness: Option<Duration>,
-    /// Label of the node that answered.
+    /// Id of the node that responded.
     pub served_by: u64,
 }
 
 impl KeyPage {
-    /// Where the next page begins; `None`: this is the last.
+    /// Returns the `after_version` for the next page; `None` if this is the last.
     #[must_use]
     pub fn next_after(&self) -> Option<u64> {
         let last = self.records.last()?.version;
@@ -95,7 +95,7 @@ impl fmt::Display for KeyVersion {
 }
 
 impl KeyVersion {
-    /// `key` at `version`.
+    /// Pairs a key with a version.
     pub fn new(key: impl Into<Bytes>, version: u64) -> KeyVersion {
         KeyVersion { key: key.into(), version }
     }
@@ -106,12 +106,11 @@ impl KeyVersion {
 }
 
 impl Client {
-    /// Reads records of one key, in their order, without those of others between them. The topic
-    /// was made with `keys=indexed`.
+    /// Reads one page of a key's records, in order. Requires a topic with `keys=indexed`.
     ///
     /// # Errors
-    /// [`ReadError::KeyGone`] where retention has taken records that were asked for;
-    /// `KEYS_NOT_INDEXED` where the topic does not index its keys.
+    /// [`ReadError::KeyGone`] if retention has deleted requested records; `KEYS_NOT_INDEXED` if the
+    /// topic does not index its keys.
     pub async fn read_key(
         &self,
         topic: &str,
@@ -166,7 +165,7 @@ impl Client {
             options.after_version = after_version;
             let next = self.read_key(topic, key.clone(), options.clone()).await?;
             if next.records.is_empty() {
-                // A replica that lags behind the one that answered before.
+                // This replica lags behind the one that served the previous page.
                 break;
             }
             whole.records.extend(next.records);
@@ -175,12 +174,12 @@ impl Client {
         Ok(whole)
     }
 
-    /// The partition that a producer chooses by this key, with the topic's partitioner.
+    /// Returns the partition that a producer chooses for this key, using the topic's partitioner.
     ///
     /// # Errors
-    /// `UNKNOWN_TOPIC`, or what prevents asking.
+    /// `UNKNOWN_TOPIC`, or a failure to reach the cluster.
     pub async fn partition_of_key(&self, topic: &str, key: &[u8]) -> Result<u32, CallError> {
-        // This renews what is known of the topic.
+        // This refreshes the topic's metadata if it is stale.
         self.partition_count(topic).await?;
         Ok(self.shared.shape(topic, self.shared.deadline()).await?.partition_of(key))
     }

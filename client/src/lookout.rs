@@ -1,9 +1,8 @@
-//! Keeps the list of nodes fresh, so that a client that runs for months finds nodes that moved,
-//! whatever it does meanwhile.
+//! Refreshes the node list in the background, so that a long-running client finds nodes that have
+//! moved even while it is idle.
 //!
-//! The list is asked for now and then, and soon after a connection has ended: a node that moves
-//! leaves its old address first and is known at the new one a little later, so that the first
-//! questions come close together.
+//! The list is refreshed periodically, and soon after a connection closes. A moving node leaves its
+//! old address before it is known at the new one, so the first refreshes after that are frequent.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -13,12 +12,12 @@ use tokio::time::sleep;
 
 use crate::client::Shared;
 
-/// While nothing happens the list is asked for so often.
+/// The refresh interval while no connection closes.
 const CALM: Duration = Duration::from_secs(30);
-/// The first pause after a connection has ended; doubled each time until it is calm again.
+/// The first interval after a connection has closed. It doubles until it is back to normal.
 const TROUBLED: Duration = Duration::from_secs(1);
 
-/// Runs until the client is gone.
+/// Runs until the client is dropped.
 pub(crate) async fn look_out(shared: Weak<Shared>, trouble: Arc<Notify>) {
     let mut pause = CALM;
     loop {
@@ -30,7 +29,7 @@ pub(crate) async fn look_out(shared: Weak<Shared>, trouble: Arc<Notify>) {
         if is_calm {
             pause = (pause * 2).min(CALM);
         } else {
-            // A connection that ends again and again is no reason to ask more often.
+            // Sleep first, so that a flapping connection cannot increase the refresh rate.
             sleep(TROUBLED).await;
             pause = TROUBLED;
         }

@@ -1,4 +1,4 @@
-//! How a client presents itself: TLS, its login, its name. And what they make of a connection.
+//! Connection options: TLS, credentials and client id, and how they are applied to a connection.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,7 +12,8 @@ use crate::breaker::CircuitBreaker;
 use crate::config::{ClientConfig, Connector};
 use crate::error::ConnectError;
 
-/// For [`Client::connect_with`](crate::Client::connect_with). The default has no TLS and no login.
+/// Options for [`Client::connect_with`](crate::Client::connect_with). The default has no TLS and no
+/// login.
 #[derive(Debug, Clone, Default)]
 #[must_use]
 pub struct ConnectOptions {
@@ -23,43 +24,43 @@ pub struct ConnectOptions {
     pub(crate) breaker: CircuitBreaker,
 }
 
-/// The metadata of each call.
+/// The gRPC metadata that is added to each call: credentials and client id.
 #[derive(Debug, Clone)]
 pub(crate) struct Badge(Arc<[(&'static str, AsciiMetadataValue)]>);
 
 impl ConnectOptions {
-    /// Speaks TLS, and trusts the authorities in this PEM file. Files are read again when they
-    /// change.
+    /// Enables TLS, trusting the certificate authorities in this PEM file. Files are reloaded when
+    /// they change.
     pub fn tls(self, authority: impl Into<PathBuf>) -> Self {
         Self { authority: Some(authority.into()), ..self }
     }
 
-    /// Logs in by a certificate and its key, both in PEM files.
+    /// Authenticates with a client certificate and its private key, both in PEM files.
     pub fn certificate(self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
         Self { own: Some((certificate.into(), key.into())), ..self }
     }
 
-    /// Logs in by a password.
+    /// Authenticates with a user name and password.
     pub fn password(self, user: impl Into<String>, password: impl Into<Secret>) -> Self {
         Self { credentials: Some(Credentials::Password(user.into(), password.into())), ..self }
     }
 
-    /// Logs in by a token.
+    /// Authenticates with a token.
     pub fn token(self, token: impl Into<Secret>) -> Self {
         Self { credentials: Some(Credentials::Token(token.into())), ..self }
     }
 
-    /// Names the program, for quotas and the audit.
+    /// Sets the client id, which identifies the program for quotas and in the audit log.
     pub fn client_id(self, id: impl Into<String>) -> Self {
         Self { client_id: Some(id.into()), ..self }
     }
 
-    /// When to stop waiting for a node that never answers.
+    /// Configures when calls stop waiting for an unresponsive node.
     pub fn circuit_breaker(self, breaker: CircuitBreaker) -> Self {
         Self { breaker, ..self }
     }
 
-    /// A program's own connector may encrypt.
+    /// Whether connections are known to be unencrypted. A custom connector may encrypt.
     pub(crate) fn is_plain(&self, config: &ClientConfig) -> bool {
         self.authority.is_none() && config.connector.is_none()
     }

@@ -1,8 +1,7 @@
-//! One-shot reads: fetch from an offset, and find an offset by position or time.
+//! One-shot reads: fetch from an offset, and look up an offset by position or time.
 //!
-//! What a node returns is checked before it is given out: the producer's checksum of each batch,
-//! and that the offsets are dense from the one asked for. Records before a damaged batch are given
-//! out, and the next read fails there.
+//! Responses are validated: each batch's checksum must match, and offsets must be consecutive from
+//! the requested one. Records before a corrupt batch are returned, and the next read fails there.
 
 use std::time::Duration;
 
@@ -19,30 +18,30 @@ use crate::connections::Channel;
 use crate::error::{CallError, ErrorCode, ReadError};
 use crate::record::ConsumedRecord;
 
-/// How fresh a read must be.
+/// The consistency level of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ReadLevel {
-    /// Sees at least all that was acknowledged before the read began, from any replica.
+    /// Sees everything that was acknowledged before the read began, on any replica.
     #[default]
     Linearizable,
-    /// The asked replica's applied prefix: never uncommitted data, may lag.
+    /// Sees what the replica has applied: never uncommitted data, but possibly stale.
     Committed,
-    /// As `Committed`, but refused with `STALE_REPLICA` if the replica may lag more than this.
+    /// Like `Committed`, but fails with `STALE_REPLICA` if the replica may lag by more than this.
     Bounded(Duration),
 }
 
-/// How to fetch.
+/// Options for [`Client::fetch`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FetchOptions {
-    /// Default: linearizable.
+    /// The consistency level. Default: linearizable.
     pub level: ReadLevel,
-    /// At most so many bytes of batches, but always at least one batch. Default: 1 MiB.
+    /// Size limit of the response, which always has at least one batch. Default: 1 MiB.
     pub max_bytes: u32,
-    /// Wait for so many bytes, at most `max_wait`. Default: 0, do not wait.
+    /// Wait up to `max_wait` until this many bytes are available. Default: 0, do not wait.
     pub min_bytes: u32,
     /// Longest wait for `min_bytes`. Default: 0.
     pub max_wait: Duration,
-    /// Read at the replica of the node with this label. Default: at the leader.
+    /// Read from the replica on the node with this id. Default: the leader.
     pub node: Option<u64>,
 }
 
@@ -58,24 +57,24 @@ impl Default for FetchOptions {
     }
 }
 
-/// What a fetch brought.
+/// The result of a fetch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fetched {
-    /// In order, from the offset asked for. May be empty.
+    /// The records in order, starting at the requested offset. May be empty.
     pub records: Vec<ConsumedRecord>,
-    /// Where to go on.
+    /// The offset for the next fetch.
     pub next_offset: u64,
-    /// First offset kept.
+    /// The first offset that is still retained.
     pub log_start_offset: u64,
-    /// End (exclusive) of what the replica may serve.
+    /// The end offset (exclusive) of the records that the replica may serve.
     pub high_watermark: u64,
-    /// How far the replica's end may lie behind the partition's, where it can know.
+    /// Upper bound on the replica's lag at the time of the read, if known.
     pub staleness: Option<Duration>,
-    /// Label of the node that read the bytes.
+    /// Id of the node that served the read.
     pub served_by: u64,
 }
 
-/// A place in a partition, to be looked up.
+/// A position in a partition, for [`Client::list_offsets`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Position {
     /// The log start offset.
@@ -88,35 +87,35 @@ pub enum Position {
     EventTime(i64),
 }
 
-/// What a lookup found.
+/// The result of [`Client::list_offsets`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Offsets {
-    /// The offset looked up; for times, the high watermark when there is no such record.
+    /// The offset found. For a time, it is the high watermark if there is no such record.
     pub offset: u64,
-    /// First offset kept.
+    /// The first offset that is still retained.
     pub log_start_offset: u64,
-    /// End (exclusive) of what may be read.
+    /// The end offset (exclusive) of the readable records.
     pub high_watermark: u64,
 }
 
-/// A partition to read.
+/// The partition to fetch from, with the optional topic id and filter.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Place<'a> {
     pub(crate) topic: &'a str,
-    /// Tells the topic from others that had or will have its name; empty: any.
+    /// Distinguishes the topic from deleted or recreated ones of the same name; empty matches any.
     pub(crate) topic_id: &'a str,
     pub(crate) partition: u32,
-    /// Only the records that this wants.
+    /// A CEL filter; only matching records are read.
     pub(crate) filter: Option<&'a str>,
 }
 
 impl Client {
-    /// Reads once from `offset` on.
+    /// Fetches records once, starting at `offset`.
     ///
     /// # Errors
-    /// [`ReadError::OffsetOutOfRange`] outside the partition, [`ReadError::Corrupt`] and
-    /// [`ReadError::Gap`] where what came is not what was appended. A malformed batch is
-    /// `Corrupt` too: see [`Client::malformed_batch_end`].
+    /// [`ReadError::OffsetOutOfRange`] for an offset outside the partition. [`ReadError::Corrupt`]
+    /// or [`ReadError::Gap`] if the response differs from what was appended. A malformed batch is
+    /// also `Corrupt`: see [`Client::malformed_batch_end`].
     pub async fn fetch(
         &self,
         topic: &str,
@@ -172,9 +171,9 @@ impl Client {
         }
     }
 
-    /// Where to go on after [`ReadError::Corrupt`] at `offset`, if a producer has stored a
-    /// malformed batch there. Older nodes accepted such batches. `None`: the record can be read, or
-    /// its bytes were damaged on the way, so it must not be skipped.
+    /// Returns the offset at which to continue after [`ReadError::Corrupt`] at `offset`, if a
+    /// producer stored a malformed batch there (older nodes accepted those). Returns `None` if the
+    /// record is readable or was damaged in transit, and so must not be skipped.
     ///
     /// # Errors
     /// What prevents asking.
@@ -207,7 +206,7 @@ impl Client {
         Ok((is_malformed && holds_offset).then(|| header.last_offset() + 1))
     }
 
-    /// Finds an offset, as of now: linearizable, at the leader.
+    /// Looks up the offset of a position, with a linearizable read at the leader.
     ///
     /// # Errors
     /// What prevents asking.
@@ -325,7 +324,7 @@ fn fetched(
     })
 }
 
-/// Adds the records of `record_set` from `offset` on, dense, up to the first fault.
+/// Decodes the consecutive records of `record_set` from `offset` on, up to the first error.
 fn decode(
     topic: &str,
     partition: u32,
@@ -341,7 +340,7 @@ fn decode(
         let leader_epoch = u64::try_from(batch.header().partition_leader_epoch).unwrap_or(0);
         for record in batch {
             if matches!(record, Err(quipu_batch::BatchError::BytesAfterRecords { .. })) {
-                // The fault needs an offset at which it is told.
+                // Hold back the last record, so that the next read reports the error at its offset.
                 records.pop();
             }
             let quipu_batch::OffsetRecord { offset: found, record } = record.map_err(corrupt)?;

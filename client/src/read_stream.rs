@@ -1,8 +1,8 @@
-//! The one-shot reads of a connection share a stream: a call for each costs both sides several
-//! times as much.
+//! Multiplexes the one-shot reads of a connection over one stream, because a separate call for each
+//! costs both sides several times as much.
 //!
-//! A read may always be sent twice. So one that gets no answer here, because the stream ended, is
-//! full or unknown to the node, goes again as a call of its own, which also tells what is wrong.
+//! Reads are idempotent. So if the stream has ended, is full or is unsupported by the node, the
+//! read is resent as a unary call, which also reports the actual error.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -19,10 +19,10 @@ use crate::connections::Channel;
 use crate::connections::Connection;
 use crate::read::log_client;
 
-/// Reads of one stream that may be unanswered: as many as a node takes.
+/// Limit on the reads in flight on one stream, equal to the node's limit.
 const UNANSWERED_MAX: usize = 256;
 
-/// The stream of one connection, open from the first read on.
+/// The read stream of one connection, opened by the first read.
 #[derive(Debug, Default)]
 pub(crate) struct ReadStream {
     line: Arc<Mutex<Line>>,
@@ -30,17 +30,17 @@ pub(crate) struct ReadStream {
 
 #[derive(Debug, Default)]
 struct Line {
-    /// To the stream that is open.
+    /// The request sender and the task of the open stream.
     open: Option<(mpsc::Sender<ReadStreamRequest>, AbortHandle)>,
-    /// By request.
+    /// The waiting callers, by request id.
     unanswered: BTreeMap<u64, oneshot::Sender<Answered>>,
     last_request: u64,
-    /// The node is of a build without such streams.
+    /// The node is too old to support read streams.
     is_unknown: bool,
 }
 
 impl Connection {
-    /// Reads once. The answer is of the same kind as `read`, unless the node errs.
+    /// Performs one read. A correct node returns the same kind of response as `read`.
     pub(crate) async fn read(self, read: Read) -> Result<Response<Answered>, Status> {
         let answer = match waits(&read) {
             true => None,
@@ -58,7 +58,7 @@ impl Connection {
     }
 }
 
-/// A read that waits at the node is given up by ending its call, which frees the node of it.
+/// Whether the read long-polls. Those use unary calls, so that cancelling one frees the node.
 fn waits(read: &Read) -> bool {
     matches!(read, Read::Fetch(fetch) if fetch.max_wait_ms > 0)
 }
@@ -73,7 +73,8 @@ async fn alone(channel: Channel, read: Read) -> Result<Response<Answered>, Statu
 }
 
 impl ReadStream {
-    /// Sends a read. `None`: it can't go by the stream. The answer fails when the stream ends.
+    /// Sends a read, or returns `None` if the stream can't take it. The receiver fails if the
+    /// stream ends.
     fn ask(&self, channel: &Channel, read: &Read) -> Option<oneshot::Receiver<Answered>> {
         let mut line = lock(&self.line);
         if line.is_unknown || line.unanswered.len() >= UNANSWERED_MAX {
@@ -120,7 +121,7 @@ async fn pass_answers(
     while let Some(ReadStreamResponse { request_id, result }) = answers.message().await? {
         let asker = lock(line).unanswered.remove(&request_id);
         if let (Some(asker), Some(answered)) = (asker, result) {
-            // Whoever asked may have given up.
+            // The caller may have given up.
             let _ = asker.send(answered);
         }
     }

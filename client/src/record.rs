@@ -6,14 +6,14 @@
 use bytes::Bytes;
 use quipu_batch::Header;
 
-/// A record of a one-shot append; topic and partition are named by the call.
+/// A record for [`Client::append`](crate::Client::append), which names the topic and partition.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct AppendRecord {
-    /// What orders this record among others.
+    /// The record's key, if it has one.
     pub key: Option<Bytes>,
-    /// The payload. `None` says that the key has no value any more.
+    /// The payload. `None` is a tombstone: the key no longer has a value.
     pub value: Option<Bytes>,
-    /// In this order; names may repeat.
+    /// The headers, in order. Names may repeat.
     pub headers: Vec<Header>,
     /// Milliseconds since 1970. `None`: the time of the append by this client's clock.
     pub timestamp_ms: Option<i64>,
@@ -22,15 +22,16 @@ pub struct AppendRecord {
 /// A record for a [`Producer`](crate::Producer).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ProduceRecord {
-    /// Where it goes.
+    /// The topic to append to.
     pub topic: String,
-    /// `None`: chosen by the key, or, without a key, one that fills a batch.
+    /// The partition to append to. `None` chooses it by key; records without a key fill a batch of
+    /// one partition at a time.
     pub partition: Option<u32>,
-    /// What orders this record among others. An empty key is a key.
+    /// The key. Records with the same key go to the same partition. An empty key counts as a key.
     pub key: Option<Bytes>,
-    /// The payload. `None` says that the key has no value any more.
+    /// The payload. `None` is a tombstone: the key no longer has a value.
     pub value: Option<Bytes>,
-    /// In this order; names may repeat.
+    /// The headers, in order. Names may repeat.
     pub headers: Vec<Header>,
     /// Milliseconds since 1970. `None`: the time of the send by this client's clock.
     pub timestamp_ms: Option<i64>,
@@ -39,21 +40,21 @@ pub struct ProduceRecord {
 /// A record that was read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConsumedRecord {
-    /// Where it was read.
+    /// The topic that the record was read from.
     pub topic: String,
-    /// Where it was read.
+    /// The partition that the record was read from.
     pub partition: u32,
-    /// Its place in the partition.
+    /// The record's offset in the partition.
     pub offset: u64,
-    /// Milliseconds since 1970, as the producer said.
+    /// The timestamp that the producer set, in milliseconds since 1970.
     pub timestamp_ms: i64,
-    /// What orders this record among others.
+    /// The record's key, if it has one.
     pub key: Option<Bytes>,
-    /// The payload. `None` says that the key has no value any more.
+    /// The payload. `None` is a tombstone: the key no longer has a value.
     pub value: Option<Bytes>,
-    /// In the producer's order; names may repeat.
+    /// The headers, in order. Names may repeat.
     pub headers: Vec<Header>,
-    /// Raft term under which its batch was appended.
+    /// The Raft term in which the record's batch was appended.
     pub leader_epoch: u64,
 }
 
@@ -62,7 +63,7 @@ pub struct ConsumedRecord {
 pub struct TopicPartition {
     /// The topic's name.
     pub topic: String,
-    /// The partition, from 0.
+    /// The partition number, starting at 0.
     pub partition: u32,
 }
 

@@ -1,7 +1,7 @@
-//! Decides whether a failed attempt is followed by another one, and when.
+//! Decides whether and when a failed attempt is retried.
 //!
-//! Pure: time and randomness are arguments. The one rule that must not be broken: a call that may
-//! have had its effect is sent again only if sending it twice does no harm.
+//! No I/O: time and randomness are arguments. Invariant: a call that may have taken effect is
+//! retried only if it is idempotent.
 
 use std::time::Duration;
 
@@ -10,36 +10,36 @@ use tokio::time::Instant;
 use crate::config::Backoff;
 use crate::error::{CallError, Code, ErrorCode, Outcome};
 
-/// The attempts of one call.
+/// The retry state of one call.
 #[derive(Debug, Clone)]
 pub(crate) struct Attempts {
     backoff: Backoff,
     deadline: Instant,
-    /// Sending the call twice does no harm.
+    /// The call is idempotent, so it may be retried after an unknown outcome.
     repeatable: bool,
     failures: u32,
     /// An attempt ended without a definite answer.
     unresolved: bool,
-    /// What a node last said of why it does not do it.
+    /// The message of the last error that came from a node.
     said: Option<String>,
 }
 
 /// What follows a failed attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Next {
-    /// Attempt again, not before this.
+    /// Retry, no earlier than this.
     RetryAt(Instant),
-    /// Report this.
+    /// Return this error to the caller.
     GiveUp(CallError),
 }
 
 impl Attempts {
-    /// Of a call that must end by `deadline`.
+    /// Starts tracking a call that must finish by `deadline`.
     pub(crate) fn new(backoff: Backoff, deadline: Instant, repeatable: bool) -> Attempts {
         Attempts { backoff, deadline, repeatable, failures: 0, unresolved: false, said: None }
     }
 
-    /// Takes the failure of an attempt.
+    /// Records a failed attempt, and decides what follows.
     pub(crate) fn on_failure(
         &mut self,
         error: CallError,
@@ -62,8 +62,8 @@ impl Attempts {
         Next::RetryAt(at)
     }
 
-    /// A definite answer to the last attempt says nothing about an earlier one that was never
-    /// answered. That time is up says nothing of why; what a node said before does.
+    /// Builds the error for the caller. Its outcome is unknown if any attempt went unanswered. A
+    /// timeout explains nothing by itself, so the last error from a node is added to its message.
     fn told_to_the_caller(&self, mut error: CallError) -> CallError {
         if self.unresolved {
             error.outcome = Outcome::Unknown;
@@ -75,14 +75,14 @@ impl Attempts {
     }
 }
 
-/// Longest pause before asking again who leads.
+/// Longest backoff while a leader is being elected.
 const ELECTION_PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// Redirects followed without waiting. More in a row mean that two nodes point at each other.
 const REDIRECTS_AT_ONCE: u32 = 2;
 
-/// How long to wait after `error`, the `failures`-th failure in a row. A node that names the leader
-/// is believed at once, unless this has happened several times; a node that asks for time gets it.
+/// Returns the delay after `error`, the `failures`-th consecutive failure. The first few redirects
+/// are followed immediately, and a node's `retry_after` is always honoured.
 pub(crate) fn wait_after(
     error: &CallError,
     backoff: Backoff,
@@ -93,7 +93,7 @@ pub(crate) fn wait_after(
     let wait = if is_redirect && failures <= REDIRECTS_AT_ONCE {
         Duration::ZERO
     } else if error.is_about_leadership() {
-        // An election is short, and asking who won it costs little.
+        // Elections are short and leader lookups are cheap, so keep the backoff low.
         delay(Backoff { max: backoff.max.min(ELECTION_PAUSE_MAX), ..backoff }, failures, rng)
     } else {
         delay(backoff, failures, rng)
@@ -101,8 +101,8 @@ pub(crate) fn wait_after(
     wait.max(error.retry_after.unwrap_or_default())
 }
 
-/// The wait after the `failures`-th failure in a row: doubled each time up to the greatest, then
-/// drawn between half of it and all of it, so that many clients do not come back together.
+/// Returns the exponential backoff after the `failures`-th consecutive failure. Jitter of 50 % to
+/// 100 % keeps many clients from retrying at the same time.
 fn delay(backoff: Backoff, failures: u32, rng: &mut fastrand::Rng) -> Duration {
     let doublings = failures.saturating_sub(1).min(16);
     let full = backoff.initial.saturating_mul(1 << doublings).min(backoff.max);

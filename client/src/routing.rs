@@ -1,82 +1,84 @@
-//! Remembers who leads what, and which node to ask next.
+//! The routing cache: the known leaders, and which node to try next.
 //!
-//! Pure: it is told what nodes answered and when, and opens nothing. What it knows is only a
-//! guess; the asked node decides, and its answer corrects the guess. Two rules make failover
-//! quick and keep it from going in circles:
+//! No I/O: callers pass in responses and the time. The cache is only a hint; the contacted node
+//! decides, and its response corrects the cache. Two rules keep failover fast and free of loops:
 //!
-//! 1. News of an older leader epoch never replaces news of a newer one.
-//! 2. A node that has just failed or refused is not believed to be the leader, whoever says so,
-//!    until a newer epoch or a while later.
+//! 1. An update with an older leader epoch never replaces a newer one.
+//! 2. A node that has just failed or rejected a call is not accepted as the leader, whoever reports
+//!    it, until a newer epoch appears or some time has passed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How long a node that could not be reached is not believed to lead.
+/// How long an unreachable node is not accepted as a leader.
 const AVOIDED_UNREACHABLE: Duration = Duration::from_millis(500);
-/// How long it is asked last, and twice as long each time it fails again: a silent node costs a
-/// timeout, and the others know as much.
+/// How long a failed node is tried last, doubling with each further failure. An unresponsive node
+/// costs a timeout, and the others have the same metadata.
 const ASKED_LAST: Duration = Duration::from_secs(5);
-/// Asked last no longer than this.
+/// Upper bound on how long a failed node is tried last.
 const ASKED_LAST_MAX: Duration = Duration::from_secs(30);
-/// How long a node that says it does not lead is not believed to lead.
+/// How long a node that denies being the leader is not accepted as one.
 const AVOIDED_REFUSED: Duration = Duration::from_millis(100);
-/// Former addresses that are remembered: each node of a usual cluster moved some times.
+/// Number of former addresses to keep: enough for each node of a typical cluster to move a few
+/// times.
 const FORMER_MAX: usize = 16;
-/// Groups whose coordinator is remembered. When there are more, all are learned anew.
+/// Number of consumer groups whose coordinator is cached. On overflow the cache is cleared.
 const COORDINATORS_MAX: usize = 1024;
 
-/// What is known of the cluster.
+/// The client's cached view of the cluster.
 #[derive(Debug)]
 pub(crate) struct Routing {
-    /// Given by configuration; asked while the cluster's own list is empty or of no use.
+    /// The configured addresses, which still work when the cluster's own list is empty or
+    /// unreachable.
     seeds: Vec<String>,
     /// The cluster that this client works with; `None`: not known yet.
     cluster_id: Option<String>,
-    /// Label to address, as the cluster says.
+    /// Maps a node id to its advertised address.
     nodes: BTreeMap<u64, String>,
-    /// Addresses that get no answers from others, as the cluster says.
+    /// Addresses that other nodes report as unresponsive.
     silent: BTreeSet<String>,
-    /// Where nodes were before. Of use where the newest list comes from a node that lags.
+    /// Former addresses of nodes. Useful if the latest list came from a lagging node.
     former: VecDeque<String>,
     topics: BTreeMap<String, TopicRoute>,
-    /// Group to the address that answered for it last.
+    /// Maps a consumer group to the last known address of its coordinator.
     coordinators: BTreeMap<String, String>,
     metadata_leader: Option<String>,
     avoided: BTreeMap<String, Avoided>,
-    /// Place in the rotation of nodes.
+    /// Position in the round-robin over the nodes.
     turn: usize,
-    /// A node has answered at the address that it advertises, so the client is in their network.
+    /// A node has responded at its advertised address, so the client is inside the cluster's
+    /// network.
     pub(crate) reaches_advertised: bool,
 }
 
-/// A node that is asked last.
+/// A node that is tried last for a while.
 #[derive(Debug, Clone, Copy)]
 struct Avoided {
     until: Instant,
-    /// In a row.
+    /// Number of consecutive failures.
     failures: u32,
 }
 
-/// What is known of one topic.
+/// The cached metadata of one topic.
 #[derive(Debug, Clone)]
 struct TopicRoute {
     id: String,
-    /// By partition.
+    /// Indexed by partition.
     leaders: Vec<Leader>,
-    /// Greatest batch that it takes, as far as that is known.
+    /// The topic's batch size limit, if known.
     batch_bytes_max: Option<usize>,
     ids_unique: bool,
     is_crc32: bool,
     learned_at: Instant,
 }
 
-/// What a producer has to know of a topic.
+/// The topic metadata that a producer needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Shape {
     pub(crate) partition_count: u32,
-    /// `None`: not known.
+    /// The topic's batch size limit, if known.
     pub(crate) batch_bytes_max: Option<usize>,
     /// An event without a key goes to the partition of its id.
     pub(crate) ids_unique: bool,
@@ -97,9 +99,9 @@ impl Shape {
 #[derive(Debug, Clone, Default)]
 struct Leader {
     address: Option<String>,
-    /// Newest epoch heard of.
+    /// The newest leader epoch seen.
     epoch: u64,
-    /// Not believed to lead under `epoch` or an older one until then.
+    /// This address is not accepted as the leader until this time, unless the epoch increases.
     avoided: Option<(String, Instant)>,
 }
 
@@ -108,33 +110,33 @@ struct Leader {
 pub(crate) struct KnownNode {
     pub(crate) label: u64,
     pub(crate) address: String,
-    /// The other one gets no answer from it.
+    /// The reporting node gets no response from this one.
     pub(crate) is_silent: bool,
 }
 
-/// One partition as a node describes it.
+/// A partition's leader as reported by a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LeaderNews {
     pub(crate) partition: u32,
     pub(crate) epoch: u64,
-    /// `None`: the node knows of none.
+    /// `None` if the reporting node knows no leader.
     pub(crate) address: Option<String>,
 }
 
-/// The answer to "who leads this partition".
+/// The result of looking up a partition's leader in the cache.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Lookup {
     Leader(String),
-    /// The partition is there; ask who leads it.
+    /// The partition exists, but its leader must be fetched.
     LeaderUnknown,
-    /// The topic has only so many partitions.
+    /// The topic has only this many partitions.
     NoSuchPartition(u32),
-    /// Never heard of the topic.
+    /// The topic is not in the cache.
     TopicUnknown,
 }
 
 impl Routing {
-    /// Knows the seeds only. `turn`: which node to ask first.
+    /// Creates a cache with only the seed addresses. `turn` selects the node to try first.
     pub(crate) fn new(seeds: Vec<String>, turn: usize) -> Routing {
         assert!(!seeds.is_empty(), "a valid configuration names a node");
         Routing {
@@ -152,16 +154,16 @@ impl Routing {
         }
     }
 
-    /// Takes the list of nodes of the cluster `id`.
+    /// Updates the node list of cluster `id`.
     ///
     /// # Errors
-    /// It is another cluster than this client's, whose id is told.
+    /// `id` is not this client's cluster. The error holds the id of this client's cluster.
     pub(crate) fn learn_nodes(
         &mut self,
         id: &str,
         nodes: impl IntoIterator<Item = KnownNode>,
     ) -> Result<(), String> {
-        // A node that is not part of a cluster yet knows of nobody.
+        // A node that has not joined a cluster yet knows no other nodes.
         if id.is_empty() {
             return Ok(());
         }
@@ -187,12 +189,12 @@ impl Routing {
         Ok(())
     }
 
-    /// Where nodes were before, the newest first.
+    /// Returns the former addresses of nodes, newest first.
     pub(crate) fn former_nodes(&self) -> Vec<String> {
         self.former.iter().cloned().collect()
     }
 
-    /// Takes what a node says of a topic.
+    /// Updates the cache from a node's description of a topic.
     pub(crate) fn learn_topic(
         &mut self,
         topic: &str,
@@ -209,7 +211,7 @@ impl Routing {
             learned_at: now,
         });
         if known.id != id {
-            // Deleted and created again: nothing known of the old one holds.
+            // The topic was recreated, so the cached state is invalid.
             let id = id.to_owned();
             *known = TopicRoute {
                 id,
@@ -234,28 +236,28 @@ impl Routing {
         }
     }
 
-    /// The topic takes no greater batch than this, as a node says.
+    /// Records the topic's batch size limit.
     pub(crate) fn limit_batches(&mut self, topic: &str, bytes_max: usize) {
         if let Some(route) = self.topics.get_mut(topic) {
             route.batch_bytes_max = Some(bytes_max);
         }
     }
 
-    /// The topic takes each event id once, as a node says.
+    /// Records that the topic has `ids=unique`.
     pub(crate) fn learn_unique_ids(&mut self, topic: &str) {
         if let Some(route) = self.topics.get_mut(topic) {
             route.ids_unique = true;
         }
     }
 
-    /// The topic's setting `partitioner`, as a node says.
+    /// Records the topic's `partitioner` setting.
     pub(crate) fn learn_partitioner(&mut self, topic: &str, partitioner: Option<&str>) {
         if let Some(route) = self.topics.get_mut(topic) {
             route.is_crc32 = partitioner == Some("crc32");
         }
     }
 
-    /// The topic is gone, as a node says.
+    /// Removes the topic from the cache.
     pub(crate) fn forget_topic(&mut self, topic: &str) {
         self.topics.remove(topic);
     }
@@ -269,12 +271,12 @@ impl Routing {
         }
     }
 
-    /// `None`: the topic is not known.
+    /// Returns `None` if the topic is not in the cache.
     pub(crate) fn partition_count(&self, topic: &str) -> Option<u32> {
         self.shape(topic).map(|shape| shape.partition_count)
     }
 
-    /// `None`: the topic is not known.
+    /// Returns `None` if the topic is not in the cache.
     pub(crate) fn shape(&self, topic: &str) -> Option<Shape> {
         let route = self.topics.get(topic)?;
         let partition_count = u32::try_from(route.leaders.len()).unwrap_or(u32::MAX);
@@ -286,18 +288,18 @@ impl Routing {
         })
     }
 
-    /// Tells the topic from an earlier or a later one of its name. `None`: the topic is not known.
+    /// Returns the id that distinguishes the topic from others of the same name, if known.
     pub(crate) fn topic_id(&self, topic: &str) -> Option<String> {
         let id = self.topics.get(topic).map(|route| route.id.clone());
         id.filter(|id| !id.is_empty())
     }
 
-    /// When a node was last asked about the topic with success.
+    /// Returns when the topic's metadata was last refreshed.
     pub(crate) fn learned_at(&self, topic: &str) -> Option<Instant> {
         self.topics.get(topic).map(|route| route.learned_at)
     }
 
-    /// `address` says that it does not lead the partition; `hint` is who does, as far as it knows.
+    /// Records that `address` does not lead the partition. `hint` is the leader that it named.
     pub(crate) fn on_refused(
         &mut self,
         (topic, partition): (&str, u32),
@@ -316,7 +318,7 @@ impl Routing {
         }
     }
 
-    /// `address` could not be reached, or stopped answering.
+    /// Records that `address` is unreachable or has stopped responding.
     pub(crate) fn on_unreachable(&mut self, address: &str, now: Instant) {
         self.ask_last(address, 1, now);
         let until = now + AVOIDED_UNREACHABLE;
@@ -327,13 +329,13 @@ impl Routing {
         }
     }
 
-    /// `address` does not answer. It is asked last, but may still lead.
+    /// Records that `address` is slow to respond. It is tried last, but may still be a leader.
     pub(crate) fn on_suspected(&mut self, address: &str, now: Instant) {
         self.ask_last(address, 0, now);
     }
 
     fn ask_last(&mut self, address: &str, failures_more: u32, now: Instant) {
-        // Those that failed long ago are forgotten: addresses may change for ever.
+        // Drop old failures, or the map would grow forever as addresses change.
         self.avoided.retain(|_, known| known.until + ASKED_LAST_MAX > now);
         let failures = self.avoided.get(address).map_or(0, |known| known.failures);
         let failures = failures.saturating_add(failures_more);
@@ -342,12 +344,12 @@ impl Routing {
         self.avoided.insert(address.to_owned(), avoided);
     }
 
-    /// `address` answered.
+    /// Records that `address` has responded.
     pub(crate) fn on_reachable(&mut self, address: &str) {
         self.avoided.remove(address);
     }
 
-    /// The address of a node by its label.
+    /// Returns the address of the node with this id.
     pub(crate) fn node(&self, node: u64) -> Option<String> {
         self.nodes.get(&node).cloned()
     }
@@ -366,14 +368,14 @@ impl Routing {
         self.seeds.iter().filter(|seed| !is_advertised(seed)).cloned().collect()
     }
 
-    /// All addresses worth asking, the best first; the next call begins with the next one.
+    /// Returns all candidate addresses, best first. Each call advances the round-robin.
     pub(crate) fn nodes_in_turn(&mut self, now: Instant) -> Vec<String> {
         let mut all = self.all_nodes();
         let first = self.turn % all.len();
         self.turn = self.turn.wrapping_add(1);
         all.rotate_left(first);
-        // Stable: those that may be asked keep their turn. Of the others the one that fails again
-        // and again is the last.
+        // The sort is stable, so healthy nodes keep their round-robin order. A node that fails
+        // repeatedly comes last.
         all.sort_by_key(|address| {
             let avoided = self.avoided.get(address).filter(|known| known.until > now);
             let is_silent = avoided.is_some() || self.silent.contains(address);
@@ -382,7 +384,7 @@ impl Routing {
         all
     }
 
-    /// How many addresses there are to ask; at least one.
+    /// Returns the number of candidate addresses; at least one.
     pub(crate) fn nodes_count(&self) -> usize {
         self.all_nodes().len()
     }
@@ -397,12 +399,12 @@ impl Routing {
         all
     }
 
-    /// Who answered last for this group.
+    /// Returns the last known address of the group's coordinator.
     pub(crate) fn coordinator(&self, group: &str) -> Option<String> {
         self.coordinators.get(group).cloned()
     }
 
-    /// `address` answers for this group, or is said to. `None`: whoever it was does not.
+    /// Records the address of the group's coordinator. `None` clears it.
     pub(crate) fn set_coordinator(&mut self, group: &str, address: Option<&str>) {
         let Some(address) = address else {
             self.coordinators.remove(group);
@@ -414,7 +416,7 @@ impl Routing {
         self.coordinators.insert(group.to_owned(), address.to_owned());
     }
 
-    /// Who answered the last call that only the metadata group's leader can answer.
+    /// Returns the last known address of the metadata group's leader.
     pub(crate) fn metadata_leader(&self) -> Option<String> {
         self.metadata_leader.clone()
     }
@@ -438,7 +440,7 @@ impl Leader {
         });
         match believed {
             Some(address) => self.address = Some(address.to_owned()),
-            // A node that knows of no leader does not make us forget one, unless it is ahead.
+            // A report without a leader clears the cached one only if its epoch is newer.
             None if is_newer => self.address = None,
             None => {}
         }

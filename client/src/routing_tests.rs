@@ -1,4 +1,4 @@
-//! Tests of what is believed of the cluster.
+//! Tests of the routing cache.
 
 use proptest::prelude::*;
 
@@ -135,8 +135,8 @@ fn a_node_that_fails_again_and_again_is_asked_last_for_longer_until_it_answers()
     assert!(asked_first(&mut routing, now));
 }
 
-/// Found by simulation, seed 9990026: a node without a cluster was asked as often as those that had
-/// failed a moment ago, until the call was given up.
+/// A node outside any cluster must not be tried as often as nodes that failed only once, or the
+/// call runs out of time (simulation seed 9990026).
 #[test]
 fn of_nodes_that_failed_the_one_that_does_so_again_and_again_is_the_last() {
     let now = Instant::now();
@@ -217,8 +217,8 @@ fn a_partition_number_out_of_the_blue_costs_no_memory() {
 }
 
 proptest! {
-    /// Whatever is heard, in whatever order: the leader is one that somebody named under the newest
-    /// epoch, not one that has just failed under it, and there is always somebody to ask.
+    /// For any order of reports: the cached leader was named in the newest epoch and has not just
+    /// failed in it, and there is always an address to try.
     #[test]
     fn beliefs_follow_the_two_rules(
         steps in prop::collection::vec((0_u8..4, 0_u64..4, 0_usize..4, 0_u64..300), 1..100),

@@ -1,8 +1,7 @@
-//! One socket for each connection, and who is told when it is closed.
+//! Ties each connection to a single socket, and signals when that socket closes.
 //!
-//! tonic would open another one by itself where a connection has ended. But an address may have
-//! gone to another node or another cluster meanwhile, so whoever asks for a connection first hears
-//! who is there now (`connections`).
+//! tonic would reconnect by itself, but the address may belong to another node or cluster by then.
+//! So `connections` opens a new connection instead, which identifies the node first.
 
 use std::io;
 use std::io::IoSlice;
@@ -22,9 +21,9 @@ use crate::config::{BoxSocket, Connector, Socket};
 #[derive(Debug)]
 pub(crate) struct Ended {
     is_ended: AtomicBool,
-    /// The error of TLS that ended it. HTTP/2 drops it if no call has been sent yet.
+    /// The TLS error that closed the socket. HTTP/2 drops it if no call has been sent yet.
     cause: OnceLock<String>,
-    /// For who looks for nodes that moved.
+    /// Wakes the task that refreshes the node list.
     trouble: Arc<Notify>,
 }
 
@@ -74,7 +73,7 @@ impl Once {
     }
 }
 
-/// A socket that tells when it is dropped, which is when its connection has ended.
+/// A socket that signals when it is dropped, which happens when its connection ends.
 struct Watched {
     socket: Box<dyn Socket>,
     ended: Arc<Ended>,

@@ -1,8 +1,8 @@
-//! A gRPC status becomes a [`CallError`]: what happened, and whether it may have had its effect.
+//! Converts a gRPC status into a [`CallError`], with its code and outcome.
 //!
-//! A node says both itself, in the status details. For a status that the transport made there is
-//! only one case in which certainly nothing was sent: the connection could not be made. Everything
-//! else is `Unknown`, because a request may have left before its connection broke.
+//! A node reports both in the status details. A transport error is definite only if no connection
+//! could be made. Any other is `Unknown`, because the request may have left before the connection
+//! broke.
 
 use std::error::Error as _;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use tonic::Status;
 use crate::error::{CallError, Code, ErrorCode, Outcome};
 
 impl CallError {
-    /// What `address` said, or what the transport says about it.
+    /// Converts a status from the node at `address`, or from the transport.
     pub(crate) fn of_status(address: &str, status: &Status) -> CallError {
         match quipu_proto::error_of_status(status) {
             Some(error) => CallError::of_node(error),
@@ -21,7 +21,7 @@ impl CallError {
         }
     }
 
-    /// What a node said. An outcome that it leaves open is unknown.
+    /// Converts a node's error. An unspecified outcome counts as unknown.
     pub(crate) fn of_node(error: v1::Error) -> CallError {
         let outcome = match error.outcome() {
             v1::Outcome::Definite => Outcome::Definite,
@@ -53,7 +53,7 @@ impl CallError {
                 detail: None,
             },
             tonic::Code::DeadlineExceeded => CallError::local(Code::DeadlinePassed, message),
-            // A message over the size limit comes back as this, and does so each time.
+            // These codes mean a message over the size limit, so a retry would fail too.
             tonic::Code::OutOfRange | tonic::Code::InvalidArgument => {
                 CallError { retriable: false, ..CallError::local(Code::BadAnswer, message) }
             }
@@ -77,13 +77,13 @@ impl CallError {
         )
     }
 
-    /// `address` does not answer, and another node leads by now.
+    /// `address` does not respond, and another node has become the leader.
     pub(crate) fn deposed(address: &str) -> CallError {
         let message = format!("{address}: no answer, and another node leads by now");
         CallError::local(Code::ConnectionLost, message)
     }
 
-    /// The answer of `address` makes no sense.
+    /// The response from `address` is malformed.
     pub(crate) fn bad_answer(address: &str, reason: &str) -> CallError {
         CallError {
             retriable: false,
@@ -91,13 +91,13 @@ impl CallError {
         }
     }
 
-    /// At `address` is another node than before.
+    /// `address` now belongs to a different node.
     pub(crate) fn moved(address: &str, node: u64, other: u64) -> CallError {
         let message = format!("{address} has gone from node {node} to node {other}");
         CallError { outcome: Outcome::Definite, ..CallError::local(Code::Unreachable, message) }
     }
 
-    /// At `address` is a node of cluster `theirs`, not of `ours`.
+    /// `address` belongs to cluster `theirs` instead of `ours`.
     pub(crate) fn wrong_cluster(address: &str, theirs: &str, ours: &str) -> CallError {
         let message = format!(
             "{address} belongs to cluster {theirs}, and this client works with cluster {ours}: \
@@ -106,13 +106,13 @@ impl CallError {
         CallError { retriable: true, ..CallError::refused_here(ErrorCode::WrongCluster, message) }
     }
 
-    /// What came answers something else than a read asked for.
+    /// The response is of a different kind than the read request.
     pub(crate) fn other_question() -> CallError {
         let message = "the node answers another question than it was asked".to_owned();
         CallError { retriable: false, ..CallError::local(Code::BadAnswer, message) }
     }
 
-    /// Refused without asking a node, for a reason that a node would give too.
+    /// A local rejection, with the code that a node would have returned.
     pub(crate) fn refused_here(code: ErrorCode, message: String) -> CallError {
         CallError {
             outcome: Outcome::Definite,
@@ -130,7 +130,7 @@ impl CallError {
         }
     }
 
-    /// Found by the client after sending: unknown, and worth another attempt where that is safe.
+    /// A failure that the client detected after sending: retriable, with an unknown outcome.
     pub(crate) fn local(code: Code, message: String) -> CallError {
         CallError {
             code,
@@ -142,38 +142,37 @@ impl CallError {
         }
     }
 
-    /// Where the leader is, if the node said so.
+    /// Returns the leader's address, if the node included it.
     pub(crate) fn leader_address(&self) -> Option<&str> {
         let address = self.detail.as_ref()?.leader_address.as_str();
         (!address.is_empty()).then_some(address)
     }
 
-    /// What the topic takes, if the node said so with a refusal for size.
+    /// Returns the topic's batch size limit, if the node included it.
     pub(crate) fn batch_bytes_max(&self) -> Option<usize> {
         let limit = self.detail.as_ref()?.batch_bytes_max?;
         usize::try_from(limit).ok()
     }
 
-    /// The asked node is fine but does not lead; the leader is elsewhere or not known.
+    /// Whether the node is healthy but not the leader.
     pub(crate) fn is_about_leadership(&self) -> bool {
         use ErrorCode::{LeaderUnknown, LeadershipLost, NotLeader};
         [NotLeader, LeaderUnknown, LeadershipLost].iter().any(|code| self.is(*code))
     }
 
-    /// The asked node has never heard of the topic or the partition.
+    /// Whether the node does not know the topic or the partition.
     pub(crate) fn is_about_existence(&self) -> bool {
         self.is(ErrorCode::UnknownTopic) || self.is(ErrorCode::UnknownPartition)
     }
 
-    /// A node that was believed to lead a partition has never heard of it. It may have lost its
-    /// replica, or not have it yet, so that the last word is the metadata's: forget what is known
-    /// of the topic, and ask again.
+    /// Makes "unknown topic or partition" from a presumed leader retriable. The node may have lost
+    /// its replica or not have it yet, so only a metadata refresh can settle the question.
     pub(crate) fn doubted(mut self) -> CallError {
         self.retriable |= self.is_about_existence();
         self
     }
 
-    /// The connection is of no use any more, or the node is stuck or about to stop.
+    /// Whether the connection is unusable, or the node is stuck or stopping.
     pub(crate) fn is_about_the_connection(&self) -> bool {
         matches!(self.code, Code::Unreachable | Code::ConnectionLost | Code::DeadlinePassed)
             || self.is(ErrorCode::Stopping)
@@ -192,7 +191,7 @@ fn never_connected(status: &Status) -> bool {
     false
 }
 
-/// The innermost cause says what happened; the layers above say only that something did.
+/// Returns the innermost cause, because the outer errors are generic.
 fn reason(status: &Status) -> String {
     let mut reason = status.message().to_owned();
     let mut cause = status.source();

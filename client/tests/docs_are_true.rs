@@ -1,4 +1,4 @@
-//! docs/client.md names every setting with its true default, and every code of this library.
+//! Checks that docs/client.md lists every setting with its real default, and every error code.
 
 #![allow(clippy::unwrap_used, reason = "a test ends where something is not as it must be")]
 

@@ -14,10 +14,10 @@ use tonic_prost::{ProstCodec, ProstDecoder, ProstEncoder};
 
 use crate::v1::{AppendRequest, AppendStreamRequest};
 
-/// Fields of an append at all depths: ten times what the most expected versions need.
+/// Limit on an append's fields at all depths: ten times what the most expected versions need.
 const APPEND_FIELDS_MAX: usize = 30_000;
 
-/// Numbers of the fields that are messages: `append`, and in that `expect_versions`.
+/// Field numbers of the nested messages: `append`, and within it `expect_versions`.
 const NESTED: [u32; 2] = [2, 6];
 
 #[derive(Debug)]
@@ -75,7 +75,7 @@ fn has_too_many_fields<U: 'static>(message: &[u8]) -> bool {
     count > APPEND_FIELDS_MAX
 }
 
-/// Stops past the limit, and at malformed bytes, where decoding stops too.
+/// Counts fields until it passes the limit or reaches malformed bytes, where decoding stops too.
 fn count_fields(mut message: &[u8], nested: &[u32], count: &mut usize) -> Option<()> {
     while !message.is_empty() && *count <= APPEND_FIELDS_MAX {
         *count += 1;
@@ -84,7 +84,7 @@ fn count_fields(mut message: &[u8], nested: &[u32], count: &mut usize) -> Option
                 let length = usize::try_from(decode_varint(&mut message).ok()?).ok()?;
                 count_fields(message.split_off(..length)?, &nested[1..], count)?;
             }
-            // Counted as the fields that they hold.
+            // The fields inside a group are counted one by one.
             (_, WireType::StartGroup | WireType::EndGroup) => {}
             (number, kind) => {
                 skip_field(kind, number, &mut message, DecodeContext::default()).ok()?

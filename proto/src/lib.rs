@@ -1,7 +1,7 @@
-//! What crosses a wire: the public API (`quipu.v1`) and node to node (`quipu.peer.v1`).
+//! The gRPC definitions: the public API (`quipu.v1`) and the node-to-node API (`quipu.peer.v1`).
 //!
-//! Definitions only, and the one way in which an [`v1::Error`] travels inside a gRPC status.
-//! Fields are never renumbered. What is inside a record set is the crate `quipu-batch`.
+//! Besides generated code, this crate defines how a [`v1::Error`] is embedded in a gRPC status.
+//! Fields are never renumbered. The crate `quipu-batch` defines the contents of a record set.
 
 mod codec;
 mod status;
@@ -21,7 +21,7 @@ pub mod v1 {
     tonic::include_proto!("quipu.v1");
 }
 
-/// Node to node.
+/// The node-to-node API.
 pub mod peer {
     /// Version 1.
     #[allow(
@@ -40,10 +40,10 @@ pub mod peer {
 /// All descriptors, for gRPC reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
-/// Bytes of the largest gRPC message that either side takes: the largest batch and room around it.
+/// The largest gRPC message that either side accepts: the largest batch plus overhead.
 pub const MESSAGE_BYTES_MAX: usize = 48 << 20;
 
-/// The name under which a call's metadata have what the client calls itself.
+/// The gRPC metadata key for the client id.
 pub const CLIENT_ID: &str = "quipu-client-id";
 
 impl std::fmt::Debug for v1::NewUser {

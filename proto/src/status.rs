@@ -1,5 +1,5 @@
-//! An [`Error`] inside a gRPC status: as `google.rpc.Status` with one `Any`, the form that
-//! generic tools know how to print.
+//! Embeds an [`Error`] in a gRPC status, as a `google.rpc.Status` with one `Any`, which generic
+//! tools can print.
 
 use bytes::Bytes;
 use prost::Message;
@@ -30,7 +30,7 @@ pub fn status_of_error(error: &Error) -> Status {
     Status::with_details(code, error.message.clone(), details)
 }
 
-/// Finds the error in a status; `None` where there is none, as in statuses that the transport made.
+/// Extracts the error from a status; `None` if it has none, as with transport errors.
 pub fn error_of_status(status: &Status) -> Option<Error> {
     let details = RpcStatus::decode(status.details()).ok()?;
     let any = details.details.iter().find(|any| any.type_url == TYPE_URL)?;

@@ -1,4 +1,4 @@
-//! The wire bytes of group membership: field numbers and types are for ever.
+//! Golden wire bytes of the group membership messages, whose field numbers and types never change.
 
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
@@ -58,7 +58,7 @@ fn its_answer() {
         assignment: Some(assignment),
     };
     check(&assigned, "08 08  1a 0e 0a 0c 0a 01 74 12 03 00 ac 02 1a 02 77 78");
-    // Nothing assigned is not the same as nothing new.
+    // An empty assignment must differ from an absent one, which means "unchanged".
     let none = v1::GroupHeartbeatResponse {
         generation: 4,
         heartbeat_interval_ms: 0,

@@ -1,9 +1,9 @@
-//! What a release sent can be read: its messages, fields, enums and calls are still there, under
-//! the same numbers and of the same types.
+//! Checks wire compatibility: every message, field, enum and call of a release still exists, with
+//! the same number and type.
 //!
-//! In Protocol Buffers number and type alone make the bytes of a field, so holding the definitions
-//! against each other covers every message, with every value. `tests/golden/RELEASE/` has the
-//! definitions of that release, as they were; they are never changed.
+//! In Protocol Buffers, number and type alone determine a field's encoding, so comparing the
+//! definitions covers every message and value. `tests/golden/RELEASE/` has the definitions of each
+//! release; they are never changed.
 
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
@@ -11,10 +11,10 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Every definition by its full name: "quipu.v1.Error.code = 1" leads to "ErrorCode".
+/// Maps each definition's full name to its type: "quipu.v1.Error.code = 1" to "ErrorCode".
 type Definitions = BTreeMap<String, String>;
 
-/// Reads the small part of the language that our files use.
+/// Parses the small subset of the protobuf language that our files use.
 fn definitions(text: &str) -> Definitions {
     let mut found = Definitions::new();
     let mut scope: Vec<String> = Vec::new();

@@ -1,7 +1,7 @@
-//! What the cluster tells of itself, as plain values.
+//! Descriptions of the cluster, its nodes and its topics, converted from protobuf.
 //!
-//! The wire's "0 means none" and "empty means unknown" end here: they become `Option`. Settings
-//! are ordered by name, so that two descriptions of one topic print alike.
+//! Sentinel values of the wire format (0 for none, empty for unknown) become `Option`. Settings are
+//! sorted by name, so that two descriptions of a topic print the same.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,13 +12,13 @@ use quipu_proto::v1;
 /// A topic to create.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewTopic {
-    /// Its name.
+    /// The topic name.
     pub name: String,
-    /// How many partitions; at least one.
+    /// Number of partitions; at least one.
     pub partitions: u32,
-    /// 1, 3 or 5; 0: 3 where there are three nodes, else 1.
+    /// 1, 3 or 5. With 0 the cluster chooses: 3 if it has at least three nodes, otherwise 1.
     pub replication_factor: u32,
-    /// Settings other than the defaults.
+    /// Settings that override the defaults.
     pub configs: BTreeMap<String, String>,
 }
 
@@ -32,80 +32,80 @@ impl NewTopic {
 /// The cluster as one node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cluster {
-    /// `None` before the cluster is formed.
+    /// `None` until the cluster is bootstrapped.
     pub cluster_id: Option<String>,
-    /// Label of the node that answered.
+    /// Id of the node that responded.
     pub asked_node: u64,
-    /// By label.
+    /// The nodes, sorted by id.
     pub nodes: Vec<Node>,
-    /// Label of the metadata group's leader, where one is known.
+    /// Node id of the metadata group's leader, if known.
     pub metadata_leader: Option<u64>,
 }
 
-/// A node as another one sees it.
+/// A node as seen by the node that responded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Node {
-    /// Its label.
+    /// The node id.
     pub node_id: u64,
-    /// Its identity, kept in its data directory.
+    /// The node's UUID, stored in its data directory.
     pub uuid: String,
-    /// "host:port".
+    /// The node's address, as "host:port".
     pub address: String,
-    /// The asked node hears its beats.
+    /// Whether the responding node receives this node's heartbeats.
     pub alive: bool,
-    /// Partitions it leads.
+    /// Number of partitions that the node leads.
     pub leaders: u32,
-    /// Replicas it holds.
+    /// Number of replicas that the node holds.
     pub replicas: u32,
-    /// Of its program.
+    /// The node's software version.
     pub version: String,
 }
 
-/// What a node thinks is wrong.
+/// The result of a health check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Health {
-    /// Nothing is.
+    /// Whether the check found no problems.
     pub healthy: bool,
-    /// One line for each thing wrong, and what to do about it.
+    /// One line for each problem, with advice on how to fix it.
     pub problems: Vec<String>,
-    /// Raft groups.
+    /// Number of Raft groups.
     pub groups: u32,
-    /// Raft groups that can't serve: nobody leads them, or they have lost their majority.
+    /// Number of Raft groups that are unavailable because they have no leader or no majority.
     pub leaderless_groups: u32,
-    /// Nodes that are not heard.
+    /// Number of nodes whose heartbeats are missing.
     pub dead_nodes: u32,
-    /// What all nodes together found, the worst first; empty where one alone was asked.
+    /// Findings from all nodes, most severe first. Empty if only one node was checked.
     pub findings: Vec<Finding>,
 }
 
-/// One thing that is wrong, or could be better.
+/// A problem, or a possible improvement, found by a health check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
-    /// What kind, for scripts: "node_down", "leaderless", "behind", …
+    /// Machine-readable kind: "node_down", "leaderless", "behind", …
     pub trouble: String,
-    /// How bad.
+    /// How severe the finding is.
     pub severity: Severity,
-    /// Label of the node it is about, where it is about one.
+    /// Id of the affected node, if the finding concerns a single node.
     pub node: Option<u64>,
-    /// What is.
+    /// A description of the finding.
     pub what: String,
-    /// What to do.
+    /// The recommended action.
     pub advice: String,
 }
 
-/// How bad a finding is.
+/// The severity of a [`Finding`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Severity {
-    /// All is well, and could be better.
+    /// The cluster is healthy, but could be improved.
     Advice,
-    /// Everything is served, with less to spare than it should have.
+    /// Everything is available, with less redundancy or headroom than it should have.
     Warning,
-    /// Something is not served.
+    /// Something is unavailable.
     Critical,
 }
 
 impl Severity {
-    /// As it is printed.
+    /// Returns the lower-case name, for display.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -116,38 +116,39 @@ impl Severity {
     }
 }
 
-/// What a node knows at first hand.
+/// A node's report of its own state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeReport {
-    /// Its label.
+    /// The node id.
     pub node_id: u64,
-    /// Of its program.
+    /// The node's software version.
     pub version: String,
-    /// Of the disk with its data, where it can be told.
+    /// Free space on the data disk, if the node can determine it.
     pub disk_free_bytes: Option<u64>,
-    /// Below so much free space it refuses appends.
+    /// The node rejects appends when its free space falls below this.
     pub disk_reserve_bytes: u64,
-    /// Raft groups that it leads.
+    /// The Raft groups that the node leads.
     pub led: Vec<LedGroup>,
-    /// Raft groups of which it should have a replica that runs, and has none.
+    /// The Raft groups that should have a running replica on this node, but don't.
     pub closed: Vec<String>,
 }
 
 /// A Raft group as its leader sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LedGroup {
-    /// "orders/0", "coordinator 2", "metadata".
+    /// The group's name: "orders/0", "coordinator 2" or "metadata".
     pub name: String,
-    /// The leader itself, too.
+    /// The lag of each voter, including the leader.
     pub voters: Vec<VoterLag>,
 }
 
 /// How far a voter is behind its leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VoterLag {
-    /// Label of its node.
+    /// The node id.
     pub node_id: u64,
-    /// Entries that it is not known to have; `None` where nothing is known.
+    /// Number of log entries that the voter is not known to have; `None` if its progress is
+    /// unknown.
     pub behind_entries: Option<u64>,
 }
 
@@ -172,27 +173,27 @@ impl From<v1::InspectNodeResponse> for NodeReport {
     }
 }
 
-/// The cluster's feature level, and what its nodes speak.
+/// The cluster's feature level, and the levels that its nodes support.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Features {
-    /// Finalized; never taken back.
+    /// The finalized level. It never decreases.
     pub level: u32,
-    /// The highest that every node speaks, if there is one.
+    /// The highest level that every node supports, if there is one.
     pub level_common: Option<u32>,
-    /// By label.
+    /// The nodes, sorted by id.
     pub nodes: Vec<NodeLevels>,
 }
 
-/// The feature levels that a node speaks.
+/// The range of feature levels that a node supports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeLevels {
-    /// Its label.
+    /// The node id.
     pub node_id: u64,
-    /// Of its program.
+    /// The node's software version.
     pub version: String,
-    /// The lowest.
+    /// The lowest supported level.
     pub level_min: u32,
-    /// The highest.
+    /// The highest supported level.
     pub level_max: u32,
 }
 
@@ -211,96 +212,96 @@ impl From<v1::DescribeFeaturesResponse> for Features {
     }
 }
 
-/// A topic in a list.
+/// A topic as listed by [`Admin::list_topics`](crate::Admin::list_topics).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TopicSummary {
-    /// Its name.
+    /// The topic name.
     pub name: String,
-    /// How many partitions.
+    /// Number of partitions.
     pub partitions: u32,
-    /// Replicas of each.
+    /// Number of replicas of each partition.
     pub replication_factor: u32,
 }
 
-/// A topic with all that is known of it.
+/// The full description of a topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Topic {
-    /// Its name.
+    /// The topic name.
     pub name: String,
-    /// Differs from that of an earlier topic of the same name.
+    /// A unique id. A topic that is deleted and recreated under the same name gets a new one.
     pub topic_id: String,
-    /// Replicas of each partition.
+    /// Number of replicas of each partition.
     pub replication_factor: u32,
-    /// Every setting, those left at their default too.
+    /// All settings, including those left at their default.
     pub configs: BTreeMap<String, String>,
-    /// By number.
+    /// The partitions, sorted by number.
     pub partitions: Vec<Partition>,
 }
 
 /// A partition of a topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Partition {
-    /// Its number, from 0.
+    /// The partition number, starting at 0.
     pub partition: u32,
-    /// Its Raft group.
+    /// Id of the partition's Raft group.
     pub group: u32,
-    /// Label of the leader, where the asked node knows one.
+    /// Node id of the leader, if the responding node knows it.
     pub leader: Option<u64>,
-    /// "host:port" of the leader, where the asked node knows it.
+    /// The leader's "host:port", if the responding node knows it.
     pub leader_address: Option<String>,
-    /// Raft term of that leader.
+    /// The leader's Raft term.
     pub leader_epoch: u64,
-    /// Labels of the nodes that hold a replica; the first is the preferred leader.
+    /// Ids of the nodes that hold a replica. The first is the preferred leader.
     pub replicas: Vec<u64>,
 }
 
-/// What a node knows of its own replica of a partition.
+/// The state of a node's local replica of a partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Replica {
-    /// Label of the node.
+    /// The node id.
     pub node_id: u64,
-    /// Given once, never used again.
+    /// A unique id that is never reused.
     pub replica_id: u64,
-    /// What it does in its Raft group.
+    /// The replica's role in its Raft group.
     pub role: ReplicaRole,
-    /// Raft term.
+    /// The replica's current Raft term.
     pub term: u64,
-    /// First offset kept.
+    /// The first offset that is still retained.
     pub log_start_offset: u64,
-    /// End (exclusive) of what this replica may serve.
+    /// The end offset (exclusive) of the records that the replica may serve.
     pub high_watermark: u64,
-    /// Chain hash over everything below `chain_hash_offset`; `None` where it is not known any
-    /// more. Replicas that agree have the same hash at the same offset.
+    /// Chain hash of all records below `chain_hash_offset`; `None` if it is no longer known.
+    /// Consistent replicas have the same hash at the same offset.
     pub chain_hash: Option<Bytes>,
-    /// Where the chain hash ends (exclusive).
+    /// The end offset (exclusive) of the records that the chain hash covers.
     pub chain_hash_offset: u64,
-    /// Bytes stored.
+    /// Stored size, in bytes.
     pub bytes: u64,
-    /// Producers remembered.
+    /// Number of producers tracked for deduplication.
     pub producers: u64,
-    /// How far it may lag, where it can know.
+    /// Upper bound on the replica's lag, if known.
     pub staleness: Option<Duration>,
 }
 
-/// What a replica does in its Raft group.
+/// A replica's role in its Raft group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ReplicaRole {
-    /// Orders appends.
+    /// Accepts and orders appends.
     Leader,
-    /// Votes and follows.
+    /// Replicates the leader's log and votes.
     Follower,
-    /// Wants to lead.
+    /// Is campaigning to become the leader.
     Candidate,
-    /// Follows without a vote.
+    /// Replicates the leader's log without voting.
     Learner,
-    /// Sleeps until it is needed.
+    /// Is quiesced: the group is idle and sends no heartbeats until it is needed.
     Parked,
-    /// A role this library does not know yet.
+    /// A role that this version of the library does not know.
     Other(String),
 }
 
 impl ReplicaRole {
-    /// As on the wire.
+    /// Returns the name that the wire protocol uses.
     #[must_use]
     pub fn name(&self) -> &str {
         match self {
@@ -370,7 +371,7 @@ impl From<v1::Finding> for Finding {
         let severity = match finding.severity() {
             v1::Severity::Advice => Severity::Advice,
             v1::Severity::Warning => Severity::Warning,
-            // Better to look at one too many.
+            // Treat an unknown severity as critical: a false alarm is better than a missed one.
             v1::Severity::Critical | v1::Severity::Unspecified => Severity::Critical,
         };
         Finding {

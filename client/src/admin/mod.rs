@@ -1,8 +1,8 @@
-//! Topics, partitions, nodes: what an operator asks and orders.
+//! The admin API: manages topics, partitions and nodes.
 //!
-//! Orders go to the leader of the metadata group and are not sent again once they may have had
-//! their effect, unless repeating them does no harm. A call to one chosen node is attempted once:
-//! whoever asks a certain node wants to know about it, dead or alive.
+//! Changes go to the leader of the metadata group. A change that may have taken effect is retried
+//! only if it is idempotent. A call pinned to one node is attempted once, because the caller wants
+//! to know about that node even if it is down.
 
 mod description;
 mod moves;
@@ -32,16 +32,16 @@ pub use rebalance::{LeaderMove, PlannedChange, RebalancePlan};
 #[derive(Debug, Clone)]
 pub struct Admin {
     client: Client,
-    /// Ask this node and no other.
+    /// If set, every call goes to this node, without retries.
     only: Option<Target>,
 }
 
-/// What a call does if it arrives twice.
+/// Whether a call is safe to send twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Repeated {
-    /// Nothing more.
+    /// A duplicate has no further effect.
     Harmless,
-    /// It would fail, or do something else.
+    /// A duplicate would fail, or have a different effect.
     Harmful,
 }
 
@@ -50,22 +50,23 @@ impl Admin {
         Admin { client, only: None }
     }
 
-    /// The same calls, each sent once, to the node of this label.
+    /// Returns an `Admin` that sends each call to the node with this id, without retries.
     #[must_use]
     pub fn at_node(&self, node: u64) -> Admin {
         Admin { client: self.client.clone(), only: Some(Target::Node(node)) }
     }
 
-    /// The same calls, each sent once, to the node at "host:port". It may belong to no cluster yet.
+    /// Returns an `Admin` that sends each call to the node at "host:port", without retries. The
+    /// node need not belong to a cluster yet.
     #[must_use]
     pub fn at_address(&self, address: impl Into<String>) -> Admin {
         Admin { client: self.client.clone(), only: Some(Target::Address(address.into())) }
     }
 
-    /// Forms the cluster, once, from fresh nodes. Safe to repeat. Returns the cluster's id.
+    /// Bootstraps a cluster from fresh nodes and returns its id. Idempotent.
     ///
     /// # Errors
-    /// `ALREADY_INITIALIZED` where a node belongs to another cluster.
+    /// `ALREADY_INITIALIZED` if a node belongs to another cluster.
     pub async fn init_cluster(&self, addresses: &[String]) -> Result<String, AdminError> {
         let request = v1::InitClusterRequest { addresses: addresses.to_vec() };
         let answer = self
@@ -77,7 +78,7 @@ impl Admin {
         Ok(answer.cluster_id)
     }
 
-    /// The nodes, and which of them the asked one hears.
+    /// Lists the nodes, and which of them the responding node considers alive.
     ///
     /// # Errors
     /// What prevents asking.
@@ -87,12 +88,12 @@ impl Admin {
                 admin.describe_cluster(v1::DescribeClusterRequest {}).await
             })
             .await?;
-        // An address that was asked by name may be another cluster's.
+        // A node selected by address may belong to another cluster, whose node list is ignored.
         let _ = self.client.shared.learn_nodes(&answer);
         Ok(answer.into())
     }
 
-    /// What the asked node thinks is wrong.
+    /// Returns the problems that one node sees.
     ///
     /// # Errors
     /// What prevents asking.
@@ -105,7 +106,7 @@ impl Admin {
         Ok(answer.into())
     }
 
-    /// What all nodes together find wrong, and what to do about it.
+    /// Checks the health of all nodes, and returns the findings with advice.
     ///
     /// # Errors
     /// What prevents asking.
@@ -118,7 +119,7 @@ impl Admin {
         Ok(answer.into())
     }
 
-    /// What the asked node knows at first hand.
+    /// Returns one node's report of its own state.
     ///
     /// # Errors
     /// What prevents asking.
@@ -131,7 +132,7 @@ impl Admin {
         Ok(answer.into())
     }
 
-    /// The finalized feature level, and what each node speaks.
+    /// Returns the finalized feature level, and the levels that each node supports.
     ///
     /// # Errors
     /// What prevents asking.
@@ -144,11 +145,12 @@ impl Admin {
         Ok(answer.into())
     }
 
-    /// Raises the finalized feature level, for ever: from then on nodes of an older build are
-    /// refused. `None`: to the highest that every node speaks. Returns the level that is finalized.
+    /// Raises the finalized feature level and returns it. This is irreversible: from then on the
+    /// cluster rejects nodes of older builds. `None` selects the highest level that every node
+    /// supports.
     ///
     /// # Errors
-    /// `NOT_SUPPORTED` where a node does not speak it, or does not answer.
+    /// `NOT_SUPPORTED` if a node does not support the level, or does not respond.
     pub async fn finalize_level(&self, level: Option<u32>) -> Result<u32, AdminError> {
         let request = v1::FinalizeLevelRequest { level: level.unwrap_or(0) };
         let answer = self
@@ -180,7 +182,7 @@ impl Admin {
         self.take_topic(answer.topic)
     }
 
-    /// All topics, by name.
+    /// Lists all topics, sorted by name.
     ///
     /// # Errors
     /// What prevents asking.
@@ -195,7 +197,7 @@ impl Admin {
         Ok(topics)
     }
 
-    /// Settings, partitions, leaders and replicas of a topic.
+    /// Returns a topic's settings, partitions, leaders and replicas.
     ///
     /// # Errors
     /// [`AdminError::UnknownTopic`].
@@ -211,8 +213,8 @@ impl Admin {
         self.take_topic(answer.topic)
     }
 
-    /// Changes the named settings; an empty value sets the default again. The name of a list with
-    /// `+` or `-` at its end appends or subtracts the items of the value.
+    /// Changes the named settings; an empty value restores the default. For a list setting, a name
+    /// that ends in `+` or `-` adds or removes the items of the value.
     ///
     /// # Errors
     /// [`AdminError::UnknownTopic`], `INVALID_CONFIG`.
@@ -234,12 +236,12 @@ impl Admin {
         self.take_topic(answer.topic)
     }
 
-    /// Gives a topic more partitions; it has `partitions` then, and keeps them for ever. New
-    /// records of a key may go to another partition than those before.
+    /// Increases a topic's partition count to `partitions`. This is irreversible, and new records
+    /// of a key may go to a different partition than its earlier records.
     ///
     /// # Errors
-    /// [`AdminError::UnknownTopic`]; `INVALID_ARGUMENT` where it has more already, or
-    /// `keys=indexed`; `NOT_SUPPORTED` before feature level 3.
+    /// [`AdminError::UnknownTopic`]; `INVALID_ARGUMENT` if the topic already has more partitions,
+    /// or has `keys=indexed`; `NOT_SUPPORTED` before feature level 3.
     pub async fn add_partitions(&self, topic: &str, partitions: u32) -> Result<Topic, AdminError> {
         let request = v1::AddPartitionsRequest { topic: topic.to_owned(), partitions };
         let answer = self
@@ -252,11 +254,12 @@ impl Admin {
         self.take_topic(answer.topic)
     }
 
-    /// Deletes a topic and all its records. Appends that begin after the answer are refused.
+    /// Deletes a topic and all its records. Appends that start after this call returns are
+    /// rejected.
     ///
     /// # Errors
-    /// [`AdminError::UnknownTopic`]. After an unknown outcome appends may still be acknowledged,
-    /// and are lost; asked again, the cluster says when that is over.
+    /// [`AdminError::UnknownTopic`]. After an unknown outcome, appends may still be acknowledged
+    /// and then lost; call again to learn when the deletion is complete.
     pub async fn delete_topic(&self, topic: &str) -> Result<(), AdminError> {
         let request = v1::DeleteTopicRequest { topic: topic.to_owned() };
         self.call(Target::Metadata, Repeated::Harmful, |mut admin| {
@@ -269,12 +272,12 @@ impl Admin {
         Ok(())
     }
 
-    /// Deletes the records of a partition before `before`, for ever; `None`: all of them. Returns
-    /// the first offset that is left. Their space is free with the next checkpoint.
+    /// Permanently deletes a partition's records below offset `before`, or all of them for `None`.
+    /// Returns the new log start offset. Disk space is freed at the next checkpoint.
     ///
     /// # Errors
-    /// [`AdminError::UnknownTopic`]; `OFFSET_OUT_OF_RANGE` where the partition ends before;
-    /// `NOT_SUPPORTED` before feature level 3.
+    /// [`AdminError::UnknownTopic`]; `OFFSET_OUT_OF_RANGE` if `before` is past the end of the
+    /// partition; `NOT_SUPPORTED` before feature level 3.
     pub async fn trim_partition(
         &self,
         topic: &str,
@@ -294,11 +297,11 @@ impl Admin {
         Ok(answer.log_start_offset)
     }
 
-    /// What node `node` knows of its own replica of a partition. The chain hash is told for
-    /// `at_offset`, else for the replica's own high watermark.
+    /// Describes the replica of a partition on node `node`. The chain hash is reported for
+    /// `at_offset`, or by default for the replica's high watermark.
     ///
     /// # Errors
-    /// `UNKNOWN_PARTITION` where the node holds no replica of it.
+    /// `UNKNOWN_PARTITION` if the node holds no replica of the partition.
     pub async fn describe_replica(
         &self,
         node: u64,
@@ -317,10 +320,10 @@ impl Admin {
         Ok(answer.into())
     }
 
-    /// Moves the leadership of a partition to the node of label `to_node`.
+    /// Transfers the leadership of a partition to node `to_node`.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT` where that node holds no replica of it.
+    /// `INVALID_ARGUMENT` if that node holds no replica of the partition.
     pub async fn move_leader(
         &self,
         topic: &str,

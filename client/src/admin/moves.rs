@@ -1,4 +1,4 @@
-//! Moving the replicas of one partition to chosen nodes.
+//! Reassigns the replicas of a partition to chosen nodes.
 
 use quipu_proto::v1;
 
@@ -6,30 +6,30 @@ use super::{Admin, Repeated, about_topic};
 use crate::calls::Target;
 use crate::error::AdminError;
 
-/// A partition whose replicas are being moved. Nodes are given by their labels.
+/// A partition whose replicas are being moved. Nodes are identified by their ids.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PartitionMove {
-    /// Its topic.
+    /// The topic name.
     pub topic: String,
-    /// Its number.
+    /// The partition number.
     pub partition: u32,
-    /// Where its replicas will be; the first is the preferred leader.
+    /// The target nodes. The first is the preferred leader.
     pub nodes: Vec<u64>,
-    /// Those of them whose replica does not vote yet.
+    /// The target nodes whose replica is not a voter yet.
     pub adding: Vec<u64>,
     /// Nodes that will lose their replica.
     pub removing: Vec<u64>,
 }
 
 impl Admin {
-    /// Begins to move a partition's replicas to `nodes`, of which the first becomes the preferred
-    /// leader. The move is done when [`Admin::list_moves`] no longer has the partition.
+    /// Starts moving a partition's replicas to `nodes`; the first becomes the preferred leader. The
+    /// move is complete when [`Admin::list_moves`] no longer lists the partition.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT` if a node is unknown, down or named twice, or if the number of nodes is
-    /// neither that of the replicas nor a greater one of 3 and 5. `STALE_REPLICA` while an earlier
-    /// move of the partition is in progress.
+    /// `INVALID_ARGUMENT` if a node is unknown, down or listed twice, or if the number of nodes is
+    /// neither the current replication factor nor a larger one of 3 or 5. `STALE_REPLICA` while an
+    /// earlier move of the partition is in progress.
     pub async fn move_replicas(
         &self,
         topic: &str,
@@ -46,7 +46,7 @@ impl Admin {
         Ok(())
     }
 
-    /// The partitions whose replicas are being moved, whoever began the move.
+    /// Lists all replica moves in progress, regardless of who started them.
     ///
     /// # Errors
     /// If no node answers.

@@ -1,4 +1,4 @@
-//! Nodes: how each is, draining, removing, and taking that back.
+//! Node lifecycle: status, draining, removal, and cancelling either.
 
 use quipu_proto::v1;
 
@@ -6,111 +6,111 @@ use super::{Admin, Repeated};
 use crate::calls::Target;
 use crate::error::{AdminError, CallError};
 
-/// What a node is for, and how far it is on its way there.
+/// A node's lifecycle state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Standing {
-    /// Taken in; it has not the metadata yet.
+    /// The node was admitted, but has not received the cluster's metadata yet.
     Joining,
-    /// It works.
+    /// The node is in normal service.
     Active,
-    /// It shall lead nothing, and leads something still.
+    /// The node is transferring its leaderships, and still has some.
     Draining,
-    /// It leads nothing that another node could lead.
+    /// The node leads no group that another node could lead.
     Drained,
-    /// Its replicas are being moved to other nodes.
+    /// The node's replicas are being moved to other nodes.
     Removing,
-    /// It belongs to the cluster no more.
+    /// The node is no longer a member of the cluster.
     Removed,
-    /// One that this library does not know.
+    /// A state that this version of the library does not know.
     Other,
 }
 
-/// One node, as all nodes together know it.
+/// A node's status, combined from the reports of all nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeStatus {
-    /// Its label.
+    /// The node id.
     pub node_id: u64,
-    /// Its identity, kept in its data directory.
+    /// The node's UUID, stored in its data directory.
     pub uuid: String,
-    /// "host:port".
+    /// The node's address, as "host:port".
     pub address: String,
-    /// Of its program.
+    /// The node's software version.
     pub version: String,
-    /// Its rack, where it was told one.
+    /// The node's rack, if one is configured.
     pub rack: Option<String>,
-    /// It answered just now.
+    /// Whether the node responded while this status was collected.
     pub alive: bool,
-    /// What it is for.
+    /// The node's lifecycle state.
     pub standing: Standing,
-    /// Raft groups of all kinds that it leads: partitions, coordinators, the metadata.
+    /// Number of Raft groups that the node leads: partitions, coordinators and the metadata group.
     pub leaders: u32,
-    /// Replicas of all kinds that it should hold.
+    /// Number of replicas, of all kinds, that are assigned to the node.
     pub replicas: u32,
-    /// Of its partitions, in bytes.
+    /// Total size of the node's partitions, in bytes.
     pub bytes: u64,
-    /// Its replicas that are not open, or miss more than a moment's entries.
+    /// Number of the node's replicas that are not open, or lag more than briefly.
     pub behind: u32,
-    /// What the one that misses most does, in entries.
+    /// The greatest lag among the node's replicas, in log entries.
     pub behind_entries: u64,
-    /// Groups that would have no majority if the node stopped now.
+    /// Number of groups that would lose their majority if the node stopped now.
     pub critical: u32,
-    /// Names of the first few of them.
+    /// Names of the first few groups counted in `critical`.
     pub critical_names: Vec<String>,
-    /// Groups of which it has the only replica.
+    /// Number of groups whose only replica is on this node.
     pub only_copies: u32,
-    /// Names of the first few of them.
+    /// Names of the first few groups counted in `only_copies`.
     pub only_copy_names: Vec<String>,
-    /// Groups of the node about which nobody could say enough just now.
+    /// Number of the node's groups whose state could not be determined.
     pub unknown: u32,
-    /// While it is removed: groups to be moved.
+    /// During a removal: the number of groups that remain to be moved.
     pub moves_left: u32,
-    /// And their size, in bytes.
+    /// During a removal: the size of those groups, in bytes.
     pub bytes_left: u64,
-    /// Why the first few of them wait.
+    /// During a removal: why the first few of those moves are waiting.
     pub waits: Vec<String>,
 }
 
 impl NodeStatus {
-    /// No group that others could go on with stops if the node does now.
+    /// Whether the node can stop now without any replicated group losing its majority.
     #[must_use]
     pub fn may_stop(&self) -> bool {
         self.critical == 0
     }
 
-    /// It answers, and all its replicas are open and have their logs.
+    /// Whether the node is alive, and all its replicas are open and up to date.
     #[must_use]
     pub fn is_caught_up(&self) -> bool {
         self.alive && self.behind == 0 && self.unknown == 0
     }
 }
 
-/// A replica's way from one node to another.
+/// The move of a replica from one node to another.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplicaMove {
-    /// "topic/partition", or the group's name.
+    /// "topic/partition" for a partition, otherwise the Raft group's name.
     pub what: String,
-    /// Label of the node that it leaves.
+    /// Id of the source node.
     pub from_node: u64,
-    /// Label of the node that it goes to.
+    /// Id of the target node.
     pub to_node: u64,
-    /// Its size, in bytes.
+    /// The replica's size, in bytes.
     pub bytes: u64,
 }
 
-/// What a removal does, or would do.
+/// The plan for removing a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Removal {
-    /// The node; its `moves_left` counts all moves.
+    /// The node's status; its `moves_left` counts all moves.
     pub node: NodeStatus,
-    /// Where its replicas go, as things are now.
+    /// Where the node's replicas will go, given the cluster's current state.
     pub moves: Vec<ReplicaMove>,
 }
 
 impl Admin {
-    /// All nodes by label, as all nodes together know them. Where `nodes` is not empty, only those.
+    /// Returns the status of `nodes`, or of all nodes if it is empty, sorted by id.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT` where there is no such node; `UNIMPLEMENTED` by an older node.
+    /// `INVALID_ARGUMENT` if a node does not exist; `UNIMPLEMENTED` from an older node.
     pub async fn describe_nodes(&self, nodes: &[u64]) -> Result<Vec<NodeStatus>, AdminError> {
         let request = v1::DescribeNodesRequest { node_ids: nodes.to_vec() };
         let answer = self
@@ -122,7 +122,7 @@ impl Admin {
         Ok(answer.nodes.into_iter().map(Into::into).collect())
     }
 
-    /// One node, as all nodes together know it.
+    /// Returns the status of one node.
     ///
     /// # Errors
     /// As [`Admin::describe_nodes`].
@@ -131,11 +131,11 @@ impl Admin {
         take(nodes.into_iter().next())
     }
 
-    /// Has a node give its leaderships away and get none while others can have them. Returns at
-    /// once; it is done when its standing is [`Standing::Drained`].
+    /// Starts draining a node: it transfers its leaderships, and takes no new ones that another
+    /// node could take. Returns immediately; the drain is complete at [`Standing::Drained`].
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT` where there is no such node, or it is being removed.
+    /// `INVALID_ARGUMENT` if the node does not exist or is being removed.
     pub async fn drain_node(&self, node: u64) -> Result<NodeStatus, AdminError> {
         let request = v1::DrainNodeRequest { node_id: node };
         let answer = self
@@ -146,7 +146,7 @@ impl Admin {
         take(answer.node.map(Into::into))
     }
 
-    /// Ends a drain.
+    /// Ends a drain, so that the node may lead again.
     ///
     /// # Errors
     /// As [`Admin::drain_node`].
@@ -160,11 +160,11 @@ impl Admin {
         take(answer.node.map(Into::into))
     }
 
-    /// Has all that a node holds moved to other nodes, and then the node taken out of the cluster.
-    /// Returns at once. With `dry_run` nothing is done but saying what would be moved.
+    /// Starts removing a node: its replicas move to other nodes, and then it leaves the cluster.
+    /// Returns immediately. With `dry_run`, only reports what would be moved.
     ///
     /// # Errors
-    /// `INVALID_REPLICATION` where too few nodes would be left for some topic.
+    /// `INVALID_REPLICATION` if too few nodes would remain for some topic.
     pub async fn remove_node(&self, node: u64, dry_run: bool) -> Result<Removal, AdminError> {
         let request = v1::RemoveNodeRequest { node_id: node, dry_run };
         let answer = self
@@ -176,10 +176,10 @@ impl Admin {
         Ok(Removal { node, moves: answer.moves.into_iter().map(Into::into).collect() })
     }
 
-    /// Ends a removal: moves under way are undone, those that are over stay.
+    /// Cancels a removal. Moves in progress are rolled back; completed moves are kept.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT` where the node is not being removed.
+    /// `INVALID_ARGUMENT` if the node is not being removed.
     pub async fn cancel_removal(&self, node: u64) -> Result<NodeStatus, AdminError> {
         let request = v1::CancelRemovalRequest { node_id: node };
         let answer = self
@@ -196,7 +196,7 @@ fn take(node: Option<NodeStatus>) -> Result<NodeStatus, AdminError> {
 }
 
 impl Standing {
-    /// As it is printed.
+    /// Returns the lower-case name, for display.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {

@@ -1,4 +1,4 @@
-//! Evening out replicas and leaders: the plan, and carrying out its parts.
+//! Rebalancing of replicas and leaders: computing a plan and executing its steps.
 
 use quipu_proto::v1;
 
@@ -6,50 +6,50 @@ use super::{Admin, Repeated};
 use crate::calls::Target;
 use crate::error::AdminError;
 
-/// What would even the cluster out, as things are now.
+/// The changes that would balance the cluster in its current state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RebalancePlan {
-    /// Groups whose replicas, or the order of them, should change.
+    /// Groups whose set or order of replicas should change.
     pub changes: Vec<PlannedChange>,
     /// Groups that should be led by another node.
     pub leaders: Vec<LeaderMove>,
-    /// Groups of which replicas are being moved right now.
+    /// Number of groups whose replicas are being moved right now.
     pub under_way: u32,
 }
 
-/// Where the replicas of a group are, and where they should be.
+/// The current and the planned placement of a group's replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlannedChange {
-    /// Its Raft group.
+    /// Id of the Raft group.
     pub group: u32,
-    /// "topic/partition", or the group's name.
+    /// "topic/partition" for a partition, otherwise the Raft group's name.
     pub what: String,
-    /// Labels of the nodes; the first should lead.
+    /// Ids of the nodes that hold the replicas now. The first is the preferred leader.
     pub from_nodes: Vec<u64>,
-    /// Likewise.
+    /// Ids of the nodes that should hold them. The first is the preferred leader.
     pub to_nodes: Vec<u64>,
     /// Size of one replica, in bytes.
     pub bytes: u64,
-    /// Replicas that must be made for it; 0: only the order changes.
+    /// Number of replicas to create; 0 if only the order changes.
     pub replicas_made: u32,
 }
 
-/// A leadership that should move.
+/// A planned leadership transfer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaderMove {
-    /// Its Raft group.
+    /// Id of the Raft group.
     pub group: u32,
-    /// "topic/partition", or the group's name.
+    /// "topic/partition" for a partition, otherwise the Raft group's name.
     pub what: String,
-    /// Label of the node that leads.
+    /// Node id of the current leader.
     pub from_node: u64,
-    /// Label of the node that should.
+    /// Node id of the planned leader.
     pub to_node: u64,
 }
 
 impl Admin {
-    /// What would even the cluster out. With `replication`, each group should also have at least so
-    /// many replicas (3 or 5; 0: as many as it has).
+    /// Computes a plan that would balance the cluster. The plan also gives each group at least
+    /// `replication` replicas (3 or 5; 0 keeps the current number).
     ///
     /// # Errors
     /// `INVALID_REPLICATION`.
@@ -67,10 +67,10 @@ impl Admin {
         })
     }
 
-    /// Has a group's replicas moved. Returns at once.
+    /// Starts moving a group's replicas as planned, and returns immediately.
     ///
     /// # Errors
-    /// `STALE_REPLICA` where the replicas are not where the change begins any more.
+    /// `STALE_REPLICA` if the replicas are no longer on the change's `from_nodes`.
     pub async fn place_replicas(&self, change: &PlannedChange) -> Result<(), AdminError> {
         let request = v1::PlaceReplicasRequest {
             group: change.group,
@@ -85,10 +85,10 @@ impl Admin {
         Ok(())
     }
 
-    /// Moves a leadership, asking the node that has it.
+    /// Transfers a group's leadership, by a request to its current leader.
     ///
     /// # Errors
-    /// What prevents it.
+    /// Fails if the current leader cannot be reached or rejects the transfer.
     pub async fn move_group_leader(&self, lead: &LeaderMove) -> Result<(), AdminError> {
         let (group, to_node) = (lead.group, lead.to_node);
         let request = v1::MoveLeaderRequest { group, to_node, ..v1::MoveLeaderRequest::default() };

@@ -9,7 +9,7 @@ use crate::calls::Target;
 use crate::error::AdminError;
 
 impl Admin {
-    /// Every setting of the cluster that has an effect, and the others that were set.
+    /// Returns every cluster setting that has an effect, and any others that were set.
     ///
     /// # Errors
     /// `PERMISSION_DENIED` without `describe-configs` on the cluster.
@@ -22,7 +22,7 @@ impl Admin {
         Ok(answer.configs)
     }
 
-    /// Changes the named settings, all or none, and returns what the cluster has then. Names and
+    /// Changes the named settings atomically, and returns the resulting cluster settings. Names and
     /// values are as in [`Admin::alter_topic`].
     ///
     /// # Errors

@@ -1,6 +1,7 @@
-//! Event-sourced aggregates: load one by its key, decide, and append if nobody was quicker.
+//! Event-sourced aggregates: load one by key, run a command, and append its events with optimistic
+//! concurrency control.
 //!
-//! The events are the truth. A snapshot (`snapshot`) only saves reading the older ones.
+//! The events are the source of truth. A snapshot (`snapshot`) only saves reading the older ones.
 
 mod snapshot;
 
@@ -15,27 +16,28 @@ use crate::error::{AdminError, AppendError, ReadError};
 use crate::key::{KeyVersion, ReadKeyOptions, VersionedRecord};
 use crate::record::{AppendRecord, ConsumedRecord};
 
-/// Longest pause after a lost race, in milliseconds. Without one the same writer can lose for ever.
+/// Longest backoff after a version conflict, in milliseconds. Without a backoff, the same writer
+/// could lose the race forever.
 const PAUSE_MS_MAX: u64 = 50;
 
-/// A state that the events of one key add up to.
+/// State that is built by applying the events of one key in order.
 pub trait Aggregate: Clone {
-    /// Why an event can't be applied, or a command is refused.
+    /// The error for an event that cannot be applied, or a command that is rejected.
     type Error;
 
-    /// Takes in the next event.
+    /// Applies the next event.
     ///
     /// # Errors
-    /// If the event can't be understood. Loading then fails.
+    /// Return an error if the event cannot be interpreted; the load then fails.
     fn apply(&mut self, event: &ConsumedRecord) -> Result<(), Self::Error>;
 
-    /// The state as bytes. Default: it has no snapshots.
+    /// Serializes the state for a snapshot. The default returns `None`, which disables snapshots.
     fn snapshot(&self) -> Option<Bytes> {
         None
     }
 
-    /// The state that a snapshot holds; `self` is that before the first event. With `None` all
-    /// events are read instead.
+    /// Deserializes a snapshot; `self` is the initial state. If this returns `None`, the state is
+    /// rebuilt from all events instead.
     fn restored(&self, _snapshot: &[u8]) -> Option<Self> {
         None
     }
@@ -50,39 +52,39 @@ pub struct Repository<A> {
     snapshots: Option<Snapshots>,
 }
 
-/// Where a repository keeps snapshots.
+/// Snapshot settings of a [`Repository`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Snapshots {
-    /// A topic of their own with `keys=indexed`. Its retention may be short.
+    /// A dedicated topic with `keys=indexed`. Its retention may be short.
     pub topic: String,
     /// Only snapshots of the same name are used. Change it when the state's meaning changes.
     pub name: String,
-    /// A load that has read so many events after the last snapshot stores a new one.
+    /// A load that reads at least this many events after the last snapshot stores a new snapshot.
     pub every: u64,
 }
 
 /// An aggregate at one version.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Loaded<A> {
-    /// What its events add up to.
+    /// The state after applying the events.
     pub state: A,
-    /// How many they are.
+    /// Number of events applied.
     pub version: u64,
-    /// The version of the last snapshot that was read or stored for it; 0: none.
+    /// Version of the last snapshot that was read or stored for this aggregate; 0 if none.
     pub snapshot_version: u64,
     key: Bytes,
-    /// The greatest timestamp of its events.
+    /// The greatest timestamp of the applied events.
     time_ms: i64,
 }
 
 /// A point in the history of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Moment {
-    /// With all events that were acknowledged before.
+    /// Includes all events that were acknowledged before the load.
     Now,
-    /// With so many events, or with all if there are fewer.
+    /// Includes this many events, or all if there are fewer.
     Version(u64),
-    /// Before the first event with a later timestamp; in milliseconds since 1970.
+    /// Stops before the first event with a later timestamp, in milliseconds since 1970.
     Time(i64),
 }
 
@@ -93,12 +95,12 @@ pub enum RepositoryError<E> {
     /// [`Aggregate::apply`] failed.
     #[error("the event of version {version}: {error}")]
     Event {
-        /// Of the event.
+        /// The event's version.
         version: u64,
-        /// What the aggregate said.
+        /// The error that the aggregate returned.
         error: E,
     },
-    /// The command said no. Nothing was appended.
+    /// The command returned an error. Nothing was appended.
     #[error("{0}")]
     Refused(E),
     /// The topic can't be described.
@@ -107,7 +109,7 @@ pub enum RepositoryError<E> {
     /// Events or snapshots can't be read.
     #[error("{0}")]
     Read(#[from] ReadError),
-    /// Its outcome says whether the events may have been appended.
+    /// The append failed. Its outcome shows whether the events may have been appended.
     #[error("{0}")]
     Append(#[from] AppendError),
 }
@@ -125,25 +127,26 @@ impl Moment {
 }
 
 impl<A> Loaded<A> {
-    /// Whether it has an event that is later than a moment.
+    /// Whether the state includes an event later than `moment`.
     pub fn is_after(&self, moment: Moment) -> bool {
         !moment.includes(self.version, self.time_ms)
     }
 }
 
 impl<A: Aggregate> Repository<A> {
-    /// `empty` is the state of a key before its first event.
+    /// Creates a repository for `topic`. `empty` is the state of a key before its first event.
     pub fn new(client: &Client, topic: impl Into<String>, empty: A) -> Self {
         Self { client: client.clone(), topic: topic.into(), empty, snapshots: None }
     }
 
-    /// The same with snapshots.
+    /// Enables snapshots.
     #[must_use]
     pub fn with_snapshots(self, snapshots: Snapshots) -> Self {
         Self { snapshots: Some(snapshots), ..self }
     }
 
-    /// The aggregate at a moment: its newest snapshot if that is not later, then the events after.
+    /// Loads the aggregate as of `at`: from its newest snapshot, unless that is later than `at`,
+    /// and then from the events that follow.
     ///
     /// # Errors
     /// See [`RepositoryError`].
@@ -173,7 +176,7 @@ impl<A: Aggregate> Repository<A> {
         Ok(loaded)
     }
 
-    /// Applies the later events up to a moment, and calls `applied` after each.
+    /// Applies further events up to the moment `to`, and calls `applied` after each.
     ///
     /// # Errors
     /// See [`RepositoryError`].
@@ -203,11 +206,12 @@ impl<A: Aggregate> Repository<A> {
         Ok(())
     }
 
-    /// Runs a command: loads the aggregate, asks `decide` which events follow, and appends them
-    /// under its key if it has not changed meanwhile. Else `decide` is asked again with the new
-    /// state, until the client's `retry_timeout` is over. Answers the version that `decide` saw.
+    /// Runs a command: loads the aggregate, calls `decide` for the new events, and appends them
+    /// under the key if the aggregate has not changed meanwhile. On a conflict, `decide` is called
+    /// again with the new state, until the client's `retry_timeout` expires. Returns the version
+    /// that `decide` saw.
     ///
-    /// With `ids=unique`, events whose ids are all known count as appended. So make an id from
+    /// With `ids=unique`, events whose ids are all known count as appended. So derive an id from
     /// the command, never from the version.
     ///
     /// # Errors

@@ -1,7 +1,7 @@
-//! Snapshots of aggregates, as records of a topic of their own (docs/formats/event-index.md).
+//! Snapshots of aggregates, stored as records in a separate topic (docs/formats/event-index.md).
 //!
-//! One is used only if it is of this very topic, not of an earlier one with its name, and of a
-//! version that the key has reached.
+//! A snapshot is used only if its topic id matches (the topic may have been recreated), and if the
+//! key has reached its version.
 
 use std::str::FromStr;
 
@@ -19,13 +19,13 @@ const TOPIC_ID: &str = "snapshot-topic-id";
 const VERSION: &str = "snapshot-version";
 const TIME: &str = "snapshot-time-ms";
 
-/// Where the snapshots of one aggregate are.
+/// Reads and writes the snapshots of one aggregate.
 pub(super) struct Shelf<'a> {
     client: &'a Client,
     topic: &'a str,
     key: Bytes,
     last: Option<ConsumedRecord>,
-    /// Of the aggregate's own topic and key.
+    /// Id of the aggregate's event topic. `version` is the current version of its key there.
     topic_id: String,
     version: u64,
 }
@@ -42,14 +42,14 @@ impl<A: Aggregate> Repository<A> {
         let (described, last) =
             tokio::join!(admin.describe_topic(&self.topic), last_of(client, topic, &key));
         let (topic_id, last) = (described?.topic_id, last?);
-        // AFTER the snapshot is read, which may have been stored a moment ago.
+        // Read the version AFTER the snapshot, which may have been stored a moment ago.
         let version = version_of(client, &self.topic, of).await?;
         Ok(Shelf { client, topic, key, last, topic_id, version })
     }
 }
 
 impl Shelf<'_> {
-    /// `None`: there is none that can be trusted.
+    /// Returns the newest snapshot, or `None` if there is no valid one.
     pub(super) fn newest<A: Aggregate>(&self, empty: &Loaded<A>) -> Option<Loaded<A>> {
         let last = self.last.as_ref()?;
         let (version, time_ms) = (number(last, VERSION)?, number(last, TIME)?);
@@ -60,7 +60,7 @@ impl Shelf<'_> {
         Some(Loaded { state, version, snapshot_version: version, key: empty.key.clone(), time_ms })
     }
 
-    /// A snapshot that can't be stored only costs the next load time.
+    /// Stores a snapshot. A failure is only logged, because it merely slows the next load.
     pub(super) async fn store<A: Aggregate>(&self, loaded: &mut Loaded<A>) {
         let Some(value) = loaded.state.snapshot() else { return };
         let headers = vec![

@@ -1,56 +1,56 @@
-//! How a consumer reads ahead, and where it begins.
+//! Consumer configuration: prefetching, start positions and out-of-range handling.
 
 use std::time::Duration;
 
 use crate::error::ConnectError;
 use crate::read::ReadLevel;
 
-/// How a [`Consumer`](crate::Consumer) behaves.
+/// Configuration of a [`Consumer`](crate::Consumer).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConsumerConfig {
-    /// Default: committed.
+    /// The consistency level of fetches. Default: committed.
     pub level: ReadLevel,
-    /// Bytes of records read ahead of the application, over all partitions. Each partition has an
-    /// equal share, and at least one batch. Default: 16 MiB.
+    /// Bytes of records to prefetch, over all partitions. Each partition gets an equal share, and
+    /// at least one batch. Default: 16 MiB.
     pub prefetch_bytes: u32,
-    /// At most so many bytes in one fetch, but always at least one batch. Default: 1 MiB.
+    /// Size limit of one fetch; a fetch always returns at least one batch. Default: 1 MiB.
     pub fetch_bytes: u32,
-    /// Longest wait of a fetch for records to come. While none do it is doubled, up to 20 s.
+    /// How long a fetch waits for new records. Doubles while the partition is idle, up to 20 s.
     /// Default: 500 ms.
     pub max_wait: Duration,
-    /// What to do when a partition does not hold the next offset. Default: go on at the log start.
+    /// What to do when the next offset is out of range. Default: continue at the log start.
     pub out_of_range: OutOfRange,
-    /// Read at the replicas of the node with this label. Default: at the leaders.
+    /// Read from the replicas on the node with this id. Default: read from the leaders.
     pub node: Option<u64>,
-    /// A partition that cannot be read for so long is reported, and then again after as long; the
-    /// consumer keeps trying. Default: 30 s.
+    /// A partition that has been unreadable for this long is reported as an error, and again at the
+    /// same interval; the consumer keeps retrying. Default: 30 s.
     pub report_after: Duration,
 }
 
-/// What to do when a partition does not hold the next offset, because retention has passed it or
-/// because it was never there. Whoever goes on says in the log how many records were missed, and
-/// tells [`Consumer::on_missed`](crate::Consumer::on_missed).
+/// What to do when the next offset is out of range, because retention has deleted it or it never
+/// existed. A consumer that continues logs how many records it missed, and calls the
+/// [`Consumer::on_missed`](crate::Consumer::on_missed) callback.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum OutOfRange {
     /// Stop the partition with an error, until [`Consumer::seek`](crate::Consumer::seek).
     Error,
-    /// Go on at the log start: everything that is still there is given out.
+    /// Continue at the log start, and deliver every record that is still retained.
     #[default]
     Earliest,
-    /// Go on at the end.
+    /// Continue at the end of the partition.
     Latest,
 }
 
-/// Where to begin.
+/// Where a consumer starts reading a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StartAt {
-    /// The first record kept.
+    /// The oldest retained record.
     Earliest,
-    /// The next record appended.
+    /// The next record to be appended.
     Latest,
-    /// This offset. May lie at the end, and not beyond.
+    /// This offset. It may equal the end offset, but not exceed it.
     Offset(u64),
-    /// So many records before the end, or the first one kept.
+    /// This many records before the end, or the oldest retained record if there are fewer.
     Tail(u64),
     /// The first record that the leader stamped at or after this time, milliseconds since 1970.
     EntryTime(u64),
@@ -73,10 +73,10 @@ impl Default for ConsumerConfig {
 }
 
 impl ConsumerConfig {
-    /// Checks that the configuration makes sense.
+    /// Validates the configuration.
     ///
     /// # Errors
-    /// [`ConnectError::InvalidConfig`] names the first field that does not.
+    /// [`ConnectError::InvalidConfig`] names the first invalid field.
     pub fn validate(&self) -> Result<(), ConnectError> {
         let zero = [
             ("prefetch_bytes", self.prefetch_bytes == 0),

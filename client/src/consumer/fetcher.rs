@@ -1,12 +1,11 @@
-//! Reads one partition ahead: one fetch after the other, from node to node as leadership moves.
+//! The task that prefetches one partition, one fetch at a time, following its leader.
 //!
-//! A fetch waits at the node for records to come, longer and longer while none do: an idle
-//! partition costs a call in twenty seconds, and a leader that hangs while records flow is found
-//! out soon. Retries inside one fetch are the client's; here is decided what the end of them means
-//! for the partition.
+//! Fetches long-poll, and the wait doubles while the partition is idle. So an idle partition costs
+//! one call in 20 s, while a leader that hangs under traffic is detected quickly. `calls` retries
+//! each fetch; this file decides what a final failure means for the partition.
 //!
-//! A topic that is deleted is waited for: one that is made again under its name is read from its
-//! start, because the offsets of the first say nothing about it.
+//! If the topic is deleted, the fetcher waits for it to be recreated and then reads from its start,
+//! because the old offsets are meaningless in the new topic.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,12 +22,12 @@ use crate::consumer::slot::{Share, Slot};
 use crate::error::{CallError, ReadError};
 use crate::read::{FetchOptions, Place, Position};
 
-/// Longest wait at an idle partition, unless the configured one is longer. A call in so many
-/// seconds is what it costs. Of a connection that hangs its keep-alive tells, and a leader that is
-/// deposed answers at once. Below what nodes and proxies allow (30 s).
+/// Longest poll of an idle partition, unless the configured wait is longer. A long poll hides no
+/// failure: keep-alive detects a hung connection, and a deposed leader responds immediately. Must
+/// stay below the 30 s that nodes and proxies allow.
 const IDLE_WAIT_MAX: Duration = Duration::from_secs(20);
 
-/// Pause before asking again for a topic that is not there; each time so much longer.
+/// Delay before retrying a missing topic. Each retry adds the same amount.
 const TOPIC_PAUSE: Duration = Duration::from_secs(1);
 const TOPIC_PAUSE_MAX: Duration = Duration::from_secs(5);
 
@@ -40,11 +39,11 @@ pub(crate) struct Fetcher {
     pub(crate) partition: u32,
     pub(crate) slot: Arc<Slot>,
     pub(crate) share: Arc<Share>,
-    /// Of the topic that offsets belong to; `None`: not known yet.
+    /// Id of the topic that the offsets belong to; `None` if not known yet.
     pub(crate) topic_id: Option<String>,
-    /// The group's coordinator says where to begin in a topic that is made again.
+    /// In a consumer group, the coordinator decides where to start in a recreated topic.
     pub(crate) is_of_group: bool,
-    /// Since when the topic is not there, or since it was last reported.
+    /// Set while the topic is missing: since when, or when that was last reported.
     pub(crate) gone: Option<Gone>,
     pub(crate) filter: Option<Arc<str>>,
 }
@@ -73,7 +72,7 @@ impl Fetcher {
         }
     }
 
-    /// Answers whether there is nothing to read for now.
+    /// Fetches once. Returns whether the partition is idle.
     async fn fetch(&mut self, wanted: Wanted, max_wait: Duration) -> bool {
         let begun_at = Instant::now();
         let options = FetchOptions {
@@ -86,14 +85,14 @@ impl Fetcher {
         let (place, patience) = (self.place(), self.patience());
         let fetched = self.client.fetch_patiently(place, wanted.offset, &options, patience).await;
         match fetched {
-            // A node of an older build does not compare the topic.
+            // Older nodes don't check the topic id, so check it here.
             Ok(_) if self.is_another_topic() => self.begin_anew(wanted).await,
             Ok(fetched) => {
                 self.gone = None;
                 let is_empty = fetched.next_offset == wanted.offset;
                 self.slot.put(wanted, fetched);
                 if is_empty && begun_at.elapsed() < max_wait / 2 {
-                    // A node that does not wait would be asked without end.
+                    // The node did not long-poll; pause to avoid a busy loop.
                     self.pause().await;
                     return false;
                 }
@@ -126,7 +125,7 @@ impl Fetcher {
         match self.client.malformed_end_at(self.place(), offset, options).await {
             Ok(Some(end)) => self.go_on(wanted, end, false, Some(reason)),
             Ok(None) => self.report(wanted, ReadError::Corrupt { offset, reason }).await,
-            // The next fetch finds out where to go on.
+            // The next fetch applies the out-of-range policy.
             Err(ReadError::OffsetOutOfRange { .. }) => self.pause().await,
             Err(error) => self.report(wanted, error).await,
         }
@@ -142,7 +141,7 @@ impl Fetcher {
         }
     }
 
-    /// The topic was made again since its offsets were learned.
+    /// Whether the topic was recreated since the offsets were obtained.
     fn is_another_topic(&mut self) -> bool {
         let known = self.client.shared.routing().topic_id(&self.topic);
         match (&self.topic_id, known) {
@@ -155,10 +154,10 @@ impl Fetcher {
         }
     }
 
-    /// The asked replica does not hold `offset`: find out whether the partition does.
+    /// Handles an `offset` that a replica does not have, by checking the partition's real range.
     async fn find_place(&mut self, wanted: Wanted, offset: u64, replica_start: u64) {
         let shared = &self.client.shared;
-        // Where nobody can tell of the topic, nobody can tell of its ends.
+        // If this refresh fails, the offset lookup below fails too and reports the error.
         let _ = shared.refresh_topic(&self.topic, Instant::now(), shared.deadline()).await;
         if self.is_another_topic() {
             return self.begin_anew(wanted).await;
@@ -183,11 +182,11 @@ impl Fetcher {
         }
     }
 
-    /// Goes on at the start of a topic that was made again.
+    /// Continues at the start of a recreated topic.
     async fn begin_anew(&mut self, wanted: Wanted) {
         if self.is_of_group {
             let shared = &self.client.shared;
-            // Or what this client knows of the topic is older than what the coordinator does.
+            // Wait for a new assignment. Also refresh: the cached topic id may be the stale one.
             let _ = shared.refresh_topic(&self.topic, Instant::now(), shared.deadline()).await;
             return self.pause().await;
         }
@@ -219,7 +218,7 @@ impl Fetcher {
         self.slot.put_missed(wanted, missed);
     }
 
-    /// Reading has failed: it stops, unless that may pass.
+    /// Reports a read error to the consumer, and stops the partition unless it is retriable.
     async fn report(&mut self, wanted: Wanted, error: ReadError) {
         match error {
             ReadError::Call(error) if error.is_about_existence() => {
@@ -233,7 +232,8 @@ impl Fetcher {
         }
     }
 
-    /// The topic is not there. A member of a group soon loses the partition, and is told so.
+    /// Waits for a missing topic. A group member gets no error at first, because it is about to
+    /// lose the partition and is notified of that.
     async fn wait_for_topic(&mut self, wanted: Wanted, error: CallError) {
         let now = Instant::now();
         let is_due = match self.gone {

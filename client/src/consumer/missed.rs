@@ -1,31 +1,31 @@
-//! Records that a consumer can't have any more, and who is told of them.
+//! Records that a consumer had to skip, and the callback that reports them.
 
 use std::fmt;
 use std::sync::Arc;
 
-/// A partition did not hold the next offset, and the consumer has gone on elsewhere, as
-/// [`OutOfRange`](crate::OutOfRange) says. Or it has
-/// [skipped a malformed batch](crate::Consumer::skip_malformed).
+/// A range of records that the consumer skipped, because the next offset was out of range (see
+/// [`OutOfRange`](crate::OutOfRange)) or because it [skipped a malformed
+/// batch](crate::Consumer::skip_malformed).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Missed {
-    /// The partition's topic.
+    /// The topic name.
     pub topic: String,
-    /// The partition.
+    /// The partition number.
     pub partition: u32,
-    /// The offset that came next, and that the partition does not hold.
+    /// The offset that the consumer expected next and could not read.
     pub offset: u64,
-    /// Where the consumer goes on.
+    /// The offset at which the consumer continues.
     pub next_offset: u64,
-    /// The topic was deleted and made again: its offsets began anew.
+    /// Whether the topic was deleted and recreated, so that its offsets started again.
     pub is_new_topic: bool,
-    /// What is wrong with the batch, where a malformed one was skipped.
+    /// If a malformed batch was skipped, what is wrong with it.
     pub malformed: Option<String>,
 }
 
 impl Missed {
-    /// How many records were left out: all from `offset` to `next_offset`. 0 where the topic was
-    /// made again, and where the partition ended before `offset`.
+    /// Returns the number of skipped records, from `offset` to `next_offset`. It is 0 if the topic
+    /// was recreated, or if the partition ended before `offset`.
     #[must_use]
     pub fn records(&self) -> u64 {
         if self.is_new_topic { 0 } else { self.next_offset.saturating_sub(self.offset) }
@@ -59,12 +59,12 @@ impl fmt::Display for Missed {
     }
 }
 
-/// Is told of what is missed.
+/// The application's callback for skipped records.
 #[derive(Clone)]
 pub(crate) struct Teller(Arc<dyn Fn(&Missed) + Send + Sync>);
 
 impl Teller {
-    /// Tells nobody; the log has it all the same.
+    /// A callback that does nothing. Skipped records are still logged.
     pub(crate) fn nobody() -> Teller {
         Teller::new(|_| {})
     }

@@ -1,9 +1,9 @@
-//! The consumer: the records of many partitions, each in order, none left out, none repeated.
+//! The consumer: delivers the records of many partitions, each in order, without gaps or
+//! duplicates.
 //!
-//! One fetcher for each partition reads ahead ([`fetcher`]); what it has read waits in its slot
-//! until the application takes it ([`slot`]). That nothing is left out is decided in one pure
-//! place ([`position`]); what a partition does not hold any more is told ([`missed`]). New
-//! partitions of topics that are read as a whole are noticed ([`whole`]).
+//! One [`fetcher`] task for each partition prefetches into a [`slot`], from which the application
+//! takes the records. [`position`] is the pure state machine that guarantees no gaps, [`missed`]
+//! reports records that are gone, and [`whole`] picks up new partitions of followed topics.
 
 mod config;
 mod fetcher;
@@ -33,12 +33,12 @@ use whole::WholeTopic;
 pub use config::{ConsumerConfig, OutOfRange, StartAt};
 pub use missed::Missed;
 
-/// Starts looked up at once by [`Consumer::assign`].
+/// Number of start offsets that [`Consumer::assign`] looks up concurrently.
 const LOOKUPS_AT_ONCE: usize = 16;
 
-/// Reads partitions from a position on, ahead of the application within bounds.
+/// Reads assigned partitions from a start position, with bounded prefetching.
 ///
-/// Partitions take turns: what one fetch of a partition brought is given out together.
+/// Partitions are served round-robin; the records of one fetch are delivered together.
 ///
 /// ```no_run
 /// # use quipu_client::{Client, ConsumerConfig, GroupOffset, StartAt};
@@ -58,31 +58,31 @@ const LOOKUPS_AT_ONCE: usize = 16;
 pub struct Consumer {
     client: Client,
     config: ConsumerConfig,
-    /// In order.
+    /// Sorted by topic and partition.
     assigned: Vec<Assigned>,
     share: Arc<Share>,
-    /// Something was put into a slot.
+    /// Wakes the consumer when any of its slots has something to deliver.
     news: Arc<Notify>,
-    /// What is being given out, and of which slot.
+    /// The chunk that is being delivered, and the slot it came from.
     front: Option<(Arc<Slot>, Chunk)>,
-    /// Whose turn it is.
+    /// Index of the next partition in the round-robin.
     turn: usize,
-    /// Is told of records that are missed.
+    /// Called when records are skipped.
     teller: Teller,
     /// A group's coordinator assigns the partitions.
     is_of_group: bool,
-    /// Topics of which new partitions are read, too.
+    /// Topics whose new partitions are assigned automatically.
     whole: Vec<WholeTopic>,
-    /// Only the records that this wants are read.
+    /// A CEL filter; only matching records are read.
     filter: Option<Arc<str>>,
 }
 
-/// Where to begin in a partition.
+/// A partition with its resolved start offset.
 #[derive(Debug)]
 pub(crate) struct Found {
     pub(crate) place: TopicPartition,
     pub(crate) offset: u64,
-    /// Of the topic that the offset belongs to; `None`: not known.
+    /// Id of the topic that the offsets belong to; `None` if not known yet.
     pub(crate) topic_id: Option<String>,
 }
 
@@ -104,35 +104,36 @@ impl Consumer {
         })
     }
 
-    /// As a member of a group has it.
+    /// Marks the consumer as part of a group consumer.
     pub(crate) fn of_group(self) -> Consumer {
         Consumer { is_of_group: true, ..self }
     }
 
-    /// BEFORE any partition is assigned.
+    /// Sets the filter. Call this BEFORE any partition is assigned.
     pub(crate) fn with_filter(self, filter: Option<&str>) -> Consumer {
         Consumer { filter: filter.map(Arc::from), ..self }
     }
 
-    /// Calls `tell` where a partition does not hold the next offset and reading goes on elsewhere:
-    /// from within [`Consumer::next`], after the records before the gap and before those behind it.
+    /// Sets a callback for records that the consumer has to skip. It is called from within
+    /// [`Consumer::next`], after the records before the gap and before those after it.
     pub fn on_missed(&mut self, tell: impl Fn(&Missed) + Send + Sync + 'static) {
         self.teller = Teller::new(tell);
     }
 
     /// From now on skips the unreadable records of malformed batches, which older nodes accepted,
-    /// and tells [`Consumer::on_missed`]. Otherwise the partition stops there with
-    /// [`ReadError::Corrupt`]. Bytes that fail their checksum are never skipped.
+    /// and reports them to [`Consumer::on_missed`]. By default the partition stops there with
+    /// [`ReadError::Corrupt`]. Data that fails its checksum is never skipped.
     pub fn skip_malformed(&mut self) {
         self.share.skips_malformed.store(true, Ordering::Relaxed);
     }
 
-    /// Replaces the assignment. Each start is looked up before this returns, so that records
-    /// appended later are behind [`StartAt::Latest`]. Partitions that stay assigned begin again
-    /// at their new start. Of a partition named twice the last start counts.
+    /// Replaces the assignment. Each start position is resolved before this returns, so
+    /// [`StartAt::Latest`] sees every record appended afterwards. Partitions that stay assigned
+    /// restart at their new position. If a partition is listed twice, the last entry wins.
     ///
     /// # Errors
-    /// The first partition whose start cannot be looked up; the assignment is then empty.
+    /// The error of the first partition whose start cannot be resolved; the assignment is then
+    /// empty.
     pub async fn assign(
         &mut self,
         partitions: Vec<(String, u32, StartAt)>,
@@ -141,12 +142,12 @@ impl Consumer {
         self.add(partitions).await
     }
 
-    /// Also reads these partitions; what was assigned before goes on undisturbed, and keeps what
-    /// was read ahead. One that is assigned already stays as it is; of one named twice the last
-    /// start counts.
+    /// Adds partitions to the assignment. Partitions that are already assigned keep their position
+    /// and prefetched records, even if they are listed again. If a new partition is listed twice,
+    /// the last entry wins.
     ///
     /// # Errors
-    /// The first partition whose start cannot be looked up; then none is added.
+    /// The error of the first partition whose start cannot be resolved; then none is added.
     pub async fn add(
         &mut self,
         partitions: Vec<(String, u32, StartAt)>,
@@ -167,19 +168,19 @@ impl Consumer {
         Ok(())
     }
 
-    /// What was known of a topic may be of one that was deleted since.
+    /// Refreshes cached topic metadata, which may describe a topic that was deleted since.
     async fn look_at_topics(&self, wanted: &BTreeMap<TopicPartition, StartAt>) {
         let shared = &self.client.shared;
         let now = Instant::now();
         for topic in wanted.keys().map(|place| &place.topic) {
             if shared.routing().learned_at(topic).is_some_and(|at| at < now) {
-                // Whoever can't be asked is asked again when the start is looked up.
+                // A failure is ignored here: resolving the start offset contacts the cluster again.
                 let _ = shared.refresh_topic(topic, now, shared.deadline()).await;
             }
         }
     }
 
-    /// Also reads these partitions, which are not assigned.
+    /// Starts reading these partitions, which must not be assigned yet.
     pub(crate) fn add_found(&mut self, found: Vec<Found>) {
         self.share_among(self.assigned.len() + found.len());
         let begun: Vec<Assigned> = found.into_iter().map(|found| self.begin(found)).collect();
@@ -187,7 +188,7 @@ impl Consumer {
         self.assigned.sort_by(|a, b| a.place.cmp(&b.place));
     }
 
-    /// Stops reading these partitions; the others go on undisturbed.
+    /// Stops reading these partitions, without affecting the others.
     pub fn remove(&mut self, partitions: &[TopicPartition]) {
         if let Some((slot, _)) = &self.front
             && let Some(place) = self.assigned.iter().find(|it| Arc::ptr_eq(&it.slot, slot))
@@ -227,7 +228,7 @@ impl Consumer {
         Assigned { place, slot, fetcher }
     }
 
-    /// Stops reading; nothing is assigned any more.
+    /// Stops reading, and clears the assignment.
     pub fn unassign(&mut self) {
         self.assigned.clear();
         self.whole.clear();
@@ -235,10 +236,10 @@ impl Consumer {
         self.turn = 0;
     }
 
-    /// The next record of any partition, as soon as there is one. `None`: there is nothing to wait
-    /// for, because no partition is assigned that is neither paused nor stopped.
+    /// Waits for the next record of any partition. Returns `None` if there is nothing to wait for,
+    /// because no partition is assigned or all are paused or stopped.
     ///
-    /// Dropping the future loses no record.
+    /// Cancel safe: dropping the future loses no record.
     pub async fn next(&mut self) -> Option<Result<ConsumedRecord, ConsumeError>> {
         loop {
             if let Some((_, chunk)) = &mut self.front {
@@ -253,8 +254,8 @@ impl Consumer {
         }
     }
 
-    /// The next records of one partition, at least one, as many as were fetched together. As
-    /// [`Consumer::next`] otherwise.
+    /// Like [`Consumer::next`], but returns the records of one fetch of one partition, at least
+    /// one.
     pub async fn next_batch(&mut self) -> Option<Result<Vec<ConsumedRecord>, ConsumeError>> {
         loop {
             if let Some((_, chunk)) = self.front.take() {
@@ -269,7 +270,7 @@ impl Consumer {
         }
     }
 
-    /// Waits for a chunk and puts it in front, or gives an error.
+    /// Waits for the next chunk and stores it in `front`, or returns a partition's error.
     async fn fill_front(&mut self) -> Option<Result<(), ConsumeError>> {
         loop {
             self.take_new_partitions();
@@ -304,11 +305,11 @@ impl Consumer {
         }
     }
 
-    /// Goes on elsewhere in a partition. What had been fetched of it is dropped; a partition that
-    /// had stopped goes on.
+    /// Moves the position in a partition. Prefetched records are dropped, and a partition that had
+    /// stopped with an error resumes.
     ///
     /// # Errors
-    /// [`ConsumeError::NotAssigned`], or what prevents looking up the place; then nothing changes.
+    /// [`ConsumeError::NotAssigned`], or a failure to resolve the position; then nothing changes.
     pub async fn seek(
         &mut self,
         topic: &str,
@@ -323,7 +324,7 @@ impl Consumer {
         Ok(())
     }
 
-    /// Gives out nothing of the partition until [`Consumer::resume`]. What was fetched is kept.
+    /// Stops delivering the partition until [`Consumer::resume`]. Prefetched records are kept.
     ///
     /// # Errors
     /// [`ConsumeError::NotAssigned`].
@@ -347,13 +348,14 @@ impl Consumer {
         Ok(())
     }
 
-    /// What is assigned, in order.
+    /// Returns the assigned partitions, sorted.
     #[must_use]
     pub fn assignment(&self) -> Vec<TopicPartition> {
         self.assigned.iter().map(|it| it.place.clone()).collect()
     }
 
-    /// The offset after the last record given out: what a group commits. `None`: not assigned.
+    /// Returns the offset after the last delivered record, which is the offset to commit. `None` if
+    /// the partition is not assigned.
     #[must_use]
     pub fn position(&self, topic: &str, partition: u32) -> Option<u64> {
         let slot = self.slot(topic, partition).ok()?;
@@ -362,7 +364,8 @@ impl Consumer {
         Some(next.map_or_else(|| slot.place().offset(), |record| record.offset))
     }
 
-    /// End (exclusive) of the partition as the last fetch saw it. `None`: not fetched yet.
+    /// Returns the partition's end offset (exclusive) as of the last fetch; `None` before the
+    /// first.
     #[must_use]
     pub fn high_watermark(&self, topic: &str, partition: u32) -> Option<u64> {
         self.slot(topic, partition).ok()?.place().high_watermark()
@@ -380,7 +383,7 @@ impl Consumer {
     }
 }
 
-/// The offsets that these starts stand for, in their order; an error if one can't be looked up.
+/// Resolves start positions to offsets, keeping their order. Fails if any lookup fails.
 pub(crate) async fn find_all(
     client: &Client,
     wanted: impl IntoIterator<Item = (TopicPartition, StartAt)>,
@@ -394,7 +397,7 @@ pub(crate) async fn find_all(
     futures::stream::iter(lookups).buffered(LOOKUPS_AT_ONCE).try_collect().await
 }
 
-/// The offset that a start stands for.
+/// Resolves a start position to an offset.
 async fn find(client: &Client, place: &TopicPartition, at: StartAt) -> Result<u64, ReadError> {
     let position = match at {
         StartAt::Offset(offset) => return Ok(offset),

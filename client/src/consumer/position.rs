@@ -1,10 +1,9 @@
-//! Where a consumer is in one partition: what was read ahead, what comes next, what to do when
-//! the partition does not hold it.
+//! A consumer's state in one partition: prefetched records, the next offset to fetch, and
+//! out-of-range handling.
 //!
-//! Pure. Invariant: what waits to be given out, chunk after chunk, is dense but for what is told as
-//! missed, and ends right before `fetch_next`. So nothing is left out in silence and nothing is
-//! given twice, whatever was asked of which node: an answer is taken only if it begins where the
-//! last one ended.
+//! No I/O. Invariant: the buffered chunks are contiguous, apart from gaps reported as missed, and
+//! end right before `fetch_next`. A response is accepted only if it starts where the last one
+//! ended, so no record is silently skipped or delivered twice, whichever node served it.
 
 use std::collections::VecDeque;
 
@@ -13,20 +12,20 @@ use crate::error::ReadError;
 use crate::read::Fetched;
 use crate::record::ConsumedRecord;
 
-/// Bytes that a record takes besides its key, value and headers.
+/// Bytes that a buffered record is charged in addition to its key, value and headers.
 const RECORD_OVERHEAD_BYTES: usize = 64;
 
-/// The place in one partition.
+/// The fetch position and prefetch buffer of one partition.
 #[derive(Debug)]
 pub(crate) struct Place {
     waiting: VecDeque<Waiting>,
     waiting_bytes: usize,
     fetch_next: u64,
-    /// Counts the jumps, so that what was asked for before one is not taken after it.
+    /// Counts the seeks, so that the response to a fetch from before a seek is discarded.
     jumps: u64,
     high_watermark: Option<u64>,
     paused: bool,
-    /// Answers lack the records that a filter does not want.
+    /// Responses omit the records that a filter rejects, so their offsets may have gaps.
     filtered: bool,
     state: State,
 }
@@ -38,36 +37,36 @@ pub(crate) struct Chunk {
     bytes: usize,
 }
 
-/// What is to be given out, in order.
+/// An item in the prefetch buffer.
 #[derive(Debug)]
 enum Waiting {
     Records(Chunk),
-    /// What follows does not begin where the records before it end.
+    /// A gap between the records before and after it.
     Missed(Missed),
 }
 
 #[derive(Debug)]
 enum State {
     Reading,
-    /// To be told when everything before it has been given out; then reading goes on.
+    /// An error to deliver after the buffered records; reading continues.
     Complaining(ReadError),
-    /// The same, and then nothing more.
+    /// An error to deliver after the buffered records; reading then stops.
     Stopping(ReadError),
     Stopped,
 }
 
-/// What to ask for next.
+/// The next fetch to make.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Wanted {
     pub(crate) offset: u64,
     jumps: u64,
 }
 
-/// What a place gives out.
+/// An item to deliver to the application.
 #[derive(Debug)]
 pub(crate) enum Given {
     Records(Chunk),
-    /// Reading went on elsewhere.
+    /// Records were skipped.
     Missed(Missed),
     Error {
         error: ReadError,
@@ -78,7 +77,7 @@ pub(crate) enum Given {
 /// What to do about an offset that a node does not have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OutOfRangeStep {
-    /// The asked replica lags: ask again.
+    /// The replica is lagging: retry the fetch.
     AskAgain,
     GoTo(u64),
     Stop,
@@ -98,7 +97,7 @@ impl Place {
         }
     }
 
-    /// Goes on at `offset`; what was read ahead is dropped, what had stopped goes on.
+    /// Seeks to `offset`: drops the buffer, and resumes a stopped partition.
     pub(crate) fn jump(&mut self, offset: u64) {
         self.waiting.clear();
         self.waiting_bytes = 0;
@@ -115,18 +114,18 @@ impl Place {
         self.paused = paused;
     }
 
-    /// What to fetch, if `fetch_bytes` more fit into `share_bytes`. One fetch is always allowed
-    /// where nothing waits, or a partition with great batches would stand still.
+    /// Returns the next fetch, if `fetch_bytes` more fit into `share_bytes`. An empty buffer always
+    /// allows one fetch, or a partition with large batches would stall.
     pub(crate) fn wanted(&self, fetch_bytes: usize, share_bytes: usize) -> Option<Wanted> {
         let reads = matches!(self.state, State::Reading | State::Complaining(_));
         let fits = self.waiting_bytes == 0 || self.waiting_bytes + fetch_bytes <= share_bytes;
         (reads && fits).then_some(Wanted { offset: self.fetch_next, jumps: self.jumps })
     }
 
-    /// Takes what was fetched. `false`: it is not wanted any more.
+    /// Buffers a fetch response. Returns `false` if a seek has made it obsolete.
     ///
     /// # Errors
-    /// It does not begin where the last one ended; nothing is taken.
+    /// The response does not start where the last one ended; nothing is buffered.
     pub(crate) fn on_fetched(
         &mut self,
         wanted: Wanted,
@@ -142,7 +141,7 @@ impl Place {
             return Err(ReadError::Gap { expected, found });
         }
         if matches!(self.state, State::Complaining(_)) {
-            // It works again; the complaint was not told in time to matter.
+            // Reading has recovered before the error was delivered, so drop the error.
             self.state = State::Reading;
         }
         self.fetch_next = fetched.next_offset;
@@ -157,15 +156,15 @@ impl Place {
         Ok(true)
     }
 
-    /// Reading fails; it will be tried again unless `stop`.
+    /// Records a failed fetch. Fetching continues unless `stop` is set.
     pub(crate) fn on_error(&mut self, wanted: Wanted, error: ReadError, stop: bool) {
         if wanted.jumps == self.jumps {
             self.state = if stop { State::Stopping(error) } else { State::Complaining(error) };
         }
     }
 
-    /// As [`Place::jump`], because the partition does not hold what is wanted. What was read before
-    /// is still given out, and then what was missed is told.
+    /// Skips ahead after a gap. Unlike [`Place::jump`], this keeps the buffered records; the gap is
+    /// reported after them.
     pub(crate) fn on_missed(&mut self, wanted: Wanted, missed: Missed) {
         if wanted.jumps == self.jumps {
             self.fetch_next = missed.next_offset;
@@ -175,7 +174,7 @@ impl Place {
         }
     }
 
-    /// What to give out next, if anything waits.
+    /// Takes the next item to deliver, if there is one.
     pub(crate) fn take(&mut self) -> Option<Given> {
         if self.paused {
             return None;
@@ -203,7 +202,7 @@ impl Place {
         Some(Given::Error { error, stopped })
     }
 
-    /// Puts back the rest of a chunk that was taken last.
+    /// Puts back the undelivered rest of the chunk that was taken last.
     pub(crate) fn put_back(&mut self, chunk: Chunk) {
         if !chunk.records.as_slice().is_empty() {
             self.waiting_bytes += chunk.bytes;
@@ -211,7 +210,7 @@ impl Place {
         }
     }
 
-    /// The first offset not given out. What is missed counts as given out once it is told.
+    /// Returns the first undelivered offset. It moves past a gap only once the gap is reported.
     pub(crate) fn offset(&self) -> u64 {
         let first = match self.waiting.front() {
             Some(Waiting::Records(chunk)) => {
@@ -227,16 +226,16 @@ impl Place {
         self.high_watermark
     }
 
-    /// Something may come of it without a jump or a resume.
+    /// Whether the partition can still deliver something without a seek or a resume.
     pub(crate) fn is_awaited(&self) -> bool {
         !self.paused && (!matches!(self.state, State::Stopped) || !self.waiting.is_empty())
     }
 }
 
-/// Decides about `offset`, which is outside `log_start_offset..=end` of a replica.
+/// Decides what to do about an `offset` that a replica has reported as out of range.
 ///
-/// `end` is asked of the leader, linearizable: a replica that lags, or a leader that has not
-/// learned its own end yet, must not make a consumer believe that records have vanished.
+/// `end` comes from a linearizable read at the leader: a lagging replica, or a new leader that does
+/// not know its end offset yet, must not make the consumer believe that records have vanished.
 pub(crate) fn out_of_range(
     policy: OutOfRange,
     offset: u64,
@@ -413,7 +412,8 @@ mod tests {
     }
 
     proptest! {
-        /// Nodes answer late, twice, or from elsewhere; the application pauses and goes on.
+        /// Responses arrive late, twice or for the wrong offset, while the application pauses and
+        /// seeks.
         #[test]
         fn offsets_are_given_out_dense_whatever_comes(
             steps in prop::collection::vec((0_u8..6, 0_u64..20, 0_u64..5), 1..200),

@@ -1,8 +1,8 @@
-//! What the fetcher of one partition has read ahead, and where the consumer takes it from.
+//! The prefetch buffer of one partition, shared by its fetcher and the consumer.
 //!
-//! One lock, held for moments and never across an await: the fetcher puts a chunk in, the consumer
-//! takes a whole chunk out and gives its records out without the lock. A slot lives as long as its
-//! partition is assigned, whatever else comes and goes.
+//! The lock is held briefly and never across an await: the fetcher pushes a chunk, and the consumer
+//! takes a whole chunk and delivers its records without the lock. A slot lives as long as its
+//! partition is assigned, regardless of other changes to the assignment.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -16,7 +16,7 @@ use crate::error::ReadError;
 use crate::read::Fetched;
 use crate::record::TopicPartition;
 
-/// One assigned partition; its fetcher ends with it.
+/// An assigned partition. Dropping it aborts its fetcher.
 #[derive(Debug)]
 pub(crate) struct Assigned {
     pub(crate) place: TopicPartition,
@@ -30,20 +30,20 @@ impl Drop for Assigned {
     }
 }
 
-/// What consumer and fetcher share.
+/// The state that the consumer shares with one fetcher.
 #[derive(Debug)]
 pub(crate) struct Slot {
     place: Mutex<Place>,
-    /// There may be room, or reason, to fetch.
+    /// Wakes the fetcher when it may be able to fetch again.
     room: Notify,
-    /// What is being fetched is not wanted any more.
+    /// Cancels the fetch in flight after a seek.
     jumped: Notify,
-    /// For the consumer: something was put into one of its slots.
+    /// Wakes the consumer when any of its slots has something to deliver.
     news: Arc<Notify>,
     share: Arc<Share>,
 }
 
-/// What each partition of a consumer may read ahead; changes with their number.
+/// The prefetch limits of each partition, recomputed when the number of partitions changes.
 #[derive(Debug, Default)]
 pub(crate) struct Share {
     share_bytes: AtomicU32,
@@ -53,17 +53,17 @@ pub(crate) struct Share {
 }
 
 impl Share {
-    /// Shares `prefetch_bytes` among `count` partitions, each read by fetches of at most
+    /// Divides `prefetch_bytes` among `count` partitions, with fetches of at most
     /// `fetch_bytes_max`.
     pub(crate) fn among(&self, count: usize, prefetch_bytes: u32, fetch_bytes_max: u32) {
         let count = u32::try_from(count).unwrap_or(u32::MAX).max(1);
         let share = (prefetch_bytes / count).max(1);
         self.share_bytes.store(share, Ordering::Relaxed);
-        // Half a share, so that one fetch is on its way while the other is given out.
+        // Fetch half a share, so that one fetch is in flight while the previous one is consumed.
         self.fetch_bytes.store(fetch_bytes_max.min((share / 2).max(1)), Ordering::Relaxed);
     }
 
-    /// Bytes of one fetch.
+    /// The size limit of one fetch.
     pub(crate) fn fetch_bytes(&self) -> u32 {
         self.fetch_bytes.load(Ordering::Relaxed)
     }
@@ -83,7 +83,7 @@ impl Slot {
         self.place.lock().expect("no panic while the lock is held")
     }
 
-    /// What the fetcher should ask for; waits until there is something.
+    /// Waits until the buffer has space, and returns the next fetch to make.
     pub(crate) async fn wanted(&self) -> Wanted {
         let to_usize = |bytes: u32| usize::try_from(bytes).unwrap_or(usize::MAX);
         loop {
@@ -96,12 +96,12 @@ impl Slot {
         }
     }
 
-    /// Returns when what is being fetched is not wanted any more.
+    /// Completes when a seek has made the fetch in flight obsolete.
     pub(crate) async fn jumped(&self) {
         self.jumped.notified().await;
     }
 
-    /// The fetcher's success.
+    /// Buffers a fetch response and wakes the consumer.
     pub(crate) fn put(&self, wanted: Wanted, fetched: Fetched) {
         let mut place = self.place();
         if let Err(gap) = place.on_fetched(wanted, fetched) {
@@ -111,33 +111,33 @@ impl Slot {
         self.news.notify_one();
     }
 
-    /// The fetcher's failure.
+    /// Records a fetch error and wakes the consumer.
     pub(crate) fn put_error(&self, wanted: Wanted, error: ReadError, stop: bool) {
         self.place().on_error(wanted, error, stop);
         self.news.notify_one();
     }
 
-    /// The partition does not hold what is wanted; reading goes on elsewhere.
+    /// Records a gap and wakes the consumer.
     pub(crate) fn put_missed(&self, wanted: Wanted, missed: Missed) {
         self.place().on_missed(wanted, missed);
         self.news.notify_one();
     }
 
-    /// The next thing, if any waits.
+    /// Takes the next item to deliver, if there is one.
     pub(crate) fn take(&self) -> Option<Given> {
         let given = self.place().take()?;
         self.room.notify_one();
         Some(given)
     }
 
-    /// Goes on elsewhere.
+    /// Seeks to `offset` and restarts the fetcher there.
     pub(crate) fn jump(&self, offset: u64) {
         self.place().jump(offset);
         self.jumped.notify_one();
         self.room.notify_one();
     }
 
-    /// There may be room now that the shares have changed.
+    /// Wakes the fetcher after the prefetch limits have changed.
     pub(crate) fn look_again(&self) {
         self.room.notify_one();
     }

@@ -1,4 +1,4 @@
-//! Topics that are read as a whole: of one that gets more partitions, these are read, too.
+//! Follows whole topics: partitions that are added to them are assigned automatically.
 
 use std::sync::Arc;
 
@@ -15,9 +15,9 @@ use crate::record::TopicPartition;
 #[derive(Debug)]
 pub(crate) struct WholeTopic {
     topic: String,
-    /// The first partition that was not assigned yet.
+    /// The first partition that has not been assigned yet.
     next: u32,
-    /// Asks the cluster about the topic every now and then.
+    /// The task that periodically refreshes the topic's metadata.
     watch: AbortHandle,
 }
 
@@ -28,9 +28,9 @@ impl Drop for WholeTopic {
 }
 
 impl Consumer {
-    /// Also reads the topic's partitions behind the last one that is assigned, from their first
-    /// record on: those that are there, and those that it gets later, which are noticed within a
-    /// minute. Ends with the next [`Consumer::assign`] or [`Consumer::unassign`].
+    /// Also reads all partitions of the topic above the highest assigned one, from their first
+    /// record. That includes partitions added later, which are noticed within a minute. The next
+    /// [`Consumer::assign`] or [`Consumer::unassign`] ends this.
     pub fn follow_topic(&mut self, topic: &str) {
         self.whole.retain(|whole| whole.topic != topic);
         let assigned = self.assigned.iter().filter(|it| it.place.topic == topic);
@@ -40,7 +40,7 @@ impl Consumer {
         self.whole.push(WholeTopic { topic: topic.to_owned(), next, watch });
     }
 
-    /// Begins with partitions that were noticed since the last call.
+    /// Starts reading the partitions that were discovered since the last call.
     pub(super) fn take_new_partitions(&mut self) {
         let mut found = Vec::new();
         for whole in &mut self.whole {
@@ -54,7 +54,7 @@ impl Consumer {
             }));
             whole.next = whole.next.max(count);
         }
-        // One may have been assigned by its number since.
+        // The application may have assigned one of them explicitly in the meantime.
         found.retain(|it| self.index(&it.place.topic, it.place.partition).is_err());
         if !found.is_empty() {
             self.add_found(found);
@@ -62,10 +62,10 @@ impl Consumer {
     }
 }
 
-/// Runs until it is aborted.
+/// Refreshes the topic's metadata periodically, until the task is aborted.
 async fn watch(shared: Arc<Shared>, topic: String, news: Arc<Notify>) {
     loop {
-        // Whoever can't be asked is asked again later.
+        // A failure is retried in the next round.
         let _ = shared.refresh_topic(&topic, Instant::now(), shared.deadline()).await;
         news.notify_one();
         sleep(PARTITIONS_KNOWN_FOR).await;

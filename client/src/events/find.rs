@@ -1,4 +1,4 @@
-//! Searching the event indexes: of one partition page by page, or of whole topics at once.
+//! Searches the event indexes, of one partition page by page or of whole topics.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,57 +15,58 @@ use crate::error::{AdminError, CallError, ErrorCode, ReadError};
 use crate::read::ReadLevel;
 use crate::record::{ConsumedRecord, TopicPartition};
 
-/// Partitions that are asked at once.
+/// Number of partitions that are queried concurrently.
 pub(super) const ASKED_AT_ONCE: usize = 32;
 
-/// Copies of one id that [`Events::get`] looks for in a partition.
+/// Limit on the copies of one id that [`Events::get`] collects from a partition.
 const COPIES_MAX: usize = 1_000;
 
-/// Something that events have.
+/// A search term for the event index.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Sought {
-    /// Their id.
+    /// Matches events with this id.
     Id(Bytes),
-    /// The id of the event that led to them.
+    /// Matches events that were caused by the event with this id.
     Cause(Bytes),
-    /// Their correlation id, or the 32 digits of their W3C trace.
+    /// Matches events with this correlation id, or this W3C trace id (32 hex digits).
     Story(Bytes),
 }
 
-/// How to search one partition.
+/// Options for [`Client::find`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FindOptions {
-    /// Only events from here on. Default: all.
+    /// The offset at which to start. Default: the whole partition.
     pub offset: u64,
-    /// Not the events at these offsets, which the caller has already. Default: none.
+    /// Offsets to leave out, because the caller has those events already. Default: none.
     pub except: Vec<u64>,
-    /// Longest wait for an index that is behind its log. Default: 0.
+    /// How long to wait for an index that lags behind its log. Default: 0.
     pub max_wait: Duration,
-    /// Default: linearizable.
+    /// The consistency level. Default: linearizable.
     pub level: ReadLevel,
-    /// Search the replica of the node with this label. Default: the leader.
+    /// Search the replica on the node with this id. Default: the leader.
     pub node: Option<u64>,
 }
 
-/// What a search of one partition brought.
+/// One page of search results from a partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Found {
-    /// All that were sought and are still kept, up to `next_offset`, in order.
+    /// All retained matches below `next_offset`, in order.
     pub records: Vec<ConsumedRecord>,
-    /// How far the search got. Below `high_watermark`, the index is behind or the page is full.
+    /// Where the search stopped. If below `high_watermark`, the index lags or the page is full.
     pub next_offset: u64,
-    /// First offset kept.
+    /// The first offset that is still retained.
     pub log_start_offset: u64,
     /// The end of the log when the search began.
     pub high_watermark: u64,
-    /// Differs for a later topic of the same name.
+    /// Identifies the partition: a recreated topic has other Raft groups.
     pub(super) raft_group: u32,
 }
 
-/// The events of topics with `events=indexed`, in the partitions that these had when it was made.
+/// Searches the events of topics with `events=indexed`. It covers the partitions that existed when
+/// it was created.
 ///
-/// A search sees every event that was acknowledged before it began, or fails and says why.
+/// A search sees every event that was acknowledged before it began, or returns an error.
 #[derive(Debug, Clone)]
 pub struct Events {
     pub(super) client: Client,
@@ -73,7 +74,7 @@ pub struct Events {
 }
 
 impl Client {
-    /// The events of all topics with `events=indexed`.
+    /// Returns a handle that searches all topics with `events=indexed`.
     ///
     /// # Errors
     /// What prevents asking.
@@ -92,10 +93,10 @@ impl Client {
         Ok(self.events_in(&Vec::from_iter(names.into_iter().flatten())).await?)
     }
 
-    /// The events of these topics.
+    /// Returns a handle that searches these topics.
     ///
     /// # Errors
-    /// `UNKNOWN_TOPIC`, or what prevents asking.
+    /// `UNKNOWN_TOPIC`, or a failure to reach the cluster.
     pub async fn events_in(&self, topics: &[impl AsRef<str>]) -> Result<Events, CallError> {
         let mut partitions = BTreeSet::new();
         for topic in topics {
@@ -105,10 +106,10 @@ impl Client {
         Ok(Events { client: self.clone(), partitions: partitions.into_iter().collect() })
     }
 
-    /// One page of the events of a partition that have any of `sought`, at most 1,000 values.
+    /// Returns one page of a partition's events that match any of `sought` (at most 1,000 terms).
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT` where the topic does not index its events.
+    /// `INVALID_ARGUMENT` if the topic does not index its events.
     pub async fn find(
         &self,
         place: &TopicPartition,
@@ -154,7 +155,7 @@ impl Client {
         Ok(Found { records, next_offset, log_start_offset, high_watermark, raft_group })
     }
 
-    /// Page after page up to the present end of the log, or until more than `count_max` are found.
+    /// Reads pages up to the current end of the log, or until more than `count_max` events match.
     pub(super) async fn find_all(
         &self,
         place: &TopicPartition,
@@ -187,16 +188,16 @@ impl Client {
 }
 
 impl Events {
-    /// What is searched, in order.
+    /// Returns the partitions that are searched, sorted.
     #[must_use]
     pub fn partitions(&self) -> &[TopicPartition] {
         &self.partitions
     }
 
-    /// The event with this id: none, one, or more where it was appended more than once.
+    /// Returns the events with this id: none, one, or several if it was appended more than once.
     ///
     /// # Errors
-    /// A partition can't be searched, or `STALE_REPLICA`: its index is still far behind.
+    /// Fails if a partition cannot be searched; `STALE_REPLICA` if its index lags too far.
     pub async fn get(&self, id: impl Into<Bytes>) -> Result<Vec<ConsumedRecord>, ReadError> {
         let sought = &[Sought::Id(id.into())];
         let found = stream::iter(0..self.partitions.len()).map(|number| async move {

@@ -1,8 +1,9 @@
 //! Records as events (docs/events.md).
 //!
-//! - `new`: making an event, linked to the one that caused it;
-//! - `select`: reading through a filter;
-//! - `find`: searching the indexes of partitions; `trace`: following links from one event.
+//! - `new` builds an event and links it to its cause.
+//! - `select` reads through a filter.
+//! - `find` searches the indexes of partitions.
+//! - `trace` follows the links from one event.
 
 mod find;
 mod new;
@@ -27,7 +28,7 @@ fn events_client(connection: Connection) -> EventsClient<crate::connections::Cha
     EventsClient::new(connection.channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-/// The events of an answer, which must be in order and within `offsets`.
+/// Converts the events of a response, and checks that they are in order and within `offsets`.
 fn records_of(
     topic: &str,
     partition: u32,

@@ -1,4 +1,4 @@
-//! Making an event: a record with the headers of CloudEvents, linked to the event that caused it.
+//! Builds an event: a record with CloudEvents headers, linked to the event that caused it.
 
 use bytes::Bytes;
 use quipu_batch::{Envelope, Header, RecordView, names};
@@ -21,50 +21,51 @@ tokio::task_local! {
 #[must_use]
 pub struct NewEvent(AppendRecord);
 
-/// The links that an event passes on to those that it causes.
+/// The causation, correlation and trace ids that an event passes on to the events it causes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cause([(&'static str, Option<Bytes>); 3]);
 
 impl NewEvent {
-    /// An event of a type, with a new UUID as its id.
+    /// Creates an event of the given type, with a new UUID as its id.
     ///
-    /// One that is made in a handler of [`GroupConsumer::process`](crate::GroupConsumer::process),
-    /// or [`during`](Cause::during) another event, is linked to that event.
+    /// An event that is created in a handler of
+    /// [`GroupConsumer::process`](crate::GroupConsumer::process), or [`during`](Cause::during)
+    /// another event, is linked to that event as its cause.
     pub fn new(source: &str, event_type: &str) -> NewEvent {
         let mut event = NewEvent(AppendRecord::default())
             .header("ce_specversion", "1.0")
             .id(uuid::Uuid::now_v7().to_string())
             .header(names::SOURCE, source.to_owned())
             .header(names::TYPE, event_type.to_owned());
-        // Outside a handler nothing has caused it.
+        // Outside a handler the event has no cause.
         let _ = HANDLED.try_with(|cause| event.link_to(cause));
         event
     }
 
-    /// Another id. For a topic with `ids=unique`, choose one that a second attempt would have too.
+    /// Sets the id. For a topic with `ids=unique`, choose an id that a retry would use too.
     pub fn id(self, id: impl Into<Bytes>) -> NewEvent {
         self.header(names::ID, id)
     }
 
-    /// What it happened to. That is its key too.
+    /// Sets the subject (what the event is about), which also becomes the record's key.
     pub fn subject(mut self, subject: impl Into<Bytes>) -> NewEvent {
         let subject = self.0.key.insert(subject.into()).clone();
         self.header(names::SUBJECT, subject)
     }
 
-    /// Its data, which is JSON.
+    /// Sets the event's data, with the content type `application/json`.
     pub fn json(mut self, data: impl Into<Bytes>) -> NewEvent {
         self.0.value = Some(data.into());
         self.header("content-type", "application/json")
     }
 
-    /// Sets a header, in the place of one with that name.
+    /// Sets a header, replacing any with the same name.
     pub fn header(mut self, name: &'static str, value: impl Into<Bytes>) -> NewEvent {
         self.set(name, Some(value.into()));
         self
     }
 
-    /// The record for a [`Producer`](crate::Producer).
+    /// Converts the event into a record for a [`Producer`](crate::Producer).
     #[must_use]
     pub fn to(self, topic: impl Into<String>) -> ProduceRecord {
         let AppendRecord { key, value, headers, timestamp_ms } = self.0;
@@ -88,7 +89,8 @@ impl From<NewEvent> for AppendRecord {
 }
 
 impl Cause {
-    /// Does `work`. Each [`NewEvent`] that it makes is caused by this, but not in tasks it spawns.
+    /// Runs `work`, and links each [`NewEvent`] that it creates to this cause. Tasks that it spawns
+    /// are not covered.
     pub async fn during<T>(self, work: impl Future<Output = T>) -> T {
         HANDLED.scope(self, work).await
     }
@@ -101,20 +103,20 @@ impl ConsumedRecord {
         self.view().headers.get(name)
     }
 
-    /// Its id and its links to other events.
+    /// Returns the event's id and its links to other events.
     #[must_use]
     pub fn envelope(&self) -> Envelope<'_> {
         Envelope::of(self.view().headers)
     }
 
-    /// `effect`, with this event as its cause, and in this event's story and trace. An event that
-    /// has no correlation id begins a story, whose correlation id is its id.
+    /// Returns `effect` with this event as its cause, and with this event's correlation id and W3C
+    /// trace. If this event has no correlation id, its own id is used as one.
     pub fn caused(&self, mut effect: NewEvent) -> NewEvent {
         effect.link_to(&self.as_cause());
         effect
     }
 
-    /// What [`ConsumedRecord::caused`] passes on.
+    /// Returns the links that [`ConsumedRecord::caused`] passes on.
     #[must_use]
     pub fn as_cause(&self) -> Cause {
         let Envelope { id, correlation, trace_parent, .. } = self.envelope();
@@ -126,7 +128,7 @@ impl ConsumedRecord {
         Cause(links.map(|(name, value)| (name, value.map(Bytes::copy_from_slice))))
     }
 
-    /// The record as the crate `quipu-cel` takes it.
+    /// Borrows the record in the form that the crate `quipu-cel` evaluates.
     #[must_use]
     pub fn view(&self) -> RecordView<'_> {
         RecordView {

@@ -1,4 +1,4 @@
-//! Reading through a filter, which the node applies.
+//! Filtered reads. The node evaluates the filter.
 
 use std::time::Duration;
 
@@ -13,13 +13,13 @@ use crate::group::{GroupConfig, GroupConsumer};
 use crate::read::{FetchOptions, Fetched, Place, out_of_range_or};
 
 impl Client {
-    /// As [`Client::fetch`], with only the records for which `filter` is true. It is a CEL
-    /// expression, such as `type == "order.paid" && data.amount > 100`.
+    /// Like [`Client::fetch`], but returns only the records that match `filter`, a CEL expression
+    /// such as `type == "order.paid" && data.amount > 100`.
     ///
-    /// The next offset moves past all others, so an answer without records is not the end.
+    /// The next offset moves past all other records, so an empty response does not mean the end.
     ///
     /// # Errors
-    /// As [`Client::fetch`], and `INVALID_ARGUMENT` with the place of a fault in the filter.
+    /// As [`Client::fetch`], and `INVALID_ARGUMENT` with the location of an error in the filter.
     pub async fn fetch_where(
         &self,
         (topic, partition): (&str, u32),
@@ -31,11 +31,11 @@ impl Client {
         self.fetch_at(place, offset, &options).await
     }
 
-    /// As [`Client::consumer`], through a [filter](Client::fetch_where). Its position moves past
-    /// the records that it does not get.
+    /// Like [`Client::consumer`], with a [filter](Client::fetch_where). The position also moves
+    /// past the records that don't match.
     ///
     /// # Errors
-    /// [`ConnectError::InvalidConfig`]. The first read tells of a fault in the filter.
+    /// [`ConnectError::InvalidConfig`]. An invalid filter is reported by the first read.
     pub fn consumer_where(
         &self,
         filter: &str,
@@ -44,8 +44,8 @@ impl Client {
         Ok(self.consumer(config)?.with_filter(Some(filter)))
     }
 
-    /// As [`Client::group_consumer`], through a [filter](Client::fetch_where). The group's offsets
-    /// move past the records that it does not get, so all members need the same filter.
+    /// Like [`Client::group_consumer`], with a [filter](Client::fetch_where). The group's offsets
+    /// also move past the records that don't match, so all members need the same filter.
     ///
     /// # Errors
     /// As [`Client::consumer_where`].

@@ -1,7 +1,8 @@
-//! The story of one event: the events with its correlation id or trace, all that these led to, and
-//! the causes of all those. What else a cause led to is another story.
+//! The trace of an event: the events that share its correlation id or W3C trace, everything they
+//! caused, and the causes of all of these. Other effects of those causes are not included.
 //!
-//! Each round asks all partitions about the links that the round before has found.
+//! The search is breadth-first: each round queries all partitions for the links that the previous
+//! round found.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,19 +13,19 @@ use super::find::{ASKED_AT_ONCE, Events, FindOptions, Sought};
 use crate::error::{CallError, ErrorCode, ReadError};
 use crate::record::ConsumedRecord;
 
-/// Values of one search, as nodes allow, and as many known offsets.
+/// The most search terms that a node accepts in one request; also limits the excluded offsets.
 const SOUGHT_AT_ONCE: usize = 1_000;
 
-/// A story as far as it was read.
+/// The related events that [`Events::trace`] has found so far.
 #[derive(Debug, Clone)]
 pub struct Trace {
     events: Events,
     story: Story,
-    /// By partition: all that was asked has been searched for up to here.
+    /// For each partition: the offset up to which all terms have been searched.
     searched: Vec<u64>,
 }
 
-/// What is known of a story, and what to ask next.
+/// The events found so far, and the links that remain to be followed.
 #[derive(Debug, Clone, Default)]
 struct Story {
     id: Bytes,
@@ -32,18 +33,18 @@ struct Story {
     is_cut: bool,
     /// In the order in which they were found.
     records: Vec<ConsumedRecord>,
-    /// By the partition's number in the search, and offset: whether its effects belong here too.
+    /// Keyed by partition index and offset: whether the event's effects belong to the trace too.
     known: BTreeMap<(usize, u64), bool>,
-    /// By the partition's number in the search.
+    /// Keyed by partition index. Detects a topic that is recreated during the trace.
     raft_groups: BTreeMap<usize, u32>,
     sought: BTreeSet<Sought>,
-    /// Those of them that were not yet searched for from the start.
+    /// The terms in `sought` that have not yet been searched from the start of the log.
     new: Vec<Sought>,
 }
 
 impl Events {
-    /// The story of the event with this id, or the story with this correlation id or W3C trace id,
-    /// up to `count_max` events.
+    /// Collects up to `count_max` events that are related to `id`, which is an event id, a
+    /// correlation id or a W3C trace id.
     ///
     /// # Errors
     /// As [`Events::get`].
@@ -59,22 +60,22 @@ impl Events {
 }
 
 impl Trace {
-    /// Its events, in the order in which they were found.
+    /// Returns the events, in the order in which they were found.
     #[must_use]
     pub fn records(&self) -> &[ConsumedRecord] {
         &self.story.records
     }
 
-    /// It has more events than were allowed.
+    /// Whether the trace was truncated at `count_max` events.
     #[must_use]
     pub fn is_cut(&self) -> bool {
         self.story.is_cut
     }
 
-    /// Adds what has happened since to the end of [`Trace::records`].
+    /// Appends the related events written since the last read to [`Trace::records`].
     ///
     /// # Errors
-    /// As [`Events::get`]. The next call leaves nothing out.
+    /// As [`Events::get`]. No event is missed if the call is repeated after an error.
     pub async fn read_on(&mut self) -> Result<(), ReadError> {
         let all = Vec::from_iter(self.story.sought.iter().cloned());
         self.searched = self.round(&all, &self.searched.clone()).await?;
@@ -86,7 +87,7 @@ impl Trace {
         Ok(())
     }
 
-    /// Searches each partition from an offset on, and answers up to where.
+    /// Searches each partition from its offset in `from`, and returns the offsets reached.
     async fn round(&mut self, sought: &[Sought], from: &[u64]) -> Result<Vec<u64>, ReadError> {
         let Trace { events, story, .. } = self;
         let (events, mut reached) = (&*events, vec![u64::MAX; from.len()]);
@@ -121,7 +122,7 @@ impl Trace {
 }
 
 impl Story {
-    /// Some offsets of a partition from which nothing more can be learned.
+    /// Returns offsets of a partition whose links were all followed, so a search can skip them.
     fn settled_in(&self, partition: usize) -> Vec<u64> {
         let known = self.known.range((partition, 0)..=(partition, u64::MAX)).rev();
         known.take(SOUGHT_AT_ONCE).filter_map(|((_, offset), it)| it.then_some(*offset)).collect()

@@ -1,7 +1,7 @@
-//! How far a member has come in its partitions, and committing it.
+//! Tracks a group member's progress in its partitions, and commits it.
 //!
-//! One commit at a time: an older one that is repeated must not arrive behind a newer one, which
-//! would be refused as going back. All partitions go in one call.
+//! Only one commit is in flight at a time: a retried older commit that arrived after a newer one
+//! would be rejected as a regression. All partitions are committed in one call.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,7 +19,7 @@ use crate::error::{CallError, ErrorCode};
 use crate::groups::GroupOffset;
 use crate::record::TopicPartition;
 
-/// What is known of the partitions of one membership.
+/// The processed and committed offsets of a member's partitions.
 pub(super) struct Commits {
     client: Client,
     group: String,
@@ -34,11 +34,11 @@ struct Ledger {
     marks: BTreeMap<TopicPartition, Mark>,
 }
 
-/// One partition. Offsets are those of the next record.
+/// The progress in one partition. Each offset is that of the next record.
 #[derive(Debug)]
 struct Mark {
     topic_id: Bytes,
-    /// What may be committed.
+    /// The offset that may be committed.
     done: Option<u64>,
     committed: Option<u64>,
 }
@@ -55,12 +55,12 @@ impl Commits {
         Commits { client, group, heart, ledger: Mutex::default(), turn }
     }
 
-    /// The partition is this member's, and was committed so far.
+    /// Starts tracking a newly assigned partition from its committed offset.
     pub(super) fn begin(&self, place: TopicPartition, topic_id: Bytes, committed: Option<u64>) {
         self.ledger().marks.insert(place, Mark { topic_id, done: committed, committed });
     }
 
-    /// Everything before `offset` may be committed.
+    /// Marks everything before `offset` as processed.
     pub(super) fn done(&self, place: &TopicPartition, offset: u64) {
         if let Some(mark) = self.ledger().marks.get_mut(place) {
             #[cfg(quipu_zoo)]
@@ -69,7 +69,7 @@ impl Commits {
         }
     }
 
-    /// What a commit would send.
+    /// Returns the offsets that a commit would send now.
     pub(super) fn uncommitted(&self) -> Vec<GroupOffset> {
         let offsets = self.request(None).ok().flatten().map(|(_, offsets)| offsets);
         let offset = |(place, offset): (TopicPartition, u64)| {
@@ -78,20 +78,20 @@ impl Commits {
         offsets.unwrap_or_default().into_iter().map(offset).collect()
     }
 
-    /// From now on others may have them.
+    /// Releases partitions, so that the coordinator can assign them to other members.
     pub(super) fn hand_over(&self, places: &[TopicPartition]) {
         self.ledger().marks.retain(|place, _| !places.contains(place));
         self.heart.membership().gave_up(places);
         self.heart.report.notify_one();
     }
 
-    /// Another membership begins, without partitions.
+    /// Forgets all partitions when the consumer rejoins as a new member.
     pub(super) fn begin_anew(&self, incarnation: u64) {
         *self.ledger() = Ledger { incarnation, marks: BTreeMap::new() };
     }
 
-    /// Commits what is done of `places`; of all without them. A topic that was deleted, or made
-    /// again, has no place for its offsets, and holds up those of no other.
+    /// Commits the processed offsets of the given partitions, or of all for `None`. A deleted or
+    /// recreated topic rejects its offsets, so each topic is then committed separately.
     pub(super) async fn commit(&self, places: Option<&[TopicPartition]>) -> Result<(), CallError> {
         let _turn = self.turn.lock().await;
         match self.commit_together(places).await {
@@ -136,7 +136,7 @@ impl Commits {
         Ok(())
     }
 
-    /// Commits by itself what is done, again and again. Of a lost session the heartbeats tell.
+    /// Commits periodically. A lost session is detected by the heartbeats, not here.
     pub(super) async fn commit_every(self: Arc<Self>, interval: Duration) {
         loop {
             sleep(interval).await;
@@ -164,7 +164,7 @@ impl Commits {
             .marks
             .iter()
             .filter(|(place, _)| places.is_none_or(|places| places.contains(place)))
-            // A topic that was made again does not take the offsets of the one before.
+            // Offsets of a deleted topic must not be committed to its recreated successor.
             .filter(|(place, mark)| assigned.get(*place).is_none_or(|id| *id == mark.topic_id))
             .filter(|(_, mark)| mark.committed != mark.done)
             .filter_map(|(place, mark)| Some((place.clone(), mark.done?)))
@@ -192,17 +192,17 @@ impl Commits {
     }
 
     fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        // Each change leaves it whole.
+        // Poisoning can be ignored: every update leaves the state consistent.
         self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The rest of the commit may be taken without the topic that this is about.
+/// Whether the error concerns a single topic, so that the other topics may still be committed.
 fn is_about_one_topic(error: &CallError) -> bool {
     error.is_about_existence() || error.is(ErrorCode::OffsetBeyondEnd)
 }
 
-/// What the coordinator would say, if it were asked under the old member id.
+/// The error that the coordinator would return for the old member id.
 fn not_a_member() -> CallError {
     CallError::of_node(v1::Error {
         code: ErrorCode::UnknownMember.into(),
@@ -211,7 +211,7 @@ fn not_a_member() -> CallError {
         ..v1::Error::default()
     })
 }
-/// Whether this process has the zoo's bug `commits-ahead`.
+/// Whether this process has the planted bug `commits-ahead`.
 #[cfg(quipu_zoo)]
 fn commits_ahead() -> bool {
     std::env::var("QUIPU_ZOO").is_ok_and(|bug| bug == "commits-ahead")

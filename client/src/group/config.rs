@@ -1,4 +1,4 @@
-//! How a member of a group behaves.
+//! Configuration of a consumer group member.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,59 +8,59 @@ use crate::consumer::{ConsumerConfig, StartAt};
 use crate::error::ConnectError;
 use crate::record::TopicPartition;
 
-/// How a [`GroupConsumer`](crate::GroupConsumer) behaves.
+/// Configuration of a [`GroupConsumer`](crate::GroupConsumer).
 #[derive(Debug, Clone)]
 pub struct GroupConfig {
-    /// The group.
+    /// The group name.
     pub group: String,
-    /// What it consumes: at least one topic. One that does not exist yet is consumed once it does.
+    /// The topics to subscribe to; at least one. A missing topic is consumed once it is created.
     pub topics: Vec<String>,
-    /// A name that this consumer keeps over restarts. A restart within `session_timeout` then
-    /// finds its partitions as they were; the newest process of a name takes over from an older
-    /// one. Default: none.
+    /// A stable name for static membership. A consumer that restarts within `session_timeout` keeps
+    /// its partitions, and the newest process with a name fences the older one. Default: none.
     pub instance_id: Option<String>,
-    /// For people: which program, where. Default: empty.
+    /// A human-readable description, such as program and host. Default: empty.
     pub client: String,
-    /// Silence after which the others get its partitions, 1 s to 30 min. Default: 10 s.
+    /// How long the member may miss heartbeats before its partitions are reassigned, 1 s to 30 min.
+    /// Default: 10 s.
     pub session_timeout: Duration,
-    /// Longest time that the application may take for what one call gave it. Beyond it, partitions
-    /// that should go to others are taken from it. 1 s to 24 h. Default: 5 min.
+    /// How long the application may take to process the result of one call. After that, partitions
+    /// that it should give up are taken from it. 1 s to 24 h. Default: 5 min.
     pub max_processing: Duration,
-    /// Who commits, and when. Default: by itself, at least every 5 s.
+    /// When offsets are committed. Default: automatically after processing, at least every 5 s.
     pub commit: CommitMode,
-    /// Where to begin in a partition for which the group has no offset. Default: earliest.
+    /// Where to start in a partition for which the group has no offset. Default: earliest.
     pub start: ResetPolicy,
-    /// What is told of partitions that come and go. Default: nobody.
+    /// A callback for changes of the assignment. Default: none.
     pub listener: Option<Listener>,
-    /// How it reads.
+    /// Settings for fetching.
     pub consumer: ConsumerConfig,
 }
 
 /// When the group's offsets are committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CommitMode {
-    /// By itself, for records that the application is done with: it has asked for the next one.
-    /// When a partition is given up, when the consumer is closed, and else in such intervals.
+    /// Commits the records that the application has processed, which it signals by requesting the
+    /// next one. Commits happen at this interval, when a partition is revoked, and on close.
     AfterProcessing(Duration),
-    /// By itself, in the background in such intervals, for all records given out, also those that
-    /// the application is still at work on: a crash may leave those out.
+    /// Commits all delivered records in the background at this interval, including those that are
+    /// still being processed. A crash may therefore skip records.
     Auto(Duration),
     /// Only when [`GroupConsumer::commit`](crate::GroupConsumer::commit) is called.
     Manual,
 }
 
-/// Where a group begins in a partition for which it has no offset.
+/// Where a group starts in a partition for which it has no committed offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ResetPolicy {
-    /// The first record kept.
+    /// The oldest retained record.
     Earliest,
-    /// The next record appended.
+    /// The next record to be appended.
     Latest,
     /// The first record that the leader stamped at or after this time, milliseconds since 1970.
     EntryTime(u64),
     /// The first record whose own timestamp is at or after this time, milliseconds since 1970.
     EventTime(i64),
-    /// Nowhere: [`GroupConsumeError::NoOffset`](crate::GroupConsumeError::NoOffset).
+    /// Fail with [`GroupConsumeError::NoOffset`](crate::GroupConsumeError::NoOffset).
     None,
 }
 
@@ -76,19 +76,20 @@ impl ResetPolicy {
     }
 }
 
-/// What happens to partitions of a member.
+/// A change of a member's assignment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PartitionEvent<'a> {
-    /// Its own from now on; their first records come after this.
+    /// The partitions were assigned to this member. Their first records follow this event.
     Assigned(&'a [TopicPartition]),
-    /// Going to others. Everything given out before is counted as processed and is committed after
-    /// this, unless commits are manual.
+    /// The partitions are moving to other members. All delivered records count as processed, and
+    /// are committed after this event unless commits are manual.
     Revoked(&'a [TopicPartition]),
-    /// Taken away: the session had ended. Others may be at work on them already.
+    /// The session has ended. Other members may already be processing these partitions.
     Lost(&'a [TopicPartition]),
 }
 
-/// Is called from within [`GroupConsumer::next`](crate::GroupConsumer::next).
+/// A callback for assignment changes, called from within
+/// [`GroupConsumer::next`](crate::GroupConsumer::next).
 #[derive(Clone)]
 pub struct Listener(Arc<dyn Fn(PartitionEvent<'_>) + Send + Sync>);
 
@@ -110,7 +111,7 @@ impl fmt::Debug for Listener {
 }
 
 impl GroupConfig {
-    /// The defaults, for a group and its topics.
+    /// Returns the default configuration for a group and its topics.
     pub fn new<T: Into<String>>(
         group: impl Into<String>,
         topics: impl IntoIterator<Item = T>,
@@ -129,10 +130,11 @@ impl GroupConfig {
         }
     }
 
-    /// Checks that the configuration makes sense. What else is wrong with it the cluster says.
+    /// Validates the configuration locally. The cluster checks further limits when the member
+    /// joins.
     ///
     /// # Errors
-    /// [`ConnectError::InvalidConfig`] names the first field that does not.
+    /// [`ConnectError::InvalidConfig`] names the first invalid field.
     pub fn validate(&self) -> Result<(), ConnectError> {
         self.consumer.validate()?;
         let wrong = [
@@ -151,7 +153,7 @@ impl GroupConfig {
     }
 }
 
-/// Manual commits are never due.
+/// Returns the commit interval. For manual commits it is a year, so effectively never.
 pub(super) fn commit_interval(mode: CommitMode) -> Duration {
     match mode {
         CommitMode::AfterProcessing(interval) | CommitMode::Auto(interval) => interval,

@@ -1,9 +1,8 @@
-//! What a member asks of others while it goes on giving out records: where to begin in partitions
-//! that are its now, commits of those that it gives up, commits that are due.
+//! A group member's background requests: start offsets of newly assigned partitions, commits of
+//! revoked partitions, and periodic commits.
 //!
-//! Each is a task of its own, so that a coordinator that takes long holds up no partition that
-//! stays. What comes of one is taken in by [`GroupConsumer`](super::GroupConsumer) between two
-//! records.
+//! Each runs as a separate task, so a slow coordinator does not delay the partitions that stay
+//! assigned. [`GroupConsumer`](super::GroupConsumer) applies the results between two records.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,19 +21,19 @@ use crate::error::{CallError, Code, ErrorCode};
 use crate::groups::GroupOffset;
 use crate::record::TopicPartition;
 
-/// Where a member begins in a partition.
+/// Where a member starts in a newly assigned partition.
 #[derive(Debug)]
 pub(super) struct Beginning {
     pub(super) place: TopicPartition,
     pub(super) topic_id: Bytes,
-    /// The group's offset, if it has one.
+    /// The group's committed offset, if it has one.
     pub(super) committed: Option<u64>,
-    /// The first record to give out.
+    /// Offset of the first record to deliver.
     pub(super) offset: u64,
 }
 
 impl Beginning {
-    /// For the consumer that reads on from here.
+    /// Converts to the start position of the underlying consumer.
     pub(super) fn found(&self) -> Found {
         Found {
             place: self.place.clone(),
@@ -44,35 +43,35 @@ impl Beginning {
     }
 }
 
-/// An errand has ended.
+/// The result of a background task.
 #[derive(Debug)]
 pub(super) enum Done {
-    /// Where to begin in these.
+    /// The start offsets of these partitions were looked up.
     Found(Vec<TopicPartition>, Result<Vec<Beginning>, GroupConsumeError>),
-    /// Others may have these.
+    /// These partitions were released to other members.
     GivenUp(Vec<TopicPartition>),
-    /// What was done of all was committed, or not.
+    /// A commit of all partitions has finished.
     Committed(Result<(), CallError>),
 }
 
-/// The errands of one membership.
+/// The background tasks of one membership.
 #[derive(Debug, Default)]
 pub(super) struct Errands {
     tasks: JoinSet<Done>,
-    /// Has ended and was not taken in yet.
+    /// A result that has arrived but was not taken yet.
     ended: Option<Done>,
-    /// Partitions that a beginning is looked for, or that are given up.
+    /// Partitions whose start is being looked up, or that are being released.
     under_way: BTreeSet<TopicPartition>,
     is_committing: bool,
 }
 
 impl Errands {
-    /// Nothing new may be begun with the partition yet.
+    /// Whether a task is still working on the partition, so that no other may start.
     pub(super) fn is_under_way(&self, place: &TopicPartition) -> bool {
         self.under_way.contains(place)
     }
 
-    /// Looks for the group's offsets, and where there are none for what `start` says.
+    /// Looks up the committed offsets, and applies the policy `start` where there are none.
     pub(super) fn look_for_beginnings(
         &mut self,
         client: Client,
@@ -84,8 +83,8 @@ impl Errands {
         self.under_way.extend(places.iter().cloned());
         self.tasks.spawn(async move {
             let found = match beginnings(&client, &group, start, added).await {
-                // A topic was deleted a moment ago, and the coordinator is about to say so. What is
-                // still this member's is looked for again.
+                // A topic was just deleted, and the coordinator is about to revoke it. Partitions
+                // that stay assigned are looked up again.
                 Err(error) if is_about_existence(&error) => {
                     sleep(client.shared.backoff().max).await;
                     Ok(Vec::new())
@@ -96,12 +95,12 @@ impl Errands {
         });
     }
 
-    /// Commits what is done of `places` and lets others have them, also while the application is at
-    /// work on something else.
+    /// Commits the processed offsets of the partitions and then releases them, even while the
+    /// application is busy.
     pub(super) fn give_up(&mut self, commits: Arc<Commits>, places: Vec<TopicPartition>) {
         self.under_way.extend(places.iter().cloned());
         self.tasks.spawn(async move {
-            // Their next owner repeats what could not be committed.
+            // The next owner reprocesses the records that could not be committed.
             if let Err(error) = commits.commit(Some(&places)).await {
                 tracing::warn!(%error, "partitions are given up uncommitted");
             }
@@ -110,7 +109,7 @@ impl Errands {
         });
     }
 
-    /// Commits what is done of all partitions, unless that is under way.
+    /// Commits the processed offsets of all partitions, unless such a commit is in flight.
     pub(super) fn commit(&mut self, commits: Arc<Commits>) {
         if !self.is_committing {
             self.is_committing = true;
@@ -118,7 +117,7 @@ impl Errands {
         }
     }
 
-    /// Returns when there is something to take; never while there is no errand.
+    /// Completes when a result is ready to take. Stays pending while there is no task.
     pub(super) async fn ended(&mut self) {
         if self.ended.is_some() {
             return;
@@ -129,7 +128,7 @@ impl Errands {
         }
     }
 
-    /// What has ended, in no order.
+    /// Takes the result of any finished task.
     pub(super) fn take(&mut self) -> Option<Done> {
         let ended = self.ended.take().or_else(|| self.tasks.try_join_next().map(done))?;
         match &ended {

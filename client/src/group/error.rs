@@ -1,34 +1,34 @@
-//! Why a group consumer gives no record.
+//! The error type of the group consumer.
 
 use crate::error::{CallError, Code, ConsumeError, GroupError, Outcome};
 
-/// Why no record is given.
+/// Why a [`GroupConsumer`](super::GroupConsumer) call failed.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum GroupConsumeError {
-    /// A partition can't be read; the others go on.
+    /// A partition cannot be read. The other partitions continue.
     #[error(transparent)]
     Consume(#[from] ConsumeError),
-    /// The group's coordinator refused, or can't be asked.
+    /// The group's coordinator rejected a request or is unreachable.
     #[error(transparent)]
     Group(#[from] GroupError),
-    /// The group has no offset for a partition, and
-    /// [`ResetPolicy::None`](super::ResetPolicy::None) forbids to choose one.
+    /// The group has no offset for a partition, and the policy is
+    /// [`ResetPolicy::None`](super::ResetPolicy::None).
     #[error(
         "group {group} has no offset for {topic}/{partition}, and its reset policy is none: commit \
          one (`quipu group seek`), or let the consumer choose where to begin"
     )]
     NoOffset {
-        /// The group.
+        /// The group name.
         group: String,
-        /// The partition's topic.
+        /// The topic name.
         topic: String,
-        /// The partition.
+        /// The partition number.
         partition: u32,
     },
 }
 
 impl GroupConsumeError {
-    /// What happened.
+    /// Returns the kind of error.
     #[must_use]
     pub fn code(&self) -> Code {
         match self {
@@ -38,7 +38,7 @@ impl GroupConsumeError {
         }
     }
 
-    /// Whether it may have happened all the same.
+    /// Returns whether the call may have taken effect.
     #[must_use]
     pub fn outcome(&self) -> Outcome {
         match self {
@@ -48,7 +48,7 @@ impl GroupConsumeError {
         }
     }
 
-    /// The same call may succeed later without a change.
+    /// Whether the same call may succeed later.
     #[must_use]
     pub fn retriable(&self) -> bool {
         match self {

@@ -1,8 +1,8 @@
-//! A member's heartbeats: a task of its own, so that a slow application loses nothing.
+//! A member's heartbeats. They run in a separate task, so a slow application keeps its session.
 //!
-//! One heartbeat is always at the coordinator, which holds its answer back until something changes.
-//! When the application has given something up, the one that waits is dropped and another is sent;
-//! the answer of a dropped one is never looked at.
+//! Heartbeats long-poll: the coordinator delays its response until something changes. When the
+//! application releases a partition, the pending heartbeat is cancelled and a new one is sent; the
+//! response to a cancelled heartbeat is never read.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -17,15 +17,15 @@ use crate::calls::{Patience, Target};
 use crate::client::{Client, Shared};
 use crate::error::{CallError, Code};
 
-/// What the application's side and the heartbeats share.
+/// The state that the consumer shares with its heartbeat task.
 #[derive(Debug)]
 pub(super) struct Heart {
     membership: Mutex<Membership>,
-    /// For the application: there is news.
+    /// Wakes the consumer when the assignment or the membership has changed.
     pub(super) news: Notify,
-    /// For the heartbeats: something was given up.
+    /// Wakes the heartbeat task when partitions were released.
     pub(super) report: Notify,
-    /// Why there will be no more heartbeats.
+    /// The fatal error that stopped the heartbeats.
     ended: Mutex<Option<CallError>>,
     target: Target,
 }
@@ -42,16 +42,16 @@ impl Heart {
     }
 
     pub(super) fn membership(&self) -> MutexGuard<'_, Membership> {
-        // Each change leaves it whole.
+        // Poisoning can be ignored: every update leaves the state consistent.
         self.membership.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Why the member is out for good, if it is.
+    /// Returns the error that ended the membership permanently, if any.
     pub(super) fn ended(&self) -> Option<CallError> {
         self.ended.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Beats until the member is out for good, or the task is aborted.
+    /// Sends heartbeats until a fatal error occurs or the task is aborted.
     pub(super) async fn beat(self: Arc<Self>, client: Client) {
         let mut rng = client.shared.fork_rng();
         loop {
@@ -69,7 +69,8 @@ impl Heart {
                     }
                     pause
                 }
-                // Nobody leads, or nobody is reached: the session goes on for a while.
+                // The coordinator has no leader or is unreachable. The session is still valid for a
+                // while, so retry.
                 Err(error) if error.retriable() || is_transport(&error) => {
                     client.shared.backoff().max
                 }
@@ -98,7 +99,7 @@ impl Heart {
         }
     }
 
-    /// One heartbeat, at whichever node leads the coordinator.
+    /// Sends one heartbeat to the coordinator's leader.
     pub(super) async fn send(
         &self,
         shared: &Shared,
@@ -116,7 +117,7 @@ impl Heart {
     }
 }
 
-/// The failure was made on the way, not by a node.
+/// Whether the error comes from the transport instead of a node.
 fn is_transport(error: &CallError) -> bool {
     !matches!(error.code(), Code::Server(_) | Code::InvalidInput)
 }

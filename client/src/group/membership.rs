@@ -1,8 +1,8 @@
-//! What a member of a group was told, and what it still has: the pure part of a group consumer.
+//! The membership state machine of a group consumer: assigned and owned partitions. No I/O.
 //!
-//! Invariant: a partition is reported as owned from the moment an answer assigned it until the
-//! application is done with it. The coordinator gives nothing on that is reported, so while the
-//! session lasts no two members work on one partition.
+//! Invariant: a partition is reported as owned from the response that assigns it until the
+//! application has finished with it. The coordinator never reassigns a partition that is reported,
+//! so no two members process one partition while the session lasts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,54 +12,56 @@ use quipu_proto::v1;
 use crate::error::ErrorCode;
 use crate::record::TopicPartition;
 
-/// Sent as a generation by a member that leaves for good.
+/// The generation that a member sends to leave permanently.
 const LEAVES: i64 = -1;
-/// Sent by one with an instance id that will be back.
+/// The generation that a static member (one with an instance id) sends to leave temporarily.
 const LEAVES_FOR_A_MOMENT: i64 = -2;
 
-/// A partition and the identity of its topic: one deleted and made again is another.
+/// Maps each partition to its topic id, which distinguishes a recreated topic from the old one.
 pub(crate) type Assigned = BTreeMap<TopicPartition, Bytes>;
 
-/// A topic's id as other calls write it. `None`: it is none.
+/// Formats a topic id as a hyphenated UUID, as other calls do. `None` if it is not 16 bytes.
 pub(crate) fn text_of_id(id: &[u8]) -> Option<String> {
     let text = format!("{:032x}", u128::from_be_bytes(id.try_into().ok()?));
     let parts = [&text[..8], &text[8..12], &text[12..16], &text[16..20], &text[20..]];
     Some(parts.join("-"))
 }
 
-/// One member, as it knows itself.
+/// A member's own view of its membership.
 #[derive(Debug)]
 pub(crate) struct Membership {
-    /// What every heartbeat says, filled in by [`Membership::heartbeat`].
+    /// The fields that every heartbeat carries; [`Membership::heartbeat`] adds the owned
+    /// partitions.
     said: v1::GroupHeartbeatRequest,
-    /// What it should have, by the last answer.
+    /// The assignment in the last response.
     assigned: Assigned,
-    /// What it has not given up yet.
+    /// The partitions that the member has not released yet.
     owned: BTreeSet<TopicPartition>,
-    /// Counts the memberships: what is owned is lost when it grows.
+    /// Increases each time the member loses its session, and with it all its partitions.
     incarnation: u64,
 }
 
-/// What an answer means.
+/// The effect of a heartbeat response on the member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum News {
-    /// As before.
+    /// Nothing changed.
     None,
-    /// Another assignment.
+    /// The assignment changed.
     Assignment,
-    /// Everything is lost; it joins again as somebody new.
+    /// All partitions are lost; the consumer rejoins with a new member id.
     Lost,
-    /// Everything is lost, for good.
+    /// All partitions are lost, and the consumer cannot rejoin.
     Ended,
 }
 
 impl Membership {
-    /// Not a member yet. `said` holds group, member id, subscription and time-outs.
+    /// Creates the state before joining. The request holds the group, the member id, the
+    /// subscription and the timeouts.
     pub(crate) fn new(said: v1::GroupHeartbeatRequest) -> Membership {
         Membership { said, assigned: Assigned::new(), owned: BTreeSet::new(), incarnation: 0 }
     }
 
-    /// What to say next.
+    /// Builds the next heartbeat.
     pub(crate) fn heartbeat(&self) -> v1::GroupHeartbeatRequest {
         let mut topics: BTreeMap<&str, Vec<u32>> = BTreeMap::new();
         for place in &self.owned {
@@ -73,15 +75,15 @@ impl Membership {
         v1::GroupHeartbeatRequest { owned: owned.collect(), ..self.said.clone() }
     }
 
-    /// What to say when it leaves.
+    /// Builds the heartbeat that leaves the group.
     pub(crate) fn farewell(&self) -> v1::GroupHeartbeatRequest {
         let named = !self.said.instance_id.is_empty();
         let generation = if named { LEAVES_FOR_A_MOMENT } else { LEAVES };
         v1::GroupHeartbeatRequest { generation, max_wait_ms: 0, ..self.said.clone() }
     }
 
-    /// Takes an answer to what [`Membership::heartbeat`] said. Answers to heartbeats that were
-    /// given up must not come here: they could assign what was freed since.
+    /// Applies the response to [`Membership::heartbeat`]. Never pass the response to a cancelled
+    /// heartbeat: it could assign partitions that were released since.
     pub(crate) fn on_answer(&mut self, answer: v1::GroupHeartbeatResponse) -> News {
         self.said.generation = answer.generation;
         let Some(assignment) = answer.assignment else { return News::None };
@@ -100,7 +102,7 @@ impl Membership {
         News::Assignment
     }
 
-    /// Takes a refusal that no repetition changes. `id`: what it calls itself from now on.
+    /// Applies a non-retriable error. `id` is the member id to use from now on.
     pub(crate) fn on_refused(&mut self, code: Option<ErrorCode>, id: String) -> News {
         self.assigned.clear();
         self.owned.clear();
@@ -115,33 +117,33 @@ impl Membership {
         }
     }
 
-    /// The application is done with partitions that it should not have any more.
+    /// Releases revoked partitions that the application has finished with.
     pub(crate) fn gave_up<'a>(&mut self, places: impl IntoIterator<Item = &'a TopicPartition>) {
         for place in places {
-            // Assigned again meanwhile, it is kept.
+            // Keep a partition that was assigned again in the meantime.
             if !self.assigned.contains_key(place) {
                 self.owned.remove(place);
             }
         }
     }
 
-    /// What it has not given up yet and should not have any more.
+    /// Returns the partitions that are revoked but not released yet.
     pub(crate) fn going(&self) -> impl Iterator<Item = &TopicPartition> {
         self.owned.iter().filter(|place| !self.assigned.contains_key(*place))
     }
 
-    /// What it should have.
+    /// Returns the current assignment.
     pub(crate) fn assigned(&self) -> &Assigned {
         &self.assigned
     }
 
-    /// Member id and generation for a commit; `None`: it is no member.
+    /// Returns the member id and generation for a commit; `None` if not a member.
     pub(crate) fn committer(&self) -> Option<(String, i64)> {
         let Self { said, .. } = self;
         (said.generation > 0).then(|| (said.member_id.clone(), said.generation))
     }
 
-    /// Counts the memberships.
+    /// Increases each time the member loses its session, and with it all its partitions.
     pub(crate) fn incarnation(&self) -> u64 {
         self.incarnation
     }
@@ -187,7 +189,7 @@ mod tests {
         assert_eq!((owned(&member), member.heartbeat().generation), (vec![0, 1, 2], 4));
         member.gave_up([&place(1)]);
         assert_eq!(owned(&member), [0, 2]);
-        // Assigned again while it was at work on it: nothing was given up.
+        // The partition was assigned again while it was being processed, so it stays owned.
         member.on_answer(answer(5, &[0, 2]));
         member.gave_up([&place(2)]);
         assert_eq!(owned(&member), [0, 2]);

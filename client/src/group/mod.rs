@@ -1,11 +1,9 @@
-//! Consuming in a group: records of the partitions that the group's coordinator gives this member.
+//! The group consumer: reads the partitions that the group's coordinator assigns to this member.
 //!
-//! Heartbeats have a task of their own ([`heart`]); what they say and learn is decided in one pure
-//! place ([`membership`]); how far the member has come is in [`commits`], and [`process`] handles
-//! partitions side by side. What the coordinator has to be asked meanwhile are errands
-//! ([`errands`]). What the application sees of it happens inside its own calls:
-//! partitions come and go only while it waits for a record, when it is done with those it had
-//! before.
+//! [`heart`] sends heartbeats, [`membership`] is the pure state machine behind them, [`commits`]
+//! tracks progress, [`process`] handles partitions concurrently, and [`errands`] runs other
+//! coordinator requests in the background. The assignment changes only inside the application's own
+//! calls, while it waits for a record and has finished with the earlier ones.
 
 mod commits;
 mod config;
@@ -41,14 +39,14 @@ pub use config::{CommitMode, GroupConfig, Listener, PartitionEvent, ResetPolicy}
 pub use error::GroupConsumeError;
 pub use process::ProcessError;
 
-/// A first offset is committed so soon.
+/// How soon the start offset is committed for a partition that has no committed offset.
 const FIRST_COMMIT_WITHIN: Duration = Duration::from_millis(100);
 
 /// Consumes topics together with the other members of a group.
 ///
-/// Each partition is with one member at a time. Records are given at least once, from the group's
-/// offset on; a member that crashed between handling a record and committing it leaves it to the
-/// next owner.
+/// Each partition is assigned to one member at a time. Delivery is at least once, from the group's
+/// committed offset: if a member crashes between handling a record and committing it, the next
+/// owner receives the record again.
 ///
 /// ```no_run
 /// # use quipu_client::{Client, GroupConfig};
@@ -67,20 +65,20 @@ pub struct GroupConsumer {
     client: Client,
     config: GroupConfig,
     heart: Arc<Heart>,
-    /// Ends the heartbeats when it is dropped.
+    /// The heartbeat and auto-commit tasks. Dropping the set aborts them.
     task: JoinSet<()>,
     consumer: Consumer,
-    /// What is being consumed, and of which membership.
+    /// The partitions being consumed. `incarnation` identifies the membership they belong to.
     current: Assigned,
     incarnation: u64,
     commits: Arc<Commits>,
     commit_at: Instant,
     errands: Errands,
-    /// What the application paused.
+    /// The partitions that the application has paused.
     paused: BTreeSet<TopicPartition>,
-    /// What [`GroupConsumer::process`] is at work on.
+    /// The batches that [`GroupConsumer::process`] is handling.
     at_work: AtWork,
-    /// Why a partition has stopped, to be told once what was done is committed.
+    /// A partition's error, held back until the processed offsets are committed.
     stopped: Option<ConsumeError>,
 }
 
@@ -128,8 +126,8 @@ impl GroupConsumer {
         })
     }
 
-    /// As [`Consumer::on_missed`]: calls `tell` where retention has taken records that the group
-    /// had not consumed, and reading goes on behind them.
+    /// Like [`Consumer::on_missed`]: sets a callback for records that retention deleted before the
+    /// group consumed them. Reading continues after the gap.
     pub fn on_missed(&mut self, tell: impl Fn(&Missed) + Send + Sync + 'static) {
         self.consumer.on_missed(tell);
     }
@@ -139,15 +137,15 @@ impl GroupConsumer {
         self.consumer.skip_malformed();
     }
 
-    /// The next record. Asking for it says that the application is done with those before, so with
-    /// [`CommitMode::AfterProcessing`] they may be committed.
+    /// Waits for the next record. Calling this marks all earlier records as processed, so
+    /// [`CommitMode::AfterProcessing`] may commit them.
     ///
-    /// Dropping the future loses no record.
+    /// Cancel safe: dropping the future loses no record.
     ///
     /// # Errors
-    /// A partition that can't be read, or the coordinator's refusal. After an error that is
-    /// [retriable](GroupConsumeError::retriable) asking again goes on. A member that another
-    /// process with its instance id has replaced is refused for good.
+    /// A partition cannot be read, or the coordinator rejected a request. After a
+    /// [retriable](GroupConsumeError::retriable) error, call again to continue. A member that was
+    /// fenced by another process with the same instance id fails permanently.
     pub async fn next(&mut self) -> Result<ConsumedRecord, GroupConsumeError> {
         loop {
             self.tell_what_stopped().await?;
@@ -168,8 +166,8 @@ impl GroupConsumer {
         }
     }
 
-    /// As [`GroupConsumer::next`]: the next records of one partition, at least one, as many as were
-    /// fetched together.
+    /// Like [`GroupConsumer::next`], but returns the records of one fetch of one partition, at
+    /// least one.
     ///
     /// # Errors
     /// As [`GroupConsumer::next`].
@@ -193,8 +191,7 @@ impl GroupConsumer {
         }
     }
 
-    /// What happens between two records: the assignment is followed, what is due is committed. It
-    /// waits for nobody.
+    /// Runs between two records: applies assignment changes and starts due commits. Never blocks.
     fn keep_up(&mut self) -> Result<(), GroupConsumeError> {
         if let Some(error) = self.heart.ended() {
             self.lose();
@@ -213,7 +210,7 @@ impl GroupConsumer {
         while let Some(done) = self.errands.take() {
             match done {
                 Done::Found(_, found) => self.begin(found?),
-                // Of a lost session the heartbeat tells; what it had is repeated by others.
+                // A lost session is left to the heartbeats; other members reprocess its records.
                 Done::Committed(Err(error)) if !is_lost(&error) => return Err(error.into()),
                 Done::Committed(_) | Done::GivenUp(_) => {}
             }
@@ -221,7 +218,7 @@ impl GroupConsumer {
         Ok(())
     }
 
-    /// The record was given out.
+    /// Marks a delivered record as committable in [`CommitMode::Auto`].
     fn given(&self, record: &ConsumedRecord) {
         if let CommitMode::Auto(_) = self.config.commit {
             let place = TopicPartition::new(record.topic.clone(), record.partition);
@@ -229,11 +226,11 @@ impl GroupConsumer {
         }
     }
 
-    /// The records as a stream; as [`GroupConsumer::next`], asked again and again. After an error
-    /// that is not retriable it ends. Dropping it loses no record.
+    /// Returns a stream that calls [`GroupConsumer::next`] repeatedly. It ends after a
+    /// non-retriable error. Dropping it loses no record.
     ///
-    /// What the stream is asked for ahead of being handled (`buffered` and the like) counts as
-    /// handled: commit with [`CommitMode::Manual`] then, or use [`GroupConsumer::process`].
+    /// Records that a combinator such as `buffered` reads ahead count as processed. In that case
+    /// use [`CommitMode::Manual`], or [`GroupConsumer::process`].
     ///
     /// ```no_run
     /// # use futures::TryStreamExt as _;
@@ -257,42 +254,41 @@ impl GroupConsumer {
         Box::pin(records)
     }
 
-    /// Commits everything given out by [`GroupConsumer::next`], the last record included.
+    /// Commits all records that [`GroupConsumer::next`] has returned, including the last one.
     ///
     /// # Errors
-    /// The coordinator's refusal: `UNKNOWN_MEMBER` and the like if the session has ended.
+    /// The coordinator's error, such as `UNKNOWN_MEMBER` if the session has ended.
     pub async fn commit(&mut self) -> Result<(), GroupConsumeError> {
         self.note_positions();
         Ok(self.commits.commit(None).await?)
     }
 
-    /// What [`GroupConsumer::commit`] would commit now.
+    /// Returns the offsets that [`GroupConsumer::commit`] would commit now.
     #[must_use]
     pub fn uncommitted(&self) -> Vec<crate::GroupOffset> {
         self.note_positions();
         self.commits.uncommitted()
     }
 
-    /// Member id and generation, as the coordinator knows them. `None`: it is no member yet, or not
-    /// any more.
+    /// Returns the member id and generation; `None` if the consumer is not currently a member.
     #[must_use]
     pub fn member(&self) -> Option<(String, i64)> {
         self.heart.membership().committer()
     }
 
-    /// What this member consumes, in order.
+    /// Returns the partitions that this member consumes, sorted.
     #[must_use]
     pub fn assignment(&self) -> Vec<TopicPartition> {
         self.current.keys().cloned().collect()
     }
 
-    /// The offset after the last record given out of a partition. `None`: it is not this member's.
+    /// Returns the offset after the last delivered record; `None` if the partition is not assigned.
     #[must_use]
     pub fn position(&self, topic: &str, partition: u32) -> Option<u64> {
         self.consumer.position(topic, partition)
     }
 
-    /// Gives out nothing of the partition until [`GroupConsumer::resume`].
+    /// Stops delivering the partition until [`GroupConsumer::resume`].
     ///
     /// # Errors
     /// [`ConsumeError::NotAssigned`].
@@ -319,36 +315,37 @@ impl GroupConsumer {
         self.paused.iter().any(|it| it.topic == topic && it.partition == partition)
     }
 
-    /// Commits what is processed, unless commits are manual, and leaves: the others have its
-    /// partitions at once. With an instance id they stay its own until its session would have
-    /// ended. Dropped instead, it leaves them when its session ends.
+    /// Commits the processed records, unless commits are manual, and leaves the group. The
+    /// partitions are reassigned immediately, except that a member with an instance id keeps them
+    /// until its session times out. A consumer that is dropped without `close` also keeps them
+    /// until then.
     ///
     /// # Errors
-    /// That of the commit; it leaves nevertheless.
+    /// The error of the commit. The consumer leaves the group regardless.
     pub async fn close(mut self) -> Result<(), GroupConsumeError> {
         let committed = if self.commits_itself() { self.commit().await } else { Ok(()) };
         self.leave().await;
         committed
     }
 
-    /// As [`GroupConsumer::close`], without a commit: what is not committed yet is given to others.
+    /// Like [`GroupConsumer::close`], without a commit: uncommitted records are delivered again.
     pub async fn leave(mut self) {
         self.task.shutdown().await;
         let farewell = self.heart.membership().farewell();
         if self.heart.membership().committer().is_some() {
-            // Whether it arrives or not: the session ends.
+            // If this request is lost, the session times out instead.
             if let Err(error) = self.heart.send(&self.client.shared, farewell).await {
                 tracing::debug!(%error, "leaving the group failed; its session will end");
             }
         }
     }
 
-    /// What is consumed belongs to an earlier membership.
+    /// Whether the partitions being consumed belong to a session that has ended.
     fn is_another_membership(&self) -> bool {
         self.heart.membership().incarnation() != self.incarnation
     }
 
-    /// What is consumed and should not be any more.
+    /// Returns the partitions that are being consumed but are no longer assigned.
     fn revoked(&self) -> Vec<TopicPartition> {
         let membership = self.heart.membership();
         let assigned = membership.assigned();
@@ -356,8 +353,8 @@ impl GroupConsumer {
         self.current.iter().filter(goes).map(|(place, _)| place.clone()).collect()
     }
 
-    /// Makes what is consumed what should be, as far as that needs nobody else, and asks for the
-    /// rest. The partitions that stay go on as they were.
+    /// Reconciles the consumed partitions with the assignment, and starts background tasks for the
+    /// steps that need the coordinator. Partitions that stay assigned are not disturbed.
     fn follow_assignment(&mut self) {
         let revoked = self.revoked();
         if !revoked.is_empty() {
@@ -367,7 +364,7 @@ impl GroupConsumer {
             !self.current.contains_key(place) && !self.errands.is_under_way(place)
         };
         let membership = self.heart.membership();
-        // Taken away before it was begun.
+        // These partitions were revoked before the consumer started on them.
         let unused: Vec<TopicPartition> =
             membership.going().filter(|place| is_new(place)).cloned().collect();
         let assigned = membership.assigned().iter().filter(|(place, _)| is_new(place));
@@ -383,7 +380,7 @@ impl GroupConsumer {
         }
     }
 
-    /// Ends work on partitions that go to others.
+    /// Stops consuming revoked partitions, and releases them.
     fn give_up(&mut self, revoked: Vec<TopicPartition>) {
         self.tell(PartitionEvent::Revoked(&revoked));
         self.note_positions();
@@ -397,7 +394,7 @@ impl GroupConsumer {
         }
     }
 
-    /// Begins with partitions that are this member's now.
+    /// Starts consuming newly assigned partitions.
     fn begin(&mut self, beginnings: Vec<Beginning>) {
         if beginnings.is_empty() {
             return;
@@ -411,13 +408,14 @@ impl GroupConsumer {
             self.current.insert(place, topic_id);
         }
         if self.commits_itself() && is_first {
-            // Or who follows would look for the start anew, perhaps behind what was appended since.
+            // Commit soon, or the next owner would apply the reset policy again and could skip
+            // records appended since.
             self.commit_at = self.commit_at.min(Instant::now() + FIRST_COMMIT_WITHIN);
         }
         self.tell(PartitionEvent::Assigned(&places));
     }
 
-    /// Everything is lost; others may be at work on it.
+    /// Drops all partitions after the session has ended. Other members may be processing them.
     fn lose(&mut self) {
         let lost: Vec<TopicPartition> = self.current.keys().cloned().collect();
         if !lost.is_empty() {
@@ -433,7 +431,7 @@ impl GroupConsumer {
         self.commits.begin_anew(self.incarnation);
     }
 
-    /// Takes down what the application is done with.
+    /// Records how far the application has processed each partition.
     fn note_positions(&self) {
         for place in self.current.keys() {
             let offset = match self.at_work.get(place) {
@@ -471,12 +469,12 @@ impl GroupConsumer {
 async fn next(consumer: &mut Consumer) -> Result<ConsumedRecord, ConsumeError> {
     match consumer.next().await {
         Some(record) => record,
-        // Nothing is assigned, or all of it is at work, paused or stopped.
+        // No partition is assigned, or all are being processed, paused or stopped.
         None => std::future::pending().await,
     }
 }
 
-/// As [`next`], of several records.
+/// Like [`next`], for a batch of records.
 async fn next_batch(consumer: &mut Consumer) -> Result<Vec<ConsumedRecord>, ConsumeError> {
     match consumer.next_batch().await {
         Some(records) => records,
@@ -484,7 +482,7 @@ async fn next_batch(consumer: &mut Consumer) -> Result<Vec<ConsumedRecord>, Cons
     }
 }
 
-/// The coordinator says that the partitions are others' now.
+/// Whether the error means that the member no longer owns its partitions.
 fn is_lost(error: &CallError) -> bool {
     let codes = [
         ErrorCode::UnknownMember,

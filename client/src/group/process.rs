@@ -1,8 +1,8 @@
-//! Handling records of several partitions side by side, those of each one after the other.
+//! Processes partitions concurrently, and the records of each partition in order.
 //!
-//! A partition with records at work is paused, so what is read ahead of a slow handler is bounded.
-//! What is done is known record by record: a partition that goes to another member ends behind the
-//! record at work, which is waited for, and not behind all that was read with it.
+//! A partition is paused while its records are being handled, which bounds prefetching for a slow
+//! handler. Progress is tracked for each record, so a revoked partition waits only for the current
+//! record, not for the rest of its batch.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -27,24 +27,24 @@ pub enum ProcessError<E> {
         topic: String,
         /// The record's partition.
         partition: u32,
-        /// The record.
+        /// The record's offset.
         offset: u64,
-        /// What the handler said.
+        /// The error that the handler returned.
         error: E,
     },
-    /// The group's coordinator or a partition refused.
+    /// The coordinator rejected a request, or a partition cannot be read.
     #[error(transparent)]
     Consume(#[from] GroupConsumeError),
 }
 
-/// Records of one partition at work.
+/// Progress through a batch of one partition's records.
 #[derive(Debug)]
 pub(super) struct Work {
-    /// The next record to handle.
+    /// Offset of the next record to handle.
     done: AtomicU64,
-    /// The offset after the last one.
+    /// The offset after the batch's last record.
     end: u64,
-    /// End after the record at work.
+    /// Set to stop after the current record.
     halted: AtomicBool,
 }
 
@@ -54,28 +54,28 @@ impl Work {
     }
 }
 
-/// What is at work, by partition.
+/// The batches being handled, by partition.
 pub(super) type AtWork = BTreeMap<TopicPartition, Arc<Work>>;
 
-/// A partition whose records were handled, and perhaps why they were not.
+/// The result of handling a batch: its partition, and the offset and error of a failed record.
 struct Ended<E> {
     place: TopicPartition,
     failed: Option<(u64, E)>,
 }
 
 impl GroupConsumer {
-    /// Calls `handle` for each record: at most `at_once` partitions side by side, the records of
-    /// each one after the other. What is handled is committed as the
-    /// [mode](crate::CommitMode) says; nothing is with `Manual`. Ends when `stop` does, behind the
-    /// records at work.
+    /// Calls `handle` for each record, for at most `at_once` partitions concurrently and in order
+    /// within each partition. Handled records are committed according to the
+    /// [mode](crate::CommitMode); with `Manual`, nothing is committed. Returns after `stop`
+    /// completes and the running handlers have finished.
     ///
-    /// Handlers are polled by this call. One that computes for long should do so in a task of its
-    /// own, or the others wait. If the session ends all the same, handlers are dropped where they
-    /// wait: others are at work on their records.
+    /// This call polls the handlers, so one that computes for long should spawn a task, or it
+    /// blocks the others. If the session ends, running handlers are dropped at their await point,
+    /// because other members now process their records.
     ///
     /// # Errors
-    /// The first error of a handler, after the others have ended, or an error that is not
-    /// [retriable](GroupConsumeError::retriable).
+    /// The first error of a handler, after the other handlers have finished, or an error that is
+    /// not [retriable](GroupConsumeError::retriable).
     pub async fn process<H, W, E>(
         &mut self,
         at_once: usize,
@@ -152,7 +152,8 @@ impl GroupConsumer {
         failure.map_or(Ok(()), Err)
     }
 
-    /// Follows the assignment as far as nothing is at work on what goes, and commits what is due.
+    /// Applies assignment changes once no revoked partition is being handled, and starts due
+    /// commits.
     fn keep_up_at_work(&mut self) -> Result<(), GroupConsumeError> {
         let going = self.revoked();
         let mut is_free = true;
@@ -177,7 +178,7 @@ impl GroupConsumer {
     fn set_to_work(&mut self, records: &[ConsumedRecord]) -> Option<(TopicPartition, Arc<Work>)> {
         let first = records.first()?;
         let place = TopicPartition { topic: first.topic.clone(), partition: first.partition };
-        // It is assigned, or it would not have been given.
+        // This cannot fail: the partition has just delivered records, so it is assigned.
         self.consumer.pause(&place.topic, place.partition).ok()?;
         let end = records.last()?.offset + 1;
         let work = Work { done: AtomicU64::new(first.offset), end, halted: AtomicBool::new(false) };
@@ -192,8 +193,8 @@ impl GroupConsumer {
         self.commits.done(&place, work.done());
         let TopicPartition { topic, partition } = place;
         if work.done() < work.end {
-            // The rest is given again, to this member or to the next owner. An offset needs no
-            // look-up, so this can't fail.
+            // Seek back, so that this member or the next owner gets the unhandled records again. An
+            // explicit offset needs no lookup, so this can't fail.
             let again = StartAt::Offset(work.done());
             if let Err(error) = self.consumer.seek(&topic, partition, again).await {
                 tracing::debug!(%error, "it is not read any more");

@@ -1,12 +1,12 @@
-//! A partition that can't be read on: the application is told once what it has done is committed.
+//! Reports a partition's read error to the application, after committing its progress.
 
 use tokio::time::timeout;
 
 use super::{GroupConsumeError, GroupConsumer};
 
 impl GroupConsumer {
-    /// An application that ends with the error has committed what it is done with, so that its next
-    /// start does not repeat it.
+    /// Returns the pending error, if any. Commits first if the error is fatal, so that an
+    /// application that exits on it does not reprocess records after a restart.
     pub(super) async fn tell_what_stopped(&mut self) -> Result<(), GroupConsumeError> {
         let Some(error) = &self.stopped else { return Ok(()) };
         if self.commits_itself() && !error.retriable() {

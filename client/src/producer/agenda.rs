@@ -1,28 +1,28 @@
-//! Which partitions need attention, and when the next one will.
+//! The sender's timer queue: which partitions need attention now, and when the next one will.
 //!
-//! A producer may have thousands of partitions and only a few with something to do; looking at
-//! all of them for each answer would cost more than sending does. Pure: time is an argument.
+//! A producer may have thousands of partitions with only a few active; scanning all of them for
+//! each response would cost more than sending does. No I/O: time is an argument.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::time::Instant;
 
-/// Things to look at, by index: some at once, some at a time.
+/// Indexes that are due either immediately or at a set time.
 #[derive(Debug, Default)]
 pub(crate) struct Agenda {
     at_once: BTreeSet<usize>,
-    /// Invariant: holds exactly the pairs of `time_of`, turned around.
+    /// Invariant: holds exactly the pairs of `time_of`, reversed.
     by_time: BTreeSet<(Instant, usize)>,
     time_of: BTreeMap<usize, Instant>,
 }
 
 impl Agenda {
-    /// Look at `index` at once.
+    /// Makes `index` due immediately.
     pub(crate) fn mark(&mut self, index: usize) {
         self.at_once.insert(index);
     }
 
-    /// Look at `index` then, and not at the time said before.
+    /// Sets or clears the timer of `index`, replacing the previous one.
     pub(crate) fn set(&mut self, index: usize, at: Option<Instant>) {
         if let Some(before) = self.time_of.remove(&index) {
             self.by_time.remove(&(before, index));
@@ -33,7 +33,7 @@ impl Agenda {
         }
     }
 
-    /// What is to be looked at now, in order of index; taken off the agenda.
+    /// Removes and returns the indexes that are due, sorted.
     pub(crate) fn take_due(&mut self, now: Instant) -> BTreeSet<usize> {
         let mut due = std::mem::take(&mut self.at_once);
         while let Some(&(at, index)) = self.by_time.first() {
@@ -46,7 +46,7 @@ impl Agenda {
         due
     }
 
-    /// When something is due next; `None`: nothing is on the agenda but what is due at once.
+    /// Returns the time of the earliest timer. Indexes that are due immediately don't count.
     pub(crate) fn next(&self) -> Option<Instant> {
         self.by_time.first().map(|(at, _)| *at)
     }

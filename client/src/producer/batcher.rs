@@ -1,11 +1,11 @@
-//! Gathers records into batches: a record comes in, a full or a due batch goes out.
+//! Accumulates records into batches, one open batch for each partition.
 //!
-//! Pure: time and randomness are arguments. A batch is due when it has lingered; it is only taken
-//! while its partition has room on the way, and keeps growing until then, so that batches become
-//! larger just when a partition is slow.
+//! No I/O: time and randomness are arguments. A batch is due after its linger time, but it is taken
+//! only when its partition can send another one. Until then it keeps growing, so batches get larger
+//! exactly when a partition is slow.
 //!
-//! A record without a partition goes to the one whose batch is being filled (sticky), then to the
-//! next one. The caller has chosen the partition of a record with a key.
+//! Records without a partition use sticky partitioning: they fill a batch of one partition, and
+//! then move on to the next. The caller chooses the partition of a keyed record.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -16,11 +16,11 @@ use tokio::time::Instant;
 
 use crate::producer::ending::{Listener, Teller};
 
-/// Between the numbers of two batches there is one for each record: where a batch is taken apart,
-/// each part has the number of its first.
+/// The step between batch numbers. It leaves one number for each record, so that each part of a
+/// split batch can use the number of its first record.
 const NUMBERS_APART: u64 = RECORDS_MAX as u64;
 
-/// How records become batches.
+/// The producer settings that affect batching.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct BatcherConfig {
     pub(crate) linger: Duration,
@@ -29,28 +29,28 @@ pub(crate) struct BatcherConfig {
     pub(crate) delivery_timeout: Duration,
 }
 
-/// The batches being filled, of all partitions.
+/// The open and full batches of all partitions.
 #[derive(Debug)]
 pub(crate) struct Batcher {
     config: BatcherConfig,
     topics: BTreeMap<String, TopicLanes>,
-    /// One for each partition that ever had a record; never removed, so that the index of a lane
-    /// names its partition.
+    /// One lane for each partition that ever had a record. Lanes are never removed, so a lane's
+    /// index identifies its partition.
     lanes: Vec<Lane>,
-    /// Lanes where something begins that the sender must look at.
+    /// Lanes with a new or sealed batch that the sender has not seen yet.
     touched: BTreeSet<usize>,
     /// Number of the next batch.
     number_next: u64,
-    /// Batches that have not come to their end, by number.
+    /// Numbers of the batches that are neither acknowledged nor failed yet.
     unsettled: BTreeSet<u64>,
 }
 
 #[derive(Debug)]
 struct TopicLanes {
     name: Arc<str>,
-    /// Partition to lane.
+    /// Maps a partition to its lane.
     lanes: BTreeMap<u32, usize>,
-    /// Where records without a key go.
+    /// The partition that currently receives the records without a key.
     sticky: u32,
 }
 
@@ -62,14 +62,14 @@ struct Lane {
     full: VecDeque<Filling>,
 }
 
-/// A batch and who tells its records how it ended.
+/// A batch under construction, with the notifier that reports its result to its records.
 #[derive(Debug)]
 pub(crate) struct Filling {
-    /// Greater than that of every batch begun before, in any partition.
+    /// Greater than the number of every batch that was started earlier, in any partition.
     pub(crate) number: u64,
     pub(crate) builder: BatchBuilder,
     pub(crate) teller: Teller,
-    /// Bytes of the buffer that its records hold.
+    /// Bytes of the producer's buffer that the batch's records occupy.
     pub(crate) held_bytes: usize,
     pub(crate) expires_at: Instant,
     due_at: Instant,
@@ -79,22 +79,21 @@ pub(crate) struct Filling {
 #[derive(Debug)]
 pub(crate) struct Entering<'a> {
     pub(crate) topic: &'a str,
-    /// Partitions of the topic.
+    /// The topic's partition count.
     pub(crate) partition_count: u32,
-    /// `None`: to be chosen.
+    /// `None` uses the sticky partition.
     pub(crate) partition: Option<u32>,
-    /// What the topic takes, if that is known.
+    /// The topic's batch size limit, if known.
     pub(crate) batch_bytes_max: Option<usize>,
     pub(crate) record: Record,
     pub(crate) held_bytes: usize,
 }
 
-/// A record that is in a batch.
+/// The result of adding a record to a batch.
 #[derive(Debug)]
 pub(crate) struct Entered {
     pub(crate) listener: Listener,
-    /// The sender should look, because a batch begins, and with it a time to look again, or because
-    /// one is full.
+    /// The sender must be woken: a new batch needs its linger timer, and the previous may be full.
     pub(crate) is_news: bool,
 }
 
@@ -110,10 +109,10 @@ impl Batcher {
         }
     }
 
-    /// Puts a record into a batch of its partition. The time is asked for when a batch begins.
+    /// Adds a record to its partition's batch. `now` is called only when a new batch starts.
     ///
     /// # Errors
-    /// The record fits no batch; nothing has changed.
+    /// The record fits into no batch; nothing has changed.
     pub(crate) fn push(
         &mut self,
         entering: Entering<'_>,
@@ -155,7 +154,7 @@ impl Batcher {
         Ok(Entered { listener, is_news: true })
     }
 
-    /// Lanes touched since this was asked last.
+    /// Returns the lanes that have changed since the last call.
     pub(crate) fn take_touched(&mut self) -> BTreeSet<usize> {
         std::mem::take(&mut self.touched)
     }
@@ -165,7 +164,8 @@ impl Batcher {
         self.lanes.get(lane).map(|lane| (Arc::clone(&lane.topic), lane.partition))
     }
 
-    /// Takes out what is full, and what is due if the partition has room on the way, or expired.
+    /// Takes a lane's full batches. If there are none, takes the open batch if it has expired, or
+    /// if it is due and the partition can send (`has_room`).
     pub(crate) fn take(&mut self, lane: usize, has_room: bool, now: Instant) -> VecDeque<Filling> {
         let ripe = |open: &Filling| (has_room && open.due_at <= now) || open.expires_at <= now;
         let Some(state) = self.lanes.get(lane) else { return VecDeque::new() };
@@ -175,13 +175,13 @@ impl Batcher {
         self.lanes.get_mut(lane).map(|lane| std::mem::take(&mut lane.full)).unwrap_or_default()
     }
 
-    /// When to look at a lane again, though no record comes.
+    /// Returns when the lane's open batch becomes ready, if no further record arrives.
     pub(crate) fn wake_at(&self, lane: usize, has_room: bool) -> Option<Instant> {
         let open = self.lanes.get(lane)?.open.as_ref()?;
         Some(if has_room { open.due_at.min(open.expires_at) } else { open.expires_at })
     }
 
-    /// Makes everything due, and returns the number of the first batch that does not belong to it.
+    /// Seals all open batches, and returns the number of the first batch after them.
     pub(crate) fn flush(&mut self) -> u64 {
         for index in 0..self.lanes.len() {
             if self.seal(index) {
@@ -191,27 +191,27 @@ impl Batcher {
         self.number_next
     }
 
-    /// A batch goes on as several, with these numbers.
+    /// Registers the numbers of the parts of a split batch.
     pub(crate) fn split(&mut self, numbers: impl IntoIterator<Item = u64>) {
         self.unsettled.extend(numbers);
     }
 
-    /// A batch has come to its end.
+    /// Marks a batch as acknowledged or failed.
     pub(crate) fn settle(&mut self, number: u64) {
         self.unsettled.remove(&number);
     }
 
-    /// Some batch has not come to its end.
+    /// Whether any batch is still pending.
     pub(crate) fn has_unsettled(&self) -> bool {
         !self.unsettled.is_empty()
     }
 
-    /// Every batch with a lower number has come to its end.
+    /// Returns a number below which every batch is acknowledged or failed.
     pub(crate) fn settled_below(&self) -> u64 {
         self.unsettled.first().copied().unwrap_or(self.number_next)
     }
 
-    /// Ends the batch being filled; the sticky choice moves on.
+    /// Closes the lane's open batch, if any, and advances the sticky partition.
     fn seal(&mut self, index: usize) -> bool {
         let lane = &mut self.lanes[index];
         let Some(filled) = lane.open.take() else { return false };
@@ -227,7 +227,7 @@ impl Batcher {
     fn lane_for(&mut self, entering: &Entering<'_>, rng: &mut fastrand::Rng) -> usize {
         let Entering { topic, partition_count, .. } = *entering;
         if !self.topics.contains_key(topic) {
-            // Anywhere: producers that start together should not all begin at partition 0.
+            // Start at random, so that producers that start together don't all use partition 0.
             let sticky = rng.u32(..partition_count.max(1));
             let name = Arc::from(topic);
             let lanes = BTreeMap::new();
@@ -256,11 +256,11 @@ impl Batcher {
     }
 }
 
-/// A batch that begins with `record`. One that is greater than `bytes_max` has it for itself: the
-/// node decides whether the topic takes it, since it may have been compressed by then.
+/// Starts a batch with `record`. A record larger than `bytes_max` gets a batch of its own, and the
+/// node decides whether to accept it, since compression may make it fit.
 ///
 /// # Errors
-/// The record fits no batch at all.
+/// The record is too large for any batch.
 pub(crate) fn begin(
     compression: Compression,
     bytes_max: usize,

@@ -1,4 +1,4 @@
-//! How a producer gathers, sends and gives up.
+//! Producer configuration: batching, pipelining and timeouts.
 
 use std::time::Duration;
 
@@ -8,40 +8,40 @@ use crate::compression::Compression;
 use crate::error::ConnectError;
 use crate::producer::batcher::BatcherConfig;
 
-/// Batches of one partition that may be unanswered at once. A partition remembers the last 64 of
-/// each producer, so that a repetition of any of them is recognised.
+/// Limit on the batches in flight for one partition. A partition remembers the last 64 batches of
+/// each producer, so it recognises a retry of any of them.
 pub(crate) const IN_FLIGHT_MAX: u32 = 32;
-/// Far below the time after which a partition forgets an idle producer (7 days), because a batch
-/// that is sent again after that could not be recognised.
+/// Far below the 7 days after which a partition forgets an idle producer, and so could no longer
+/// deduplicate a retry.
 const DELIVERY_TIMEOUT_MAX: Duration = Duration::from_hours(24);
-/// Stands for no limit where an end has to be computed: about a hundred years.
+/// Represents "no timeout" where a deadline must be computed: about a hundred years.
 const FOREVER: Duration = Duration::from_hours(24 * 365 * 100);
 /// The buffer is counted in 32 bits.
 const BUFFER_BYTES_MAX: usize = 1 << 30;
 
-/// How a [`Producer`](crate::Producer) behaves.
+/// Configuration of a [`Producer`](crate::Producer).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProducerConfig {
-    /// How long a batch that is not full waits for more records. Default: 1 ms. Zero: not at all;
-    /// batches still form while earlier ones are on their way.
+    /// How long a batch that is not full waits for more records. Default: 1 ms. With zero, batches
+    /// still form while earlier ones are in flight.
     pub linger: Duration,
-    /// Most bytes of a batch before compression, where the topic does not allow less. A record
-    /// that is greater is a batch of its own. Default: 256 KiB. At most 32 MiB.
+    /// Size limit of a batch before compression, unless the topic's limit is lower. A larger record
+    /// is sent in a batch of its own. Default: 256 KiB. At most 32 MiB.
     pub batch_bytes: usize,
-    /// Batches of one partition that may be unanswered at once, 1 to 32. Default: 5.
+    /// Number of batches that may be in flight for each partition, 1 to 32. Default: 5.
     pub in_flight: u32,
-    /// Default: none.
+    /// Compression of the records. Default: none.
     pub compression: Compression,
-    /// Number the batches, so that one sent twice is written once. Default: true. Without it one
-    /// batch of a partition is in flight at a time, and one of unknown outcome is not sent again
-    /// but fails.
+    /// Gives batches sequence numbers, so that retries write no duplicates. Default: true. If
+    /// false, each partition has one batch in flight, and a batch with an unknown outcome fails
+    /// instead of being retried.
     pub idempotent: bool,
-    /// A record that is not acknowledged so long after it was handed over has failed.
-    /// Default: 120 s. At most 24 h, or [`Duration::MAX`]: as long as it takes. What was sent and
-    /// not answered has failed after 24 h even then: sent again later, it could be written twice.
+    /// A record fails if it is not acknowledged this long after `send`. Default: 120 s. At most 24
+    /// h, or [`Duration::MAX`] for no limit. Even then, a batch that was sent without a response
+    /// fails after 24 h, because a later retry could write a duplicate.
     pub delivery_timeout: Duration,
-    /// Bytes of records that may wait or be on their way; beyond, `send` waits. Default: 32 MiB.
-    /// At most 1 GiB.
+    /// Bytes of records that may be buffered or in flight; beyond that, `send` waits. Default: 32
+    /// MiB. At most 1 GiB.
     pub buffer_bytes: usize,
 }
 
@@ -69,20 +69,20 @@ impl ProducerConfig {
         }
     }
 
-    /// How long a record may wait.
+    /// Returns `delivery_timeout`, capped so that it can be added to an instant.
     pub(crate) fn patience(&self) -> Duration {
         self.delivery_timeout.min(FOREVER)
     }
 
-    /// How long a batch may be sent again after it was sent for the first time.
+    /// How long a batch may be retried after its first attempt.
     pub(crate) fn repeated_for(&self) -> Duration {
         self.delivery_timeout.min(DELIVERY_TIMEOUT_MAX)
     }
 
-    /// Checks that the configuration makes sense.
+    /// Validates the configuration.
     ///
     /// # Errors
-    /// [`ConnectError::InvalidConfig`] names the first field that does not.
+    /// [`ConnectError::InvalidConfig`] names the first invalid field.
     pub fn validate(&self) -> Result<(), ConnectError> {
         let invalid = |reason: String| Err(ConnectError::InvalidConfig(reason));
         if !(1..=BATCH_BYTES_MAX).contains(&self.batch_bytes) {

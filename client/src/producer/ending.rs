@@ -1,8 +1,8 @@
-//! How a batch ended, told once for all its records.
+//! Delivers the result of a batch to the futures of all its records.
 //!
-//! A batch has thousands of records and one end, so they share one cell. What a record's own answer
-//! needs besides, it keeps itself: its place in the batch, and its timestamp. A batch that is taken
-//! apart tells its records of the parts, which come to ends of their own.
+//! A batch has thousands of records and one result, so they share one cell. Each future keeps only
+//! its record's index and timestamp. A batch that is split redirects its records to the parts,
+//! which have results of their own.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -21,20 +21,20 @@ struct Appended {
     answer: AppendResponse,
 }
 
-/// How a batch ended.
+/// The result of a batch.
 #[derive(Debug)]
 enum Told {
     Appended(Appended),
     Failed(ProduceError),
-    /// In parts, each with the place of its first record.
+    /// The batch was split; each part is listed with the index of its first record.
     Split(Vec<(u32, Arc<Ending>)>),
 }
 
 #[derive(Debug, Default)]
 struct Ending {
     result: OnceLock<Told>,
-    /// Of those who asked too early, each at a place of its own. BEFORE it is told, they are all
-    /// in here; AFTER, nobody enters any more.
+    /// One entry for each waiting future. All are registered BEFORE the result is set; none is
+    /// added AFTER.
     wakers: Mutex<Vec<Waker>>,
 }
 
@@ -51,13 +51,13 @@ impl Ending {
     }
 }
 
-/// Tells the records of a batch how it ended. Dropped without a word, as when the runtime ends, it
-/// tells that nobody knows.
+/// Sets the result of a batch. If it is dropped first, as on runtime shutdown, the records fail
+/// with an unknown outcome.
 #[derive(Debug, Default)]
 pub(crate) struct Teller(Arc<Ending>);
 
 impl Teller {
-    /// The batch has come to its end.
+    /// Sets the result and wakes the waiting records.
     pub(crate) fn tell(
         self,
         topic: &Arc<str>,
@@ -71,7 +71,7 @@ impl Teller {
         });
     }
 
-    /// The batch goes on in parts, which begin at these places: one who tells for each.
+    /// Splits the batch into parts that start at these indexes, and returns a notifier for each.
     pub(crate) fn split(self, places: impl IntoIterator<Item = u32>) -> Vec<Teller> {
         let parts: Vec<(u32, Arc<Ending>)> =
             places.into_iter().map(|place| (place, Arc::default())).collect();
@@ -80,7 +80,7 @@ impl Teller {
         tellers
     }
 
-    /// Who waits for the record at this place of the batch.
+    /// Returns the future of the record at `index` in the batch.
     pub(crate) fn listener(&self, index: u32, timestamp_ms: i64) -> Listener {
         Listener { ending: Arc::clone(&self.0), index, timestamp_ms, waker: None }
     }
@@ -92,14 +92,14 @@ impl Drop for Teller {
     }
 }
 
-/// Resolves to how a record ended.
+/// Resolves to the result of one record.
 #[derive(Debug)]
 pub(crate) struct Listener {
     ending: Arc<Ending>,
-    /// Place of the record in its batch.
+    /// The record's index in its batch.
     index: u32,
     timestamp_ms: i64,
-    /// Where its waker is.
+    /// Index of this future's entry in `wakers`.
     waker: Option<usize>,
 }
 
@@ -139,7 +139,7 @@ impl Future for Listener {
             }
             let ending = Arc::clone(&self.ending);
             let mut wakers = ending.wakers();
-            // It may have been told before the lock was had, and its wakers be gone.
+            // The result may have been set, and the wakers taken, before the lock was acquired.
             if ending.result.get().is_some() {
                 continue;
             }

@@ -1,4 +1,4 @@
-//! Where records enter: what the handles of a producer and its task share.
+//! The state that a producer's handles share with its sender task.
 
 use std::sync::{Mutex, MutexGuard};
 
@@ -7,15 +7,15 @@ use tokio::sync::{Notify, Semaphore, watch};
 use crate::producer::batcher::Batcher;
 use crate::producer::config::ProducerConfig;
 
-/// What the handles of a producer and its sender share.
+/// The batcher, the buffer limit, and the signals between `send` and the sender task.
 #[derive(Debug)]
 pub(crate) struct Intake {
     batcher: Mutex<Batcher>,
-    /// Bytes of the buffer that are free. Closed when the producer is.
+    /// One permit for each free byte of the buffer. Closed when the producer is closed.
     pub(crate) room: Semaphore,
-    /// The sender should look.
+    /// Wakes the sender task.
     pub(crate) wake: Notify,
-    /// Number below which every batch has come to its end.
+    /// Every batch with a lower number is acknowledged or failed.
     pub(crate) settled_below: watch::Sender<u64>,
 }
 

@@ -1,8 +1,8 @@
-//! The producer: many records, batched, in order for each partition, each written once.
+//! The producer: batches records, keeps their order in each partition, and writes each once.
 //!
-//! `send` puts a record into a batch and returns; one task ([`sender`]) does the rest. The parts
-//! that decide are pure: `batcher` (records to batches), `queue` (what is sent again, and when
-//! that is safe), `agenda` (where to look). `stream` is one connection's worth of requests.
+//! `send` adds a record to a batch and returns; one task ([`sender`]) does the rest. The logic is
+//! in pure state machines: `batcher` (records to batches), `queue` (retries, and when they are
+//! safe) and `agenda` (timers). `stream` carries the requests to one node.
 
 mod agenda;
 mod batcher;
@@ -33,13 +33,13 @@ use sender::Sender;
 
 pub use config::ProducerConfig;
 
-/// Bytes of the buffer that a record holds besides its key, value and headers.
+/// Bytes that a buffered record is charged in addition to its key, value and headers.
 const RECORD_OVERHEAD_BYTES: usize = 64;
 
-/// Sends records. Cheap to clone; clones share buffer, batches and order.
+/// Sends records in batches. Cloning is cheap; clones share the buffer, batches and ordering.
 ///
-/// When the last clone is dropped the records handed over are still sent, as long as the runtime
-/// lives; [`Producer::close`] waits for them.
+/// When the last clone is dropped, buffered records are still sent as long as the runtime lives;
+/// [`Producer::close`] waits for them.
 ///
 /// ```no_run
 /// # use quipu_client::{Client, ProduceRecord, ProducerConfig};
@@ -64,7 +64,7 @@ pub struct Producer {
     handle: Arc<Handle>,
 }
 
-/// Closes the producer with its last clone.
+/// Closes the producer when its last clone is dropped.
 #[derive(Debug)]
 struct Handle {
     intake: Arc<Intake>,
@@ -74,24 +74,24 @@ struct Handle {
 /// An acknowledged record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordMetadata {
-    /// Where it was appended.
+    /// The topic that was appended to.
     pub topic: String,
-    /// Where it was appended.
+    /// The partition that was appended to.
     pub partition: u32,
-    /// Its place. `None` for a repetition so old that its place is forgotten: it was appended,
-    /// once.
+    /// The record's offset. `None` for a duplicate so old that its offset is no longer known; it
+    /// was still appended exactly once.
     pub offset: Option<u64>,
-    /// An earlier attempt had been appended already, or an event with its id.
+    /// Whether an earlier attempt, or an event with the same id, had already been appended.
     pub duplicate: bool,
-    /// The timestamp it was sent with, milliseconds since 1970.
+    /// The record's timestamp, in milliseconds since 1970.
     pub timestamp_ms: i64,
-    /// Raft term under which it was first appended.
+    /// The Raft term in which the batch was first appended.
     pub leader_epoch: u64,
 }
 
-/// Resolves when the record is acknowledged, or has failed for good.
+/// Resolves when the record is acknowledged or has failed permanently.
 ///
-/// Dropping it does not take the record back.
+/// Dropping it does not cancel the record.
 #[derive(Debug)]
 #[must_use = "whether the record was appended is told here and nowhere else"]
 pub struct Delivery {
@@ -100,7 +100,7 @@ pub struct Delivery {
 
 #[derive(Debug)]
 enum DeliveryState {
-    /// Never taken; told once.
+    /// The record was never buffered. The first poll takes the error.
     Refused(Option<ProduceError>),
     Taken(Listener),
 }
@@ -128,9 +128,10 @@ impl Producer {
         Ok(Producer { client, config, handle: Arc::new(Handle { intake, rng }) })
     }
 
-    /// Hands a record over. Waits while the buffer is full; the result tells how it ended.
+    /// Buffers a record, waiting while the buffer is full. Await the returned [`Delivery`] for the
+    /// result.
     ///
-    /// Records sent one after the other to one partition are appended in this order.
+    /// Records that are sent one after the other to one partition are appended in that order.
     pub async fn send(&self, record: ProduceRecord) -> Delivery {
         let state = match self.enter(record).await {
             Ok(listener) => DeliveryState::Taken(listener),
@@ -140,7 +141,7 @@ impl Producer {
     }
 
     async fn enter(&self, record: ProduceRecord) -> Result<Listener, ProduceError> {
-        // Looked at only by who has to wait: a clock is slow beside the rest.
+        // Lazy, because reading the clock is slow compared with the path that does not wait.
         let timeout = self.config.patience();
         let deadline = LazyCell::new(|| Instant::now() + timeout);
         let known = self.client.shared.routing().shape(&record.topic);
@@ -149,7 +150,7 @@ impl Producer {
             None => self.client.shared.shape(&record.topic, *deadline).await?,
         };
         if record.partition.is_some_and(|wanted| wanted >= shape.partition_count) {
-            // The topic may have got it since.
+            // The partition may have been added since the last refresh.
             let asked = self.client.shared.refresh_topic(&record.topic, Instant::now(), *deadline);
             asked.await?;
             shape = self.client.shared.shape(&record.topic, *deadline).await?;
@@ -200,7 +201,7 @@ impl Producer {
         }
     }
 
-    /// Waits until the buffer has room for the record, and takes it.
+    /// Waits until the buffer has space for the record, and reserves it.
     async fn hold(
         &self,
         record: &ProduceRecord,
@@ -240,8 +241,8 @@ impl Producer {
         Ok(held_bytes)
     }
 
-    /// Sends what lingers at once, and returns when every record handed over before has been
-    /// acknowledged or has failed. How each ended is told by its [`Delivery`].
+    /// Sends all lingering batches now, and waits until every record sent before this call is
+    /// acknowledged or has failed. Each record's [`Delivery`] has its result.
     pub async fn flush(&self) {
         let intake = &self.handle.intake;
         let target = intake.batcher().flush();
@@ -251,7 +252,7 @@ impl Producer {
         let _ = settled_below.wait_for(|below| *below >= target).await;
     }
 
-    /// Takes no more records, flushes, and stops. Records handed over later are refused.
+    /// Flushes and stops the producer. Records that are sent afterwards are rejected.
     pub async fn close(&self) {
         self.handle.intake.room.close();
         self.flush().await;
@@ -266,7 +267,7 @@ impl Drop for Handle {
     }
 }
 
-/// The partition of the key, or that of the event id if the topic takes each id once.
+/// Chooses the partition by key. Without a key, uses the event id if the topic has `ids=unique`.
 fn partition_of(record: &ProduceRecord, shape: Shape) -> Option<u32> {
     let key = match &record.key {
         Some(key) => &key[..],

@@ -1,4 +1,4 @@
-//! What a batch carries through the queue: its bytes, and who tells how it ended.
+//! The contents of a queued batch: its records or encoded bytes, and its result notifier.
 
 use bytes::Bytes;
 use quipu_batch::{BATCH_BYTES_MAX, BatchBuilder, Compression, ProducerIdentity};
@@ -7,7 +7,7 @@ use crate::error::CallError;
 use crate::producer::batcher;
 use crate::producer::ending::Teller;
 
-/// A batch on its way.
+/// The contents of a batch that is queued or in flight.
 #[derive(Debug)]
 pub(crate) struct Payload {
     contents: Contents,
@@ -18,13 +18,13 @@ pub(crate) struct Payload {
 
 #[derive(Debug)]
 enum Contents {
-    /// Not sent yet: compressed and numbered when it is, because only then its numbers are known.
+    /// Not sent yet. Encoding waits for the first send, which assigns the sequence numbers.
     Gathered(BatchBuilder),
     Encoded {
         batch: Bytes,
         identity: Option<ProducerIdentity>,
     },
-    /// Encoding has failed; told to whoever asks again.
+    /// Encoding has failed; later calls return an error.
     Failed,
 }
 
@@ -38,10 +38,11 @@ impl Payload {
         Payload { contents: Contents::Gathered(builder), compression, teller, held_bytes }
     }
 
-    /// The batch, numbered so. A repetition with the same numbers is the same bytes.
+    /// Encodes the batch with this producer identity. A retry with the same identity gets the same
+    /// bytes.
     ///
     /// # Errors
-    /// The identity is out of bounds, which a sound node does not give.
+    /// The identity is out of bounds, which a correct node never causes.
     pub(crate) fn encode(
         &mut self,
         identity: Option<ProducerIdentity>,
@@ -60,11 +61,12 @@ impl Payload {
         Ok(batch)
     }
 
-    /// Smaller batches of the same records, none greater than `bytes_max` but single records.
-    /// `None`: it has only one.
+    /// Divides the records into batches of at most `bytes_max`; only a single record may exceed
+    /// that. Returns `None` if the batch cannot be divided.
     pub(crate) fn apart(&self, bytes_max: usize) -> Option<Vec<BatchBuilder>> {
         let Contents::Encoded { batch, .. } = &self.contents else { return None };
-        // Always smaller than it was, whatever a node calls too large.
+        // At least halve the size, so that splitting makes progress whatever limit the node
+        // reports.
         let bytes_max = bytes_max.min(batch.len() / 2);
         let mut parts: Vec<BatchBuilder> = Vec::new();
         for record in quipu_batch::records(batch.clone()).ok()? {
@@ -76,7 +78,7 @@ impl Payload {
         (parts.len() > 1).then_some(parts)
     }
 
-    /// Carries on as these [parts](Payload::apart), each with its count of records.
+    /// Replaces the payload with these [parts](Payload::apart), each with its record count.
     pub(crate) fn split(self, parts: Vec<BatchBuilder>) -> Vec<(u32, Payload)> {
         let Payload { compression, teller, held_bytes, .. } = self;
         let firsts = parts.iter().scan(0, |next, part| {
@@ -85,7 +87,7 @@ impl Payload {
             Some(first)
         });
         let tellers = teller.split(firsts);
-        // What the batch holds of the buffer is free again with its last part.
+        // The last part carries the whole buffer reservation, and releases it.
         let held = std::iter::repeat_n(0, parts.len() - 1).chain([held_bytes]);
         let parts = parts.into_iter().zip(tellers).zip(held);
         let part = |((part, teller), held): ((BatchBuilder, Teller), usize)| {
@@ -94,7 +96,7 @@ impl Payload {
         parts.map(part).collect()
     }
 
-    /// Takes an encoded batch apart to number it anew. Rare: a batch before it failed for good.
+    /// Decodes the batch to give it a new identity. Rare: an earlier batch failed permanently.
     fn reopen(&self, batch: Bytes) -> Result<BatchBuilder, CallError> {
         let mut builder = BatchBuilder::new(self.compression, BATCH_BYTES_MAX);
         for record in quipu_batch::records(batch).map_err(|error| invalid(&error))? {

@@ -1,27 +1,28 @@
-//! The batches of one partition that are not acknowledged yet: which to send next, which to send
-//! again, what an answer means for those behind.
+//! The unacknowledged batches of one partition: what to send next, what to retry, and how a
+//! response affects the later batches.
 //!
-//! Pure: time, randomness and answers are arguments. Invariant: the first `sent` batches have an
-//! unanswered current attempt, those behind have none. So a batch that fails takes all behind it
-//! back, and they are sent again in order after it. With sequences this is safe: a partition
-//! takes a batch only right behind its predecessor, and recognises one that it has.
+//! No I/O: time, randomness and responses are arguments. Invariant: the first `sent` batches have a
+//! current attempt in flight, and the others have none. So when a batch fails, all later batches
+//! are resent in order after it. Sequence numbers make this safe: a partition accepts a batch only
+//! directly after its predecessor, and recognises duplicates.
 //!
-//! The hard part is to go on after a batch has failed for good, because those behind it carry
-//! sequences that leave a gap now. They are numbered anew under a new producer id, but only those
-//! that certainly are not in the log and cannot get there any more:
+//! The hard case is a permanent failure, which leaves a gap before the sequences of the later
+//! batches. They are renumbered under a new producer id, but only if they are certainly not in the
+//! log and can no longer get there:
 //!
-//! - The failed batch is definitely not appended: then nothing behind it can be, ever, because
-//!   its sequence stays missing under the old id.
-//! - Its outcome is unknown: then the same holds for every batch behind it of which an attempt
-//!   was never answered. They fail too, with an unknown outcome. The others are numbered anew.
+//! - If the failed batch was definitely not appended, no later batch can ever be, because its
+//!   sequence stays missing under the old id.
+//! - If its outcome is unknown, so is that of every later batch with an unanswered attempt. Those
+//!   fail too, with an unknown outcome. The others are renumbered.
 //!
-//! Batches of different ids are not on their way together: nothing would keep their order.
+//! Batches with different producer ids are never in flight together, because nothing would keep
+//! their order.
 //!
-//! A batch that is refused for its size goes on in parts, which stand in its place and are numbered
-//! anew like those behind it.
+//! A batch that is rejected as too large is replaced by its parts, which are renumbered like the
+//! later batches.
 //!
-//! Without sequences (`idempotent: false`) one batch is sent at a time, and one of unknown outcome
-//! fails.
+//! Without sequences (`idempotent: false`), one batch is in flight at a time, and a batch with an
+//! unknown outcome fails.
 
 mod parts;
 mod verdict;
@@ -38,7 +39,7 @@ use crate::error::{CallError, Outcome, ProduceError};
 use crate::retry;
 use verdict::Verdict;
 
-/// How the queue behaves; the same for all partitions of a producer.
+/// Queue settings, the same for all partitions of a producer.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct QueueConfig {
     pub(crate) in_flight: usize,
@@ -52,17 +53,17 @@ pub(crate) struct QueueConfig {
 pub(crate) struct Queue<P> {
     config: QueueConfig,
     batches: VecDeque<Batch<P>>,
-    /// Batches at the front that have a current attempt.
+    /// Number of batches at the front that have a current attempt.
     sent: usize,
     session: Session,
     /// Sequence of the next record that is numbered under `session`.
     sequence_next: u32,
     /// The producer id used last.
     id_last: Option<u64>,
-    /// Failures since the last acknowledgement.
+    /// Number of failures since the last acknowledgement.
     failures: u32,
     not_before: Option<Instant>,
-    /// For people who ask why a record expired.
+    /// Included in the error of a record that expires.
     last_failure: Option<String>,
 }
 
@@ -71,24 +72,24 @@ struct Batch<P> {
     number: u64,
     record_count: u32,
     expires_at: Instant,
-    /// Given when it is first sent. Invariant: from the front on, first batches of older ids,
-    /// then of the session's, then some without.
+    /// Assigned on the first send. Invariant: the queue holds batches with older producer ids
+    /// first, then those with the session's id, then those without an identity.
     identity: Option<ProducerIdentity>,
-    /// The attempt whose failure counts.
+    /// Request id of the latest attempt. Only its failure triggers a retry.
     current: Option<u64>,
     /// All attempts that have no answer yet, the current one among them.
     unanswered: Vec<u64>,
     /// An attempt ended without a definite answer.
     unresolved: bool,
-    /// When the first of the attempts was made that may have brought it into the log.
+    /// When the earliest attempt that may have appended the batch was sent.
     doubtful_since: Option<Instant>,
     payload: P,
 }
 
-/// Who numbers the batches.
+/// The producer id under which new batches are numbered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Session {
-    /// Nobody: not idempotent.
+    /// The producer is not idempotent.
     None,
     /// A producer id must be fetched before anything is sent.
     Wanted,
@@ -106,7 +107,7 @@ pub(crate) struct Outgoing<'a, P> {
     pub(crate) payload: &'a mut P,
 }
 
-/// One sending of a batch.
+/// One attempt to send a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Attempt {
     /// Number of the batch.
@@ -114,7 +115,7 @@ pub(crate) struct Attempt {
     pub(crate) request: u64,
 }
 
-/// A batch that has come to its end.
+/// A batch that is acknowledged or has failed permanently.
 #[derive(Debug)]
 pub(crate) struct Settled<P> {
     pub(crate) number: u64,
@@ -123,7 +124,7 @@ pub(crate) struct Settled<P> {
 }
 
 impl<P> Queue<P> {
-    /// An empty queue, which will want a producer id if it is to number batches.
+    /// Creates an empty queue. An idempotent queue needs a producer id before it can send.
     pub(crate) fn new(config: QueueConfig) -> Queue<P> {
         let session = if config.idempotent { Session::Wanted } else { Session::None };
         Queue {
@@ -145,7 +146,7 @@ impl<P> Queue<P> {
         self.batches.push_back(Batch::new(number, record_count, expires_at, payload));
     }
 
-    /// A batch that came now could be sent at once.
+    /// Whether a new batch could be sent immediately.
     pub(crate) fn has_room(&self) -> bool {
         self.batches.len() < self.window() && self.not_before.is_none()
     }
@@ -155,7 +156,7 @@ impl<P> Queue<P> {
         self.batches.is_empty()
     }
 
-    /// A producer id is needed, one that [`Queue::accepts`].
+    /// Whether the queue needs a new producer id, one that it [accepts](Queue::accepts).
     pub(crate) fn wants_session(&self) -> bool {
         self.session == Session::Wanted && self.batches.iter().any(|one| one.identity.is_none())
     }
@@ -165,7 +166,7 @@ impl<P> Queue<P> {
         self.id_last != Some(id)
     }
 
-    /// Takes a producer id, if one is wanted.
+    /// Adopts a producer id, if one is needed.
     pub(crate) fn on_session(&mut self, id: u64, epoch: u16) {
         if self.session == Session::Wanted && self.accepts(id) {
             self.session = Session::Given { id, epoch };
@@ -181,7 +182,7 @@ impl<P> Queue<P> {
         in_time && self.sent < self.window() && self.follows_those_sent(next)
     }
 
-    /// Only one producer id is on its way at a time.
+    /// Whether `next` has the same producer id as the batches in flight.
     fn follows_those_sent(&self, next: &Batch<P>) -> bool {
         let id_next = match (next.identity, self.session) {
             (Some(identity), _) => Some(identity.id),
@@ -193,7 +194,7 @@ impl<P> Queue<P> {
         first.is_none_or(|first| first.identity.map(|identity| identity.id) == id_next)
     }
 
-    /// The next batch to send, which counts as sent by the attempt `request`.
+    /// Returns the next batch to send, and records `request` as its current attempt.
     pub(crate) fn send_next(&mut self, request: u64, now: Instant) -> Option<Outgoing<'_, P>> {
         if !self.can_send(now) {
             return None;
@@ -216,7 +217,7 @@ impl<P> Queue<P> {
         Some(Outgoing { number: *number, identity: *identity, payload })
     }
 
-    /// Batch `number` is in the log, whichever attempt brought it there.
+    /// Handles the acknowledgement of batch `number`, from any of its attempts.
     pub(crate) fn on_appended(
         &mut self,
         number: u64,
@@ -227,7 +228,7 @@ impl<P> Queue<P> {
         Some(self.remove(index).settled(Ok(answer)))
     }
 
-    /// An attempt has failed. Gives out what has come to its end.
+    /// Handles a failed attempt. Returns the batches that fail permanently as a result.
     pub(crate) fn on_failed(
         &mut self,
         Attempt { batch: number, request }: Attempt,
@@ -264,8 +265,8 @@ impl<P> Queue<P> {
         }
     }
 
-    /// No attempt can be made: the partition's leader, or a producer id, cannot be learned now.
-    /// Gives out the batches that end with this.
+    /// Handles a failure to find the leader or get a producer id, which prevents any attempt.
+    /// Returns the batches that fail permanently as a result.
     pub(crate) fn on_blocked(
         &mut self,
         error: &CallError,
@@ -286,7 +287,7 @@ impl<P> Queue<P> {
         settled
     }
 
-    /// Gives out the batches whose time is over.
+    /// Removes and returns the batches whose delivery timeout has passed.
     pub(crate) fn expire(&mut self, now: Instant) -> Vec<Settled<P>> {
         let mut settled = Vec::new();
         let after = self.config.delivery_timeout;
@@ -297,14 +298,14 @@ impl<P> Queue<P> {
         settled
     }
 
-    /// When to look again without an answer.
+    /// Returns the next backoff or expiry time.
     pub(crate) fn wake_at(&self) -> Option<Instant> {
         let expires_at = self.batches.front()?.ends_at(self.config.delivery_timeout);
         let unsent = self.sent < self.batches.len();
         Some(self.not_before.filter(|_| unsent).map_or(expires_at, |at| at.min(expires_at)))
     }
 
-    /// The batch at `index` and those behind it are to be sent again.
+    /// Marks the batch at `index` and all later ones for resending.
     fn take_back(&mut self, index: usize) {
         for batch in self.batches.range_mut(index..) {
             batch.current = None;
@@ -320,8 +321,8 @@ impl<P> Queue<P> {
         self.forget_numbers(index);
     }
 
-    /// The batches from `index` on are to be numbered anew. The caller knows that no attempt made
-    /// so far can bring one of them into the log any more.
+    /// Clears the identities of the batches from `index` on. The caller guarantees that no earlier
+    /// attempt can still append one of them.
     fn forget_numbers(&mut self, index: usize) {
         self.take_back(index);
         for batch in self.batches.range_mut(index..) {
@@ -331,7 +332,7 @@ impl<P> Queue<P> {
         }
     }
 
-    /// Ends the batch at `index`, and whatever must end with it.
+    /// Fails the batch at `index`, and the later batches whose outcome it makes unknown.
     fn fail(
         &mut self,
         index: usize,
@@ -359,10 +360,10 @@ impl<P> Queue<P> {
         settled
     }
 
-    /// The sequence of a batch that stood at `index` stays missing: those behind are numbered anew.
+    /// Renumbers the batches from `index` on, after a removed batch has left a sequence gap.
     fn close_gap(&mut self, index: usize, missing: ProducerIdentity, outcome: Outcome) {
-        // Where nothing is left on its way that would fit behind it, the sequence can be used
-        // again, by another batch.
+        // The missing sequence can be reused only if no attempt that would follow it may still
+        // arrive.
         let nothing_lingers =
             self.batches.range(index..).all(|batch| batch.outcome() == Outcome::Definite);
         let is_session = matches!(self.session, Session::Given { id, .. } if id == missing.id);
@@ -386,14 +387,14 @@ impl<P> Queue<P> {
             self.sent -= 1;
         }
         if self.batches.is_empty() {
-            // The pause was for what is gone.
+            // The backoff applied to batches that are gone.
             self.not_before = None;
         }
         batch
     }
 
     fn index_of(&self, number: u64) -> Option<usize> {
-        // Mostly the first of those sent, while behind them a hundred thousand may wait.
+        // Try the few batches in flight first: a hundred thousand may be queued behind them.
         let sent = self.batches.iter().take(self.sent).position(|batch| batch.number == number);
         sent.or_else(|| self.batches.binary_search_by_key(&number, |batch| batch.number).ok())
     }
@@ -418,7 +419,7 @@ impl<P> Batch<P> {
         }
     }
 
-    /// Whether an attempt may have brought it into the log, or still may.
+    /// Unknown if an attempt may have appended the batch, or still may.
     fn outcome(&self) -> Outcome {
         if self.unresolved || !self.unanswered.is_empty() {
             Outcome::Unknown
@@ -427,8 +428,8 @@ impl<P> Batch<P> {
         }
     }
 
-    /// When to give it up. One that may be in the log is sent again for `repeated_for` at most: in
-    /// the end the partition would not recognise it.
+    /// Returns when the batch expires. One that may be in the log is retried for at most
+    /// `repeated_for`, because the partition eventually stops recognising duplicates.
     fn ends_at(&self, repeated_for: Duration) -> Instant {
         let doubtful_since = self.doubtful_since.filter(|_| self.outcome() == Outcome::Unknown);
         doubtful_since.map_or(self.expires_at, |since| self.expires_at.min(since + repeated_for))

@@ -1,5 +1,5 @@
-//! Tests of the queue of one partition: single rules by example, then all of them together against
-//! a model of a partition behind a bad network.
+//! Tests of the partition queue: single rules by example, then all together against a model of a
+//! partition behind an unreliable network.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -265,7 +265,7 @@ fn without_sequences_one_batch_is_sent_at_a_time_and_an_unknown_one_fails() {
     assert_eq!(send(&mut queue, 3, now), Some((2, None)));
 }
 
-/// A request on its way.
+/// A request in flight.
 #[derive(Debug, Clone)]
 struct Sent {
     request: u64,
@@ -274,7 +274,7 @@ struct Sent {
     identity: ProducerIdentity,
 }
 
-/// A partition as docs/client.md describes it, an unkind network, and what the queue said.
+/// A model partition as in docs/client.md, an unreliable network, and the queue's results.
 struct World {
     queue: Queue<u64>,
     now: Instant,
@@ -282,11 +282,11 @@ struct World {
     counts: BTreeMap<u64, u32>,
     requests: u64,
     ids: u64,
-    /// On the living connection, in order.
+    /// Requests on the current connection, in order.
     on_the_way: Vec<Sent>,
-    /// Left over from broken connections; may still arrive, in any order.
+    /// Requests from broken connections, which may still arrive in any order.
     lingering: Vec<Sent>,
-    /// Producer id to the sequence expected and the batches taken, by first sequence.
+    /// Maps a producer id to its expected sequence and its accepted batches, by first sequence.
     producers: BTreeMap<u64, (u32, BTreeMap<u32, u64>)>,
     log: Vec<u64>,
     ends: BTreeMap<u64, Option<Outcome>>,
@@ -398,12 +398,12 @@ impl World {
             6 => self.break_connection(arg),
             7 if !self.lingering.is_empty() => {
                 let late = self.lingering.remove(usize::from(arg) % self.lingering.len());
-                // Nobody hears the answer.
+                // The response is lost.
                 let _ = self.apply(&late);
             }
             _ if self.on_the_way.is_empty() => self.send(),
             kind => {
-                // Answers come in order, mostly.
+                // Responses usually arrive in order.
                 let at = if arg % 4 == 3 { usize::from(arg) % self.on_the_way.len() } else { 0 };
                 let sent = self.on_the_way.remove(at);
                 let result = match kind {
@@ -424,7 +424,7 @@ impl World {
         }
     }
 
-    /// No more faults: everything that was pushed comes to an end.
+    /// Runs without faults until every batch is acknowledged or has failed.
     fn heal(&mut self) {
         for _ in 0..1000 {
             if self.queue.is_empty() {

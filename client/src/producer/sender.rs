@@ -1,8 +1,8 @@
-//! The task of a producer: takes batches from the batcher, sends each to its leader, hears the
-//! answers, and tells whoever waits.
+//! The producer's sender task: takes batches from the batcher, sends each to its leader, and
+//! reports the responses to the waiting records.
 //!
-//! It only sequences. What is a batch is decided in `batcher`, what is sent and sent again in
-//! `queue`, when to look where in `agenda`; who leads is `routing`'s guess.
+//! The task only drives the state machines: `batcher` forms batches, `queue` decides what to send
+//! and retry, `agenda` holds the timers, and `routing` caches the leaders.
 
 mod parts;
 
@@ -27,10 +27,10 @@ use crate::producer::queue::{Attempt, Queue, QueueConfig, Settled};
 use crate::producer::stream::{AppendStream, Carried, StreamEvent, StreamNews};
 use crate::routing::Lookup;
 
-/// Events that wait for the sender; streams beyond wait with their answers.
+/// Capacity of the sender's event channel. When it is full, streams wait with their responses.
 const EVENTS_MAX: usize = 1024;
 
-/// What happened while the sender waited.
+/// An event from one of the sender's subtasks.
 #[derive(Debug)]
 enum Event {
     Stream(StreamEvent),
@@ -49,7 +49,7 @@ pub(crate) struct Sender {
     client: Client,
     config: ProducerConfig,
     intake: Arc<Intake>,
-    /// By lane of the batcher.
+    /// Indexed by the batcher's lane.
     partitions: Vec<Partition>,
     agenda: Agenda,
     streams: BTreeMap<String, AppendStream>,
@@ -58,9 +58,9 @@ pub(crate) struct Sender {
     /// The newest producer id.
     identity: Option<ProducerIdentity>,
     asks_for_identity: bool,
-    /// Topics about which the cluster is being asked.
+    /// Topics with a metadata refresh in progress.
     asked_topics: BTreeSet<Arc<str>>,
-    /// When to look whether the topics have more partitions.
+    /// When to check next whether the topics have more partitions.
     partitions_known_until: Instant,
     events: mpsc::Sender<Event>,
     tasks: JoinSet<()>,
@@ -128,12 +128,12 @@ impl Sender {
         [self.agenda.next(), stuck_at, suspect_at].into_iter().flatten().min()
     }
 
-    /// A node answers before this, if only to say that it has not succeeded in time.
+    /// A healthy node responds within this time, if only with a timeout error.
     fn answer_timeout(&self) -> Duration {
         self.client.shared.config.request_timeout
     }
 
-    /// Looks at everything that is due.
+    /// Processes all streams and lanes that are due.
     fn look(&mut self) {
         while self.tasks.try_join_next().is_some() {}
         let now = Instant::now();
@@ -164,7 +164,8 @@ impl Sender {
         });
     }
 
-    /// Ends streams that are stuck, and asks about those that may be cut off from the others.
+    /// Closes stuck streams, and refreshes the metadata for those whose node may be partitioned
+    /// away.
     fn look_at_streams(&mut self, now: Instant) {
         let timeout = self.answer_timeout();
         let mut suspicious: BTreeSet<Arc<str>> = BTreeSet::new();
@@ -183,7 +184,7 @@ impl Sender {
         }
     }
 
-    /// Ends suspected streams whose node does not lead any more, as the others say.
+    /// Closes suspected streams whose node is no longer the leader, according to other nodes.
     fn leave_deposed(&mut self, topic: &Arc<str>) {
         for (address, stream) in &mut self.streams {
             let routing = self.client.shared.routing();
@@ -213,15 +214,15 @@ impl Sender {
         let queue = &self.partitions[lane].queue;
         let filling = self.intake.batcher().wake_at(lane, queue.has_room());
         if filling.is_some_and(|at| at <= now) {
-            // Something came to its end just now and made room.
+            // A batch has just finished and made space for the next one.
             self.agenda.mark(lane);
         }
-        // A batch that may be sent but was not waits for an event, which marks the lane.
+        // A sendable batch that was not sent needs no timer: the event it waits for marks the lane.
         let times = [filling, queue.wake_at()].into_iter().flatten();
         self.agenda.set(lane, times.filter(|at| *at > now).min());
     }
 
-    /// Lanes are numbered without gaps; all up to `lane` are there after this.
+    /// Creates the queues of all lanes up to `lane`. Lanes are numbered without gaps.
     fn meet(&mut self, lane: usize) {
         let shared = &self.client.shared;
         let config = QueueConfig {
@@ -289,8 +290,8 @@ impl Sender {
         }
     }
 
-    /// The leader's address. Where it is not known, the cluster is asked and the lane looked at
-    /// again after the answer.
+    /// Returns the leader's address. If it is unknown, starts a metadata refresh, which marks the
+    /// lane when it completes.
     fn leader_of(&mut self, lane: usize, now: Instant) -> Option<String> {
         let Partition { topic, partition, .. } = &self.partitions[lane];
         let (topic, partition) = (Arc::clone(topic), *partition);
@@ -356,7 +357,7 @@ impl Sender {
         let now = Instant::now();
         match event {
             Event::Stream(StreamEvent { address, number, what }) => {
-                // A stream that was replaced has nothing to say any more: its end was reported.
+                // Ignore events of a stream that was replaced: its end has been handled already.
                 if self.streams.get(&address).is_some_and(|stream| stream.number == number) {
                     match what {
                         StreamNews::Answer(answer) => self.take_answer(&address, answer, now),
@@ -473,14 +474,14 @@ impl Sender {
         }
     }
 
-    /// Nothing can be sent from this lane now.
+    /// Reports an error that prevents the lane from sending.
     fn block(&mut self, lane: usize, error: &CallError, now: Instant) {
         self.agenda.mark(lane);
         let ended = self.partitions[lane].queue.on_blocked(error, now, &mut self.rng);
         self.settle(lane, ended);
     }
 
-    /// Tells how batches ended and frees their place.
+    /// Delivers the results of finished batches, and releases their buffer space.
     fn settle(&mut self, lane: usize, settled: impl IntoIterator<Item = Settled<Payload>>) {
         let Partition { topic, partition, .. } = &self.partitions[lane];
         for Settled { number, payload, result } in settled {

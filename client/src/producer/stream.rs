@@ -1,7 +1,7 @@
-//! One append stream to one node: requests in, answers and its end out.
+//! One append stream to one node.
 //!
-//! The task decides nothing. It opens the stream, passes what comes, and reports once why the
-//! stream ended; the sender then knows which requests were never answered.
+//! The stream's task makes no decisions. It opens the stream, forwards responses, and reports once
+//! why the stream ended; the sender then knows which requests were never answered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::connections::Connection;
 use crate::error::{CallError, Code, Outcome};
 use crate::read::log_client;
 
-/// Requests of one stream that may be unanswered. The node limits them too, by not reading.
+/// Limit on the requests in flight on one stream. The node also limits them, by not reading.
 pub(crate) const UNANSWERED_MAX: usize = 1024;
 
 /// The sender's end of a stream.
@@ -27,22 +27,22 @@ pub(crate) const UNANSWERED_MAX: usize = 1024;
 pub(crate) struct AppendStream {
     pub(crate) number: u64,
     requests: mpsc::Sender<AppendStreamRequest>,
-    /// Request to what it carries. Requests are numbered upwards, so the first is the oldest.
+    /// The requests in flight, by id. Ids increase, so the first is the oldest.
     pub(crate) unanswered: BTreeMap<u64, Carried>,
-    /// Partitions that wait for room in this stream.
+    /// Lanes that are waiting for capacity on this stream.
     pub(crate) held_up: BTreeSet<usize>,
-    /// Takes the reason for ending the stream. `None`: it was given.
+    /// Sends the reason for closing the stream; `None` once that was done.
     give_up: Option<oneshot::Sender<CallError>>,
-    /// When the other nodes were last asked whether this one still leads.
+    /// When the client last checked with other nodes whether this one still leads.
     suspected_at: Option<Instant>,
-    /// When an answer came last.
+    /// When the last response arrived.
     heard_at: Instant,
-    /// When a younger request than the oldest one was first answered.
+    /// When a later request was first answered while the oldest one was still pending.
     overtaken_at: Option<Instant>,
     task: AbortHandle,
 }
 
-/// What a request carries.
+/// The batch that a request in flight carries.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Carried {
     pub(crate) lane: usize,
@@ -50,7 +50,7 @@ pub(crate) struct Carried {
     pub(crate) sent_at: Instant,
 }
 
-/// What a stream reports.
+/// An event that a stream's task sends to the sender.
 #[derive(Debug)]
 pub(crate) struct StreamEvent {
     pub(crate) address: String,
@@ -61,7 +61,7 @@ pub(crate) struct StreamEvent {
 #[derive(Debug)]
 pub(crate) enum StreamNews {
     Answer(AppendStreamResponse),
-    /// The last event: nothing more comes.
+    /// The stream has ended. This is its last event.
     Ended(CallError),
 }
 
@@ -101,8 +101,8 @@ impl AppendStream {
         self.unanswered.len() < UNANSWERED_MAX
     }
 
-    /// Sends a request. A stream that has ended takes it in silence: its end is reported, and all
-    /// that is unanswered then counts as sent.
+    /// Sends a request. If the stream has ended, the request is dropped silently; when the end is
+    /// reported, all unanswered requests count as sent.
     pub(crate) fn send(&mut self, request: AppendStreamRequest, carried: Carried) {
         assert!(self.has_room(), "the sender asks first");
         self.unanswered.insert(request.request_id, carried);
@@ -110,7 +110,7 @@ impl AppendStream {
         let _ = self.requests.try_send(request);
     }
 
-    /// Takes the request that was answered; `None`: there is no such request.
+    /// Removes and returns the request that was answered; `None` if there is no such request.
     pub(crate) fn answered(&mut self, request: u64, now: Instant) -> Option<Carried> {
         self.heard_at = now;
         let is_oldest = self.unanswered.keys().next() == Some(&request);
@@ -123,38 +123,39 @@ impl AppendStream {
         Some(carried)
     }
 
-    /// When the stream counts as stuck if nothing is heard until then. `None`: nothing is owed.
+    /// Returns when the stream counts as stuck unless a response arrives; `None` if none is
+    /// pending.
     ///
-    /// A node that answers something is slow and not stuck, because requests may wait long in a
-    /// full stream. But it takes them in order, and answers each within `timeout` of taking it: so
-    /// long after a younger one was answered, the oldest is lost.
+    /// A node that still responds is slow, not stuck, because requests may queue for long in a full
+    /// stream. But it reads them in order, and answers each within `timeout` of reading it. So the
+    /// oldest request is lost once `timeout` has passed since a later one was answered.
     pub(crate) fn stuck_at(&self, timeout: Duration) -> Option<Instant> {
         let oldest = self.unanswered.values().next().filter(|_| self.give_up.is_some())?;
         let since = self.overtaken_at.unwrap_or(oldest.sent_at.max(self.heard_at));
         Some(since + timeout)
     }
 
-    /// When to ask the other nodes whether this one still leads, if nothing is heard until then.
+    /// Returns when to check whether the node still leads, unless a response arrives first.
     pub(crate) fn suspect_at(&self) -> Option<Instant> {
         let oldest = self.unanswered.values().next().filter(|_| self.give_up.is_some())?;
         let first = oldest.sent_at.max(self.heard_at) + SUSPECT_AFTER;
         Some(self.suspected_at.map_or(first, |at| first.max(at + SUSPECT_AGAIN)))
     }
 
-    /// Remembers that the others are being asked.
+    /// Records that a leadership check has started.
     pub(crate) fn suspect(&mut self, now: Instant) {
         self.suspected_at = Some(now);
     }
 
-    /// The node was suspected since it was heard last.
+    /// Whether a leadership check has started since the last response.
     pub(crate) fn is_suspected(&self) -> bool {
         self.suspected_at.is_some_and(|at| at > self.heard_at)
     }
 
-    /// Ends the stream, which is then reported as ended by `why`.
+    /// Closes the stream, which then reports `why` as the reason.
     pub(crate) fn give_up(&mut self, why: CallError) {
         if let Some(give_up) = self.give_up.take() {
-            // A stream that has ended by itself reports that.
+            // If the stream has ended already, it reports its own reason.
             let _ = give_up.send(why);
         }
     }
@@ -175,7 +176,7 @@ struct Line<E> {
 }
 
 impl<E: From<StreamEvent>> Line<E> {
-    /// Runs the stream until it ends, and says why it did.
+    /// Runs the stream until it ends, and returns the reason.
     async fn converse(
         &self,
         requests: mpsc::Receiver<AppendStreamRequest>,
@@ -234,8 +235,8 @@ impl<E: From<StreamEvent>> Line<E> {
         }
     }
 
-    /// Whether a wrong node has refused the append. The right one may take it, so the refusal is
-    /// made retriable.
+    /// Returns whether the append was rejected by the wrong node. The right node may accept it, so
+    /// the error is made retriable.
     fn retry_if_misrouted(
         &self,
         connection: &Connection,
@@ -252,13 +253,13 @@ impl<E: From<StreamEvent>> Line<E> {
 
     async fn report(&self, what: StreamNews) {
         let event = StreamEvent { address: self.address.clone(), number: self.number, what };
-        // A sender that is gone has aborted this task.
+        // If the sender is gone, it has aborted this task.
         let _ = self.events.send(event.into()).await;
     }
 }
 
-/// What ended the stream. However definite a node is about that, it says nothing about the
-/// requests that it has taken out of the stream before.
+/// Converts the status that ended the stream. Even a definite error says nothing about the requests
+/// that the node had already read, so the outcome is unknown.
 fn ended_by(address: &str, status: &tonic::Status) -> CallError {
     let error = CallError::of_status(address, status);
     match error.code {

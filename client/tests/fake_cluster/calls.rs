@@ -1,4 +1,4 @@
-//! Connecting, finding the leader, one-shot appends and reads.
+//! Tests of connecting, leader discovery, and one-shot appends and reads.
 
 use std::time::Duration;
 
@@ -378,7 +378,7 @@ async fn a_read_is_repeated_over_a_broken_connection() {
     assert_eq!(cluster.network.connections(&address(1)), before + 1);
 }
 
-/// So many reads at once, each of one of the first records.
+/// Makes `count` concurrent reads, each of one of the first records.
 async fn read_together(client: &Client, count: u64) {
     let reads = (0..count).map(|number| async move {
         let fetched = client.fetch("t", 0, number % 3, FetchOptions::default()).await.unwrap();

@@ -1,4 +1,4 @@
-//! The consumer: nothing left out, nothing twice, whatever happens to the nodes.
+//! Tests that the consumer neither skips nor repeats records when nodes fail.
 
 use std::time::Duration;
 
@@ -115,7 +115,7 @@ async fn a_batch_is_what_one_fetch_brought() {
 async fn nothing_is_skipped_or_repeated_through_failovers() {
     let cluster = FakeCluster::start(1);
     fill(&cluster, 0, 0..50);
-    // Little is read ahead, so that much is fetched after each failover.
+    // A small prefetch buffer forces many fetches after each failover.
     let config = ConsumerConfig { prefetch_bytes: 200, ..ConsumerConfig::default() };
     let mut consumer = assigned(&cluster, config, StartAt::Earliest).await;
     for expected in 0..50 {

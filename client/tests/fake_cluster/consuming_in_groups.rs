@@ -1,5 +1,5 @@
-//! Consuming in a group: partitions that come and go between two records, and nothing repeated but
-//! what could not be committed.
+//! Tests of the group consumer: the assignment changes between records, and only uncommitted
+//! records are delivered again.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use crate::fake::{FakeCluster, settle};
 
-/// "assigned 0 1", "revoked 1", "lost 0".
+/// The listener's events, such as "assigned 0 1", "revoked 1" and "lost 0".
 pub(crate) type Events = Arc<Mutex<Vec<String>>>;
 
 pub(crate) async fn consumer(
@@ -92,7 +92,7 @@ async fn what_the_application_is_done_with_is_committed_and_the_rest_is_not() {
     assign(&cluster, 3, &[0]);
     let (mut consumer, events) = consumer(&cluster, config()).await;
     assert_eq!(take(&mut consumer, 4).await, values(0, 0..4));
-    // It is at work on the fourth for longer than the interval, and then asks for the next.
+    // The application works on the fourth record past the interval, then requests the next.
     tokio::time::sleep(Duration::from_secs(3)).await;
     assert_eq!(committed(&cluster), []);
     assert_eq!(take(&mut consumer, 1).await, values(0, 4..5));
@@ -124,13 +124,13 @@ async fn a_partition_goes_only_when_the_application_is_done_with_its_records() {
     assign(&cluster, 4, &[0]);
     settle().await;
     settle().await;
-    // It knows, and is at work: both are still reported.
+    // The member knows of the revocation but is still busy, so it reports both partitions.
     assert_eq!(cluster.state().heartbeats.last().unwrap().generation, 4);
     assert_eq!(owned(&cluster), [0, 1]);
     let before = committed(&cluster);
     let of_one = u64::try_from(seen.iter().filter(|value| value.starts_with('1')).count()).unwrap();
 
-    // The rest of partition 0 comes, each record once, and nothing more of partition 1.
+    // The rest of partition 0 arrives, each record once, and nothing more of partition 1.
     let rest = seen.iter().filter(|value| value.starts_with('0')).count();
     if rest < 10 {
         seen.extend(take(&mut consumer, 10 - rest).await);
@@ -170,7 +170,7 @@ async fn a_coordinator_that_takes_long_holds_up_no_partition_that_stays() {
     take(&mut consumer, 20).await;
     nothing_more(&mut consumer, Duration::from_secs(3)).await;
     cluster.state().offsets_take = Duration::from_millis(1_500);
-    // One goes, which is committed before, another comes, and the commit of the rest is due.
+    // One partition is revoked and committed, another is assigned, and a periodic commit is due.
     assign(&cluster, 4, &[0, 2]);
     for number in 10..40 {
         cluster.partition(0, |partition| {
@@ -203,7 +203,7 @@ async fn a_partition_is_handed_over_while_the_application_is_at_work_on_another(
         partition.add("0-10");
     });
     take(&mut consumer, 1).await;
-    // It does not ask again for long.
+    // The application does not request another record for a long time.
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert_eq!(owned(&cluster), [0]);
 }
@@ -214,7 +214,7 @@ async fn a_partition_that_is_taken_away_before_it_was_begun_is_given_back() {
     assign(&cluster, 3, &[0]);
     let (mut consumer, _) = consumer(&cluster, config()).await;
     take(&mut consumer, 1).await;
-    // It learns both while the application is at work on its first record.
+    // Both changes arrive while the application is working on its first record.
     assign(&cluster, 4, &[0, 1]);
     settle().await;
     assign(&cluster, 5, &[0]);
@@ -238,7 +238,7 @@ async fn who_was_expired_loses_all_and_joins_again_as_somebody_new() {
     settle().await;
     let late = consumer.commit().await.unwrap_err();
     assert_eq!(late.code(), Code::Server(ErrorCode::UnknownMember), "it has joined anew since");
-    // Nothing had been committed, so all of it comes again.
+    // Nothing was committed, so all records are delivered again.
     assert_eq!(take(&mut consumer, 10).await, values(0, 0..10));
     assert_eq!(*events.lock().unwrap(), ["assigned 0", "lost 0", "assigned 0"]);
     let joins: Vec<String> = cluster
@@ -280,7 +280,7 @@ async fn a_slow_application_keeps_its_session() {
     take(&mut consumer, 1).await;
     let before = cluster.state().heartbeats.len();
     tokio::time::sleep(Duration::from_secs(60)).await;
-    // A third of the session time-out each.
+    // Each heartbeat waits for a third of the session timeout.
     let beats = cluster.state().heartbeats.len() - before;
     assert!((15..=20).contains(&beats), "{beats} in a minute");
     assert_eq!(take(&mut consumer, 9).await, values(0, 1..10));

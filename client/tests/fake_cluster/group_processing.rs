@@ -1,5 +1,5 @@
-//! Consuming in a group in other ways than record by record: partitions side by side, as a stream,
-//! with other commit modes and starts.
+//! Tests of the group consumer's other modes: concurrent processing, streams, commit modes and
+//! reset policies.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -110,7 +110,7 @@ async fn what_was_read_ahead_of_a_partition_that_stays_is_kept() {
     let (mut consumer, _) = consumer(&cluster, config()).await;
     assert_eq!(take(&mut consumer, 1).await, values(0, 0..1));
     settle().await;
-    // From here on nobody could read the first partition anew.
+    // From here on, the first partition could not be fetched again.
     cluster.partition(0, |partition| partition.log_start = 10);
     assign(&cluster, 4, &[0, 1]);
     settle().await;

@@ -1,4 +1,4 @@
-//! Group offsets and administration: routing, refusals, and what is not sent twice.
+//! Tests of group offsets and admin calls: routing, errors, and which calls are not retried.
 
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ async fn a_node_that_has_not_joined_is_not_taken_for_the_coordinator() {
     cluster.state().strangers.extend([1, 2]);
     let groups = cluster.client().await.groups();
     groups.commit("g", vec![at(0, 5)]).await.unwrap();
-    // The coordinator has moved, and its node was taken out and begins anew.
+    // The coordinator has moved, and its old node was removed and restarted empty.
     cluster.elect(Some(1));
     cluster.state().strangers = [3].into();
     groups.commit("g", vec![at(0, 6)]).await.unwrap();

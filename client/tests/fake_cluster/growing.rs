@@ -1,4 +1,4 @@
-//! Topics that get more partitions while somebody uses them.
+//! Tests of topics that gain partitions while clients use them.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ async fn a_running_producer_uses_new_partitions_within_a_minute() {
     producer.send(ProduceRecord::new("t", "v")).await.await.unwrap();
     cluster.grow("t", 3);
     let begun = Instant::now();
-    // As busy as producers are: nobody asks for partitions of their own accord.
+    // Keep the producer busy; the test never requests the partition count itself.
     while (0..3).any(|partition| cluster.values(partition).is_empty()) {
         assert!(begun.elapsed() < SOON);
         producer.send(ProduceRecord::new("t", "v")).await.await.unwrap();
@@ -53,7 +53,7 @@ async fn who_follows_a_topic_reads_new_partitions_from_their_first_record() {
     assert_eq!((next.partition, next.offset), (3, 0));
     let assigned: Vec<u32> = consumer.assignment().iter().map(|it| it.partition).collect();
     assert_eq!(assigned, [0, 1, 2, 3]);
-    // Those that are not wanted any more stay away.
+    // Partitions that were removed from the assignment are not added back.
     consumer.remove(&consumer.assignment()[3..]);
     cluster.grow("t", 5);
     cluster.partition(4, |partition| partition.add("new"));

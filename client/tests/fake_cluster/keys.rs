@@ -1,4 +1,4 @@
-//! Reading one key's records, and appending on the condition of its version.
+//! Tests of reads by key, and of appends that expect a key's version.
 
 use quipu_client::{
     AppendError, AppendOptions, AppendRecord, Client, Code, ErrorCode, KeyVersion, Outcome,

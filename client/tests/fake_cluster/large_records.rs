@@ -1,4 +1,4 @@
-//! Batches are no greater than their topic takes; a record may be as large as that.
+//! Tests that batches stay within their topic's limit, and that one record may fill it.
 
 use futures::future::join_all;
 use quipu_client::{Code, ErrorCode, ProduceRecord, Producer, ProducerConfig};
@@ -15,7 +15,7 @@ async fn producer(cluster: &FakeCluster) -> Producer {
     cluster.client().await.producer(ProducerConfig::default()).unwrap()
 }
 
-/// Sends so many records one after the other, and checks that each is told its offset.
+/// Sends `count` records in order, and checks the offset that each is acknowledged with.
 async fn send(producer: &Producer, first: u64, count: u64) {
     let mut deliveries = Vec::new();
     for number in first..first + count {

@@ -1,8 +1,8 @@
-//! The client against a small cluster of its own: real gRPC over pipes in memory, on a paused
-//! clock, with faults on demand.
+//! Tests the client against a fake cluster: real gRPC over in-memory pipes, with a paused clock and
+//! injected faults.
 //!
-//! The clock moves only when everything waits, so that a test of a 30 s limit takes milliseconds,
-//! and a test that passes once passes always.
+//! The clock advances only when all tasks wait, so a test of a 30 s timeout takes milliseconds, and
+//! every test is deterministic.
 
 #![allow(clippy::unwrap_used, reason = "a test ends where something is not as it must be")]
 #![allow(clippy::result_large_err, reason = "the fake passes the wire's error around as it is")]

@@ -1,4 +1,4 @@
-//! Nodes that move, and addresses that go to others: clients that live for months go on.
+//! Tests that long-running clients survive nodes that move and addresses that are reassigned.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::fake::{FakeCluster, address, settle};
 
-/// What an operator takes for a node, at least.
+/// The shortest time that an operator needs to move one node.
 const ONE_MOVE: Duration = Duration::from_secs(40);
 
 fn elsewhere(node: u64) -> String {
@@ -62,7 +62,7 @@ async fn nothing_goes_to_another_cluster_that_got_the_address_of_a_node() {
     let client = cluster.client().await;
     append(&client, "a").await;
     let neighbour = cluster.neighbour(1);
-    // While nobody looks: the client believes that node 1 leads, and finds another at its address.
+    // The idle client still takes node 1 for the leader, and finds another node at its address.
     cluster.elect(Some(2));
     cluster.network.kill(&address(1));
     neighbour.serve(1);

@@ -1,4 +1,4 @@
-//! The producer: order, once, back-pressure, failover.
+//! Tests of the producer: ordering, deduplication, backpressure and failover.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::fake::{FakeCluster, Fate, address, final_refusal, refusal, settle, unknown};
 
-/// Batches of one record each, so that many are on their way.
+/// Uses batches of one record each, so that many are in flight.
 fn small_batches() -> ProducerConfig {
     ProducerConfig { linger: Duration::ZERO, batch_bytes: 80, ..ProducerConfig::default() }
 }

@@ -1,4 +1,4 @@
-//! A client outside the nodes' network, which can't reach the addresses that they advertise.
+//! Tests of a client outside the nodes' network, which can't reach their advertised addresses.
 
 use quipu_client::{
     AppendOptions, AppendRecord, Client, ClientConfig, FetchOptions, ProduceRecord, ProducerConfig,
@@ -6,8 +6,8 @@ use quipu_client::{
 
 use crate::fake::{FakeCluster, address};
 
-/// Each node advertises `inside:NODE`, and answers only at its first address. The client is given
-/// that of `nodes`.
+/// Each node advertises `inside:NODE`, but is reachable only at its original address. The client is
+/// configured with the addresses of `nodes`.
 async fn outside(cluster: &FakeCluster, nodes: &[u64]) -> Client {
     for node in 1..=3 {
         cluster.move_node(node, &format!("inside:{node}"));

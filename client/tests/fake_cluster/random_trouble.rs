@@ -1,4 +1,4 @@
-//! Random trouble, by seed: whatever happens, what the producer says is true.
+//! Injects seeded random faults, and checks that the producer's results match the log.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,7 +25,7 @@ fn fate(rng: &mut fastrand::Rng) -> Fate {
     }
 }
 
-/// One moment of trouble; `None`: all is well.
+/// Injects one random fault, or none.
 fn trouble(cluster: &FakeCluster, rng: &mut fastrand::Rng) {
     let node = rng.u64(1..=3);
     match rng.u8(..20) {
@@ -75,7 +75,7 @@ async fn run(seed: u64) {
     for (value, partition, delivery) in sent {
         ends.push((value, partition, delivery.await));
     }
-    // What lingers on old connections has arrived by now.
+    // Wait until all requests from old connections have arrived.
     sleep(Duration::from_secs(60)).await;
 
     let logs: Vec<Vec<String>> = (0..PARTITIONS).map(|one| cluster.values(one)).collect();
@@ -102,7 +102,7 @@ async fn run(seed: u64) {
     read_back(&cluster, seed, &logs).await;
 }
 
-/// A consumer sees the log, all of it, in trouble too.
+/// Checks that a consumer reads the whole log despite faults.
 async fn read_back(cluster: &FakeCluster, seed: u64, logs: &[Vec<String>]) {
     let mut rng = fastrand::Rng::with_seed(seed);
     let client = cluster.client().await;

@@ -1,4 +1,4 @@
-//! Topics that are deleted under a consumer, and made again under their names.
+//! Tests of topics that are deleted and recreated while a consumer reads them.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -21,7 +21,7 @@ async fn values(consumer: &mut Consumer, count: usize) -> Vec<String> {
     values
 }
 
-/// A consumer that has read "a" and "b" of partition 0, and what it was told of.
+/// Returns a consumer that has read "a" and "b" of partition 0, and the gaps reported to it.
 async fn reader(
     cluster: &FakeCluster,
     out_of_range: OutOfRange,
@@ -77,7 +77,7 @@ async fn a_group_goes_on_with_the_other_topics_and_with_the_one_that_is_made_aga
     let (mut consumer, events) = consumer(&cluster, GroupConfig::new("g", ["t"])).await;
     assert_eq!(take(&mut consumer, 2).await, ["a", "b"]);
     cluster.delete("t");
-    // The coordinator hears of it a little later.
+    // The coordinator learns of the change a little later.
     let waiting = tokio::time::timeout(Duration::from_secs(3), consumer.next());
     assert!(waiting.await.is_err(), "no error, and no record");
     assign(&cluster, 2, &[]);

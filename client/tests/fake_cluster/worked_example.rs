@@ -1,5 +1,4 @@
-//! The worked example of docs/consumer-groups.md, word for word, and that it does what the
-//! page says.
+//! Runs the worked example of docs/consumer-groups.md, and checks that the page shows it verbatim.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -9,7 +8,7 @@ use crate::fake::settle;
 
 use quipu_client::{Client, ConsumedRecord, GroupConfig, Listener, PartitionEvent, TopicPartition};
 
-/// Books each order once, however often it is given: it knows how far it has booked.
+/// Books each order once, even if it is redelivered, by tracking the booked offsets.
 #[derive(Clone, Default)]
 struct Ledger(Arc<Mutex<Booked>>);
 

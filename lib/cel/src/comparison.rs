@@ -1,5 +1,5 @@
-//! An input compared with a constant, as most filters are. It is decided here for one event
-//! without the interpreter's allocations, and for a whole batch by its header.
+//! A fast path for the commonest filter, an input compared with a constant. It is evaluated for one
+//! event without the interpreter's allocations, or for a whole batch from its header.
 
 use std::cmp::Ordering::{self, Equal, Greater, Less};
 
@@ -12,13 +12,13 @@ use crate::input::{Found, Input};
 /// `input OPERATOR constant`.
 pub(crate) struct Comparison {
     pub(crate) input: Input,
-    /// It holds if the input is ordered so against the constant.
+    /// The orderings of input against constant for which the comparison is true.
     holds_if: &'static [Ordering],
     constant: Value,
 }
 
 impl Comparison {
-    /// `None`: the operator does not compare.
+    /// Returns `None` if the operator is not a comparison.
     pub(crate) fn new(input: Input, operator: &str, constant: Value) -> Option<Self> {
         let holds_if: &[Ordering] = match operator {
             operators::EQUALS => &[Equal],
@@ -32,7 +32,8 @@ impl Comparison {
         Some(Self { input, holds_if, constant })
     }
 
-    /// `None`: the types differ, and the interpreter knows what follows from that.
+    /// Evaluates the comparison for a value. `None` if the types differ, which the interpreter
+    /// handles.
     #[inline]
     pub(crate) fn of_found(&self, found: &Found<'_>) -> Option<bool> {
         use Value::{Float, Int, String, Timestamp};
@@ -50,7 +51,8 @@ impl Comparison {
         Some(self.holds_if.contains(&order))
     }
 
-    /// What it is for all records of a batch. `None`: the header does not tell.
+    /// Returns the result for all records of a batch, or `None` if the header does not determine
+    /// it.
     pub(crate) fn of_batch(&self, partition: u32, batch: &BatchHeader) -> Option<bool> {
         let (least, most) = match (&self.input, &self.constant) {
             (Input::Partition, Value::Int(number)) => {
@@ -61,7 +63,7 @@ impl Comparison {
                 let offset = u64::try_from(*offset).ok()?;
                 (batch.base_offset.cmp(&offset), batch.last_offset().cmp(&offset))
             }
-            // Some producers leave the greatest timestamp at -1. A header has no least one.
+            // Some producers leave the maximum timestamp at -1. A header has no minimum.
             (Input::Time, Value::Timestamp(time))
                 if (batch.base_timestamp_ms..time.timestamp_millis())
                     .contains(&batch.max_timestamp_ms) =>

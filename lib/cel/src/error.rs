@@ -1,31 +1,31 @@
-//! What is wrong with an expression, and where.
+//! The error for an invalid expression, with its position.
 
 use crate::program::NESTING_MAX;
 
-/// An expression that is refused before it has seen an event.
+/// An expression that is rejected at compile time.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}, column {column}: {reason}")]
 pub struct InvalidExpression {
-    /// From 1.
+    /// Starts at 1.
     pub line: usize,
     /// In characters, from 1.
     pub column: usize,
-    /// For people.
+    /// A human-readable description.
     pub reason: String,
 }
 
 impl InvalidExpression {
-    /// A fault at byte `at` of `text`.
+    /// Creates an error at byte `at` of `text`.
     pub(crate) fn at(text: &str, at: usize, reason: impl Into<String>) -> Self {
         let before = &text[..text.floor_char_boundary(at)];
         let column = before.chars().rev().take_while(|it| *it != '\n').count() + 1;
         Self { line: before.matches('\n').count() + 1, column, reason: reason.into() }
     }
 
-    /// The parser's first complaint, without its list of all tokens that it would have taken.
+    /// Converts the parser's first error, without its list of expected tokens.
     pub(crate) fn of_parser(errors: &cel::ParseErrors) -> Self {
         let place = |number: isize| usize::try_from(number).unwrap_or(1).max(1);
-        // The parser has no type for this, and may wrap the message in debug text.
+        // The parser has no error type for this, and may wrap the message in debug text.
         if let Some(deep) = errors.errors.iter().find(|it| it.msg.contains("Recursion limit of")) {
             let reason = format!("it is nested more than {NESTING_MAX} levels deep");
             return Self { line: place(deep.pos.0), column: place(deep.pos.1), reason };
@@ -48,7 +48,7 @@ impl InvalidExpression {
         Self { line: place(first.pos.0), column: place(first.pos.1), reason }
     }
 
-    /// The message, the faulty line of `text`, and a mark below the place.
+    /// Formats the message with the offending line of `text` and a caret below the position.
     #[must_use]
     pub fn shown_in(&self, text: &str) -> String {
         let line = text.lines().nth(self.line - 1).unwrap_or_default();

@@ -1,8 +1,8 @@
-//! A filter: an expression that says of each event whether it is wanted.
+//! A filter: a boolean expression that selects events.
 //!
 //! As in SQL, a condition on something that an event lacks is neither true nor false, and an event
-//! is wanted only if the whole is true. CEL's `&&` and `||` give the same in any order, so
-//! conditions on `data` are tried last: where the headers decide, no JSON is parsed.
+//! matches only if the whole filter is true. CEL's `&&` and `||` are commutative, so conditions on
+//! `data` are evaluated last: if the headers decide, no JSON is parsed.
 
 use std::fmt;
 
@@ -19,34 +19,34 @@ use crate::json;
 use crate::prepare::input_number;
 use crate::program::Program;
 
-/// Steps that a filter may take for any event, for each of its bytes, and at most.
+/// The step budget for one event: a base amount, an amount for each of its bytes, and a cap.
 const STEPS_MIN: usize = 50_000;
 const STEPS_PER_BYTE: usize = 8;
 const STEPS_MAX: usize = 4_000_000;
 
-/// A checked filter.
+/// A compiled filter.
 pub struct Filter {
     program: Program,
     logic: Logic,
 }
 
-/// What a filter says of an event.
+/// The result of evaluating a filter on an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Verdict {
-    /// The filter is true for it.
+    /// The filter is true for the event.
     pub is_wanted: bool,
-    /// The work that this took. A step is some tens of nanoseconds.
+    /// The cost of the evaluation. A step takes some tens of nanoseconds.
     pub steps: usize,
 }
 
-/// A filter was stopped before it had decided about an event.
+/// A filter exceeded its limits before it produced a result for an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub struct TooCostly {
-    /// Of the event.
+    /// The event's offset.
     pub offset: u64,
-    /// What it was allowed.
+    /// The step budget.
     pub steps_max: usize,
-    /// It had steps left, but needs a value that is nested too deeply.
+    /// The budget sufficed, but the filter needs a value that is nested too deeply.
     is_too_deep: bool,
 }
 
@@ -69,30 +69,30 @@ impl Filter {
     /// Parses and checks a filter.
     ///
     /// # Errors
-    /// If it is not CEL, names what events don't have, or can never be true or false.
+    /// If it is not valid CEL, uses an unknown name, or cannot evaluate to a boolean.
     pub fn new(text: &str) -> Result<Filter, InvalidExpression> {
         let program = Program::new(text, false)?;
         let logic = Logic::of(&program, &program.root)?;
         Ok(Filter { program, logic })
     }
 
-    /// As it was written.
+    /// Returns the source text.
     #[must_use]
     pub fn text(&self) -> &str {
         self.program.text()
     }
 
-    /// Whether the header of a batch shows that none of its records is wanted.
+    /// Whether the header of a batch shows that none of its records can match.
     #[must_use]
     pub fn rules_out(&self, partition: u32, batch: &BatchHeader) -> bool {
         let of_batch = |it: &Condition| it.comparison.as_ref()?.of_batch(partition, batch);
         self.logic.decide(&of_batch) == Some(false)
     }
 
-    /// Decides about one event.
+    /// Evaluates the filter on one event.
     ///
     /// # Errors
-    /// If that takes too long, as loops within loops can, or depends on JSON that is nested too
+    /// If it exceeds the step budget, as nested loops can, or depends on JSON that is nested too
     /// deeply.
     pub fn judge(&self, event: &Event<'_>) -> Result<Verdict, TooCostly> {
         let steps_max = STEPS_MAX.min(STEPS_MIN + STEPS_PER_BYTE * event.record.size_bytes());
@@ -141,7 +141,7 @@ impl Logic {
         }
     }
 
-    /// `None`: neither true nor false.
+    /// Evaluates with three-valued logic; `None` is unknown.
     fn decide(&self, decide: &impl Fn(&Condition) -> Option<bool>) -> Option<bool> {
         match self {
             Logic::Joined { decided_by, parts } => {
@@ -214,8 +214,8 @@ fn operation_of(part: &IdedExpr) -> Option<(&str, &[IdedExpr])> {
     }
 }
 
-/// Runs a part on an event that has all attributes and no data. The interpreter checks no types
-/// before it runs, and this finds those that can never fit.
+/// Evaluates a subexpression on a sample event with all attributes and no data. The interpreter has
+/// no static type check, and this finds the types that can never match.
 fn try_out(program: &Program, part: &IdedExpr) -> Option<ResolveResult> {
     let headers = [names::ID, names::SOURCE, names::TYPE, names::SUBJECT];
     let headers = headers.map(|name| Header::new(name, "1"));

@@ -1,8 +1,8 @@
-//! A fold: how the events of one key add up to its state, which is JSON.
+//! A fold: reduces the events of one key to a JSON state.
 //!
-//! The default merges each event's data into the state (RFC 7396). Any other is a list of rules,
-//! one a line: `NAME = EXPRESSION` sets a field, and `NAME += EXPRESSION` adds to a number, a text
-//! or a list. A rule does nothing for an event that lacks what it names.
+//! The default fold merges each event's data into the state (RFC 7396). Any other is a list of
+//! rules, one on each line: `NAME = EXPRESSION` sets a field, and `NAME += EXPRESSION` adds to a
+//! number, a string or a list. A rule is skipped for an event that lacks a field it uses.
 
 use serde_json::{Map, Value as Json};
 
@@ -13,13 +13,13 @@ use crate::input::Event;
 use crate::json;
 use crate::program::{Program, is_missing};
 
-/// Steps of one rule for one event. A fold runs in the program of its author, so it may do much.
+/// Step budget of one rule for one event. It is generous, as a fold runs in its author's process.
 const STEPS_MAX: usize = 50_000_000;
 
-/// Levels of a state. A rule such as `all = [state]` adds some with each event.
+/// Nesting limit of a state. A rule such as `all = [state]` deepens it with each event.
 const DEPTH_MAX: usize = 100;
 
-/// A checked fold. The default one merges.
+/// A compiled fold. The default one merges.
 #[derive(Default)]
 pub struct Fold {
     rules: Vec<Rule>,
@@ -29,9 +29,9 @@ pub struct Fold {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the rule for `{field}` fails: {reason}")]
 pub struct FoldError {
-    /// What the rule sets.
+    /// The field that the rule sets.
     pub field: String,
-    /// For people.
+    /// A human-readable description.
     pub reason: String,
 }
 
@@ -42,10 +42,10 @@ struct Rule {
 }
 
 impl Fold {
-    /// Reads rules. Blank lines are left out, and those that begin with `#` or `//`.
+    /// Parses rules, ignoring blank lines and lines that begin with `#` or `//`.
     ///
     /// # Errors
-    /// The first line that is no rule, or that there is none.
+    /// The first invalid line, or an error if there is no rule.
     pub fn new(text: &str) -> Result<Fold, InvalidExpression> {
         let mut rules = Vec::new();
         for (line, text) in (1..).zip(text.lines()) {
@@ -60,7 +60,8 @@ impl Fold {
         }
     }
 
-    /// Its rules without comments and blanks around them: the same for folds that do the same.
+    /// Returns the rules without comments and surrounding blanks, so equivalent folds compare
+    /// equal.
     #[must_use]
     pub fn text(&self) -> String {
         let line = |Rule { field, adds, program }: &Rule| {
@@ -69,14 +70,14 @@ impl Fold {
         self.rules.iter().map(line).collect()
     }
 
-    /// Takes one more event into `state`, which is `null` before the first. Answers whether the
-    /// event could be used: a merge can't use a value that is no JSON.
+    /// Applies an event to `state`, which is `null` before the first. Returns whether the event was
+    /// usable: a merge cannot use a value that is not JSON.
     ///
     /// # Errors
-    /// The first rule that fails. Those before it have changed the state.
+    /// The first rule that fails. Earlier rules have already changed the state.
     pub fn apply(&self, state: &mut Json, event: &Event<'_>) -> Result<bool, FoldError> {
         if self.rules.is_empty() {
-            // Without a value, a plain record deletes its key, but an event only has no data.
+            // A plain record without a value is a tombstone, but an event merely has no data.
             let is_event = event.record.headers.get(quipu_batch::names::TYPE).is_some();
             let patch = match event.record.value {
                 None if is_event => return Ok(true),
@@ -135,7 +136,7 @@ impl Rule {
     }
 }
 
-/// RFC 7396.
+/// JSON merge patch (RFC 7396).
 fn merge(target: &mut Json, patch: Json) {
     let Json::Object(patch) = patch else { return *target = patch };
     let fields = fields_of(target);
@@ -147,7 +148,7 @@ fn merge(target: &mut Json, patch: Json) {
     }
 }
 
-/// Makes it an object if it is none.
+/// Returns the fields of `value`, after replacing anything but an object with an empty one.
 fn fields_of(value: &mut Json) -> &mut Map<String, Json> {
     if !value.is_object() {
         *value = Map::new().into();

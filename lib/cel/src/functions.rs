@@ -1,6 +1,6 @@
-//! The functions that a prepared expression calls beside those of the interpreter.
+//! The functions that a prepared expression calls in addition to the interpreter's.
 //!
-//! Their names begin with `@`, which no expression can spell.
+//! Their names begin with `@`, so a user's expression cannot call them.
 
 use std::sync::{Arc, LazyLock};
 
@@ -11,16 +11,16 @@ use regex_syntax::hir::{Hir, HirKind};
 
 use crate::guard::{spend, steps_for, weight};
 
-/// Pays for a value, and as many steps more for each of its items, and passes it on.
+/// Charges steps for a value, plus a given number for each of its items, and returns the value.
 pub(crate) const PAID: &str = "@paid";
 
-/// Matches text against the pattern with this number.
+/// Matches text against the precompiled pattern with a given index.
 pub(crate) const MATCHES: &str = "@matches";
 
 type Operation = fn(Value, Value) -> ResolveResult;
 
-/// Arithmetic that mixes integers and doubles. CEL's own refuses that, but JSON has one kind of
-/// number: an amount is 10 in one event and 9.5 in the next.
+/// Arithmetic that mixes integers and doubles. CEL rejects that, but JSON has one number type: an
+/// amount is 10 in one event and 9.5 in the next.
 pub(crate) const ARITHMETIC: [(&str, &str, Operation); 4] = [
     (operators::ADD, "@add", add),
     (operators::SUBSTRACT, "@subtract", |left, right| left - right),
@@ -28,7 +28,7 @@ pub(crate) const ARITHMETIC: [(&str, &str, Operation); 4] = [
     (operators::DIVIDE, "@divide", |left, right| left / right),
 ];
 
-/// The interpreter's functions. It does not tell which it has.
+/// The interpreter's built-in functions, listed here because it cannot enumerate them.
 pub(crate) const STANDARD: &str = "size contains startsWith endsWith matches bool bytes double \
     duration dyn int string timestamp type uint getDate getDayOfMonth getDayOfWeek getDayOfYear \
     getFullYear getHours getMilliseconds getMinutes getMonth getSeconds";
@@ -36,7 +36,7 @@ pub(crate) const STANDARD: &str = "size contains startsWith endsWith matches boo
 /// Names that stand for types, as in `type(data.id) == string`.
 pub(crate) const TYPES: &str = "bool bytes double int list map null_type string uint";
 
-/// What an expression with these patterns runs in.
+/// Builds the evaluation context for an expression with these patterns.
 pub(crate) fn context(patterns: Vec<Regex>) -> Context<'static, 'static> {
     const UNIQUE: &str = "no standard function begins with @";
     static LIBRARY: LazyLock<Arc<Env>> = LazyLock::new(|| Arc::new(Env::stdlib()));
@@ -60,8 +60,8 @@ pub(crate) fn context(patterns: Vec<Regex>) -> Context<'static, 'static> {
     context
 }
 
-/// The length of a pattern with its repetitions written out. At worst a search pays that for each
-/// byte.
+/// Returns the length of a pattern with its repetitions expanded, which is the worst-case cost of a
+/// search for each byte.
 fn unrolled(pattern: &Hir) -> usize {
     match pattern.kind() {
         HirKind::Literal(literal) => literal.0.len(),
@@ -72,7 +72,7 @@ fn unrolled(pattern: &Hir) -> usize {
     }
 }
 
-/// Applies `operation`, to two doubles where one of the numbers is a double.
+/// Applies `operation`, converting an integer to a double if the other operand is one.
 pub(crate) fn mixed(operation: Operation, left: Value, right: Value) -> ResolveResult {
     match (left, right) {
         (Value::Int(left), right @ Value::Float(_)) => operation((left as f64).into(), right),
@@ -89,7 +89,7 @@ pub(crate) fn add(left: Value, right: Value) -> ResolveResult {
 }
 
 fn paid(call: &FunctionContext<'_, '_>) -> ResolveResult {
-    // BEFORE the value is copied: `all` and `exists` go on after an error.
+    // Charge BEFORE the value is copied: `all` and `exists` continue after an error.
     pay(1)?;
     let argument = |place: usize| Value::try_from(call.args[place].as_ref());
     let value = argument(0)?;

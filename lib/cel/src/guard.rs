@@ -1,7 +1,7 @@
-//! Keeps an expression from harming the process that runs it.
+//! Protects the process from expressions, with a step budget and by catching panics.
 //!
-//! The interpreter has no limit on its work, so everything that it is given to read is paid for in
-//! steps. The count is kept by the thread, because the interpreter's functions can borrow nothing.
+//! The interpreter does not limit its own work, so every value that it reads is charged in steps.
+//! The counter is thread-local, because the interpreter's functions cannot borrow state.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -18,7 +18,7 @@ thread_local! {
     static CATCHES: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Does `work`, and answers how many steps it took. `None`: more than `steps_max`.
+/// Runs `work` with a budget. Returns its result and the steps used; `None` if it ran out.
 #[inline]
 pub(crate) fn within<T>(steps_max: usize, work: impl FnOnce() -> T) -> Option<(T, usize)> {
     STEPS_LEFT.set(Some(steps_max));
@@ -27,7 +27,7 @@ pub(crate) fn within<T>(steps_max: usize, work: impl FnOnce() -> T) -> Option<(T
     STEPS_LEFT.take().map(|left| (result, steps_max - left))
 }
 
-/// `None`: there are not as many left, and from now on none.
+/// Charges steps. Returns `None` if the budget is exhausted, and from then on.
 #[inline]
 pub(crate) fn spend(steps: usize) -> Option<()> {
     let left = STEPS_LEFT.get()?.checked_sub(steps);
@@ -40,18 +40,18 @@ pub(crate) fn note_too_deep() {
     IS_TOO_DEEP.set(true);
 }
 
-/// Whether that happened in the last [`within`].
+/// Whether a value was too deep to read during the last [`within`].
 pub(crate) fn was_too_deep() -> bool {
     IS_TOO_DEEP.get()
 }
 
-/// The steps for reading so many bytes.
+/// Returns the cost of reading this many bytes.
 #[inline]
 pub(crate) fn steps_for(bytes: usize) -> usize {
     1 + bytes / STEP_BYTES
 }
 
-/// The steps for copying a value.
+/// Returns the cost of copying a value.
 pub(crate) fn weight(value: &Value) -> usize {
     let of_entry = |(key, value): (&Key, &Value)| weight(&key.into()) + weight(value);
     match value {
@@ -63,7 +63,7 @@ pub(crate) fn weight(value: &Value) -> usize {
     }
 }
 
-/// Calls the parser or the interpreter. `None`: it panicked, which fails only this expression.
+/// Calls the parser or the interpreter. `None` if it panicked, which fails only this expression.
 pub(crate) fn contained<T>(work: impl FnOnce() -> T) -> Option<T> {
     CATCHES.set(true);
     let result = catch_unwind(AssertUnwindSafe(work));

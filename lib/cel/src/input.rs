@@ -1,4 +1,4 @@
-//! What an expression reads of an event. Nothing is read before the expression gets to it.
+//! The parts of an event that an expression can read. Each is read lazily.
 
 use std::collections::HashMap;
 
@@ -14,19 +14,17 @@ use crate::json;
 pub(crate) const NAMES: &str =
     "id, source, type, subject, time, key, headers, data, partition, offset";
 
-/// A record at its place.
+/// A record with its partition.
 #[derive(Debug, Clone, Default)]
 pub struct Event<'a> {
-    /// Where it is.
     pub partition: u32,
-    /// The record.
     pub record: RecordView<'a>,
 }
 
 /// A name with the fields that follow it, such as `data.order.total`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Input {
-    /// A header of CloudEvents, which is `null` where it is missing.
+    /// A CloudEvents header; `null` if it is missing.
     Attribute(&'static str),
     Header(String),
     Headers,
@@ -35,15 +33,15 @@ pub(crate) enum Input {
     Partition,
     Offset,
     Data(Vec<String>),
-    /// Of a fold: the state so far.
+    /// In a fold: the state so far.
     State(Vec<String>),
-    /// `has(…)`: whether the other one is there.
+    /// `has(…)`: whether the inner input is present.
     Has(Box<Input>),
 }
 
-/// What was read.
+/// The value of an input.
 pub(crate) enum Found<'a> {
-    /// Not copied yet. It is a string if it is UTF-8.
+    /// Borrowed bytes, which become a string if they are valid UTF-8.
     Bytes(&'a [u8]),
     Value(Value),
 }
@@ -66,7 +64,7 @@ impl Input {
         })
     }
 
-    /// One of its fields. `None`: it has none.
+    /// Returns the input for one of this input's fields; `None` if it has no fields.
     pub(crate) fn field(self, name: &str) -> Option<Input> {
         let longer = |path: Vec<String>| [path, vec![name.to_owned()]].concat();
         match self {
@@ -77,7 +75,7 @@ impl Input {
         }
     }
 
-    /// Its type, where no value of that can be compared with `constant`.
+    /// Returns the name of the input's type, if that type can never be compared with `constant`.
     pub(crate) fn misfit(&self, constant: &Value) -> Option<&'static str> {
         let is_number = matches!(constant, Value::Int(_) | Value::UInt(_) | Value::Float(_));
         let is_text = matches!(constant, Value::String(_));
@@ -96,7 +94,7 @@ impl Input {
         }
     }
 
-    /// `None`: the event does not have it, or no steps are left.
+    /// Reads the input. `None` if the event lacks it, or the step budget is exhausted.
     #[inline]
     pub(crate) fn read<'a>(&self, event: &Event<'a>, state: &Json) -> Option<Found<'a>> {
         let record = &event.record;
@@ -160,7 +158,7 @@ fn text_at<'a>(value: &'a [u8], path: &[String]) -> Option<&'a str> {
 
 fn data(value: &[u8], path: &[String]) -> Option<Value> {
     let text = text_at(value, path)?;
-    // Lists and objects take many times their text in memory, so they are paid for first.
+    // Lists and objects take many times their text size in memory, so charge for them first.
     spend(if text.starts_with('"') { 0 } else { text.len() })?;
     Some(json::to_value(&json::parse(text)?))
 }

@@ -1,4 +1,5 @@
-//! JSON as expressions see it: one field found without building the rest, and values both ways.
+//! JSON for expressions: extracts one field without parsing the rest into values, and converts
+//! between JSON and CEL.
 //!
 //! Whole numbers are integers and all others doubles, so that large ids compare exactly.
 
@@ -10,7 +11,7 @@ use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, Visitor};
 use serde_json::Value as Json;
 use serde_json::value::RawValue;
 
-/// Lists and objects within each other that `serde_json` reads.
+/// The nesting limit of `serde_json`.
 pub(crate) const DEPTH_MAX: usize = 127;
 
 /// The text of a record's value, without a byte-order mark.
@@ -19,7 +20,7 @@ pub(crate) fn text_of(value: &[u8]) -> Option<&str> {
     Some(text.strip_prefix('\u{feff}').unwrap_or(text))
 }
 
-/// The text of a field of `object`. `None`: it has no such field, or is no valid JSON object.
+/// Returns the text of a field of `object`; `None` if it is missing or `object` is invalid.
 pub(crate) fn field<'a>(object: &'a str, name: &str) -> Option<&'a str> {
     let mut parser = serde_json::Deserializer::from_str(object);
     let found = parser.deserialize_map(Field(name)).ok()?;
@@ -27,13 +28,13 @@ pub(crate) fn field<'a>(object: &'a str, name: &str) -> Option<&'a str> {
     found.map(RawValue::get)
 }
 
-/// `None`: it is no JSON, or deeper than [`DEPTH_MAX`], which is noted.
+/// Parses JSON. `None` if it is invalid, or deeper than [`DEPTH_MAX`], which the guard records.
 pub(crate) fn parse(text: &str) -> Option<Json> {
     let error = match serde_json::from_str(text) {
         Ok(json) => return Some(json),
         Err(error) => error,
     };
-    // Skipping a value takes no stack, so it has no such limit.
+    // `IgnoredAny` does not recurse, so it shows whether depth is the only problem.
     if error.to_string().starts_with("recursion limit")
         && serde_json::from_str::<IgnoredAny>(text).is_ok()
     {
@@ -60,7 +61,7 @@ pub(crate) fn to_value(json: &Json) -> Value {
     }
 }
 
-/// `None`: JSON has no such value. Times become RFC 3339, durations seconds.
+/// Converts to JSON; `None` if there is no equivalent. Times become RFC 3339, durations seconds.
 pub(crate) fn of_value(value: &Value) -> Option<Json> {
     Some(match value {
         Value::Null => Json::Null,
@@ -85,7 +86,7 @@ pub(crate) fn of_value(value: &Value) -> Option<Json> {
 /// Reads an object, and keeps the last field of this name.
 struct Field<'n>(&'n str);
 
-/// Reads a name, and says whether it is this one.
+/// Deserializes a field name, and returns whether it equals this one.
 struct IsName<'n>(&'n str);
 
 impl<'a> Visitor<'a> for Field<'_> {

@@ -1,12 +1,12 @@
 //! Filters and folds of events, written in the Common Expression Language (docs/events.md).
 //!
-//! The crate `cel` parses and evaluates. This crate adds what a server needs to run the expressions
-//! of its clients: they are checked once, read only what they name, and end after bounded work.
+//! The crate `cel` parses and evaluates. This crate adds what a server needs to run untrusted
+//! expressions: they are checked once, read only the fields they name, and do bounded work.
 //!
-//! - `filter`, `fold`: the two uses; `comparison`: the commonest filters, without the interpreter;
-//! - `program`: a checked expression; `prepare`: checking it; `error`: what is wrong with it;
-//! - `input`, `json`: what an expression reads of an event;
-//! - `guard`: the bound on its work; `functions`: what replaces some of the interpreter's.
+//! - `filter` and `fold` are the two uses; `comparison` is a fast path for simple filters.
+//! - `program` is a compiled expression, `prepare` checks it, and `error` reports its errors.
+//! - `input` and `json` read the parts of an event.
+//! - `guard` bounds the work; `functions` replaces some of the interpreter's functions.
 
 mod comparison;
 mod error;

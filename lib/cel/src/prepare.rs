@@ -1,7 +1,7 @@
-//! Checks a parsed expression, and changes it so that it is cheap and safe to run.
+//! Checks a parsed expression, and rewrites it so that it is cheap and safe to run.
 //!
-//! Each name of the event becomes `@NUMBER`, the number of an [`Input`]. Patterns are compiled
-//! once. Loops, and each use of their variables, pay for their work first.
+//! Each reference to the event becomes `@NUMBER`, the index of an [`Input`]. Patterns are compiled
+//! once. Loops, and each use of their variables, are charged in advance.
 
 use std::mem::take;
 
@@ -13,25 +13,25 @@ use crate::functions::{ARITHMETIC, MATCHES, PAID, STANDARD, TYPES};
 use crate::guard::steps_for;
 use crate::input::{Input, NAMES};
 
-/// Levels of an expression; the interpreter takes a frame of the stack for each.
+/// Depth limit of an expression; the interpreter uses a stack frame for each level.
 const DEPTH_MAX: usize = 32;
 
-/// Patterns of one expression, and the memory of each.
+/// Limits on the number of patterns in one expression, and on the memory of each.
 const PATTERNS_MAX: usize = 8;
 const PATTERN_BYTES_MAX: usize = 256 << 10;
 
-/// The parser's id of the faulty part, and what is wrong with it.
+/// The parser's id of the invalid subexpression, and the reason.
 pub(crate) type Fault = (u64, String);
 
-/// What is found on the way through an expression.
+/// The state that is collected while traversing an expression.
 #[derive(Default)]
 pub(crate) struct Preparation {
     pub(crate) inputs: Vec<Input>,
     pub(crate) patterns: Vec<Regex>,
-    /// For running everything once that was met so far.
+    /// The cost of evaluating each visited node once.
     pub(crate) steps: usize,
     knows_state: bool,
-    /// Of the loops around the part at hand.
+    /// The variables of the loops that enclose the current node.
     variables: Vec<String>,
 }
 
@@ -150,7 +150,7 @@ impl Preparation {
         Ok(())
     }
 
-    /// Leaves the parser's `@result + [item]` as it is: the interpreter knows it by its form, and
+    /// Keeps the parser's `@result + [item]` unchanged: the interpreter recognises that form, and
     /// then does not copy the list for each item.
     fn prepare_step(&mut self, step: &mut IdedExpr, depth: usize) -> Result<(), Fault> {
         let is_result = |it: &IdedExpr| matches!(&it.expr, Expr::Ident(it) if it.starts_with('@'));

@@ -1,4 +1,4 @@
-//! One expression, parsed and checked, and running it or a part of it on an event.
+//! A compiled expression, and the evaluation of it or a subexpression on an event.
 
 use std::sync::OnceLock;
 
@@ -15,10 +15,10 @@ use crate::guard::{contained, spend, weight};
 use crate::input::{Event, Input};
 use crate::prepare::{Preparation, input_number};
 
-/// Bytes of an expression: enough for a list of two hundred UUIDs.
+/// Size limit of an expression: enough for a list of two hundred UUIDs.
 const TEXT_BYTES_MAX: usize = 8 << 10;
 
-/// Brackets within brackets. The parser takes many frames of the stack for each.
+/// Limit on nested brackets. The parser uses many stack frames for each level.
 pub(crate) const NESTING_MAX: u16 = 24;
 
 /// The stack that the parser may need, in a build without optimisation too.
@@ -28,7 +28,7 @@ const STACK_BYTES: usize = 16 << 20;
 pub(crate) struct Program {
     pub(crate) root: IdedExpr,
     pub(crate) inputs: Vec<Input>,
-    /// For running each of its parts once.
+    /// The cost of evaluating each node once.
     pub(crate) steps: usize,
     places: SourceInfo,
     context: Context<'static, 'static>,
@@ -44,7 +44,7 @@ struct Scope<'a> {
 
 struct Read {
     value: Box<dyn Val>,
-    /// What each use costs.
+    /// The cost of each use.
     steps: usize,
 }
 
@@ -65,7 +65,7 @@ impl Program {
         fault_at(&self.places, part.id, reason)
     }
 
-    /// Whether a part reads such an input.
+    /// Whether a subexpression reads an input that satisfies the predicate.
     pub(crate) fn reads(&self, part: &IdedExpr, is_such: fn(&Input) -> bool) -> bool {
         let reads = |part| self.reads(part, is_such);
         match &part.expr {
@@ -81,7 +81,7 @@ impl Program {
         }
     }
 
-    /// Runs a part, [`within`](crate::guard::within) some number of steps.
+    /// Evaluates a subexpression. Call it [`within`](crate::guard::within) a step budget.
     pub(crate) fn run(&self, part: &IdedExpr, event: &Event<'_>, state: &Json) -> ResolveResult {
         let read = self.inputs.iter().map(|_| OnceLock::new()).collect();
         let scope = Scope { inputs: &self.inputs, read, event, state };
@@ -106,12 +106,12 @@ impl VariableResolver for Scope<'_> {
     }
 }
 
-/// Whether a run failed because it named something that the event does not have.
+/// Whether an evaluation failed because the event lacks a field that it uses.
 pub(crate) fn is_missing(error: &ExecutionError) -> bool {
     matches!(error, ExecutionError::UndeclaredReference(_) | ExecutionError::NoSuchKey(_))
 }
 
-/// Parses on a thread of its own, which is waited for, only to have a larger stack.
+/// Parses on a separate thread and waits for it, only to get a larger stack.
 fn parse(text: &str) -> Result<(IdedExpr, SourceInfo), InvalidExpression> {
     let refused = |reason| InvalidExpression::at(text, 0, reason);
     if text.len() > TEXT_BYTES_MAX {

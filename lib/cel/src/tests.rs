@@ -1,4 +1,4 @@
-//! Filters and folds as their users write them, and made-up ones against the plain interpreter.
+//! Tests filters and folds as users write them, and generated ones against the plain interpreter.
 
 use quipu_batch::{BatchBuilder, Compression, Header, Record, RecordView};
 use serde_json::{Value as Json, json};

@@ -1,5 +1,5 @@
-//! What a client says when its handshake fails. In TLS 1.3 a server refuses a client's certificate
-//! after the handshake has ended for the client, so the stream explains its errors too.
+//! Explains TLS failures on the client side. In TLS 1.3 a server rejects a client certificate after
+//! the client has finished its handshake, so the stream explains its errors too.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -13,7 +13,7 @@ use crate::causes;
 use crate::keyring::Stream;
 use crate::keys::Keys;
 
-/// The alerts by which a server refuses a certificate.
+/// The alerts with which a server rejects a certificate.
 const REFUSALS: [AlertDescription; 6] = [
     AlertDescription::BadCertificate,
     AlertDescription::UnsupportedCertificate,
@@ -23,13 +23,13 @@ const REFUSALS: [AlertDescription; 6] = [
     AlertDescription::UnknownCA,
 ];
 
-/// A client's side of a TLS connection.
+/// The client's side of a TLS connection, with readable errors.
 pub(crate) struct Explained<S> {
     pub(crate) stream: S,
     pub(crate) keys: Arc<Keys>,
 }
 
-/// Replaces an error of TLS by its cause. Others stay as they are.
+/// Replaces a TLS error with an explanation. Other errors are unchanged.
 pub(crate) fn explain(keys: &Keys, error: io::Error) -> io::Error {
     let Some(cause) = of_tls(&error) else { return error };
     let text = match cause {
@@ -54,7 +54,8 @@ pub(crate) fn of_tls(error: &io::Error) -> Option<&Error> {
     error.get_ref()?.downcast_ref()
 }
 
-/// The alert has no cause, so the client checks its certificate as the server does.
+/// Explains a rejected certificate. The alert gives no cause, so the client repeats the server's
+/// checks.
 fn refused(keys: &Keys) -> String {
     let Some((file, _)) = &keys.files.own else {
         return "it needs a client certificate".to_owned();
@@ -67,7 +68,7 @@ fn refused(keys: &Keys) -> String {
 }
 
 impl<S: Stream> Explained<S> {
-    /// A write can fail for the closed socket before the alert that closed it was read.
+    /// Explains a write error. A write can fail on the closed socket before the alert is read.
     fn written<T>(&mut self, cx: &mut Context<'_>, result: io::Result<T>) -> Poll<io::Result<T>> {
         Poll::Ready(result.map_err(|error| {
             match Pin::new(&mut self.stream).poll_read(cx, &mut ReadBuf::new(&mut [0])) {

@@ -1,5 +1,5 @@
-//! Why a certificate is refused and what helps, in an operator's words. The errors of rustls and
-//! webpki print only the names of their variants.
+//! Explains to an operator why a certificate is rejected and how to fix it. The errors of rustls
+//! and webpki print only the names of their variants.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ const NOT_FOR_CLIENTS: &str = "it is not valid for clients; issue it with client
 pub(crate) const MALFORMED: &str =
     "it is not well-formed X.509; check it with `openssl x509 -text`, and issue it again";
 
-/// Follows a sentence that names the certificate.
+/// Returns an explanation that is meant to follow a sentence naming the certificate.
 pub(crate) fn of(error: &Error) -> String {
     let Error::InvalidCertificate(error) = error else { return MALFORMED.to_owned() };
     let cause = match error {

@@ -1,4 +1,4 @@
-//! What a certificate says of its owner. Whether to believe it is decided in `keyring`.
+//! Parses the names and validity period of a certificate. `keyring` decides whether to trust it.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -11,28 +11,29 @@ use x509_cert::time::Time;
 /// The object identifier of the extended key usage `serverAuth` (RFC 5280), as DER.
 const SERVER_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 1];
 
-/// Whose a certificate is, and until when.
+/// The identity and validity period in an X.509 certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Certificate {
-    /// Each part by itself, such as `CN=ann`, so that no value can pass for another part. Values
-    /// are escaped as in RFC 4514.
+    /// The subject's attributes, such as `CN=ann`, kept separate so that no value can impersonate
+    /// another attribute. Values are escaped as in RFC 4514.
     pub subject: Vec<String>,
     /// The whole subject as in RFC 4514, such as `CN=ann,O=Acme`.
     pub distinguished_name: String,
-    /// The same of its issuer.
+    /// The issuer's distinguished name, in the same format.
     pub issuer: String,
-    /// As OpenSSL writes them: `DNS:…`, `URI:…`, `email:…` and `IP:…`, in the certificate's order.
+    /// The subject alternative names in the certificate's order, as OpenSSL writes them: `DNS:…`,
+    /// `URI:…`, `email:…` and `IP:…`.
     pub alternative_names: Vec<String>,
-    /// Milliseconds since 1970.
+    /// Start of the validity period, in milliseconds since 1970.
     pub begins_ms: u64,
-    /// Milliseconds since 1970.
+    /// End of the validity period, in milliseconds since 1970.
     pub ends_ms: u64,
-    /// Its extended key usage, if it has one, includes `serverAuth`.
+    /// The extended key usage is absent or includes `serverAuth`.
     pub is_for_servers: bool,
 }
 
 impl Certificate {
-    /// `None`: the bytes are no X.509 certificate.
+    /// Parses a certificate in DER. Returns `None` if it is not valid X.509.
     #[must_use]
     pub fn parse(der: &[u8]) -> Option<Certificate> {
         let signed = x509_cert::Certificate::from_der(der).ok()?.tbs_certificate;
@@ -54,8 +55,8 @@ impl Certificate {
         Some(certificate)
     }
 
-    /// A value of a subject without the escapes of RFC 4514: `Doe\, Jane` is `Doe, Jane`. Those of
-    /// control characters stay.
+    /// Removes the RFC 4514 escapes from a subject value: `Doe\, Jane` becomes `Doe, Jane`. Control
+    /// characters stay escaped.
     #[must_use]
     pub fn unescape(value: &str) -> String {
         let (mut plain, mut rest) = (String::new(), value.chars().peekable());
@@ -74,13 +75,13 @@ impl fmt::Display for Certificate {
     }
 }
 
-/// `to_string` would panic where a name can't be encoded.
+/// Formats a name. `to_string` would panic if the name can't be encoded.
 fn text(name: &impl fmt::Display) -> Option<String> {
     let mut text = String::new();
     fmt::write(&mut text, format_args!("{name}")).ok().map(|()| text)
 }
 
-/// Leaves out names that could pass for an escaped value, or break a line of the log.
+/// Formats an alternative name, unless it could pass for an escaped value or break a log line.
 fn alternative_name(name: &GeneralName) -> Option<String> {
     let text = match name {
         GeneralName::DnsName(name) => format!("DNS:{}", name.as_str()),

@@ -7,14 +7,14 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use ring::digest::{SHA256, digest};
 use subtle::ConstantTimeEq as _;
 
-/// So that scanners of source code can find a token.
+/// Lets secret scanners recognise a token in source code.
 const TOKEN_PREFIX: &str = "quipu_";
 
 /// Text that is never printed.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 
-/// What a client logs in with.
+/// The credentials with which a client logs in.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Credentials {
     /// A user's name and password.
@@ -23,23 +23,23 @@ pub enum Credentials {
     Token(Secret),
 }
 
-/// What is kept of a token. Its secret part is random, so a plain hash protects it.
+/// The stored form of a token. Its secret part is random, so an unsalted hash protects it.
 #[derive(Clone, Copy)]
 pub struct Token {
-    /// Not secret.
+    /// The token's id, which is not secret.
     pub id: u64,
-    /// SHA-256 of its text.
+    /// SHA-256 of the token's text.
     pub hash: [u8; 32],
 }
 
 impl Secret {
-    /// The text itself.
+    /// Returns the secret text.
     #[must_use]
     pub fn expose(&self) -> &str {
         &self.0
     }
 
-    /// Without the line end that `echo` leaves in a file or variable; `None` if it has none.
+    /// Strips the line ending that `echo` leaves in a file or variable; `None` if there is none.
     #[must_use]
     pub fn without_line_end(&self) -> Option<Secret> {
         let line = self.0.trim_end_matches(['\r', '\n']);
@@ -71,7 +71,7 @@ impl Credentials {
         })
     }
 
-    /// Reads that header.
+    /// Parses the value of the header `authorization`.
     #[must_use]
     pub fn of_header(value: &[u8]) -> Option<Credentials> {
         let (scheme, rest) = str::from_utf8(value).ok()?.split_once(' ')?;
@@ -83,7 +83,7 @@ impl Credentials {
         scheme.eq_ignore_ascii_case("basic").then(|| Self::Password(user.into(), password.into()))
     }
 
-    /// Reads SASL PLAIN (RFC 4616). Nobody can act as another user.
+    /// Parses SASL PLAIN (RFC 4616). Rejects a request to act as another user.
     #[must_use]
     pub fn of_plain(message: &[u8]) -> Option<Credentials> {
         let (acts_as, rest) = str::from_utf8(message).ok()?.split_once('\0')?;
@@ -99,7 +99,7 @@ impl Credentials {
         Self::of_header(header).filter(|it| matches!(it, Self::Token(_)))
     }
 
-    /// The user that such a message asks to act as (its authzid), if it names one.
+    /// Returns the user that an OAUTHBEARER message requests to act as (its authzid), if any.
     #[must_use]
     pub fn bearer_acts_as(message: &[u8]) -> Option<String> {
         let header = String::from_utf8_lossy(message.split(|byte| *byte == 1).next()?);
@@ -115,7 +115,7 @@ impl Token {
         Secret(format!("{TOKEN_PREFIX}{id:016x}_{}", URL_SAFE_NO_PAD.encode(random)))
     }
 
-    /// `None`: the text is no token of ours.
+    /// Derives the stored form of a token. Returns `None` if the text is not a Quipu token.
     #[must_use]
     pub fn of(Secret(text): &Secret) -> Option<Token> {
         let id = u64::from_str_radix(text.strip_prefix(TOKEN_PREFIX)?.get(..16)?, 16).ok()?;

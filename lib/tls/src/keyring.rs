@@ -1,7 +1,7 @@
-//! Certificates from files, and a client's handshakes with them. A node's are in `node_keyring`.
+//! Loads certificates from files, and performs client handshakes. For a node, see `node_keyring`.
 //!
-//! The files are read again, at most once a second, whenever they are needed. Files that can't be
-//! used, as while they are being replaced, leave the last good ones in use.
+//! The files are reloaded on use, at most once a second. If they are unusable, as while they are
+//! being replaced, the last good ones stay in use.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -18,11 +18,11 @@ use crate::role::Role;
 
 const READ_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
-/// rustls would read 4 KiB with each call of the system, and write 64 KiB.
+/// Buffer sizes. By default rustls reads 4 KiB and writes 64 KiB with each system call.
 pub(crate) const READ_BYTES: usize = 64 << 10;
 pub(crate) const WRITTEN_BYTES: usize = 256 << 10;
 
-/// Bytes both ways.
+/// A bidirectional byte stream.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
@@ -42,18 +42,19 @@ struct Current {
 }
 
 impl Keyring {
-    /// Reads a client's files for the first time.
+    /// Loads a client's TLS files.
     ///
     /// # Errors
-    /// The first of them that can't be used.
+    /// The first file that can't be used.
     pub fn open(files: TlsFiles) -> Result<Keyring, TlsError> {
         Self::open_as(Role::Client, files)
     }
 
-    /// Begins TLS for gRPC with the server at `host`, and answers whose that is.
+    /// Performs a TLS handshake for gRPC with the server at `host`. Returns the stream and the
+    /// server's certificate.
     ///
     /// # Errors
-    /// If it has no TLS, or no trusted certificate for that host.
+    /// If the server has no TLS, or no trusted certificate for that host.
     pub async fn connect(
         &self,
         stream: impl Stream + 'static,
@@ -80,7 +81,7 @@ impl Keyring {
         self.current().keys.clone()
     }
 
-    /// Why the files that are there now are not in use.
+    /// Returns why the current files could not be loaded, if older ones are still in use.
     pub(crate) fn fault(&self) -> Option<TlsError> {
         self.current().fault.clone()
     }
@@ -98,7 +99,7 @@ impl Keyring {
         current
     }
 
-    /// Refused files are checked again each time: a certificate may not be valid yet.
+    /// Reloads changed files. Rejected ones are checked every time: a certificate may become valid.
     fn renew(&self, current: &mut Current) -> Result<(), TlsError> {
         let texts = self.files.read()?;
         if texts != current.texts {

@@ -1,4 +1,4 @@
-//! What the files of TLS hold at one moment, as the settings of rustls.
+//! Turns the contents of the TLS files into rustls configurations.
 
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ use rustls::{
 use crate::causes;
 use crate::certificate::Certificate;
 
-/// Five times the bundle of all public authorities.
+/// File size limit: five times the bundle of all public authorities.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 const NO_CERTIFICATE: &str = "it has no certificate in PEM; convert DER with `openssl x509 -inform \
@@ -34,16 +34,16 @@ const ENCRYPTED_KEY: &str =
 const UNSUPPORTED_KEY: &str = "this kind of key is not supported; make one of RSA with 2048 to \
     4096 bits, of the named curve P-256 or P-384, or of Ed25519";
 
-/// The files of one side, in PEM.
+/// The PEM files of one side of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// The certificates of all authorities that it trusts.
+    /// The certificates of all trusted authorities.
     pub authority: PathBuf,
-    /// Its own certificate, followed by any between that and the authority; and its private key.
+    /// This side's certificate, followed by any intermediates, and its private key.
     pub own: Option<(PathBuf, PathBuf)>,
 }
 
-/// A file of TLS that can't be used. It never quotes the file.
+/// An unusable TLS file. The message never quotes the file's contents.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}: {reason}", file.display())]
 pub struct TlsError {
@@ -51,7 +51,7 @@ pub struct TlsError {
     reason: String,
 }
 
-/// The texts of authority, certificate and key.
+/// The contents of the authority, certificate and key files.
 pub(crate) type Texts = [Vec<u8>; 3];
 
 pub(crate) struct Keys {
@@ -60,12 +60,12 @@ pub(crate) struct Keys {
     /// `None` without a certificate of its own.
     pub(crate) server: Option<ServerConfig>,
     trust: Arc<dyn ClientCertVerifier>,
-    /// Its own, then those above it.
+    /// This side's certificate, then its intermediates.
     pub(crate) chain: Vec<CertificateDer<'static>>,
     authorities: Vec<Certificate>,
 }
 
-/// Checks a client's certificate, if it has one, and names one that it refuses.
+/// Verifies an optional client certificate, and names the certificate in a rejection.
 #[derive(Debug)]
 struct Naming(Arc<dyn ClientCertVerifier>);
 
@@ -85,7 +85,7 @@ impl TlsError {
 }
 
 impl Keys {
-    /// `protocols` are offered when it connects.
+    /// `protocols` are offered by ALPN on outgoing connections.
     pub(crate) fn new(
         files: &TlsFiles,
         [authority, own, key]: &Texts,
@@ -114,7 +114,7 @@ impl Keys {
                 let server = server.with_safe_default_protocol_versions().expect(VERSIONS);
                 let server = server.with_client_cert_verifier(Arc::new(Naming(trust.clone())));
                 let mut server = server.with_single_cert(chain.clone(), key).map_err(unusable)?;
-                // Connections are few and long, so resuming one would save nothing.
+                // Connections are few and long-lived, so session resumption would save nothing.
                 (server.session_storage, server.send_tls13_tickets) =
                     (Arc::new(NoServerSessionStorage {}), 0);
                 (client.map_err(unusable)?, Some(server), chain)
@@ -126,14 +126,14 @@ impl Keys {
         Ok(Keys { files, client, server, trust, chain, authorities })
     }
 
-    /// Its own certificate, if others who trust the same would take it from a client.
+    /// Verifies this side's certificate as a server with the same authorities would for a client.
     pub(crate) fn verified(&self) -> Result<Certificate, String> {
         let (own, above) = self.chain.split_first().ok_or("there is no certificate")?;
         verified(&*self.trust, own, above)
     }
 
-    /// Whether its file has more certificates, of which none has signed its own. An algorithm that
-    /// only others support does not count as a wrong signature.
+    /// Whether the certificate file has further certificates, none of which signed the first. An
+    /// algorithm that only other implementations support does not count as a wrong signature.
     pub(crate) fn has_unrelated_chain(&self) -> bool {
         let Some((own, above @ [_, ..])) = self.chain.split_first() else { return false };
         let Ok(own) = ParsedCertificate::try_from(own) else { return false };
@@ -148,15 +148,15 @@ impl Keys {
         )
     }
 
-    /// Whether its own certificate is valid for a host.
+    /// Whether this side's certificate is valid for a host.
     pub(crate) fn has_host(&self, host: &str) -> bool {
         let own = self.chain.first().and_then(|der| ParsedCertificate::try_from(der).ok());
         own.zip(name_of(host).ok())
             .is_some_and(|(own, name)| rustls::client::verify_server_name(&own, &name).is_ok())
     }
 
-    /// Its chain and the authority that signed it, each with its file. Of several authorities with
-    /// that name, the one that ends last counts.
+    /// Returns this side's chain and the authority that signed it, each with its file. Among
+    /// authorities of the same name, the one that expires last is chosen.
     pub(crate) fn in_use(&self) -> Vec<(PathBuf, Certificate)> {
         let Some((file, _)) = &self.files.own else { return Vec::new() };
         let chain = Vec::from_iter(self.chain.iter().filter_map(|der| Certificate::parse(der)));
@@ -227,11 +227,11 @@ fn verified(
     }
 }
 
-/// Always named, so that a program which has installed another one is not affected.
+/// The crypto provider. It is always passed explicitly, so a program's default is not affected.
 #[allow(deprecated, reason = "no post-quantum key exchange; aws-lc would add a long build in C")]
 fn provider() -> Arc<CryptoProvider> {
     let mut provider = rustls::crypto::ring::default_provider();
-    // The fastest comes first: a record is encrypted three times on its way to three replicas.
+    // Prefer the fastest suite: a record is encrypted three times on its way to three replicas.
     provider.cipher_suites.sort_by_key(|it| it.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     Arc::new(provider)
 }
@@ -247,7 +247,7 @@ fn private_key(file: &Path, text: &[u8]) -> Result<PrivateKeyDer<'static>, TlsEr
     PrivateKeyDer::from_pem_slice(text).map_err(|_| TlsError::new(file, reason))
 }
 
-/// Why rustls does not take a certificate with its key.
+/// Explains why rustls rejects a certificate and key.
 fn unusable((certificate, key): &(PathBuf, PathBuf), error: &rustls::Error) -> TlsError {
     match error {
         rustls::Error::InvalidCertificate(_) => TlsError::new(certificate, causes::of(error)),
@@ -268,7 +268,8 @@ fn certificates(file: &Path, text: &[u8]) -> Result<Vec<CertificateDer<'static>>
     all.filter(|all| !all.is_empty()).ok_or_else(|| TlsError::new(file, NO_CERTIFICATE))
 }
 
-/// PEM is ASCII, so without all other bytes it is the same in UTF-16 or behind a byte-order mark.
+/// Reads a PEM file. PEM is ASCII, so dropping all other bytes also handles UTF-16 and a byte-order
+/// mark.
 fn read(file: &Path) -> Result<Vec<u8>, TlsError> {
     let unreadable = |error| {
         TlsError::new(file, format!("{error}; check the path, and that this user may read it"))

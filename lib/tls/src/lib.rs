@@ -1,13 +1,12 @@
-//! TLS and the ways to log in, for nodes and clients alike (docs/operating/security.md).
+//! TLS and authentication, for both nodes and clients (docs/operating/security.md).
 //!
-//! - `keyring`: certificates from files, and handshakes with them; `keys`: what the files hold;
-//!   `certificate`: what one says of its owner;
-//! - `node_keyring`: the same for a node; `role`: what its certificates must have;
-//! - `causes`, `alerts`: refusals in an operator's words;
-//! - `credentials`: passwords and tokens as clients send them; `scram`: proving a password without
-//!   sending it.
+//! - `keyring` loads and reloads certificates, and performs client handshakes.
+//! - `keys` builds the rustls configurations; `certificate` parses X.509.
+//! - `node_keyring` is a node's keyring; `role` checks its certificates.
+//! - `causes` and `alerts` explain TLS errors to an operator.
+//! - `credentials` encodes passwords and tokens; `scram` verifies a password without receiving it.
 //!
-//! All cryptography is the crate `ring`'s. Who may do what is `node_core::access`.
+//! All cryptography comes from the crate `ring`. Authorization is in `node_core::access`.
 
 mod alerts;
 mod causes;

@@ -1,5 +1,5 @@
-//! The certificates of a node, and its handshakes: it shows one certificate to other nodes, and the
-//! same or another one to clients, on the same ports.
+//! A node's certificates and handshakes. It presents one certificate to other nodes, and the same
+//! or a different one to clients, on the same ports.
 
 use std::io;
 use std::path::PathBuf;
@@ -16,10 +16,10 @@ use crate::keys::{TlsError, TlsFiles};
 use crate::role::{HTTP_2, PEER, Role, check_subject};
 use crate::{alerts, causes};
 
-/// The first byte of TLS. No request of gRPC, HTTP or Kafka begins with it.
+/// The first byte of a TLS handshake. No gRPC, HTTP or Kafka request begins with it.
 const HANDSHAKE: u8 = 0x16;
 
-/// A node's settings of TLS.
+/// A node's TLS settings.
 #[derive(Debug, Clone)]
 pub struct NodeTls {
     /// The authorities of nodes and users, and the certificate that clients see.
@@ -32,39 +32,39 @@ pub struct NodeTls {
     pub node_subject: String,
 }
 
-/// The certificates of one node. Each is renewed by itself.
+/// A node's certificates. Each is reloaded independently.
 #[derive(Debug)]
 pub struct NodeKeyring {
     peer: Keyring,
-    /// `None`: clients see that of `peer`.
+    /// The certificate for clients; `None` if they see that of `peer`.
     server: Option<Keyring>,
     node_subject: String,
 }
 
-/// What is spoken on a port.
+/// The application protocol of a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Protocol {
-    /// Its clients want to hear in the handshake that it is HTTP/2.
+    /// gRPC, whose clients require HTTP/2 to be negotiated by ALPN.
     Grpc,
-    /// Kafka's, or HTTP/1.
+    /// The Kafka protocol, or HTTP/1.
     Other,
 }
 
-/// A connection that a client has begun.
+/// An accepted connection.
 pub struct Accepted {
-    /// Its plain bytes.
+    /// The plaintext stream.
     pub stream: Box<dyn Stream>,
-    /// It is TLS.
+    /// Whether the connection uses TLS.
     pub is_encrypted: bool,
-    /// What the client has proved, by a trusted authority.
+    /// The client's certificate, if it presented one. It is signed by a trusted authority.
     pub certificate: Option<Certificate>,
 }
 
 impl NodeKeyring {
-    /// Reads the files for the first time.
+    /// Loads a node's TLS files.
     ///
     /// # Errors
-    /// The first of them that can't be used, or that other nodes or all clients would refuse.
+    /// The first file that can't be used, or that other nodes or all clients would reject.
     pub fn open(tls: NodeTls) -> Result<NodeKeyring, TlsError> {
         let NodeTls { mut files, peer, mut hosts, node_subject } = tls;
         let mut server = None;
@@ -77,7 +77,7 @@ impl NodeKeyring {
         Ok(NodeKeyring { peer, server, node_subject })
     }
 
-    /// Takes a connection with or without TLS, as its first byte says.
+    /// Accepts a connection, with TLS if its first byte starts a handshake.
     ///
     /// # Errors
     /// `PermissionDenied` names a certificate that is not trusted.
@@ -103,10 +103,10 @@ impl NodeKeyring {
         Ok(Accepted { stream: Box::new(stream), is_encrypted: true, certificate })
     }
 
-    /// Begins TLS with the node at `host`.
+    /// Performs a TLS handshake with the node at `host`.
     ///
     /// # Errors
-    /// If it has no TLS, or no trusted certificate of a node for that host.
+    /// If the peer has no TLS, or no trusted node certificate for that host.
     pub async fn connect(
         &self,
         stream: impl Stream + 'static,
@@ -123,7 +123,7 @@ impl NodeKeyring {
         certificate.subject.contains(&self.node_subject)
     }
 
-    /// Why files that are there now are not in use.
+    /// Returns the errors of files that could not be reloaded.
     #[must_use]
     pub fn faults(&self) -> Vec<TlsError> {
         self.keyrings().filter_map(Keyring::fault).collect()
@@ -151,7 +151,7 @@ impl NodeKeyring {
     }
 }
 
-/// Tells the refusal of a client's certificate from other failures of a handshake.
+/// Maps a rejected client certificate to `PermissionDenied`; other errors are unchanged.
 fn denied(error: io::Error) -> io::Error {
     let why = match alerts::of_tls(&error) {
         // From `keys::Naming`.

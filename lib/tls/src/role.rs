@@ -1,4 +1,4 @@
-//! What a node's own certificate must have before it is used, at a start and at each renewal.
+//! Checks a node's own certificate before it is used, at startup and on each renewal.
 
 use rustls::pki_types::UnixTime;
 
@@ -9,23 +9,23 @@ use crate::keys::{Keys, TlsError};
 /// The name of HTTP/2 in a handshake (ALPN).
 pub(crate) const HTTP_2: &[u8] = b"h2";
 
-/// Nodes offer it beside HTTP/2, so that a port which also serves clients knows which certificate
-/// to show. It is never chosen.
+/// Nodes offer this protocol beside HTTP/2, so that a port which also serves clients knows which
+/// certificate to present. It is never selected.
 pub(crate) const PEER: &[u8] = b"quipu-peer";
 
-/// What a certificate is used for. `hosts` are those at which it is shown.
+/// What a certificate is used for. `hosts` are the names under which it is presented.
 #[derive(Debug)]
 pub(crate) enum Role {
-    /// Only a server can judge it.
+    /// A client certificate, which only the server can check.
     Client,
-    /// Between nodes, which connect to the first of `hosts`, and know each other by `subject`.
+    /// Used between nodes, which connect to the first of `hosts` and recognise nodes by `subject`.
     Node { hosts: Vec<String>, subject: String },
-    /// Shown to clients only. They may trust authorities that the node does not know.
+    /// Presented to clients only. They may trust authorities that the node does not know.
     Server { hosts: Vec<String> },
 }
 
 impl Role {
-    /// What it offers when it connects.
+    /// Returns the ALPN protocols to offer on outgoing connections.
     pub(crate) fn protocols(&self) -> &'static [&'static [u8]] {
         match self {
             Role::Node { .. } => &[HTTP_2, PEER],
@@ -33,7 +33,7 @@ impl Role {
         }
     }
 
-    /// A renewal must also keep each host that the certificate `before` it has.
+    /// Checks the certificate for this role. A renewal must keep each host that `before` covers.
     pub(crate) fn check(&self, keys: &Keys, before: Option<&Keys>) -> Result<(), TlsError> {
         let Some((file, _)) = &keys.files.own else { return Ok(()) };
         self.check_own(keys, before).map_err(|reason| TlsError::new(file, reason))
@@ -88,7 +88,7 @@ fn broken_chain(keys: &Keys, own: &Certificate) -> Option<String> {
     let above = Vec::from_iter(keys.chain.iter().skip(1).filter_map(|it| Certificate::parse(it)));
     let mut name = &own.issuer;
     for _ in 0..above.len() {
-        // Of several with that name, a client takes a valid one.
+        // Among certificates of the same name, a client picks a valid one.
         let named = above.iter().filter(|it| it.distinguished_name == *name);
         let issuer = named.min_by_key(|it| invalid_now(it).is_some())?;
         if let Some(cause) = invalid_now(issuer) {
@@ -99,7 +99,7 @@ fn broken_chain(keys: &Keys, own: &Certificate) -> Option<String> {
     None
 }
 
-/// Whether a certificate is a node's.
+/// Checks that a certificate's subject marks it as a node's.
 pub(crate) fn check_subject(certificate: &Certificate, part: &str) -> Result<(), String> {
     match certificate.subject.iter().any(|it| it == part) {
         true => Ok(()),

@@ -11,23 +11,21 @@ use subtle::ConstantTimeEq as _;
 
 use crate::Secret;
 
-/// Which SCRAM.
+/// The hash function of the SCRAM mechanism.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Hash {
-    /// SCRAM-SHA-256.
     Sha256,
-    /// SCRAM-SHA-512.
     Sha512,
 }
 
-/// What a server keeps of a password. It can check a proof with that, but not make one.
+/// The stored form of a password. It suffices to verify a proof, but not to create one.
 #[derive(Clone, Copy)]
 pub struct Stored<'a> {
-    /// Which SCRAM.
+    /// The hash function of the SCRAM mechanism.
     pub hash: Hash,
     /// Random, and not secret.
     pub salt: &'a [u8],
-    /// Of PBKDF2.
+    /// The PBKDF2 iteration count.
     pub iterations: u32,
     /// The stored key, then the server key.
     pub keys: &'a [u8],
@@ -35,7 +33,7 @@ pub struct Stored<'a> {
 
 /// One login, from the client's first message on.
 pub struct Exchange {
-    /// Who the client says it is.
+    /// The user name that the client claims.
     pub user: String,
     header: String,
     client_nonce: String,
@@ -70,7 +68,7 @@ impl Hash {
         hmac::sign(&hmac::Key::new(self.hmac(), key), message).as_ref().to_vec()
     }
 
-    /// Bytes of a salted password, and of each key.
+    /// The size of a salted password, and of each key.
     #[must_use]
     pub fn output_bytes(self) -> usize {
         self.hmac().digest_algorithm().output_len()
@@ -89,7 +87,7 @@ impl Hash {
 }
 
 impl Stored<'_> {
-    /// Whether it was made of this password. That takes some milliseconds, on purpose.
+    /// Whether this was derived from `password`. The check deliberately takes some milliseconds.
     #[must_use]
     pub fn is_of(&self, password: &Secret) -> bool {
         let salted = self.hash.salted(password, self.salt, self.iterations);
@@ -98,7 +96,8 @@ impl Stored<'_> {
 }
 
 impl Exchange {
-    /// Reads the client's first message. `None`: it is none, or wants what is not supported.
+    /// Parses the client's first message. `None` if it is malformed or needs an unsupported
+    /// feature.
     #[must_use]
     pub fn begin(message: &[u8]) -> Option<Exchange> {
         let message = str::from_utf8(message).ok()?;
@@ -124,7 +123,7 @@ impl Exchange {
         message
     }
 
-    /// The server's last message, if the client's proves the password.
+    /// Returns the server's final message, if the client's final message proves the password.
     #[must_use]
     pub fn finish(&self, stored: Stored<'_>, message: &[u8]) -> Option<String> {
         let (signed, proof) = str::from_utf8(message).ok()?.rsplit_once(",p=")?;

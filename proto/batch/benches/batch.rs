@@ -1,4 +1,5 @@
-//! What a batch costs: the node's check, the producer's encoding, the consumer's decoding.
+//! Benchmarks a batch's validation on the node, encoding by the producer and decoding by the
+//! consumer.
 //!
 //! 100 records of about 160 bytes with three headers each, 16 KB together: the case of ADR 0003.
 

@@ -1,7 +1,7 @@
-//! Makes a batch from records.
+//! Builds a batch from records.
 //!
-//! Sizes are counted before compression, so a batch never comes out greater than the builder
-//! said. If compression saves nothing, the records are written plain, and the header says so.
+//! Sizes are counted before compression, so a batch is never larger than the builder's estimate. If
+//! compression saves nothing, the records are written uncompressed.
 
 use bytes::{BufMut as _, Bytes};
 
@@ -19,7 +19,7 @@ use crate::stored::checksum;
 pub struct BatchBuilder {
     compression: Compression,
     bytes_max: usize,
-    /// Room for the header, then the records, not compressed.
+    /// Space for the header, followed by the uncompressed records.
     batch: Vec<u8>,
     record_count: u32,
     header_count: u32,
@@ -27,13 +27,13 @@ pub struct BatchBuilder {
     max_timestamp_ms: i64,
 }
 
-/// Why a record did not go into a batch. The builder is as it was before.
+/// Why a record was not added to a batch. The builder is unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PushError {
-    /// The record fits a batch but not this one: build this and push into the next.
+    /// The record does not fit into this batch: build it, and push the record into a new one.
     #[error("the batch is full")]
     Full,
-    /// The record alone is greater than a batch may be.
+    /// The record alone exceeds the batch size limit.
     #[error("record needs a batch of {batch_bytes} bytes, over the limit of {bytes_max}")]
     RecordTooLarge {
         /// Size of a batch with only this record, before compression.
@@ -44,7 +44,7 @@ pub enum PushError {
     /// The record alone has more headers than a batch may have.
     #[error("record has {header_count} headers, over the limit of {header_count_max}")]
     TooManyHeaders {
-        /// Headers of the record.
+        /// Number of headers in the record.
         header_count: usize,
         /// The limit of a batch.
         header_count_max: u32,
@@ -52,18 +52,18 @@ pub enum PushError {
     /// A header's name is not UTF-8, which every reader expects.
     #[error("the name of header {index} is not UTF-8")]
     HeaderName {
-        /// Place of the header in its record, from 0.
+        /// Index of the header in its record, from 0.
         index: usize,
     },
 }
 
-/// Why no batch was made.
+/// Why a batch could not be built.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BuildError {
-    /// A batch has at least one record.
+    /// No record was pushed; a batch needs at least one.
     #[error("no record was pushed")]
     Empty,
-    /// A number of the identity is beyond the width of its field.
+    /// The producer's id, epoch or sequence does not fit into its field.
     #[error("{producer:?} does not fit a batch: its id has 63 bits, epoch 15, sequence 31")]
     Producer {
         /// The identity as given.
@@ -72,9 +72,9 @@ pub enum BuildError {
 }
 
 impl BatchBuilder {
-    /// An empty batch of at most `bytes_max` bytes before compression, header included.
+    /// Creates a builder for at most `bytes_max` bytes before compression, header included.
     ///
-    /// More than [`BATCH_BYTES_MAX`] counts as that.
+    /// The limit is capped at [`BATCH_BYTES_MAX`].
     #[must_use]
     pub fn new(compression: Compression, bytes_max: usize) -> BatchBuilder {
         BatchBuilder {
@@ -88,10 +88,11 @@ impl BatchBuilder {
         }
     }
 
-    /// Adds `record` behind those already pushed.
+    /// Appends `record` to the batch.
     ///
     /// # Errors
-    /// [`PushError::Full`] asks for another batch; the other errors are the record's own.
+    /// [`PushError::Full`] if the record needs a new batch. With any other error, the record itself
+    /// is unacceptable.
     pub fn push(&mut self, record: &Record) -> Result<(), PushError> {
         if let Some(index) =
             record.headers.iter().position(|header| std::str::from_utf8(&header.name).is_err())
@@ -104,7 +105,7 @@ impl BatchBuilder {
         let timestamp_ms = if self.is_empty() {
             Some(0)
         } else {
-            // Two timestamps more than 2^63 ms apart cannot share a batch; apart they can.
+            // Timestamps more than 2^63 ms apart overflow the delta, so they need separate batches.
             record.timestamp_ms.checked_sub(self.base_timestamp_ms)
         };
         let Some(timestamp_ms) = timestamp_ms else { return Err(PushError::Full) };
@@ -131,7 +132,7 @@ impl BatchBuilder {
         Ok(())
     }
 
-    /// Size of the batch in bytes if it were built without compression: what it takes at most.
+    /// Returns the uncompressed size in bytes, an upper bound on the size of the built batch.
     #[must_use]
     pub fn estimated_bytes(&self) -> usize {
         self.batch.len()
@@ -149,7 +150,7 @@ impl BatchBuilder {
         self.record_count == 0
     }
 
-    /// The batch, with base offset 0 and no leader epoch: the log fills these in.
+    /// Encodes the batch, with base offset 0 and no leader epoch: the log fills these in.
     ///
     /// # Errors
     /// See [`BuildError`].
@@ -188,15 +189,15 @@ impl BatchBuilder {
         Ok(Bytes::from(batch))
     }
 
-    /// A batch that has come far is likely to become full: growing by doubling would copy most of
-    /// it once more.
+    /// Reserves the full size once the batch is a quarter full. It is then likely to fill up, and
+    /// growing by doubling would copy most of it again.
     fn make_room(&mut self, bytes_after: usize) {
         if bytes_after > self.batch.capacity() && bytes_after >= self.bytes_max / 4 {
             self.batch.reserve_exact(self.bytes_max - self.batch.len());
         }
     }
 
-    /// Whether `record` could be the only one of a batch.
+    /// Checks that `record` fits into an empty batch.
     fn check_alone(&self, record: &Record) -> Result<(), PushError> {
         let body_bytes = record::body_bytes(record, Deltas { timestamp_ms: 0, offset: 0 });
         let batch_bytes = record::size_bytes(body_bytes).saturating_add(HEADER_BYTES);
@@ -214,7 +215,7 @@ fn check_header_count(header_count: usize) -> Result<u32, PushError> {
     }
 }
 
-/// The three fields of a producer as they are written; all -1 for none.
+/// Returns the producer's id, epoch and sequence as they are encoded; all -1 without a producer.
 fn producer_fields(producer: Option<ProducerIdentity>) -> Result<(i64, i16, i32), BuildError> {
     let Some(producer) = producer else { return Ok((-1, -1, -1)) };
     let fields = (

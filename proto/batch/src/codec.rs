@@ -1,11 +1,11 @@
 //! Compresses the records of a batch, and decompresses them within a limit.
 //!
-//! What is decompressed was made by a stranger: a few kilobytes may claim to be gigabytes. So the
-//! output grows with what really comes out, and stops at the caller's limit.
+//! Compressed input is untrusted: a few kilobytes may claim to be gigabytes. So the output buffer
+//! grows only with the actual output, and stops at the caller's limit.
 //!
 //! LZ4 frames have independent blocks of 64 KiB, because Kafka's Java client reads no other kind.
-//! Snappy is read as one block and in the framing of its Java library (`snappy`), as all clients
-//! read it; one block is what is written.
+//! Snappy is written as one block, and read either as one block or in the framing of its Java
+//! library (`snappy`), as all clients do.
 
 mod snappy;
 
@@ -20,22 +20,22 @@ use zstd::zstd_safe;
 use crate::error::BatchError;
 use crate::header::Compression;
 
-/// Level 1 is about as fast as LZ4 is with better ratio; producers are not kept waiting for more.
+/// Level 1 is about as fast as LZ4, with a better ratio; higher levels would delay producers.
 const ZSTD_LEVEL: i32 = 1;
 
-/// As for Zstandard.
+/// The fastest level, for the same reason as with Zstandard.
 const GZIP_LEVEL: flate2::Compression = flate2::Compression::fast();
 
 /// First bytes of an LZ4 frame.
 const LZ4_MAGIC: [u8; 4] = 0x184d_2204_u32.to_le_bytes();
 
-/// Output room in the first attempt at a Zstandard frame: this, or this many times the input.
+/// Initial output buffer for a Zstandard frame: the larger of this and a multiple of the input.
 const ZSTD_ROOM_BYTES: usize = 64 * 1024;
 const ZSTD_ROOM_RATIO: usize = 8;
-/// Growth of the room from attempt to attempt: all attempts but the last cost a third of it.
+/// Growth factor of that buffer. All failed attempts together cost a third of the last one.
 const ZSTD_ROOM_GROWTH: usize = 4;
 
-/// Compresses `records`; `None` if the codec saves nothing or fails, so that they stay as they are.
+/// Compresses `records`. Returns `None` if the codec fails or saves nothing.
 pub(crate) fn compress(compression: Compression, records: &[u8]) -> Option<Vec<u8>> {
     let compressed = match compression {
         Compression::None => None,
@@ -47,7 +47,7 @@ pub(crate) fn compress(compression: Compression, records: &[u8]) -> Option<Vec<u
     compressed.filter(|compressed| compressed.len() < records.len())
 }
 
-/// The plain records. Without compression they share the memory of `records`.
+/// Returns the decompressed records. Uncompressed input is returned without copying.
 pub(crate) fn decompress(
     compression: Compression,
     records: Bytes,
@@ -71,7 +71,7 @@ fn compress_gzip(records: &[u8]) -> Option<Vec<u8>> {
 fn decompress_gzip(member: &[u8], bytes_max: usize) -> Result<Vec<u8>, BatchError> {
     let mut decoder = GzDecoder::new(member);
     let mut plain = Vec::new();
-    // One byte beyond the limit tells what reaches it from what goes beyond.
+    // Read one byte past the limit, to distinguish reaching it from exceeding it.
     let mut limited = decoder.by_ref().take(u64::try_from(bytes_max + 1).unwrap_or(u64::MAX));
     limited.read_to_end(&mut plain).map_err(|error| refused(Compression::Gzip, error))?;
     if plain.len() > bytes_max {
@@ -91,7 +91,7 @@ fn compress_lz4(records: &[u8]) -> Option<Vec<u8>> {
 }
 
 fn decompress_lz4(frame: &[u8], bytes_max: usize) -> Result<Vec<u8>, BatchError> {
-    // The library would also read the old format without a header, and frames to be skipped.
+    // The library would also accept the legacy format and skippable frames.
     if !frame.starts_with(&LZ4_MAGIC) {
         return Err(refused(Compression::Lz4, "not an LZ4 frame"));
     }
@@ -115,8 +115,8 @@ fn decompress_lz4(frame: &[u8], bytes_max: usize) -> Result<Vec<u8>, BatchError>
     Ok(plain)
 }
 
-/// Decompresses in one call per attempt: unlike a stream, that needs no window, whose size a
-/// frame may set to gigabytes in six bytes.
+/// Decompresses in one shot for each attempt. Unlike streaming, that needs no window buffer, whose
+/// size a six-byte frame header can set to gigabytes.
 fn decompress_zstd(frame: &[u8], bytes_max: usize) -> Result<Vec<u8>, BatchError> {
     let claimed = zstd_safe::get_frame_content_size(frame)
         .map_err(|_| refused(Compression::Zstd, "not a Zstandard frame"))?;
@@ -222,7 +222,7 @@ mod tests {
         let plain = text();
         let sized = zstd::bulk::compress(&plain, 19).unwrap();
         assert_eq!(decompress_zstd(&sized).unwrap(), plain);
-        // A stream does not know its size when it writes the head of the frame.
+        // A streaming encoder does not know the size when it writes the frame header.
         let stream = zstd::stream::encode_all(plain.as_slice(), 19).unwrap();
         assert!(matches!(zstd_safe::get_frame_content_size(&stream), Ok(None)));
         assert_eq!(decompress_zstd(&stream).unwrap(), plain);

@@ -1,43 +1,43 @@
-//! The headers that make a record an event, and link it to others.
+//! The headers that make a record an event, and link it to other events.
 //!
-//! They are those of CloudEvents' binding for Kafka. The links are also understood without its
-//! prefix `ce_`, as tracing libraries write them. An empty value counts as none.
+//! They follow the CloudEvents binding for Kafka. The links are also recognised without the prefix
+//! `ce_`, as tracing libraries write them. An empty value counts as absent.
 
 use crate::view::Headers;
 
 /// The names of these headers.
 pub mod names {
-    /// Names one event.
+    /// The event's id.
     pub const ID: &str = "ce_id";
-    /// Who made it.
+    /// The system that produced the event.
     pub const SOURCE: &str = "ce_source";
-    /// What happened.
+    /// The type of the event.
     pub const TYPE: &str = "ce_type";
-    /// To what it happened.
+    /// The entity that the event is about.
     pub const SUBJECT: &str = "ce_subject";
-    /// The id of the event that led to it.
+    /// The id of the event that caused this one.
     pub const CAUSE: &str = "ce_causationid";
-    /// What all events of one business process share.
+    /// The id that all events of one business process share.
     pub const CORRELATION: &str = "ce_correlationid";
     /// W3C Trace Context.
     pub const TRACE_PARENT: &str = "traceparent";
 }
 
-/// What names an event, and what links it to others.
+/// An event's id and its links to other events.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Envelope<'a> {
-    /// Its own id.
+    /// The event's id.
     pub id: Option<&'a [u8]>,
-    /// The id of the event that led to it.
+    /// The id of the event that caused this one.
     pub cause: Option<&'a [u8]>,
-    /// What all events of one business process share.
+    /// The id that all events of one business process share.
     pub correlation: Option<&'a [u8]>,
-    /// W3C's `version-trace-parent-flags`.
+    /// The W3C `traceparent`: `version-trace-parent-flags`.
     pub trace_parent: Option<&'a [u8]>,
 }
 
 impl<'a> Envelope<'a> {
-    /// Reads it. Of two headers with one meaning the last counts.
+    /// Reads the envelope from a record's headers. If a header is repeated, the last one wins.
     #[must_use]
     pub fn of(headers: Headers<'a>) -> Self {
         let mut envelope = Envelope::default();
@@ -54,14 +54,14 @@ impl<'a> Envelope<'a> {
         envelope
     }
 
-    /// The 32 digits of its W3C trace. Zeros alone mean that there is none.
+    /// Returns the W3C trace id (32 hex digits). An id of all zeros counts as absent.
     #[must_use]
     pub fn trace(&self) -> Option<&'a [u8]> {
         let trace = self.trace_parent?.split(|byte| *byte == b'-').nth(1)?;
         (trace.len() == 32 && trace != [b'0'; 32]).then_some(trace)
     }
 
-    /// What it shares with the other events of its story: its correlation id and its trace.
+    /// Returns the ids that the event shares with related events: its correlation id and trace id.
     pub fn stories(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         self.correlation.into_iter().chain(self.trace())
     }

@@ -1,25 +1,25 @@
-//! Why bytes are not a record batch that we accept.
+//! Errors for bytes that are not an acceptable record batch.
 //!
-//! Each variant names one fault and carries the values a person needs to find its cause. All are
-//! definite: a batch that is refused has changed nothing.
+//! Each variant names one defect and carries the values needed to diagnose it. All are definite: a
+//! rejected batch has changed nothing.
 
 use crate::Compression;
 
-/// The fault of a batch, found by its header, its checksum or by opening it.
+/// A defect in a batch's header, checksum or records.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BatchError {
     /// The bytes end before the batch does: a torn write, or a message cut short.
     #[error("batch is cut short: {needed_bytes} bytes needed, {actual_bytes} present")]
     Truncated {
-        /// Size up to which the batch must reach.
+        /// The size that the batch requires.
         needed_bytes: usize,
-        /// Size of what was given.
+        /// The size of the input.
         actual_bytes: usize,
     },
     /// More bytes than one batch where exactly one was expected.
     #[error("{extra_bytes} bytes follow the batch")]
     BytesAfterBatch {
-        /// Bytes behind the end of the batch.
+        /// Number of bytes after the end of the batch.
         extra_bytes: usize,
     },
     /// The length field is below the size of a header or above the limit.
@@ -32,7 +32,7 @@ pub enum BatchError {
         /// The length of the greatest batch.
         length_max: usize,
     },
-    /// Not the second version of the batch format.
+    /// The batch is not in version 2 of the format.
     #[error("record format {magic} is not supported, only 2 is (Kafka 0.11 and later)")]
     UnsupportedMagic {
         /// The format's number as read.
@@ -44,13 +44,13 @@ pub enum BatchError {
         /// The number as read, 5 to 7.
         codec: u16,
     },
-    /// Written inside a Kafka transaction.
+    /// The batch was written inside a Kafka transaction.
     #[error("transactional batches are not supported")]
     Transactional,
     /// A transaction marker; only a Kafka broker writes these.
     #[error("control batches are not accepted")]
     Control,
-    /// A producer's batch claims that a node stamped it.
+    /// A producer set the log-append-time attribute, which only a node may set.
     #[error("a producer can't set the timestamp type log-append-time")]
     LogAppendTime,
     /// Attribute bits without a meaning in this version.
@@ -78,15 +78,15 @@ pub enum BatchError {
     LastOffsetDelta {
         /// The field as read.
         last_offset_delta: i32,
-        /// Records in the batch.
+        /// Number of records that the header claims.
         record_count: u32,
     },
     /// More records are claimed than the bytes can hold; only known without compression.
     #[error("{record_count} records cannot fit into {records_bytes} bytes")]
     TooManyRecordsForSize {
-        /// Records in the batch.
+        /// Number of records that the header claims.
         record_count: u32,
-        /// Bytes behind the header.
+        /// Number of bytes after the header.
         records_bytes: usize,
     },
     /// A producer id other than -1 needs an epoch and a sequence, none of them negative.
@@ -99,7 +99,7 @@ pub enum BatchError {
         /// The field as read.
         sequence: i32,
     },
-    /// The bytes are not those which the producer summed up.
+    /// The bytes do not match the producer's checksum.
     #[error("checksum mismatch: batch says {stored:#010x}, its bytes give {computed:#010x}")]
     Checksum {
         /// CRC-32C as stored in the batch.
@@ -107,12 +107,12 @@ pub enum BatchError {
         /// CRC-32C of the bytes present.
         computed: u32,
     },
-    /// The codec refused the compressed bytes.
+    /// The codec rejected the compressed bytes.
     #[error("{codec} cannot decompress the records: {reason}")]
     Decompress {
         /// The codec of the batch.
         codec: Compression,
-        /// What the codec's library says.
+        /// The error message of the codec's library.
         reason: String,
     },
     /// The records expand beyond the limit.
@@ -124,12 +124,12 @@ pub enum BatchError {
     /// One record is malformed.
     #[error("record {index} of the batch: {fault}")]
     Record {
-        /// Place of the record in the batch, from 0.
+        /// Index of the record in the batch, from 0.
         index: u32,
         /// What is wrong with it.
         fault: RecordFault,
     },
-    /// Bytes remain behind the last record.
+    /// Bytes remain after the last record.
     #[error("{extra_bytes} bytes follow the last record")]
     BytesAfterRecords {
         /// Bytes that belong to no record.
@@ -137,10 +137,10 @@ pub enum BatchError {
     },
 }
 
-/// The fault of one record inside a batch.
+/// A defect in one record of a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RecordFault {
-    /// A field reaches behind the end of the record or of the batch.
+    /// A field extends past the end of the record or of the batch.
     #[error("cut short: {needed_bytes} bytes needed, {actual_bytes} present")]
     Truncated {
         /// Bytes which the field claims.
@@ -168,20 +168,20 @@ pub enum RecordFault {
         /// Bytes that belong to no field.
         extra_bytes: usize,
     },
-    /// Offsets inside a batch are dense: the delta is the record's place.
+    /// The offset delta differs from the record's index; offsets in a batch must be consecutive.
     #[error("offset delta {offset_delta} where {expected} was expected")]
     OffsetDelta {
         /// The field as read.
         offset_delta: i32,
-        /// The record's place.
+        /// The record's index in the batch.
         expected: u32,
     },
-    /// Base timestamp and delta add up to no 64-bit number.
+    /// The sum of base timestamp and delta overflows 64 bits.
     #[error("timestamp {base_timestamp_ms} + {delta_ms} ms overflows")]
     Timestamp {
-        /// Of the batch, milliseconds since 1970.
+        /// The batch's base timestamp, in milliseconds since 1970.
         base_timestamp_ms: i64,
-        /// Of the record.
+        /// The record's timestamp delta.
         delta_ms: i64,
     },
     /// The batch has more headers than the limit.

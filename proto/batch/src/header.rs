@@ -1,10 +1,11 @@
-//! The 61 bytes before the records: all that a node must know of a batch without opening it.
+//! The 61-byte batch header: everything a node needs to know without decoding the records.
 //!
-//! Field by field as in Kafka (`org.apache.kafka.common.record.DefaultRecordBatch`), big-endian.
-//! A header that parses is one that we accept: what later code would have to doubt (codec, counts,
-//! the range of offsets, who produced it) is refused here.
+//! The fields are those of Kafka (`org.apache.kafka.common.record.DefaultRecordBatch`), big-endian.
+//! Parsing also validates the codec, the counts, the offset range and the producer identity, so
+//! later code can rely on them.
 //!
-//! Not here: the checksum, which needs the whole batch (`stored`), and the records (`records`).
+//! The checksum, which needs the whole batch, is verified in `stored`; `records` decodes the
+//! records.
 
 use std::fmt;
 use std::ops::Range;
@@ -15,7 +16,7 @@ use crate::limits::{BATCH_BYTES_MAX, RECORD_BYTES_MIN, RECORDS_MAX};
 /// Size of the header in bytes. The records start here.
 pub const HEADER_BYTES: usize = 61;
 
-/// Bytes before those which the length field counts: base offset and the length itself.
+/// Size of the base offset and the length field, which the length does not count.
 pub const LENGTH_PREFIX_BYTES: usize = 12;
 
 /// The checksum covers everything from this byte to the end of the batch.
@@ -23,7 +24,7 @@ pub const LENGTH_PREFIX_BYTES: usize = 12;
 /// Base offset, length, leader epoch, magic and the checksum itself lie before it.
 pub const CHECKSUM_START: usize = 21;
 
-/// Greatest sequence of a record; the next one is 0.
+/// The highest sequence number; the next one wraps to 0.
 pub const SEQUENCE_MAX: u32 = 0x7fff_ffff;
 
 pub(crate) const BASE_OFFSET: Range<usize> = 0..8;
@@ -41,12 +42,12 @@ const TRANSACTIONAL: u16 = 1 << 4;
 const CONTROL: u16 = 1 << 5;
 const KNOWN_ATTRIBUTES: u16 = CODEC_MASK | LOG_APPEND_TIME | TRANSACTIONAL | CONTROL;
 
-/// The header of an acceptable batch.
+/// A validated batch header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BatchHeader {
-    /// Offset of the first record, at most 2^63-1. Means nothing until apply has given it.
+    /// Offset of the first record, at most 2^63-1. Meaningless until the log has assigned it.
     pub base_offset: u64,
-    /// Bytes behind the length field. See [`BatchHeader::size_bytes`] for the whole.
+    /// Number of bytes after the length field. See [`BatchHeader::size_bytes`] for the total.
     pub batch_length: u32,
     /// Term under which the batch was appended; -1 in what a producer sends.
     pub partition_leader_epoch: i32,
@@ -54,7 +55,7 @@ pub struct BatchHeader {
     pub crc: u32,
     /// How the records are compressed.
     pub compression: Compression,
-    /// Offset of the last record less the base offset; always `record_count - 1`.
+    /// Offset of the last record minus the base offset; always `record_count - 1`.
     pub last_offset_delta: u32,
     /// Timestamp of the first record, in milliseconds since 1970, by the producer's clock.
     pub base_timestamp_ms: i64,
@@ -68,10 +69,10 @@ pub struct BatchHeader {
     producer: Option<ProducerIdentity>,
 }
 
-/// Who produced a batch and its place in that producer's sequence.
+/// A batch's producer and sequence number, by which a partition recognises duplicates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ProducerIdentity {
-    /// Given by the cluster, at most 2^63-1.
+    /// The producer id, assigned by the cluster; at most 2^63-1.
     pub id: u64,
     /// Fences earlier sessions of the same producer; at most 2^15-1.
     pub epoch: u16,
@@ -82,7 +83,7 @@ pub struct ProducerIdentity {
 /// How the records of a batch are compressed. The header never is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Compression {
-    /// Not at all.
+    /// No compression.
     #[default]
     None,
     /// A gzip member.
@@ -96,10 +97,10 @@ pub enum Compression {
 }
 
 impl BatchHeader {
-    /// Reads the header at the start of `bytes`. The records need not be present.
+    /// Parses the header at the start of `bytes`. The records need not be present.
     ///
     /// # Errors
-    /// Every fault that the header alone can show; see [`BatchError`].
+    /// Any defect that the header alone reveals; see [`BatchError`].
     pub fn parse(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
         let size_bytes = claimed_size(bytes)?;
         let Some(header) = bytes.first_chunk::<HEADER_BYTES>() else {
@@ -213,10 +214,11 @@ pub fn sequence_add(sequence: u32, count: u32) -> u32 {
     sequence.wrapping_add(count) & SEQUENCE_MAX
 }
 
-/// Size of the whole batch as its first bytes claim; within limits, not compared with `bytes`.
+/// Returns the batch size that the length field claims, checked against the limits but not against
+/// `bytes`.
 ///
-/// Looks at the magic first where it can: the formats before version 2 keep it in the same place,
-/// and their sender should hear of the format and not of a wrong length.
+/// The magic byte is checked first if present. Older formats keep it at the same position, and
+/// their sender should get an error about the format instead of the length.
 pub(crate) fn claimed_size(bytes: &[u8]) -> Result<usize, BatchError> {
     if let Some(&magic) = bytes.get(MAGIC)
         && magic != MAGIC_V2
@@ -294,7 +296,7 @@ fn check_producer(
     }
 }
 
-/// The `N` bytes at `start`, a constant within the array at every call.
+/// Returns the `N` bytes at `start`, which every caller passes as an in-bounds constant.
 fn field<const SIZE: usize, const N: usize>(bytes: &[u8; SIZE], start: usize) -> [u8; N] {
     let mut value = [0; N];
     value.copy_from_slice(&bytes[start..start + N]);
@@ -310,7 +312,7 @@ mod tests {
     use super::*;
     use crate::{BatchBuilder, Record};
 
-    /// The header of one plain record, with `bytes` written at `at`.
+    /// Parses the header of a one-record batch after overwriting it with `bytes` at `at`.
     fn parse_with(at: usize, bytes: &[u8]) -> Result<BatchHeader, BatchError> {
         let mut builder = BatchBuilder::new(Compression::None, BATCH_BYTES_MAX);
         builder.push(&Record::default()).expect("an empty record fits");

@@ -1,19 +1,19 @@
 //! The record batch: Kafka's version 2 layout, read and written byte for byte.
 //!
-//! A batch is the unit of append. It is made by the producer, stored as it came and handed to
-//! consumers unchanged but for its place (base offset and leader epoch), so that the producer's
-//! checksum holds to the end. `docs/formats/record-batch.md` has the grammar and worked bytes.
+//! A batch is the unit of append. The producer builds it, and it is stored and served unchanged
+//! except for its base offset and leader epoch, so the producer's checksum holds end to end.
+//! `docs/formats/record-batch.md` has the grammar and an annotated example.
 //!
-//! - `header`: what a node reads of a batch; `stored`: check, place and split without opening;
-//! - `record`, `varint`: one record and its bytes; `codec`: compression within limits;
-//! - `builder`: records to a batch; `records`: a batch to records;
-//! - `view`: records read in place; `thinned`: a batch without some of its records;
-//! - `envelope`: the headers that make a record an event;
-//! - `partitioner`: which partition a key belongs to;
-//! - `limits`: every bound; `error`: every refusal.
+//! - `header` parses the header; `stored` verifies, patches and splits batches without decoding.
+//! - `record` and `varint` encode one record; `codec` compresses within limits.
+//! - `builder` encodes records into a batch; `records` decodes them.
+//! - `view` reads records without copying; `thinned` removes records from a batch.
+//! - `envelope` has the headers that make a record an event.
+//! - `partitioner` maps a key to its partition.
+//! - `limits` has all bounds, and `error` all decoding errors.
 //!
-//! Everything here is a pure function of its arguments. No input, however made, makes a reader
-//! panic or allocate beyond the limits.
+//! Everything here is a pure function of its arguments. No input can make a reader panic or
+//! allocate beyond the limits.
 
 #![warn(missing_docs)]
 

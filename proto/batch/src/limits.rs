@@ -1,7 +1,7 @@
-//! Every bound of the format, with its unit and its reason.
+//! The limits of the format, each with its unit and its reason.
 //!
-//! They belong to the format and not to a node's configuration: a node may allow less, never more,
-//! because a reader refuses what lies beyond them.
+//! They belong to the format, not to a node's configuration: a node may allow less but never more,
+//! because readers reject anything beyond them.
 
 /// Greatest size of a whole batch as stored and sent, in bytes (32 MiB).
 ///
@@ -11,8 +11,8 @@ pub const BATCH_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// Greatest size of the records of one batch after decompression, in bytes (64 MiB).
 ///
-/// Chosen: twice the greatest batch. What expands further is refused while it is being
-/// expanded, so that a few kilobytes cannot take a reader's memory.
+/// Chosen: twice the largest batch. Decompression stops at this limit, so that a few kilobytes
+/// cannot exhaust a reader's memory.
 pub const DECOMPRESSED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Greatest number of records in one batch.

@@ -1,16 +1,16 @@
-//! The partition of a key, as Kafka's default partitioner chooses it, or librdkafka's.
+//! Maps a key to its partition, like Kafka's default partitioner or librdkafka's.
 //!
-//! All doors and all clients must agree, or the records of one key lose their order. So this is
+//! All protocols and clients must agree, or the records of one key lose their order. So this is
 //! `org.apache.kafka.common.utils.Utils.murmur2` bit for bit, sign handling included.
 
 const SEED: u32 = 0x9747_b28c;
 const M: u32 = 0x5bd1_e995;
 const R: u32 = 24;
 
-/// The partition of `key` in a topic of `partition_count` partitions.
+/// Returns the partition of `key` in a topic of `partition_count` partitions.
 ///
-/// A topic has at least one partition; for the impossible 0 the answer is partition 0, which the
-/// cluster then says it does not know.
+/// A topic has at least one partition. For a count of 0 this returns 0, which the cluster then
+/// rejects as unknown.
 #[must_use]
 pub fn partition_of_key(key: &[u8], partition_count: u32) -> u32 {
     // Kafka's toPositive drops the sign bit; an absolute value would choose differently.
@@ -26,9 +26,9 @@ pub fn partition_of_key_crc32(key: &[u8], partition_count: u32) -> u32 {
     crc.sum().checked_rem(partition_count).unwrap_or(0)
 }
 
-/// The bits of Kafka's murmur2, which calls them a signed number.
+/// Kafka's murmur2. Kafka interprets the same bits as a signed number.
 fn murmur2(data: &[u8]) -> u32 {
-    // Keys are far below 4 GiB: a batch is; beyond, the low bits of the length serve as well.
+    // Keys fit into a batch, so they are far below 4 GiB; otherwise the low bits would do.
     let length = u32::try_from(data.len() & 0xffff_ffff).expect("masked to 32 bits");
     let mut hash = SEED ^ length;
     let (words, tail) = data.as_chunks::<4>();

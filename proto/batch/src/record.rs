@@ -1,7 +1,7 @@
-//! One record: what a producer writes and a consumer reads, and its bytes inside a batch.
+//! A record, and its encoding inside a batch.
 //!
-//! Keys, values and headers are bytes without meaning here. Header names may repeat and keep their
-//! order, because Kafka's do and because the bytes are what the log promises to keep.
+//! Keys, values and headers are opaque bytes. Header names may repeat and keep their order, as in
+//! Kafka, because the log must preserve the exact bytes.
 
 use std::borrow::Cow;
 
@@ -13,32 +13,32 @@ use crate::limits::HEADERS_MAX;
 use crate::varint;
 use crate::view::{Headers, RecordView};
 
-/// One event, before it has an offset.
+/// A record without an offset.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct Record {
     /// Milliseconds since 1970 by the producer's clock.
     pub timestamp_ms: i64,
-    /// What orders this record among others; chooses the partition. An empty key is a key.
+    /// The key, which determines the partition. An empty key counts as a key.
     pub key: Option<Bytes>,
-    /// The payload. `None` says that the key has no value any more.
+    /// The payload. `None` is a tombstone: the key no longer has a value.
     pub value: Option<Bytes>,
-    /// In the producer's order; names may repeat.
+    /// The headers, in the producer's order. Names may repeat.
     pub headers: Vec<Header>,
 }
 
 /// A named attribute of a record.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Header {
-    /// UTF-8 by Kafka's rules, which a builder checks and a reader does not.
+    /// The name. Kafka requires UTF-8, which the builder checks and readers do not.
     pub name: Bytes,
-    /// Any bytes.
+    /// The value: arbitrary bytes, or none.
     pub value: Option<Bytes>,
 }
 
-/// A record at its place in a partition.
+/// A record with its offset.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct OffsetRecord {
-    /// Its offset.
+    /// The record's offset in its partition.
     pub offset: u64,
     /// The record.
     pub record: Record,
@@ -50,7 +50,7 @@ impl Header {
         Header { name: name.into(), value: Some(value.into()) }
     }
 
-    /// The name as text; bytes that are no UTF-8 become U+FFFD.
+    /// Returns the name as text, with invalid UTF-8 replaced by U+FFFD.
     #[must_use]
     pub fn name_lossy(&self) -> Cow<'_, str> {
         String::from_utf8_lossy(&self.name)
@@ -66,16 +66,17 @@ impl Record {
     }
 }
 
-/// The place of a record relative to its batch; part of its bytes.
+/// A record's timestamp and offset relative to its batch, as they are encoded.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Deltas {
-    /// Less the batch's base timestamp, in milliseconds.
+    /// Relative to the batch's base timestamp, in milliseconds.
     pub(crate) timestamp_ms: i64,
-    /// Less the base offset.
+    /// Relative to the base offset.
     pub(crate) offset: u32,
 }
 
-/// Bytes behind the length of `record`; saturating, so that a limit check is safe.
+/// Returns the encoded size of `record` without its length prefix. Saturates instead of
+/// overflowing, so that a limit check is safe.
 pub(crate) fn body_bytes(record: &Record, deltas: Deltas) -> usize {
     let headers = record.headers.iter().fold(varint_of(record.headers.len()), |sum, header| {
         sum.saturating_add(field_bytes(Some(&header.name)))
@@ -133,14 +134,14 @@ fn varint_of(count: usize) -> usize {
     i64::try_from(count).map_or(usize::MAX, varint::size_bytes)
 }
 
-/// What the reader of one record must know of the batch around it.
+/// A reader's position in the records of a batch.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Place {
-    /// Where the record begins in the records of the batch.
+    /// Byte offset of the next record.
     pub(crate) start: usize,
-    /// Which record of the batch it is.
+    /// Index of the next record.
     pub(crate) index: u32,
-    /// Headers of the records before it.
+    /// Number of headers in the earlier records.
     header_count: u32,
 }
 
@@ -195,7 +196,7 @@ impl<'a> Cursor<'a> {
         &self.bytes[self.at..self.end]
     }
 
-    /// Where `needed_bytes` more bytes end.
+    /// Returns the position after `needed_bytes` more bytes, if there are that many.
     #[inline]
     fn reach(&self, needed_bytes: usize) -> Result<usize, RecordFault> {
         let actual_bytes = self.end - self.at;
@@ -205,7 +206,7 @@ impl<'a> Cursor<'a> {
         Ok(self.at + needed_bytes)
     }
 
-    /// Kafka defines no attributes of a record and ignores what stands there.
+    /// Skips the attributes byte, which Kafka does not use.
     #[inline]
     fn attributes(&mut self) -> Result<(), RecordFault> {
         self.at = self.reach(1)?;
@@ -226,7 +227,7 @@ impl<'a> Cursor<'a> {
         Ok(value)
     }
 
-    /// A length and that many bytes; -1 stands for none.
+    /// Reads a length-prefixed field; a length of -1 means null.
     #[inline]
     fn field(&mut self, name: &'static str) -> Result<Option<&'a [u8]>, RecordFault> {
         let length = self.varint()?;

@@ -1,7 +1,7 @@
-//! Opens a batch: the checksum first, then the records one by one, in order.
+//! Decodes a batch: verifies the checksum, then reads the records in order.
 //!
-//! Without compression the records share the memory of the batch. Memory is spent on what is
-//! found, never on what a count claims.
+//! Uncompressed records share the batch's memory. Allocation follows the bytes actually present,
+//! never a count that the batch claims.
 
 use bytes::Bytes;
 
@@ -13,12 +13,12 @@ use crate::record::{self, Header, OffsetRecord, Place, Record};
 use crate::stored::verify;
 use crate::view::{RecordView, Views};
 
-/// Checks `batch` as [`verify`] does and begins to read its records.
+/// Checks `batch` as [`verify`] does, and returns an iterator over its records.
 ///
-/// A fetch from the middle of a batch brings the whole batch; skip what lies before.
+/// A fetch from the middle of a batch returns the whole batch; skip the earlier records.
 ///
 /// # Errors
-/// The faults of [`verify`], and records that cannot be decompressed.
+/// The errors of [`verify`], and records that cannot be decompressed.
 pub fn records(batch: Bytes) -> Result<Records, BatchError> {
     records_within(batch, DECOMPRESSED_BYTES_MAX)
 }
@@ -34,10 +34,10 @@ pub fn records_within(batch: Bytes, bytes_max: usize) -> Result<Records, BatchEr
     Ok(Records { header, body, next: Place::default(), failed: false })
 }
 
-/// All records of `batch`. They are few enough to hold: see the limits.
+/// Decodes all records of `batch`. The format's limits bound the memory that this takes.
 ///
 /// # Errors
-/// The first fault of the batch or of a record; then none of them is given out.
+/// The first defect of the batch or of a record; then no record is returned.
 pub fn decode(batch: Bytes) -> Result<Vec<OffsetRecord>, BatchError> {
     records(batch)?.collect()
 }
@@ -58,16 +58,16 @@ impl Records {
         &self.header
     }
 
-    /// All records of the batch, read in place: several times as fast where most are passed over.
+    /// Iterates over the records without copying. Several times faster if most are skipped.
     #[must_use]
     pub fn views(&self) -> Views<'_> {
         Views::new(&self.header, &self.body)
     }
 
-    /// Checks all records as iterating does, without allocating, and shows each to `visit`.
+    /// Validates all records as iterating does, without allocating, and passes each to `visit`.
     ///
     /// # Errors
-    /// The first fault that iterating would find.
+    /// The first error that iterating would return.
     #[inline]
     pub fn validate(&self, mut visit: impl FnMut(RecordView<'_>)) -> Result<(), BatchError> {
         let mut place = Place::default();
@@ -103,7 +103,7 @@ impl Iterator for Records {
         }
         let body = &self.body;
         let share = |part: &[u8]| body.slice_ref(part);
-        // Grown as headers are found: a count alone buys no memory.
+        // Grow as headers are read, so that a claimed count alone allocates nothing.
         let mut headers = Vec::new();
         let read = record::read(&self.header, body, &mut self.next, |name, value| {
             headers.push(Header { name: share(name), value: value.map(share) });

@@ -1,7 +1,7 @@
-//! What a node does with a batch without opening it: check it, find its end, give it its place.
+//! Operations on an encoded batch: verify it, find its end, and set its offset.
 //!
-//! Base offset and leader epoch lie before the part which the checksum covers, so the producer's
-//! checksum still holds when the consumer looks. Only a new greatest timestamp needs a new one.
+//! Base offset and leader epoch precede the part that the checksum covers, so the producer's
+//! checksum is still valid at the consumer. Only a changed timestamp needs a new checksum.
 //!
 //! Everything here is O(bytes) or better.
 
@@ -33,11 +33,11 @@ pub fn verify(batch: &[u8]) -> Result<BatchHeader, BatchError> {
     Ok(header)
 }
 
-/// Gives a batch its place in the log. The checksum stays valid.
+/// Sets a batch's base offset and leader epoch. The checksum stays valid.
 ///
 /// # Panics
-/// If `batch` is shorter than a header, `base_offset` above 2^63-1 or `leader_epoch` above
-/// 2^31-1: the caller has verified the one and gives out the others.
+/// If `batch` is shorter than a header, `base_offset` is above 2^63-1, or `leader_epoch` is above
+/// 2^31-1. The caller has verified the batch and assigns the other two.
 pub fn patch(batch: &mut [u8], base_offset: u64, leader_epoch: u32) {
     assert!(batch.len() >= HEADER_BYTES, "patched {} bytes, less than a header", batch.len());
     let base_offset = i64::try_from(base_offset).expect("offsets stay below 2^63");
@@ -76,9 +76,9 @@ fn retimed(batch: &[u8], timestamp_ms: i64, attributes: u16) -> Bytes {
     batch.into()
 }
 
-/// The two stretches of a batch that [`patch`] leaves alone, in order: what a chain hash covers.
+/// Returns the two byte ranges that [`patch`] does not change, which the chain hash covers.
 ///
-/// Equal for the batch as sent, as stored and as read at any place in any log.
+/// They are the same for the batch as sent, stored and read, at any offset in any log.
 ///
 /// # Panics
 /// If `batch` is shorter than a header; the caller has verified it.
@@ -88,9 +88,9 @@ pub fn content(batch: &[u8]) -> [&[u8]; 2] {
     [&batch[LENGTH], &batch[MAGIC..]]
 }
 
-/// Walks the batches of a record set that stand one behind the other, without copying them.
+/// Iterates over the consecutive batches of a record set, without copying them.
 ///
-/// Only sizes and the format number are looked at: [`verify`] each batch before trusting it.
+/// Only sizes and the magic byte are checked: [`verify`] each batch before trusting it.
 #[must_use]
 pub fn split(record_set: Bytes) -> Batches {
     Batches { rest: record_set }
@@ -119,7 +119,7 @@ impl Iterator for Batches {
             Ok(self.rest.split_to(size_bytes))
         });
         if batch.is_err() {
-            // Where the next batch would start is not known any more.
+            // The start of the next batch is now unknown.
             self.rest.clear();
         }
         Some(batch)

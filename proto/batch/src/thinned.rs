@@ -1,4 +1,4 @@
-//! A batch without some of its records: what readers get where a topic had taken those before.
+//! Removes records from a batch, so that readers don't get those that a topic had already accepted.
 
 use bytes::Bytes;
 
@@ -14,7 +14,8 @@ use crate::stored::checksum;
 const LAST_OFFSET_DELTA: usize = 23;
 const RECORD_COUNT: usize = 57;
 
-/// `batch` without the records at the places `left_out`, which ascend and are not all of them.
+/// Returns `batch` without the records at the indexes `left_out`, which must be ascending and must
+/// not cover all records.
 ///
 /// The result is not compressed, so that every build makes the same bytes. It is never larger than
 /// [`Records::plain_bytes`](crate::Records::plain_bytes).

@@ -12,7 +12,7 @@ const VARLONG_BYTES_MAX: usize = 10;
 
 const MORE: u8 = 0x80;
 
-/// Appends a 32-bit number, or a 64-bit one: the encodings of equal numbers are equal.
+/// Appends a 32-bit or 64-bit number. Equal values have the same encoding in both widths.
 pub(crate) fn write(value: i64, out: &mut Vec<u8>) {
     let mut rest = zigzag(value);
     while rest >= u64::from(MORE) {
@@ -23,16 +23,16 @@ pub(crate) fn write(value: i64, out: &mut Vec<u8>) {
     out.push(u8::try_from(rest).expect("below 128 after the loop"));
 }
 
-/// Bytes which [`write`] takes for `value`.
+/// Returns the number of bytes that [`write`] produces for `value`.
 pub(crate) fn size_bytes(value: i64) -> usize {
     let bits = u64::BITS - (zigzag(value) | 1).leading_zeros();
     usize::try_from(bits.div_ceil(7)).expect("at most 10")
 }
 
-/// Reads a 32-bit number at the start of `bytes`; with it, how many bytes it took.
+/// Reads a 32-bit number at the start of `bytes`. Returns it with its encoded size.
 #[inline]
 pub(crate) fn read_i32(bytes: &[u8]) -> Result<(i32, usize), RecordFault> {
-    // Most are lengths from 0 to 63, which take one even byte.
+    // Fast path: most numbers are lengths from 0 to 63, which take one even byte.
     if let Some(byte) = bytes.first().filter(|byte| *byte & (MORE | 1) == 0) {
         return Ok((i32::from(byte >> 1), 1));
     }
@@ -41,7 +41,7 @@ pub(crate) fn read_i32(bytes: &[u8]) -> Result<(i32, usize), RecordFault> {
     Ok(((raw >> 1).cast_signed() ^ -(raw & 1).cast_signed(), taken))
 }
 
-/// Reads a 64-bit number at the start of `bytes`; with it, how many bytes it took.
+/// Reads a 64-bit number at the start of `bytes`. Returns it with its encoded size.
 pub(crate) fn read_i64(bytes: &[u8]) -> Result<(i64, usize), RecordFault> {
     let (raw, taken) = read_raw(bytes, VARLONG_BYTES_MAX, i64::BITS)?;
     Ok(((raw >> 1).cast_signed() ^ -(raw & 1).cast_signed(), taken))

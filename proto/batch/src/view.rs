@@ -1,7 +1,7 @@
-//! Records read in place, for filters and indexes, which pass over most of what they read.
+//! Zero-copy record views, for filters and indexes, which skip most of what they read.
 //!
-//! Nothing is copied or allocated, and headers are read only when they are asked for. So a view
-//! does not find every fault that `records` finds: malformed headers end at the fault.
+//! Nothing is copied or allocated, and headers are parsed lazily. So a view does not detect every
+//! defect that `records` does: iterating over malformed headers simply stops at the defect.
 
 use bytes::Bytes;
 
@@ -11,22 +11,22 @@ use crate::limits::HEADERS_MAX;
 use crate::record::{Header, Record};
 use crate::varint;
 
-/// A record whose bytes belong to something else.
+/// A record that borrows its bytes.
 #[derive(Debug, Clone, Default)]
 pub struct RecordView<'a> {
-    /// Its offset.
+    /// The record's offset in its partition.
     pub offset: u64,
     /// Milliseconds since 1970 by the producer's clock, or the leader's if it stamped the batch.
     pub timestamp_ms: i64,
-    /// An empty key is a key.
+    /// The key. An empty key counts as a key.
     pub key: Option<&'a [u8]>,
     /// The payload.
     pub value: Option<&'a [u8]>,
-    /// In the producer's order; names may repeat.
+    /// The headers, in the producer's order. Names may repeat.
     pub headers: Headers<'a>,
 }
 
-/// The names and values of a record's headers. They are either still encoded, or listed.
+/// An iterator over the names and values of a record's headers, encoded or already decoded.
 #[derive(Debug, Clone, Default)]
 pub struct Headers<'a> {
     encoded: Rest<'a>,
@@ -46,7 +46,7 @@ pub struct Views<'a> {
 struct Rest<'a>(&'a [u8]);
 
 impl RecordView<'_> {
-    /// A copy that keeps no other record in memory.
+    /// Copies the record, so that it does not keep the rest of the batch in memory.
     #[must_use]
     pub fn to_record(&self) -> Record {
         let copy = Bytes::copy_from_slice;
@@ -63,7 +63,7 @@ impl RecordView<'_> {
         }
     }
 
-    /// About the bytes of its key, value and headers.
+    /// Returns the approximate size of the key, value and headers.
     #[must_use]
     #[inline]
     pub fn size_bytes(&self) -> usize {
@@ -84,7 +84,7 @@ impl<'a> Headers<'a> {
         self.clone().filter(|(found, _)| *found == name.as_bytes()).last()?.1
     }
 
-    /// About their bytes.
+    /// Returns the approximate size of the headers.
     #[must_use]
     #[inline]
     pub fn size_bytes(&self) -> usize {
@@ -156,7 +156,7 @@ impl<'a> Rest<'a> {
 
     #[inline(always)]
     fn number(&mut self) -> Result<i64, RecordFault> {
-        // Most are lengths from 0 to 63, which take one even byte.
+        // Fast path: most numbers are lengths from 0 to 63, which take one even byte.
         let (number, taken) = match self.0.first() {
             Some(byte) if byte & 0x81 == 0 => (i64::from(byte >> 1), 1),
             _ => varint::read_i64(self.0)?,
@@ -165,7 +165,7 @@ impl<'a> Rest<'a> {
         Ok(number)
     }
 
-    /// A length and that many bytes; -1 stands for none.
+    /// Reads a length-prefixed field; a length of -1 means null.
     #[inline(always)]
     fn field(&mut self) -> Result<Option<&'a [u8]>, RecordFault> {
         match self.number()? {

@@ -1,4 +1,4 @@
-//! Batches made by another implementation are read, and ours are the same bytes.
+//! Checks that batches from another implementation are decoded, and that ours have the same bytes.
 //!
 //! The hexadecimal below is what kafka-python 3.0 wrote. docs/formats/record-batch.md explains the
 //! bytes of `THREE_RECORDS` one by one, and a test here reads them from that page.
@@ -145,7 +145,7 @@ fn records_compressed_by_another_library_are_read() {
     }
 }
 
-/// The bytes of the block that the page calls `name`: pairs of digits, up to a bar on each line.
+/// Returns the bytes of the page's block `name`: the hex pairs before the bar on each line.
 fn bytes_on_the_page(name: &str) -> Vec<u8> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let page = std::fs::read_to_string(root.join("docs/formats/record-batch.md")).unwrap();

@@ -1,7 +1,7 @@
-//! A reader's memory follows the bytes it finds, not the numbers that a batch claims.
+//! Checks that a reader allocates for the bytes present, not for the sizes that a batch claims.
 //!
-//! Measured as the greatest address space this process ever had, which also counts memory that
-//! was reserved and never touched. Hence a process of its own with a single test.
+//! The test measures the peak address space of the process, which also counts memory that was
+//! reserved and never touched. That is why it has a test binary of its own.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot arrange its input fails")]
 #![cfg(target_os = "linux")]
@@ -16,7 +16,7 @@ use quipu_batch::{
     HEADER_BYTES, HEADERS_MAX, RECORDS_MAX, Record, RecordFault, decode, records,
 };
 
-/// The growing output and, while it moves to a greater one, its copy; and the codec's buffers.
+/// Allows for the growing output, its copy during reallocation, and the codec's buffers.
 const PEAK_BYTES_MAX: usize = 4 * DECOMPRESSED_BYTES_MAX;
 
 fn peak_bytes() -> usize {
@@ -26,7 +26,7 @@ fn peak_bytes() -> usize {
     kib * 1024
 }
 
-/// A batch that passes `verify`, claims `record_count` records and has `body` behind its header.
+/// Builds a batch that passes `verify`, claims `record_count` records and contains `body`.
 fn batch(codec: u8, record_count: u32, body: &[u8]) -> Bytes {
     let mut builder = BatchBuilder::new(Compression::None, BATCH_BYTES_MAX);
     builder.push(&Record::default()).unwrap();
@@ -54,7 +54,7 @@ fn bombs() -> [Bytes; 4] {
         zstd.write_all(&MEBIBYTE).unwrap();
         gzip.write_all(&MEBIBYTE).unwrap();
     }
-    // As much as a batch has room for, in the framing of the Java library.
+    // As much as fits into a batch, in the framing of the Java library.
     let block = snap::raw::Encoder::new().compress_vec(&MEBIBYTE).unwrap();
     let block = [&u32::try_from(block.len()).unwrap().to_be_bytes()[..], &block].concat();
     let header = b"\x82SNAPPY\x00\x00\x00\x00\x01\x00\x00\x00\x01";
@@ -77,7 +77,7 @@ fn memory_follows_the_bytes_found_and_not_the_numbers_claimed() {
         assert_eq!(decode(bomb).unwrap_err(), refused);
     }
 
-    // The greatest count, and nothing behind it.
+    // The maximum record count, without any records.
     let empty = zstd::bulk::compress(&[], 1).unwrap();
     let index_0 = records(batch(4, RECORDS_MAX, &empty)).unwrap().next().unwrap().unwrap_err();
     assert!(matches!(index_0, BatchError::Record { index: 0, .. }), "{index_0}");

@@ -1,4 +1,4 @@
-//! What holds for every batch, and for bytes that are no batch.
+//! Property tests for valid batches, and for arbitrary or corrupted bytes.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot arrange its input fails")]
 
@@ -66,7 +66,7 @@ fn batch() -> impl Strategy<Value = Bytes> {
         .prop_map(|(compression, records, producer)| build(compression, &records, producer))
 }
 
-/// Makes the checksum right again, so that damage reaches the code behind it.
+/// Recomputes the checksum, so that the corruption reaches the decoder.
 fn seal(batch: &mut [u8]) {
     if batch.len() >= HEADER_BYTES {
         let sum = crc32c::crc32c(&batch[CHECKSUM_START..]);
@@ -156,7 +156,7 @@ proptest! {
         }
         let damaged_bytes = damaged.len();
         for (position, byte) in damage {
-            // Length and magic stay, or nothing behind them would be reached.
+            // Keep the length and magic intact, or decoding would stop there.
             let at = 17 + position.index(damaged_bytes - 17);
             damaged[at] = byte;
         }

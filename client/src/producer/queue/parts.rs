@@ -1,19 +1,19 @@
-//! A batch that is refused for its size goes on in parts, which stand in its place.
+//! Replaces a batch that was rejected as too large with its parts.
 
 use super::{Attempt, Batch, Queue};
 use crate::error::Outcome;
 
 impl<P> Queue<P> {
-    /// What a batch carries whose current attempt was refused for its size. `None`: it was not this
-    /// attempt, or an earlier one may have been appended, so that the batch must stay as it is.
+    /// Returns the payload of a batch that was rejected as too large, if it is safe to split.
+    /// `None` if this is not the current attempt, or if an earlier attempt may have been appended.
     pub(crate) fn too_large(&self, Attempt { batch, request }: Attempt) -> Option<&P> {
         let batch = &self.batches[self.index_of(batch)?];
         let is_it = batch.current == Some(request) && batch.unanswered == [request];
         (is_it && !batch.unresolved).then_some(&batch.payload)
     }
 
-    /// Sends a batch that is [too large](Queue::too_large) in the parts that `split` makes of it,
-    /// each with its count of records. Answers the numbers of the parts.
+    /// Replaces a batch that is [too large](Queue::too_large) with the parts that `split` returns,
+    /// each with its record count. Returns the batch numbers of the parts.
     pub(crate) fn split(
         &mut self,
         number: u64,

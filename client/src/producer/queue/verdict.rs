@@ -1,18 +1,18 @@
-//! What the failure of an attempt means for its batch, and for those behind it.
+//! Decides whether a failed attempt leads to a retry, to renumbering or to a permanent failure.
 
 use quipu_batch::{ProducerIdentity, SEQUENCE_MAX};
 
 use super::{Queue, Session};
 use crate::error::{CallError, ErrorCode, Outcome};
 
-/// What follows the failure of a current attempt.
+/// What to do after a batch's current attempt has failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// Send the batch at this index again, and those behind it after it.
+    /// Resend the batch at this index, and then all later ones.
     SendAgain(usize),
-    /// The same under another producer id.
+    /// Resend under a new producer id.
     NumberAnew,
-    /// It is over; the attempt ended with this outcome.
+    /// Fail permanently; the attempt had this outcome.
     Fail(Outcome),
 }
 
@@ -24,8 +24,8 @@ impl<P> Queue<P> {
             return self.judge_gap(index, error);
         }
         if is_numbered && definite && error.is(ErrorCode::UnknownProducer) {
-            // Only the first batch shows that the partition has forgotten the producer; for one
-            // behind it, it says that the first has not arrived.
+            // Only for the first batch does this mean that the partition has forgotten the
+            // producer. For a later batch it means that the first has not arrived.
             return match (index, self.batches[index].outcome()) {
                 (0, Outcome::Definite) => self.judge_numbering(0),
                 // An earlier attempt may have been appended before the producer was forgotten.
@@ -41,31 +41,31 @@ impl<P> Queue<P> {
         }
     }
 
-    /// The partition wants another sequence than that of the batch at `index`.
+    /// Handles a partition that expects a different sequence than that of the batch at `index`.
     fn judge_gap(&self, index: usize, error: &CallError) -> Verdict {
         let expected = error.detail.as_ref().and_then(|detail| detail.sequence_expected);
         let (Some(expected), Some(identity)) = (expected, self.batches[index].identity) else {
             return if index == 0 { self.judge_numbering(0) } else { Verdict::SendAgain(0) };
         };
         if index > 0 {
-            // One before it is missing there, though it was sent before.
+            // The partition lacks an earlier batch, although that was sent first.
             let missing = ProducerIdentity { sequence_first: expected, ..identity };
             let before = self.batches.range(..index);
             let at = before.map(|batch| batch.identity).position(|one| one == Some(missing));
             return Verdict::SendAgain(at.unwrap_or(0));
         }
-        // Sequences wrap, so that "later" is less than half the way around.
+        // Sequences wrap around, so "ahead" means by less than half the range.
         let ahead = expected.wrapping_sub(identity.sequence_first) & SEQUENCE_MAX;
         match ahead {
             0 => Verdict::SendAgain(0),
-            // The node has passed this sequence and does not say where the batch is.
+            // The node is past this sequence, but does not report the batch as a duplicate.
             1..=0x3fff_ffff => Verdict::Fail(Outcome::Unknown),
             _ => self.judge_numbering(index),
         }
     }
 
-    /// The partition has no place for the sequence of the batch at `index`, hence will never take
-    /// it, nor those behind it. A fresh producer that begins at 0 is refused by no sound node.
+    /// Handles a sequence that the partition will never accept, nor any after it. Renumbering
+    /// cannot help a batch with sequence 0, which no correct node rejects.
     fn judge_numbering(&self, index: usize) -> Verdict {
         let identity = self.batches[index].identity;
         let is_fresh = identity.is_some_and(|identity| identity.sequence_first == 0);

@@ -1,5 +1,5 @@
-//! What is done about a batch that is too large for its topic: it was gathered before the topic's
-//! limit was known, or lowered.
+//! Splits a batch that is too large for its topic, because it was formed before the topic's limit
+//! was known or lowered.
 
 use std::sync::Arc;
 
@@ -8,11 +8,11 @@ use crate::error::CallError;
 use crate::producer::queue::Attempt;
 
 impl Sender {
-    /// Sends a batch in parts that the node takes. `false`: that can't be done.
+    /// Splits the batch into parts that the node accepts. Returns `false` if it cannot be split.
     pub(super) fn split(&mut self, lane: usize, attempt: Attempt, error: &CallError) -> bool {
         let bytes_max = error.batch_bytes_max();
         if bytes_max.is_none() {
-            // An older node doesn't say what it takes: the topic's settings do. Half may do now.
+            // Older nodes don't report the limit, so fetch the topic's settings. Meanwhile, halve.
             self.ask_about(Arc::clone(&self.partitions[lane].topic));
         }
         let bytes_max = bytes_max.unwrap_or(usize::MAX);

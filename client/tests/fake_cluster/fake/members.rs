@@ -1,4 +1,4 @@
-//! A coordinator that assigns what the test says, to whoever asks, and keeps offsets.
+//! A fake coordinator that stores offsets, and gives every member the assignment set by the test.
 
 use std::time::Duration;
 
@@ -9,7 +9,8 @@ use super::services::Node;
 use super::{Fate, final_refusal};
 
 impl Node {
-    /// Answers when the member does not have just what the test says, or when its wait is over.
+    /// Responds once the member's state differs from the test's assignment, or its wait has
+    /// expired.
     pub(super) async fn heartbeat(
         &self,
         request: v1::GroupHeartbeatRequest,
@@ -47,7 +48,7 @@ impl Node {
         }
     }
 
-    /// Commits what is not behind, unless the test says otherwise.
+    /// Commits offsets that don't regress, unless the test has injected an error.
     pub(super) fn commit(
         &self,
         request: v1::CommitOffsetsRequest,

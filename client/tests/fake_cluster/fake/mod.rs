@@ -1,4 +1,4 @@
-//! A cluster that does as it is told: three nodes, one state, no replication.
+//! A scripted fake cluster: three nodes that share one state, without replication.
 
 mod members;
 mod network;
@@ -25,7 +25,7 @@ pub(crate) const NOW_MS: i64 = 1_700_000_000_000;
 pub(crate) struct FakeCluster {
     pub(crate) network: Network,
     id: &'static str,
-    /// Of nodes that moved.
+    /// The addresses of nodes that have moved.
     addresses: Arc<Mutex<BTreeMap<u64, String>>>,
     state: Arc<Mutex<State>>,
     changed: Arc<Notify>,
@@ -38,17 +38,17 @@ pub(crate) struct State {
     pub(crate) topics: BTreeMap<String, FakeTopic>,
     pub(crate) topics_made: u64,
     pub(crate) producers_given: u64,
-    /// What happens to the next appends that reach a leader, in this order.
+    /// Scripted outcomes of the next appends that reach a leader, in order.
     pub(crate) fates: VecDeque<Fate>,
-    /// What happens to the next calls of other kinds.
+    /// Scripted errors for the next calls other than appends.
     pub(crate) refusals: VecDeque<v1::Error>,
-    /// Group to topic and partition to offset.
+    /// Committed offsets by group, then by topic and partition.
     pub(crate) groups: BTreeMap<String, BTreeMap<(String, u32), v1::GroupOffset>>,
-    /// Generation and partitions of "t" that any member is told.
+    /// The generation and the partitions of "t" that every member is assigned.
     pub(crate) assignment: (i64, Vec<u32>),
-    /// Heartbeats that were heard, in this order.
+    /// The heartbeats received, in order.
     pub(crate) heartbeats: Vec<v1::GroupHeartbeatRequest>,
-    /// What the next heartbeats are refused with.
+    /// Scripted errors for the next heartbeats.
     pub(crate) expiries: VecDeque<ErrorCode>,
     /// How long a group's offsets take to be committed or fetched.
     pub(crate) offsets_take: Duration,
@@ -56,45 +56,45 @@ pub(crate) struct State {
     pub(crate) coordinator: u64,
     /// Nodes that know of no topic.
     pub(crate) ignorant: BTreeSet<u64>,
-    /// Nodes that the others call silent. `None`: they say nothing about that.
+    /// Nodes that the others report as unresponsive. With `None`, the field is not reported.
     pub(crate) silent: Option<BTreeSet<u64>>,
-    /// A node that hears no other one.
+    /// A node that is partitioned from all others.
     pub(crate) cut_off: Option<u64>,
     /// Nodes that belong to no cluster.
     pub(crate) strangers: BTreeSet<u64>,
-    /// Nodes answer so many requests of a read stream, then end it. `None`: they know of no such
+    /// Nodes end a read stream after this many requests. With `None`, they don't support read
     /// streams.
     pub(crate) reads_of_a_stream: Option<usize>,
     pub(crate) refused_for_size: usize,
-    /// Nodes are of the first release: they know no field that came later.
+    /// Nodes act as the first release, without the fields that were added later.
     pub(crate) is_old: bool,
-    /// Calls by "node name", in the order they came.
+    /// The calls received, in order, as "NODE CALL".
     pub(crate) calls: Vec<String>,
 }
 
 #[derive(Default)]
 pub(crate) struct FakeTopic {
-    /// Tells it from others of its name.
+    /// Distinguishes the topic from others of the same name.
     pub(crate) id: u128,
     pub(crate) partitions: Vec<FakePartition>,
     pub(crate) configs: BTreeMap<String, String>,
 }
 
 impl FakeTopic {
-    /// As descriptions have it.
+    /// Formats the id as topic descriptions do.
     pub(crate) fn id_text(&self) -> String {
         format!("00000000-0000-0000-0000-{:012x}", self.id)
     }
 }
 
-/// What happens to an append at its leader.
+/// The scripted outcome of an append at its leader.
 #[derive(Clone)]
 pub(crate) enum Fate {
-    /// As it should.
+    /// Written and acknowledged.
     Fine,
-    /// Refused, nothing is written.
+    /// Rejected; nothing is written.
     Refused(v1::Error),
-    /// Written, but the answer is this error.
+    /// Written, but the response is this error.
     WrittenThenError(v1::Error),
     /// Written, and then the connection breaks.
     WrittenThenBroken,
@@ -107,7 +107,7 @@ pub(crate) enum Fate {
 }
 
 impl State {
-    /// Refuses a batch that is greater than the topic's setting, as a node does.
+    /// Rejects a batch that exceeds the topic's limit, as a real node does.
     fn check_size(&mut self, request: &v1::AppendRequest) -> Result<(), v1::Error> {
         let limit = self.topics[&request.topic].configs.get("max.batch.bytes");
         let limit = limit.map(|bytes| bytes.parse::<u32>().expect("tests set numbers"));
@@ -120,7 +120,7 @@ impl State {
         Err(v1::Error { batch_bytes_max, ..final_refusal(ErrorCode::BatchTooLarge) })
     }
 
-    /// A page of groups; where nothing else is asked for, of two, as a node would of 10,000.
+    /// Returns a page of groups. The default page size is 2, where a real node's is 10,000.
     fn list(&self, after: &str, limit: u32) -> v1::ListGroupsResponse {
         let mut names = self.groups.keys().filter(|name| name.as_str() > after).cloned();
         let limit = if limit == 0 { 2 } else { usize::try_from(limit).expect("small") };
@@ -128,7 +128,7 @@ impl State {
         v1::ListGroupsResponse { groups, more: names.next().is_some(), of_topic: false }
     }
 
-    /// As a node says it; nothing of the partition where there is none.
+    /// Computes the lag as a real node does, without partition data if the partition is missing.
     fn lag(&self, committed: &v1::GroupOffset) -> v1::PartitionLag {
         let topic = self.topics.get(&committed.topic);
         let number = usize::try_from(committed.partition).expect("small");
@@ -148,7 +148,7 @@ impl State {
 }
 
 impl FakeCluster {
-    /// A formed cluster with topic "t" of so many partitions, led by node 1.
+    /// Starts a cluster with a topic "t" of this many partitions, led by node 1.
     pub(crate) fn start(partitions: usize) -> FakeCluster {
         let cluster = FakeCluster::new("c", Network::default(), partitions);
         for node in 1..=3 {
@@ -157,7 +157,7 @@ impl FakeCluster {
         cluster
     }
 
-    /// Another cluster in this one's network, none of whose nodes run yet.
+    /// Creates another cluster in the same network, without starting its nodes.
     pub(crate) fn neighbour(&self, partitions: usize) -> FakeCluster {
         FakeCluster::new("neighbour", self.network.clone(), partitions)
     }
@@ -186,7 +186,7 @@ impl FakeCluster {
         self.serve(node);
     }
 
-    /// Where a node is.
+    /// Returns a node's current address.
     pub(crate) fn address(&self, node: u64) -> String {
         let moved = self.addresses.lock().unwrap().get(&node).cloned();
         moved.unwrap_or_else(|| address(node))
@@ -203,14 +203,14 @@ impl FakeCluster {
         self.changed.notify_waiters();
     }
 
-    /// The topic has so many partitions then.
+    /// Increases the topic's partition count to `partitions`.
     pub(crate) fn grow(&self, topic: &str, partitions: usize) {
         let mut state = self.state();
         let topic = state.topics.get_mut(topic).expect("a topic that is there");
         topic.partitions.resize_with(partitions, || FakePartition::led_by(1));
     }
 
-    /// Its nodes know of it at once, and answer those who wait there.
+    /// Deletes a topic on all nodes at once, and wakes the requests that wait on it.
     pub(crate) fn delete(&self, topic: &str) {
         self.state().topics.remove(topic);
         self.changed.notify_waiters();
@@ -265,7 +265,7 @@ impl FakeCluster {
         self.partition(partition, |partition| partition.values())
     }
 
-    /// How often `node` was called so.
+    /// Returns how many calls named `name` the node has received.
     pub(crate) fn calls(&self, node: u64, name: &str) -> usize {
         let wanted = format!("{node} {name}");
         self.state().calls.iter().filter(|call| **call == wanted).count()
@@ -276,7 +276,7 @@ pub(crate) fn address(node: u64) -> String {
     format!("node-{node}:7000")
 }
 
-/// A refusal: nothing happened, try again.
+/// A definite, retriable error.
 pub(crate) fn refusal(code: ErrorCode) -> v1::Error {
     v1::Error {
         code: code.into(),
@@ -287,17 +287,17 @@ pub(crate) fn refusal(code: ErrorCode) -> v1::Error {
     }
 }
 
-/// A refusal for good.
+/// A definite error that is not retriable.
 pub(crate) fn final_refusal(code: ErrorCode) -> v1::Error {
     v1::Error { retriable: false, ..refusal(code) }
 }
 
-/// It may have happened.
+/// A retriable error with an unknown outcome.
 pub(crate) fn unknown(code: ErrorCode) -> v1::Error {
     v1::Error { outcome: Outcome::Unknown.into(), ..refusal(code) }
 }
 
-/// Long enough for everything that does not wait for a timer, and for short timers.
+/// Sleeps long enough for all ready work and short timers to finish.
 pub(crate) async fn settle() {
     tokio::time::sleep(Duration::from_millis(100)).await;
 }

@@ -1,4 +1,4 @@
-//! Pipes in place of sockets, which can be cut, frozen and refused.
+//! An in-memory network whose connections can be cut, frozen or refused.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -33,7 +33,7 @@ enum Reachable {
     Yes,
     /// Connections are refused.
     Down,
-    /// Nothing arrives, nothing is refused.
+    /// Packets are dropped, so connections neither succeed nor fail.
     Silent,
 }
 
@@ -48,7 +48,7 @@ struct LinkState {
 }
 
 impl Network {
-    /// The connections that a node accepts.
+    /// Returns the incoming connections of a node.
     pub(crate) fn listen(
         &self,
         address: &str,
@@ -97,13 +97,13 @@ impl Network {
         Ok(Pipe { inner: ours, link })
     }
 
-    /// The process of a node dies: connections break, new ones are refused.
+    /// Simulates a crash: the node's connections break, and new ones are refused.
     pub(crate) fn kill(&self, address: &str) {
         self.set(address, Reachable::Down);
         self.cut(address);
     }
 
-    /// A node that was killed or silent is there again.
+    /// Restores a node that was killed or silenced.
     pub(crate) fn revive(&self, address: &str) {
         self.set(address, Reachable::Yes);
         self.each_link(address, |link| link.frozen = false);
@@ -148,7 +148,7 @@ struct Pipe {
 }
 
 impl Pipe {
-    /// `None`: bytes may pass.
+    /// Returns the result that a fault forces, or `None` if bytes may pass.
     fn trouble<T>(&self, cx: &Context<'_>) -> Option<Poll<io::Result<T>>> {
         let mut state = self.link.0.lock().unwrap();
         if state.cut {

@@ -1,4 +1,4 @@
-//! One partition: what the log promises of appends and reads, without replication.
+//! A fake partition with the log's append and read semantics, without replication.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ pub(crate) struct FakePartition {
     pub(crate) leader: Option<u64>,
     pub(crate) epoch: u64,
     pub(crate) log_start: u64,
-    /// What a replica that lags would say; the log itself ends at `end`.
+    /// The high watermark that a lagging replica would report; the log itself ends at `end`.
     pub(crate) high_watermark_shown: Option<u64>,
     batches: Vec<(u64, u32, Bytes)>,
     producers: BTreeMap<u64, FakeProducer>,
@@ -22,7 +22,7 @@ pub(crate) struct FakePartition {
 #[derive(Default)]
 struct FakeProducer {
     sequence_expected: u32,
-    /// First sequence to base offset.
+    /// Maps the first sequence of each accepted batch to its base offset.
     taken: BTreeMap<u32, u64>,
 }
 
@@ -191,7 +191,7 @@ impl FakePartition {
         records.filter(move |one| one.record.key.as_ref() == Some(key))
     }
 
-    /// At most two records, so that tests see many pages.
+    /// Returns at most two records, so that tests see many pages.
     pub(crate) fn read_key(
         &self,
         request: &v1::ReadKeyRequest,
@@ -226,7 +226,7 @@ impl FakePartition {
         }
     }
 
-    /// At most one batch, so that tests see many fetches.
+    /// Returns at most one batch, so that tests see many fetches.
     pub(crate) fn read(&self, offset: u64) -> Result<v1::FetchResponse, v1::Error> {
         let high_watermark = self.high_watermark_shown.unwrap_or(self.end());
         if !(self.log_start..=high_watermark).contains(&offset) {

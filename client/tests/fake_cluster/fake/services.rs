@@ -1,4 +1,4 @@
-//! The three services of one node of the fake cluster; `admin` has the last.
+//! The gRPC services of a fake node. The admin service is in `admin`.
 
 mod admin;
 
@@ -26,7 +26,6 @@ use super::{FakeCluster, FakePartition, FakeTopic, Fate, State, final_refusal, r
 
 type Answer<T> = Result<Response<T>, Status>;
 
-/// One node.
 #[derive(Clone)]
 pub(super) struct Node {
     id: u64,
@@ -97,7 +96,8 @@ impl Node {
         }
     }
 
-    /// `None`: no answer. The fate is drawn by appends that reach their leader only.
+    /// Applies the scripted outcome; `None` means no response. Only appends at their leader use one
+    /// up.
     async fn append_as_fated(
         &self,
         request: &v1::AppendRequest,
@@ -303,7 +303,7 @@ impl Log for Node {
 }
 
 impl Node {
-    /// As by a call of its own. What is no error of a node ends the stream.
+    /// Serves a streamed read like a unary call. A status without a node error ends the stream.
     async fn read(&self, read: Read) -> Result<Answered, Status> {
         let answer = match read {
             Read::Fetch(it) => {

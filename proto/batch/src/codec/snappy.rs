@@ -1,19 +1,19 @@
-//! Reads snappy as Kafka's clients write it: librdkafka and franz-go one block, the Java client,
-//! sarama, kafka-go and kafka-python the framing of the Java library ("xerial").
+//! Decompresses Snappy as Kafka's clients write it. librdkafka and franz-go write one block; the
+//! Java client, sarama, kafka-go and kafka-python use the Java library's framing ("xerial").
 //!
-//! A block says its size first. No block can expand by more than [`EXPANSION_MAX`], so a claim
-//! beyond that is refused before it costs memory.
+//! A block starts with its decompressed size. No block can expand by more than [`EXPANSION_MAX`],
+//! so a larger claim is rejected before any memory is allocated.
 
 use super::{refused, too_large};
 use crate::error::BatchError;
 use crate::header::Compression;
 
-/// First bytes of the framing. Behind them stand its version and the oldest that can read it, four
-/// bytes each, which no reader of the well-known clients relies on: there was only ever one.
+/// Magic bytes of the framing. A version and a minimum compatible version follow, four bytes each.
+/// The well-known clients ignore them, because only one version has ever existed.
 const FRAMING_MAGIC: [u8; 8] = *b"\x82SNAPPY\x00";
 const FRAMING_HEADER_BYTES: usize = 16;
 
-/// A copy of 64 bytes takes at least 3 bytes: less than 22 for each.
+/// A 64-byte copy is encoded in at least 3 bytes, so the expansion ratio is below 22.
 const EXPANSION_MAX: usize = 22;
 
 pub(super) fn decompress(records: &[u8], bytes_max: usize) -> Result<Vec<u8>, BatchError> {
@@ -24,7 +24,7 @@ pub(super) fn decompress(records: &[u8], bytes_max: usize) -> Result<Vec<u8>, Ba
     }
     let mut rest = records;
     while !rest.is_empty() {
-        // The Java library lets one stream follow another.
+        // The Java library allows concatenated streams.
         if rest.starts_with(&FRAMING_MAGIC) {
             rest = rest.get(FRAMING_HEADER_BYTES..).ok_or_else(cut_short)?;
             continue;
@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn a_claim_that_no_block_can_hold_is_refused_and_the_greatest_expansion_is_read() {
-        // 2^25 bytes, of which one is there.
+        // Claims 2^25 bytes, but contains one.
         let lying = [0x80, 0x80, 0x80, 0x10, 0, b'a'];
         let error = decompress(&lying).unwrap_err();
         assert!(error.to_string().contains("more bytes than it can hold"), "{error}");

@@ -1,4 +1,4 @@
-//! What the fake cluster answers an operator.
+//! The admin service of the fake cluster.
 
 use super::*;
 
