@@ -66,14 +66,18 @@ impl ReadModel {
     /// The balance of an account, as soon as the model has this version of it or a later one.
     async fn balance(&mut self, name: &str, version: u64) -> Result<i64> {
         let query = "SELECT balance FROM accounts WHERE name = ? AND version >= ?";
-        self.wait(|it| it.query_row(query, (name, version), |row| row.get(0)).optional()).await
+        self.wait(|database| {
+            database.query_row(query, (name, version), |row| row.get(0)).optional()
+        })
+        .await
     }
 
     /// Waits until the model has all events that are in the topic now.
     async fn catch_up(&mut self, client: &Client) -> Result<()> {
         for partition in 0..client.partition_count(TOPIC).await? {
             let end = client.list_offsets(TOPIC, partition, Position::Latest).await?.offset;
-            self.wait(|it| Ok((next_offset(it, partition)? >= end).then_some(()))).await?;
+            self.wait(|database| Ok((next_offset(database, partition)? >= end).then_some(())))
+                .await?;
         }
         Ok(())
     }
@@ -118,7 +122,8 @@ async fn project(
 fn book(database: &mut Connection, events: &[ConsumedRecord]) -> Result<()> {
     let transaction = database.transaction()?;
     for event in events {
-        let [name, data] = [&event.key, &event.value].map(|it| it.as_deref().unwrap_or_default());
+        let [name, data] =
+            [&event.key, &event.value].map(|field| field.as_deref().unwrap_or_default());
         transaction
             .prepare_cached(BOOK)?
             .execute([str::from_utf8(name)?, str::from_utf8(data)?])?;

@@ -15,7 +15,7 @@ use crate::connections::Channel;
 use crate::{CallError, Client, Secret};
 
 /// Response size limit: enough for full access tables with the longest names.
-const ANSWER_BYTES_MAX: usize = 32 << 20;
+const RESPONSE_BYTES_MAX: usize = 32 << 20;
 
 /// Reads and changes users, tokens, rules and quotas. Created by [`Client::access`].
 #[derive(Debug, Clone)]
@@ -50,9 +50,9 @@ impl Role {
             ],
             Role::Admin => vec![("all", everything), ("all", &["topic:_audit"])],
         };
-        let each = grants
-            .into_iter()
-            .flat_map(|(operation, all)| all.iter().map(move |it| allow(user, operation, it)));
+        let each = grants.into_iter().flat_map(|(operation, all)| {
+            all.iter().map(move |resource| allow(user, operation, resource))
+        });
         each.collect()
     }
 }
@@ -78,8 +78,8 @@ impl Access {
     /// # Errors
     /// `PERMISSION_DENIED` without `describe` on the cluster.
     pub async fn tables(&self) -> Result<Tables, CallError> {
-        self.call(true, v1::DescribeAccessRequest {}, async |mut it, asked| {
-            it.describe_access(asked).await
+        self.call(true, v1::DescribeAccessRequest {}, async |mut client, request| {
+            client.describe_access(request).await
         })
         .await
     }
@@ -94,7 +94,7 @@ impl Access {
         if has_secret && self.0.shared.connections.is_plain {
             return Err(CallError::invalid_input("a password is sent only over TLS"));
         }
-        self.call(false, changes, async |mut it, asked| it.change_access(asked).await)
+        self.call(false, changes, async |mut client, request| client.change_access(request).await)
             .await
             .map(drop)
     }
@@ -110,8 +110,9 @@ impl Access {
     ) -> Result<(Token, Secret), CallError> {
         let lifetime_ms = u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX);
         let request = v1::CreateTokenRequest { user: user.to_owned(), lifetime_ms };
-        let made =
-            self.call(false, request, async |mut it, asked| it.create_token(asked).await).await?;
+        let made = self
+            .call(false, request, async |mut client, request| client.create_token(request).await)
+            .await?;
         Ok((made.token.unwrap_or_default(), made.secret.into()))
     }
 
@@ -121,24 +122,24 @@ impl Access {
     /// As [`Access::tables`], for a question about another user.
     pub async fn explain(&self, question: Rule) -> Result<Decision, CallError> {
         let request = v1::ExplainRequest { question: Some(question) };
-        self.call(true, request, async |mut it, asked| it.explain(asked).await).await
+        self.call(true, request, async |mut client, request| client.explain(request).await).await
     }
 
     async fn call<Q: Clone, T, R>(
         &self,
-        repeatable: bool,
+        idempotent: bool,
         request: Q,
-        ask: impl Fn(AccessClient<Channel>, Q) -> R,
+        send: impl Fn(AccessClient<Channel>, Q) -> R,
     ) -> Result<T, CallError>
     where
         R: Future<Output = Result<Response<T>, Status>>,
     {
         let shared = &self.0.shared;
         let client =
-            |channel| AccessClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
+            |channel| AccessClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
         shared
-            .call(&Target::Metadata, shared.patience(repeatable), |it| {
-                ask(client(it.channel), request.clone())
+            .call(&Target::Metadata, shared.call_policy(idempotent), |connection| {
+                send(client(connection.channel), request.clone())
             })
             .await
     }

@@ -5,8 +5,8 @@
 
 use crate::client::Shared;
 use crate::connections::Connection;
-use crate::contacts::first_answer;
 use crate::error::CallError;
+use crate::hedge::first_response;
 
 impl Shared {
     /// Returns the connection to a node of this cluster, and records if the node is unreachable.
@@ -15,7 +15,7 @@ impl Shared {
     /// Always definite: nothing has been sent. `WRONG_CLUSTER` if the address belongs to another
     /// cluster.
     pub(crate) async fn connection(&self, address: &str) -> Result<Connection, CallError> {
-        let error = match self.greeted(address).await {
+        let error = match self.identified(address).await {
             Ok((connection, node)) => {
                 let mut routing = self.routing();
                 let is_advertised = routing.advertises(node, address);
@@ -38,14 +38,15 @@ impl Shared {
             return Err(error);
         }
         let reach = |seed: String| async move {
-            let (connection, node) = self.greeted(&seed).await?;
+            let (connection, node) = self.identified(&seed).await?;
             let is_same = self.routing().advertises(node, address);
-            match is_same {
-                true => Ok((connection, seed)),
-                false => Err(CallError::unreachable(&seed, "it leads to another node")),
+            if is_same {
+                Ok((connection, seed))
+            } else {
+                Err(CallError::unreachable(&seed, "it leads to another node"))
             }
         };
-        let Some((connection, seed)) = first_answer(seeds, reach).await.answer else {
+        let Some((connection, seed)) = first_response(seeds, reach).await.response else {
             let hint =
                 "a node advertises this address, and no configured address reaches that node";
             return Err(CallError { message: format!("{} ({hint})", error.message), ..error });

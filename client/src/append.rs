@@ -79,10 +79,10 @@ impl Client {
             expect_versions: options.expect_versions.iter().map(KeyVersion::to_wire).collect(),
         };
         let target = Target::Leader(topic.to_owned(), partition);
-        let patience = self.shared.patience(options.identity.is_some());
-        let answer = self
+        let policy = self.shared.call_policy(options.identity.is_some());
+        let response = self
             .shared
-            .call(&target, patience, |connection| {
+            .call(&target, policy, |connection| {
                 let request = request.clone();
                 async move { log_client(connection.channel).append(request).await }
             })
@@ -91,11 +91,11 @@ impl Client {
         Ok(Appended {
             topic: topic.to_owned(),
             partition,
-            base_offset: answer.base_offset,
+            base_offset: response.base_offset,
             record_count,
-            duplicate: answer.duplicate,
-            leader_epoch: answer.leader_epoch,
-            entry_time_ms: answer.entry_time_ms,
+            duplicate: response.duplicate,
+            leader_epoch: response.leader_epoch,
+            entry_time_ms: response.entry_time_ms,
         })
     }
 
@@ -103,17 +103,17 @@ impl Client {
     /// [`Producer`](crate::Producer) allocates its own.
     ///
     /// # Errors
-    /// What prevents asking.
+    /// Fails if the cluster cannot be reached in time, or rejects the request.
     pub async fn new_producer(&self) -> Result<ProducerIdentity, CallError> {
-        let answer = self
+        let response = self
             .shared
-            .call(&Target::Any, self.shared.patience(true), |connection| async move {
+            .call(&Target::Any, self.shared.call_policy(true), |connection| async move {
                 log_client(connection.channel).new_producer(v1::NewProducerRequest {}).await
             })
             .await?;
-        let epoch = u16::try_from(answer.producer_epoch)
-            .map_err(|_| CallError::bad_answer("node", "a producer epoch over 16 bits"))?;
-        Ok(ProducerIdentity { id: answer.producer_id, epoch, sequence_first: 0 })
+        let epoch = u16::try_from(response.producer_epoch)
+            .map_err(|_| CallError::bad_response("node", "a producer epoch over 16 bits"))?;
+        Ok(ProducerIdentity { id: response.producer_id, epoch, sequence_first: 0 })
     }
 
     fn build(

@@ -11,8 +11,8 @@ use tonic::{Response, Status};
 
 use crate::client::Shared;
 use crate::connections::Connection;
-use crate::contacts::{Contacts, first_answer};
 use crate::error::{CallError, ErrorCode};
+use crate::hedge::{Hedged, first_response};
 use crate::retry::{Attempts, Next};
 use crate::routing::Lookup;
 
@@ -41,9 +41,9 @@ pub(crate) const SUSPECT_AGAIN: Duration = Duration::from_millis(150);
 
 /// The timeouts and retry rules of a call.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Patience {
+pub(crate) struct CallPolicy {
     /// The call is idempotent, so it may be retried after an unknown outcome.
-    pub(crate) repeatable: bool,
+    pub(crate) idempotent: bool,
     /// Timeout of one attempt, in addition to `may_wait`.
     pub(crate) request_timeout: Duration,
     /// How long the node may hold the request before responding (long polling).
@@ -62,23 +62,23 @@ impl Shared {
     pub(crate) async fn call<T, F, R>(
         &self,
         target: &Target,
-        patience: Patience,
+        policy: CallPolicy,
         request: F,
     ) -> Result<T, CallError>
     where
         F: Fn(Connection) -> R,
         R: Future<Output = Result<Response<T>, Status>>,
     {
-        let mut attempts = Attempts::new(self.backoff(), patience.deadline, patience.repeatable);
-        let mut strangers = 0;
+        let mut attempts = Attempts::new(self.backoff(), policy.deadline, policy.idempotent);
+        let mut uninitialized = 0;
         loop {
-            let error = match self.attempt(target, patience, &request).await {
-                Ok(answer) => return Ok(answer),
-                Err(error) if patience.once => return Err(error),
+            let error = match self.attempt(target, policy, &request).await {
+                Ok(response) => return Ok(response),
+                Err(error) if policy.once => return Err(error),
                 // This node may not have joined yet, so try as many times as there are nodes.
                 Err(error) if error.is(ErrorCode::NotInitialized) => {
-                    strangers += 1;
-                    if strangers < self.routing().nodes_count() {
+                    uninitialized += 1;
+                    if uninitialized < self.routing().nodes_count() {
                         continue;
                     }
                     error
@@ -99,14 +99,14 @@ impl Shared {
     async fn attempt<T, F, R>(
         &self,
         target: &Target,
-        patience: Patience,
+        policy: CallPolicy,
         request: &F,
     ) -> Result<T, CallError>
     where
         F: Fn(Connection) -> R,
         R: Future<Output = Result<Response<T>, Status>>,
     {
-        let address = self.resolve(target, patience.deadline).await?;
+        let address = self.resolve(target, policy.deadline).await?;
         let attempt = async {
             let connection = match target {
                 // A call to an explicit address accepts any node there, of any cluster.
@@ -119,21 +119,21 @@ impl Shared {
                 self.on_broken(&address, &connection);
                 return Err(CallError::moved(&address, *node, *other));
             }
-            self.attempt_on(&address, &connection, patience, request).await
+            self.attempt_on(&address, &connection, policy, request).await
         };
-        let answer = match target {
-            Target::Leader(topic, partition) if patience.repeatable => {
+        let response = match target {
+            Target::Leader(topic, partition) if policy.idempotent => {
                 tokio::select! {
                     biased;
-                    answer = attempt => answer,
-                    deposed = self.deposed(topic, *partition, &address, patience) => Err(deposed),
+                    response = attempt => response,
+                    deposed = self.deposed(topic, *partition, &address, policy) => Err(deposed),
                 }
             }
             _ => attempt.await,
         };
-        self.learn_from(target, &address, answer.as_ref().err());
-        answer.map_err(|error| match target {
-            Target::Leader(..) => error.doubted(),
+        self.learn_from(target, &address, response.as_ref().err());
+        response.map_err(|error| match target {
+            Target::Leader(..) => error.retry_if_unknown_topic(),
             _ => error,
         })
     }
@@ -145,13 +145,13 @@ impl Shared {
         topic: &str,
         partition: u32,
         address: &str,
-        patience: Patience,
+        policy: CallPolicy,
     ) -> CallError {
-        sleep(patience.may_wait + SUSPECT_AFTER).await;
+        sleep(policy.may_wait + SUSPECT_AFTER).await;
         loop {
             self.routing().on_suspected(address, Instant::now());
             // If the refresh fails, there is no other leader to try; keep waiting.
-            let _ = self.refresh_topic(topic, Instant::now(), patience.deadline).await;
+            let _ = self.refresh_topic(topic, Instant::now(), policy.deadline).await;
             let lookup = self.routing().leader(topic, partition);
             if matches!(lookup, Lookup::Leader(leader) if leader != address) {
                 return CallError::deposed(address);
@@ -164,7 +164,7 @@ impl Shared {
     pub(crate) async fn attempt_at<T, F, R>(
         &self,
         address: &str,
-        patience: Patience,
+        policy: CallPolicy,
         request: &F,
     ) -> Result<T, CallError>
     where
@@ -172,7 +172,7 @@ impl Shared {
         R: Future<Output = Result<Response<T>, Status>>,
     {
         let connection = self.connection(address).await?;
-        self.attempt_on(address, &connection, patience, request).await
+        self.attempt_on(address, &connection, policy, request).await
     }
 
     /// Makes one attempt on a connection, and records whether the node was reachable.
@@ -180,7 +180,7 @@ impl Shared {
         &self,
         address: &str,
         connection: &Connection,
-        patience: Patience,
+        policy: CallPolicy,
         request: &F,
     ) -> Result<T, CallError>
     where
@@ -188,21 +188,21 @@ impl Shared {
         R: Future<Output = Result<Response<T>, Status>>,
     {
         let begun_at = Instant::now();
-        let limit = begun_at + patience.request_timeout + patience.may_wait;
-        let limit = limit.min(patience.deadline);
-        let answer = match timeout_at(limit, request(connection.clone())).await {
-            Ok(Ok(answer)) => Ok(answer.into_inner()),
+        let limit = begun_at + policy.request_timeout + policy.may_wait;
+        let limit = limit.min(policy.deadline);
+        let response = match timeout_at(limit, request(connection.clone())).await {
+            Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => Err(CallError::of_status(address, &status)),
             Err(_) => Err(CallError::deadline_passed(address, limit - begun_at)),
         };
-        match &answer {
+        match &response {
             Err(error) if error.is_about_the_connection() => self.on_broken(address, connection),
             Err(error) if self.is_from_wrong_node(address, connection, error) => {
                 self.on_broken(address, connection);
             }
             Ok(_) | Err(_) => self.routing().on_reachable(address),
         }
-        answer
+        response
     }
 
     /// Whether an error shows that `address` led to a different node than the cluster's member at
@@ -241,8 +241,8 @@ impl Shared {
         }
         let mut routing = self.routing();
         let hint = error.and_then(CallError::leader_address);
-        let is_stranger = error.is_some_and(|error| error.is(ErrorCode::NotInitialized));
-        let moved = is_stranger || error.is_some_and(CallError::is_about_leadership);
+        let is_uninitialized = error.is_some_and(|error| error.is(ErrorCode::NotInitialized));
+        let moved = is_uninitialized || error.is_some_and(CallError::is_about_leadership);
         match target {
             Target::Leader(topic, partition) if moved => {
                 routing.on_refused((topic, *partition), address, hint, Instant::now());
@@ -281,14 +281,14 @@ impl Shared {
 
     /// Returns the next reachable node, without waiting for one that hangs.
     async fn any_node(&self) -> Result<String, CallError> {
-        let nodes = self.routing().nodes_in_turn(Instant::now());
+        let nodes = self.routing().nodes_round_robin(Instant::now());
         let reach = |address: String| async move {
             self.connection(&address).await?;
             Ok(address)
         };
-        let Contacts { answer, failed, silent } = first_answer(nodes, reach).await;
+        let Hedged { response, failed, silent } = first_response(nodes, reach).await;
         self.suspect(&silent);
         let last = || failed.into_iter().next_back().expect("there is at least the seed to ask");
-        answer.ok_or_else(|| last().1)
+        response.ok_or_else(|| last().1)
     }
 }

@@ -8,7 +8,7 @@ use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use crate::admin::Admin;
-use crate::calls::Patience;
+use crate::calls::CallPolicy;
 use crate::config::{Backoff, ClientConfig, Clock};
 use crate::connections::Connections;
 use crate::consumer::{Consumer, ConsumerConfig};
@@ -16,9 +16,9 @@ use crate::discovery::PARTITIONS_KNOWN_FOR;
 use crate::error::{CallError, ConnectError};
 use crate::group::{GroupConfig, GroupConsumer};
 use crate::groups::Groups;
-use crate::lookout::look_out;
 use crate::options::ConnectOptions;
 use crate::producer::{Producer, ProducerConfig};
+use crate::refresher::refresh_periodically;
 use crate::routing::Routing;
 
 /// A connection to a cluster: appends, reads, and creates producers and consumers.
@@ -28,13 +28,13 @@ use crate::routing::Routing;
 pub struct Client {
     pub(crate) shared: Arc<Shared>,
     /// Aborts the background refresh when the last clone is dropped.
-    _lookout: Arc<Lookout>,
+    _refresher: Arc<Refresher>,
 }
 
 #[derive(Debug)]
-struct Lookout(AbortHandle);
+struct Refresher(AbortHandle);
 
-impl Drop for Lookout {
+impl Drop for Refresher {
     fn drop(&mut self) {
         self.0.abort();
     }
@@ -89,15 +89,17 @@ impl Client {
             refreshing: tokio::sync::Mutex::new(()),
             config,
         };
-        let nodes = shared.routing().nodes_in_turn(Instant::now());
+        let nodes = shared.routing().nodes_round_robin(Instant::now());
         shared
             .learn_cluster_from(nodes)
             .await
             .map_err(|tried| ConnectError::Unreachable { tried })?;
         let shared = Arc::new(shared);
-        let trouble = Arc::clone(&shared.connections.trouble);
-        let lookout = tokio::spawn(look_out(Arc::downgrade(&shared), trouble)).abort_handle();
-        Ok(Client { shared, _lookout: Arc::new(Lookout(lookout)) })
+        let connection_closed = Arc::clone(&shared.connections.connection_closed);
+        let refresher =
+            tokio::spawn(refresh_periodically(Arc::downgrade(&shared), connection_closed))
+                .abort_handle();
+        Ok(Client { shared, _refresher: Arc::new(Refresher(refresher)) })
     }
 
     /// Creates a producer, which batches records, keeps their order and writes each once.
@@ -142,13 +144,14 @@ impl Client {
     /// # Errors
     /// `UNKNOWN_TOPIC`, or a failure to reach the cluster.
     pub async fn partition_count(&self, topic: &str) -> Result<u32, CallError> {
-        let (shared, now) = (&self.shared, Instant::now());
+        let shared = &self.shared;
+        let now = Instant::now();
         let learned_at = shared.routing().learned_at(topic);
         if learned_at.is_some_and(|at| at + PARTITIONS_KNOWN_FOR <= now) {
             // If the refresh fails, use the cached count.
             let _ = shared.refresh_topic(topic, now, shared.deadline()).await;
         }
-        Ok(shared.shape(topic, shared.deadline()).await?.partition_count)
+        Ok(shared.topic_metadata(topic, shared.deadline()).await?.partition_count)
     }
 
     /// Returns the configuration that the client was created with.
@@ -165,7 +168,7 @@ impl Shared {
 
     /// Returns how many bytes of the producer's buffer a record is charged. Under a quota that is
     /// more than its size, so that `send` blocks instead of records expiring in a full buffer.
-    pub(crate) fn room_for(&self, bytes: usize, buffer_bytes: usize) -> usize {
+    pub(crate) fn charged_bytes(&self, bytes: usize, buffer_bytes: usize) -> usize {
         let window = usize::try_from(self.window_bytes.load(Ordering::Relaxed)).unwrap_or(0);
         let times = buffer_bytes.checked_div(window).unwrap_or(1);
         bytes.saturating_mul(times).min(buffer_bytes).max(bytes)
@@ -190,9 +193,9 @@ impl Shared {
     }
 
     /// The default policy for a call that starts now.
-    pub(crate) fn patience(&self, repeatable: bool) -> Patience {
-        Patience {
-            repeatable,
+    pub(crate) fn call_policy(&self, idempotent: bool) -> CallPolicy {
+        CallPolicy {
+            idempotent,
             request_timeout: self.config.request_timeout,
             deadline: self.deadline(),
             may_wait: Duration::ZERO,

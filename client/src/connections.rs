@@ -19,16 +19,16 @@ use tonic::transport::Endpoint;
 use crate::breaker::{CircuitBreaker, Circuits};
 use crate::config::{ClientConfig, Connector, uri_of};
 use crate::error::{CallError, ConnectError};
-use crate::options::{Badge, ConnectOptions};
+use crate::options::{CallMetadata, ConnectOptions};
 use crate::read_stream::ReadStream;
-use crate::socket::{Ended, Once};
+use crate::socket::{OneShotConnector, SocketState};
 
 /// The largest HTTP/2 frame that a node may send. Each frame is a system call on both sides, and
 /// the protocol's default is only 16 KiB.
 const FRAME_BYTES_MAX: u32 = 64 << 10;
 
 /// A gRPC channel that adds the credentials to each call.
-pub(crate) type Channel = InterceptedService<tonic::transport::Channel, Badge>;
+pub(crate) type Channel = InterceptedService<tonic::transport::Channel, CallMetadata>;
 
 /// The connections of one client.
 #[derive(Debug)]
@@ -38,12 +38,12 @@ pub(crate) struct Connections {
     connector: Connector,
     /// The connections are not encrypted.
     pub(crate) is_plain: bool,
-    badge: Badge,
+    call_metadata: CallMetadata,
     breaker: CircuitBreaker,
     circuits: Mutex<Circuits>,
     open: Mutex<Open>,
     /// Notified when a connection closes.
-    pub(crate) trouble: Arc<Notify>,
+    pub(crate) connection_closed: Arc<Notify>,
 }
 
 #[derive(Debug, Default)]
@@ -61,7 +61,7 @@ struct Slot {
     number: u64,
     /// Shared, so that concurrent calls wait for the same connection attempt and its result.
     connecting: Shared<BoxFuture<'static, Result<Channel, CallError>>>,
-    ended: Arc<Ended>,
+    ended: Arc<SocketState>,
     reads: Arc<ReadStream>,
     node: Arc<OnceCell<u64>>,
 }
@@ -99,11 +99,11 @@ impl Connections {
             keep_alive: config.keep_alive,
             connector: options.connector(config)?,
             is_plain: options.is_plain(config),
-            badge: options.badge()?,
+            call_metadata: options.call_metadata()?,
             breaker: options.breaker,
             circuits: Mutex::default(),
             open: Mutex::default(),
-            trouble: Arc::default(),
+            connection_closed: Arc::default(),
         })
     }
 
@@ -117,7 +117,8 @@ impl Connections {
     /// Always definite: nothing has been sent.
     pub(crate) async fn get(&self, address: &str) -> Result<Connection, CallError> {
         let alias = self.open().aliases.get(address).cloned();
-        let (address, is_alias) = (alias.as_deref().unwrap_or(address), alias.is_some());
+        let address = alias.as_deref().unwrap_or(address);
+        let is_alias = alias.is_some();
         if self.circuits().is_open(self.breaker, address) {
             let why = "it has not answered several times, so the circuit breaker is open";
             return Err(CallError::unreachable(address, why));
@@ -163,12 +164,12 @@ impl Connections {
         {
             return slot.clone();
         }
-        let ended = Arc::new(Ended::new(Arc::clone(&self.trouble)));
-        let once = Once::new(self.connector.clone(), Arc::clone(&ended));
+        let ended = Arc::new(SocketState::new(Arc::clone(&self.connection_closed)));
+        let once = OneShotConnector::new(self.connector.clone(), Arc::clone(&ended));
         let connecting = connect(
             address.to_owned(),
             once,
-            self.badge.clone(),
+            self.call_metadata.clone(),
             self.connect_timeout,
             self.keep_alive,
         );
@@ -195,8 +196,8 @@ impl Connections {
 
 async fn connect(
     address: String,
-    mut once: Once,
-    badge: Badge,
+    mut once: OneShotConnector,
+    call_metadata: CallMetadata,
     connect_timeout: Duration,
     keep_alive: Duration,
 ) -> Result<Channel, CallError> {
@@ -212,7 +213,7 @@ async fn connect(
     let connecting = endpoint.connect_with_connector(open);
     // The endpoint's own limit does not cover the handshake after the socket is open.
     match tokio::time::timeout(connect_timeout, connecting).await {
-        Ok(Ok(channel)) => Ok(InterceptedService::new(channel, badge)),
+        Ok(Ok(channel)) => Ok(InterceptedService::new(channel, call_metadata)),
         Ok(Err(error)) => Err(CallError::unreachable(&address, &innermost(&error))),
         Err(_) => {
             let reason = format!("no connection within {connect_timeout:?}");

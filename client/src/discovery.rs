@@ -9,13 +9,13 @@ use quipu_proto::v1;
 use quipu_proto::v1::admin_client::AdminClient;
 use tokio::time::{Instant, sleep_until};
 
-use crate::calls::Patience;
+use crate::calls::CallPolicy;
 use crate::client::Shared;
 use crate::connections::Connection;
-use crate::contacts::{Contacts, first_answer};
 use crate::error::{CallError, ErrorCode, Outcome};
+use crate::hedge::{Hedged, first_response};
 use crate::retry::{Attempts, Next};
-use crate::routing::{KnownNode, LeaderNews, Lookup, Shape};
+use crate::routing::{KnownNode, LeaderUpdate, Lookup, TopicMetadata};
 
 /// How long a cached partition count is used before checking for new partitions.
 pub(crate) const PARTITIONS_KNOWN_FOR: Duration = Duration::from_secs(30);
@@ -26,7 +26,7 @@ impl Shared {
         if let Some(address) = self.routing().node(node) {
             return Ok(address);
         }
-        let nodes = self.routing().nodes_in_turn(Instant::now());
+        let nodes = self.routing().nodes_round_robin(Instant::now());
         if let Err(mut tried) = self.learn_cluster_from(nodes).await {
             let (_, error) = tried.pop().expect("there is at least the seed to ask");
             return Err(not_sent(error));
@@ -45,17 +45,17 @@ impl Shared {
         partition: u32,
         deadline: Instant,
     ) -> Result<String, CallError> {
-        let asked_at = Instant::now();
+        let requested_at = Instant::now();
         // An unknown partition also causes a refresh: it may have been added since the last one.
         if let Some(Ok(found)) = self.known_leader(topic, partition) {
             return Ok(found);
         }
-        self.refresh_topic(topic, asked_at, deadline).await?;
+        self.refresh_topic(topic, requested_at, deadline).await?;
         self.known_leader(topic, partition).unwrap_or_else(|| {
             let message = format!("topic {topic}, partition {partition} has no leader known");
             Err(CallError {
                 retriable: true,
-                ..CallError::refused_here(ErrorCode::LeaderUnknown, message)
+                ..CallError::rejected_locally(ErrorCode::LeaderUnknown, message)
             })
         })
     }
@@ -66,21 +66,25 @@ impl Shared {
             Lookup::LeaderUnknown | Lookup::TopicUnknown => None,
             Lookup::NoSuchPartition(count) => {
                 let message = format!("topic {topic} has {count} partitions, no {partition}");
-                Some(Err(CallError::refused_here(ErrorCode::UnknownPartition, message)))
+                Some(Err(CallError::rejected_locally(ErrorCode::UnknownPartition, message)))
             }
         }
     }
 
     /// Returns the topic's partition count and producer settings, fetching them if not cached.
-    pub(crate) async fn shape(&self, topic: &str, deadline: Instant) -> Result<Shape, CallError> {
+    pub(crate) async fn topic_metadata(
+        &self,
+        topic: &str,
+        deadline: Instant,
+    ) -> Result<TopicMetadata, CallError> {
         let mut attempts = Attempts::new(self.backoff(), deadline, true);
         loop {
-            let known = self.routing().shape(topic);
-            if let Some(shape) = known {
-                return Ok(shape);
+            let known = self.routing().topic_metadata(topic);
+            if let Some(topic_metadata) = known {
+                return Ok(topic_metadata);
             }
-            let asked = self.refresh_topic(topic, Instant::now(), deadline).await;
-            let Err(error) = asked else { continue };
+            let refresh = self.refresh_topic(topic, Instant::now(), deadline).await;
+            let Err(error) = refresh else { continue };
             match self.after_failure(&mut attempts, error) {
                 Next::RetryAt(at) => sleep_until(at).await,
                 Next::GiveUp(error) => return Err(error),
@@ -106,35 +110,35 @@ impl Shared {
         if self.routing().learned_at(topic).is_some_and(|at| at >= wanted_at) {
             return Ok(());
         }
-        let nodes = self.routing().nodes_in_turn(Instant::now());
-        let ask = |address: String| async move {
+        let nodes = self.routing().nodes_round_robin(Instant::now());
+        let send = |address: String| async move {
             self.describe_topic_at(&address, topic, deadline).await
         };
-        let Contacts { answer, failed, silent } = first_answer(nodes, ask).await;
+        let Hedged { response, failed, silent } = first_response(nodes, send).await;
         self.suspect(&silent);
-        if let Some(topic) = answer {
+        if let Some(topic) = response {
             self.learn_topic(&topic);
             return Ok(());
         }
         // Prefer a node's own error to a connection error, which is less informative.
         let failed = failed.into_iter().map(|(_, error)| error);
-        let refusal = failed.reduce(|known, error| {
-            let tells_more = error.detail.is_some() || known.detail.is_none();
-            if tells_more { error } else { known }
+        let rejection = failed.reduce(|known, error| {
+            let is_more_specific = error.detail.is_some() || known.detail.is_none();
+            if is_more_specific { error } else { known }
         });
-        let refusal = refusal.expect("there is at least the seed to ask");
-        if refusal.is(ErrorCode::UnknownTopic) {
+        let rejection = rejection.expect("there is at least the seed to ask");
+        if rejection.is(ErrorCode::UnknownTopic) {
             self.routing().forget_topic(topic);
         }
-        Err(not_sent(refusal))
+        Err(not_sent(rejection))
     }
 
     /// Updates the cache from a node's description of a topic.
     pub(crate) fn learn_topic(&self, topic: &v1::TopicInfo) {
-        let news: Vec<LeaderNews> = topic
+        let updates: Vec<LeaderUpdate> = topic
             .partitions
             .iter()
-            .map(|partition| LeaderNews {
+            .map(|partition| LeaderUpdate {
                 partition: partition.partition,
                 epoch: partition.leader_epoch,
                 address: (!partition.leader_address.is_empty())
@@ -142,7 +146,7 @@ impl Shared {
             })
             .collect();
         let mut routing = self.routing();
-        routing.learn_topic(&topic.topic, &topic.topic_id, &news, Instant::now());
+        routing.learn_topic(&topic.topic, &topic.topic_id, &updates, Instant::now());
         if topic.configs.get("ids").is_some_and(|ids| ids == "unique") {
             routing.learn_unique_ids(&topic.topic);
         }
@@ -161,13 +165,13 @@ impl Shared {
         deadline: Instant,
     ) -> Result<v1::TopicInfo, CallError> {
         let request = v1::DescribeTopicRequest { topic: topic.to_owned() };
-        let answer = self
-            .attempt_at(address, self.metadata_patience(deadline), &|connection| {
+        let response = self
+            .attempt_at(address, self.metadata_policy(deadline), &|connection| {
                 let request = request.clone();
                 async move { AdminClient::new(connection.channel).describe_topic(request).await }
             })
             .await?;
-        answer.topic.ok_or_else(|| CallError::bad_answer(address, "described no topic"))
+        response.topic.ok_or_else(|| CallError::bad_response(address, "described no topic"))
     }
 
     /// Fetches the node list from the first of `addresses` that responds.
@@ -178,17 +182,17 @@ impl Shared {
         &self,
         addresses: Vec<String>,
     ) -> Result<(), Vec<(String, CallError)>> {
-        let ask = |address: String| async move { self.learn_cluster(&address).await };
-        let Contacts { answer, failed, silent } = first_answer(addresses, ask).await;
+        let send = |address: String| async move { self.learn_cluster(&address).await };
+        let Hedged { response, failed, silent } = first_response(addresses, send).await;
         self.suspect(&silent);
-        answer.ok_or(failed)
+        response.ok_or(failed)
     }
 
     /// Refreshes the node list, in case nodes have moved. Falls back to their former addresses.
-    pub(crate) async fn look_for_nodes(&self) {
+    pub(crate) async fn refresh_nodes(&self) {
         let (nodes, former) = {
             let mut routing = self.routing();
-            (routing.nodes_in_turn(Instant::now()), routing.former_nodes())
+            (routing.nodes_round_robin(Instant::now()), routing.former_nodes())
         };
         if self.learn_cluster_from(nodes).await.is_err() {
             // A failure is retried in the next round.
@@ -205,8 +209,8 @@ impl Shared {
     /// Fetches the node list from one node.
     async fn learn_cluster(&self, address: &str) -> Result<(), CallError> {
         let connection = self.connect(address).await?;
-        let patience = self.metadata_patience(self.deadline());
-        let node = self.greet(address, &connection, patience).await?;
+        let policy = self.metadata_policy(self.deadline());
+        let node = self.identify(address, &connection, policy).await?;
         // A concurrent handshake may have set the id already, to the same value.
         let _ = connection.node.set(node);
         Ok(())
@@ -216,45 +220,45 @@ impl Shared {
     ///
     /// # Errors
     /// As [`Shared::connection`].
-    pub(crate) async fn greeted(&self, address: &str) -> Result<(Connection, u64), CallError> {
+    pub(crate) async fn identified(&self, address: &str) -> Result<(Connection, u64), CallError> {
         let connection = self.connect(address).await?;
-        let patience = self.metadata_patience(self.deadline());
+        let policy = self.metadata_policy(self.deadline());
         // Identifying the node is part of connecting, so it gets the connect timeout.
-        let patience = Patience { request_timeout: self.config.connect_timeout, ..patience };
-        let greeted =
-            connection.node.get_or_try_init(|| self.greet(address, &connection, patience));
-        let node = *greeted.await.map_err(not_sent)?;
+        let policy = CallPolicy { request_timeout: self.config.connect_timeout, ..policy };
+        let identified =
+            connection.node.get_or_try_init(|| self.identify(address, &connection, policy));
+        let node = *identified.await.map_err(not_sent)?;
         Ok((connection, node))
     }
 
     /// Identifies the node at the other end of a connection, and updates the node list from it.
-    async fn greet(
+    async fn identify(
         &self,
         address: &str,
         connection: &Connection,
-        patience: Patience,
+        policy: CallPolicy,
     ) -> Result<u64, CallError> {
-        let answer = self
-            .attempt_on(address, connection, patience, &|connection| async move {
+        let response = self
+            .attempt_on(address, connection, policy, &|connection| async move {
                 AdminClient::new(connection.channel)
                     .describe_cluster(v1::DescribeClusterRequest {})
                     .await
             })
             .await;
-        match &answer {
+        match &response {
             Err(error) if error.code == crate::Code::DeadlinePassed => {
                 self.connections.circuits().timed_out(address)
             }
             _ => self.connections.circuits().answered(address),
         }
-        let answer = answer?;
-        self.learn_window(answer.window_bytes);
-        let belongs = self.learn_nodes(&answer);
+        let response = response?;
+        self.learn_window(response.window_bytes);
+        let belongs = self.learn_nodes(&response);
         belongs.map_err(|ours| {
             self.on_broken(address, connection);
-            CallError::wrong_cluster(address, &answer.cluster_id, &ours)
+            CallError::wrong_cluster(address, &response.cluster_id, &ours)
         })?;
-        Ok(answer.asked_node)
+        Ok(response.asked_node)
     }
 
     /// Updates the cached node list.
@@ -268,7 +272,7 @@ impl Shared {
         let hears_majority = 2 * alive > cluster.nodes.len();
         let nodes = cluster.nodes.iter().filter(|node| !node.address.is_empty());
         let nodes = nodes.map(|node| KnownNode {
-            label: node.node_id,
+            node_id: node.node_id,
             address: node.address.clone(),
             // Older nodes don't report `silent`, so derive it.
             is_silent: node.silent.unwrap_or(hears_majority && !node.alive),
@@ -276,10 +280,10 @@ impl Shared {
         self.routing().learn_nodes(&cluster.cluster_id, nodes)
     }
 
-    fn metadata_patience(&self, deadline: Instant) -> Patience {
+    fn metadata_policy(&self, deadline: Instant) -> CallPolicy {
         let request_timeout = self.config.metadata_timeout.min(self.config.request_timeout);
-        Patience {
-            repeatable: true,
+        CallPolicy {
+            idempotent: true,
             request_timeout,
             may_wait: Duration::ZERO,
             deadline,

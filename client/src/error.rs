@@ -68,7 +68,7 @@ pub enum ConnectError {
     #[error("invalid configuration: {0}")]
     InvalidConfig(String),
     /// No node responded in time, or none accepted the login.
-    #[error("no node {}: {}", what_none_did(.tried), join_tried(.tried))]
+    #[error("no node {}: {}", failure_verb(.tried), join_tried(.tried))]
     Unreachable {
         /// Each address that was tried, with its last error.
         tried: Vec<(String, CallError)>,
@@ -260,33 +260,33 @@ pub enum AdminError {
 }
 
 /// An error's code, its outcome, and whether it is retriable.
-type Facts = (Code, Outcome, bool);
+type ErrorTraits = (Code, Outcome, bool);
 
-macro_rules! answers {
+macro_rules! impl_accessors {
     ($($error:ty),+ $(,)?) => {$(
         impl $error {
             /// Returns the kind of error.
             #[must_use]
             pub fn code(&self) -> Code {
-                self.facts().0
+                self.traits().0
             }
 
             /// Returns whether the call may have taken effect.
             #[must_use]
             pub fn outcome(&self) -> Outcome {
-                self.facts().1
+                self.traits().1
             }
 
             /// Whether the same call may succeed later.
             #[must_use]
             pub fn retriable(&self) -> bool {
-                self.facts().2
+                self.traits().2
             }
         }
     )+};
 }
 
-answers!(
+impl_accessors!(
     CallError,
     ConnectError,
     AppendError,
@@ -297,12 +297,12 @@ answers!(
     AdminError,
 );
 
-const fn refused(code: ErrorCode) -> Facts {
+const fn refused(code: ErrorCode) -> ErrorTraits {
     (Code::Server(code), Outcome::Definite, false)
 }
 
 impl CallError {
-    fn facts(&self) -> Facts {
+    fn traits(&self) -> ErrorTraits {
         (self.code, self.outcome, self.retriable)
     }
 
@@ -314,7 +314,7 @@ impl CallError {
 }
 
 impl ConnectError {
-    fn facts(&self) -> Facts {
+    fn traits(&self) -> ErrorTraits {
         match self {
             ConnectError::InvalidConfig(_) => (Code::InvalidInput, Outcome::Definite, false),
             ConnectError::Unreachable { .. } => (Code::Unreachable, Outcome::Definite, true),
@@ -323,31 +323,31 @@ impl ConnectError {
 }
 
 impl AppendError {
-    fn facts(&self) -> Facts {
+    fn traits(&self) -> ErrorTraits {
         match self {
             AppendError::EndOffsetConflict { .. } => refused(ErrorCode::EndOffsetConflict),
             AppendError::VersionConflict { .. } => refused(ErrorCode::KeyVersionConflict),
             AppendError::InvalidRecords(_) => (Code::InvalidInput, Outcome::Definite, false),
-            AppendError::Call(error) => error.facts(),
+            AppendError::Call(error) => error.traits(),
         }
     }
 }
 
 impl ProduceError {
-    fn facts(&self) -> Facts {
+    fn traits(&self) -> ErrorTraits {
         match self {
             ProduceError::InvalidRecord(_) => (Code::InvalidInput, Outcome::Definite, false),
             ProduceError::UnknownPartition { .. } => refused(ErrorCode::UnknownPartition),
             ProduceError::Closed { outcome } => (Code::Closed, *outcome, false),
             ProduceError::Expired { outcome, .. } => (Code::DeadlinePassed, *outcome, true),
             ProduceError::BehindUnknown { .. } => (Code::DeadlinePassed, Outcome::Unknown, true),
-            ProduceError::Call(error) => error.facts(),
+            ProduceError::Call(error) => error.traits(),
         }
     }
 }
 
 impl ReadError {
-    fn facts(&self) -> Facts {
+    fn traits(&self) -> ErrorTraits {
         match self {
             ReadError::OffsetOutOfRange { .. } | ReadError::KeyGone { .. } => {
                 refused(ErrorCode::OffsetOutOfRange)
@@ -355,37 +355,37 @@ impl ReadError {
             ReadError::Corrupt { .. } | ReadError::Gap { .. } => {
                 (Code::BadAnswer, Outcome::Definite, false)
             }
-            ReadError::Call(error) => error.facts(),
+            ReadError::Call(error) => error.traits(),
         }
     }
 }
 
 impl ConsumeError {
-    fn facts(&self) -> Facts {
+    fn traits(&self) -> ErrorTraits {
         match self {
-            ConsumeError::Read { source, .. } => source.facts(),
+            ConsumeError::Read { source, .. } => source.traits(),
             ConsumeError::NotAssigned { .. } => (Code::InvalidInput, Outcome::Definite, false),
         }
     }
 }
 
 impl GroupError {
-    fn facts(&self) -> Facts {
+    fn traits(&self) -> ErrorTraits {
         match self {
             GroupError::OffsetRegression { .. } => refused(ErrorCode::OffsetRegression),
             GroupError::OffsetBeyondEnd { .. } => refused(ErrorCode::OffsetBeyondEnd),
-            GroupError::Call(error) => error.facts(),
+            GroupError::Call(error) => error.traits(),
         }
     }
 }
 
 impl AdminError {
-    fn facts(&self) -> Facts {
+    fn traits(&self) -> ErrorTraits {
         match self {
             AdminError::TopicExists { .. } => refused(ErrorCode::TopicExists),
             AdminError::UnknownTopic { .. } => refused(ErrorCode::UnknownTopic),
             AdminError::UnknownNode { .. } => (Code::InvalidInput, Outcome::Definite, false),
-            AdminError::Call(error) => error.facts(),
+            AdminError::Call(error) => error.traits(),
         }
     }
 }
@@ -440,16 +440,19 @@ impl fmt::Display for CallError {
 impl std::error::Error for CallError {}
 
 /// Completes the message "no node …", depending on whether a login was rejected.
-fn what_none_did(tried: &[(String, CallError)]) -> &'static str {
+fn failure_verb(tried: &[(String, CallError)]) -> &'static str {
     let is_refused = tried.iter().any(|(_, error)| error.is(ErrorCode::Unauthenticated));
     if is_refused { "let this client in" } else { "answered" }
 }
 
 fn join_tried(tried: &[(String, CallError)]) -> String {
-    let told = |(address, error): &(String, CallError)| match error.message.starts_with(address) {
-        true => error.to_string(),
-        false => format!("{address}: {error}"),
+    let describe = |(address, error): &(String, CallError)| {
+        if error.message.starts_with(address) {
+            error.to_string()
+        } else {
+            format!("{address}: {error}")
+        }
     };
-    let each: Vec<String> = tried.iter().map(told).collect();
+    let each: Vec<String> = tried.iter().map(describe).collect();
     each.join(", ")
 }

@@ -81,17 +81,17 @@ pub struct PartitionLag {
 }
 
 impl From<v1::DescribeGroupResponse> for GroupDescription {
-    fn from(answer: v1::DescribeGroupResponse) -> GroupDescription {
-        let mut lags: Vec<PartitionLag> = answer.lags.into_iter().map(Into::into).collect();
+    fn from(response: v1::DescribeGroupResponse) -> GroupDescription {
+        let mut lags: Vec<PartitionLag> = response.lags.into_iter().map(Into::into).collect();
         lags.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
         GroupDescription {
-            group: answer.group,
-            coordinator: answer.coordinator,
-            leader_node: (answer.leader_node != 0).then_some(answer.leader_node),
-            generation: answer.generation,
-            settled: answer.settled,
-            members: answer.members.into_iter().map(Into::into).collect(),
-            offsets: sorted(answer.offsets),
+            group: response.group,
+            coordinator: response.coordinator,
+            leader_node: (response.leader_node != 0).then_some(response.leader_node),
+            generation: response.generation,
+            settled: response.settled,
+            members: response.members.into_iter().map(Into::into).collect(),
+            offsets: sorted(response.offsets),
             lags,
         }
     }
@@ -109,9 +109,9 @@ impl From<v1::GroupMember> for GroupMember {
             joined_at_ms: member.joined_at_ms,
             away: member.away,
             topics: member.topics,
-            assigned: places(member.assigned),
-            giving_up: places(member.giving_up),
-            waiting_for: places(member.waiting_for),
+            assigned: topic_partitions(member.assigned),
+            giving_up: topic_partitions(member.giving_up),
+            waiting_for: topic_partitions(member.waiting_for),
         }
     }
 }
@@ -135,10 +135,10 @@ fn some_text(text: String) -> Option<String> {
     (!text.is_empty()).then_some(text)
 }
 
-fn places(parts: Vec<v1::TopicPartitions>) -> Vec<TopicPartition> {
-    let places = parts.into_iter().flat_map(|part| {
+fn topic_partitions(parts: Vec<v1::TopicPartitions>) -> Vec<TopicPartition> {
+    let topic_partitions = parts.into_iter().flat_map(|part| {
         let topic = part.topic;
         part.partitions.into_iter().map(move |number| TopicPartition::new(topic.clone(), number))
     });
-    places.collect()
+    topic_partitions.collect()
 }

@@ -69,7 +69,7 @@ impl Groups {
     /// [`GroupError::OffsetRegression`] if one of them is below what the group has committed,
     /// [`GroupError::OffsetBeyondEnd`] if one is beyond the end of its partition.
     pub async fn commit(&self, group: &str, offsets: Vec<GroupOffset>) -> Result<(), GroupError> {
-        self.send_commit(group, offsets, (false, None)).await
+        self.send_commit(group, offsets, false, None).await
     }
 
     /// Like [`Groups::commit`], as a group member for partitions that it owns. `member` is its id
@@ -85,7 +85,7 @@ impl Groups {
         member: (&str, i64),
         offsets: Vec<GroupOffset>,
     ) -> Result<(), GroupError> {
-        self.send_commit(group, offsets, (false, Some(member))).await
+        self.send_commit(group, offsets, false, Some(member)).await
     }
 
     /// Sets `offsets` atomically. Unlike a commit, this may move them backwards.
@@ -95,14 +95,15 @@ impl Groups {
     /// # Errors
     /// Fails if the coordinator cannot be reached or rejects the request.
     pub async fn reset(&self, group: &str, offsets: Vec<GroupOffset>) -> Result<(), GroupError> {
-        self.send_commit(group, offsets, (true, None)).await
+        self.send_commit(group, offsets, true, None).await
     }
 
     async fn send_commit(
         &self,
         group: &str,
         offsets: Vec<GroupOffset>,
-        (reset, member): (bool, Option<(&str, i64)>),
+        reset: bool,
+        member: Option<(&str, i64)>,
     ) -> Result<(), GroupError> {
         let (member_id, generation) = member.unwrap_or_default();
         let request = v1::CommitOffsetsRequest {
@@ -129,7 +130,7 @@ impl Groups {
     /// Sees every commit acknowledged before the call. Partitions without a commit are left out.
     ///
     /// # Errors
-    /// What prevents asking.
+    /// Fails if the cluster cannot be reached in time, or rejects the request.
     pub async fn fetch(
         &self,
         group: &str,
@@ -141,19 +142,19 @@ impl Groups {
         });
         let request =
             v1::FetchOffsetsRequest { group: group.to_owned(), partitions: partitions.collect() };
-        let answer = self
+        let response = self
             .call(group, true, |mut groups| {
                 let request = request.clone();
                 async move { groups.fetch_offsets(request).await }
             })
             .await?;
-        Ok(sorted(answer.offsets))
+        Ok(sorted(response.offsets))
     }
 
     /// Returns the names of all groups, sorted. They are fetched page by page.
     ///
     /// # Errors
-    /// What prevents asking.
+    /// Fails if the cluster cannot be reached in time, or rejects the request.
     pub async fn list(&self) -> Result<Vec<String>, GroupError> {
         let mut groups: Vec<String> = Vec::new();
         loop {
@@ -173,19 +174,19 @@ impl Groups {
     /// page has at most `limit` names, or the node's own page size.
     ///
     /// # Errors
-    /// What prevents asking.
+    /// Fails if the cluster cannot be reached in time, or rejects the request.
     pub async fn list_page(&self, after: &str, limit: u32) -> Result<GroupsPage, GroupError> {
         let request =
             v1::ListGroupsRequest { after: after.to_owned(), limit, ..Default::default() };
-        let answer = self.send_list(request).await?;
-        Ok(GroupsPage { groups: answer.groups, more: answer.more })
+        let response = self.send_list(request).await?;
+        Ok(GroupsPage { groups: response.groups, more: response.more })
     }
 
     /// Returns the sorted names of the groups that have committed offsets for a topic or subscribe
     /// to it. `None` if the cluster has nodes of version 0.2, which don't support this.
     ///
     /// # Errors
-    /// What prevents asking.
+    /// Fails if the cluster cannot be reached in time, or rejects the request.
     pub async fn list_readers(&self, topic: &str) -> Result<Option<Vec<String>>, GroupError> {
         let mut groups: Vec<String> = Vec::new();
         loop {
@@ -193,14 +194,14 @@ impl Groups {
             let topic = topic.to_owned();
             let request =
                 v1::ListGroupsRequest { after: after.clone(), topic, ..Default::default() };
-            let mut answer = self.send_list(request).await?;
-            if !answer.of_topic {
+            let mut response = self.send_list(request).await?;
+            if !response.of_topic {
                 return Ok(None);
             }
             // Stop at a page without new names, which would otherwise be requested forever.
-            answer.groups.retain(|name| *name > after);
-            let goes_on = answer.more && !answer.groups.is_empty();
-            groups.extend(answer.groups);
+            response.groups.retain(|name| *name > after);
+            let goes_on = response.more && !response.groups.is_empty();
+            groups.extend(response.groups);
             if !goes_on {
                 return Ok(Some(groups));
             }
@@ -212,14 +213,14 @@ impl Groups {
         request: v1::ListGroupsRequest,
     ) -> Result<v1::ListGroupsResponse, CallError> {
         let shared = &self.client.shared;
-        let mut answer = shared
-            .call(&Target::Any, shared.patience(true), |connection| {
+        let mut response = shared
+            .call(&Target::Any, shared.call_policy(true), |connection| {
                 let request = request.clone();
                 async move { groups_client(connection.channel).list_groups(request).await }
             })
             .await?;
-        answer.groups.sort();
-        Ok(answer)
+        response.groups.sort();
+        Ok(response)
     }
 
     /// Describes a group's coordinator, members, committed offsets and lag.
@@ -228,13 +229,13 @@ impl Groups {
     /// `UNKNOWN_GROUP`.
     pub async fn describe(&self, group: &str) -> Result<GroupDescription, GroupError> {
         let request = v1::DescribeGroupRequest { group: group.to_owned(), with_lag: true };
-        let answer = self
+        let response = self
             .call(group, true, |mut groups| {
                 let request = request.clone();
                 async move { groups.describe_group(request).await }
             })
             .await?;
-        Ok(answer.into())
+        Ok(response.into())
     }
 
     /// Deletes a group and its committed offsets.
@@ -260,7 +261,7 @@ impl Groups {
         Ok(self.describe(group).await?.lags)
     }
 
-    async fn call<T, F, R>(&self, group: &str, repeatable: bool, request: F) -> Result<T, CallError>
+    async fn call<T, F, R>(&self, group: &str, idempotent: bool, request: F) -> Result<T, CallError>
     where
         F: Fn(GroupsClient<Channel>) -> R,
         R: Future<Output = Result<Response<T>, Status>>,
@@ -268,7 +269,7 @@ impl Groups {
         let shared = &self.client.shared;
         let target = Target::Coordinator(group.to_owned());
         shared
-            .call(&target, shared.patience(repeatable), |connection| {
+            .call(&target, shared.call_policy(idempotent), |connection| {
                 request(groups_client(connection.channel))
             })
             .await

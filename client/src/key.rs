@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quipu_proto::v1;
 use quipu_proto::v1::read_stream_request::Read;
-use quipu_proto::v1::read_stream_response::Result as Answered;
+use quipu_proto::v1::read_stream_response::Result as ReadResult;
 
 use crate::calls::Target;
 use crate::client::Client;
@@ -136,16 +136,16 @@ impl Client {
             Some(node) => Target::Node(node),
             None => Target::Leader(topic.to_owned(), partition),
         };
-        let answer = self
+        let response = self
             .shared
-            .call(&target, self.shared.patience(true), |connection| {
+            .call(&target, self.shared.call_policy(true), |connection| {
                 connection.read(Read::ReadKey(request.clone()))
             })
             .await
             .map_err(gone_or)?;
-        match answer {
-            Answered::Key(answer) => page(&request, answer),
-            _ => Err(CallError::other_question().into()),
+        match response {
+            ReadResult::Key(response) => page(&request, response),
+            _ => Err(CallError::wrong_response_kind().into()),
         }
     }
 
@@ -181,7 +181,7 @@ impl Client {
     pub async fn partition_of_key(&self, topic: &str, key: &[u8]) -> Result<u32, CallError> {
         // This refreshes the topic's metadata if it is stale.
         self.partition_count(topic).await?;
-        Ok(self.shared.shape(topic, self.shared.deadline()).await?.partition_of(key))
+        Ok(self.shared.topic_metadata(topic, self.shared.deadline()).await?.partition_of(key))
     }
 }
 
@@ -193,22 +193,24 @@ fn gone_or(error: CallError) -> ReadError {
     }
 }
 
-fn page(request: &v1::ReadKeyRequest, answer: v1::ReadKeyResponse) -> Result<KeyPage, ReadError> {
-    let first = answer.offsets.first().copied().unwrap_or(answer.high_watermark);
+fn page(request: &v1::ReadKeyRequest, response: v1::ReadKeyResponse) -> Result<KeyPage, ReadError> {
+    let first = response.offsets.first().copied().unwrap_or(response.high_watermark);
     let corrupt = |reason: String| ReadError::Corrupt { offset: first, reason };
-    let records = match answer.record_set.is_empty() {
-        true => Vec::new(),
-        false => quipu_batch::decode(answer.record_set).map_err(|it| corrupt(it.to_string()))?,
+    let records = if response.record_set.is_empty() {
+        Vec::new()
+    } else {
+        quipu_batch::decode(response.record_set).map_err(|error| corrupt(error.to_string()))?
     };
-    if records.len() != answer.offsets.len() {
-        let (records, offsets) = (records.len(), answer.offsets.len());
+    if records.len() != response.offsets.len() {
+        let records = records.len();
+        let offsets = response.offsets.len();
         return Err(corrupt(format!("{records} records came with {offsets} offsets")));
     }
-    if !answer.offsets.is_sorted_by(|one, next| one < next) {
+    if !response.offsets.is_sorted_by(|one, next| one < next) {
         return Err(corrupt("its records are not in order".to_owned()));
     }
     let mut versioned = Vec::with_capacity(records.len());
-    for (record, offset) in records.into_iter().zip(answer.offsets) {
+    for (record, offset) in records.into_iter().zip(response.offsets) {
         let record = record.record;
         if record.key.as_ref() != Some(&request.key) {
             return Err(corrupt(format!("the record at offset {offset} has another key")));
@@ -224,14 +226,14 @@ fn page(request: &v1::ReadKeyRequest, answer: v1::ReadKeyResponse) -> Result<Key
             leader_epoch: 0,
         };
         let before =
-            versioned.last().map_or(request.after_version, |it: &VersionedRecord| it.version);
+            versioned.last().map_or(request.after_version, |last: &VersionedRecord| last.version);
         versioned.push(VersionedRecord { version: before + 1, record });
     }
     Ok(KeyPage {
         records: versioned,
-        version: answer.version,
+        version: response.version,
         partition: request.partition,
-        staleness: answer.staleness_ms.map(|ms| Duration::from_millis(ms.into())),
-        served_by: answer.served_by,
+        staleness: response.staleness_ms.map(|ms| Duration::from_millis(ms.into())),
+        served_by: response.served_by,
     })
 }

@@ -1,9 +1,9 @@
 //! Quipu's client library: append, read, consume, administer.
 //!
-//! A [`Client`] is connected to a cluster through any of its nodes, finds the leaders and follows
-//! them. What it promises, retries and means by its errors is docs/client.md.
+//! A [`Client`] is connected to a cluster through any of its nodes, and routes each call to the
+//! current leader. docs/client.md describes its guarantees, retries and errors.
 //!
-//! # Many records
+//! # Producing
 //!
 //! A [`Producer`] batches records, keeps their order in each partition, and writes each once:
 //!
@@ -19,7 +19,7 @@
 //! # }
 //! ```
 //!
-//! # One record, on a condition
+//! # Conditional appends
 //!
 //! [`Client::append`] appends only if nobody has appended since the log was read:
 //!
@@ -41,20 +41,21 @@
 //! A topic made with `keys=indexed` keeps a version of each key: [`Client::read_key`] loads the
 //! records of one, and [`AppendOptions::expect_versions`] appends only if none was added since.
 //!
-//! # Reading on and on
+//! # Consuming
 //!
-//! A [`Consumer`] reads many partitions ahead of the application and survives failovers without
-//! leaving out or repeating a record; [`Groups`] remember how far an application has come. A
+//! A [`Consumer`] prefetches many partitions and survives failovers without skipping or
+//! repeating a record; [`Groups`] stores an application's committed offsets. A
 //! [`GroupConsumer`] shares topics with the other members of a group.
 //!
 //! # Events
 //!
-//! [`Client::consumer_where`] has the nodes filter. A [`NewEvent`] has an id and knows its cause,
-//! [`Events`] finds and traces them, and a [`Repository`] loads and changes an [`Aggregate`].
+//! [`Client::consumer_where`] filters records on the nodes. A [`NewEvent`] has an id and a link to
+//! its cause, [`Events`] finds and traces events, and a [`Repository`] loads and changes an
+//! [`Aggregate`].
 //!
 //! # Errors
 //!
-//! Each error says what happened ([`Code`]), whether it may have happened all the same
+//! Each error reports what happened ([`Code`]), whether the call may still have taken effect
 //! ([`Outcome`]), and whether the same call may succeed later:
 //!
 //! ```
@@ -67,12 +68,12 @@
 //! assert!(!error.retriable());
 //! ```
 //!
-//! # Inside
+//! # Internals
 //!
-//! What decides is pure and tested without a server: `routing`, `retry`, `producer/batcher`,
-//! `producer/queue`, `consumer/position`, `group/membership`. What runs (`calls`,
-//! `producer/sender`, `consumer/fetcher`, `group/heart`) only sequences, on tokio's clock, so that
-//! a simulation can replay it.
+//! The logic is in pure state machines, tested without a server: `routing`, `retry`,
+//! `producer/batcher`, `producer/queue`, `consumer/position`, `group/membership`. The async code
+//! (`calls`, `producer/sender`, `consumer/fetcher`, `group/heartbeat`) only drives them, on tokio's
+//! clock, so that a simulation can replay it.
 
 #![warn(missing_docs)]
 
@@ -89,20 +90,20 @@ mod compression;
 mod config;
 mod connections;
 mod consumer;
-mod contacts;
 mod discovery;
 mod error;
 mod events;
 mod group;
 mod group_description;
 mod groups;
+mod hedge;
 mod key;
-mod lookout;
 mod options;
 mod producer;
 mod read;
 mod read_stream;
 mod record;
+mod refresher;
 mod retry;
 mod routing;
 mod socket;

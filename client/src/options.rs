@@ -26,7 +26,7 @@ pub struct ConnectOptions {
 
 /// The gRPC metadata that is added to each call: credentials and client id.
 #[derive(Debug, Clone)]
-pub(crate) struct Badge(Arc<[(&'static str, AsciiMetadataValue)]>);
+pub(crate) struct CallMetadata(Arc<[(&'static str, AsciiMetadataValue)]>);
 
 impl ConnectOptions {
     /// Enables TLS, trusting the certificate authorities in this PEM file. Files are reloaded when
@@ -68,25 +68,29 @@ impl ConnectOptions {
     pub(crate) fn connector(&self, config: &ClientConfig) -> Result<Connector, ConnectError> {
         let plain = config.connector.clone().unwrap_or_else(Connector::tcp);
         let Some(authority) = self.authority.clone() else {
-            return match self.own.is_some() || self.credentials.is_some() && self.is_plain(config) {
-                true => Err(ConnectError::InvalidConfig("a login needs TLS".to_owned())),
-                false => Ok(plain),
+            return if self.own.is_some() || self.credentials.is_some() && self.is_plain(config) {
+                Err(ConnectError::InvalidConfig("a login needs TLS".to_owned()))
+            } else {
+                Ok(plain)
             };
         };
         let keyring = Keyring::open(TlsFiles { authority, own: self.own.clone() });
-        let keyring = Arc::new(keyring.map_err(|it| ConnectError::InvalidConfig(it.to_string()))?);
+        let keyring =
+            Arc::new(keyring.map_err(|error| ConnectError::InvalidConfig(error.to_string()))?);
         Ok(Connector::new(move |uri| {
-            let (opening, keyring) = (plain.connect(uri.clone()), keyring.clone());
+            let opening = plain.connect(uri.clone());
+            let keyring = keyring.clone();
             async move {
-                let (socket, host) = (opening.await?.into_inner(), uri.host().unwrap_or_default());
+                let socket = opening.await?.into_inner();
+                let host = uri.host().unwrap_or_default();
                 Ok(keyring.connect(socket, host).await?.0)
             }
         }))
     }
 
-    pub(crate) fn badge(&self) -> Result<Badge, ConnectError> {
+    pub(crate) fn call_metadata(&self) -> Result<CallMetadata, ConnectError> {
         let login = self.credentials.as_ref().map(Credentials::to_header);
-        let login = login.as_ref().map(|it| ("authorization", it.expose()));
+        let login = login.as_ref().map(|header| ("authorization", header.expose()));
         let id = self.client_id.as_deref().map(|id| (quipu_proto::CLIENT_ID, id));
         let pairs = login.into_iter().chain(id).map(|(name, text)| {
             let wrong = |_| ConnectError::InvalidConfig(format!("{name}: has a control character"));
@@ -94,11 +98,11 @@ impl ConnectOptions {
             value.set_sensitive(name != quipu_proto::CLIENT_ID);
             Ok((name, value))
         });
-        pairs.collect::<Result<_, _>>().map(Badge)
+        pairs.collect::<Result<_, _>>().map(CallMetadata)
     }
 }
 
-impl Interceptor for Badge {
+impl Interceptor for CallMetadata {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         for (name, value) in &*self.0 {
             request.metadata_mut().insert(*name, value.clone());

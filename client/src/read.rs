@@ -10,9 +10,9 @@ use quipu_proto::MESSAGE_BYTES_MAX;
 use quipu_proto::v1;
 use quipu_proto::v1::log_client::LogClient;
 use quipu_proto::v1::read_stream_request::Read;
-use quipu_proto::v1::read_stream_response::Result as Answered;
+use quipu_proto::v1::read_stream_response::Result as ReadResult;
 
-use crate::calls::{Patience, Target};
+use crate::calls::{CallPolicy, Target};
 use crate::client::{Client, millis_u32};
 use crate::connections::Channel;
 use crate::error::{CallError, ErrorCode, ReadError};
@@ -81,9 +81,9 @@ pub enum Position {
     Earliest,
     /// The high watermark.
     Latest,
-    /// The first record that the leader stamped at or after this time, milliseconds since 1970.
+    /// The first record that the leader stamped at or after this time, in ms since 1970.
     EntryTime(u64),
-    /// The first record whose own timestamp is at or after this time, milliseconds since 1970.
+    /// The first record whose own timestamp is at or after this time, in ms since 1970.
     EventTime(i64),
 }
 
@@ -100,7 +100,7 @@ pub struct Offsets {
 
 /// The partition to fetch from, with the optional topic id and filter.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Place<'a> {
+pub(crate) struct TopicPartitionRef<'a> {
     pub(crate) topic: &'a str,
     /// Distinguishes the topic from deleted or recreated ones of the same name; empty matches any.
     pub(crate) topic_id: &'a str,
@@ -123,51 +123,55 @@ impl Client {
         offset: u64,
         options: FetchOptions,
     ) -> Result<Fetched, ReadError> {
-        self.fetch_at(Place { topic, topic_id: "", partition, filter: None }, offset, &options)
-            .await
+        self.fetch_at(
+            TopicPartitionRef { topic, topic_id: "", partition, filter: None },
+            offset,
+            &options,
+        )
+        .await
     }
 
     pub(crate) async fn fetch_at(
         &self,
-        place: Place<'_>,
+        topic_partition: TopicPartitionRef<'_>,
         offset: u64,
         options: &FetchOptions,
     ) -> Result<Fetched, ReadError> {
-        let patience = self.shared.patience(true);
-        let patience = Patience { deadline: patience.deadline + options.max_wait, ..patience };
-        self.fetch_patiently(place, offset, options, patience).await
+        let policy = self.shared.call_policy(true);
+        let policy = CallPolicy { deadline: policy.deadline + options.max_wait, ..policy };
+        self.fetch_with_policy(topic_partition, offset, options, policy).await
     }
 
-    pub(crate) async fn fetch_patiently(
+    pub(crate) async fn fetch_with_policy(
         &self,
-        place: Place<'_>,
+        topic_partition: TopicPartitionRef<'_>,
         offset: u64,
         options: &FetchOptions,
-        patience: Patience,
+        policy: CallPolicy,
     ) -> Result<Fetched, ReadError> {
-        let (target, request) = place.request(offset, options);
-        let patience = Patience { may_wait: options.max_wait, ..patience };
-        if let Some(filter) = place.filter {
-            return Box::pin(self.select(&target, patience, request, filter)).await;
+        let (target, request) = topic_partition.request(offset, options);
+        let policy = CallPolicy { may_wait: options.max_wait, ..policy };
+        if let Some(filter) = topic_partition.filter {
+            return Box::pin(self.select(&target, policy, request, filter)).await;
         }
-        let answer = self.fetch_batches(&target, patience, request).await?;
-        fetched(place.topic, place.partition, offset, answer)
+        let response = self.fetch_batches(&target, policy, request).await?;
+        fetched(topic_partition.topic, topic_partition.partition, offset, response)
     }
 
     async fn fetch_batches(
         &self,
         target: &Target,
-        patience: Patience,
+        policy: CallPolicy,
         request: v1::FetchRequest,
     ) -> Result<v1::FetchResponse, ReadError> {
-        let answer = self
+        let response = self
             .shared
-            .call(target, patience, |connection| connection.read(Read::Fetch(request.clone())))
+            .call(target, policy, |connection| connection.read(Read::Fetch(request.clone())))
             .await
             .map_err(|error| out_of_range_or(error, request.offset))?;
-        match answer {
-            Answered::Fetched(answer) => Ok(answer),
-            _ => Err(CallError::other_question().into()),
+        match response {
+            ReadResult::Fetched(response) => Ok(response),
+            _ => Err(CallError::wrong_response_kind().into()),
         }
     }
 
@@ -176,7 +180,7 @@ impl Client {
     /// record is readable or was damaged in transit, and so must not be skipped.
     ///
     /// # Errors
-    /// What prevents asking.
+    /// Fails if the cluster cannot be reached in time, or rejects the request.
     pub async fn malformed_batch_end(
         &self,
         topic: &str,
@@ -184,23 +188,24 @@ impl Client {
         offset: u64,
         options: FetchOptions,
     ) -> Result<Option<u64>, ReadError> {
-        let place = Place { topic, topic_id: "", partition, filter: None };
-        self.malformed_end_at(place, offset, options).await
+        let topic_partition = TopicPartitionRef { topic, topic_id: "", partition, filter: None };
+        self.malformed_end_at(topic_partition, offset, options).await
     }
 
     pub(crate) async fn malformed_end_at(
         &self,
-        place: Place<'_>,
+        topic_partition: TopicPartitionRef<'_>,
         offset: u64,
         FetchOptions { level, node, .. }: FetchOptions,
     ) -> Result<Option<u64>, ReadError> {
         let one_batch = FetchOptions { level, node, max_bytes: 1, ..FetchOptions::default() };
-        let (target, request) = place.request(offset, &one_batch);
+        let (target, request) = topic_partition.request(offset, &one_batch);
         let batch =
-            self.fetch_batches(&target, self.shared.patience(true), request).await?.record_set;
+            self.fetch_batches(&target, self.shared.call_policy(true), request).await?.record_set;
         let Ok(header) = quipu_batch::verify(&batch) else { return Ok(None) };
         let mut records = Vec::new();
-        let decoded = decode(place.topic, place.partition, offset, batch, &mut records);
+        let decoded =
+            decode(topic_partition.topic, topic_partition.partition, offset, batch, &mut records);
         let is_malformed = records.is_empty() && matches!(decoded, Err(ReadError::Corrupt { .. }));
         let holds_offset = (header.base_offset..=header.last_offset()).contains(&offset);
         Ok((is_malformed && holds_offset).then(|| header.last_offset() + 1))
@@ -209,7 +214,7 @@ impl Client {
     /// Looks up the offset of a position, with a linearizable read at the leader.
     ///
     /// # Errors
-    /// What prevents asking.
+    /// Fails if the cluster cannot be reached in time, or rejects the request.
     pub async fn list_offsets(
         &self,
         topic: &str,
@@ -230,26 +235,26 @@ impl Client {
             level: v1::ReadLevel::Linearizable.into(),
         };
         let target = Target::Leader(topic.to_owned(), partition);
-        let answer = self
+        let response = self
             .shared
-            .call(&target, self.shared.patience(true), |connection| {
+            .call(&target, self.shared.call_policy(true), |connection| {
                 connection.read(Read::ListOffsets(request.clone()))
             })
             .await?;
-        let Answered::Offsets(answer) = answer else {
-            return Err(CallError::other_question().into());
+        let ReadResult::Offsets(response) = response else {
+            return Err(CallError::wrong_response_kind().into());
         };
         Ok(Offsets {
-            offset: answer.offset,
-            log_start_offset: answer.log_start_offset,
-            high_watermark: answer.high_watermark,
+            offset: response.offset,
+            log_start_offset: response.log_start_offset,
+            high_watermark: response.high_watermark,
         })
     }
 }
 
-impl Place<'_> {
+impl TopicPartitionRef<'_> {
     fn request(self, offset: u64, options: &FetchOptions) -> (Target, v1::FetchRequest) {
-        let Place { topic, topic_id, partition, .. } = self;
+        let TopicPartitionRef { topic, topic_id, partition, .. } = self;
         let (level, max_lag_ms) = options.level.to_wire();
         let request = v1::FetchRequest {
             topic: topic.to_owned(),
@@ -303,24 +308,26 @@ fn fetched(
     topic: &str,
     partition: u32,
     offset: u64,
-    answer: v1::FetchResponse,
+    response: v1::FetchResponse,
 ) -> Result<Fetched, ReadError> {
     let mut records = Vec::new();
-    let decoded = decode(topic, partition, offset, answer.record_set, &mut records);
+    let decoded = decode(topic, partition, offset, response.record_set, &mut records);
     let next_offset = records.last().map_or(offset, |record| record.offset + 1);
     match decoded {
         Err(ReadError::Corrupt { .. }) if !records.is_empty() => {}
         Err(error) => return Err(error),
-        Ok(()) if answer.next_offset == next_offset => {}
-        Ok(()) => return Err(ReadError::Gap { expected: next_offset, found: answer.next_offset }),
+        Ok(()) if response.next_offset == next_offset => {}
+        Ok(()) => {
+            return Err(ReadError::Gap { expected: next_offset, found: response.next_offset });
+        }
     }
     Ok(Fetched {
         records,
         next_offset,
-        log_start_offset: answer.log_start_offset,
-        high_watermark: answer.high_watermark,
-        staleness: answer.staleness_ms.map(|ms| Duration::from_millis(ms.into())),
-        served_by: answer.served_by,
+        log_start_offset: response.log_start_offset,
+        high_watermark: response.high_watermark,
+        staleness: response.staleness_ms.map(|ms| Duration::from_millis(ms.into())),
+        served_by: response.served_by,
     })
 }
 

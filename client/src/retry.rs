@@ -16,12 +16,12 @@ pub(crate) struct Attempts {
     backoff: Backoff,
     deadline: Instant,
     /// The call is idempotent, so it may be retried after an unknown outcome.
-    repeatable: bool,
+    idempotent: bool,
     failures: u32,
     /// An attempt ended without a definite answer.
     unresolved: bool,
     /// The message of the last error that came from a node.
-    said: Option<String>,
+    last_node_error: Option<String>,
 }
 
 /// What follows a failed attempt.
@@ -35,8 +35,15 @@ pub(crate) enum Next {
 
 impl Attempts {
     /// Starts tracking a call that must finish by `deadline`.
-    pub(crate) fn new(backoff: Backoff, deadline: Instant, repeatable: bool) -> Attempts {
-        Attempts { backoff, deadline, repeatable, failures: 0, unresolved: false, said: None }
+    pub(crate) fn new(backoff: Backoff, deadline: Instant, idempotent: bool) -> Attempts {
+        Attempts {
+            backoff,
+            deadline,
+            idempotent,
+            failures: 0,
+            unresolved: false,
+            last_node_error: None,
+        }
     }
 
     /// Records a failed attempt, and decides what follows.
@@ -49,27 +56,27 @@ impl Attempts {
         self.failures = self.failures.saturating_add(1);
         self.unresolved |= error.outcome == Outcome::Unknown;
         if error.detail.is_some() {
-            self.said = Some(error.message.clone());
+            self.last_node_error = Some(error.message.clone());
         }
-        let may_repeat = error.retriable && (self.repeatable || !self.unresolved);
+        let may_repeat = error.retriable && (self.idempotent || !self.unresolved);
         if !may_repeat {
-            return Next::GiveUp(self.told_to_the_caller(error));
+            return Next::GiveUp(self.final_error(error));
         }
         let at = now + wait_after(&error, self.backoff, self.failures, rng);
         if at >= self.deadline {
-            return Next::GiveUp(self.told_to_the_caller(error));
+            return Next::GiveUp(self.final_error(error));
         }
         Next::RetryAt(at)
     }
 
     /// Builds the error for the caller. Its outcome is unknown if any attempt went unanswered. A
     /// timeout explains nothing by itself, so the last error from a node is added to its message.
-    fn told_to_the_caller(&self, mut error: CallError) -> CallError {
+    fn final_error(&self, mut error: CallError) -> CallError {
         if self.unresolved {
             error.outcome = Outcome::Unknown;
         }
-        if let (Code::DeadlinePassed, Some(said)) = (error.code, &self.said) {
-            error.message = format!("{}; before that: {said}", error.message);
+        if let (Code::DeadlinePassed, Some(last_node_error)) = (error.code, &self.last_node_error) {
+            error.message = format!("{}; before that: {last_node_error}", error.message);
         }
         error
     }
@@ -130,9 +137,9 @@ mod tests {
         }
     }
 
-    fn attempts(repeatable: bool) -> (Attempts, Instant) {
+    fn attempts(idempotent: bool) -> (Attempts, Instant) {
         let now = Instant::now();
-        (Attempts::new(BACKOFF, now + Duration::from_secs(10), repeatable), now)
+        (Attempts::new(BACKOFF, now + Duration::from_secs(10), idempotent), now)
     }
 
     fn rng() -> fastrand::Rng {
@@ -155,11 +162,11 @@ mod tests {
     }
 
     #[test]
-    fn a_definite_refusal_after_an_unanswered_attempt_is_reported_as_unknown() {
+    fn a_definite_rejection_after_an_unanswered_attempt_is_reported_as_unknown() {
         let (mut attempts, now) = attempts(true);
         attempts.on_failure(failure(Outcome::Unknown, true), now, &mut rng());
-        let refusal = failure(Outcome::Definite, false);
-        let Next::GiveUp(error) = attempts.on_failure(refusal, now, &mut rng()) else {
+        let rejection = failure(Outcome::Definite, false);
+        let Next::GiveUp(error) = attempts.on_failure(rejection, now, &mut rng()) else {
             panic!("a refusal is final");
         };
         assert_eq!(error.outcome, Outcome::Unknown);
@@ -187,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn the_node_s_wish_to_wait_longer_is_honoured() {
+    fn retry_after_is_honoured() {
         let (mut attempts, now) = attempts(false);
         let mut error = failure(Outcome::Definite, true);
         error.retry_after = Some(Duration::from_secs(3));
@@ -196,15 +203,15 @@ mod tests {
     }
 
     #[test]
-    fn where_time_is_up_the_caller_learns_what_a_node_said_before() {
+    fn a_timeout_includes_the_last_error_from_a_node() {
         let (mut attempts, now) = attempts(true);
-        let refusal = CallError::of_node(v1::Error {
+        let rejection = CallError::of_node(v1::Error {
             code: ErrorCode::LeaderUnknown.into(),
             retriable: true,
             message: "no leader of t/0 is known".to_owned(),
             ..v1::Error::default()
         });
-        attempts.on_failure(refusal, now, &mut rng());
+        attempts.on_failure(rejection, now, &mut rng());
         let late = now + Duration::from_secs(10);
         let unanswered = CallError::deadline_passed("a:1", Duration::from_micros(606_023));
         let Next::GiveUp(error) = attempts.on_failure(unanswered, late, &mut rng()) else {

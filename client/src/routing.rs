@@ -16,9 +16,9 @@ use tokio::time::Instant;
 const AVOIDED_UNREACHABLE: Duration = Duration::from_millis(500);
 /// How long a failed node is tried last, doubling with each further failure. An unresponsive node
 /// costs a timeout, and the others have the same metadata.
-const ASKED_LAST: Duration = Duration::from_secs(5);
+const TRIED_LAST: Duration = Duration::from_secs(5);
 /// Upper bound on how long a failed node is tried last.
-const ASKED_LAST_MAX: Duration = Duration::from_secs(30);
+const TRIED_LAST_MAX: Duration = Duration::from_secs(30);
 /// How long a node that denies being the leader is not accepted as one.
 const AVOIDED_REFUSED: Duration = Duration::from_millis(100);
 /// Number of former addresses to keep: enough for each node of a typical cluster to move a few
@@ -76,7 +76,7 @@ struct TopicRoute {
 
 /// The topic metadata that a producer needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Shape {
+pub(crate) struct TopicMetadata {
     pub(crate) partition_count: u32,
     /// The topic's batch size limit, if known.
     pub(crate) batch_bytes_max: Option<usize>,
@@ -86,12 +86,13 @@ pub(crate) struct Shape {
     pub(crate) is_crc32: bool,
 }
 
-impl Shape {
+impl TopicMetadata {
     /// The partition that the topic's partitioner chooses.
     pub(crate) fn partition_of(self, key: &[u8]) -> u32 {
-        match self.is_crc32 {
-            true => quipu_batch::partition_of_key_crc32(key, self.partition_count),
-            false => quipu_batch::partition_of_key(key, self.partition_count),
+        if self.is_crc32 {
+            quipu_batch::partition_of_key_crc32(key, self.partition_count)
+        } else {
+            quipu_batch::partition_of_key(key, self.partition_count)
         }
     }
 }
@@ -108,7 +109,7 @@ struct Leader {
 /// A node as another one describes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct KnownNode {
-    pub(crate) label: u64,
+    pub(crate) node_id: u64,
     pub(crate) address: String,
     /// The reporting node gets no response from this one.
     pub(crate) is_silent: bool,
@@ -116,7 +117,7 @@ pub(crate) struct KnownNode {
 
 /// A partition's leader as reported by a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct LeaderNews {
+pub(crate) struct LeaderUpdate {
     pub(crate) partition: u32,
     pub(crate) epoch: u64,
     /// `None` if the reporting node knows no leader.
@@ -178,7 +179,7 @@ impl Routing {
         let silent = nodes.iter().filter(|node| node.is_silent);
         self.silent = silent.map(|node| node.address.clone()).collect();
         let before = std::mem::take(&mut self.nodes);
-        self.nodes = nodes.into_iter().map(|node| (node.label, node.address)).collect();
+        self.nodes = nodes.into_iter().map(|node| (node.node_id, node.address)).collect();
         for address in before.into_values() {
             if !self.nodes.values().any(|known| *known == address) {
                 self.former.retain(|known| *known != address);
@@ -199,7 +200,7 @@ impl Routing {
         &mut self,
         topic: &str,
         id: &str,
-        partitions: &[LeaderNews],
+        partitions: &[LeaderUpdate],
         now: Instant,
     ) {
         let known = self.topics.entry(topic.to_owned()).or_insert_with(|| TopicRoute {
@@ -223,15 +224,15 @@ impl Routing {
             };
         }
         known.learned_at = now;
-        let count = partitions.iter().filter_map(|news| index_of(news.partition)).max();
+        let count = partitions.iter().filter_map(|update| index_of(update.partition)).max();
         let count = count.map_or(0, |last| last + 1).min(partitions.len());
         if known.leaders.len() < count {
             known.leaders.resize(count, Leader::default());
         }
-        for news in partitions {
-            let leader = index_of(news.partition).and_then(|index| known.leaders.get_mut(index));
+        for update in partitions {
+            let leader = index_of(update.partition).and_then(|index| known.leaders.get_mut(index));
             if let Some(leader) = leader {
-                leader.learn(news, now);
+                leader.learn(update, now);
             }
         }
     }
@@ -273,14 +274,14 @@ impl Routing {
 
     /// Returns `None` if the topic is not in the cache.
     pub(crate) fn partition_count(&self, topic: &str) -> Option<u32> {
-        self.shape(topic).map(|shape| shape.partition_count)
+        self.topic_metadata(topic).map(|topic_metadata| topic_metadata.partition_count)
     }
 
     /// Returns `None` if the topic is not in the cache.
-    pub(crate) fn shape(&self, topic: &str) -> Option<Shape> {
+    pub(crate) fn topic_metadata(&self, topic: &str) -> Option<TopicMetadata> {
         let route = self.topics.get(topic)?;
         let partition_count = u32::try_from(route.leaders.len()).unwrap_or(u32::MAX);
-        Some(Shape {
+        Some(TopicMetadata {
             partition_count,
             batch_bytes_max: route.batch_bytes_max,
             ids_unique: route.ids_unique,
@@ -320,7 +321,7 @@ impl Routing {
 
     /// Records that `address` is unreachable or has stopped responding.
     pub(crate) fn on_unreachable(&mut self, address: &str, now: Instant) {
-        self.ask_last(address, 1, now);
+        self.try_last(address, 1, now);
         let until = now + AVOIDED_UNREACHABLE;
         self.coordinators.retain(|_, coordinator| coordinator != address);
         self.metadata_leader.take_if(|leader| leader == address);
@@ -331,16 +332,16 @@ impl Routing {
 
     /// Records that `address` is slow to respond. It is tried last, but may still be a leader.
     pub(crate) fn on_suspected(&mut self, address: &str, now: Instant) {
-        self.ask_last(address, 0, now);
+        self.try_last(address, 0, now);
     }
 
-    fn ask_last(&mut self, address: &str, failures_more: u32, now: Instant) {
+    fn try_last(&mut self, address: &str, failures_more: u32, now: Instant) {
         // Drop old failures, or the map would grow forever as addresses change.
-        self.avoided.retain(|_, known| known.until + ASKED_LAST_MAX > now);
+        self.avoided.retain(|_, known| known.until + TRIED_LAST_MAX > now);
         let failures = self.avoided.get(address).map_or(0, |known| known.failures);
         let failures = failures.saturating_add(failures_more);
-        let wait = ASKED_LAST.saturating_mul(1 << failures.saturating_sub(1).min(16));
-        let avoided = Avoided { until: now + wait.min(ASKED_LAST_MAX), failures };
+        let wait = TRIED_LAST.saturating_mul(1 << failures.saturating_sub(1).min(16));
+        let avoided = Avoided { until: now + wait.min(TRIED_LAST_MAX), failures };
         self.avoided.insert(address.to_owned(), avoided);
     }
 
@@ -369,7 +370,7 @@ impl Routing {
     }
 
     /// Returns all candidate addresses, best first. Each call advances the round-robin.
-    pub(crate) fn nodes_in_turn(&mut self, now: Instant) -> Vec<String> {
+    pub(crate) fn nodes_round_robin(&mut self, now: Instant) -> Vec<String> {
         let mut all = self.all_nodes();
         let first = self.turn % all.len();
         self.turn = self.turn.wrapping_add(1);
@@ -428,13 +429,13 @@ impl Routing {
 }
 
 impl Leader {
-    fn learn(&mut self, news: &LeaderNews, now: Instant) {
-        if news.epoch < self.epoch {
+    fn learn(&mut self, update: &LeaderUpdate, now: Instant) {
+        if update.epoch < self.epoch {
             return;
         }
-        let is_newer = news.epoch > self.epoch;
-        self.epoch = news.epoch;
-        let believed = news.address.as_deref().filter(|address| {
+        let is_newer = update.epoch > self.epoch;
+        self.epoch = update.epoch;
+        let believed = update.address.as_deref().filter(|address| {
             let avoided = self.avoided.as_ref();
             is_newer || !avoided.is_some_and(|(avoid, until)| avoid == address && *until > now)
         });

@@ -10,8 +10,8 @@ fn routing() -> Routing {
     Routing::new(vec!["a:1".to_owned(), "b:1".to_owned()], 0)
 }
 
-fn news(epoch: u64, address: Option<&str>) -> LeaderNews {
-    LeaderNews { partition: 0, epoch, address: address.map(str::to_owned) }
+fn update(epoch: u64, address: Option<&str>) -> LeaderUpdate {
+    LeaderUpdate { partition: 0, epoch, address: address.map(str::to_owned) }
 }
 
 fn leads(address: &str) -> Lookup {
@@ -19,23 +19,23 @@ fn leads(address: &str) -> Lookup {
 }
 
 #[test]
-fn what_was_never_heard_of_is_unknown_and_not_missing() {
+fn an_uncached_topic_is_unknown_and_not_missing() {
     let now = Instant::now();
     let mut routing = routing();
     assert_eq!(routing.leader("t", 0), Lookup::TopicUnknown);
     assert_eq!(routing.partition_count("t"), None);
-    routing.learn_topic("t", "id", &[news(1, None)], now);
+    routing.learn_topic("t", "id", &[update(1, None)], now);
     assert_eq!(routing.leader("t", 0), Lookup::LeaderUnknown);
     assert_eq!(routing.leader("t", 1), Lookup::NoSuchPartition(1));
     assert_eq!(routing.partition_count("t"), Some(1));
 }
 
 #[test]
-fn news_of_an_older_epoch_is_ignored() {
+fn an_update_from_an_older_epoch_is_ignored() {
     let now = Instant::now();
     let mut routing = routing();
-    routing.learn_topic("t", "id", &[news(5, Some("b:1"))], now);
-    routing.learn_topic("t", "id", &[news(4, Some("a:1"))], now);
+    routing.learn_topic("t", "id", &[update(5, Some("b:1"))], now);
+    routing.learn_topic("t", "id", &[update(4, Some("a:1"))], now);
     assert_eq!(routing.leader("t", 0), leads("b:1"));
 }
 
@@ -43,10 +43,10 @@ fn news_of_an_older_epoch_is_ignored() {
 fn a_node_that_knows_of_no_leader_does_not_make_us_forget_one() {
     let now = Instant::now();
     let mut routing = routing();
-    routing.learn_topic("t", "id", &[news(5, Some("b:1"))], now);
-    routing.learn_topic("t", "id", &[news(5, None)], now);
+    routing.learn_topic("t", "id", &[update(5, Some("b:1"))], now);
+    routing.learn_topic("t", "id", &[update(5, None)], now);
     assert_eq!(routing.leader("t", 0), leads("b:1"));
-    routing.learn_topic("t", "id", &[news(6, None)], now);
+    routing.learn_topic("t", "id", &[update(6, None)], now);
     assert_eq!(routing.leader("t", 0), Lookup::LeaderUnknown);
 }
 
@@ -54,31 +54,31 @@ fn a_node_that_knows_of_no_leader_does_not_make_us_forget_one() {
 fn a_topic_created_again_starts_from_nothing() {
     let now = Instant::now();
     let mut routing = routing();
-    routing.learn_topic("t", "old", &[news(9, Some("b:1"))], now);
-    routing.learn_topic("t", "new", &[news(1, Some("a:1"))], now);
+    routing.learn_topic("t", "old", &[update(9, Some("b:1"))], now);
+    routing.learn_topic("t", "new", &[update(1, Some("a:1"))], now);
     assert_eq!(routing.leader("t", 0), leads("a:1"));
 }
 
 #[test]
-fn a_refusal_is_believed_over_what_others_still_say() {
+fn a_rejection_overrides_stale_reports_from_other_nodes() {
     let now = Instant::now();
     let mut routing = routing();
-    routing.learn_topic("t", "id", &[news(5, Some("a:1"))], now);
+    routing.learn_topic("t", "id", &[update(5, Some("a:1"))], now);
     routing.on_refused(("t", 0), "a:1", None, now);
     assert_eq!(routing.leader("t", 0), Lookup::LeaderUnknown);
-    routing.learn_topic("t", "id", &[news(5, Some("a:1"))], now);
+    routing.learn_topic("t", "id", &[update(5, Some("a:1"))], now);
     assert_eq!(routing.leader("t", 0), Lookup::LeaderUnknown);
-    routing.learn_topic("t", "id", &[news(5, Some("a:1"))], now + LATER);
+    routing.learn_topic("t", "id", &[update(5, Some("a:1"))], now + LATER);
     assert_eq!(routing.leader("t", 0), leads("a:1"));
 }
 
 #[test]
-fn a_node_elected_again_is_believed_at_once() {
+fn a_reelected_node_is_accepted_at_once() {
     let now = Instant::now();
     let mut routing = routing();
-    routing.learn_topic("t", "id", &[news(5, Some("a:1"))], now);
+    routing.learn_topic("t", "id", &[update(5, Some("a:1"))], now);
     routing.on_unreachable("a:1", now);
-    routing.learn_topic("t", "id", &[news(6, Some("a:1"))], now);
+    routing.learn_topic("t", "id", &[update(6, Some("a:1"))], now);
     assert_eq!(routing.leader("t", 0), leads("a:1"));
 }
 
@@ -86,7 +86,7 @@ fn a_node_elected_again_is_believed_at_once() {
 fn a_hint_is_followed_but_not_back_to_the_one_who_gives_it() {
     let now = Instant::now();
     let mut routing = routing();
-    routing.learn_topic("t", "id", &[news(5, Some("a:1"))], now);
+    routing.learn_topic("t", "id", &[update(5, Some("a:1"))], now);
     routing.on_refused(("t", 0), "a:1", Some("a:1"), now);
     assert_eq!(routing.leader("t", 0), Lookup::LeaderUnknown);
     routing.on_refused(("t", 0), "a:1", Some("b:1"), now);
@@ -94,10 +94,10 @@ fn a_hint_is_followed_but_not_back_to_the_one_who_gives_it() {
 }
 
 #[test]
-fn a_node_that_cannot_be_reached_leads_nothing_and_is_asked_last() {
+fn an_unreachable_node_leads_nothing_and_is_tried_last() {
     let now = Instant::now();
     let mut routing = routing();
-    routing.learn_topic("t", "id", &[news(5, Some("a:1"))], now);
+    routing.learn_topic("t", "id", &[update(5, Some("a:1"))], now);
     routing.set_coordinator("g", Some("a:1"));
     routing.set_metadata_leader(Some("a:1"));
     routing.on_unreachable("a:1", now);
@@ -106,15 +106,15 @@ fn a_node_that_cannot_be_reached_leads_nothing_and_is_asked_last() {
     assert_eq!(routing.metadata_leader(), None);
     for _ in 0..4 {
         // One that hangs would cost a timeout while its partitions elect new leaders.
-        assert_eq!(routing.nodes_in_turn(now + 3 * LATER), ["b:1", "a:1"]);
+        assert_eq!(routing.nodes_round_robin(now + 3 * LATER), ["b:1", "a:1"]);
     }
     let first: Vec<String> =
-        (0..2).map(|_| routing.nodes_in_turn(now + 6 * LATER).swap_remove(0)).collect();
+        (0..2).map(|_| routing.nodes_round_robin(now + 6 * LATER).swap_remove(0)).collect();
     assert_eq!(first, ["a:1", "b:1"], "after a while it has its turn again");
 }
 
 #[test]
-fn a_node_that_fails_again_and_again_is_asked_last_for_longer_until_it_answers() {
+fn a_node_that_keeps_failing_is_tried_last_for_longer_until_it_responds() {
     let mut now = Instant::now();
     let mut routing = routing();
     for _ in 0..10 {
@@ -123,7 +123,7 @@ fn a_node_that_fails_again_and_again_is_asked_last_for_longer_until_it_answers()
     }
     routing.on_unreachable("a:1", now);
     let asked_first =
-        |routing: &mut Routing, at| (0..2).any(|_| routing.nodes_in_turn(at)[0] == "a:1");
+        |routing: &mut Routing, at| (0..2).any(|_| routing.nodes_round_robin(at)[0] == "a:1");
     assert!(asked_first(&mut routing, now + 6 * LATER), "long ago is forgotten");
     for _ in 0..10 {
         routing.on_unreachable("a:1", now);
@@ -145,23 +145,23 @@ fn of_nodes_that_failed_the_one_that_does_so_again_and_again_is_the_last() {
         routing.on_unreachable(address, now);
     }
     for _ in 0..4 {
-        assert_eq!(routing.nodes_in_turn(now), ["a:1", "b:1"]);
+        assert_eq!(routing.nodes_round_robin(now), ["a:1", "b:1"]);
     }
 }
 
 #[test]
-fn nodes_that_the_cluster_names_are_asked_too() {
+fn discovered_nodes_are_tried_too() {
     let now = Instant::now();
     let mut routing = routing();
     routing.learn_nodes("id", [known(7, "c:1"), known(8, "a:1")]).unwrap();
     assert_eq!(routing.node(7).as_deref(), Some("c:1"));
-    assert_eq!(routing.nodes_in_turn(now).len(), 3);
+    assert_eq!(routing.nodes_round_robin(now).len(), 3);
     routing.learn_nodes("", []).unwrap();
     assert_eq!(routing.node(7).as_deref(), Some("c:1"), "a fresh node knows of nobody");
 }
 
-fn known(label: u64, address: &str) -> KnownNode {
-    KnownNode { label, address: address.to_owned(), is_silent: false }
+fn known(node_id: u64, address: &str) -> KnownNode {
+    KnownNode { node_id, address: address.to_owned(), is_silent: false }
 }
 
 #[test]
@@ -184,18 +184,18 @@ fn where_nodes_were_before_is_remembered_up_to_a_bound() {
 }
 
 #[test]
-fn a_node_that_others_call_silent_is_asked_after_those_that_answer() {
+fn a_node_reported_as_silent_is_tried_after_responsive_ones() {
     let now = Instant::now();
     let mut routing = routing();
     let hangs = KnownNode { is_silent: true, ..known(1, "a:1") };
     routing.learn_nodes("id", [hangs, known(2, "b:1")]).unwrap();
     for _ in 0..4 {
-        assert_eq!(routing.nodes_in_turn(now), ["b:1", "a:1"]);
+        assert_eq!(routing.nodes_round_robin(now), ["b:1", "a:1"]);
     }
     routing.on_unreachable("b:1", now);
-    assert_eq!(routing.nodes_in_turn(now), ["a:1", "b:1"], "what we saw ourselves counts more");
+    assert_eq!(routing.nodes_round_robin(now), ["a:1", "b:1"], "what we saw ourselves counts more");
     routing.learn_nodes("id", [known(1, "a:1"), known(2, "b:1")]).unwrap();
-    assert_eq!(routing.nodes_in_turn(now), ["a:1", "b:1"]);
+    assert_eq!(routing.nodes_round_robin(now), ["a:1", "b:1"]);
 }
 
 #[test]
@@ -208,10 +208,10 @@ fn the_number_of_remembered_coordinators_is_bounded() {
 }
 
 #[test]
-fn a_partition_number_out_of_the_blue_costs_no_memory() {
+fn a_bogus_partition_number_allocates_no_memory() {
     let now = Instant::now();
     let mut routing = routing();
-    let far = LeaderNews { partition: u32::MAX, epoch: 1, address: None };
+    let far = LeaderUpdate { partition: u32::MAX, epoch: 1, address: None };
     routing.learn_topic("t", "id", &[far], now);
     assert_eq!(routing.partition_count("t"), Some(1));
 }
@@ -220,7 +220,7 @@ proptest! {
     /// For any order of reports: the cached leader was named in the newest epoch and has not just
     /// failed in it, and there is always an address to try.
     #[test]
-    fn beliefs_follow_the_two_rules(
+    fn the_cache_follows_both_routing_rules(
         steps in prop::collection::vec((0_u8..4, 0_u64..4, 0_usize..4, 0_u64..300), 1..100),
     ) {
         let nodes = [None, Some("a:1"), Some("b:1"), Some("c:1")];
@@ -243,7 +243,7 @@ proptest! {
                 _ => {
                     named.entry(epoch).or_default().extend(node);
                     newest = newest.max(epoch);
-                    routing.learn_topic("t", "id", &[news(epoch, node)], now);
+                    routing.learn_topic("t", "id", &[update(epoch, node)], now);
                 }
             }
             if let Lookup::Leader(address) = routing.leader("t", 0) {
@@ -252,7 +252,7 @@ proptest! {
                     prop_assert!(avoided != address || under < newest || until <= now);
                 }
             }
-            prop_assert!(!routing.nodes_in_turn(now).is_empty());
+            prop_assert!(!routing.nodes_round_robin(now).is_empty());
         }
     }
 }

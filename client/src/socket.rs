@@ -19,17 +19,17 @@ use crate::config::{BoxSocket, Connector, Socket};
 
 /// Whether the socket of a connection is closed.
 #[derive(Debug)]
-pub(crate) struct Ended {
+pub(crate) struct SocketState {
     is_ended: AtomicBool,
     /// The TLS error that closed the socket. HTTP/2 drops it if no call has been sent yet.
     cause: OnceLock<String>,
     /// Wakes the task that refreshes the node list.
-    trouble: Arc<Notify>,
+    connection_closed: Arc<Notify>,
 }
 
-impl Ended {
-    pub(crate) fn new(trouble: Arc<Notify>) -> Ended {
-        Ended { is_ended: AtomicBool::new(false), cause: OnceLock::new(), trouble }
+impl SocketState {
+    pub(crate) fn new(connection_closed: Arc<Notify>) -> SocketState {
+        SocketState { is_ended: AtomicBool::new(false), cause: OnceLock::new(), connection_closed }
     }
 
     pub(crate) fn is_ended(&self) -> bool {
@@ -47,14 +47,14 @@ impl Ended {
 }
 
 /// Opens one socket with `connector`, and refuses to open a second one.
-pub(crate) struct Once {
+pub(crate) struct OneShotConnector {
     connector: Option<Connector>,
-    ended: Arc<Ended>,
+    ended: Arc<SocketState>,
 }
 
-impl Once {
-    pub(crate) fn new(connector: Connector, ended: Arc<Ended>) -> Once {
-        Once { connector: Some(connector), ended }
+impl OneShotConnector {
+    pub(crate) fn new(connector: Connector, ended: Arc<SocketState>) -> OneShotConnector {
+        OneShotConnector { connector: Some(connector), ended }
     }
 
     pub(crate) fn connect(
@@ -76,13 +76,13 @@ impl Once {
 /// A socket that signals when it is dropped, which happens when its connection ends.
 struct Watched {
     socket: Box<dyn Socket>,
-    ended: Arc<Ended>,
+    ended: Arc<SocketState>,
 }
 
 impl Drop for Watched {
     fn drop(&mut self) {
         self.ended.is_ended.store(true, Ordering::Release);
-        self.ended.trouble.notify_one();
+        self.ended.connection_closed.notify_one();
     }
 }
 

@@ -84,7 +84,7 @@ impl CallError {
     }
 
     /// The response from `address` is malformed.
-    pub(crate) fn bad_answer(address: &str, reason: &str) -> CallError {
+    pub(crate) fn bad_response(address: &str, reason: &str) -> CallError {
         CallError {
             retriable: false,
             ..CallError::local(Code::BadAnswer, format!("{address}: {reason}"))
@@ -103,17 +103,20 @@ impl CallError {
             "{address} belongs to cluster {theirs}, and this client works with cluster {ours}: \
              connect anew to use the other one"
         );
-        CallError { retriable: true, ..CallError::refused_here(ErrorCode::WrongCluster, message) }
+        CallError {
+            retriable: true,
+            ..CallError::rejected_locally(ErrorCode::WrongCluster, message)
+        }
     }
 
     /// The response is of a different kind than the read request.
-    pub(crate) fn other_question() -> CallError {
+    pub(crate) fn wrong_response_kind() -> CallError {
         let message = "the node answers another question than it was asked".to_owned();
         CallError { retriable: false, ..CallError::local(Code::BadAnswer, message) }
     }
 
     /// A local rejection, with the code that a node would have returned.
-    pub(crate) fn refused_here(code: ErrorCode, message: String) -> CallError {
+    pub(crate) fn rejected_locally(code: ErrorCode, message: String) -> CallError {
         CallError {
             outcome: Outcome::Definite,
             retriable: false,
@@ -167,7 +170,7 @@ impl CallError {
 
     /// Makes "unknown topic or partition" from a presumed leader retriable. The node may have lost
     /// its replica or not have it yet, so only a metadata refresh can settle the question.
-    pub(crate) fn doubted(mut self) -> CallError {
+    pub(crate) fn retry_if_unknown_topic(mut self) -> CallError {
         self.retriable |= self.is_about_existence();
         self
     }
@@ -207,8 +210,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_node_says_is_taken_over() {
-        let said = v1::Error {
+    fn a_node_s_error_keeps_its_fields() {
+        let node_error = v1::Error {
             code: ErrorCode::Overloaded.into(),
             outcome: v1::Outcome::Definite.into(),
             retriable: true,
@@ -216,7 +219,7 @@ mod tests {
             message: "too many appends wait".to_owned(),
             ..v1::Error::default()
         };
-        let error = CallError::of_status("a:1", &quipu_proto::status_of_error(&said));
+        let error = CallError::of_status("a:1", &quipu_proto::status_of_error(&node_error));
         assert_eq!(error.code, Code::Server(ErrorCode::Overloaded));
         assert_eq!(error.outcome, Outcome::Definite);
         assert_eq!(error.retry_after, Some(Duration::from_millis(250)));
@@ -225,8 +228,8 @@ mod tests {
 
     #[test]
     fn an_outcome_left_open_is_unknown() {
-        let said = v1::Error { code: ErrorCode::Internal.into(), ..v1::Error::default() };
-        assert_eq!(CallError::of_node(said).outcome, Outcome::Unknown);
+        let node_error = v1::Error { code: ErrorCode::Internal.into(), ..v1::Error::default() };
+        assert_eq!(CallError::of_node(node_error).outcome, Outcome::Unknown);
     }
 
     #[test]

@@ -39,7 +39,7 @@ fn bytes(text: &str) -> usize {
 }
 
 #[test]
-fn the_page_tells_the_client_s_defaults() {
+fn the_page_lists_the_client_s_defaults() {
     let config = ClientConfig::default();
     for (field, actual) in [
         ("connect_timeout", config.connect_timeout),
@@ -56,7 +56,7 @@ fn the_page_tells_the_client_s_defaults() {
 }
 
 #[test]
-fn the_page_tells_the_producer_s_defaults() {
+fn the_page_lists_the_producer_s_defaults() {
     let config = ProducerConfig::default();
     assert_eq!(duration(default_of("linger")), config.linger);
     assert_eq!(bytes(default_of("batch_bytes")), config.batch_bytes);
@@ -69,7 +69,7 @@ fn the_page_tells_the_producer_s_defaults() {
 }
 
 #[test]
-fn the_page_tells_the_consumer_s_defaults() {
+fn the_page_lists_the_consumer_s_defaults() {
     let config = ConsumerConfig::default();
     let to_usize = |bytes: u32| usize::try_from(bytes).unwrap();
     assert_eq!(bytes(default_of("prefetch_bytes")), to_usize(config.prefetch_bytes));
@@ -83,7 +83,7 @@ fn the_page_tells_the_consumer_s_defaults() {
 }
 
 #[test]
-fn the_page_tells_the_group_consumer_s_defaults() {
+fn the_page_lists_the_group_consumer_s_defaults() {
     let config = GroupConfig::new("g", ["t"]);
     assert_eq!(duration(default_of("session_timeout")), config.session_timeout);
     assert_eq!(duration(default_of("max_processing")), config.max_processing);

@@ -153,22 +153,22 @@ pub struct VoterLag {
 }
 
 impl From<v1::InspectNodeResponse> for NodeReport {
-    fn from(answer: v1::InspectNodeResponse) -> NodeReport {
+    fn from(response: v1::InspectNodeResponse) -> NodeReport {
         let lag = |voter: v1::VoterLag| VoterLag {
             node_id: voter.node_id,
             behind_entries: voter.behind_entries,
         };
-        let led = answer.led.into_iter().map(|group| LedGroup {
+        let led = response.led.into_iter().map(|group| LedGroup {
             name: group.name,
             voters: group.voters.into_iter().map(lag).collect(),
         });
         NodeReport {
-            node_id: answer.node_id,
-            version: answer.version,
-            disk_free_bytes: answer.disk_free_bytes,
-            disk_reserve_bytes: answer.disk_reserve_bytes,
+            node_id: response.node_id,
+            version: response.version,
+            disk_free_bytes: response.disk_free_bytes,
+            disk_reserve_bytes: response.disk_reserve_bytes,
             led: led.collect(),
-            closed: answer.closed,
+            closed: response.closed,
         }
     }
 }
@@ -198,8 +198,8 @@ pub struct NodeLevels {
 }
 
 impl From<v1::DescribeFeaturesResponse> for Features {
-    fn from(answer: v1::DescribeFeaturesResponse) -> Features {
-        let nodes = answer.nodes.into_iter().map(|node| NodeLevels {
+    fn from(response: v1::DescribeFeaturesResponse) -> Features {
+        let nodes = response.nodes.into_iter().map(|node| NodeLevels {
             node_id: node.node_id,
             version: node.version,
             level_min: node.level_min,
@@ -207,8 +207,8 @@ impl From<v1::DescribeFeaturesResponse> for Features {
         });
         let mut nodes: Vec<NodeLevels> = nodes.collect();
         nodes.sort_by_key(|node| node.node_id);
-        let level_common = Some(answer.level_common).filter(|level| *level > 0);
-        Features { level: answer.level, level_common, nodes }
+        let level_common = Some(response.level_common).filter(|level| *level > 0);
+        Features { level: response.level, level_common, nodes }
     }
 }
 
@@ -327,14 +327,14 @@ impl ReplicaRole {
 }
 
 impl From<v1::DescribeClusterResponse> for Cluster {
-    fn from(answer: v1::DescribeClusterResponse) -> Cluster {
-        let mut nodes: Vec<Node> = answer.nodes.into_iter().map(Into::into).collect();
+    fn from(response: v1::DescribeClusterResponse) -> Cluster {
+        let mut nodes: Vec<Node> = response.nodes.into_iter().map(Into::into).collect();
         nodes.sort_by_key(|node| node.node_id);
         Cluster {
-            cluster_id: (!answer.cluster_id.is_empty()).then_some(answer.cluster_id),
-            asked_node: answer.asked_node,
+            cluster_id: (!response.cluster_id.is_empty()).then_some(response.cluster_id),
+            asked_node: response.asked_node,
             nodes,
-            metadata_leader: (answer.metadata_leader != 0).then_some(answer.metadata_leader),
+            metadata_leader: (response.metadata_leader != 0).then_some(response.metadata_leader),
         }
     }
 }
@@ -354,14 +354,14 @@ impl From<v1::NodeInfo> for Node {
 }
 
 impl From<v1::HealthResponse> for Health {
-    fn from(answer: v1::HealthResponse) -> Health {
+    fn from(response: v1::HealthResponse) -> Health {
         Health {
-            healthy: answer.healthy,
-            problems: answer.problems,
-            groups: answer.groups,
-            leaderless_groups: answer.leaderless_groups,
-            dead_nodes: answer.dead_nodes,
-            findings: answer.findings.into_iter().map(Into::into).collect(),
+            healthy: response.healthy,
+            problems: response.problems,
+            groups: response.groups,
+            leaderless_groups: response.leaderless_groups,
+            dead_nodes: response.dead_nodes,
+            findings: response.findings.into_iter().map(Into::into).collect(),
         }
     }
 }

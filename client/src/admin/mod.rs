@@ -15,7 +15,7 @@ use quipu_proto::v1;
 use quipu_proto::v1::admin_client::AdminClient;
 use tonic::{Response, Status};
 
-use crate::calls::{Patience, Target};
+use crate::calls::{CallPolicy, Target};
 use crate::client::Client;
 use crate::connections::Channel;
 use crate::error::{AdminError, CallError, Code, ErrorCode, Outcome};
@@ -38,11 +38,11 @@ pub struct Admin {
 
 /// Whether a call is safe to send twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Repeated {
+enum Idempotency {
     /// A duplicate has no further effect.
-    Harmless,
+    Idempotent,
     /// A duplicate would fail, or have a different effect.
-    Harmful,
+    NotIdempotent,
 }
 
 impl Admin {
@@ -69,80 +69,80 @@ impl Admin {
     /// `ALREADY_INITIALIZED` if a node belongs to another cluster.
     pub async fn init_cluster(&self, addresses: &[String]) -> Result<String, AdminError> {
         let request = v1::InitClusterRequest { addresses: addresses.to_vec() };
-        let answer = self
-            .call(Target::Any, Repeated::Harmless, |mut admin| {
+        let response = self
+            .call(Target::Any, Idempotency::Idempotent, |mut admin| {
                 let request = request.clone();
                 async move { admin.init_cluster(request).await }
             })
             .await?;
-        Ok(answer.cluster_id)
+        Ok(response.cluster_id)
     }
 
     /// Lists the nodes, and which of them the responding node considers alive.
     ///
     /// # Errors
-    /// What prevents asking.
+    /// Fails if the cluster cannot be reached in time, or rejects the request.
     pub async fn describe_cluster(&self) -> Result<Cluster, AdminError> {
-        let answer = self
-            .call(Target::Any, Repeated::Harmless, |mut admin| async move {
+        let response = self
+            .call(Target::Any, Idempotency::Idempotent, |mut admin| async move {
                 admin.describe_cluster(v1::DescribeClusterRequest {}).await
             })
             .await?;
         // A node selected by address may belong to another cluster, whose node list is ignored.
-        let _ = self.client.shared.learn_nodes(&answer);
-        Ok(answer.into())
+        let _ = self.client.shared.learn_nodes(&response);
+        Ok(response.into())
     }
 
     /// Returns the problems that one node sees.
     ///
     /// # Errors
-    /// What prevents asking.
+    /// Fails if the cluster cannot be reached in time, or rejects the request.
     pub async fn health(&self) -> Result<Health, AdminError> {
-        let answer = self
-            .call(Target::Any, Repeated::Harmless, |mut admin| async move {
+        let response = self
+            .call(Target::Any, Idempotency::Idempotent, |mut admin| async move {
                 admin.health(v1::HealthRequest::default()).await
             })
             .await?;
-        Ok(answer.into())
+        Ok(response.into())
     }
 
     /// Checks the health of all nodes, and returns the findings with advice.
     ///
     /// # Errors
-    /// What prevents asking.
+    /// Fails if the cluster cannot be reached in time, or rejects the request.
     pub async fn cluster_health(&self) -> Result<Health, AdminError> {
-        let answer = self
-            .call(Target::Any, Repeated::Harmless, |mut admin| async move {
+        let response = self
+            .call(Target::Any, Idempotency::Idempotent, |mut admin| async move {
                 admin.health(v1::HealthRequest { all_nodes: true }).await
             })
             .await?;
-        Ok(answer.into())
+        Ok(response.into())
     }
 
     /// Returns one node's report of its own state.
     ///
     /// # Errors
-    /// What prevents asking.
+    /// Fails if the cluster cannot be reached in time, or rejects the request.
     pub async fn inspect(&self) -> Result<NodeReport, AdminError> {
-        let answer = self
-            .call(Target::Any, Repeated::Harmless, |mut admin| async move {
+        let response = self
+            .call(Target::Any, Idempotency::Idempotent, |mut admin| async move {
                 admin.inspect_node(v1::InspectNodeRequest {}).await
             })
             .await?;
-        Ok(answer.into())
+        Ok(response.into())
     }
 
     /// Returns the finalized feature level, and the levels that each node supports.
     ///
     /// # Errors
-    /// What prevents asking.
+    /// Fails if the cluster cannot be reached in time, or rejects the request.
     pub async fn describe_features(&self) -> Result<Features, AdminError> {
-        let answer = self
-            .call(Target::Any, Repeated::Harmless, |mut admin| async move {
+        let response = self
+            .call(Target::Any, Idempotency::Idempotent, |mut admin| async move {
                 admin.describe_features(v1::DescribeFeaturesRequest {}).await
             })
             .await?;
-        Ok(answer.into())
+        Ok(response.into())
     }
 
     /// Raises the finalized feature level and returns it. This is irreversible: from then on the
@@ -153,12 +153,12 @@ impl Admin {
     /// `NOT_SUPPORTED` if a node does not support the level, or does not respond.
     pub async fn finalize_level(&self, level: Option<u32>) -> Result<u32, AdminError> {
         let request = v1::FinalizeLevelRequest { level: level.unwrap_or(0) };
-        let answer = self
-            .call(Target::Any, Repeated::Harmless, |mut admin| async move {
+        let response = self
+            .call(Target::Any, Idempotency::Idempotent, |mut admin| async move {
                 admin.finalize_level(request).await
             })
             .await?;
-        Ok(answer.level)
+        Ok(response.level)
     }
 
     /// Creates a topic.
@@ -172,27 +172,27 @@ impl Admin {
             replication_factor: topic.replication_factor,
             configs: topic.configs.into_iter().collect(),
         };
-        let answer = self
-            .call(Target::Metadata, Repeated::Harmful, |mut admin| {
+        let response = self
+            .call(Target::Metadata, Idempotency::NotIdempotent, |mut admin| {
                 let request = request.clone();
                 async move { admin.create_topic(request).await }
             })
             .await
             .map_err(|error| about_topic(&topic.name, error))?;
-        self.take_topic(answer.topic)
+        self.take_topic(response.topic)
     }
 
     /// Lists all topics, sorted by name.
     ///
     /// # Errors
-    /// What prevents asking.
+    /// Fails if the cluster cannot be reached in time, or rejects the request.
     pub async fn list_topics(&self) -> Result<Vec<TopicSummary>, AdminError> {
-        let answer = self
-            .call(Target::Any, Repeated::Harmless, |mut admin| async move {
+        let response = self
+            .call(Target::Any, Idempotency::Idempotent, |mut admin| async move {
                 admin.list_topics(v1::ListTopicsRequest {}).await
             })
             .await?;
-        let mut topics: Vec<TopicSummary> = answer.topics.into_iter().map(Into::into).collect();
+        let mut topics: Vec<TopicSummary> = response.topics.into_iter().map(Into::into).collect();
         topics.sort();
         Ok(topics)
     }
@@ -203,14 +203,14 @@ impl Admin {
     /// [`AdminError::UnknownTopic`].
     pub async fn describe_topic(&self, topic: &str) -> Result<Topic, AdminError> {
         let request = v1::DescribeTopicRequest { topic: topic.to_owned() };
-        let answer = self
-            .call(Target::Any, Repeated::Harmless, |mut admin| {
+        let response = self
+            .call(Target::Any, Idempotency::Idempotent, |mut admin| {
                 let request = request.clone();
                 async move { admin.describe_topic(request).await }
             })
             .await
             .map_err(|error| about_topic(topic, error))?;
-        self.take_topic(answer.topic)
+        self.take_topic(response.topic)
     }
 
     /// Changes the named settings; an empty value restores the default. For a list setting, a name
@@ -226,14 +226,14 @@ impl Admin {
             topic: topic.to_owned(),
             configs: configs.into_iter().collect(),
         };
-        let answer = self
-            .call(Target::Metadata, Repeated::Harmless, |mut admin| {
+        let response = self
+            .call(Target::Metadata, Idempotency::Idempotent, |mut admin| {
                 let request = request.clone();
                 async move { admin.alter_topic(request).await }
             })
             .await
             .map_err(|error| about_topic(topic, error))?;
-        self.take_topic(answer.topic)
+        self.take_topic(response.topic)
     }
 
     /// Increases a topic's partition count to `partitions`. This is irreversible, and new records
@@ -244,14 +244,14 @@ impl Admin {
     /// or has `keys=indexed`; `NOT_SUPPORTED` before feature level 3.
     pub async fn add_partitions(&self, topic: &str, partitions: u32) -> Result<Topic, AdminError> {
         let request = v1::AddPartitionsRequest { topic: topic.to_owned(), partitions };
-        let answer = self
-            .call(Target::Metadata, Repeated::Harmless, |mut admin| {
+        let response = self
+            .call(Target::Metadata, Idempotency::Idempotent, |mut admin| {
                 let request = request.clone();
                 async move { admin.add_partitions(request).await }
             })
             .await
             .map_err(|error| about_topic(topic, error))?;
-        self.take_topic(answer.topic)
+        self.take_topic(response.topic)
     }
 
     /// Deletes a topic and all its records. Appends that start after this call returns are
@@ -262,7 +262,7 @@ impl Admin {
     /// and then lost; call again to learn when the deletion is complete.
     pub async fn delete_topic(&self, topic: &str) -> Result<(), AdminError> {
         let request = v1::DeleteTopicRequest { topic: topic.to_owned() };
-        self.call(Target::Metadata, Repeated::Harmful, |mut admin| {
+        self.call(Target::Metadata, Idempotency::NotIdempotent, |mut admin| {
             let request = request.clone();
             async move { admin.delete_topic(request).await }
         })
@@ -287,14 +287,14 @@ impl Admin {
         let request =
             v1::TrimPartitionRequest { topic: topic.to_owned(), partition, before_offset: before };
         let target = Target::Leader(topic.to_owned(), partition);
-        let answer = self
-            .call(target, Repeated::Harmless, |mut admin| {
+        let response = self
+            .call(target, Idempotency::Idempotent, |mut admin| {
                 let request = request.clone();
                 async move { admin.trim_partition(request).await }
             })
             .await
             .map_err(|error| about_topic(topic, error))?;
-        Ok(answer.log_start_offset)
+        Ok(response.log_start_offset)
     }
 
     /// Describes the replica of a partition on node `node`. The chain hash is reported for
@@ -310,14 +310,14 @@ impl Admin {
         at_offset: Option<u64>,
     ) -> Result<Replica, AdminError> {
         let request = v1::DescribeReplicaRequest { topic: topic.to_owned(), partition, at_offset };
-        let answer = self
-            .call(Target::Node(node), Repeated::Harmless, |mut admin| {
+        let response = self
+            .call(Target::Node(node), Idempotency::Idempotent, |mut admin| {
                 let request = request.clone();
                 async move { admin.describe_replica(request).await }
             })
             .await
             .map_err(|error| about_topic(topic, error))?;
-        Ok(answer.into())
+        Ok(response.into())
     }
 
     /// Transfers the leadership of a partition to node `to_node`.
@@ -337,7 +337,7 @@ impl Admin {
             ..v1::MoveLeaderRequest::default()
         };
         let target = Target::Leader(topic.to_owned(), partition);
-        self.call(target, Repeated::Harmless, |mut admin| {
+        self.call(target, Idempotency::Idempotent, |mut admin| {
             let request = request.clone();
             async move { admin.move_leader(request).await }
         })
@@ -349,7 +349,7 @@ impl Admin {
     async fn call<T, F, R>(
         &self,
         target: Target,
-        repeated: Repeated,
+        idempotency: Idempotency,
         request: F,
     ) -> Result<T, AdminError>
     where
@@ -357,13 +357,13 @@ impl Admin {
         R: Future<Output = Result<Response<T>, Status>>,
     {
         let shared = &self.client.shared;
-        let patience = shared.patience(repeated == Repeated::Harmless);
-        let (target, patience) = match &self.only {
-            Some(only) => (only.clone(), Patience { once: true, ..patience }),
-            None => (target, patience),
+        let policy = shared.call_policy(idempotency == Idempotency::Idempotent);
+        let (target, policy) = match &self.only {
+            Some(only) => (only.clone(), CallPolicy { once: true, ..policy }),
+            None => (target, policy),
         };
         shared
-            .call(&target, patience, |connection| {
+            .call(&target, policy, |connection| {
                 let admin = AdminClient::new(connection.channel);
                 request(admin.max_decoding_message_size(MESSAGE_BYTES_MAX))
             })
@@ -377,7 +377,7 @@ impl Admin {
     }
 
     fn take_topic(&self, topic: Option<v1::TopicInfo>) -> Result<Topic, AdminError> {
-        let topic = topic.ok_or_else(|| CallError::bad_answer("node", "described no topic"))?;
+        let topic = topic.ok_or_else(|| CallError::bad_response("node", "described no topic"))?;
         self.client.shared.learn_topic(&topic);
         Ok(topic.into())
     }

@@ -2,7 +2,7 @@
 
 use quipu_proto::v1;
 
-use super::{Admin, Repeated, about_topic};
+use super::{Admin, Idempotency, about_topic};
 use crate::calls::Target;
 use crate::error::AdminError;
 
@@ -36,8 +36,9 @@ impl Admin {
         partition: u32,
         nodes: &[u64],
     ) -> Result<(), AdminError> {
-        self.call(Target::Any, Repeated::Harmless, |mut admin| {
-            let (topic, nodes) = (topic.to_owned(), nodes.to_vec());
+        self.call(Target::Any, Idempotency::Idempotent, |mut admin| {
+            let topic = topic.to_owned();
+            let nodes = nodes.to_vec();
             let request = v1::MoveReplicasRequest { topic, partition, nodes };
             async move { admin.move_replicas(request).await }
         })
@@ -49,14 +50,14 @@ impl Admin {
     /// Lists all replica moves in progress, regardless of who started them.
     ///
     /// # Errors
-    /// If no node answers.
+    /// Fails if no node responds.
     pub async fn list_moves(&self) -> Result<Vec<PartitionMove>, AdminError> {
-        let answer = self
-            .call(Target::Any, Repeated::Harmless, |mut admin| async move {
+        let response = self
+            .call(Target::Any, Idempotency::Idempotent, |mut admin| async move {
                 admin.list_moves(v1::ListMovesRequest {}).await
             })
             .await?;
-        let moves = answer.moves.into_iter().map(|moved| {
+        let moves = response.moves.into_iter().map(|moved| {
             let v1::PartitionMove { topic, partition, nodes, adding, removing } = moved;
             PartitionMove { topic, partition, nodes, adding, removing }
         });

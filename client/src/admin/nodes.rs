@@ -2,7 +2,7 @@
 
 use quipu_proto::v1;
 
-use super::{Admin, Repeated};
+use super::{Admin, Idempotency};
 use crate::calls::Target;
 use crate::error::{AdminError, CallError};
 
@@ -113,13 +113,13 @@ impl Admin {
     /// `INVALID_ARGUMENT` if a node does not exist; `UNIMPLEMENTED` from an older node.
     pub async fn describe_nodes(&self, nodes: &[u64]) -> Result<Vec<NodeStatus>, AdminError> {
         let request = v1::DescribeNodesRequest { node_ids: nodes.to_vec() };
-        let answer = self
-            .call(Target::Any, Repeated::Harmless, |mut admin| {
+        let response = self
+            .call(Target::Any, Idempotency::Idempotent, |mut admin| {
                 let request = request.clone();
                 async move { admin.describe_nodes(request).await }
             })
             .await?;
-        Ok(answer.nodes.into_iter().map(Into::into).collect())
+        Ok(response.nodes.into_iter().map(Into::into).collect())
     }
 
     /// Returns the status of one node.
@@ -138,12 +138,12 @@ impl Admin {
     /// `INVALID_ARGUMENT` if the node does not exist or is being removed.
     pub async fn drain_node(&self, node: u64) -> Result<NodeStatus, AdminError> {
         let request = v1::DrainNodeRequest { node_id: node };
-        let answer = self
-            .call(Target::Any, Repeated::Harmless, |mut admin| async move {
+        let response = self
+            .call(Target::Any, Idempotency::Idempotent, |mut admin| async move {
                 admin.drain_node(request).await
             })
             .await?;
-        take(answer.node.map(Into::into))
+        take(response.node.map(Into::into))
     }
 
     /// Ends a drain, so that the node may lead again.
@@ -152,12 +152,12 @@ impl Admin {
     /// As [`Admin::drain_node`].
     pub async fn resume_node(&self, node: u64) -> Result<NodeStatus, AdminError> {
         let request = v1::ResumeNodeRequest { node_id: node };
-        let answer = self
-            .call(Target::Any, Repeated::Harmless, |mut admin| async move {
+        let response = self
+            .call(Target::Any, Idempotency::Idempotent, |mut admin| async move {
                 admin.resume_node(request).await
             })
             .await?;
-        take(answer.node.map(Into::into))
+        take(response.node.map(Into::into))
     }
 
     /// Starts removing a node: its replicas move to other nodes, and then it leaves the cluster.
@@ -167,13 +167,13 @@ impl Admin {
     /// `INVALID_REPLICATION` if too few nodes would remain for some topic.
     pub async fn remove_node(&self, node: u64, dry_run: bool) -> Result<Removal, AdminError> {
         let request = v1::RemoveNodeRequest { node_id: node, dry_run };
-        let answer = self
-            .call(Target::Any, Repeated::Harmless, |mut admin| async move {
+        let response = self
+            .call(Target::Any, Idempotency::Idempotent, |mut admin| async move {
                 admin.remove_node(request).await
             })
             .await?;
-        let node = take(answer.node.map(Into::into))?;
-        Ok(Removal { node, moves: answer.moves.into_iter().map(Into::into).collect() })
+        let node = take(response.node.map(Into::into))?;
+        Ok(Removal { node, moves: response.moves.into_iter().map(Into::into).collect() })
     }
 
     /// Cancels a removal. Moves in progress are rolled back; completed moves are kept.
@@ -182,17 +182,17 @@ impl Admin {
     /// `INVALID_ARGUMENT` if the node is not being removed.
     pub async fn cancel_removal(&self, node: u64) -> Result<NodeStatus, AdminError> {
         let request = v1::CancelRemovalRequest { node_id: node };
-        let answer = self
-            .call(Target::Any, Repeated::Harmful, |mut admin| async move {
+        let response = self
+            .call(Target::Any, Idempotency::NotIdempotent, |mut admin| async move {
                 admin.cancel_removal(request).await
             })
             .await?;
-        take(answer.node.map(Into::into))
+        take(response.node.map(Into::into))
     }
 }
 
 fn take(node: Option<NodeStatus>) -> Result<NodeStatus, AdminError> {
-    node.ok_or_else(|| AdminError::Call(CallError::bad_answer("node", "described no node")))
+    node.ok_or_else(|| AdminError::Call(CallError::bad_response("node", "described no node")))
 }
 
 impl Standing {
@@ -254,12 +254,12 @@ impl From<v1::NodeStatus> for NodeStatus {
 }
 
 impl From<v1::ReplicaMove> for ReplicaMove {
-    fn from(told: v1::ReplicaMove) -> ReplicaMove {
+    fn from(planned: v1::ReplicaMove) -> ReplicaMove {
         ReplicaMove {
-            what: told.what,
-            from_node: told.from_node,
-            to_node: told.to_node,
-            bytes: told.bytes,
+            what: planned.what,
+            from_node: planned.from_node,
+            to_node: planned.to_node,
+            bytes: planned.bytes,
         }
     }
 }

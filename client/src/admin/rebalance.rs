@@ -2,7 +2,7 @@
 
 use quipu_proto::v1;
 
-use super::{Admin, Repeated};
+use super::{Admin, Idempotency};
 use crate::calls::Target;
 use crate::error::AdminError;
 
@@ -55,15 +55,15 @@ impl Admin {
     /// `INVALID_REPLICATION`.
     pub async fn plan_rebalance(&self, replication: u32) -> Result<RebalancePlan, AdminError> {
         let request = v1::PlanRebalanceRequest { replication };
-        let answer = self
-            .call(Target::Any, Repeated::Harmless, |mut admin| async move {
+        let response = self
+            .call(Target::Any, Idempotency::Idempotent, |mut admin| async move {
                 admin.plan_rebalance(request).await
             })
             .await?;
         Ok(RebalancePlan {
-            changes: answer.changes.into_iter().map(Into::into).collect(),
-            leaders: answer.leaders.into_iter().map(Into::into).collect(),
-            under_way: answer.under_way,
+            changes: response.changes.into_iter().map(Into::into).collect(),
+            leaders: response.leaders.into_iter().map(Into::into).collect(),
+            under_way: response.under_way,
         })
     }
 
@@ -77,7 +77,7 @@ impl Admin {
             expected_nodes: change.from_nodes.clone(),
             nodes: change.to_nodes.clone(),
         };
-        self.call(Target::Any, Repeated::Harmless, |mut admin| {
+        self.call(Target::Any, Idempotency::Idempotent, |mut admin| {
             let request = request.clone();
             async move { admin.place_replicas(request).await }
         })
@@ -90,9 +90,10 @@ impl Admin {
     /// # Errors
     /// Fails if the current leader cannot be reached or rejects the transfer.
     pub async fn move_group_leader(&self, lead: &LeaderMove) -> Result<(), AdminError> {
-        let (group, to_node) = (lead.group, lead.to_node);
+        let group = lead.group;
+        let to_node = lead.to_node;
         let request = v1::MoveLeaderRequest { group, to_node, ..v1::MoveLeaderRequest::default() };
-        self.call(Target::Node(lead.from_node), Repeated::Harmless, |mut admin| {
+        self.call(Target::Node(lead.from_node), Idempotency::Idempotent, |mut admin| {
             let request = request.clone();
             async move { admin.move_leader(request).await }
         })

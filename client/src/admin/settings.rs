@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quipu_proto::v1;
 
-use super::{Admin, Repeated};
+use super::{Admin, Idempotency};
 use crate::calls::Target;
 use crate::error::AdminError;
 
@@ -14,12 +14,12 @@ impl Admin {
     /// # Errors
     /// `PERMISSION_DENIED` without `describe-configs` on the cluster.
     pub async fn cluster_settings(&self) -> Result<BTreeMap<String, String>, AdminError> {
-        let answer = self
-            .call(Target::Any, Repeated::Harmless, |mut admin| async move {
+        let response = self
+            .call(Target::Any, Idempotency::Idempotent, |mut admin| async move {
                 admin.describe_cluster_settings(v1::DescribeClusterSettingsRequest {}).await
             })
             .await?;
-        Ok(answer.configs)
+        Ok(response.configs)
     }
 
     /// Changes the named settings atomically, and returns the resulting cluster settings. Names and
@@ -32,12 +32,12 @@ impl Admin {
         configs: impl IntoIterator<Item = (String, String)>,
     ) -> Result<BTreeMap<String, String>, AdminError> {
         let request = v1::AlterClusterSettingsRequest { configs: configs.into_iter().collect() };
-        let answer = self
-            .call(Target::Metadata, Repeated::Harmless, |mut admin| {
+        let response = self
+            .call(Target::Metadata, Idempotency::Idempotent, |mut admin| {
                 let request = request.clone();
                 async move { admin.alter_cluster_settings(request).await }
             })
             .await?;
-        Ok(answer.configs)
+        Ok(response.configs)
     }
 }

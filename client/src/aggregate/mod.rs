@@ -151,27 +151,28 @@ impl<A: Aggregate> Repository<A> {
     /// # Errors
     /// See [`RepositoryError`].
     pub async fn load(&self, key: impl Into<Bytes>, at: Moment) -> Done<Loaded<A>, A> {
-        let (state, key) = (self.empty.clone(), key.into());
+        let state = self.empty.clone();
+        let key = key.into();
         let mut loaded = Loaded { state, version: 0, snapshot_version: 0, key, time_ms: i64::MIN };
         let Some(snapshots) = &self.snapshots else {
             return self.advance(&mut loaded, at, |_, _| {}).await.map(|()| loaded);
         };
-        let shelf = match Box::pin(self.shelf(snapshots, &loaded.key)).await {
+        let snapshot_store = match Box::pin(self.snapshot_store(snapshots, &loaded.key)).await {
             Err(RepositoryError::Read(error)) if error.retriable() => {
                 tracing::warn!(%error, "an aggregate is loaded without its snapshot");
                 None
             }
-            shelf => Some(shelf?),
+            snapshot_store => Some(snapshot_store?),
         };
-        let Some(shelf) = shelf else {
+        let Some(snapshot_store) = snapshot_store else {
             return self.advance(&mut loaded, at, |_, _| {}).await.map(|()| loaded);
         };
-        let newest = shelf.newest(&loaded);
-        let newest_version = newest.as_ref().map_or(0, |it| it.version);
-        let mut loaded = newest.filter(|it| !it.is_after(at)).unwrap_or(loaded);
+        let newest = snapshot_store.newest(&loaded);
+        let newest_version = newest.as_ref().map_or(0, |snapshot| snapshot.version);
+        let mut loaded = newest.filter(|snapshot| !snapshot.is_after(at)).unwrap_or(loaded);
         self.advance(&mut loaded, at, |_, _| {}).await?;
         if loaded.version.saturating_sub(newest_version) >= snapshots.every.max(1) {
-            shelf.store(&mut loaded).await;
+            snapshot_store.store(&mut loaded).await;
         }
         Ok(loaded)
     }
@@ -225,7 +226,8 @@ impl<A: Aggregate> Repository<A> {
         let mut loaded = self.load(key.clone(), Moment::Now).await?;
         let partition = self.client.partition_of_key(&self.topic, &key).await;
         let partition = partition.map_err(ReadError::from)?;
-        let (deadline, mut pause_ms) = (self.client.shared.deadline(), 1);
+        let deadline = self.client.shared.deadline();
+        let mut pause_ms = 1;
         loop {
             let events = decide(&loaded.state).map_err(RepositoryError::Refused)?;
             let keyed = |event: E| AppendRecord { key: Some(key.clone()), ..event.into() };

@@ -20,7 +20,7 @@ const VERSION: &str = "snapshot-version";
 const TIME: &str = "snapshot-time-ms";
 
 /// Reads and writes the snapshots of one aggregate.
-pub(super) struct Shelf<'a> {
+pub(super) struct SnapshotStore<'a> {
     client: &'a Client,
     topic: &'a str,
     key: Bytes,
@@ -31,28 +31,31 @@ pub(super) struct Shelf<'a> {
 }
 
 impl<A: Aggregate> Repository<A> {
-    pub(super) async fn shelf<'a>(
+    pub(super) async fn snapshot_store<'a>(
         &'a self,
         snapshots: &'a Snapshots,
         of: &Bytes,
-    ) -> Done<Shelf<'a>, A> {
-        let (client, Snapshots { topic, name, .. }) = (&self.client, snapshots);
+    ) -> Done<SnapshotStore<'a>, A> {
+        let client = &self.client;
+        let Snapshots { topic, name, .. } = snapshots;
         let key = Bytes::from([self.topic.as_bytes(), name.as_bytes(), of].join(&0));
         let admin = client.admin();
         let (described, last) =
             tokio::join!(admin.describe_topic(&self.topic), last_of(client, topic, &key));
-        let (topic_id, last) = (described?.topic_id, last?);
+        let topic_id = described?.topic_id;
+        let last = last?;
         // Read the version AFTER the snapshot, which may have been stored a moment ago.
         let version = version_of(client, &self.topic, of).await?;
-        Ok(Shelf { client, topic, key, last, topic_id, version })
+        Ok(SnapshotStore { client, topic, key, last, topic_id, version })
     }
 }
 
-impl Shelf<'_> {
+impl SnapshotStore<'_> {
     /// Returns the newest snapshot, or `None` if there is no valid one.
     pub(super) fn newest<A: Aggregate>(&self, empty: &Loaded<A>) -> Option<Loaded<A>> {
         let last = self.last.as_ref()?;
-        let (version, time_ms) = (number(last, VERSION)?, number(last, TIME)?);
+        let version = number(last, VERSION)?;
+        let time_ms = number(last, TIME)?;
         if last.header(TOPIC_ID)? != self.topic_id.as_bytes() || version > self.version {
             return None;
         }
@@ -96,7 +99,7 @@ async fn last_of(
     let after_version = version_of(client, topic, key).await?.saturating_sub(1);
     let last = ReadKeyOptions { after_version, ..ReadKeyOptions::default() };
     match client.read_key(topic, key.clone(), last).await {
-        Ok(mut page) => Ok(page.records.pop().map(|it| it.record)),
+        Ok(mut page) => Ok(page.records.pop().map(|versioned| versioned.record)),
         Err(ReadError::KeyGone { .. }) => Ok(None),
         Err(error) => Err(error),
     }

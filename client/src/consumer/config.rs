@@ -52,9 +52,9 @@ pub enum StartAt {
     Offset(u64),
     /// This many records before the end, or the oldest retained record if there are fewer.
     Tail(u64),
-    /// The first record that the leader stamped at or after this time, milliseconds since 1970.
+    /// The first record that the leader stamped at or after this time, in ms since 1970.
     EntryTime(u64),
-    /// The first record whose own timestamp is at or after this time, milliseconds since 1970.
+    /// The first record whose own timestamp is at or after this time, in ms since 1970.
     EventTime(i64),
 }
 

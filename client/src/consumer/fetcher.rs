@@ -13,14 +13,14 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::calls::Patience;
+use crate::calls::CallPolicy;
 use crate::client::Client;
 use crate::consumer::config::ConsumerConfig;
 use crate::consumer::missed::Missed;
-use crate::consumer::position::{OutOfRangeStep, Wanted, out_of_range};
-use crate::consumer::slot::{Share, Slot};
+use crate::consumer::position::{NextFetch, OutOfRangeStep, out_of_range};
+use crate::consumer::slot::{PrefetchLimits, Slot};
 use crate::error::{CallError, ReadError};
-use crate::read::{FetchOptions, Place, Position};
+use crate::read::{FetchOptions, Position, TopicPartitionRef};
 
 /// Longest poll of an idle partition, unless the configured wait is longer. A long poll hides no
 /// failure: keep-alive detects a hung connection, and a deposed leader responds immediately. Must
@@ -38,18 +38,18 @@ pub(crate) struct Fetcher {
     pub(crate) topic: String,
     pub(crate) partition: u32,
     pub(crate) slot: Arc<Slot>,
-    pub(crate) share: Arc<Share>,
+    pub(crate) limits: Arc<PrefetchLimits>,
     /// Id of the topic that the offsets belong to; `None` if not known yet.
     pub(crate) topic_id: Option<String>,
     /// In a consumer group, the coordinator decides where to start in a recreated topic.
-    pub(crate) is_of_group: bool,
+    pub(crate) in_group: bool,
     /// Set while the topic is missing: since when, or when that was last reported.
-    pub(crate) gone: Option<Gone>,
+    pub(crate) missing: Option<MissingTopic>,
     pub(crate) filter: Option<Arc<str>>,
 }
 
 #[derive(Clone, Copy)]
-pub(crate) struct Gone {
+pub(crate) struct MissingTopic {
     reported_at: Instant,
     pause: Duration,
 }
@@ -58,39 +58,45 @@ impl Fetcher {
     /// Runs until it is aborted.
     pub(crate) async fn run(mut self) {
         let mut max_wait = self.config.max_wait;
-        let (slot, usual_wait) = (Arc::clone(&self.slot), self.config.max_wait);
+        let slot = Arc::clone(&self.slot);
+        let usual_wait = self.config.max_wait;
         loop {
-            let wanted = slot.wanted().await;
+            let next_fetch = slot.next_fetch().await;
             max_wait = tokio::select! {
                 biased;
-                () = slot.jumped() => usual_wait,
-                is_idle = self.fetch(wanted, max_wait) => match is_idle {
-                    true => max_wait.max((max_wait * 2).min(IDLE_WAIT_MAX)),
-                    false => usual_wait,
+                () = slot.seeked() => usual_wait,
+                is_idle = self.fetch(next_fetch, max_wait) => if is_idle {
+                    max_wait.max((max_wait * 2).min(IDLE_WAIT_MAX))
+                } else {
+                    usual_wait
                 }
             }
         }
     }
 
     /// Fetches once. Returns whether the partition is idle.
-    async fn fetch(&mut self, wanted: Wanted, max_wait: Duration) -> bool {
+    async fn fetch(&mut self, next_fetch: NextFetch, max_wait: Duration) -> bool {
         let begun_at = Instant::now();
         let options = FetchOptions {
             level: self.config.level,
-            max_bytes: self.share.fetch_bytes(),
+            max_bytes: self.limits.fetch_bytes(),
             min_bytes: 1,
             max_wait,
             node: self.config.node,
         };
-        let (place, patience) = (self.place(), self.patience());
-        let fetched = self.client.fetch_patiently(place, wanted.offset, &options, patience).await;
+        let topic_partition = self.topic_partition();
+        let policy = self.call_policy();
+        let fetched = self
+            .client
+            .fetch_with_policy(topic_partition, next_fetch.offset, &options, policy)
+            .await;
         match fetched {
             // Older nodes don't check the topic id, so check it here.
-            Ok(_) if self.is_another_topic() => self.begin_anew(wanted).await,
+            Ok(_) if self.is_another_topic() => self.restart_in_new_topic(next_fetch).await,
             Ok(fetched) => {
-                self.gone = None;
-                let is_empty = fetched.next_offset == wanted.offset;
-                self.slot.put(wanted, fetched);
+                self.missing = None;
+                let is_empty = fetched.next_offset == next_fetch.offset;
+                self.slot.put(next_fetch, fetched);
                 if is_empty && begun_at.elapsed() < max_wait / 2 {
                     // The node did not long-poll; pause to avoid a busy loop.
                     self.pause().await;
@@ -99,20 +105,20 @@ impl Fetcher {
                 return is_empty;
             }
             Err(ReadError::OffsetOutOfRange { offset, log_start_offset, .. }) => {
-                self.find_place(wanted, offset, log_start_offset).await;
+                self.handle_out_of_range(next_fetch, offset, log_start_offset).await;
             }
             Err(ReadError::Corrupt { reason, .. })
-                if self.share.skips_malformed.load(Ordering::Relaxed) =>
+                if self.limits.skips_malformed.load(Ordering::Relaxed) =>
             {
-                Box::pin(self.skip_malformed(wanted, options, reason)).await;
+                Box::pin(self.skip_malformed(next_fetch, options, reason)).await;
             }
-            Err(error) => self.report(wanted, error).await,
+            Err(error) => self.report(next_fetch, error).await,
         }
         false
     }
 
-    fn place(&self) -> Place<'_> {
-        Place {
+    fn topic_partition(&self) -> TopicPartitionRef<'_> {
+        TopicPartitionRef {
             topic: &self.topic,
             topic_id: self.topic_id.as_deref().unwrap_or_default(),
             partition: self.partition,
@@ -120,20 +126,25 @@ impl Fetcher {
         }
     }
 
-    async fn skip_malformed(&mut self, wanted: Wanted, options: FetchOptions, reason: String) {
-        let offset = wanted.offset;
-        match self.client.malformed_end_at(self.place(), offset, options).await {
-            Ok(Some(end)) => self.go_on(wanted, end, false, Some(reason)),
-            Ok(None) => self.report(wanted, ReadError::Corrupt { offset, reason }).await,
+    async fn skip_malformed(
+        &mut self,
+        next_fetch: NextFetch,
+        options: FetchOptions,
+        reason: String,
+    ) {
+        let offset = next_fetch.offset;
+        match self.client.malformed_end_at(self.topic_partition(), offset, options).await {
+            Ok(Some(end)) => self.skip_to(next_fetch, end, false, Some(reason)),
+            Ok(None) => self.report(next_fetch, ReadError::Corrupt { offset, reason }).await,
             // The next fetch applies the out-of-range policy.
             Err(ReadError::OffsetOutOfRange { .. }) => self.pause().await,
-            Err(error) => self.report(wanted, error).await,
+            Err(error) => self.report(next_fetch, error).await,
         }
     }
 
-    fn patience(&self) -> Patience {
-        Patience {
-            repeatable: true,
+    fn call_policy(&self) -> CallPolicy {
+        CallPolicy {
+            idempotent: true,
             request_timeout: self.client.shared.config.request_timeout,
             deadline: Instant::now() + self.config.report_after,
             may_wait: Duration::ZERO,
@@ -155,36 +166,41 @@ impl Fetcher {
     }
 
     /// Handles an `offset` that a replica does not have, by checking the partition's real range.
-    async fn find_place(&mut self, wanted: Wanted, offset: u64, replica_start: u64) {
+    async fn handle_out_of_range(
+        &mut self,
+        next_fetch: NextFetch,
+        offset: u64,
+        replica_start: u64,
+    ) {
         let shared = &self.client.shared;
         // If this refresh fails, the offset lookup below fails too and reports the error.
         let _ = shared.refresh_topic(&self.topic, Instant::now(), shared.deadline()).await;
         if self.is_another_topic() {
-            return self.begin_anew(wanted).await;
+            return self.restart_in_new_topic(next_fetch).await;
         }
-        let asked = self.client.list_offsets(&self.topic, self.partition, Position::Latest).await;
-        let ends = match asked {
+        let lookup = self.client.list_offsets(&self.topic, self.partition, Position::Latest).await;
+        let ends = match lookup {
             Ok(ends) => ends,
-            Err(error) => return self.report(wanted, error).await,
+            Err(error) => return self.report(next_fetch, error).await,
         };
         let start = ends.log_start_offset.max(replica_start);
         match out_of_range(self.config.out_of_range, offset, start, ends.high_watermark) {
-            OutOfRangeStep::AskAgain => self.pause().await,
-            OutOfRangeStep::GoTo(to) => self.go_on(wanted, to, false, None),
+            OutOfRangeStep::Retry => self.pause().await,
+            OutOfRangeStep::GoTo(to) => self.skip_to(next_fetch, to, false, None),
             OutOfRangeStep::Stop => {
                 let error = ReadError::OffsetOutOfRange {
                     offset,
                     log_start_offset: start,
                     high_watermark: ends.high_watermark,
                 };
-                self.slot.put_error(wanted, error, true);
+                self.slot.put_error(next_fetch, error, true);
             }
         }
     }
 
     /// Continues at the start of a recreated topic.
-    async fn begin_anew(&mut self, wanted: Wanted) {
-        if self.is_of_group {
+    async fn restart_in_new_topic(&mut self, next_fetch: NextFetch) {
+        if self.in_group {
             let shared = &self.client.shared;
             // Wait for a new assignment. Also refresh: the cached topic id may be the stale one.
             let _ = shared.refresh_topic(&self.topic, Instant::now(), shared.deadline()).await;
@@ -193,15 +209,15 @@ impl Fetcher {
         match self.client.list_offsets(&self.topic, self.partition, Position::Earliest).await {
             Ok(found) => {
                 self.topic_id = self.client.shared.routing().topic_id(&self.topic);
-                self.go_on(wanted, found.offset, true, None);
+                self.skip_to(next_fetch, found.offset, true, None);
             }
-            Err(error) => self.report(wanted, error).await,
+            Err(error) => self.report(next_fetch, error).await,
         }
     }
 
-    fn go_on(
+    fn skip_to(
         &self,
-        wanted: Wanted,
+        next_fetch: NextFetch,
         next_offset: u64,
         is_new_topic: bool,
         malformed: Option<String>,
@@ -209,24 +225,24 @@ impl Fetcher {
         let missed = Missed {
             topic: self.topic.clone(),
             partition: self.partition,
-            offset: wanted.offset,
+            offset: next_fetch.offset,
             next_offset,
             is_new_topic,
             malformed,
         };
         tracing::warn!(records = missed.records(), "{missed}");
-        self.slot.put_missed(wanted, missed);
+        self.slot.put_missed(next_fetch, missed);
     }
 
     /// Reports a read error to the consumer, and stops the partition unless it is retriable.
-    async fn report(&mut self, wanted: Wanted, error: ReadError) {
+    async fn report(&mut self, next_fetch: NextFetch, error: ReadError) {
         match error {
             ReadError::Call(error) if error.is_about_existence() => {
-                self.wait_for_topic(wanted, error).await;
+                self.wait_for_topic(next_fetch, error).await;
             }
             error => {
                 let stop = !error.retriable();
-                self.slot.put_error(wanted, error, stop);
+                self.slot.put_error(next_fetch, error, stop);
                 self.pause().await;
             }
         }
@@ -234,20 +250,20 @@ impl Fetcher {
 
     /// Waits for a missing topic. A group member gets no error at first, because it is about to
     /// lose the partition and is notified of that.
-    async fn wait_for_topic(&mut self, wanted: Wanted, error: CallError) {
+    async fn wait_for_topic(&mut self, next_fetch: NextFetch, error: CallError) {
         let now = Instant::now();
-        let is_due = match self.gone {
-            None => !self.is_of_group,
-            Some(gone) => now >= gone.reported_at + self.config.report_after,
+        let is_due = match self.missing {
+            None => !self.in_group,
+            Some(missing) => now >= missing.reported_at + self.config.report_after,
         };
         if is_due {
             let error = CallError { retriable: true, ..error };
-            self.slot.put_error(wanted, error.into(), false);
+            self.slot.put_error(next_fetch, error.into(), false);
         }
-        let before = self.gone.filter(|_| !is_due).map(|gone| gone.reported_at);
-        let pause = self.gone.map_or(TOPIC_PAUSE, |gone| gone.pause + TOPIC_PAUSE);
+        let before = self.missing.filter(|_| !is_due).map(|missing| missing.reported_at);
+        let pause = self.missing.map_or(TOPIC_PAUSE, |missing| missing.pause + TOPIC_PAUSE);
         let pause = pause.min(TOPIC_PAUSE_MAX);
-        self.gone = Some(Gone { reported_at: before.unwrap_or(now), pause });
+        self.missing = Some(MissingTopic { reported_at: before.unwrap_or(now), pause });
         sleep(pause).await;
     }
 

@@ -61,26 +61,26 @@ impl fmt::Display for Missed {
 
 /// The application's callback for skipped records.
 #[derive(Clone)]
-pub(crate) struct Teller(Arc<dyn Fn(&Missed) + Send + Sync>);
+pub(crate) struct MissedCallback(Arc<dyn Fn(&Missed) + Send + Sync>);
 
-impl Teller {
+impl MissedCallback {
     /// A callback that does nothing. Skipped records are still logged.
-    pub(crate) fn nobody() -> Teller {
-        Teller::new(|_| {})
+    pub(crate) fn noop() -> MissedCallback {
+        MissedCallback::new(|_| {})
     }
 
-    pub(crate) fn new(tell: impl Fn(&Missed) + Send + Sync + 'static) -> Teller {
-        Teller(Arc::new(tell))
+    pub(crate) fn new(callback: impl Fn(&Missed) + Send + Sync + 'static) -> MissedCallback {
+        MissedCallback(Arc::new(callback))
     }
 
-    pub(crate) fn tell(&self, missed: &Missed) {
+    pub(crate) fn call(&self, missed: &Missed) {
         (self.0)(missed);
     }
 }
 
-impl fmt::Debug for Teller {
+impl fmt::Debug for MissedCallback {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Teller")
+        f.write_str("MissedCallback")
     }
 }
 
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn people_are_told_how_many_records_they_miss_and_where_reading_goes_on() {
+    fn the_message_reports_the_number_of_missed_records_and_the_next_offset() {
         let missed = |offset, next_offset, is_new_topic| {
             let topic = "t".to_owned();
             Missed { topic, partition: 2, offset, next_offset, is_new_topic, malformed: None }

@@ -3,14 +3,14 @@
 //!
 //! One [`fetcher`] task for each partition prefetches into a [`slot`], from which the application
 //! takes the records. [`position`] is the pure state machine that guarantees no gaps, [`missed`]
-//! reports records that are gone, and [`whole`] picks up new partitions of followed topics.
+//! reports records that are gone, and [`follow`] picks up new partitions of followed topics.
 
 mod config;
 mod fetcher;
+mod follow;
 mod missed;
 mod position;
 mod slot;
-mod whole;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,10 +25,10 @@ use crate::error::{ConnectError, ConsumeError, ReadError};
 use crate::read::Position;
 use crate::record::{ConsumedRecord, TopicPartition};
 use fetcher::Fetcher;
-use missed::Teller;
-use position::{Chunk, Given};
-use slot::{Assigned, Share, Slot};
-use whole::WholeTopic;
+use follow::FollowedTopic;
+use missed::MissedCallback;
+use position::{Chunk, Deliverable};
+use slot::{Assigned, PrefetchLimits, Slot};
 
 pub use config::{ConsumerConfig, OutOfRange, StartAt};
 pub use missed::Missed;
@@ -60,27 +60,27 @@ pub struct Consumer {
     config: ConsumerConfig,
     /// Sorted by topic and partition.
     assigned: Vec<Assigned>,
-    share: Arc<Share>,
+    limits: Arc<PrefetchLimits>,
     /// Wakes the consumer when any of its slots has something to deliver.
-    news: Arc<Notify>,
+    ready: Arc<Notify>,
     /// The chunk that is being delivered, and the slot it came from.
     front: Option<(Arc<Slot>, Chunk)>,
     /// Index of the next partition in the round-robin.
     turn: usize,
     /// Called when records are skipped.
-    teller: Teller,
+    on_missed: MissedCallback,
     /// A group's coordinator assigns the partitions.
-    is_of_group: bool,
+    in_group: bool,
     /// Topics whose new partitions are assigned automatically.
-    whole: Vec<WholeTopic>,
+    followed: Vec<FollowedTopic>,
     /// A CEL filter; only matching records are read.
     filter: Option<Arc<str>>,
 }
 
 /// A partition with its resolved start offset.
 #[derive(Debug)]
-pub(crate) struct Found {
-    pub(crate) place: TopicPartition,
+pub(crate) struct StartOffset {
+    pub(crate) topic_partition: TopicPartition,
     pub(crate) offset: u64,
     /// Id of the topic that the offsets belong to; `None` if not known yet.
     pub(crate) topic_id: Option<String>,
@@ -93,20 +93,20 @@ impl Consumer {
             client,
             config,
             assigned: Vec::new(),
-            share: Arc::default(),
-            news: Arc::default(),
+            limits: Arc::default(),
+            ready: Arc::default(),
             front: None,
             turn: 0,
-            teller: Teller::nobody(),
-            is_of_group: false,
-            whole: Vec::new(),
+            on_missed: MissedCallback::noop(),
+            in_group: false,
+            followed: Vec::new(),
             filter: None,
         })
     }
 
     /// Marks the consumer as part of a group consumer.
-    pub(crate) fn of_group(self) -> Consumer {
-        Consumer { is_of_group: true, ..self }
+    pub(crate) fn for_group(self) -> Consumer {
+        Consumer { in_group: true, ..self }
     }
 
     /// Sets the filter. Call this BEFORE any partition is assigned.
@@ -116,15 +116,15 @@ impl Consumer {
 
     /// Sets a callback for records that the consumer has to skip. It is called from within
     /// [`Consumer::next`], after the records before the gap and before those after it.
-    pub fn on_missed(&mut self, tell: impl Fn(&Missed) + Send + Sync + 'static) {
-        self.teller = Teller::new(tell);
+    pub fn on_missed(&mut self, callback: impl Fn(&Missed) + Send + Sync + 'static) {
+        self.on_missed = MissedCallback::new(callback);
     }
 
     /// From now on skips the unreadable records of malformed batches, which older nodes accepted,
     /// and reports them to [`Consumer::on_missed`]. By default the partition stops there with
     /// [`ReadError::Corrupt`]. Data that fails its checksum is never skipped.
     pub fn skip_malformed(&mut self) {
-        self.share.skips_malformed.store(true, Ordering::Relaxed);
+        self.limits.skips_malformed.store(true, Ordering::Relaxed);
     }
 
     /// Replaces the assignment. Each start position is resolved before this returns, so
@@ -155,24 +155,26 @@ impl Consumer {
         let wanted: BTreeMap<TopicPartition, StartAt> = partitions
             .into_iter()
             .map(|(topic, partition, start)| (TopicPartition { topic, partition }, start))
-            .filter(|(place, _)| self.index(&place.topic, place.partition).is_err())
+            .filter(|(topic_partition, _)| {
+                self.index(&topic_partition.topic, topic_partition.partition).is_err()
+            })
             .collect();
-        self.look_at_topics(&wanted).await;
+        self.refresh_topics(&wanted).await;
         let found = find_all(&self.client, wanted).await?;
-        let known = |(place, offset): (TopicPartition, u64)| {
-            let topic_id = self.client.shared.routing().topic_id(&place.topic);
-            Found { place, offset, topic_id }
+        let known = |(topic_partition, offset): (TopicPartition, u64)| {
+            let topic_id = self.client.shared.routing().topic_id(&topic_partition.topic);
+            StartOffset { topic_partition, offset, topic_id }
         };
         let found = found.into_iter().map(known).collect();
-        self.add_found(found);
+        self.add_resolved(found);
         Ok(())
     }
 
     /// Refreshes cached topic metadata, which may describe a topic that was deleted since.
-    async fn look_at_topics(&self, wanted: &BTreeMap<TopicPartition, StartAt>) {
+    async fn refresh_topics(&self, wanted: &BTreeMap<TopicPartition, StartAt>) {
         let shared = &self.client.shared;
         let now = Instant::now();
-        for topic in wanted.keys().map(|place| &place.topic) {
+        for topic in wanted.keys().map(|topic_partition| &topic_partition.topic) {
             if shared.routing().learned_at(topic).is_some_and(|at| at < now) {
                 // A failure is ignored here: resolving the start offset contacts the cluster again.
                 let _ = shared.refresh_topic(topic, now, shared.deadline()).await;
@@ -181,57 +183,58 @@ impl Consumer {
     }
 
     /// Starts reading these partitions, which must not be assigned yet.
-    pub(crate) fn add_found(&mut self, found: Vec<Found>) {
+    pub(crate) fn add_resolved(&mut self, found: Vec<StartOffset>) {
         self.share_among(self.assigned.len() + found.len());
         let begun: Vec<Assigned> = found.into_iter().map(|found| self.begin(found)).collect();
         self.assigned.extend(begun);
-        self.assigned.sort_by(|a, b| a.place.cmp(&b.place));
+        self.assigned.sort_by(|a, b| a.topic_partition.cmp(&b.topic_partition));
     }
 
     /// Stops reading these partitions, without affecting the others.
     pub fn remove(&mut self, partitions: &[TopicPartition]) {
         if let Some((slot, _)) = &self.front
-            && let Some(place) = self.assigned.iter().find(|it| Arc::ptr_eq(&it.slot, slot))
-            && partitions.contains(&place.place)
+            && let Some(owner) =
+                self.assigned.iter().find(|assigned| Arc::ptr_eq(&assigned.slot, slot))
+            && partitions.contains(&owner.topic_partition)
         {
             self.front = None;
         }
-        self.assigned.retain(|it| !partitions.contains(&it.place));
+        self.assigned.retain(|assigned| !partitions.contains(&assigned.topic_partition));
         self.turn = 0;
         self.share_among(self.assigned.len());
     }
 
     fn share_among(&self, count: usize) {
-        self.share.among(count, self.config.prefetch_bytes, self.config.fetch_bytes);
+        self.limits.among(count, self.config.prefetch_bytes, self.config.fetch_bytes);
         for assigned in &self.assigned {
-            assigned.slot.look_again();
+            assigned.slot.wake_fetcher();
         }
     }
 
-    fn begin(&self, Found { place, offset, topic_id }: Found) -> Assigned {
-        let slot = Slot::new(offset, Arc::clone(&self.news), Arc::clone(&self.share));
-        slot.place().set_filtered(self.filter.is_some());
+    fn begin(&self, StartOffset { topic_partition, offset, topic_id }: StartOffset) -> Assigned {
+        let slot = Slot::new(offset, Arc::clone(&self.ready), Arc::clone(&self.limits));
+        slot.buffer().set_filtered(self.filter.is_some());
         let slot = Arc::new(slot);
         let fetcher = Fetcher {
             client: self.client.clone(),
             config: self.config.clone(),
-            topic: place.topic.clone(),
-            partition: place.partition,
+            topic: topic_partition.topic.clone(),
+            partition: topic_partition.partition,
             slot: Arc::clone(&slot),
-            share: Arc::clone(&self.share),
+            limits: Arc::clone(&self.limits),
             topic_id,
-            is_of_group: self.is_of_group,
-            gone: None,
+            in_group: self.in_group,
+            missing: None,
             filter: self.filter.clone(),
         };
         let fetcher = tokio::spawn(fetcher.run()).abort_handle();
-        Assigned { place, slot, fetcher }
+        Assigned { topic_partition, slot, fetcher }
     }
 
     /// Stops reading, and clears the assignment.
     pub fn unassign(&mut self) {
         self.assigned.clear();
-        self.whole.clear();
+        self.followed.clear();
         self.front = None;
         self.turn = 0;
     }
@@ -280,28 +283,29 @@ impl Consumer {
                 let at = at % count;
                 Some((at, self.assigned[at].slot.take()?))
             });
-            if let Some((at, given)) = taken {
+            if let Some((at, item)) = taken {
                 self.turn = (at + 1) % count;
-                let Assigned { place, slot, .. } = &self.assigned[at];
-                match given {
-                    Given::Records(chunk) => {
+                let Assigned { topic_partition, slot, .. } = &self.assigned[at];
+                match item {
+                    Deliverable::Records(chunk) => {
                         self.front = Some((Arc::clone(slot), chunk));
                         return Some(Ok(()));
                     }
-                    Given::Missed(missed) => {
-                        self.teller.tell(&missed);
+                    Deliverable::Missed(missed) => {
+                        self.on_missed.call(&missed);
                         continue;
                     }
-                    Given::Error { error, stopped } => {
-                        return Some(Err(read_error(place, error, stopped)));
+                    Deliverable::Error { error, stopped } => {
+                        return Some(Err(read_error(topic_partition, error, stopped)));
                     }
                 }
             }
-            let is_awaited = self.assigned.iter().any(|it| it.slot.place().is_awaited());
-            if !is_awaited && self.whole.is_empty() {
+            let is_awaited =
+                self.assigned.iter().any(|assigned| assigned.slot.buffer().is_awaited());
+            if !is_awaited && self.followed.is_empty() {
                 return None;
             }
-            self.news.notified().await;
+            self.ready.notified().await;
         }
     }
 
@@ -316,11 +320,12 @@ impl Consumer {
         partition: u32,
         to: StartAt,
     ) -> Result<(), ConsumeError> {
-        let Assigned { place, slot, .. } = &self.assigned[self.index(topic, partition)?];
-        let found = find(&self.client, place, to).await;
-        let offset = found.map_err(|source| read_error(place, source, false))?;
+        let Assigned { topic_partition, slot, .. } =
+            &self.assigned[self.index(topic, partition)?];
+        let found = find(&self.client, topic_partition, to).await;
+        let offset = found.map_err(|source| read_error(topic_partition, source, false))?;
         self.front.take_if(|(of, _)| Arc::ptr_eq(of, slot));
-        slot.jump(offset);
+        slot.seek(offset);
         Ok(())
     }
 
@@ -331,11 +336,11 @@ impl Consumer {
     pub fn pause(&mut self, topic: &str, partition: u32) -> Result<(), ConsumeError> {
         let slot = Arc::clone(self.slot(topic, partition)?);
         let front = self.front.take_if(|(of, _)| Arc::ptr_eq(of, &slot));
-        let mut place = slot.place();
+        let mut buffer = slot.buffer();
         if let Some((_, chunk)) = front {
-            place.put_back(chunk);
+            buffer.put_back(chunk);
         }
-        place.set_paused(true);
+        buffer.set_paused(true);
         Ok(())
     }
 
@@ -344,14 +349,14 @@ impl Consumer {
     /// # Errors
     /// [`ConsumeError::NotAssigned`].
     pub fn resume(&mut self, topic: &str, partition: u32) -> Result<(), ConsumeError> {
-        self.slot(topic, partition)?.place().set_paused(false);
+        self.slot(topic, partition)?.buffer().set_paused(false);
         Ok(())
     }
 
     /// Returns the assigned partitions, sorted.
     #[must_use]
     pub fn assignment(&self) -> Vec<TopicPartition> {
-        self.assigned.iter().map(|it| it.place.clone()).collect()
+        self.assigned.iter().map(|assigned| assigned.topic_partition.clone()).collect()
     }
 
     /// Returns the offset after the last delivered record, which is the offset to commit. `None` if
@@ -361,14 +366,14 @@ impl Consumer {
         let slot = self.slot(topic, partition).ok()?;
         let front = self.front.as_ref().filter(|(of, _)| Arc::ptr_eq(of, slot));
         let next = front.and_then(|(_, chunk)| chunk.records.as_slice().first());
-        Some(next.map_or_else(|| slot.place().offset(), |record| record.offset))
+        Some(next.map_or_else(|| slot.buffer().offset(), |record| record.offset))
     }
 
     /// Returns the partition's end offset (exclusive) as of the last fetch; `None` before the
     /// first.
     #[must_use]
     pub fn high_watermark(&self, topic: &str, partition: u32) -> Option<u64> {
-        self.slot(topic, partition).ok()?.place().high_watermark()
+        self.slot(topic, partition).ok()?.buffer().high_watermark()
     }
 
     fn slot(&self, topic: &str, partition: u32) -> Result<&Arc<Slot>, ConsumeError> {
@@ -377,7 +382,8 @@ impl Consumer {
 
     fn index(&self, topic: &str, partition: u32) -> Result<usize, ConsumeError> {
         let found = self.assigned.binary_search_by(|of| {
-            (of.place.topic.as_str(), of.place.partition).cmp(&(topic, partition))
+            (of.topic_partition.topic.as_str(), of.topic_partition.partition)
+                .cmp(&(topic, partition))
         });
         found.map_err(|_| ConsumeError::NotAssigned { topic: topic.to_owned(), partition })
     }
@@ -388,17 +394,21 @@ pub(crate) async fn find_all(
     client: &Client,
     wanted: impl IntoIterator<Item = (TopicPartition, StartAt)>,
 ) -> Result<Vec<(TopicPartition, u64)>, ConsumeError> {
-    let lookups = wanted.into_iter().map(|(place, start)| async move {
-        match find(client, &place, start).await {
-            Ok(offset) => Ok((place, offset)),
-            Err(source) => Err(read_error(&place, source, true)),
+    let lookups = wanted.into_iter().map(|(topic_partition, start)| async move {
+        match find(client, &topic_partition, start).await {
+            Ok(offset) => Ok((topic_partition, offset)),
+            Err(source) => Err(read_error(&topic_partition, source, true)),
         }
     });
     futures::stream::iter(lookups).buffered(LOOKUPS_AT_ONCE).try_collect().await
 }
 
 /// Resolves a start position to an offset.
-async fn find(client: &Client, place: &TopicPartition, at: StartAt) -> Result<u64, ReadError> {
+async fn find(
+    client: &Client,
+    topic_partition: &TopicPartition,
+    at: StartAt,
+) -> Result<u64, ReadError> {
     let position = match at {
         StartAt::Offset(offset) => return Ok(offset),
         StartAt::Earliest => Position::Earliest,
@@ -406,14 +416,15 @@ async fn find(client: &Client, place: &TopicPartition, at: StartAt) -> Result<u6
         StartAt::EntryTime(ms) => Position::EntryTime(ms),
         StartAt::EventTime(ms) => Position::EventTime(ms),
     };
-    let found = client.list_offsets(&place.topic, place.partition, position).await?;
+    let found =
+        client.list_offsets(&topic_partition.topic, topic_partition.partition, position).await?;
     Ok(match at {
         StartAt::Tail(count) => found.offset.saturating_sub(count).max(found.log_start_offset),
         _ => found.offset,
     })
 }
 
-fn read_error(place: &TopicPartition, source: ReadError, stopped: bool) -> ConsumeError {
-    let TopicPartition { topic, partition } = place.clone();
+fn read_error(topic_partition: &TopicPartition, source: ReadError, stopped: bool) -> ConsumeError {
+    let TopicPartition { topic, partition } = topic_partition.clone();
     ConsumeError::Read { topic, partition, stopped, source }
 }

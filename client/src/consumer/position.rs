@@ -2,7 +2,7 @@
 //! out-of-range handling.
 //!
 //! No I/O. Invariant: the buffered chunks are contiguous, apart from gaps reported as missed, and
-//! end right before `fetch_next`. A response is accepted only if it starts where the last one
+//! end right before `fetch_offset`. A response is accepted only if it starts where the last one
 //! ended, so no record is silently skipped or delivered twice, whichever node served it.
 
 use std::collections::VecDeque;
@@ -17,12 +17,12 @@ const RECORD_OVERHEAD_BYTES: usize = 64;
 
 /// The fetch position and prefetch buffer of one partition.
 #[derive(Debug)]
-pub(crate) struct Place {
-    waiting: VecDeque<Waiting>,
-    waiting_bytes: usize,
-    fetch_next: u64,
+pub(crate) struct PartitionBuffer {
+    buffered: VecDeque<Buffered>,
+    buffered_bytes: usize,
+    fetch_offset: u64,
     /// Counts the seeks, so that the response to a fetch from before a seek is discarded.
-    jumps: u64,
+    seeks: u64,
     high_watermark: Option<u64>,
     paused: bool,
     /// Responses omit the records that a filter rejects, so their offsets may have gaps.
@@ -39,7 +39,7 @@ pub(crate) struct Chunk {
 
 /// An item in the prefetch buffer.
 #[derive(Debug)]
-enum Waiting {
+enum Buffered {
     Records(Chunk),
     /// A gap between the records before and after it.
     Missed(Missed),
@@ -49,7 +49,7 @@ enum Waiting {
 enum State {
     Reading,
     /// An error to deliver after the buffered records; reading continues.
-    Complaining(ReadError),
+    Retrying(ReadError),
     /// An error to deliver after the buffered records; reading then stops.
     Stopping(ReadError),
     Stopped,
@@ -57,14 +57,14 @@ enum State {
 
 /// The next fetch to make.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Wanted {
+pub(crate) struct NextFetch {
     pub(crate) offset: u64,
-    jumps: u64,
+    seeks: u64,
 }
 
 /// An item to deliver to the application.
 #[derive(Debug)]
-pub(crate) enum Given {
+pub(crate) enum Deliverable {
     Records(Chunk),
     /// Records were skipped.
     Missed(Missed),
@@ -78,18 +78,18 @@ pub(crate) enum Given {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OutOfRangeStep {
     /// The replica is lagging: retry the fetch.
-    AskAgain,
+    Retry,
     GoTo(u64),
     Stop,
 }
 
-impl Place {
-    pub(crate) fn new(offset: u64) -> Place {
-        Place {
-            waiting: VecDeque::new(),
-            waiting_bytes: 0,
-            fetch_next: offset,
-            jumps: 0,
+impl PartitionBuffer {
+    pub(crate) fn new(offset: u64) -> PartitionBuffer {
+        PartitionBuffer {
+            buffered: VecDeque::new(),
+            buffered_bytes: 0,
+            fetch_offset: offset,
+            seeks: 0,
             high_watermark: None,
             paused: false,
             filtered: false,
@@ -98,11 +98,11 @@ impl Place {
     }
 
     /// Seeks to `offset`: drops the buffer, and resumes a stopped partition.
-    pub(crate) fn jump(&mut self, offset: u64) {
-        self.waiting.clear();
-        self.waiting_bytes = 0;
-        self.fetch_next = offset;
-        self.jumps += 1;
+    pub(crate) fn seek(&mut self, offset: u64) {
+        self.buffered.clear();
+        self.buffered_bytes = 0;
+        self.fetch_offset = offset;
+        self.seeks += 1;
         self.state = State::Reading;
     }
 
@@ -116,10 +116,10 @@ impl Place {
 
     /// Returns the next fetch, if `fetch_bytes` more fit into `share_bytes`. An empty buffer always
     /// allows one fetch, or a partition with large batches would stall.
-    pub(crate) fn wanted(&self, fetch_bytes: usize, share_bytes: usize) -> Option<Wanted> {
-        let reads = matches!(self.state, State::Reading | State::Complaining(_));
-        let fits = self.waiting_bytes == 0 || self.waiting_bytes + fetch_bytes <= share_bytes;
-        (reads && fits).then_some(Wanted { offset: self.fetch_next, jumps: self.jumps })
+    pub(crate) fn next_fetch(&self, fetch_bytes: usize, share_bytes: usize) -> Option<NextFetch> {
+        let reads = matches!(self.state, State::Reading | State::Retrying(_));
+        let fits = self.buffered_bytes == 0 || self.buffered_bytes + fetch_bytes <= share_bytes;
+        (reads && fits).then_some(NextFetch { offset: self.fetch_offset, seeks: self.seeks })
     }
 
     /// Buffers a fetch response. Returns `false` if a seek has made it obsolete.
@@ -128,68 +128,68 @@ impl Place {
     /// The response does not start where the last one ended; nothing is buffered.
     pub(crate) fn on_fetched(
         &mut self,
-        wanted: Wanted,
+        next_fetch: NextFetch,
         fetched: Fetched,
     ) -> Result<bool, ReadError> {
-        if wanted.jumps != self.jumps {
+        if next_fetch.seeks != self.seeks {
             return Ok(false);
         }
-        let expected = self.fetch_next;
+        let expected = self.fetch_offset;
         let found = fetched.records.first().map_or(fetched.next_offset, |first| first.offset);
-        let found = if self.filtered { wanted.offset } else { found };
+        let found = if self.filtered { next_fetch.offset } else { found };
         if found != expected {
             return Err(ReadError::Gap { expected, found });
         }
-        if matches!(self.state, State::Complaining(_)) {
+        if matches!(self.state, State::Retrying(_)) {
             // Reading has recovered before the error was delivered, so drop the error.
             self.state = State::Reading;
         }
-        self.fetch_next = fetched.next_offset;
+        self.fetch_offset = fetched.next_offset;
         let known = self.high_watermark.unwrap_or(0);
         self.high_watermark = Some(known.max(fetched.high_watermark));
         if !fetched.records.is_empty() {
             let bytes = fetched.records.iter().map(bytes_of).sum();
-            self.waiting_bytes += bytes;
+            self.buffered_bytes += bytes;
             let chunk = Chunk { records: fetched.records.into_iter(), bytes };
-            self.waiting.push_back(Waiting::Records(chunk));
+            self.buffered.push_back(Buffered::Records(chunk));
         }
         Ok(true)
     }
 
     /// Records a failed fetch. Fetching continues unless `stop` is set.
-    pub(crate) fn on_error(&mut self, wanted: Wanted, error: ReadError, stop: bool) {
-        if wanted.jumps == self.jumps {
-            self.state = if stop { State::Stopping(error) } else { State::Complaining(error) };
+    pub(crate) fn on_error(&mut self, next_fetch: NextFetch, error: ReadError, stop: bool) {
+        if next_fetch.seeks == self.seeks {
+            self.state = if stop { State::Stopping(error) } else { State::Retrying(error) };
         }
     }
 
-    /// Skips ahead after a gap. Unlike [`Place::jump`], this keeps the buffered records; the gap is
-    /// reported after them.
-    pub(crate) fn on_missed(&mut self, wanted: Wanted, missed: Missed) {
-        if wanted.jumps == self.jumps {
-            self.fetch_next = missed.next_offset;
+    /// Skips ahead after a gap. Unlike [`PartitionBuffer::seek`], this keeps the buffered records;
+    /// the gap is reported after them.
+    pub(crate) fn on_missed(&mut self, next_fetch: NextFetch, missed: Missed) {
+        if next_fetch.seeks == self.seeks {
+            self.fetch_offset = missed.next_offset;
             self.high_watermark = None;
-            self.jumps += 1;
-            self.waiting.push_back(Waiting::Missed(missed));
+            self.seeks += 1;
+            self.buffered.push_back(Buffered::Missed(missed));
         }
     }
 
     /// Takes the next item to deliver, if there is one.
-    pub(crate) fn take(&mut self) -> Option<Given> {
+    pub(crate) fn take(&mut self) -> Option<Deliverable> {
         if self.paused {
             return None;
         }
-        match self.waiting.pop_front() {
-            Some(Waiting::Records(chunk)) => {
-                self.waiting_bytes -= chunk.bytes;
-                return Some(Given::Records(chunk));
+        match self.buffered.pop_front() {
+            Some(Buffered::Records(chunk)) => {
+                self.buffered_bytes -= chunk.bytes;
+                return Some(Deliverable::Records(chunk));
             }
-            Some(Waiting::Missed(missed)) => return Some(Given::Missed(missed)),
+            Some(Buffered::Missed(missed)) => return Some(Deliverable::Missed(missed)),
             None => {}
         }
         let (error, stopped) = match std::mem::replace(&mut self.state, State::Reading) {
             State::Reading => return None,
-            State::Complaining(error) => (error, false),
+            State::Retrying(error) => (error, false),
             State::Stopping(error) => {
                 self.state = State::Stopped;
                 (error, true)
@@ -199,27 +199,27 @@ impl Place {
                 return None;
             }
         };
-        Some(Given::Error { error, stopped })
+        Some(Deliverable::Error { error, stopped })
     }
 
     /// Puts back the undelivered rest of the chunk that was taken last.
     pub(crate) fn put_back(&mut self, chunk: Chunk) {
         if !chunk.records.as_slice().is_empty() {
-            self.waiting_bytes += chunk.bytes;
-            self.waiting.push_front(Waiting::Records(chunk));
+            self.buffered_bytes += chunk.bytes;
+            self.buffered.push_front(Buffered::Records(chunk));
         }
     }
 
     /// Returns the first undelivered offset. It moves past a gap only once the gap is reported.
     pub(crate) fn offset(&self) -> u64 {
-        let first = match self.waiting.front() {
-            Some(Waiting::Records(chunk)) => {
+        let first = match self.buffered.front() {
+            Some(Buffered::Records(chunk)) => {
                 chunk.records.as_slice().first().map(|record| record.offset)
             }
-            Some(Waiting::Missed(missed)) => Some(missed.offset),
+            Some(Buffered::Missed(missed)) => Some(missed.offset),
             None => None,
         };
-        first.unwrap_or(self.fetch_next)
+        first.unwrap_or(self.fetch_offset)
     }
 
     pub(crate) fn high_watermark(&self) -> Option<u64> {
@@ -228,7 +228,7 @@ impl Place {
 
     /// Whether the partition can still deliver something without a seek or a resume.
     pub(crate) fn is_awaited(&self) -> bool {
-        !self.paused && (!matches!(self.state, State::Stopped) || !self.waiting.is_empty())
+        !self.paused && (!matches!(self.state, State::Stopped) || !self.buffered.is_empty())
     }
 }
 
@@ -243,7 +243,7 @@ pub(crate) fn out_of_range(
     end: u64,
 ) -> OutOfRangeStep {
     if (log_start_offset..=end).contains(&offset) {
-        return OutOfRangeStep::AskAgain;
+        return OutOfRangeStep::Retry;
     }
     match policy {
         OutOfRange::Error => OutOfRangeStep::Stop,
@@ -288,8 +288,8 @@ mod tests {
         }
     }
 
-    fn wanted(place: &Place) -> Wanted {
-        place.wanted(1, usize::MAX).expect("it reads")
+    fn next_fetch(buffer: &PartitionBuffer) -> NextFetch {
+        buffer.next_fetch(1, usize::MAX).expect("it reads")
     }
 
     fn gap() -> ReadError {
@@ -297,84 +297,84 @@ mod tests {
     }
 
     #[test]
-    fn what_was_asked_for_before_a_jump_is_not_taken_after_it() {
-        let mut place = Place::new(5);
-        let before = wanted(&place);
-        place.jump(0);
-        assert_eq!(place.on_fetched(before, fetched(5, 3)), Ok(false));
-        assert!(place.take().is_none());
-        assert_eq!(place.offset(), 0);
+    fn a_fetch_from_before_a_seek_is_discarded() {
+        let mut buffer = PartitionBuffer::new(5);
+        let before = next_fetch(&buffer);
+        buffer.seek(0);
+        assert_eq!(buffer.on_fetched(before, fetched(5, 3)), Ok(false));
+        assert!(buffer.take().is_none());
+        assert_eq!(buffer.offset(), 0);
     }
 
     #[test]
-    fn an_answer_that_begins_elsewhere_is_a_gap() {
-        let mut place = Place::new(5);
-        let error = place.on_fetched(wanted(&place), fetched(7, 1)).unwrap_err();
+    fn a_response_that_starts_at_another_offset_is_a_gap() {
+        let mut buffer = PartitionBuffer::new(5);
+        let error = buffer.on_fetched(next_fetch(&buffer), fetched(7, 1)).unwrap_err();
         assert_eq!(error, ReadError::Gap { expected: 5, found: 7 });
-        assert_eq!(place.offset(), 5);
+        assert_eq!(buffer.offset(), 5);
     }
 
     #[test]
-    fn an_empty_answer_that_moves_on_is_a_gap() {
-        let mut place = Place::new(5);
+    fn an_empty_response_that_advances_the_offset_is_a_gap() {
+        let mut buffer = PartitionBuffer::new(5);
         let moved = Fetched { next_offset: 9, ..fetched(5, 0) };
-        assert!(place.on_fetched(wanted(&place), moved).is_err());
+        assert!(buffer.on_fetched(next_fetch(&buffer), moved).is_err());
     }
 
     #[test]
     fn no_more_is_read_ahead_than_the_share_but_always_one_fetch() {
-        let mut place = Place::new(0);
-        assert!(place.wanted(100, 10).is_some());
-        place.on_fetched(wanted(&place), fetched(0, 1)).unwrap();
-        assert!(place.wanted(100, 10).is_none());
-        assert!(place.wanted(100, 10_000).is_some());
-        assert!(place.take().is_some());
-        assert!(place.wanted(100, 10).is_some());
+        let mut buffer = PartitionBuffer::new(0);
+        assert!(buffer.next_fetch(100, 10).is_some());
+        buffer.on_fetched(next_fetch(&buffer), fetched(0, 1)).unwrap();
+        assert!(buffer.next_fetch(100, 10).is_none());
+        assert!(buffer.next_fetch(100, 10_000).is_some());
+        assert!(buffer.take().is_some());
+        assert!(buffer.next_fetch(100, 10).is_some());
     }
 
     #[test]
-    fn an_error_is_told_after_what_was_read_before_it() {
-        let mut place = Place::new(0);
-        place.on_fetched(wanted(&place), fetched(0, 2)).unwrap();
-        place.on_error(wanted(&place), gap(), true);
-        assert!(place.wanted(1, 1000).is_none(), "it has stopped");
-        assert!(matches!(place.take(), Some(Given::Records(_))));
-        assert!(place.is_awaited());
-        assert!(matches!(place.take(), Some(Given::Error { stopped: true, .. })));
-        assert!(place.take().is_none());
-        assert!(!place.is_awaited());
-        place.jump(2);
-        assert!(place.is_awaited());
+    fn an_error_is_delivered_after_the_buffered_records() {
+        let mut buffer = PartitionBuffer::new(0);
+        buffer.on_fetched(next_fetch(&buffer), fetched(0, 2)).unwrap();
+        buffer.on_error(next_fetch(&buffer), gap(), true);
+        assert!(buffer.next_fetch(1, 1000).is_none(), "it has stopped");
+        assert!(matches!(buffer.take(), Some(Deliverable::Records(_))));
+        assert!(buffer.is_awaited());
+        assert!(matches!(buffer.take(), Some(Deliverable::Error { stopped: true, .. })));
+        assert!(buffer.take().is_none());
+        assert!(!buffer.is_awaited());
+        buffer.seek(2);
+        assert!(buffer.is_awaited());
     }
 
     #[test]
-    fn a_paused_place_keeps_what_it_has() {
-        let mut place = Place::new(0);
-        place.on_fetched(wanted(&place), fetched(0, 2)).unwrap();
-        place.set_paused(true);
-        assert!(place.take().is_none());
-        assert!(!place.is_awaited());
-        place.set_paused(false);
-        assert!(matches!(place.take(), Some(Given::Records(_))));
+    fn a_paused_partition_keeps_its_buffer() {
+        let mut buffer = PartitionBuffer::new(0);
+        buffer.on_fetched(next_fetch(&buffer), fetched(0, 2)).unwrap();
+        buffer.set_paused(true);
+        assert!(buffer.take().is_none());
+        assert!(!buffer.is_awaited());
+        buffer.set_paused(false);
+        assert!(matches!(buffer.take(), Some(Deliverable::Records(_))));
     }
 
     #[test]
     fn the_rest_of_a_chunk_that_is_put_back_comes_first() {
-        let mut place = Place::new(0);
-        place.on_fetched(wanted(&place), fetched(0, 3)).unwrap();
-        place.on_fetched(wanted(&place), fetched(3, 1)).unwrap();
-        let Some(Given::Records(mut chunk)) = place.take() else { panic!("records wait") };
+        let mut buffer = PartitionBuffer::new(0);
+        buffer.on_fetched(next_fetch(&buffer), fetched(0, 3)).unwrap();
+        buffer.on_fetched(next_fetch(&buffer), fetched(3, 1)).unwrap();
+        let Some(Deliverable::Records(mut chunk)) = buffer.take() else { panic!("records wait") };
         assert_eq!(chunk.records.next().map(|record| record.offset), Some(0));
-        assert_eq!(place.offset(), 3);
-        place.put_back(chunk);
-        assert_eq!(place.offset(), 1);
+        assert_eq!(buffer.offset(), 3);
+        buffer.put_back(chunk);
+        assert_eq!(buffer.offset(), 1);
     }
 
     #[test]
-    fn what_is_missed_is_told_between_the_records_before_and_after_it() {
-        let mut place = Place::new(0);
-        place.on_fetched(wanted(&place), fetched(0, 2)).unwrap();
-        let before = wanted(&place);
+    fn a_gap_is_reported_between_the_records_before_and_after_it() {
+        let mut buffer = PartitionBuffer::new(0);
+        buffer.on_fetched(next_fetch(&buffer), fetched(0, 2)).unwrap();
+        let before = next_fetch(&buffer);
         let missed = Missed {
             topic: "t".to_owned(),
             partition: 0,
@@ -383,21 +383,21 @@ mod tests {
             is_new_topic: false,
             malformed: None,
         };
-        place.on_missed(before, missed.clone());
-        assert_eq!(place.on_fetched(before, fetched(2, 1)), Ok(false), "asked before the jump");
-        assert!(place.wanted(1, 1000).is_some());
-        place.on_fetched(wanted(&place), fetched(7, 1)).unwrap();
-        assert_eq!(place.offset(), 0);
-        assert!(matches!(place.take(), Some(Given::Records(_))));
-        assert_eq!(place.offset(), 2, "a commit does not pass what nobody was told of");
-        assert!(matches!(place.take(), Some(Given::Missed(told)) if told == missed));
-        assert_eq!(place.offset(), 7);
+        buffer.on_missed(before, missed.clone());
+        assert_eq!(buffer.on_fetched(before, fetched(2, 1)), Ok(false), "asked before the jump");
+        assert!(buffer.next_fetch(1, 1000).is_some());
+        buffer.on_fetched(next_fetch(&buffer), fetched(7, 1)).unwrap();
+        assert_eq!(buffer.offset(), 0);
+        assert!(matches!(buffer.take(), Some(Deliverable::Records(_))));
+        assert_eq!(buffer.offset(), 2, "a commit does not pass what nobody was told of");
+        assert!(matches!(buffer.take(), Some(Deliverable::Missed(reported)) if reported == missed));
+        assert_eq!(buffer.offset(), 7);
     }
 
     #[test]
-    fn a_replica_that_lags_is_asked_again_whatever_the_policy() {
+    fn a_lagging_replica_is_retried_under_every_policy() {
         for policy in [OutOfRange::Error, OutOfRange::Earliest, OutOfRange::Latest] {
-            assert_eq!(out_of_range(policy, 10, 0, 10), OutOfRangeStep::AskAgain);
+            assert_eq!(out_of_range(policy, 10, 0, 10), OutOfRangeStep::Retry);
         }
     }
 
@@ -415,33 +415,33 @@ mod tests {
         /// Responses arrive late, twice or for the wrong offset, while the application pauses and
         /// seeks.
         #[test]
-        fn offsets_are_given_out_dense_whatever_comes(
+        fn offsets_are_delivered_without_gaps_for_any_responses(
             steps in prop::collection::vec((0_u8..6, 0_u64..20, 0_u64..5), 1..200),
         ) {
-            let mut place = Place::new(0);
-            let mut asked = Vec::new();
+            let mut buffer = PartitionBuffer::new(0);
+            let mut issued = Vec::new();
             let mut expected = 0;
             for (kind, a, b) in steps {
                 match kind {
-                    0 => asked.extend(place.wanted(1, 1000)),
-                    1 => if let Some(&wanted) = asked.get(usize::try_from(a).unwrap()) {
-                        let _ = place.on_fetched(wanted, fetched(wanted.offset, b));
+                    0 => issued.extend(buffer.next_fetch(1, 1000)),
+                    1 => if let Some(&next_fetch) = issued.get(usize::try_from(a).unwrap()) {
+                        let _ = buffer.on_fetched(next_fetch, fetched(next_fetch.offset, b));
                     },
-                    2 => if let Some(&wanted) = asked.last() {
-                        let _ = place.on_fetched(wanted, fetched(a, b));
+                    2 => if let Some(&next_fetch) = issued.last() {
+                        let _ = buffer.on_fetched(next_fetch, fetched(a, b));
                     },
-                    3 => place.set_paused(b > 2),
+                    3 => buffer.set_paused(b > 2),
                     4 => {
-                        place.jump(a);
+                        buffer.seek(a);
                         expected = a;
                     }
                     _ => {
-                        prop_assert_eq!(place.offset(), expected);
-                        if let Some(Given::Records(mut chunk)) = place.take() {
+                        prop_assert_eq!(buffer.offset(), expected);
+                        if let Some(Deliverable::Records(mut chunk)) = buffer.take() {
                             let first = chunk.records.next().expect("never empty");
                             prop_assert_eq!(first.offset, expected);
                             expected += 1;
-                            place.put_back(chunk);
+                            buffer.put_back(chunk);
                         }
                     }
                 }

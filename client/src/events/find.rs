@@ -9,14 +9,14 @@ use quipu_proto::v1;
 use tokio::time::Instant;
 
 use super::{events_client, records_of};
-use crate::calls::{Patience, Target};
+use crate::calls::{CallPolicy, Target};
 use crate::client::{Client, millis_u32};
 use crate::error::{AdminError, CallError, ErrorCode, ReadError};
 use crate::read::ReadLevel;
 use crate::record::{ConsumedRecord, TopicPartition};
 
 /// Number of partitions that are queried concurrently.
-pub(super) const ASKED_AT_ONCE: usize = 32;
+pub(super) const CONCURRENCY_MAX: usize = 32;
 
 /// Limit on the copies of one id that [`Events::get`] collects from a partition.
 const COPIES_MAX: usize = 1_000;
@@ -77,19 +77,19 @@ impl Client {
     /// Returns a handle that searches all topics with `events=indexed`.
     ///
     /// # Errors
-    /// What prevents asking.
+    /// Fails if the cluster cannot be reached in time, or rejects the request.
     pub async fn events(&self) -> Result<Events, AdminError> {
         let admin = &self.admin();
         let indexed = stream::iter(admin.list_topics().await?).map(|topic| async move {
             match admin.describe_topic(&topic.name).await {
-                Ok(it) if it.configs.get("events").is_some_and(|it| it == "indexed") => {
-                    Ok(Some(it.name))
+                Ok(topic) if topic.configs.get("events").is_some_and(|mode| mode == "indexed") => {
+                    Ok(Some(topic.name))
                 }
                 Ok(_) | Err(AdminError::UnknownTopic { .. }) => Ok(None),
                 Err(error) => Err(error),
             }
         });
-        let names: Vec<Option<String>> = indexed.buffered(ASKED_AT_ONCE).try_collect().await?;
+        let names: Vec<Option<String>> = indexed.buffered(CONCURRENCY_MAX).try_collect().await?;
         Ok(self.events_in(&Vec::from_iter(names.into_iter().flatten())).await?)
     }
 
@@ -101,7 +101,7 @@ impl Client {
         let mut partitions = BTreeSet::new();
         for topic in topics {
             let count = self.partition_count(topic.as_ref()).await?;
-            partitions.extend((0..count).map(|it| TopicPartition::new(topic.as_ref(), it)));
+            partitions.extend((0..count).map(|number| TopicPartition::new(topic.as_ref(), number)));
         }
         Ok(Events { client: self.clone(), partitions: partitions.into_iter().collect() })
     }
@@ -112,14 +112,14 @@ impl Client {
     /// `INVALID_ARGUMENT` if the topic does not index its events.
     pub async fn find(
         &self,
-        place: &TopicPartition,
+        topic_partition: &TopicPartition,
         sought: &[Sought],
         options: &FindOptions,
     ) -> Result<Found, ReadError> {
         let (level, max_lag_ms) = options.level.to_wire();
         let mut request = v1::FindRequest {
-            topic: place.topic.clone(),
-            partition: place.partition,
+            topic: topic_partition.topic.clone(),
+            partition: topic_partition.partition,
             offset: options.offset,
             except_offsets: options.except.clone(),
             max_wait_ms: millis_u32(options.max_wait),
@@ -134,11 +134,12 @@ impl Client {
                 Sought::Story(id) => request.stories.push(id),
             }
         }
-        let leader = || Target::Leader(place.topic.clone(), place.partition);
+        let leader = || Target::Leader(topic_partition.topic.clone(), topic_partition.partition);
         let target = options.node.map_or_else(leader, Target::Node);
-        let (usual, may_wait) = (self.shared.patience(true), options.max_wait);
-        let patience = Patience { deadline: usual.deadline + may_wait, may_wait, ..usual };
-        let answer = self.shared.call(&target, patience, |connection| {
+        let usual = self.shared.call_policy(true);
+        let may_wait = options.max_wait;
+        let policy = CallPolicy { deadline: usual.deadline + may_wait, may_wait, ..usual };
+        let response = self.shared.call(&target, policy, |connection| {
             let request = request.clone();
             async move { events_client(connection).find(request).await }
         });
@@ -149,34 +150,41 @@ impl Client {
             high_watermark,
             raft_group,
             ..
-        } = answer.await?;
-        let records =
-            records_of(&place.topic, place.partition, options.offset..next_offset, events)?;
+        } = response.await?;
+        let records = records_of(
+            &topic_partition.topic,
+            topic_partition.partition,
+            options.offset..next_offset,
+            events,
+        )?;
         Ok(Found { records, next_offset, log_start_offset, high_watermark, raft_group })
     }
 
     /// Reads pages up to the current end of the log, or until more than `count_max` events match.
     pub(super) async fn find_all(
         &self,
-        place: &TopicPartition,
+        topic_partition: &TopicPartition,
         sought: &[Sought],
         options: FindOptions,
         count_max: usize,
     ) -> Result<Found, ReadError> {
         let mut options = FindOptions { max_wait: Duration::from_millis(500), ..options };
         let mut deadline = self.shared.deadline();
-        let mut all = self.find(place, sought, &options).await?;
+        let mut all = self.find(topic_partition, sought, &options).await?;
         while all.next_offset < all.high_watermark && all.records.len() <= count_max {
             if Instant::now() >= deadline {
                 let message = format!(
                     "the event index of {}/{} has reached offset {} of {}; try again later",
-                    place.topic, place.partition, all.next_offset, all.high_watermark
+                    topic_partition.topic,
+                    topic_partition.partition,
+                    all.next_offset,
+                    all.high_watermark
                 );
-                let error = CallError::refused_here(ErrorCode::StaleReplica, message);
+                let error = CallError::rejected_locally(ErrorCode::StaleReplica, message);
                 return Err(CallError { retriable: true, ..error }.into());
             }
             options.offset = all.next_offset;
-            let page = self.find(place, sought, &options).await?;
+            let page = self.find(topic_partition, sought, &options).await?;
             if !page.records.is_empty() {
                 deadline = self.shared.deadline();
             }
@@ -201,9 +209,10 @@ impl Events {
     pub async fn get(&self, id: impl Into<Bytes>) -> Result<Vec<ConsumedRecord>, ReadError> {
         let sought = &[Sought::Id(id.into())];
         let found = stream::iter(0..self.partitions.len()).map(|number| async move {
-            let (place, options) = (&self.partitions[number], FindOptions::default());
-            Ok(self.client.find_all(place, sought, options, COPIES_MAX).await?.records)
+            let topic_partition = &self.partitions[number];
+            let options = FindOptions::default();
+            Ok(self.client.find_all(topic_partition, sought, options, COPIES_MAX).await?.records)
         });
-        found.buffered(ASKED_AT_ONCE).try_concat().await
+        found.buffered(CONCURRENCY_MAX).try_concat().await
     }
 }

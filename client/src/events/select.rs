@@ -5,12 +5,12 @@ use std::time::Duration;
 use quipu_proto::v1;
 
 use super::{events_client, records_of};
-use crate::calls::{Patience, Target};
+use crate::calls::{CallPolicy, Target};
 use crate::client::Client;
 use crate::consumer::{Consumer, ConsumerConfig};
 use crate::error::{ConnectError, ErrorCode, ReadError};
 use crate::group::{GroupConfig, GroupConsumer};
-use crate::read::{FetchOptions, Fetched, Place, out_of_range_or};
+use crate::read::{FetchOptions, Fetched, TopicPartitionRef, out_of_range_or};
 
 impl Client {
     /// Like [`Client::fetch`], but returns only the records that match `filter`, a CEL expression
@@ -27,8 +27,9 @@ impl Client {
         filter: &str,
         options: FetchOptions,
     ) -> Result<Fetched, ReadError> {
-        let place = Place { topic, topic_id: "", partition, filter: Some(filter) };
-        self.fetch_at(place, offset, &options).await
+        let topic_partition =
+            TopicPartitionRef { topic, topic_id: "", partition, filter: Some(filter) };
+        self.fetch_at(topic_partition, offset, &options).await
     }
 
     /// Like [`Client::consumer`], with a [filter](Client::fetch_where). The position also moves
@@ -60,26 +61,29 @@ impl Client {
     pub(crate) async fn select(
         &self,
         target: &Target,
-        patience: Patience,
+        policy: CallPolicy,
         fetch: v1::FetchRequest,
         filter: &str,
     ) -> Result<Fetched, ReadError> {
-        let answer = self.shared.call(target, patience, |connection| {
+        let response = self.shared.call(target, policy, |connection| {
             let request = v1::SelectRequest { fetch: Some(fetch.clone()), filter: filter.into() };
             async move { events_client(connection).select(request).await }
         });
-        let answer = answer.await.map_err(|error| match error.is(ErrorCode::BatchCorrupt) {
-            true => ReadError::Corrupt { offset: fetch.offset, reason: error.message },
-            false => out_of_range_or(error, fetch.offset),
+        let response = response.await.map_err(|error| {
+            if error.is(ErrorCode::BatchCorrupt) {
+                ReadError::Corrupt { offset: fetch.offset, reason: error.message }
+            } else {
+                out_of_range_or(error, fetch.offset)
+            }
         })?;
-        let offsets = fetch.offset..answer.next_offset;
+        let offsets = fetch.offset..response.next_offset;
         Ok(Fetched {
-            records: records_of(&fetch.topic, fetch.partition, offsets, answer.events)?,
-            next_offset: answer.next_offset,
-            log_start_offset: answer.log_start_offset,
-            high_watermark: answer.high_watermark,
-            staleness: answer.staleness_ms.map(|ms| Duration::from_millis(ms.into())),
-            served_by: answer.served_by,
+            records: records_of(&fetch.topic, fetch.partition, offsets, response.events)?,
+            next_offset: response.next_offset,
+            log_start_offset: response.log_start_offset,
+            high_watermark: response.high_watermark,
+            staleness: response.staleness_ms.map(|ms| Duration::from_millis(ms.into())),
+            served_by: response.served_by,
         })
     }
 }

@@ -9,25 +9,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
-use super::find::{ASKED_AT_ONCE, Events, FindOptions, Sought};
+use super::find::{CONCURRENCY_MAX, Events, FindOptions, Sought};
 use crate::error::{CallError, ErrorCode, ReadError};
 use crate::record::ConsumedRecord;
 
 /// The most search terms that a node accepts in one request; also limits the excluded offsets.
-const SOUGHT_AT_ONCE: usize = 1_000;
+const TERMS_MAX: usize = 1_000;
 
 /// The related events that [`Events::trace`] has found so far.
 #[derive(Debug, Clone)]
 pub struct Trace {
     events: Events,
-    story: Story,
+    state: TraceState,
     /// For each partition: the offset up to which all terms have been searched.
     searched: Vec<u64>,
 }
 
 /// The events found so far, and the links that remain to be followed.
 #[derive(Debug, Clone, Default)]
-struct Story {
+struct TraceState {
     id: Bytes,
     count_max: usize,
     is_cut: bool,
@@ -51,9 +51,9 @@ impl Events {
     pub async fn trace(&self, id: impl Into<Bytes>, count_max: usize) -> Result<Trace, ReadError> {
         let id = id.into();
         let sought = [Sought::Id, Sought::Cause, Sought::Story].map(|kind| kind(id.clone())).into();
-        let story = Story { id, count_max, sought, ..Story::default() };
+        let state = TraceState { id, count_max, sought, ..TraceState::default() };
         let searched = vec![0; self.partitions.len()];
-        let mut trace = Trace { events: self.clone(), story, searched };
+        let mut trace = Trace { events: self.clone(), state, searched };
         trace.read_on().await?;
         Ok(trace)
     }
@@ -63,13 +63,13 @@ impl Trace {
     /// Returns the events, in the order in which they were found.
     #[must_use]
     pub fn records(&self) -> &[ConsumedRecord] {
-        &self.story.records
+        &self.state.records
     }
 
     /// Whether the trace was truncated at `count_max` events.
     #[must_use]
     pub fn is_cut(&self) -> bool {
-        self.story.is_cut
+        self.state.is_cut
     }
 
     /// Appends the related events written since the last read to [`Trace::records`].
@@ -77,55 +77,62 @@ impl Trace {
     /// # Errors
     /// As [`Events::get`]. No event is missed if the call is repeated after an error.
     pub async fn read_on(&mut self) -> Result<(), ReadError> {
-        let all = Vec::from_iter(self.story.sought.iter().cloned());
+        let all = Vec::from_iter(self.state.sought.iter().cloned());
         self.searched = self.round(&all, &self.searched.clone()).await?;
-        while !self.story.new.is_empty() {
-            let new = self.story.new.clone();
+        while !self.state.new.is_empty() {
+            let new = self.state.new.clone();
             self.round(&new, &vec![0; self.searched.len()]).await?;
-            self.story.new.drain(..new.len());
+            self.state.new.drain(..new.len());
         }
         Ok(())
     }
 
     /// Searches each partition from its offset in `from`, and returns the offsets reached.
     async fn round(&mut self, sought: &[Sought], from: &[u64]) -> Result<Vec<u64>, ReadError> {
-        let Trace { events, story, .. } = self;
-        let (events, mut reached) = (&*events, vec![u64::MAX; from.len()]);
-        for sought in sought.chunks(SOUGHT_AT_ONCE) {
+        let Trace { events, state, .. } = self;
+        let events = &*events;
+        let mut reached = vec![u64::MAX; from.len()];
+        for sought in sought.chunks(TERMS_MAX) {
             let options = from.iter().enumerate().map(|(number, offset)| FindOptions {
                 offset: *offset,
-                except: story.settled_in(number),
+                except: state.settled_in(number),
                 ..FindOptions::default()
             });
-            let (options, count_max) = (Vec::from_iter(options), story.count_max);
+            let options = Vec::from_iter(options);
+            let count_max = state.count_max;
             let searches = stream::iter(options).enumerate().map(|(number, options)| async move {
                 let found =
                     events.client.find_all(&events.partitions[number], sought, options, count_max);
                 found.await.map(|found| (number, found))
             });
-            let mut searches = searches.buffered(ASKED_AT_ONCE);
-            while !story.is_cut
+            let mut searches = searches.buffered(CONCURRENCY_MAX);
+            while !state.is_cut
                 && let Some((number, found)) = searches.try_next().await?
             {
-                if *story.raft_groups.entry(number).or_insert(found.raft_group) != found.raft_group
+                if *state.raft_groups.entry(number).or_insert(found.raft_group) != found.raft_group
                 {
                     let topic = &events.partitions[number].topic;
                     let message = format!("topic {topic} was made again; begin a new trace");
-                    return Err(CallError::refused_here(ErrorCode::UnknownTopic, message).into());
+                    return Err(
+                        CallError::rejected_locally(ErrorCode::UnknownTopic, message).into()
+                    );
                 }
                 reached[number] = reached[number].min(found.next_offset);
-                found.records.into_iter().for_each(|record| story.take(number, record));
+                found.records.into_iter().for_each(|record| state.take(number, record));
             }
         }
         Ok(reached)
     }
 }
 
-impl Story {
+impl TraceState {
     /// Returns offsets of a partition whose links were all followed, so a search can skip them.
     fn settled_in(&self, partition: usize) -> Vec<u64> {
         let known = self.known.range((partition, 0)..=(partition, u64::MAX)).rev();
-        known.take(SOUGHT_AT_ONCE).filter_map(|((_, offset), it)| it.then_some(*offset)).collect()
+        known
+            .take(TERMS_MAX)
+            .filter_map(|((_, offset), followed)| followed.then_some(*offset))
+            .collect()
     }
 
     fn take(&mut self, partition: usize, record: ConsumedRecord) {
@@ -134,7 +141,8 @@ impl Story {
             self.is_cut = true;
             return;
         }
-        let (envelope, copy) = (record.envelope(), Bytes::copy_from_slice);
+        let envelope = record.envelope();
+        let copy = Bytes::copy_from_slice;
         let stories = || envelope.stories().map(copy).map(Sought::Story);
         let is_first = envelope.id == Some(&self.id);
         let mut links = stories().chain(envelope.cause.map(copy).map(Sought::Cause));

@@ -12,7 +12,7 @@ use quipu_proto::v1;
 use quipu_proto::v1::groups_client::GroupsClient;
 use tokio::time::sleep;
 
-use super::heart::Heart;
+use super::heartbeat::HeartbeatState;
 use crate::calls::Target;
 use crate::client::Client;
 use crate::error::{CallError, ErrorCode};
@@ -23,20 +23,20 @@ use crate::record::TopicPartition;
 pub(super) struct Commits {
     client: Client,
     group: String,
-    heart: Arc<Heart>,
-    ledger: Mutex<Ledger>,
+    heartbeat: Arc<HeartbeatState>,
+    progress: Mutex<Progress>,
     turn: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Default)]
-struct Ledger {
+struct Progress {
     incarnation: u64,
-    marks: BTreeMap<TopicPartition, Mark>,
+    marks: BTreeMap<TopicPartition, PartitionProgress>,
 }
 
 /// The progress in one partition. Each offset is that of the next record.
 #[derive(Debug)]
-struct Mark {
+struct PartitionProgress {
     topic_id: Bytes,
     /// The offset that may be committed.
     done: Option<u64>,
@@ -45,24 +45,31 @@ struct Mark {
 
 impl std::fmt::Debug for Commits {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Commits").field("ledger", &self.ledger()).finish_non_exhaustive()
+        f.debug_struct("Commits").field("ledger", &self.progress()).finish_non_exhaustive()
     }
 }
 
 impl Commits {
-    pub(super) fn new(client: Client, group: String, heart: Arc<Heart>) -> Commits {
+    pub(super) fn new(client: Client, group: String, heartbeat: Arc<HeartbeatState>) -> Commits {
         let turn = tokio::sync::Mutex::new(());
-        Commits { client, group, heart, ledger: Mutex::default(), turn }
+        Commits { client, group, heartbeat, progress: Mutex::default(), turn }
     }
 
     /// Starts tracking a newly assigned partition from its committed offset.
-    pub(super) fn begin(&self, place: TopicPartition, topic_id: Bytes, committed: Option<u64>) {
-        self.ledger().marks.insert(place, Mark { topic_id, done: committed, committed });
+    pub(super) fn begin(
+        &self,
+        topic_partition: TopicPartition,
+        topic_id: Bytes,
+        committed: Option<u64>,
+    ) {
+        self.progress()
+            .marks
+            .insert(topic_partition, PartitionProgress { topic_id, done: committed, committed });
     }
 
     /// Marks everything before `offset` as processed.
-    pub(super) fn done(&self, place: &TopicPartition, offset: u64) {
-        if let Some(mark) = self.ledger().marks.get_mut(place) {
+    pub(super) fn done(&self, topic_partition: &TopicPartition, offset: u64) {
+        if let Some(mark) = self.progress().marks.get_mut(topic_partition) {
             #[cfg(quipu_zoo)]
             let offset = offset + u64::from(commits_ahead());
             mark.done = Some(offset);
@@ -72,36 +79,41 @@ impl Commits {
     /// Returns the offsets that a commit would send now.
     pub(super) fn uncommitted(&self) -> Vec<GroupOffset> {
         let offsets = self.request(None).ok().flatten().map(|(_, offsets)| offsets);
-        let offset = |(place, offset): (TopicPartition, u64)| {
-            GroupOffset::new(place.topic, place.partition, offset)
+        let offset = |(topic_partition, offset): (TopicPartition, u64)| {
+            GroupOffset::new(topic_partition.topic, topic_partition.partition, offset)
         };
         offsets.unwrap_or_default().into_iter().map(offset).collect()
     }
 
     /// Releases partitions, so that the coordinator can assign them to other members.
-    pub(super) fn hand_over(&self, places: &[TopicPartition]) {
-        self.ledger().marks.retain(|place, _| !places.contains(place));
-        self.heart.membership().gave_up(places);
-        self.heart.report.notify_one();
+    pub(super) fn release(&self, topic_partitions: &[TopicPartition]) {
+        self.progress()
+            .marks
+            .retain(|topic_partition, _| !topic_partitions.contains(topic_partition));
+        self.heartbeat.membership().release(topic_partitions);
+        self.heartbeat.report.notify_one();
     }
 
     /// Forgets all partitions when the consumer rejoins as a new member.
-    pub(super) fn begin_anew(&self, incarnation: u64) {
-        *self.ledger() = Ledger { incarnation, marks: BTreeMap::new() };
+    pub(super) fn reset(&self, incarnation: u64) {
+        *self.progress() = Progress { incarnation, marks: BTreeMap::new() };
     }
 
     /// Commits the processed offsets of the given partitions, or of all for `None`. A deleted or
     /// recreated topic rejects its offsets, so each topic is then committed separately.
-    pub(super) async fn commit(&self, places: Option<&[TopicPartition]>) -> Result<(), CallError> {
+    pub(super) async fn commit(
+        &self,
+        topic_partitions: Option<&[TopicPartition]>,
+    ) -> Result<(), CallError> {
         let _turn = self.turn.lock().await;
-        match self.commit_together(places).await {
+        match self.commit_together(topic_partitions).await {
             Err(error) if is_about_one_topic(&error) => {}
             ended => return ended,
         }
-        for places in self.by_topic(places) {
-            match self.commit_together(Some(&places)).await {
+        for topic_partitions in self.by_topic(topic_partitions) {
+            match self.commit_together(Some(&topic_partitions)).await {
                 Err(error) if is_about_one_topic(&error) => {
-                    let topic = &places[0].topic;
+                    let topic = &topic_partitions[0].topic;
                     tracing::warn!(topic, %error, "its offsets are not committed");
                 }
                 ended => ended?,
@@ -110,26 +122,32 @@ impl Commits {
         Ok(())
     }
 
-    fn by_topic(&self, places: Option<&[TopicPartition]>) -> Vec<Vec<TopicPartition>> {
-        let ledger = self.ledger();
-        let known = ledger.marks.keys().filter(|it| places.is_none_or(|all| all.contains(it)));
+    fn by_topic(&self, topic_partitions: Option<&[TopicPartition]>) -> Vec<Vec<TopicPartition>> {
+        let progress = self.progress();
+        let known = progress
+            .marks
+            .keys()
+            .filter(|key| topic_partitions.is_none_or(|all| all.contains(key)));
         let known: Vec<TopicPartition> = known.cloned().collect();
         known.chunk_by(|one, next| one.topic == next.topic).map(<[_]>::to_vec).collect()
     }
 
-    async fn commit_together(&self, places: Option<&[TopicPartition]>) -> Result<(), CallError> {
-        let Some((request, offsets)) = self.request(places)? else { return Ok(()) };
+    async fn commit_together(
+        &self,
+        topic_partitions: Option<&[TopicPartition]>,
+    ) -> Result<(), CallError> {
+        let Some((request, offsets)) = self.request(topic_partitions)? else { return Ok(()) };
         let target = Target::Coordinator(self.group.clone());
         let shared = &self.client.shared;
         shared
-            .call(&target, shared.patience(true), |connection| {
+            .call(&target, shared.call_policy(true), |connection| {
                 let request = request.clone();
                 async move { GroupsClient::new(connection.channel).commit_offsets(request).await }
             })
             .await?;
-        let mut ledger = self.ledger();
-        for (place, offset) in offsets {
-            if let Some(mark) = ledger.marks.get_mut(&place) {
+        let mut progress = self.progress();
+        for (topic_partition, offset) in offsets {
+            if let Some(mark) = progress.marks.get_mut(&topic_partition) {
                 mark.committed = Some(offset);
             }
         }
@@ -149,25 +167,30 @@ impl Commits {
     #[allow(clippy::type_complexity, reason = "a request and what it is about")]
     fn request(
         &self,
-        places: Option<&[TopicPartition]>,
+        topic_partitions: Option<&[TopicPartition]>,
     ) -> Result<Option<(v1::CommitOffsetsRequest, Vec<(TopicPartition, u64)>)>, CallError> {
-        let ledger = self.ledger();
+        let progress = self.progress();
         let committer = {
-            let membership = self.heart.membership();
-            let of_now = membership.incarnation() == ledger.incarnation;
+            let membership = self.heartbeat.membership();
+            let of_now = membership.incarnation() == progress.incarnation;
             membership.committer().filter(|_| of_now).map(|by| (by, membership.assigned().clone()))
         };
         let Some(((member_id, generation), assigned)) = committer else {
-            return if ledger.marks.is_empty() { Ok(None) } else { Err(not_a_member()) };
+            return if progress.marks.is_empty() { Ok(None) } else { Err(not_a_member()) };
         };
-        let offsets: Vec<(TopicPartition, u64)> = ledger
+        let offsets: Vec<(TopicPartition, u64)> = progress
             .marks
             .iter()
-            .filter(|(place, _)| places.is_none_or(|places| places.contains(place)))
+            .filter(|(topic_partition, _)| {
+                topic_partitions
+                    .is_none_or(|topic_partitions| topic_partitions.contains(topic_partition))
+            })
             // Offsets of a deleted topic must not be committed to its recreated successor.
-            .filter(|(place, mark)| assigned.get(*place).is_none_or(|id| *id == mark.topic_id))
+            .filter(|(topic_partition, mark)| {
+                assigned.get(*topic_partition).is_none_or(|id| *id == mark.topic_id)
+            })
             .filter(|(_, mark)| mark.committed != mark.done)
-            .filter_map(|(place, mark)| Some((place.clone(), mark.done?)))
+            .filter_map(|(topic_partition, mark)| Some((topic_partition.clone(), mark.done?)))
             .collect();
         if offsets.is_empty() {
             return Ok(None);
@@ -176,9 +199,9 @@ impl Commits {
             group: self.group.clone(),
             offsets: offsets
                 .iter()
-                .map(|(place, offset)| v1::GroupOffset {
-                    topic: place.topic.clone(),
-                    partition: place.partition,
+                .map(|(topic_partition, offset)| v1::GroupOffset {
+                    topic: topic_partition.topic.clone(),
+                    partition: topic_partition.partition,
                     offset: *offset,
                     ..v1::GroupOffset::default()
                 })
@@ -191,9 +214,9 @@ impl Commits {
         Ok(Some((request, offsets)))
     }
 
-    fn ledger(&self) -> MutexGuard<'_, Ledger> {
+    fn progress(&self) -> MutexGuard<'_, Progress> {
         // Poisoning can be ignored: every update leaves the state consistent.
-        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -211,6 +234,7 @@ fn not_a_member() -> CallError {
         ..v1::Error::default()
     })
 }
+
 /// Whether this process has the planted bug `commits-ahead`.
 #[cfg(quipu_zoo)]
 fn commits_ahead() -> bool {

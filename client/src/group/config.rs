@@ -56,9 +56,9 @@ pub enum ResetPolicy {
     Earliest,
     /// The next record to be appended.
     Latest,
-    /// The first record that the leader stamped at or after this time, milliseconds since 1970.
+    /// The first record that the leader stamped at or after this time, in ms since 1970.
     EntryTime(u64),
-    /// The first record whose own timestamp is at or after this time, milliseconds since 1970.
+    /// The first record whose own timestamp is at or after this time, in ms since 1970.
     EventTime(i64),
     /// Fail with [`GroupConsumeError::NoOffset`](crate::GroupConsumeError::NoOffset).
     None,
@@ -99,7 +99,7 @@ impl Listener {
         Listener(Arc::new(listen))
     }
 
-    pub(super) fn tell(&self, event: PartitionEvent<'_>) {
+    pub(super) fn notify_listener(&self, event: PartitionEvent<'_>) {
         (self.0)(event);
     }
 }

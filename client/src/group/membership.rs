@@ -13,9 +13,9 @@ use crate::error::ErrorCode;
 use crate::record::TopicPartition;
 
 /// The generation that a member sends to leave permanently.
-const LEAVES: i64 = -1;
+const GENERATION_LEAVE: i64 = -1;
 /// The generation that a static member (one with an instance id) sends to leave temporarily.
-const LEAVES_FOR_A_MOMENT: i64 = -2;
+const GENERATION_LEAVE_TEMPORARILY: i64 = -2;
 
 /// Maps each partition to its topic id, which distinguishes a recreated topic from the old one.
 pub(crate) type Assigned = BTreeMap<TopicPartition, Bytes>;
@@ -32,7 +32,7 @@ pub(crate) fn text_of_id(id: &[u8]) -> Option<String> {
 pub(crate) struct Membership {
     /// The fields that every heartbeat carries; [`Membership::heartbeat`] adds the owned
     /// partitions.
-    said: v1::GroupHeartbeatRequest,
+    request: v1::GroupHeartbeatRequest,
     /// The assignment in the last response.
     assigned: Assigned,
     /// The partitions that the member has not released yet.
@@ -43,7 +43,7 @@ pub(crate) struct Membership {
 
 /// The effect of a heartbeat response on the member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum News {
+pub(crate) enum MembershipChange {
     /// Nothing changed.
     None,
     /// The assignment changed.
@@ -57,79 +57,82 @@ pub(crate) enum News {
 impl Membership {
     /// Creates the state before joining. The request holds the group, the member id, the
     /// subscription and the timeouts.
-    pub(crate) fn new(said: v1::GroupHeartbeatRequest) -> Membership {
-        Membership { said, assigned: Assigned::new(), owned: BTreeSet::new(), incarnation: 0 }
+    pub(crate) fn new(request: v1::GroupHeartbeatRequest) -> Membership {
+        Membership { request, assigned: Assigned::new(), owned: BTreeSet::new(), incarnation: 0 }
     }
 
     /// Builds the next heartbeat.
     pub(crate) fn heartbeat(&self) -> v1::GroupHeartbeatRequest {
         let mut topics: BTreeMap<&str, Vec<u32>> = BTreeMap::new();
-        for place in &self.owned {
-            topics.entry(&place.topic).or_default().push(place.partition);
+        for topic_partition in &self.owned {
+            topics.entry(&topic_partition.topic).or_default().push(topic_partition.partition);
         }
         let owned = topics.into_iter().map(|(topic, partitions)| v1::TopicPartitions {
             topic: topic.to_owned(),
             partitions,
             topic_id: Bytes::new(),
         });
-        v1::GroupHeartbeatRequest { owned: owned.collect(), ..self.said.clone() }
+        v1::GroupHeartbeatRequest { owned: owned.collect(), ..self.request.clone() }
     }
 
     /// Builds the heartbeat that leaves the group.
-    pub(crate) fn farewell(&self) -> v1::GroupHeartbeatRequest {
-        let named = !self.said.instance_id.is_empty();
-        let generation = if named { LEAVES_FOR_A_MOMENT } else { LEAVES };
-        v1::GroupHeartbeatRequest { generation, max_wait_ms: 0, ..self.said.clone() }
+    pub(crate) fn leave_request(&self) -> v1::GroupHeartbeatRequest {
+        let named = !self.request.instance_id.is_empty();
+        let generation = if named { GENERATION_LEAVE_TEMPORARILY } else { GENERATION_LEAVE };
+        v1::GroupHeartbeatRequest { generation, max_wait_ms: 0, ..self.request.clone() }
     }
 
     /// Applies the response to [`Membership::heartbeat`]. Never pass the response to a cancelled
     /// heartbeat: it could assign partitions that were released since.
-    pub(crate) fn on_answer(&mut self, answer: v1::GroupHeartbeatResponse) -> News {
-        self.said.generation = answer.generation;
-        let Some(assignment) = answer.assignment else { return News::None };
+    pub(crate) fn on_response(&mut self, response: v1::GroupHeartbeatResponse) -> MembershipChange {
+        self.request.generation = response.generation;
+        let Some(assignment) = response.assignment else { return MembershipChange::None };
         let mut assigned = Assigned::new();
         for part in assignment.partitions {
             for partition in part.partitions {
-                let place = TopicPartition { topic: part.topic.clone(), partition };
-                assigned.insert(place, part.topic_id.clone());
+                let topic_partition = TopicPartition { topic: part.topic.clone(), partition };
+                assigned.insert(topic_partition, part.topic_id.clone());
             }
         }
         self.owned.extend(assigned.keys().cloned());
         if assigned == self.assigned {
-            return News::None;
+            return MembershipChange::None;
         }
         self.assigned = assigned;
-        News::Assignment
+        MembershipChange::Assignment
     }
 
     /// Applies a non-retriable error. `id` is the member id to use from now on.
-    pub(crate) fn on_refused(&mut self, code: Option<ErrorCode>, id: String) -> News {
+    pub(crate) fn on_refused(&mut self, code: Option<ErrorCode>, id: String) -> MembershipChange {
         self.assigned.clear();
         self.owned.clear();
         self.incarnation += 1;
-        self.said.generation = 0;
-        self.said.member_id = id;
+        self.request.generation = 0;
+        self.request.member_id = id;
         match code {
             Some(
                 ErrorCode::UnknownMember | ErrorCode::UnknownGroup | ErrorCode::GroupMemberFenced,
-            ) => News::Lost,
-            _ => News::Ended,
+            ) => MembershipChange::Lost,
+            _ => MembershipChange::Ended,
         }
     }
 
     /// Releases revoked partitions that the application has finished with.
-    pub(crate) fn gave_up<'a>(&mut self, places: impl IntoIterator<Item = &'a TopicPartition>) {
-        for place in places {
+    pub(crate) fn release<'a>(
+        &mut self,
+        topic_partitions: impl IntoIterator<Item = &'a TopicPartition>,
+    ) {
+        for topic_partition in topic_partitions {
             // Keep a partition that was assigned again in the meantime.
-            if !self.assigned.contains_key(place) {
-                self.owned.remove(place);
+            if !self.assigned.contains_key(topic_partition) {
+                self.owned.remove(topic_partition);
             }
         }
     }
 
     /// Returns the partitions that are revoked but not released yet.
-    pub(crate) fn going(&self) -> impl Iterator<Item = &TopicPartition> {
-        self.owned.iter().filter(|place| !self.assigned.contains_key(*place))
+    pub(crate) fn revoking(&self) -> impl Iterator<Item = &TopicPartition> {
+        self.owned.iter().filter(|topic_partition| !self.assigned.contains_key(*topic_partition))
     }
 
     /// Returns the current assignment.
@@ -139,8 +142,8 @@ impl Membership {
 
     /// Returns the member id and generation for a commit; `None` if not a member.
     pub(crate) fn committer(&self) -> Option<(String, i64)> {
-        let Self { said, .. } = self;
-        (said.generation > 0).then(|| (said.member_id.clone(), said.generation))
+        let Self { request, .. } = self;
+        (request.generation > 0).then(|| (request.member_id.clone(), request.generation))
     }
 
     /// Increases each time the member loses its session, and with it all its partitions.
@@ -153,11 +156,11 @@ impl Membership {
 mod tests {
     use super::*;
 
-    fn place(partition: u32) -> TopicPartition {
+    fn topic_partition(partition: u32) -> TopicPartition {
         TopicPartition { topic: "t".to_owned(), partition }
     }
 
-    fn answer(generation: i64, partitions: &[u32]) -> v1::GroupHeartbeatResponse {
+    fn response(generation: i64, partitions: &[u32]) -> v1::GroupHeartbeatResponse {
         let part = v1::TopicPartitions {
             topic: "t".to_owned(),
             partitions: partitions.to_vec(),
@@ -183,38 +186,38 @@ mod tests {
     fn a_partition_is_reported_until_the_application_is_done_with_it() {
         let mut member = member();
         assert_eq!(member.heartbeat().generation, 0);
-        assert_eq!(member.on_answer(answer(3, &[0, 1, 2])), News::Assignment);
+        assert_eq!(member.on_response(response(3, &[0, 1, 2])), MembershipChange::Assignment);
         assert_eq!(owned(&member), [0, 1, 2]);
-        assert_eq!(member.on_answer(answer(4, &[0])), News::Assignment);
+        assert_eq!(member.on_response(response(4, &[0])), MembershipChange::Assignment);
         assert_eq!((owned(&member), member.heartbeat().generation), (vec![0, 1, 2], 4));
-        member.gave_up([&place(1)]);
+        member.release([&topic_partition(1)]);
         assert_eq!(owned(&member), [0, 2]);
         // The partition was assigned again while it was being processed, so it stays owned.
-        member.on_answer(answer(5, &[0, 2]));
-        member.gave_up([&place(2)]);
+        member.on_response(response(5, &[0, 2]));
+        member.release([&topic_partition(2)]);
         assert_eq!(owned(&member), [0, 2]);
     }
 
     #[test]
-    fn an_answer_without_an_assignment_changes_only_the_generation() {
+    fn a_response_without_an_assignment_changes_only_the_generation() {
         let mut member = member();
-        member.on_answer(answer(3, &[0]));
-        let same = v1::GroupHeartbeatResponse { assignment: None, ..answer(4, &[]) };
-        assert_eq!(member.on_answer(same), News::None);
+        member.on_response(response(3, &[0]));
+        let same = v1::GroupHeartbeatResponse { assignment: None, ..response(4, &[]) };
+        assert_eq!(member.on_response(same), MembershipChange::None);
         assert_eq!((owned(&member), member.committer()), (vec![0], Some(("m".to_owned(), 4))));
-        assert_eq!(member.on_answer(answer(5, &[])), News::Assignment);
+        assert_eq!(member.on_response(response(5, &[])), MembershipChange::Assignment);
     }
 
     #[test]
-    fn who_was_expired_begins_anew_under_another_id_and_who_was_replaced_ends() {
+    fn an_expired_member_rejoins_with_a_new_id_and_a_fenced_one_stops() {
         let mut member = member();
-        member.on_answer(answer(3, &[0]));
+        member.on_response(response(3, &[0]));
         let expired = Some(ErrorCode::UnknownMember);
-        assert_eq!(member.on_refused(expired, "n".to_owned()), News::Lost);
+        assert_eq!(member.on_refused(expired, "n".to_owned()), MembershipChange::Lost);
         assert_eq!((owned(&member), member.committer(), member.incarnation()), (vec![], None, 1));
         assert_eq!(member.heartbeat().member_id, "n");
         let replaced = Some(ErrorCode::GroupInstanceFenced);
-        assert_eq!(member.on_refused(replaced, "o".to_owned()), News::Ended);
+        assert_eq!(member.on_refused(replaced, "o".to_owned()), MembershipChange::Ended);
     }
 
     #[test]
@@ -225,19 +228,19 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_made_again_is_another_assignment() {
+    fn a_recreated_topic_is_a_new_assignment() {
         let mut member = member();
-        member.on_answer(answer(3, &[0]));
-        let mut other = answer(4, &[0]);
+        member.on_response(response(3, &[0]));
+        let mut other = response(4, &[0]);
         other.assignment.as_mut().expect("one").partitions[0].topic_id = Bytes::from_static(b"jd");
-        assert_eq!(member.on_answer(other), News::Assignment);
+        assert_eq!(member.on_response(other), MembershipChange::Assignment);
     }
 
     #[test]
     fn with_an_instance_id_it_leaves_for_a_moment() {
         let mut named = member();
-        assert_eq!(named.farewell().generation, -1);
-        named.said.instance_id = "pod-a".to_owned();
-        assert_eq!(named.farewell().generation, -2);
+        assert_eq!(named.leave_request().generation, -1);
+        named.request.instance_id = "pod-a".to_owned();
+        assert_eq!(named.leave_request().generation, -2);
     }
 }

@@ -1,35 +1,35 @@
 //! The group consumer: reads the partitions that the group's coordinator assigns to this member.
 //!
-//! [`heart`] sends heartbeats, [`membership`] is the pure state machine behind them, [`commits`]
-//! tracks progress, [`process`] handles partitions concurrently, and [`errands`] runs other
-//! coordinator requests in the background. The assignment changes only inside the application's own
-//! calls, while it waits for a record and has finished with the earlier ones.
+//! [`heartbeat`] sends heartbeats, [`membership`] is the pure state machine behind them,
+//! `assignment` applies its changes, [`commits`] tracks progress, [`process`] handles partitions
+//! concurrently, and [`background`] runs other coordinator requests. The assignment changes only
+//! inside the application's own calls, while it waits for a record and has finished with the
+//! earlier ones.
 
+mod assignment;
+mod background;
 mod commits;
 mod config;
-mod errands;
 mod error;
-mod heart;
+mod heartbeat;
 mod membership;
 mod process;
 mod stopped;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
-use bytes::Bytes;
 use futures::stream::BoxStream;
 use quipu_proto::v1;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
+use self::background::{BackgroundTasks, TaskResult};
 use self::commits::Commits;
 use self::config::commit_interval;
-use self::errands::{Beginning, Done, Errands};
-use self::heart::Heart;
+use self::heartbeat::HeartbeatState;
 use self::membership::{Assigned, Membership};
-use self::process::AtWork;
+use self::process::InProgress;
 use crate::client::{Client, millis_u32};
 use crate::consumer::{Consumer, Missed};
 use crate::error::{CallError, Code, ConnectError, ConsumeError, ErrorCode};
@@ -38,9 +38,6 @@ use crate::record::{ConsumedRecord, TopicPartition};
 pub use config::{CommitMode, GroupConfig, Listener, PartitionEvent, ResetPolicy};
 pub use error::GroupConsumeError;
 pub use process::ProcessError;
-
-/// How soon the start offset is committed for a partition that has no committed offset.
-const FIRST_COMMIT_WITHIN: Duration = Duration::from_millis(100);
 
 /// Consumes topics together with the other members of a group.
 ///
@@ -64,7 +61,7 @@ const FIRST_COMMIT_WITHIN: Duration = Duration::from_millis(100);
 pub struct GroupConsumer {
     client: Client,
     config: GroupConfig,
-    heart: Arc<Heart>,
+    heartbeat: Arc<HeartbeatState>,
     /// The heartbeat and auto-commit tasks. Dropping the set aborts them.
     task: JoinSet<()>,
     consumer: Consumer,
@@ -73,11 +70,11 @@ pub struct GroupConsumer {
     incarnation: u64,
     commits: Arc<Commits>,
     commit_at: Instant,
-    errands: Errands,
+    background: BackgroundTasks,
     /// The partitions that the application has paused.
     paused: BTreeSet<TopicPartition>,
     /// The batches that [`GroupConsumer::process`] is handling.
-    at_work: AtWork,
+    in_progress: InProgress,
     /// A partition's error, held back until the processed offsets are committed.
     stopped: Option<ConsumeError>,
 }
@@ -89,8 +86,8 @@ impl GroupConsumer {
         filter: Option<&str>,
     ) -> Result<GroupConsumer, ConnectError> {
         config.validate()?;
-        let consumer = client.consumer(config.consumer.clone())?.of_group().with_filter(filter);
-        let said = v1::GroupHeartbeatRequest {
+        let consumer = client.consumer(config.consumer.clone())?.for_group().with_filter(filter);
+        let request = v1::GroupHeartbeatRequest {
             group: config.group.clone(),
             member_id: format!("{:032x}", client.shared.fork_rng().u128(..)),
             instance_id: config.instance_id.clone().unwrap_or_default(),
@@ -101,26 +98,26 @@ impl GroupConsumer {
             max_wait_ms: millis_u32(config.session_timeout / 3),
             ..v1::GroupHeartbeatRequest::default()
         };
-        let heart = Arc::new(Heart::new(&config.group, Membership::new(said)));
+        let heartbeat = Arc::new(HeartbeatState::new(&config.group, Membership::new(request)));
         let mut task = JoinSet::new();
-        task.spawn(Arc::clone(&heart).beat(client.clone()));
+        task.spawn(Arc::clone(&heartbeat).run(client.clone()));
         let group = config.group.clone();
-        let commits = Arc::new(Commits::new(client.clone(), group, Arc::clone(&heart)));
+        let commits = Arc::new(Commits::new(client.clone(), group, Arc::clone(&heartbeat)));
         if let CommitMode::Auto(interval) = config.commit {
             task.spawn(Arc::clone(&commits).commit_every(interval));
         }
         Ok(GroupConsumer {
             client,
-            heart,
+            heartbeat,
             task,
             consumer,
             current: Assigned::new(),
             incarnation: 0,
             commits,
             commit_at: Instant::now() + commit_interval(config.commit),
-            errands: Errands::default(),
+            background: BackgroundTasks::default(),
             paused: BTreeSet::new(),
-            at_work: AtWork::new(),
+            in_progress: InProgress::new(),
             stopped: None,
             config,
         })
@@ -128,8 +125,8 @@ impl GroupConsumer {
 
     /// Like [`Consumer::on_missed`]: sets a callback for records that retention deleted before the
     /// group consumed them. Reading continues after the gap.
-    pub fn on_missed(&mut self, tell: impl Fn(&Missed) + Send + Sync + 'static) {
-        self.consumer.on_missed(tell);
+    pub fn on_missed(&mut self, callback: impl Fn(&Missed) + Send + Sync + 'static) {
+        self.consumer.on_missed(callback);
     }
 
     /// As [`Consumer::skip_malformed`].
@@ -148,16 +145,16 @@ impl GroupConsumer {
     /// fenced by another process with the same instance id fails permanently.
     pub async fn next(&mut self) -> Result<ConsumedRecord, GroupConsumeError> {
         loop {
-            self.tell_what_stopped().await?;
-            self.keep_up()?;
+            self.report_stopped().await?;
+            self.reconcile()?;
             tokio::select! {
                 biased;
-                () = self.heart.news.notified() => {}
+                () = self.heartbeat.changed.notified() => {}
                 () = sleep_until(self.commit_at) => {}
-                () = self.errands.ended() => {}
+                () = self.background.ended() => {}
                 record = next(&mut self.consumer) => match record {
                     Ok(record) => {
-                        self.given(&record);
+                        self.on_delivered(&record);
                         return Ok(record);
                     }
                     Err(error) => self.stopped = Some(error),
@@ -173,16 +170,16 @@ impl GroupConsumer {
     /// As [`GroupConsumer::next`].
     pub async fn next_batch(&mut self) -> Result<Vec<ConsumedRecord>, GroupConsumeError> {
         loop {
-            self.tell_what_stopped().await?;
-            self.keep_up()?;
+            self.report_stopped().await?;
+            self.reconcile()?;
             tokio::select! {
                 biased;
-                () = self.heart.news.notified() => {}
+                () = self.heartbeat.changed.notified() => {}
                 () = sleep_until(self.commit_at) => {}
-                () = self.errands.ended() => {}
+                () = self.background.ended() => {}
                 records = next_batch(&mut self.consumer) => match records {
                     Ok(records) => {
-                        records.last().into_iter().for_each(|last| self.given(last));
+                        records.last().into_iter().for_each(|last| self.on_delivered(last));
                         return Ok(records);
                     }
                     Err(error) => self.stopped = Some(error),
@@ -192,37 +189,37 @@ impl GroupConsumer {
     }
 
     /// Runs between two records: applies assignment changes and starts due commits. Never blocks.
-    fn keep_up(&mut self) -> Result<(), GroupConsumeError> {
-        if let Some(error) = self.heart.ended() {
+    fn reconcile(&mut self) -> Result<(), GroupConsumeError> {
+        if let Some(error) = self.heartbeat.ended() {
             self.lose();
             return Err(error.into());
         }
         if self.is_another_membership() {
             self.lose();
         }
-        self.take_errands_in()?;
+        self.apply_task_results()?;
         self.follow_assignment();
         self.commit_what_is_due();
         Ok(())
     }
 
-    fn take_errands_in(&mut self) -> Result<(), GroupConsumeError> {
-        while let Some(done) = self.errands.take() {
+    fn apply_task_results(&mut self) -> Result<(), GroupConsumeError> {
+        while let Some(done) = self.background.take() {
             match done {
-                Done::Found(_, found) => self.begin(found?),
+                TaskResult::Resolved(_, found) => self.begin(found?),
                 // A lost session is left to the heartbeats; other members reprocess its records.
-                Done::Committed(Err(error)) if !is_lost(&error) => return Err(error.into()),
-                Done::Committed(_) | Done::GivenUp(_) => {}
+                TaskResult::Committed(Err(error)) if !is_lost(&error) => return Err(error.into()),
+                TaskResult::Committed(_) | TaskResult::GivenUp(_) => {}
             }
         }
         Ok(())
     }
 
     /// Marks a delivered record as committable in [`CommitMode::Auto`].
-    fn given(&self, record: &ConsumedRecord) {
+    fn on_delivered(&self, record: &ConsumedRecord) {
         if let CommitMode::Auto(_) = self.config.commit {
-            let place = TopicPartition::new(record.topic.clone(), record.partition);
-            self.commits.done(&place, record.offset + 1);
+            let topic_partition = TopicPartition::new(record.topic.clone(), record.partition);
+            self.commits.done(&topic_partition, record.offset + 1);
         }
     }
 
@@ -273,7 +270,7 @@ impl GroupConsumer {
     /// Returns the member id and generation; `None` if the consumer is not currently a member.
     #[must_use]
     pub fn member(&self) -> Option<(String, i64)> {
-        self.heart.membership().committer()
+        self.heartbeat.membership().committer()
     }
 
     /// Returns the partitions that this member consumes, sorted.
@@ -303,16 +300,16 @@ impl GroupConsumer {
     /// # Errors
     /// [`ConsumeError::NotAssigned`].
     pub fn resume(&mut self, topic: &str, partition: u32) -> Result<(), ConsumeError> {
-        let place = TopicPartition::new(topic, partition);
-        self.paused.remove(&place);
-        if self.at_work.contains_key(&place) {
+        let topic_partition = TopicPartition::new(topic, partition);
+        self.paused.remove(&topic_partition);
+        if self.in_progress.contains_key(&topic_partition) {
             return Ok(());
         }
         self.consumer.resume(topic, partition)
     }
 
     fn is_paused(&self, topic: &str, partition: u32) -> bool {
-        self.paused.iter().any(|it| it.topic == topic && it.partition == partition)
+        self.paused.iter().any(|paused| paused.topic == topic && paused.partition == partition)
     }
 
     /// Commits the processed records, unless commits are manual, and leaves the group. The
@@ -331,115 +328,24 @@ impl GroupConsumer {
     /// Like [`GroupConsumer::close`], without a commit: uncommitted records are delivered again.
     pub async fn leave(mut self) {
         self.task.shutdown().await;
-        let farewell = self.heart.membership().farewell();
-        if self.heart.membership().committer().is_some() {
+        let leave_request = self.heartbeat.membership().leave_request();
+        if self.heartbeat.membership().committer().is_some() {
             // If this request is lost, the session times out instead.
-            if let Err(error) = self.heart.send(&self.client.shared, farewell).await {
+            if let Err(error) = self.heartbeat.send(&self.client.shared, leave_request).await {
                 tracing::debug!(%error, "leaving the group failed; its session will end");
             }
         }
     }
 
-    /// Whether the partitions being consumed belong to a session that has ended.
-    fn is_another_membership(&self) -> bool {
-        self.heart.membership().incarnation() != self.incarnation
-    }
-
-    /// Returns the partitions that are being consumed but are no longer assigned.
-    fn revoked(&self) -> Vec<TopicPartition> {
-        let membership = self.heart.membership();
-        let assigned = membership.assigned();
-        let goes = |(place, id): &(&TopicPartition, &Bytes)| assigned.get(*place) != Some(*id);
-        self.current.iter().filter(goes).map(|(place, _)| place.clone()).collect()
-    }
-
-    /// Reconciles the consumed partitions with the assignment, and starts background tasks for the
-    /// steps that need the coordinator. Partitions that stay assigned are not disturbed.
-    fn follow_assignment(&mut self) {
-        let revoked = self.revoked();
-        if !revoked.is_empty() {
-            self.give_up(revoked);
-        }
-        let is_new = |place: &TopicPartition| {
-            !self.current.contains_key(place) && !self.errands.is_under_way(place)
-        };
-        let membership = self.heart.membership();
-        // These partitions were revoked before the consumer started on them.
-        let unused: Vec<TopicPartition> =
-            membership.going().filter(|place| is_new(place)).cloned().collect();
-        let assigned = membership.assigned().iter().filter(|(place, _)| is_new(place));
-        let added: Vec<(TopicPartition, Bytes)> =
-            assigned.map(|(place, id)| (place.clone(), id.clone())).collect();
-        drop(membership);
-        if !unused.is_empty() {
-            self.commits.hand_over(&unused);
-        }
-        if !added.is_empty() {
-            let (client, group) = (self.client.clone(), self.config.group.clone());
-            self.errands.look_for_beginnings(client, group, self.config.start, added);
-        }
-    }
-
-    /// Stops consuming revoked partitions, and releases them.
-    fn give_up(&mut self, revoked: Vec<TopicPartition>) {
-        self.tell(PartitionEvent::Revoked(&revoked));
-        self.note_positions();
-        self.consumer.remove(&revoked);
-        self.paused.retain(|place| !revoked.contains(place));
-        self.current.retain(|place, _| !revoked.contains(place));
-        if self.commits_itself() {
-            self.errands.give_up(Arc::clone(&self.commits), revoked);
-        } else {
-            self.commits.hand_over(&revoked);
-        }
-    }
-
-    /// Starts consuming newly assigned partitions.
-    fn begin(&mut self, beginnings: Vec<Beginning>) {
-        if beginnings.is_empty() {
-            return;
-        }
-        let place = |it: &Beginning| it.place.clone();
-        let places: Vec<TopicPartition> = beginnings.iter().map(place).collect();
-        self.consumer.add_found(beginnings.iter().map(Beginning::found).collect());
-        let is_first = beginnings.iter().any(|it| it.committed.is_none());
-        for Beginning { place, topic_id, committed, .. } in beginnings {
-            self.commits.begin(place.clone(), topic_id.clone(), committed);
-            self.current.insert(place, topic_id);
-        }
-        if self.commits_itself() && is_first {
-            // Commit soon, or the next owner would apply the reset policy again and could skip
-            // records appended since.
-            self.commit_at = self.commit_at.min(Instant::now() + FIRST_COMMIT_WITHIN);
-        }
-        self.tell(PartitionEvent::Assigned(&places));
-    }
-
-    /// Drops all partitions after the session has ended. Other members may be processing them.
-    fn lose(&mut self) {
-        let lost: Vec<TopicPartition> = self.current.keys().cloned().collect();
-        if !lost.is_empty() {
-            self.tell(PartitionEvent::Lost(&lost));
-        }
-        self.consumer.unassign();
-        self.errands = Errands::default();
-        self.current.clear();
-        self.paused.clear();
-        self.at_work.clear();
-        self.stopped = None;
-        self.incarnation = self.heart.membership().incarnation();
-        self.commits.begin_anew(self.incarnation);
-    }
-
     /// Records how far the application has processed each partition.
     fn note_positions(&self) {
-        for place in self.current.keys() {
-            let offset = match self.at_work.get(place) {
+        for topic_partition in self.current.keys() {
+            let offset = match self.in_progress.get(topic_partition) {
                 Some(work) => Some(work.done()),
-                None => self.consumer.position(&place.topic, place.partition),
+                None => self.consumer.position(&topic_partition.topic, topic_partition.partition),
             };
             if let Some(offset) = offset {
-                self.commits.done(place, offset);
+                self.commits.done(topic_partition, offset);
             }
         }
     }
@@ -455,13 +361,13 @@ impl GroupConsumer {
         self.commit_at = Instant::now() + commit_interval(self.config.commit);
         if self.commits_itself() {
             self.note_positions();
-            self.errands.commit(Arc::clone(&self.commits));
+            self.background.commit(Arc::clone(&self.commits));
         }
     }
 
-    fn tell(&self, event: PartitionEvent<'_>) {
+    fn notify_listener(&self, event: PartitionEvent<'_>) {
         if let Some(listener) = &self.config.listener {
-            listener.tell(event);
+            listener.notify_listener(event);
         }
     }
 }

@@ -55,11 +55,11 @@ impl Work {
 }
 
 /// The batches being handled, by partition.
-pub(super) type AtWork = BTreeMap<TopicPartition, Arc<Work>>;
+pub(super) type InProgress = BTreeMap<TopicPartition, Arc<Work>>;
 
 /// The result of handling a batch: its partition, and the offset and error of a failed record.
 struct Ended<E> {
-    place: TopicPartition,
+    topic_partition: TopicPartition,
     failed: Option<(u64, E)>,
 }
 
@@ -96,9 +96,9 @@ impl GroupConsumer {
             }
             if self.is_another_membership() {
                 working = FuturesUnordered::new();
-                self.at_work.clear();
+                self.in_progress.clear();
             }
-            if !is_stopping && let Err(error) = self.keep_up_at_work() {
+            if !is_stopping && let Err(error) = self.reconcile_while_processing() {
                 if !error.retriable() {
                     failure = Some(ProcessError::Consume(error));
                     is_stopping = true;
@@ -115,20 +115,20 @@ impl GroupConsumer {
                     self.halt_all();
                 }
                 Some(ended) = working.next(), if !working.is_empty() => {
-                    let error = self.has_ended(ended).await;
+                    let error = self.finish_batch(ended).await;
                     if let Some(error) = error {
                         is_stopping = true;
                         self.halt_all();
                         failure.get_or_insert(error);
                     }
                 }
-                () = self.heart.news.notified() => {}
+                () = self.heartbeat.changed.notified() => {}
                 () = sleep_until(self.commit_at), if !is_stopping => {}
-                () = self.errands.ended(), if !is_stopping => {}
+                () = self.background.ended(), if !is_stopping => {}
                 batch = next_batch(&mut self.consumer), if takes => match batch {
                     Ok(records) => {
-                        if let Some((place, work)) = self.set_to_work(&records) {
-                            working.push(handle_all(place, records, work, &handle));
+                        if let Some((topic_partition, work)) = self.start_batch(&records) {
+                            working.push(handle_all(topic_partition, records, work, &handle));
                         }
                     }
                     Err(error) if error.retriable() => tracing::debug!(%error, "read on"),
@@ -154,44 +154,47 @@ impl GroupConsumer {
 
     /// Applies assignment changes once no revoked partition is being handled, and starts due
     /// commits.
-    fn keep_up_at_work(&mut self) -> Result<(), GroupConsumeError> {
-        let going = self.revoked();
+    fn reconcile_while_processing(&mut self) -> Result<(), GroupConsumeError> {
+        let revoking = self.revoked();
         let mut is_free = true;
-        for work in going.iter().filter_map(|place| self.at_work.get(place)) {
+        for work in
+            revoking.iter().filter_map(|topic_partition| self.in_progress.get(topic_partition))
+        {
             work.halted.store(true, Ordering::Release);
             is_free = false;
         }
-        if is_free || self.heart.ended().is_some() {
-            return self.keep_up();
+        if is_free || self.heartbeat.ended().is_some() {
+            return self.reconcile();
         }
-        self.take_errands_in()?;
+        self.apply_task_results()?;
         self.commit_what_is_due();
         Ok(())
     }
 
     fn halt_all(&self) {
-        for work in self.at_work.values() {
+        for work in self.in_progress.values() {
             work.halted.store(true, Ordering::Release);
         }
     }
 
-    fn set_to_work(&mut self, records: &[ConsumedRecord]) -> Option<(TopicPartition, Arc<Work>)> {
+    fn start_batch(&mut self, records: &[ConsumedRecord]) -> Option<(TopicPartition, Arc<Work>)> {
         let first = records.first()?;
-        let place = TopicPartition { topic: first.topic.clone(), partition: first.partition };
+        let topic_partition =
+            TopicPartition { topic: first.topic.clone(), partition: first.partition };
         // This cannot fail: the partition has just delivered records, so it is assigned.
-        self.consumer.pause(&place.topic, place.partition).ok()?;
+        self.consumer.pause(&topic_partition.topic, topic_partition.partition).ok()?;
         let end = records.last()?.offset + 1;
         let work = Work { done: AtomicU64::new(first.offset), end, halted: AtomicBool::new(false) };
         let work = Arc::new(work);
-        self.at_work.insert(place.clone(), Arc::clone(&work));
-        Some((place, work))
+        self.in_progress.insert(topic_partition.clone(), Arc::clone(&work));
+        Some((topic_partition, work))
     }
 
-    async fn has_ended<E>(&mut self, ended: Ended<E>) -> Option<ProcessError<E>> {
-        let Ended { place, failed } = ended;
-        let work = self.at_work.remove(&place)?;
-        self.commits.done(&place, work.done());
-        let TopicPartition { topic, partition } = place;
+    async fn finish_batch<E>(&mut self, ended: Ended<E>) -> Option<ProcessError<E>> {
+        let Ended { topic_partition, failed } = ended;
+        let work = self.in_progress.remove(&topic_partition)?;
+        self.commits.done(&topic_partition, work.done());
+        let TopicPartition { topic, partition } = topic_partition;
         if work.done() < work.end {
             // Seek back, so that this member or the next owner gets the unhandled records again. An
             // explicit offset needs no lookup, so this can't fail.
@@ -211,7 +214,7 @@ impl GroupConsumer {
 }
 
 async fn handle_all<H, W, E>(
-    place: TopicPartition,
+    topic_partition: TopicPartition,
     records: Vec<ConsumedRecord>,
     work: Arc<Work>,
     handle: &H,
@@ -226,9 +229,9 @@ where
         }
         let offset = record.offset;
         if let Err(error) = record.as_cause().during(async { handle(record).await }).await {
-            return Ended { place, failed: Some((offset, error)) };
+            return Ended { topic_partition, failed: Some((offset, error)) };
         }
         work.done.store(offset + 1, Ordering::Release);
     }
-    Ended { place, failed: None }
+    Ended { topic_partition, failed: None }
 }

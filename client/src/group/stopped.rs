@@ -7,7 +7,7 @@ use super::{GroupConsumeError, GroupConsumer};
 impl GroupConsumer {
     /// Returns the pending error, if any. Commits first if the error is fatal, so that an
     /// application that exits on it does not reprocess records after a restart.
-    pub(super) async fn tell_what_stopped(&mut self) -> Result<(), GroupConsumeError> {
+    pub(super) async fn report_stopped(&mut self) -> Result<(), GroupConsumeError> {
         let Some(error) = &self.stopped else { return Ok(()) };
         if self.commits_itself() && !error.retriable() {
             self.note_positions();

@@ -14,11 +14,11 @@ use std::time::Duration;
 use quipu_batch::{BatchBuilder, Compression, PushError, RECORDS_MAX, Record};
 use tokio::time::Instant;
 
-use crate::producer::ending::{Listener, Teller};
+use crate::producer::completion::{Notifier, RecordFuture};
 
 /// The step between batch numbers. It leaves one number for each record, so that each part of a
 /// split batch can use the number of its first record.
-const NUMBERS_APART: u64 = RECORDS_MAX as u64;
+const NUMBER_STEP: u64 = RECORDS_MAX as u64;
 
 /// The producer settings that affect batching.
 #[derive(Debug, Clone, Copy)]
@@ -58,17 +58,17 @@ struct TopicLanes {
 struct Lane {
     topic: Arc<str>,
     partition: u32,
-    open: Option<Filling>,
-    full: VecDeque<Filling>,
+    open: Option<PendingBatch>,
+    full: VecDeque<PendingBatch>,
 }
 
 /// A batch under construction, with the notifier that reports its result to its records.
 #[derive(Debug)]
-pub(crate) struct Filling {
+pub(crate) struct PendingBatch {
     /// Greater than the number of every batch that was started earlier, in any partition.
     pub(crate) number: u64,
     pub(crate) builder: BatchBuilder,
-    pub(crate) teller: Teller,
+    pub(crate) notifier: Notifier,
     /// Bytes of the producer's buffer that the batch's records occupy.
     pub(crate) held_bytes: usize,
     pub(crate) expires_at: Instant,
@@ -77,7 +77,7 @@ pub(crate) struct Filling {
 
 /// A record to be put into a batch.
 #[derive(Debug)]
-pub(crate) struct Entering<'a> {
+pub(crate) struct NewRecord<'a> {
     pub(crate) topic: &'a str,
     /// The topic's partition count.
     pub(crate) partition_count: u32,
@@ -91,10 +91,10 @@ pub(crate) struct Entering<'a> {
 
 /// The result of adding a record to a batch.
 #[derive(Debug)]
-pub(crate) struct Entered {
-    pub(crate) listener: Listener,
+pub(crate) struct Pushed {
+    pub(crate) record_future: RecordFuture,
     /// The sender must be woken: a new batch needs its linger timer, and the previous may be full.
-    pub(crate) is_news: bool,
+    pub(crate) wakes_sender: bool,
 }
 
 impl Batcher {
@@ -115,43 +115,44 @@ impl Batcher {
     /// The record fits into no batch; nothing has changed.
     pub(crate) fn push(
         &mut self,
-        entering: Entering<'_>,
+        new_record: NewRecord<'_>,
         now: impl FnOnce() -> Instant,
         rng: &mut fastrand::Rng,
-    ) -> Result<Entered, PushError> {
+    ) -> Result<Pushed, PushError> {
         let config = self.config;
-        let index = self.lane_for(&entering, rng);
-        let timestamp_ms = entering.record.timestamp_ms;
+        let index = self.lane_for(&new_record, rng);
+        let timestamp_ms = new_record.record.timestamp_ms;
         if let Some(open) = &mut self.lanes[index].open {
-            let place = open.builder.record_count();
-            match open.builder.push(&entering.record) {
+            let record_index = open.builder.record_count();
+            match open.builder.push(&new_record.record) {
                 Ok(()) => {
-                    open.held_bytes += entering.held_bytes;
-                    let listener = open.teller.listener(place, timestamp_ms);
-                    return Ok(Entered { listener, is_news: false });
+                    open.held_bytes += new_record.held_bytes;
+                    let record_future = open.notifier.record_future(record_index, timestamp_ms);
+                    return Ok(Pushed { record_future, wakes_sender: false });
                 }
                 Err(PushError::Full | PushError::RecordTooLarge { .. }) => {}
                 Err(error) => return Err(error),
             }
         }
-        let bytes_max = entering.batch_bytes_max.unwrap_or(usize::MAX).min(config.batch_bytes);
-        let builder = begin(config.compression, bytes_max, &entering.record)?;
+        let bytes_max = new_record.batch_bytes_max.unwrap_or(usize::MAX).min(config.batch_bytes);
+        let builder = begin(config.compression, bytes_max, &new_record.record)?;
         self.seal(index);
         let number = self.number_next;
-        self.number_next += NUMBERS_APART;
+        self.number_next += NUMBER_STEP;
         self.unsettled.insert(number);
-        let (now, teller) = (now(), Teller::default());
-        let listener = teller.listener(0, timestamp_ms);
-        self.lanes[index].open = Some(Filling {
+        let now = now();
+        let notifier = Notifier::default();
+        let record_future = notifier.record_future(0, timestamp_ms);
+        self.lanes[index].open = Some(PendingBatch {
             number,
             builder,
-            teller,
-            held_bytes: entering.held_bytes,
+            notifier,
+            held_bytes: new_record.held_bytes,
             expires_at: now + config.delivery_timeout,
             due_at: now + config.linger,
         });
         self.touched.insert(index);
-        Ok(Entered { listener, is_news: true })
+        Ok(Pushed { record_future, wakes_sender: true })
     }
 
     /// Returns the lanes that have changed since the last call.
@@ -160,14 +161,20 @@ impl Batcher {
     }
 
     /// Topic and partition of a lane.
-    pub(crate) fn place(&self, lane: usize) -> Option<(Arc<str>, u32)> {
+    pub(crate) fn topic_partition(&self, lane: usize) -> Option<(Arc<str>, u32)> {
         self.lanes.get(lane).map(|lane| (Arc::clone(&lane.topic), lane.partition))
     }
 
     /// Takes a lane's full batches. If there are none, takes the open batch if it has expired, or
-    /// if it is due and the partition can send (`has_room`).
-    pub(crate) fn take(&mut self, lane: usize, has_room: bool, now: Instant) -> VecDeque<Filling> {
-        let ripe = |open: &Filling| (has_room && open.due_at <= now) || open.expires_at <= now;
+    /// if it is due and the partition can send (`has_capacity`).
+    pub(crate) fn take(
+        &mut self,
+        lane: usize,
+        has_capacity: bool,
+        now: Instant,
+    ) -> VecDeque<PendingBatch> {
+        let ripe =
+            |open: &PendingBatch| (has_capacity && open.due_at <= now) || open.expires_at <= now;
         let Some(state) = self.lanes.get(lane) else { return VecDeque::new() };
         if state.full.is_empty() && state.open.as_ref().is_some_and(ripe) {
             self.seal(lane);
@@ -176,9 +183,9 @@ impl Batcher {
     }
 
     /// Returns when the lane's open batch becomes ready, if no further record arrives.
-    pub(crate) fn wake_at(&self, lane: usize, has_room: bool) -> Option<Instant> {
+    pub(crate) fn wake_at(&self, lane: usize, has_capacity: bool) -> Option<Instant> {
         let open = self.lanes.get(lane)?.open.as_ref()?;
-        Some(if has_room { open.due_at.min(open.expires_at) } else { open.expires_at })
+        Some(if has_capacity { open.due_at.min(open.expires_at) } else { open.expires_at })
     }
 
     /// Seals all open batches, and returns the number of the first batch after them.
@@ -224,8 +231,8 @@ impl Batcher {
         true
     }
 
-    fn lane_for(&mut self, entering: &Entering<'_>, rng: &mut fastrand::Rng) -> usize {
-        let Entering { topic, partition_count, .. } = *entering;
+    fn lane_for(&mut self, new_record: &NewRecord<'_>, rng: &mut fastrand::Rng) -> usize {
+        let NewRecord { topic, partition_count, .. } = *new_record;
         if !self.topics.contains_key(topic) {
             // Start at random, so that producers that start together don't all use partition 0.
             let sticky = rng.u32(..partition_count.max(1));
@@ -234,7 +241,7 @@ impl Batcher {
             self.topics.insert(topic.to_owned(), TopicLanes { name, lanes, sticky });
         }
         let known = self.topics.get_mut(topic).expect("inserted above");
-        let partition = match entering.partition {
+        let partition = match new_record.partition {
             Some(partition) => partition,
             None => {
                 if known.sticky >= partition_count {
@@ -295,21 +302,21 @@ mod tests {
         })
     }
 
-    fn entering(
+    fn new_record(
         partition_count: u32,
         partition: Option<u32>,
         value: &[u8],
         number: u32,
-    ) -> Entering<'static> {
+    ) -> NewRecord<'static> {
         let value = Some(bytes::Bytes::copy_from_slice(value));
         let record = Record { value, timestamp_ms: number.into(), ..Record::default() };
         let batch_bytes_max = None;
-        Entering { topic: "t", partition_count, partition, batch_bytes_max, record, held_bytes: 1 }
+        NewRecord { topic: "t", partition_count, partition, batch_bytes_max, record, held_bytes: 1 }
     }
 
     /// The numbers of the records in a batch.
-    fn numbers(filling: Filling) -> Vec<u32> {
-        let batch = filling.builder.build(None).unwrap();
+    fn numbers(pending: PendingBatch) -> Vec<u32> {
+        let batch = pending.builder.build(None).unwrap();
         let records = quipu_batch::records(batch).unwrap();
         let number = |record: Record| u32::try_from(record.timestamp_ms).unwrap();
         records.map(|record| number(record.unwrap().record)).collect()
@@ -320,12 +327,12 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_is_given_out_when_it_has_lingered_and_not_before() {
+    fn a_batch_is_ready_after_its_linger_time_and_not_before() {
         let now = Instant::now();
         let mut batcher = batcher(1 << 10);
         for number in 0..3 {
-            let entered = batcher.push(entering(1, Some(0), b"v", number), || now, &mut rng());
-            assert_eq!(entered.unwrap().is_news, number == 0, "only the first begins a batch");
+            let added = batcher.push(new_record(1, Some(0), b"v", number), || now, &mut rng());
+            assert_eq!(added.unwrap().wakes_sender, number == 0, "only the first begins a batch");
         }
         assert_eq!(batcher.take_touched(), BTreeSet::from([0]));
         assert!(batcher.take(0, true, now).is_empty());
@@ -337,24 +344,24 @@ mod tests {
     }
 
     #[test]
-    fn a_due_batch_stays_and_grows_while_its_partition_has_no_room() {
+    fn a_due_batch_keeps_growing_while_its_partition_has_no_capacity() {
         let now = Instant::now();
         let mut batcher = batcher(1 << 10);
-        batcher.push(entering(1, Some(0), b"v", 0), || now, &mut rng()).unwrap();
+        batcher.push(new_record(1, Some(0), b"v", 0), || now, &mut rng()).unwrap();
         let later = now + LINGER * 2;
         assert!(batcher.take(0, false, later).is_empty());
         assert!(batcher.wake_at(0, false) > Some(later), "nothing to look at until it expires");
-        batcher.push(entering(1, Some(0), b"v", 1), || later, &mut rng()).unwrap();
+        batcher.push(new_record(1, Some(0), b"v", 1), || later, &mut rng()).unwrap();
         assert_eq!(numbers(batcher.take(0, true, later).remove(0).unwrap()), [0, 1]);
     }
 
     #[test]
-    fn a_full_batch_is_given_out_at_once() {
+    fn a_full_batch_is_ready_at_once() {
         let now = Instant::now();
         let mut batcher = batcher(200);
-        batcher.push(entering(1, Some(0), &[1; 100], 0), || now, &mut rng()).unwrap();
-        let entered = batcher.push(entering(1, Some(0), &[2; 100], 1), || now, &mut rng());
-        assert!(entered.unwrap().is_news);
+        batcher.push(new_record(1, Some(0), &[1; 100], 0), || now, &mut rng()).unwrap();
+        let added = batcher.push(new_record(1, Some(0), &[2; 100], 1), || now, &mut rng());
+        assert!(added.unwrap().wakes_sender);
         let mut taken = batcher.take(0, false, now);
         assert_eq!(taken.len(), 1);
         assert_eq!(numbers(taken.remove(0).unwrap()), [0]);
@@ -364,9 +371,9 @@ mod tests {
     fn a_record_that_fits_no_batch_is_refused_and_changes_nothing() {
         let now = Instant::now();
         let mut batcher = batcher(200);
-        batcher.push(entering(1, Some(0), b"v", 0), || now, &mut rng()).unwrap();
+        batcher.push(new_record(1, Some(0), b"v", 0), || now, &mut rng()).unwrap();
         let beyond = vec![1; BATCH_BYTES_MAX];
-        let refused = batcher.push(entering(1, Some(0), &beyond, 1), || now, &mut rng());
+        let refused = batcher.push(new_record(1, Some(0), &beyond, 1), || now, &mut rng());
         let Err(PushError::RecordTooLarge { bytes_max, .. }) = refused else {
             panic!("taken: {refused:?}");
         };
@@ -380,7 +387,7 @@ mod tests {
         let mut batcher = batcher(200);
         for (number, bytes) in [(0, 1), (1, 500), (2, 1), (3, 1)] {
             let value = vec![1; bytes];
-            batcher.push(entering(1, Some(0), &value, number), || now, &mut rng()).unwrap();
+            batcher.push(new_record(1, Some(0), &value, number), || now, &mut rng()).unwrap();
         }
         batcher.flush();
         let taken = batcher.take(0, true, now).into_iter().map(numbers);
@@ -392,9 +399,11 @@ mod tests {
         let now = Instant::now();
         let mut batcher = batcher(1 << 10);
         for number in 0..3 {
-            let entering =
-                Entering { batch_bytes_max: Some(200), ..entering(1, Some(0), &[1; 60], number) };
-            batcher.push(entering, || now, &mut rng()).unwrap();
+            let new_record = NewRecord {
+                batch_bytes_max: Some(200),
+                ..new_record(1, Some(0), &[1; 60], number)
+            };
+            batcher.push(new_record, || now, &mut rng()).unwrap();
         }
         batcher.flush();
         let sizes = batcher.take(0, true, now).into_iter().map(|one| one.builder.estimated_bytes());
@@ -408,11 +417,11 @@ mod tests {
         let mut batcher = batcher(200);
         let mut rng = rng();
         for number in 0..8 {
-            batcher.push(entering(4, None, &[1; 100], number), || now, &mut rng).unwrap();
+            batcher.push(new_record(4, None, &[1; 100], number), || now, &mut rng).unwrap();
         }
         let mut records = [0; 4];
         for lane in 0..4 {
-            let (_, partition) = batcher.place(lane).expect("each partition has a lane");
+            let (_, partition) = batcher.topic_partition(lane).expect("each partition has a lane");
             let batches = batcher.take(lane, true, now + LINGER);
             let partition = usize::try_from(partition).unwrap();
             records[partition] += batches.into_iter().map(|one| numbers(one).len()).sum::<usize>();
@@ -424,10 +433,10 @@ mod tests {
     fn a_flush_makes_all_due_and_ends_when_its_batches_do() {
         let now = Instant::now();
         let mut batcher = batcher(1 << 10);
-        batcher.push(entering(2, Some(0), b"v", 0), || now, &mut rng()).unwrap();
-        batcher.push(entering(2, Some(1), b"v", 1), || now, &mut rng()).unwrap();
+        batcher.push(new_record(2, Some(0), b"v", 0), || now, &mut rng()).unwrap();
+        batcher.push(new_record(2, Some(1), b"v", 1), || now, &mut rng()).unwrap();
         let target = batcher.flush();
-        batcher.push(entering(2, Some(1), b"v", 2), || now, &mut rng()).unwrap();
+        batcher.push(new_record(2, Some(1), b"v", 2), || now, &mut rng()).unwrap();
         let taken = [0, 1].map(|lane| batcher.take(lane, false, now));
         let taken: Vec<u64> = taken.iter().flatten().map(|one| one.number).collect();
         assert_eq!(taken.len(), 2);
@@ -452,8 +461,8 @@ mod tests {
             let mut went: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
             for (number, (partition, size, wait_ms)) in (0..).zip(records) {
                 now += Duration::from_millis(wait_ms);
-                let entering = entering(3, Some(partition), &vec![7; size], number);
-                batcher.push(entering, || now, &mut rng).unwrap();
+                let new_record = new_record(3, Some(partition), &vec![7; size], number);
+                batcher.push(new_record, || now, &mut rng).unwrap();
                 came.entry(partition).or_default().push(number);
                 for lane in batcher.take_touched() {
                     drain(&mut batcher, lane, number % 2 == 0, now, &mut went);
@@ -470,12 +479,12 @@ mod tests {
     fn drain(
         batcher: &mut Batcher,
         lane: usize,
-        has_room: bool,
+        has_capacity: bool,
         now: Instant,
         went: &mut BTreeMap<u32, Vec<u32>>,
     ) {
-        let (_, partition) = batcher.place(lane).expect("touched");
-        for batch in batcher.take(lane, has_room, now) {
+        let (_, partition) = batcher.topic_partition(lane).expect("touched");
+        for batch in batcher.take(lane, has_capacity, now) {
             went.entry(partition).or_default().extend(numbers(batch));
         }
     }

@@ -65,12 +65,12 @@ impl ProducerConfig {
             linger: self.linger,
             batch_bytes: self.batch_bytes,
             compression: self.compression.into(),
-            delivery_timeout: self.patience(),
+            delivery_timeout: self.delivery_timeout_capped(),
         }
     }
 
     /// Returns `delivery_timeout`, capped so that it can be added to an instant.
-    pub(crate) fn patience(&self) -> Duration {
+    pub(crate) fn delivery_timeout_capped(&self) -> Duration {
         self.delivery_timeout.min(FOREVER)
     }
 
@@ -119,6 +119,8 @@ mod tests {
         let unlimited = config(Duration::MAX);
         assert_eq!(unlimited.validate(), Ok(()));
         assert_eq!(unlimited.repeated_for(), DELIVERY_TIMEOUT_MAX);
-        assert!(tokio::time::Instant::now().checked_add(unlimited.patience()).is_some());
+        assert!(
+            tokio::time::Instant::now().checked_add(unlimited.delivery_timeout_capped()).is_some()
+        );
     }
 }

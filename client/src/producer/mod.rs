@@ -2,17 +2,17 @@
 //!
 //! `send` adds a record to a batch and returns; one task ([`sender`]) does the rest. The logic is
 //! in pure state machines: `batcher` (records to batches), `queue` (retries, and when they are
-//! safe) and `agenda` (timers). `stream` carries the requests to one node.
+//! safe) and `timers` (deadlines). `stream` carries the requests to one node.
 
-mod agenda;
+mod accumulator;
 mod batcher;
+mod completion;
 mod config;
-mod ending;
-mod intake;
 mod payload;
 mod queue;
 mod sender;
 mod stream;
+mod timers;
 
 use std::cell::LazyCell;
 use std::pin::Pin;
@@ -25,10 +25,10 @@ use tokio::time::{Instant, timeout_at};
 use crate::client::Client;
 use crate::error::{ConnectError, Outcome, ProduceError};
 use crate::record::ProduceRecord;
-use crate::routing::Shape;
-use batcher::Entering;
-use ending::Listener;
-use intake::Intake;
+use crate::routing::TopicMetadata;
+use accumulator::Accumulator;
+use batcher::NewRecord;
+use completion::RecordFuture;
 use sender::Sender;
 
 pub use config::ProducerConfig;
@@ -67,7 +67,7 @@ pub struct Producer {
 /// Closes the producer when its last clone is dropped.
 #[derive(Debug)]
 struct Handle {
-    intake: Arc<Intake>,
+    accumulator: Arc<Accumulator>,
     rng: Mutex<fastrand::Rng>,
 }
 
@@ -102,7 +102,7 @@ pub struct Delivery {
 enum DeliveryState {
     /// The record was never buffered. The first poll takes the error.
     Refused(Option<ProduceError>),
-    Taken(Listener),
+    Taken(RecordFuture),
 }
 
 impl Future for Delivery {
@@ -114,7 +114,7 @@ impl Future for Delivery {
                 let closed = ProduceError::Closed { outcome: Outcome::Definite };
                 Poll::Ready(Err(error.take().unwrap_or(closed)))
             }
-            DeliveryState::Taken(listener) => Pin::new(listener).poll(cx),
+            DeliveryState::Taken(record_future) => Pin::new(record_future).poll(cx),
         }
     }
 }
@@ -122,10 +122,10 @@ impl Future for Delivery {
 impl Producer {
     pub(crate) fn start(client: Client, config: ProducerConfig) -> Result<Producer, ConnectError> {
         config.validate()?;
-        let intake = Arc::new(Intake::new(&config));
+        let accumulator = Arc::new(Accumulator::new(&config));
         let rng = Mutex::new(client.shared.fork_rng());
-        tokio::spawn(Sender::run(client.clone(), config.clone(), Arc::clone(&intake)));
-        Ok(Producer { client, config, handle: Arc::new(Handle { intake, rng }) })
+        tokio::spawn(Sender::run(client.clone(), config.clone(), Arc::clone(&accumulator)));
+        Ok(Producer { client, config, handle: Arc::new(Handle { accumulator, rng }) })
     }
 
     /// Buffers a record, waiting while the buffer is full. Await the returned [`Delivery`] for the
@@ -134,28 +134,29 @@ impl Producer {
     /// Records that are sent one after the other to one partition are appended in that order.
     pub async fn send(&self, record: ProduceRecord) -> Delivery {
         let state = match self.enter(record).await {
-            Ok(listener) => DeliveryState::Taken(listener),
+            Ok(record_future) => DeliveryState::Taken(record_future),
             Err(error) => DeliveryState::Refused(Some(error)),
         };
         Delivery { state }
     }
 
-    async fn enter(&self, record: ProduceRecord) -> Result<Listener, ProduceError> {
+    async fn enter(&self, record: ProduceRecord) -> Result<RecordFuture, ProduceError> {
         // Lazy, because reading the clock is slow compared with the path that does not wait.
-        let timeout = self.config.patience();
+        let timeout = self.config.delivery_timeout_capped();
         let deadline = LazyCell::new(|| Instant::now() + timeout);
-        let known = self.client.shared.routing().shape(&record.topic);
-        let mut shape = match known {
-            Some(shape) => shape,
-            None => self.client.shared.shape(&record.topic, *deadline).await?,
+        let known = self.client.shared.routing().topic_metadata(&record.topic);
+        let mut topic_metadata = match known {
+            Some(topic_metadata) => topic_metadata,
+            None => self.client.shared.topic_metadata(&record.topic, *deadline).await?,
         };
-        if record.partition.is_some_and(|wanted| wanted >= shape.partition_count) {
+        if record.partition.is_some_and(|wanted| wanted >= topic_metadata.partition_count) {
             // The partition may have been added since the last refresh.
-            let asked = self.client.shared.refresh_topic(&record.topic, Instant::now(), *deadline);
-            asked.await?;
-            shape = self.client.shared.shape(&record.topic, *deadline).await?;
+            let refresh =
+                self.client.shared.refresh_topic(&record.topic, Instant::now(), *deadline);
+            refresh.await?;
+            topic_metadata = self.client.shared.topic_metadata(&record.topic, *deadline).await?;
         }
-        let Shape { partition_count, batch_bytes_max, .. } = shape;
+        let TopicMetadata { partition_count, batch_bytes_max, .. } = topic_metadata;
         if let Some(partition) = record.partition.filter(|wanted| *wanted >= partition_count) {
             return Err(ProduceError::UnknownPartition {
                 topic: record.topic,
@@ -163,13 +164,13 @@ impl Producer {
                 partition_count,
             });
         }
-        let intake = &self.handle.intake;
+        let accumulator = &self.handle.accumulator;
         let held_bytes = self.hold(&record, move || *deadline).await?;
         let timestamp_ms = record.timestamp_ms.unwrap_or_else(|| self.client.shared.clock.now_ms());
-        let entering = Entering {
+        let new_record = NewRecord {
             topic: &record.topic,
             partition_count,
-            partition: record.partition.or_else(|| partition_of(&record, shape)),
+            partition: record.partition.or_else(|| partition_of(&record, topic_metadata)),
             batch_bytes_max,
             record: Record {
                 timestamp_ms,
@@ -181,21 +182,21 @@ impl Producer {
         };
         let pushed = {
             let mut rng = self.handle.rng.lock().expect("no panic while the lock is held");
-            let mut batcher = intake.batcher();
-            if intake.room.is_closed() {
+            let mut batcher = accumulator.batcher();
+            if accumulator.buffer_permits.is_closed() {
                 return Err(ProduceError::Closed { outcome: Outcome::Definite });
             }
-            batcher.push(entering, Instant::now, &mut rng)
+            batcher.push(new_record, Instant::now, &mut rng)
         };
         match pushed {
-            Ok(entered) => {
-                if entered.is_news {
-                    intake.wake.notify_one();
+            Ok(added) => {
+                if added.wakes_sender {
+                    accumulator.wake.notify_one();
                 }
-                Ok(entered.listener)
+                Ok(added.record_future)
             }
             Err(error) => {
-                intake.room.add_permits(held_bytes);
+                accumulator.buffer_permits.add_permits(held_bytes);
                 Err(error.into())
             }
         }
@@ -213,7 +214,7 @@ impl Producer {
             .map(|Header { name, value }| name.len() + value.as_ref().map_or(0, bytes::Bytes::len));
         let bytes = [&record.key, &record.value].into_iter().flatten().map(bytes::Bytes::len);
         let held_bytes = RECORD_OVERHEAD_BYTES + bytes.chain(headers).sum::<usize>();
-        let held_bytes = self.client.shared.room_for(held_bytes, self.config.buffer_bytes);
+        let held_bytes = self.client.shared.charged_bytes(held_bytes, self.config.buffer_bytes);
         let Some(permits) =
             u32::try_from(held_bytes).ok().filter(|_| held_bytes <= self.config.buffer_bytes)
         else {
@@ -222,13 +223,13 @@ impl Producer {
                 "record of {held_bytes} bytes does not fit into the buffer of {buffer_bytes} bytes"
             )));
         };
-        let room = &self.handle.intake.room;
-        if let Ok(room) = room.try_acquire_many(permits) {
-            room.forget();
+        let buffer_permits = &self.handle.accumulator.buffer_permits;
+        if let Ok(permit) = buffer_permits.try_acquire_many(permits) {
+            permit.forget();
             return Ok(held_bytes);
         }
-        match timeout_at(deadline(), room.acquire_many(permits)).await {
-            Ok(Ok(room)) => room.forget(),
+        match timeout_at(deadline(), buffer_permits.acquire_many(permits)).await {
+            Ok(Ok(permit)) => permit.forget(),
             Ok(Err(_)) => return Err(ProduceError::Closed { outcome: Outcome::Definite }),
             Err(_) => {
                 return Err(ProduceError::Expired {
@@ -244,35 +245,37 @@ impl Producer {
     /// Sends all lingering batches now, and waits until every record sent before this call is
     /// acknowledged or has failed. Each record's [`Delivery`] has its result.
     pub async fn flush(&self) {
-        let intake = &self.handle.intake;
-        let target = intake.batcher().flush();
-        intake.wake.notify_one();
-        let mut settled_below = intake.settled_below.subscribe();
-        // The sender of the watch lives in `intake`, so that the wait cannot fail.
+        let accumulator = &self.handle.accumulator;
+        let target = accumulator.batcher().flush();
+        accumulator.wake.notify_one();
+        let mut settled_below = accumulator.settled_below.subscribe();
+        // The sender of the watch lives in `accumulator`, so that the wait cannot fail.
         let _ = settled_below.wait_for(|below| *below >= target).await;
     }
 
     /// Flushes and stops the producer. Records that are sent afterwards are rejected.
     pub async fn close(&self) {
-        self.handle.intake.room.close();
+        self.handle.accumulator.buffer_permits.close();
         self.flush().await;
     }
 }
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.intake.room.close();
-        self.intake.batcher().flush();
-        self.intake.wake.notify_one();
+        self.accumulator.buffer_permits.close();
+        self.accumulator.batcher().flush();
+        self.accumulator.wake.notify_one();
     }
 }
 
 /// Chooses the partition by key. Without a key, uses the event id if the topic has `ids=unique`.
-fn partition_of(record: &ProduceRecord, shape: Shape) -> Option<u32> {
+fn partition_of(record: &ProduceRecord, topic_metadata: TopicMetadata) -> Option<u32> {
     let key = match &record.key {
         Some(key) => &key[..],
-        None if shape.ids_unique => quipu_batch::Envelope::of(record.headers[..].into()).id?,
+        None if topic_metadata.ids_unique => {
+            quipu_batch::Envelope::of(record.headers[..].into()).id?
+        }
         None => return None,
     };
-    Some(shape.partition_of(key))
+    Some(topic_metadata.partition_of(key))
 }

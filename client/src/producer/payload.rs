@@ -5,14 +5,14 @@ use quipu_batch::{BATCH_BYTES_MAX, BatchBuilder, Compression, ProducerIdentity};
 
 use crate::error::CallError;
 use crate::producer::batcher;
-use crate::producer::ending::Teller;
+use crate::producer::completion::Notifier;
 
 /// The contents of a batch that is queued or in flight.
 #[derive(Debug)]
 pub(crate) struct Payload {
     contents: Contents,
     compression: Compression,
-    pub(crate) teller: Teller,
+    pub(crate) notifier: Notifier,
     pub(crate) held_bytes: usize,
 }
 
@@ -32,10 +32,10 @@ impl Payload {
     pub(crate) fn new(
         builder: BatchBuilder,
         compression: Compression,
-        teller: Teller,
+        notifier: Notifier,
         held_bytes: usize,
     ) -> Payload {
-        Payload { contents: Contents::Gathered(builder), compression, teller, held_bytes }
+        Payload { contents: Contents::Gathered(builder), compression, notifier, held_bytes }
     }
 
     /// Encodes the batch with this producer identity. A retry with the same identity gets the same
@@ -80,18 +80,18 @@ impl Payload {
 
     /// Replaces the payload with these [parts](Payload::apart), each with its record count.
     pub(crate) fn split(self, parts: Vec<BatchBuilder>) -> Vec<(u32, Payload)> {
-        let Payload { compression, teller, held_bytes, .. } = self;
+        let Payload { compression, notifier, held_bytes, .. } = self;
         let firsts = parts.iter().scan(0, |next, part| {
             let first = *next;
             *next += part.record_count();
             Some(first)
         });
-        let tellers = teller.split(firsts);
+        let notifiers = notifier.split(firsts);
         // The last part carries the whole buffer reservation, and releases it.
         let held = std::iter::repeat_n(0, parts.len() - 1).chain([held_bytes]);
-        let parts = parts.into_iter().zip(tellers).zip(held);
-        let part = |((part, teller), held): ((BatchBuilder, Teller), usize)| {
-            (part.record_count(), Payload::new(part, compression, teller, held))
+        let parts = parts.into_iter().zip(notifiers).zip(held);
+        let part = |((part, notifier), held): ((BatchBuilder, Notifier), usize)| {
+            (part.record_count(), Payload::new(part, compression, notifier, held))
         };
         parts.map(part).collect()
     }
@@ -118,14 +118,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_batch_numbered_anew_holds_the_same_records() {
+    fn a_renumbered_batch_holds_the_same_records() {
         let mut builder = BatchBuilder::new(Compression::Lz4, 1 << 16);
         let value = Some(Bytes::from(vec![b'v'; 1000]));
         for timestamp_ms in 0..3 {
             let record = Record { timestamp_ms, value: value.clone(), ..Record::default() };
             builder.push(&record).unwrap();
         }
-        let mut payload = Payload::new(builder, Compression::Lz4, Teller::default(), 0);
+        let mut payload = Payload::new(builder, Compression::Lz4, Notifier::default(), 0);
         let identity = ProducerIdentity { id: 1, epoch: 0, sequence_first: 9 };
         let first = payload.encode(Some(identity)).unwrap();
         assert_eq!(payload.encode(Some(identity)).unwrap(), first);

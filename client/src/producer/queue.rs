@@ -147,7 +147,7 @@ impl<P> Queue<P> {
     }
 
     /// Whether a new batch could be sent immediately.
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         self.batches.len() < self.window() && self.not_before.is_none()
     }
 
@@ -221,11 +221,11 @@ impl<P> Queue<P> {
     pub(crate) fn on_appended(
         &mut self,
         number: u64,
-        answer: AppendResponse,
+        response: AppendResponse,
     ) -> Option<Settled<P>> {
         let index = self.index_of(number)?;
         self.failures = 0;
-        Some(self.remove(index).settled(Ok(answer)))
+        Some(self.remove(index).settled(Ok(response)))
     }
 
     /// Handles a failed attempt. Returns the batches that fail permanently as a result.
@@ -253,8 +253,8 @@ impl<P> Queue<P> {
                 self.postpone(&error, now, rng);
                 Vec::new()
             }
-            Verdict::NumberAnew => {
-                self.number_anew(index);
+            Verdict::Renumber => {
+                self.renumber(index);
                 self.postpone(&error, now, rng);
                 Vec::new()
             }
@@ -313,7 +313,7 @@ impl<P> Queue<P> {
         self.sent = self.sent.min(index);
     }
 
-    fn number_anew(&mut self, index: usize) {
+    fn renumber(&mut self, index: usize) {
         let id = self.batches[index].identity.map(|identity| identity.id);
         if matches!(self.session, Session::Given { id: given, .. } if Some(given) == id) {
             self.session = Session::Wanted;

@@ -43,7 +43,7 @@ fn attempt(batch: u64, request: u64) -> Attempt {
     Attempt { batch, request }
 }
 
-fn node_says(code: ErrorCode, outcome: v1::Outcome, retriable: bool) -> CallError {
+fn node_error(code: ErrorCode, outcome: v1::Outcome, retriable: bool) -> CallError {
     CallError::of_node(v1::Error {
         code: code.into(),
         outcome: outcome.into(),
@@ -53,11 +53,11 @@ fn node_says(code: ErrorCode, outcome: v1::Outcome, retriable: bool) -> CallErro
 }
 
 fn overloaded() -> CallError {
-    node_says(ErrorCode::Overloaded, v1::Outcome::Definite, true)
+    node_error(ErrorCode::Overloaded, v1::Outcome::Definite, true)
 }
 
 fn too_large() -> CallError {
-    node_says(ErrorCode::BatchTooLarge, v1::Outcome::Definite, false)
+    node_error(ErrorCode::BatchTooLarge, v1::Outcome::Definite, false)
 }
 
 fn lost() -> CallError {
@@ -99,7 +99,7 @@ fn a_failed_batch_takes_those_behind_it_back_with_the_same_sequences() {
 }
 
 #[test]
-fn a_late_answer_to_an_old_attempt_counts_if_it_is_an_acknowledgement_only() {
+fn a_late_response_to_an_old_attempt_counts_only_if_it_is_an_acknowledgement() {
     let now = Instant::now();
     let mut queue = queue_of(1, now);
     send(&mut queue, 1, now);
@@ -139,7 +139,7 @@ fn the_sequence_of_a_definite_failure_is_used_again_when_nothing_was_sent_behind
 }
 
 #[test]
-fn behind_an_unknown_failure_what_was_sent_is_unknown_and_the_rest_goes_on() {
+fn after_an_unknown_failure_sent_batches_are_unknown_and_unsent_ones_continue() {
     let now = Instant::now();
     let mut queue = Queue::new(config(2));
     for number in 1..=3 {
@@ -203,7 +203,7 @@ fn a_forgotten_producer_is_replaced_and_its_batch_sent_again() {
     send(&mut queue, 1, now);
     queue.on_appended(1, AppendResponse::default());
     send(&mut queue, 2, now);
-    let forgotten = node_says(ErrorCode::UnknownProducer, v1::Outcome::Definite, false);
+    let forgotten = node_error(ErrorCode::UnknownProducer, v1::Outcome::Definite, false);
     assert!(queue.on_failed(attempt(2, 2), forgotten, now, &mut rng()).is_empty());
     queue.on_session(8, 0);
     assert_eq!(send(&mut queue, 3, now + SECOND), Some((2, Some(0))));
@@ -218,13 +218,13 @@ fn a_batch_that_may_be_there_is_not_sent_under_another_id_when_its_producer_is_f
     send(&mut queue, 2, now);
     queue.on_failed(attempt(2, 2), lost(), now, &mut rng());
     send(&mut queue, 3, now + SECOND);
-    let forgotten = node_says(ErrorCode::UnknownProducer, v1::Outcome::Definite, false);
+    let forgotten = node_error(ErrorCode::UnknownProducer, v1::Outcome::Definite, false);
     let settled = queue.on_failed(attempt(2, 3), forgotten, now + SECOND, &mut rng());
     assert_eq!(outcomes(&settled), [(2, Some(Outcome::Unknown))]);
 }
 
 #[test]
-fn batches_of_two_producer_ids_are_not_on_their_way_together() {
+fn batches_of_two_producer_ids_are_not_in_flight_together() {
     let now = Instant::now();
     let mut queue = queue_of(3, now);
     for request in 1..=3 {
@@ -238,7 +238,7 @@ fn batches_of_two_producer_ids_are_not_on_their_way_together() {
 }
 
 #[test]
-fn a_partition_that_has_fallen_behind_its_own_answers_gets_another_producer_id() {
+fn a_partition_that_expects_an_acknowledged_sequence_gets_a_new_producer_id() {
     let now = Instant::now();
     let mut queue = queue_of(3, now);
     send(&mut queue, 1, now);
@@ -246,7 +246,7 @@ fn a_partition_that_has_fallen_behind_its_own_answers_gets_another_producer_id()
     queue.on_appended(1, AppendResponse::default());
     queue.on_appended(2, AppendResponse::default());
     send(&mut queue, 3, now);
-    let mut gap = node_says(ErrorCode::SequenceOutOfOrder, v1::Outcome::Definite, true);
+    let mut gap = node_error(ErrorCode::SequenceOutOfOrder, v1::Outcome::Definite, true);
     gap.detail.as_mut().unwrap().sequence_expected = Some(1);
     assert!(queue.on_failed(attempt(3, 3), gap, now, &mut rng()).is_empty());
     assert!(queue.wants_session());
@@ -283,7 +283,7 @@ struct World {
     requests: u64,
     ids: u64,
     /// Requests on the current connection, in order.
-    on_the_way: Vec<Sent>,
+    in_transit: Vec<Sent>,
     /// Requests from broken connections, which may still arrive in any order.
     lingering: Vec<Sent>,
     /// Maps a producer id to its expected sequence and its accepted batches, by first sequence.
@@ -301,7 +301,7 @@ impl World {
             counts: BTreeMap::new(),
             requests: 0,
             ids: 0,
-            on_the_way: Vec::new(),
+            in_transit: Vec::new(),
             lingering: Vec::new(),
             producers: BTreeMap::new(),
             log: Vec::new(),
@@ -322,9 +322,10 @@ impl World {
         }
         while let Some(out) = self.queue.send_next(self.requests, self.now) {
             let identity = out.identity.expect("the queue is idempotent");
-            let (request, number) = (self.requests, out.number);
+            let request = self.requests;
+            let number = out.number;
             let count = self.counts[&number];
-            self.on_the_way.push(Sent { request, number, count, identity });
+            self.in_transit.push(Sent { request, number, count, identity });
             self.requests += 1;
         }
     }
@@ -341,7 +342,7 @@ impl World {
     fn apply(&mut self, sent: &Sent) -> Result<(), CallError> {
         let ProducerIdentity { id, sequence_first, .. } = sent.identity;
         if !self.producers.contains_key(&id) && sequence_first != 0 {
-            return Err(node_says(ErrorCode::UnknownProducer, v1::Outcome::Definite, false));
+            return Err(node_error(ErrorCode::UnknownProducer, v1::Outcome::Definite, false));
         }
         let (expected, taken) = self.producers.entry(id).or_default();
         if let Some(number) = taken.get(&sequence_first) {
@@ -349,7 +350,7 @@ impl World {
             return Ok(());
         }
         if *expected != sequence_first {
-            let mut error = node_says(ErrorCode::SequenceOutOfOrder, v1::Outcome::Definite, true);
+            let mut error = node_error(ErrorCode::SequenceOutOfOrder, v1::Outcome::Definite, true);
             let detail = error.detail.as_mut().expect("a node said it");
             detail.sequence_expected = Some(*expected);
             return Err(error);
@@ -360,7 +361,7 @@ impl World {
         Ok(())
     }
 
-    fn answer(&mut self, sent: &Sent, result: Result<(), CallError>) {
+    fn response(&mut self, sent: &Sent, result: Result<(), CallError>) {
         match result {
             Ok(()) => {
                 let settled = self.queue.on_appended(sent.number, AppendResponse::default());
@@ -376,12 +377,12 @@ impl World {
 
     /// The connection breaks; `arrives` says of each request whether it may still arrive.
     fn break_connection(&mut self, mut arrives: u8) {
-        for sent in std::mem::take(&mut self.on_the_way) {
+        for sent in std::mem::take(&mut self.in_transit) {
             arrives = arrives.rotate_left(1);
             if arrives & 1 == 1 {
                 self.lingering.push(sent.clone());
             }
-            self.answer(&sent, Err(lost()));
+            self.response(&sent, Err(lost()));
         }
     }
 
@@ -401,11 +402,11 @@ impl World {
                 // The response is lost.
                 let _ = self.apply(&late);
             }
-            _ if self.on_the_way.is_empty() => self.send(),
+            _ if self.in_transit.is_empty() => self.send(),
             kind => {
                 // Responses usually arrive in order.
-                let at = if arg % 4 == 3 { usize::from(arg) % self.on_the_way.len() } else { 0 };
-                let sent = self.on_the_way.remove(at);
+                let at = if arg % 4 == 3 { usize::from(arg) % self.in_transit.len() } else { 0 };
+                let sent = self.in_transit.remove(at);
                 let result = match kind {
                     8 => Err(overloaded()),
                     9 => Err(too_large()),
@@ -415,11 +416,11 @@ impl World {
                         } else {
                             self.lingering.push(sent.clone());
                         }
-                        Err(node_says(ErrorCode::TimedOut, v1::Outcome::Unknown, true))
+                        Err(node_error(ErrorCode::TimedOut, v1::Outcome::Unknown, true))
                     }
                     _ => self.apply(&sent),
                 };
-                self.answer(&sent, result);
+                self.response(&sent, result);
             }
         }
     }
@@ -432,9 +433,9 @@ impl World {
             }
             self.now += Duration::from_millis(300);
             self.send();
-            for sent in std::mem::take(&mut self.on_the_way) {
+            for sent in std::mem::take(&mut self.in_transit) {
                 let result = self.apply(&sent);
-                self.answer(&sent, result);
+                self.response(&sent, result);
             }
         }
         for late in std::mem::take(&mut self.lingering) {

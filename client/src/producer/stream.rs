@@ -28,15 +28,15 @@ pub(crate) struct AppendStream {
     pub(crate) number: u64,
     requests: mpsc::Sender<AppendStreamRequest>,
     /// The requests in flight, by id. Ids increase, so the first is the oldest.
-    pub(crate) unanswered: BTreeMap<u64, Carried>,
+    pub(crate) unanswered: BTreeMap<u64, InFlight>,
     /// Lanes that are waiting for capacity on this stream.
-    pub(crate) held_up: BTreeSet<usize>,
+    pub(crate) blocked_lanes: BTreeSet<usize>,
     /// Sends the reason for closing the stream; `None` once that was done.
     give_up: Option<oneshot::Sender<CallError>>,
     /// When the client last checked with other nodes whether this one still leads.
     suspected_at: Option<Instant>,
     /// When the last response arrived.
-    heard_at: Instant,
+    responded_at: Instant,
     /// When a later request was first answered while the oldest one was still pending.
     overtaken_at: Option<Instant>,
     task: AbortHandle,
@@ -44,7 +44,7 @@ pub(crate) struct AppendStream {
 
 /// The batch that a request in flight carries.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Carried {
+pub(crate) struct InFlight {
     pub(crate) lane: usize,
     pub(crate) batch: u64,
     pub(crate) sent_at: Instant,
@@ -55,12 +55,12 @@ pub(crate) struct Carried {
 pub(crate) struct StreamEvent {
     pub(crate) address: String,
     pub(crate) number: u64,
-    pub(crate) what: StreamNews,
+    pub(crate) what: StreamUpdate,
 }
 
 #[derive(Debug)]
-pub(crate) enum StreamNews {
-    Answer(AppendStreamResponse),
+pub(crate) enum StreamUpdate {
+    Response(AppendStreamResponse),
     /// The stream has ended. This is its last event.
     Ended(CallError),
 }
@@ -78,49 +78,49 @@ impl AppendStream {
         E: From<StreamEvent> + Send + 'static,
     {
         let (requests, receiver) = mpsc::channel(UNANSWERED_MAX);
-        let (give_up, told) = oneshot::channel();
-        let line = Line { shared, address, number, events };
+        let (give_up, close_reason) = oneshot::channel();
+        let stream_task = StreamTask { shared, address, number, events };
         let task = tasks.spawn(async move {
-            let why = line.converse(receiver, told).await;
-            line.report(StreamNews::Ended(why)).await;
+            let why = stream_task.run(receiver, close_reason).await;
+            stream_task.report(StreamUpdate::Ended(why)).await;
         });
         AppendStream {
             number,
             requests,
             unanswered: BTreeMap::new(),
-            held_up: BTreeSet::new(),
+            blocked_lanes: BTreeSet::new(),
             give_up: Some(give_up),
             suspected_at: None,
-            heard_at: Instant::now(),
+            responded_at: Instant::now(),
             overtaken_at: None,
             task,
         }
     }
 
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         self.unanswered.len() < UNANSWERED_MAX
     }
 
     /// Sends a request. If the stream has ended, the request is dropped silently; when the end is
     /// reported, all unanswered requests count as sent.
-    pub(crate) fn send(&mut self, request: AppendStreamRequest, carried: Carried) {
-        assert!(self.has_room(), "the sender asks first");
-        self.unanswered.insert(request.request_id, carried);
+    pub(crate) fn send(&mut self, request: AppendStreamRequest, in_flight: InFlight) {
+        assert!(self.has_capacity(), "the sender asks first");
+        self.unanswered.insert(request.request_id, in_flight);
         // Never full: the channel holds as many as may be unanswered.
         let _ = self.requests.try_send(request);
     }
 
     /// Removes and returns the request that was answered; `None` if there is no such request.
-    pub(crate) fn answered(&mut self, request: u64, now: Instant) -> Option<Carried> {
-        self.heard_at = now;
+    pub(crate) fn answered(&mut self, request: u64, now: Instant) -> Option<InFlight> {
+        self.responded_at = now;
         let is_oldest = self.unanswered.keys().next() == Some(&request);
-        let carried = self.unanswered.remove(&request)?;
+        let in_flight = self.unanswered.remove(&request)?;
         if is_oldest {
             self.overtaken_at = None;
         } else {
             self.overtaken_at.get_or_insert(now);
         }
-        Some(carried)
+        Some(in_flight)
     }
 
     /// Returns when the stream counts as stuck unless a response arrives; `None` if none is
@@ -131,14 +131,14 @@ impl AppendStream {
     /// oldest request is lost once `timeout` has passed since a later one was answered.
     pub(crate) fn stuck_at(&self, timeout: Duration) -> Option<Instant> {
         let oldest = self.unanswered.values().next().filter(|_| self.give_up.is_some())?;
-        let since = self.overtaken_at.unwrap_or(oldest.sent_at.max(self.heard_at));
+        let since = self.overtaken_at.unwrap_or(oldest.sent_at.max(self.responded_at));
         Some(since + timeout)
     }
 
     /// Returns when to check whether the node still leads, unless a response arrives first.
     pub(crate) fn suspect_at(&self) -> Option<Instant> {
         let oldest = self.unanswered.values().next().filter(|_| self.give_up.is_some())?;
-        let first = oldest.sent_at.max(self.heard_at) + SUSPECT_AFTER;
+        let first = oldest.sent_at.max(self.responded_at) + SUSPECT_AFTER;
         Some(self.suspected_at.map_or(first, |at| first.max(at + SUSPECT_AGAIN)))
     }
 
@@ -149,7 +149,7 @@ impl AppendStream {
 
     /// Whether a leadership check has started since the last response.
     pub(crate) fn is_suspected(&self) -> bool {
-        self.suspected_at.is_some_and(|at| at > self.heard_at)
+        self.suspected_at.is_some_and(|at| at > self.responded_at)
     }
 
     /// Closes the stream, which then reports `why` as the reason.
@@ -168,16 +168,16 @@ impl Drop for AppendStream {
 }
 
 /// The task's end of a stream.
-struct Line<E> {
+struct StreamTask<E> {
     shared: Arc<Shared>,
     address: String,
     number: u64,
     events: mpsc::Sender<E>,
 }
 
-impl<E: From<StreamEvent>> Line<E> {
+impl<E: From<StreamEvent>> StreamTask<E> {
     /// Runs the stream until it ends, and returns the reason.
-    async fn converse(
+    async fn run(
         &self,
         requests: mpsc::Receiver<AppendStreamRequest>,
         mut give_up: oneshot::Receiver<CallError>,
@@ -195,7 +195,7 @@ impl<E: From<StreamEvent>> Line<E> {
         let mut why = tokio::select! {
             biased;
             why = give_up => why.unwrap_or_else(|_| gone()),
-            why = self.pass_answers(&connection, requests) => why,
+            why = self.forward_responses(&connection, requests) => why,
         };
         let is_misrouted = self.shared.is_from_wrong_node(&self.address, &connection, &why);
         why.retriable |= is_misrouted;
@@ -205,22 +205,22 @@ impl<E: From<StreamEvent>> Line<E> {
         why
     }
 
-    async fn pass_answers(
+    async fn forward_responses(
         &self,
         connection: &Connection,
         requests: mpsc::Receiver<AppendStreamRequest>,
     ) -> CallError {
         let mut log = log_client(connection.channel.clone());
         let opened = log.append_stream(ReceiverStream::new(requests)).await;
-        let mut answers = match opened {
-            Ok(answers) => answers.into_inner(),
+        let mut responses = match opened {
+            Ok(responses) => responses.into_inner(),
             Err(status) => return ended_by(&self.address, &status),
         };
         loop {
-            match answers.message().await {
-                Ok(Some(mut answer)) => {
-                    let is_misrouted = self.retry_if_misrouted(connection, &mut answer);
-                    self.report(StreamNews::Answer(answer)).await;
+            match responses.message().await {
+                Ok(Some(mut response)) => {
+                    let is_misrouted = self.retry_if_misrouted(connection, &mut response);
+                    self.report(StreamUpdate::Response(response)).await;
                     if is_misrouted {
                         let message = format!("{}: another node answers there", self.address);
                         return CallError::local(Code::ConnectionLost, message);
@@ -240,18 +240,18 @@ impl<E: From<StreamEvent>> Line<E> {
     fn retry_if_misrouted(
         &self,
         connection: &Connection,
-        answer: &mut AppendStreamResponse,
+        response: &mut AppendStreamResponse,
     ) -> bool {
-        let Some(append_stream_response::Result::Error(error)) = &mut answer.result else {
+        let Some(append_stream_response::Result::Error(error)) = &mut response.result else {
             return false;
         };
-        let refusal = CallError::of_node(error.clone());
-        let is_misrouted = self.shared.is_from_wrong_node(&self.address, connection, &refusal);
+        let rejection = CallError::of_node(error.clone());
+        let is_misrouted = self.shared.is_from_wrong_node(&self.address, connection, &rejection);
         error.retriable |= is_misrouted;
         is_misrouted
     }
 
-    async fn report(&self, what: StreamNews) {
+    async fn report(&self, what: StreamUpdate) {
         let event = StreamEvent { address: self.address.clone(), number: self.number, what };
         // If the sender is gone, it has aborted this task.
         let _ = self.events.send(event.into()).await;

@@ -8,7 +8,9 @@ use quipu_client::{
 };
 use tokio::time::Instant;
 
-use crate::fake::{FakeCluster, Fate, address, final_refusal, refusal, settle, unknown};
+use crate::fake::{
+    AppendScript, FakeCluster, address, final_rejection, rejection, settle, unknown,
+};
 
 fn one(value: &str) -> Vec<AppendRecord> {
     vec![AppendRecord::new(value.to_owned())]
@@ -19,7 +21,7 @@ fn expecting(end_offset: u64) -> AppendOptions {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_connects_while_any_of_its_nodes_answers() {
+async fn a_client_connects_if_any_of_its_nodes_responds() {
     let cluster = FakeCluster::start(1);
     cluster.network.kill(&address(1));
     cluster.network.silence(&address(2));
@@ -30,7 +32,7 @@ async fn a_client_connects_while_any_of_its_nodes_answers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_any_node_the_reason_is_told_for_each() {
+async fn a_failed_connect_reports_the_error_of_each_node() {
     let cluster = FakeCluster::start(1);
     for node in 1..=3 {
         cluster.network.kill(&address(node));
@@ -43,7 +45,7 @@ async fn without_any_node_the_reason_is_told_for_each() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_append_finds_the_leader_and_tells_where_it_went() {
+async fn an_append_finds_the_leader_and_returns_its_offset() {
     let cluster = FakeCluster::start(3);
     cluster.elect(Some(2));
     let client = cluster.client().await;
@@ -101,7 +103,7 @@ async fn a_dead_leader_is_replaced_as_soon_as_another_is_elected() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_not_sent_because_its_node_is_dead_is_sent_to_the_next_leader() {
+async fn a_call_that_a_dead_node_never_got_is_sent_to_the_next_leader() {
     let cluster = FakeCluster::start(1);
     let client = cluster.client().await;
     client.append("t", 0, one("a"), AppendOptions::default()).await.unwrap();
@@ -136,7 +138,7 @@ async fn nodes_are_reached_over_tcp() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_leader_is_left_by_what_may_be_repeated_when_another_is_elected() {
+async fn an_idempotent_call_leaves_a_silent_leader_when_another_is_elected() {
     let cluster = FakeCluster::start(1);
     let client = cluster.client().await;
     client.list_offsets("t", 0, Position::Latest).await.unwrap();
@@ -155,13 +157,13 @@ async fn a_silent_leader_is_left_by_what_may_be_repeated_when_another_is_elected
 async fn an_append_is_not_sent_again_once_it_may_have_happened() {
     let cluster = FakeCluster::start(1);
     let client = cluster.client().await;
-    let fates = [
-        Fate::WrittenThenError(unknown(ErrorCode::TimedOut)),
-        Fate::WrittenThenBroken,
-        Fate::WrittenThenSilent,
+    let append_scripts = [
+        AppendScript::WrittenThenError(unknown(ErrorCode::TimedOut)),
+        AppendScript::WrittenThenBroken,
+        AppendScript::WrittenThenSilent,
     ];
-    for (written, fate) in (1..).zip(fates) {
-        cluster.decide([fate]);
+    for (written, script) in (1..).zip(append_scripts) {
+        cluster.decide([script]);
         let error = client.append("t", 0, one("x"), AppendOptions::default()).await.unwrap_err();
         assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
         assert_eq!(cluster.values(0).len(), written);
@@ -174,9 +176,9 @@ async fn an_append_with_an_identity_is_sent_again_and_written_once() {
     let client = cluster.client().await;
     let identity = client.new_producer().await.unwrap();
     cluster.decide([
-        Fate::Refused(refusal(ErrorCode::Overloaded)),
-        Fate::WrittenThenError(unknown(ErrorCode::TimedOut)),
-        Fate::Broken,
+        AppendScript::Refused(rejection(ErrorCode::Overloaded)),
+        AppendScript::WrittenThenError(unknown(ErrorCode::TimedOut)),
+        AppendScript::Broken,
     ]);
     let options = AppendOptions { identity: Some(identity), ..AppendOptions::default() };
     let appended = client.append("t", 0, one("a"), options).await.unwrap();
@@ -186,7 +188,7 @@ async fn an_append_with_an_identity_is_sent_again_and_written_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_conditional_append_that_does_not_hold_tells_the_actual_end() {
+async fn a_failed_conditional_append_reports_the_actual_end_offset() {
     let cluster = FakeCluster::start(1);
     let client = cluster.client().await;
     client.append("t", 0, one("a"), expecting(0)).await.unwrap();
@@ -198,22 +200,22 @@ async fn a_conditional_append_that_does_not_hold_tells_the_actual_end() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_overloaded_node_is_given_the_time_it_asks_for() {
+async fn a_retry_waits_as_long_as_an_overloaded_node_requests() {
     let cluster = FakeCluster::start(1);
     let client = cluster.client().await;
-    let mut overloaded = refusal(ErrorCode::Overloaded);
+    let mut overloaded = rejection(ErrorCode::Overloaded);
     overloaded.retry_after_ms = 2000;
-    cluster.decide([Fate::Refused(overloaded)]);
+    cluster.decide([AppendScript::Refused(overloaded)]);
     let begun = Instant::now();
     client.append("t", 0, one("a"), AppendOptions::default()).await.unwrap();
     assert!(begun.elapsed() >= Duration::from_secs(2), "{:?}", begun.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_final_refusal_is_reported_at_once() {
+async fn a_final_rejection_is_reported_at_once() {
     let cluster = FakeCluster::start(1);
     let client = cluster.client().await;
-    cluster.decide([Fate::Refused(final_refusal(ErrorCode::DiskFull))]);
+    cluster.decide([AppendScript::Refused(final_rejection(ErrorCode::DiskFull))]);
     let error = client.append("t", 0, one("a"), AppendOptions::default()).await.unwrap_err();
     assert_eq!(error.code(), Code::Server(ErrorCode::DiskFull));
     assert_eq!(cluster.calls(1, "append"), 1);
@@ -234,10 +236,10 @@ async fn a_call_ends_in_time_when_the_cluster_is_gone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_topic_is_unknown_only_if_every_node_says_so() {
+async fn a_topic_is_unknown_only_if_no_node_knows_it() {
     let cluster = FakeCluster::start(1);
     let client = cluster.client().await;
-    cluster.state().ignorant.extend([1, 2]);
+    cluster.state().without_topics.extend([1, 2]);
     assert_eq!(client.partition_count("t").await, Ok(1));
     let error = client.partition_count("nowhere").await.unwrap_err();
     assert!(error.is(ErrorCode::UnknownTopic), "{error}");
@@ -245,14 +247,14 @@ async fn a_topic_is_unknown_only_if_every_node_says_so() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_has_not_joined_is_passed_over_but_a_cluster_that_is_not_there_is_told() {
+async fn an_unjoined_node_is_skipped_but_a_missing_cluster_is_reported() {
     let cluster = FakeCluster::start(1);
     let client = cluster.client().await;
-    cluster.state().strangers.extend([1, 3]);
+    cluster.state().uninitialized.extend([1, 3]);
     for _ in 0..3 {
         client.new_producer().await.unwrap();
     }
-    cluster.state().strangers.insert(2);
+    cluster.state().uninitialized.insert(2);
     let begun = Instant::now();
     let error = client.new_producer().await.unwrap_err();
     assert!(error.is(ErrorCode::NotInitialized), "{error}");
@@ -269,19 +271,19 @@ async fn a_partition_that_is_not_there_is_refused_without_sending() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_thousand_calls_that_lost_their_leader_ask_the_cluster_once() {
+async fn a_thousand_calls_that_lost_their_leader_share_one_refresh() {
     let cluster = FakeCluster::start(1);
     let client = cluster.client().await;
     let calls = (0..1000).map(|_| client.list_offsets("t", 0, Position::Latest));
-    for answer in futures::future::join_all(calls).await {
-        answer.unwrap();
+    for response in futures::future::join_all(calls).await {
+        response.unwrap();
     }
     let asked: usize = (1..=3).map(|node| cluster.calls(node, "describe_topic")).sum();
     assert_eq!(asked, 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_fetch_from_the_middle_of_a_batch_begins_at_the_offset_asked_for() {
+async fn a_fetch_from_the_middle_of_a_batch_begins_at_the_requested_offset() {
     let cluster = FakeCluster::start(1);
     let client = cluster.client().await;
     let records = ["a", "b", "c"].map(|value| AppendRecord::new(value.as_bytes())).to_vec();
@@ -313,7 +315,7 @@ async fn a_fetch_at_the_end_waits_for_a_record_if_asked_to() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn damaged_bytes_are_never_given_out() {
+async fn damaged_bytes_are_never_returned() {
     let cluster = FakeCluster::start(1);
     let client = cluster.client().await;
     cluster.partition(0, |partition| {
@@ -337,7 +339,7 @@ async fn missing_records_are_reported_and_not_skipped() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_fetch_outside_the_partition_tells_its_bounds() {
+async fn a_fetch_outside_the_partition_reports_its_bounds() {
     let cluster = FakeCluster::start(1);
     let client = cluster.client().await;
     cluster.partition(0, |partition| partition.add("a"));
@@ -405,7 +407,7 @@ async fn reads_share_a_stream_but_not_those_that_wait() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reads_are_answered_though_their_stream_ends_again_and_again() {
+async fn reads_succeed_though_their_stream_keeps_ending() {
     let cluster = FakeCluster::start(1);
     cluster.state().reads_of_a_stream = Some(2);
     let client = cluster.client().await;
@@ -417,7 +419,7 @@ async fn reads_are_answered_though_their_stream_ends_again_and_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_knows_no_read_streams_is_asked_for_one_once() {
+async fn a_read_stream_is_tried_only_once_on_a_node_without_support() {
     let cluster = FakeCluster::start(1);
     cluster.state().reads_of_a_stream = None;
     let client = cluster.client().await;

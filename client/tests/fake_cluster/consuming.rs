@@ -8,7 +8,7 @@ use quipu_client::{
 };
 use tokio::time::{Instant, timeout};
 
-use crate::fake::{FakeCluster, address, refusal, settle};
+use crate::fake::{FakeCluster, address, rejection, settle};
 
 async fn consumer(cluster: &FakeCluster, config: ConsumerConfig) -> Consumer {
     cluster.client().await.consumer(config).expect("a valid configuration")
@@ -102,7 +102,7 @@ async fn partitions_take_turns_and_each_keeps_its_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_batch_is_what_one_fetch_brought() {
+async fn a_batch_holds_the_records_of_one_fetch() {
     let cluster = FakeCluster::start(1);
     fill(&cluster, 0, 0..2);
     let mut consumer = assigned(&cluster, ConsumerConfig::default(), StartAt::Earliest).await;
@@ -197,14 +197,14 @@ async fn without_anything_to_wait_for_next_ends() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn purged_records_are_told_and_passed_over_unless_the_policy_says_otherwise() {
+async fn purged_records_are_reported_and_skipped_unless_the_policy_forbids_it() {
     let cluster = FakeCluster::start(1);
     fill(&cluster, 0, 0..10);
     cluster.partition(0, |partition| partition.log_start = 6);
 
     let mut usual = consumer(&cluster, ConsumerConfig::default()).await;
-    let (told, missed) = std::sync::mpsc::channel();
-    usual.on_missed(move |missed| told.send(missed.to_string()).unwrap());
+    let (reported, missed) = std::sync::mpsc::channel();
+    usual.on_missed(move |missed| reported.send(missed.to_string()).unwrap());
     usual.assign(vec![("t".to_owned(), 0, StartAt::Offset(2))]).await.unwrap();
     assert_eq!(next(&mut usual).await.offset, 6);
     assert!(missed.try_recv().unwrap().contains("missed 4 records"));
@@ -231,7 +231,7 @@ async fn purged_records_are_told_and_passed_over_unless_the_policy_says_otherwis
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replica_that_lags_is_waited_for_and_not_believed() {
+async fn a_lagging_replica_is_waited_for_and_causes_no_offset_reset() {
     let cluster = FakeCluster::start(1);
     fill(&cluster, 0, 0..10);
     cluster.partition(0, |partition| partition.high_watermark_shown = Some(3));
@@ -271,8 +271,8 @@ async fn a_malformed_batch_hides_nothing_before_it_and_is_skipped_only_on_reques
     }
 
     let mut lenient = consumer(&cluster, ConsumerConfig::default()).await;
-    let (told, missed) = std::sync::mpsc::channel();
-    lenient.on_missed(move |missed| told.send(missed.to_string()).unwrap());
+    let (reported, missed) = std::sync::mpsc::channel();
+    lenient.on_missed(move |missed| reported.send(missed.to_string()).unwrap());
     lenient.skip_malformed();
     lenient.assign(vec![("t".to_owned(), 0, StartAt::Earliest)]).await.unwrap();
     assert_eq!([next(&mut lenient).await.offset, next(&mut lenient).await.offset], [0, 3]);
@@ -337,11 +337,11 @@ async fn a_start_that_cannot_be_looked_up_leaves_nothing_assigned() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn passing_trouble_is_not_reported() {
+async fn transient_faults_are_not_reported() {
     let cluster = FakeCluster::start(1);
     fill(&cluster, 0, 0..3);
     for code in [ErrorCode::Overloaded, ErrorCode::StaleReplica, ErrorCode::Stopping] {
-        cluster.state().refusals.push_back(refusal(code));
+        cluster.state().rejections.push_back(rejection(code));
     }
     let mut consumer = assigned(&cluster, ConsumerConfig::default(), StartAt::Earliest).await;
     assert_eq!(offsets(&mut consumer, 3).await, [0, 1, 2]);

@@ -23,12 +23,13 @@ pub(crate) async fn consumer(
     let events = Events::default();
     let noted = events.clone();
     let listener = Listener::new(move |event| {
-        let (what, places) = match event {
-            PartitionEvent::Assigned(places) => ("assigned", places),
-            PartitionEvent::Revoked(places) => ("revoked", places),
-            PartitionEvent::Lost(places) => ("lost", places),
+        let (what, topic_partitions) = match event {
+            PartitionEvent::Assigned(topic_partitions) => ("assigned", topic_partitions),
+            PartitionEvent::Revoked(topic_partitions) => ("revoked", topic_partitions),
+            PartitionEvent::Lost(topic_partitions) => ("lost", topic_partitions),
         };
-        let numbers: Vec<String> = places.iter().map(|it| it.partition.to_string()).collect();
+        let numbers: Vec<String> =
+            topic_partitions.iter().map(|assigned| assigned.partition.to_string()).collect();
         noted.lock().unwrap().push(format!("{what} {}", numbers.join(" ")));
     });
     let config = GroupConfig { listener: Some(listener), ..config };
@@ -87,7 +88,7 @@ pub(crate) fn values(partition: u32, offsets: std::ops::Range<u64>) -> Vec<Strin
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_the_application_is_done_with_is_committed_and_the_rest_is_not() {
+async fn only_processed_records_are_committed() {
     let cluster = filled(1);
     assign(&cluster, 3, &[0]);
     let (mut consumer, events) = consumer(&cluster, config()).await;
@@ -226,7 +227,7 @@ async fn a_partition_that_is_taken_away_before_it_was_begun_is_given_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_was_expired_loses_all_and_joins_again_as_somebody_new() {
+async fn an_expired_member_loses_its_partitions_and_rejoins_with_a_new_id() {
     let cluster = filled(1);
     assign(&cluster, 3, &[0]);
     let (mut consumer, events) = consumer(&cluster, config()).await;
@@ -245,15 +246,15 @@ async fn who_was_expired_loses_all_and_joins_again_as_somebody_new() {
         .state()
         .heartbeats
         .iter()
-        .filter(|beat| beat.generation == 0)
-        .map(|beat| beat.member_id.clone())
+        .filter(|heartbeat| heartbeat.generation == 0)
+        .map(|heartbeat| heartbeat.member_id.clone())
         .collect();
     assert_eq!((joins.len(), &joins[0]), (2, &before));
     assert_ne!(joins[1], before);
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_was_replaced_stops_for_good() {
+async fn a_fenced_member_stops_permanently() {
     let cluster = filled(1);
     assign(&cluster, 3, &[0]);
     let named = GroupConfig { instance_id: Some("pod-a".to_owned()), ..config() };
@@ -267,9 +268,9 @@ async fn who_was_replaced_stops_for_good() {
         assert!(!error.retriable());
     }
     assert_eq!(*events.lock().unwrap(), ["assigned 0", "lost 0"]);
-    let beats = cluster.state().heartbeats.len();
+    let heartbeats = cluster.state().heartbeats.len();
     tokio::time::sleep(Duration::from_secs(60)).await;
-    assert_eq!(cluster.state().heartbeats.len(), beats);
+    assert_eq!(cluster.state().heartbeats.len(), heartbeats);
 }
 
 #[tokio::test(start_paused = true)]
@@ -281,8 +282,8 @@ async fn a_slow_application_keeps_its_session() {
     let before = cluster.state().heartbeats.len();
     tokio::time::sleep(Duration::from_secs(60)).await;
     // Each heartbeat waits for a third of the session timeout.
-    let beats = cluster.state().heartbeats.len() - before;
-    assert!((15..=20).contains(&beats), "{beats} in a minute");
+    let heartbeats = cluster.state().heartbeats.len() - before;
+    assert!((15..=20).contains(&heartbeats), "{heartbeats} in a minute");
     assert_eq!(take(&mut consumer, 9).await, values(0, 1..10));
 }
 
@@ -342,8 +343,8 @@ async fn a_group_that_retention_has_passed_commits_what_it_did_and_stops_or_goes
     drop(stops);
 
     let (mut goes_on, _) = consumer(&cluster, config).await;
-    let (told, missed) = std::sync::mpsc::channel();
-    goes_on.on_missed(move |missed| told.send(missed.records()).unwrap());
+    let (reported, missed) = std::sync::mpsc::channel();
+    goes_on.on_missed(move |missed| reported.send(missed.records()).unwrap());
     assign(&cluster, 3, &[1]);
     assert_eq!(take(&mut goes_on, 5).await, ["1-5", "1-6", "1-7", "1-8", "1-9"]);
     assert_eq!(missed.try_recv(), Ok(3));

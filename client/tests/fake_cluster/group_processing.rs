@@ -25,7 +25,8 @@ async fn partitions_are_handled_side_by_side_and_each_in_its_order() {
     assign(&cluster, 3, &[0, 1, 2]);
     let (mut consumer, _) = consumer(&cluster, config()).await;
     let seen = Mutex::new(Vec::new());
-    let (now, most) = (AtomicUsize::new(0), AtomicUsize::new(0));
+    let now = AtomicUsize::new(0);
+    let most = AtomicUsize::new(0);
     let begun = tokio::time::Instant::now();
     let stop = async {
         while seen.lock().unwrap().len() < 30 {
@@ -33,7 +34,9 @@ async fn partitions_are_handled_side_by_side_and_each_in_its_order() {
         }
     };
     let handle = |record: quipu_client::ConsumedRecord| {
-        let (seen, now, most) = (&seen, &now, &most);
+        let seen = &seen;
+        let now = &now;
+        let most = &most;
         async move {
             most.fetch_max(now.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
             sleep(WORK).await;
@@ -47,7 +50,8 @@ async fn partitions_are_handled_side_by_side_and_each_in_its_order() {
     assert!(begun.elapsed() < WORK * 20, "not one after the other: {:?}", begun.elapsed());
     let seen = seen.into_inner().unwrap();
     for partition in 0..3 {
-        let of: Vec<u64> = seen.iter().filter(|it| it.0 == partition).map(|it| it.1).collect();
+        let of: Vec<u64> =
+            seen.iter().filter(|record| record.0 == partition).map(|record| record.1).collect();
         assert_eq!(of, (0..10).collect::<Vec<u64>>());
     }
     assert_eq!(committed(&cluster), [(0, 10), (1, 10), (2, 10)]);
@@ -79,7 +83,7 @@ async fn a_partition_that_goes_while_it_is_at_work_ends_behind_the_record_at_wor
     };
     consumer.process(8, stop, handle).await.unwrap();
     let seen = seen.lock().unwrap().clone();
-    let of = |partition| seen.iter().filter(|it| it.0 == partition).count();
+    let of = |partition| seen.iter().filter(|record| record.0 == partition).count();
     let done_of_1 = u64::try_from(of(1)).unwrap();
     assert_eq!(of(0), 10);
     assert!((2..5).contains(&done_of_1), "{done_of_1}");
@@ -104,7 +108,7 @@ async fn a_record_that_a_handler_fails_at_is_not_committed_and_comes_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_read_ahead_of_a_partition_that_stays_is_kept() {
+async fn a_partition_that_stays_assigned_keeps_its_prefetched_records() {
     let cluster = filled(2);
     assign(&cluster, 3, &[0]);
     let (mut consumer, _) = consumer(&cluster, config()).await;
@@ -123,7 +127,7 @@ async fn what_was_read_ahead_of_a_partition_that_stays_is_kept() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_an_offset_and_without_a_place_to_begin_it_says_so() {
+async fn a_missing_offset_without_a_reset_policy_is_an_error() {
     let cluster = filled(1);
     assign(&cluster, 3, &[0]);
     let strict = GroupConfig { start: ResetPolicy::None, ..config() };
@@ -139,7 +143,7 @@ async fn without_an_offset_and_without_a_place_to_begin_it_says_so() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_without_offsets_begins_where_it_is_told() {
+async fn a_group_without_offsets_starts_by_its_reset_policy() {
     for (start, first) in [
         (ResetPolicy::Earliest, 0),
         (ResetPolicy::EntryTime(6), 6),

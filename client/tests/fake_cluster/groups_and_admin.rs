@@ -8,7 +8,7 @@ use quipu_client::{
 };
 use tokio::time::Instant;
 
-use crate::fake::{FakeCluster, Fate, address, final_refusal, refusal, unknown};
+use crate::fake::{AppendScript, FakeCluster, address, final_rejection, rejection, unknown};
 
 fn at(partition: u32, offset: u64) -> GroupOffset {
     GroupOffset::new("t", partition, offset)
@@ -36,12 +36,12 @@ async fn a_commit_finds_the_coordinator_and_is_read_back() {
 async fn a_node_that_has_not_joined_is_not_taken_for_the_coordinator() {
     let cluster = FakeCluster::start(1);
     cluster.elect(Some(3));
-    cluster.state().strangers.extend([1, 2]);
+    cluster.state().uninitialized.extend([1, 2]);
     let groups = cluster.client().await.groups();
     groups.commit("g", vec![at(0, 5)]).await.unwrap();
     // The coordinator has moved, and its old node was removed and restarted empty.
     cluster.elect(Some(1));
-    cluster.state().strangers = [3].into();
+    cluster.state().uninitialized = [3].into();
     groups.commit("g", vec![at(0, 6)]).await.unwrap();
     assert!(cluster.calls(3, "commit_offsets") <= 2);
 }
@@ -62,9 +62,9 @@ async fn a_commit_does_not_go_back_but_a_reset_does() {
 async fn a_commit_of_unknown_outcome_is_repeated_and_a_reset_is_not() {
     let cluster = FakeCluster::start(1);
     let groups = cluster.client().await.groups();
-    cluster.decide([Fate::WrittenThenError(unknown(ErrorCode::TimedOut))]);
+    cluster.decide([AppendScript::WrittenThenError(unknown(ErrorCode::TimedOut))]);
     groups.commit("g", vec![at(0, 5)]).await.unwrap();
-    cluster.decide([Fate::WrittenThenError(unknown(ErrorCode::TimedOut))]);
+    cluster.decide([AppendScript::WrittenThenError(unknown(ErrorCode::TimedOut))]);
     let error = groups.reset("g", vec![at(0, 1)]).await.unwrap_err();
     assert_eq!(error.outcome(), Outcome::Unknown);
 }
@@ -82,7 +82,7 @@ async fn a_coordinator_that_moves_is_followed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_lag_counts_what_is_still_there() {
+async fn the_lag_counts_only_retained_records() {
     let cluster = FakeCluster::start(2);
     for partition in 0..2 {
         cluster.partition(partition, |partition| {
@@ -98,7 +98,8 @@ async fn the_lag_counts_what_is_still_there() {
     let lags: Vec<_> =
         lags.iter().map(|lag| (lag.partition, lag.high_watermark, lag.lag, lag.lag_time)).collect();
     let seconds = |count| Some(Duration::from_secs(count));
-    let (of_0, of_1) = ((0, Some(4), Some(3), seconds(3)), (1, Some(4), Some(1), seconds(1)));
+    let of_0 = (0, Some(4), Some(3), seconds(3));
+    let of_1 = (1, Some(4), Some(1), seconds(1));
     assert_eq!(lags, [(0, None, None, None), of_0, of_1]);
 }
 
@@ -115,12 +116,12 @@ async fn many_groups_are_listed_page_by_page() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_commit_beyond_the_end_tells_the_end() {
+async fn a_commit_beyond_the_end_reports_the_end_offset() {
     let cluster = FakeCluster::start(1);
     let groups = cluster.client().await.groups();
-    let beyond = final_refusal(ErrorCode::OffsetBeyondEnd);
+    let beyond = final_rejection(ErrorCode::OffsetBeyondEnd);
     let beyond = quipu_proto::v1::Error { high_watermark: Some(3), ..beyond };
-    cluster.decide([Fate::Refused(beyond)]);
+    cluster.decide([AppendScript::Refused(beyond)]);
     let error = groups.commit("g", vec![at(0, 4)]).await.unwrap_err();
     assert!(matches!(error, GroupError::OffsetBeyondEnd { end_offset: 3, .. }), "{error:?}");
     assert_eq!(error.outcome(), Outcome::Definite);
@@ -156,7 +157,7 @@ async fn a_cluster_is_formed_through_a_client_of_fresh_nodes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_node_is_asked_once_dead_or_alive() {
+async fn a_call_pinned_to_a_node_is_attempted_once() {
     let cluster = FakeCluster::start(1);
     let admin = cluster.client().await.admin();
     for node in 1..=3 {
@@ -207,8 +208,8 @@ async fn a_topic_is_created_changed_and_deleted() {
 async fn a_topic_that_may_have_been_created_is_not_created_again() {
     let cluster = FakeCluster::start(1);
     let admin = cluster.client().await.admin();
-    cluster.state().refusals.push_back(refusal(ErrorCode::Overloaded));
-    cluster.state().refusals.push_back(unknown(ErrorCode::TimedOut));
+    cluster.state().rejections.push_back(rejection(ErrorCode::Overloaded));
+    cluster.state().rejections.push_back(unknown(ErrorCode::TimedOut));
     let error = admin.create_topic(NewTopic::new("new", 1)).await.unwrap_err();
     assert_eq!(error.outcome(), Outcome::Unknown);
     assert_eq!(cluster.calls(1, "create_topic"), 2);

@@ -41,7 +41,7 @@ async fn a_partition_that_is_named_is_there_as_soon_as_the_cluster_has_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_follows_a_topic_reads_new_partitions_from_their_first_record() {
+async fn new_partitions_of_a_followed_topic_are_read_from_their_first_record() {
     let cluster = FakeCluster::start(2);
     let mut consumer = cluster.client().await.consumer(ConsumerConfig::default()).unwrap();
     let starts = [0, 1].map(|partition| ("t".to_owned(), partition, StartAt::Latest));
@@ -51,7 +51,8 @@ async fn who_follows_a_topic_reads_new_partitions_from_their_first_record() {
     cluster.partition(3, |partition| partition.add("early"));
     let next = timeout(SOON, consumer.next()).await.expect("noticed").unwrap().unwrap();
     assert_eq!((next.partition, next.offset), (3, 0));
-    let assigned: Vec<u32> = consumer.assignment().iter().map(|it| it.partition).collect();
+    let assigned: Vec<u32> =
+        consumer.assignment().iter().map(|assigned| assigned.partition).collect();
     assert_eq!(assigned, [0, 1, 2, 3]);
     // Partitions that were removed from the assignment are not added back.
     consumer.remove(&consumer.assignment()[3..]);
@@ -76,7 +77,7 @@ async fn an_operator_gives_a_topic_partitions() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_reads_a_partition_that_its_client_has_not_heard_of() {
+async fn a_member_reads_a_partition_that_is_not_in_its_client_s_cache() {
     let cluster = filled(1);
     assign(&cluster, 3, &[0]);
     let (mut consumer, _) = consumer(&cluster, config()).await;

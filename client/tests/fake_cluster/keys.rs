@@ -5,7 +5,7 @@ use quipu_client::{
     ProduceRecord, ProducerConfig, ReadError, ReadKeyOptions,
 };
 
-use crate::fake::{FakeCluster, Fate, refusal, unknown};
+use crate::fake::{AppendScript, FakeCluster, rejection, unknown};
 
 fn event(key: &str, value: &str) -> AppendRecord {
     AppendRecord { key: Some(key.to_owned().into()), ..AppendRecord::new(value.to_owned()) }
@@ -35,8 +35,9 @@ async fn a_key_is_read_page_by_page_without_the_records_of_others() {
 
     let known = ReadKeyOptions { after_version: 1, ..ReadKeyOptions::default() };
     let rest = client.read_whole_key("t", "a", known).await.unwrap();
-    let told = rest.records.iter().map(|it| (it.version, it.record.offset));
-    assert_eq!(told.collect::<Vec<_>>(), [(2, 2), (3, 4), (4, 6), (5, 8)]);
+    let reported =
+        rest.records.iter().map(|versioned| (versioned.version, versioned.record.offset));
+    assert_eq!(reported.collect::<Vec<_>>(), [(2, 2), (3, 4), (4, 6), (5, 8)]);
     assert_eq!(rest.records[0].record.value.as_deref(), Some(b"a1".as_slice()));
     assert_eq!(rest.next_after(), None);
 
@@ -45,7 +46,7 @@ async fn a_key_is_read_page_by_page_without_the_records_of_others() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_version_that_is_not_expected_is_told_with_its_key() {
+async fn a_version_conflict_is_reported_with_its_key() {
     let cluster = FakeCluster::start(1);
     let client = cluster.client().await;
     client.append("t", 0, vec![event("a", "1")], expecting("a", 0)).await.unwrap();
@@ -63,8 +64,8 @@ async fn the_repetition_of_an_append_that_met_its_version_is_no_conflict() {
     let client = cluster.client().await;
     let identity = client.new_producer().await.unwrap();
     cluster.decide([
-        Fate::Refused(refusal(ErrorCode::Overloaded)),
-        Fate::WrittenThenError(unknown(ErrorCode::TimedOut)),
+        AppendScript::Refused(rejection(ErrorCode::Overloaded)),
+        AppendScript::WrittenThenError(unknown(ErrorCode::TimedOut)),
     ]);
     let options = AppendOptions { identity: Some(identity), ..expecting("a", 0) };
     let appended = client.append("t", 0, vec![event("a", "1")], options).await.unwrap();
@@ -73,7 +74,7 @@ async fn the_repetition_of_an_append_that_met_its_version_is_no_conflict() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn records_of_a_key_that_are_gone_are_told_and_not_skipped() {
+async fn deleted_records_of_a_key_are_reported_and_not_skipped() {
     let cluster = FakeCluster::start(1);
     let client = cluster.client().await;
     for value in ["1", "2", "3"] {

@@ -3,7 +3,7 @@
 use futures::future::join_all;
 use quipu_client::{Code, ErrorCode, ProduceRecord, Producer, ProducerConfig};
 
-use crate::fake::{FakeCluster, final_refusal};
+use crate::fake::{FakeCluster, final_rejection};
 
 fn limit(cluster: &FakeCluster, bytes: u32) {
     let mut state = cluster.state();
@@ -40,7 +40,7 @@ async fn batches_are_made_for_the_limit_of_their_topic() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_gathered_before_the_limit_was_lowered_goes_in_parts_and_in_order() {
+async fn a_batch_formed_before_the_limit_was_lowered_is_split_in_order() {
     for is_old in [false, true] {
         let cluster = FakeCluster::start(1);
         cluster.state().is_old = is_old;
@@ -79,7 +79,7 @@ async fn a_record_that_is_too_large_for_the_topic_fails_alone_and_says_why() {
     }
     let results = join_all(deliveries).await;
     let code = results[1].as_ref().unwrap_err().code();
-    assert_eq!(code, Code::Server(final_refusal(ErrorCode::BatchTooLarge).code()));
+    assert_eq!(code, Code::Server(final_rejection(ErrorCode::BatchTooLarge).code()));
     assert!(results[0].is_ok() && results[2].is_ok(), "{results:?}");
     assert_eq!(cluster.values(0), ["a", "b"]);
 }

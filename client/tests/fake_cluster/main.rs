@@ -19,6 +19,6 @@ mod large_records;
 mod moving;
 mod producing;
 mod published_ports;
-mod random_trouble;
-mod topics_made_again;
+mod random_faults;
+mod recreated_topics;
 mod worked_example;

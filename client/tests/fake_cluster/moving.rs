@@ -85,7 +85,7 @@ async fn nothing_goes_to_another_cluster_that_got_the_address_of_a_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cluster_that_is_another_one_is_told_as_such() {
+async fn a_different_cluster_is_reported_as_such() {
     let cluster = FakeCluster::start(1);
     let client = Client::connect(ClientConfig {
         nodes: vec![address(1)],
@@ -103,7 +103,7 @@ async fn a_cluster_that_is_another_one_is_told_as_such() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_is_known_by_its_label_wherever_it_is() {
+async fn a_node_is_found_by_its_id_wherever_it_moves() {
     let cluster = FakeCluster::start(1);
     let client = cluster.client().await;
     client.admin().at_node(1).health().await.unwrap();

@@ -9,7 +9,9 @@ use quipu_client::{
 };
 use tokio::time::Instant;
 
-use crate::fake::{FakeCluster, Fate, address, final_refusal, refusal, settle, unknown};
+use crate::fake::{
+    AppendScript, FakeCluster, address, final_rejection, rejection, settle, unknown,
+};
 
 /// Uses batches of one record each, so that many are in flight.
 fn small_batches() -> ProducerConfig {
@@ -39,7 +41,7 @@ async fn producer(cluster: &FakeCluster, config: ProducerConfig) -> (Client, Pro
 }
 
 #[tokio::test(start_paused = true)]
-async fn records_arrive_in_order_and_each_is_told_its_offset() {
+async fn records_arrive_in_order_and_each_gets_its_offset() {
     let cluster = FakeCluster::start(1);
     let (_client, producer) = producer(&cluster, ProducerConfig::default()).await;
     let values = numbered(1000);
@@ -107,22 +109,22 @@ async fn records_without_a_key_use_all_partitions() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn order_and_once_survive_every_kind_of_trouble() {
+async fn ordering_and_deduplication_survive_every_kind_of_fault() {
     let cluster = FakeCluster::start(1);
     let config = ProducerConfig { in_flight: 8, ..small_batches() };
     let (_client, producer) = producer(&cluster, config).await;
-    let trouble = [
-        Fate::Refused(refusal(ErrorCode::Overloaded)),
-        Fate::WrittenThenError(unknown(ErrorCode::TimedOut)),
-        Fate::Broken,
-        Fate::WrittenThenBroken,
-        Fate::WrittenThenSilent,
-        Fate::Silent,
-        Fate::Refused(refusal(ErrorCode::LeaderUnknown)),
-        Fate::Refused(unknown(ErrorCode::LeadershipLost)),
+    let fault = [
+        AppendScript::Refused(rejection(ErrorCode::Overloaded)),
+        AppendScript::WrittenThenError(unknown(ErrorCode::TimedOut)),
+        AppendScript::Broken,
+        AppendScript::WrittenThenBroken,
+        AppendScript::WrittenThenSilent,
+        AppendScript::Silent,
+        AppendScript::Refused(rejection(ErrorCode::LeaderUnknown)),
+        AppendScript::Refused(unknown(ErrorCode::LeadershipLost)),
     ];
-    for fate in trouble {
-        cluster.decide([Fate::Fine, Fate::Fine, fate, Fate::Fine]);
+    for script in fault {
+        cluster.decide([AppendScript::Fine, AppendScript::Fine, script, AppendScript::Fine]);
     }
     let values = numbered(100);
     let deliveries = send_all(&producer, &values).await;
@@ -135,7 +137,7 @@ async fn order_and_once_survive_every_kind_of_trouble() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn order_and_once_survive_failovers_under_load() {
+async fn ordering_and_deduplication_survive_failovers_under_load() {
     let cluster = FakeCluster::start(1);
     let config = ProducerConfig { in_flight: 32, ..small_batches() };
     let (_client, producer) = producer(&cluster, config).await;
@@ -183,7 +185,7 @@ async fn a_request_that_is_lost_while_others_are_answered_is_sent_again() {
     let cluster = FakeCluster::start(2);
     let (_client, producer) = producer(&cluster, small_batches()).await;
     producer.send(record("a")).await.await.unwrap();
-    cluster.decide([Fate::Silent]);
+    cluster.decide([AppendScript::Silent]);
     let begun = Instant::now();
     let lost = producer.send(record("b")).await;
     let others = async {
@@ -202,10 +204,13 @@ async fn a_request_that_is_lost_while_others_are_answered_is_sent_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_a_final_refusal_the_records_behind_it_are_appended_in_order() {
+async fn after_a_final_rejection_later_records_are_appended_in_order() {
     let cluster = FakeCluster::start(1);
     let (_client, producer) = producer(&cluster, small_batches()).await;
-    cluster.decide([Fate::Fine, Fate::Refused(final_refusal(ErrorCode::BatchUnsupported))]);
+    cluster.decide([
+        AppendScript::Fine,
+        AppendScript::Refused(final_rejection(ErrorCode::BatchUnsupported)),
+    ]);
     let values = numbered(20);
     let results = join_all(send_all(&producer, &values).await).await;
     let failed: Vec<usize> = (0..20).filter(|number| results[*number].is_err()).collect();
@@ -254,7 +259,7 @@ async fn a_record_that_was_sent_expires_with_an_unknown_outcome() {
     let cluster = FakeCluster::start(1);
     let config = ProducerConfig { delivery_timeout: Duration::from_secs(3), ..small_batches() };
     let (_client, producer) = producer(&cluster, config).await;
-    cluster.decide([Fate::WrittenThenSilent, Fate::Silent]);
+    cluster.decide([AppendScript::WrittenThenSilent, AppendScript::Silent]);
     let first = producer.send(record("first value")).await;
     let second = producer.send(record("second value")).await;
     let error = first.await.unwrap_err();
@@ -272,10 +277,10 @@ async fn without_numbers_nothing_of_unknown_outcome_is_sent_again() {
     let config = ProducerConfig { idempotent: false, ..small_batches() };
     let (_client, producer) = producer(&cluster, config).await;
     cluster.decide([
-        Fate::Refused(refusal(ErrorCode::Overloaded)),
-        Fate::Fine,
-        Fate::WrittenThenError(unknown(ErrorCode::TimedOut)),
-        Fate::Fine,
+        AppendScript::Refused(rejection(ErrorCode::Overloaded)),
+        AppendScript::Fine,
+        AppendScript::WrittenThenError(unknown(ErrorCode::TimedOut)),
+        AppendScript::Fine,
     ]);
     let results = join_all(send_all(&producer, &numbered(3)).await).await;
     let outcomes: Vec<Option<Outcome>> =
@@ -286,7 +291,7 @@ async fn without_numbers_nothing_of_unknown_outcome_is_sent_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_buffer_holds_the_sender_up_until_there_is_room() {
+async fn a_full_buffer_blocks_send_until_there_is_space() {
     let cluster = FakeCluster::start(1);
     let config = ProducerConfig { buffer_bytes: 300, batch_bytes: 300, ..small_batches() };
     let (_client, producer) = producer(&cluster, config).await;
@@ -312,7 +317,7 @@ async fn a_full_buffer_holds_the_sender_up_until_there_is_room() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_can_never_be_sent_is_refused_at_once() {
+async fn an_unsendable_record_is_rejected_at_once() {
     let cluster = FakeCluster::start(2);
     let (_client, producer) = producer(&cluster, small_batches()).await;
     let large =
@@ -346,13 +351,13 @@ async fn a_producer_is_made_before_any_node_gives_an_id() {
     let cluster = FakeCluster::start(1);
     let (_client, producer) = producer(&cluster, small_batches()).await;
     for _ in 0..3 {
-        cluster.state().refusals.push_back(refusal(ErrorCode::LeaderUnknown));
+        cluster.state().rejections.push_back(rejection(ErrorCode::LeaderUnknown));
     }
     producer.send(record("a")).await.await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn closing_waits_for_what_was_handed_over_and_refuses_what_comes_later() {
+async fn close_waits_for_buffered_records_and_rejects_later_ones() {
     let cluster = FakeCluster::start(1);
     let config = ProducerConfig { linger: Duration::from_secs(60), ..ProducerConfig::default() };
     let (_client, producer) = producer(&cluster, config).await;
@@ -366,7 +371,7 @@ async fn closing_waits_for_what_was_handed_over_and_refuses_what_comes_later() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dropped_producer_still_sends_what_it_took() {
+async fn a_dropped_producer_still_sends_its_buffered_records() {
     let cluster = FakeCluster::start(1);
     let config = ProducerConfig { linger: Duration::from_secs(60), ..ProducerConfig::default() };
     let (_client, producer) = producer(&cluster, config).await;

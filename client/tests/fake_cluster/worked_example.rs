@@ -71,7 +71,7 @@ async fn the_worked_example_books_each_order_once_though_a_partition_moves() {
     bill(cluster.client().await, ledger.clone(), stop).await.unwrap();
     assert_eq!(ledger.0.lock().unwrap().total, 30);
     let state = cluster.state();
-    let offsets = state.groups["billing"].values().map(|it| it.offset);
+    let offsets = state.groups["billing"].values().map(|committed| committed.offset);
     assert_eq!(offsets.collect::<Vec<u64>>(), [10, 10, 10]);
     drop(state);
     assert_eq!(committed(&cluster), [], "it is another group's");

@@ -12,7 +12,7 @@ use quipu_batch::{BatchHeader, Header, RecordView, names};
 use serde_json::Value as Json;
 
 use crate::comparison::Comparison;
-use crate::error::InvalidExpression;
+use crate::error::ExpressionError;
 use crate::guard::{was_too_deep, within};
 use crate::input::{Event, Input};
 use crate::json;
@@ -70,7 +70,7 @@ impl Filter {
     ///
     /// # Errors
     /// If it is not valid CEL, uses an unknown name, or cannot evaluate to a boolean.
-    pub fn new(text: &str) -> Result<Filter, InvalidExpression> {
+    pub fn new(text: &str) -> Result<Filter, ExpressionError> {
         let program = Program::new(text, false)?;
         let logic = Logic::of(&program, &program.root)?;
         Ok(Filter { program, logic })
@@ -85,7 +85,8 @@ impl Filter {
     /// Whether the header of a batch shows that none of its records can match.
     #[must_use]
     pub fn rules_out(&self, partition: u32, batch: &BatchHeader) -> bool {
-        let of_batch = |it: &Condition| it.comparison.as_ref()?.of_batch(partition, batch);
+        let of_batch =
+            |condition: &Condition| condition.comparison.as_ref()?.of_batch(partition, batch);
         self.logic.decide(&of_batch) == Some(false)
     }
 
@@ -110,9 +111,10 @@ impl Filter {
 impl fmt::Display for TooCostly {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let TooCostly { offset, steps_max, is_too_deep } = self;
-        match is_too_deep {
-            true => write!(f, "the filter reads JSON of more than {} levels", json::DEPTH_MAX)?,
-            false => write!(f, "the filter needs more than {steps_max} steps")?,
+        if *is_too_deep {
+            write!(f, "the filter reads JSON of more than {} levels", json::DEPTH_MAX)?;
+        } else {
+            write!(f, "the filter needs more than {steps_max} steps")?;
         }
         write!(f, " for the event at offset {offset}")
     }
@@ -125,7 +127,7 @@ impl fmt::Debug for Filter {
 }
 
 impl Logic {
-    fn of(program: &Program, part: &IdedExpr) -> Result<Logic, InvalidExpression> {
+    fn of(program: &Program, part: &IdedExpr) -> Result<Logic, ExpressionError> {
         match operation_of(part) {
             Some((operator @ (operators::LOGICAL_AND | operators::LOGICAL_OR), parts)) => {
                 let mut parts = Vec::from_iter(parts);
@@ -162,9 +164,9 @@ impl Logic {
 }
 
 impl Condition {
-    fn of(program: &Program, part: &IdedExpr) -> Result<Condition, InvalidExpression> {
-        let refused = |part, reason| Err(program.refusal(part, reason));
-        match try_out(program, part) {
+    fn of(program: &Program, part: &IdedExpr) -> Result<Condition, ExpressionError> {
+        let refused = |part, reason| Err(program.error_at(part, reason));
+        match dry_run(program, part) {
             Some(Ok(value)) if !matches!(value, Value::Bool(_)) => {
                 return refused(part, format!("a condition is needed, not {}", value.type_of()));
             }
@@ -180,9 +182,9 @@ impl Condition {
             operation_of(part)
             && let Some(number) = input_number(name)
             && !program.reads(other, |_| true)
-            && let Some(constant) = try_out(program, other)
+            && let Some(constant) = dry_run(program, other)
         {
-            let constant = constant.map_err(|error| program.refusal(other, error.to_string()))?;
+            let constant = constant.map_err(|error| program.error_at(other, error.to_string()))?;
             if operator.contains(['=', '<', '>'])
                 && let Some(own) = program.inputs[number].misfit(&constant)
             {
@@ -216,7 +218,7 @@ fn operation_of(part: &IdedExpr) -> Option<(&str, &[IdedExpr])> {
 
 /// Evaluates a subexpression on a sample event with all attributes and no data. The interpreter has
 /// no static type check, and this finds the types that can never match.
-fn try_out(program: &Program, part: &IdedExpr) -> Option<ResolveResult> {
+fn dry_run(program: &Program, part: &IdedExpr) -> Option<ResolveResult> {
     let headers = [names::ID, names::SOURCE, names::TYPE, names::SUBJECT];
     let headers = headers.map(|name| Header::new(name, "1"));
     let record = RecordView { key: Some(b"1"), headers: headers[..].into(), ..Default::default() };

@@ -6,7 +6,7 @@
 
 use serde_json::{Map, Value as Json};
 
-use crate::error::InvalidExpression;
+use crate::error::ExpressionError;
 use crate::functions::{add, mixed};
 use crate::guard::{was_too_deep, within};
 use crate::input::Event;
@@ -46,17 +46,18 @@ impl Fold {
     ///
     /// # Errors
     /// The first invalid line, or an error if there is no rule.
-    pub fn new(text: &str) -> Result<Fold, InvalidExpression> {
+    pub fn new(text: &str) -> Result<Fold, ExpressionError> {
         let mut rules = Vec::new();
         for (line, text) in (1..).zip(text.lines()) {
             let start = text.trim_start();
             if !start.is_empty() && !start.starts_with('#') && !start.starts_with("//") {
-                rules.push(Rule::new(text).map_err(|error| InvalidExpression { line, ..error })?);
+                rules.push(Rule::new(text).map_err(|error| ExpressionError { line, ..error })?);
             }
         }
-        match rules.is_empty() {
-            true => Err(InvalidExpression::at(text, 0, "there is no rule, such as `count += 1`")),
-            false => Ok(Fold { rules }),
+        if rules.is_empty() {
+            Err(ExpressionError::at(text, 0, "there is no rule, such as `count += 1`"))
+        } else {
+            Ok(Fold { rules })
         }
     }
 
@@ -82,7 +83,9 @@ impl Fold {
             let patch = match event.record.value {
                 None if is_event => return Ok(true),
                 None => Some(Json::Null),
-                Some(value) => json::text_of(value).and_then(|it| serde_json::from_str(it).ok()),
+                Some(value) => {
+                    json::text_of(value).and_then(|text| serde_json::from_str(text).ok())
+                }
             };
             return Ok(patch.map(|patch| merge(state, patch)).is_some());
         }
@@ -95,14 +98,14 @@ impl Fold {
 }
 
 impl Rule {
-    fn new(line: &str) -> Result<Rule, InvalidExpression> {
+    fn new(line: &str) -> Result<Rule, ExpressionError> {
         let (left, expression) = line.split_once('=').unwrap_or_default();
         let field = left.strip_suffix('+').unwrap_or(left).trim();
-        if field.is_empty() || field.contains(|it: char| !it.is_alphanumeric() && it != '_') {
+        if field.is_empty() || field.contains(|char: char| !char.is_alphanumeric() && char != '_') {
             let reason = "a rule is NAME = EXPRESSION or NAME += EXPRESSION";
-            return Err(InvalidExpression::at(line, 0, reason));
+            return Err(ExpressionError::at(line, 0, reason));
         }
-        let program = Program::new(expression, true).map_err(|error| InvalidExpression {
+        let program = Program::new(expression, true).map_err(|error| ExpressionError {
             column: error.column + left.chars().count() + 1,
             ..error
         })?;

@@ -42,8 +42,10 @@ pub(crate) fn context(patterns: Vec<Regex>) -> Context<'static, 'static> {
     static LIBRARY: LazyLock<Arc<Env>> = LazyLock::new(|| Arc::new(Env::stdlib()));
     let mut context = Context::with_env(LIBRARY.clone());
     context.add_function(PAID, paid).expect(UNIQUE);
-    let length_of = |it: &Regex| regex_syntax::parse(it.as_str()).map_or(0, |it| unrolled(&it));
-    let patterns = Vec::from_iter(patterns.into_iter().map(|it| (length_of(&it), it)));
+    let length_of =
+        |pattern: &Regex| regex_syntax::parse(pattern.as_str()).map_or(0, |hir| unrolled(&hir));
+    let patterns =
+        Vec::from_iter(patterns.into_iter().map(|pattern| (length_of(&pattern), pattern)));
     let matches = move |text: Arc<String>, number: u64| -> ResolveResult {
         let (length, pattern) = &patterns[usize::try_from(number).expect("it was a usize")];
         pay(steps_for(text.len()).saturating_mul(1 + length / 4))?;
@@ -65,9 +67,8 @@ pub(crate) fn context(patterns: Vec<Regex>) -> Context<'static, 'static> {
 fn unrolled(pattern: &Hir) -> usize {
     match pattern.kind() {
         HirKind::Literal(literal) => literal.0.len(),
-        HirKind::Repetition(it) => {
-            unrolled(&it.sub).saturating_mul(it.max.unwrap_or(it.min).max(1) as usize)
-        }
+        HirKind::Repetition(repetition) => unrolled(&repetition.sub)
+            .saturating_mul(repetition.max.unwrap_or(repetition.min).max(1) as usize),
         other => other.subs().iter().map(unrolled).fold(1, usize::saturating_add),
     }
 }
@@ -91,7 +92,7 @@ pub(crate) fn add(left: Value, right: Value) -> ResolveResult {
 fn paid(call: &FunctionContext<'_, '_>) -> ResolveResult {
     // Charge BEFORE the value is copied: `all` and `exists` continue after an error.
     pay(1)?;
-    let argument = |place: usize| Value::try_from(call.args[place].as_ref());
+    let argument = |index: usize| Value::try_from(call.args[index].as_ref());
     let value = argument(0)?;
     let steps_of_items = match (&value, argument(1)?) {
         (Value::List(items), Value::UInt(each)) => items.len() as u64 * each,

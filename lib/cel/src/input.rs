@@ -115,7 +115,7 @@ impl Input {
             }
             Input::Has(input) => Value::Bool(match &**input {
                 Input::Data(path) if !path.is_empty() => {
-                    record.value.and_then(|it| text_at(it, path)).is_some()
+                    record.value.and_then(|value| text_at(value, path)).is_some()
                 }
                 other => other.read(event, state).is_some(),
             }),

@@ -74,7 +74,8 @@ pub(crate) fn of_value(value: &Value) -> Option<Json> {
         Value::Duration(duration) => duration.as_seconds_f64().into(),
         Value::List(items) => items.iter().map(of_value).collect::<Option<_>>()?,
         Value::Map(map) => {
-            let fields = map.map.iter().map(|(name, it)| Some((name.to_string(), of_value(it)?)));
+            let fields =
+                map.map.iter().map(|(name, value)| Some((name.to_string(), of_value(value)?)));
             let mut fields: serde_json::Map<_, _> = fields.collect::<Option<_>>()?;
             fields.sort_keys();
             fields.into()

@@ -21,7 +21,7 @@ mod program;
 #[cfg(test)]
 mod tests;
 
-pub use error::InvalidExpression;
+pub use error::ExpressionError;
 pub use filter::{Filter, TooCostly, Verdict};
 pub use fold::{Fold, FoldError};
 pub use guard::catches_panics;

@@ -30,20 +30,21 @@ pub(crate) struct Preparation {
     pub(crate) patterns: Vec<Regex>,
     /// The cost of evaluating each visited node once.
     pub(crate) steps: usize,
-    knows_state: bool,
+    has_state: bool,
     /// The variables of the loops that enclose the current node.
     variables: Vec<String>,
 }
 
 impl Preparation {
-    pub(crate) fn of(root: &mut IdedExpr, knows_state: bool) -> Result<Self, Fault> {
-        let mut preparation = Self { knows_state, ..Self::default() };
+    pub(crate) fn of(root: &mut IdedExpr, has_state: bool) -> Result<Self, Fault> {
+        let mut preparation = Self { has_state, ..Self::default() };
         preparation.prepare(root, 0)?;
         Ok(preparation)
     }
 
     fn prepare(&mut self, part: &mut IdedExpr, depth: usize) -> Result<(), Fault> {
-        let (id, depth) = (part.id, depth + 1);
+        let id = part.id;
+        let depth = depth + 1;
         if depth > DEPTH_MAX {
             return Err((id, format!("it is nested more than {DEPTH_MAX} levels deep")));
         }
@@ -59,7 +60,7 @@ impl Preparation {
             // The parser calls the result of a loop `@result`.
             Expr::Ident(name) if name.starts_with('@') || lists(TYPES, name) => {}
             Expr::Ident(name) => {
-                let state = if self.knows_state { ", state" } else { "" };
+                let state = if self.has_state { ", state" } else { "" };
                 return Err((id, format!("`{name}` is not known; there are {NAMES}{state}")));
             }
             Expr::Literal(LiteralValue::String(text)) => self.steps += steps_for(text.len()),
@@ -93,9 +94,8 @@ impl Preparation {
 
     fn input_of(&self, part: &Expr) -> Option<Input> {
         match part {
-            Expr::Ident(name) if !self.variables.contains(name) => {
-                Input::named(name).filter(|it| self.knows_state || !matches!(it, Input::State(_)))
-            }
+            Expr::Ident(name) if !self.variables.contains(name) => Input::named(name)
+                .filter(|input| self.has_state || !matches!(input, Input::State(_))),
             Expr::Select(select) => {
                 let field = self.input_of(&select.operand.expr)?.field(&select.field)?;
                 Some(if select.test { Input::Has(Box::new(field)) } else { field })
@@ -110,7 +110,8 @@ impl Preparation {
 
     fn prepare_call(&mut self, call: &mut CallExpr) -> Result<(), String> {
         let name = call.func_name.as_str();
-        let is_operator = name.contains(|it: char| !it.is_alphanumeric() && !"_.".contains(it));
+        let is_operator =
+            name.contains(|char: char| !char.is_alphanumeric() && !"_.".contains(char));
         if let Some((_, ours, _)) = ARITHMETIC.iter().find(|(theirs, ..)| *theirs == name) {
             call.func_name = (*ours).to_owned();
         } else if name == "matches" {
@@ -135,8 +136,11 @@ impl Preparation {
         let mut builder = RegexBuilder::new(pattern);
         builder.size_limit(PATTERN_BYTES_MAX).dfa_size_limit(PATTERN_BYTES_MAX).nest_limit(32);
         builder.build().map_err(|error| {
-            let said = error.to_string();
-            format!("the pattern is refused: {}", said.rsplit("error: ").next().unwrap_or(&said))
+            let message = error.to_string();
+            format!(
+                "the pattern is refused: {}",
+                message.rsplit("error: ").next().unwrap_or(&message)
+            )
         })
     }
 
@@ -153,7 +157,8 @@ impl Preparation {
     /// Keeps the parser's `@result + [item]` unchanged: the interpreter recognises that form, and
     /// then does not copy the list for each item.
     fn prepare_step(&mut self, step: &mut IdedExpr, depth: usize) -> Result<(), Fault> {
-        let is_result = |it: &IdedExpr| matches!(&it.expr, Expr::Ident(it) if it.starts_with('@'));
+        let is_result =
+            |part: &IdedExpr| matches!(&part.expr, Expr::Ident(name) if name.starts_with('@'));
         match &mut step.expr {
             Expr::Call(call) if call.args.iter().any(is_result) => {
                 call.args.iter_mut().try_for_each(|part| self.prepare_step(part, depth + 1))

@@ -9,7 +9,7 @@ use cel::parser::Parser;
 use cel::{Context, ExecutionError, IdedExpr, ResolveResult};
 use serde_json::Value as Json;
 
-use crate::error::InvalidExpression;
+use crate::error::ExpressionError;
 use crate::functions;
 use crate::guard::{contained, spend, weight};
 use crate::input::{Event, Input};
@@ -30,7 +30,7 @@ pub(crate) struct Program {
     pub(crate) inputs: Vec<Input>,
     /// The cost of evaluating each node once.
     pub(crate) steps: usize,
-    places: SourceInfo,
+    source_info: SourceInfo,
     context: Context<'static, 'static>,
 }
 
@@ -49,32 +49,32 @@ struct Read {
 }
 
 impl Program {
-    pub(crate) fn new(text: &str, knows_state: bool) -> Result<Self, InvalidExpression> {
-        let (mut root, places) = parse(text)?;
-        let Preparation { inputs, patterns, steps, .. } =
-            Preparation::of(&mut root, knows_state)
-                .map_err(|(id, reason)| fault_at(&places, id, reason))?;
-        Ok(Self { root, inputs, steps, places, context: functions::context(patterns) })
+    pub(crate) fn new(text: &str, has_state: bool) -> Result<Self, ExpressionError> {
+        let (mut root, source_info) = parse(text)?;
+        let Preparation { inputs, patterns, steps, .. } = Preparation::of(&mut root, has_state)
+            .map_err(|(id, reason)| fault_at(&source_info, id, reason))?;
+        Ok(Self { root, inputs, steps, source_info, context: functions::context(patterns) })
     }
 
     pub(crate) fn text(&self) -> &str {
-        &self.places.source
+        &self.source_info.source
     }
 
-    pub(crate) fn refusal(&self, part: &IdedExpr, reason: String) -> InvalidExpression {
-        fault_at(&self.places, part.id, reason)
+    pub(crate) fn error_at(&self, part: &IdedExpr, reason: String) -> ExpressionError {
+        fault_at(&self.source_info, part.id, reason)
     }
 
     /// Whether a subexpression reads an input that satisfies the predicate.
     pub(crate) fn reads(&self, part: &IdedExpr, is_such: fn(&Input) -> bool) -> bool {
         let reads = |part| self.reads(part, is_such);
         match &part.expr {
-            Expr::Ident(name) => input_number(name).is_some_and(|it| is_such(&self.inputs[it])),
+            Expr::Ident(name) => input_number(name).is_some_and(|at| is_such(&self.inputs[at])),
             Expr::Call(call) => call.target.as_deref().into_iter().chain(&call.args).any(reads),
             Expr::Comprehension(each) => reads(&each.iter_range) || reads(&each.loop_step),
             Expr::List(list) => list.elements.iter().any(reads),
             Expr::Map(map) => map.entries.iter().any(|entry| {
-                matches!(&entry.expr, EntryExpr::MapEntry(it) if reads(&it.key) || reads(&it.value))
+                matches!(&entry.expr, EntryExpr::MapEntry(pair)
+                    if reads(&pair.key) || reads(&pair.value))
             }),
             Expr::Select(select) => reads(&select.operand),
             Expr::Literal(_) | Expr::Struct(_) | Expr::Unspecified => false,
@@ -112,8 +112,8 @@ pub(crate) fn is_missing(error: &ExecutionError) -> bool {
 }
 
 /// Parses on a separate thread and waits for it, only to get a larger stack.
-fn parse(text: &str) -> Result<(IdedExpr, SourceInfo), InvalidExpression> {
-    let refused = |reason| InvalidExpression::at(text, 0, reason);
+fn parse(text: &str) -> Result<(IdedExpr, SourceInfo), ExpressionError> {
+    let refused = |reason| ExpressionError::at(text, 0, reason);
     if text.len() > TEXT_BYTES_MAX {
         return Err(refused(format!("it is longer than {TEXT_BYTES_MAX} bytes")));
     }
@@ -123,10 +123,10 @@ fn parse(text: &str) -> Result<(IdedExpr, SourceInfo), InvalidExpression> {
         thread.spawn_scoped(scope, || contained(parse)).ok()?.join().ok()?
     });
     let parsed = parsed.ok_or_else(|| refused("it could not be parsed".to_owned()))?;
-    parsed.map_err(|errors| InvalidExpression::of_parser(&errors))
+    parsed.map_err(|errors| ExpressionError::of_parser(&errors))
 }
 
-fn fault_at(places: &SourceInfo, id: u64, reason: String) -> InvalidExpression {
-    let at = places.offset_for(id).and_then(|(start, _)| start.try_into().ok());
-    InvalidExpression::at(&places.source, at.unwrap_or(0), reason)
+fn fault_at(source_info: &SourceInfo, id: u64, reason: String) -> ExpressionError {
+    let at = source_info.offset_for(id).and_then(|(start, _)| start.try_into().ok());
+    ExpressionError::at(&source_info.source, at.unwrap_or(0), reason)
 }

@@ -7,7 +7,7 @@ use crate::{Event, Filter, Fold};
 
 const DATA: &str = r#"{"amount":120,"rate":0.5,"to":{"city":"Köln"},"items":[1,2,3],"no":null}"#;
 
-fn with_event<T>(data: &str, look: impl FnOnce(&Event<'_>) -> T) -> T {
+fn with_event<T>(data: &str, check: impl FnOnce(&Event<'_>) -> T) -> T {
     let headers = [Header::new("ce_type", "order.paid"), Header::new("x-region", "eu")];
     let record = RecordView {
         offset: 7,
@@ -16,7 +16,7 @@ fn with_event<T>(data: &str, look: impl FnOnce(&Event<'_>) -> T) -> T {
         value: Some(data.as_bytes()),
         headers: headers[..].into(),
     };
-    look(&Event { partition: 2, record })
+    check(&Event { partition: 2, record })
 }
 
 fn wants(text: &str, data: &str) -> bool {
@@ -54,7 +54,7 @@ fn an_event_whose_value_is_no_json_has_no_data() {
 }
 
 #[test]
-fn a_wrong_filter_is_refused_with_its_place() {
+fn an_invalid_filter_is_rejected_with_its_position() {
     let wrong = [
         ("type = 'a'", "column 6: compare with =="),
         ("type == 'a' and true", "column 13: write && for and"),
@@ -71,8 +71,9 @@ fn a_wrong_filter_is_refused_with_its_place() {
         ("partition != '1'", "compares a number with string"),
         ("key.matches(type)", "a pattern stands in quotes"),
     ];
-    let said = wrong.map(|(text, expected)| (Filter::new(text).unwrap_err().to_string(), expected));
-    assert!(said.iter().all(|(said, expected)| said.contains(expected)), "{said:#?}");
+    let message =
+        wrong.map(|(text, expected)| (Filter::new(text).unwrap_err().to_string(), expected));
+    assert!(message.iter().all(|(message, expected)| message.contains(expected)), "{message:#?}");
 }
 
 #[test]
@@ -148,16 +149,17 @@ fn the_header_of_a_batch_rules_it_out_only_if_no_record_can_match() {
 }
 
 #[test]
-fn made_up_filters_decide_as_the_plain_interpreter_does() {
-    fn made_up(rng: &mut fastrand::Rng, depth: u8) -> String {
+fn generated_filters_decide_as_the_plain_interpreter_does() {
+    fn generate(rng: &mut fastrand::Rng, depth: u8) -> String {
         let mut any = |words: &'static str| rng.choice(Vec::from_iter(words.split(' '))).unwrap();
         let left =
             any("key offset data.amount data.rate data.to.city data.no data.gone data.items");
-        let (operator, right) = (any("== != < <= > >="), any("7 120 120.0 0.5 'ann' 'L' null 7u"));
+        let operator = any("== != < <= > >=");
+        let right = any("7 120 120.0 0.5 'ann' 'L' null 7u");
         match rng.u8(0..=depth) {
             0 => format!("{left} {operator} {right}"),
-            1 => format!("({} && {})", made_up(rng, depth - 1), made_up(rng, depth - 1)),
-            _ => format!("!({} || {})", made_up(rng, depth - 1), made_up(rng, depth - 1)),
+            1 => format!("({} && {})", generate(rng, depth - 1), generate(rng, depth - 1)),
+            _ => format!("!({} || {})", generate(rng, depth - 1), generate(rng, depth - 1)),
         }
     }
     let mut plain = cel::Context::default();
@@ -166,7 +168,7 @@ fn made_up_filters_decide_as_the_plain_interpreter_does() {
     plain.add_variable("data", serde_json::from_str::<Json>(DATA).unwrap()).unwrap();
     let mut wanted = 0;
     for seed in 0..500 {
-        let text = made_up(&mut fastrand::Rng::with_seed(seed), 3);
+        let text = generate(&mut fastrand::Rng::with_seed(seed), 3);
         if Filter::new(&text).is_ok() {
             let expected = cel::Program::compile(&text).unwrap().execute(&plain) == Ok(true.into());
             assert_eq!(wants(&text, DATA), expected, "{text}; repeat: cargo test -p quipu-cel");

@@ -14,7 +14,7 @@ use crate::keyring::Stream;
 use crate::keys::Keys;
 
 /// The alerts with which a server rejects a certificate.
-const REFUSALS: [AlertDescription; 6] = [
+const REJECTION_ALERTS: [AlertDescription; 6] = [
     AlertDescription::BadCertificate,
     AlertDescription::UnsupportedCertificate,
     AlertDescription::CertificateExpired,
@@ -38,7 +38,7 @@ pub(crate) fn explain(keys: &Keys, error: io::Error) -> io::Error {
             let file = keys.files.authority.display();
             format!("its certificate is not trusted by {file}: {}", causes::of(cause))
         }
-        Error::AlertReceived(alert) if REFUSALS.contains(alert) => refused(keys),
+        Error::AlertReceived(alert) if REJECTION_ALERTS.contains(alert) => refused(keys),
         Error::AlertReceived(alert) => {
             format!("it ended TLS with alert {}; its log may say why", u8::from(*alert))
         }

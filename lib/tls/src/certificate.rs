@@ -41,7 +41,7 @@ impl Certificate {
         let names = signed.filter::<SubjectAltName>().flatten().flat_map(|(_, names)| names.0);
         let mut usages = signed.filter::<ExtendedKeyUsage>().flatten();
         let is_for_servers =
-            usages.all(|(_, usage)| usage.0.iter().any(|it| it.as_bytes() == SERVER_AUTH));
+            usages.all(|(_, usage)| usage.0.iter().any(|oid| oid.as_bytes() == SERVER_AUTH));
         let ms = |time: Time| u64::try_from(time.to_unix_duration().as_millis()).ok();
         let certificate = Certificate {
             subject: parts.map(text).collect::<Option<_>>()?,
@@ -59,9 +59,10 @@ impl Certificate {
     /// characters stay escaped.
     #[must_use]
     pub fn unescape(value: &str) -> String {
-        let (mut plain, mut rest) = (String::new(), value.chars().peekable());
+        let mut plain = String::new();
+        let mut rest = value.chars().peekable();
         while let Some(next) = rest.next() {
-            let escaped = rest.next_if(|it| next == '\\' && "\"+,;<>\\# ".contains(*it));
+            let escaped = rest.next_if(|char| next == '\\' && "\"+,;<>\\# ".contains(*char));
             plain.push(escaped.unwrap_or(next));
         }
         plain

@@ -64,8 +64,8 @@ impl Credentials {
     #[must_use]
     pub fn to_header(&self) -> Secret {
         Secret(match self {
-            Self::Password(user, Secret(it)) => {
-                format!("Basic {}", STANDARD.encode(format!("{user}:{it}")))
+            Self::Password(user, Secret(password)) => {
+                format!("Basic {}", STANDARD.encode(format!("{user}:{password}")))
             }
             Self::Token(Secret(token)) => format!("Bearer {}", token.trim()),
         })
@@ -96,14 +96,14 @@ impl Credentials {
     pub fn of_bearer(message: &[u8]) -> Option<Credentials> {
         let mut pairs = message.split(|byte| *byte == 1).skip(1);
         let header = pairs.find_map(|pair| pair.strip_prefix(b"auth="))?;
-        Self::of_header(header).filter(|it| matches!(it, Self::Token(_)))
+        Self::of_header(header).filter(|credentials| matches!(credentials, Self::Token(_)))
     }
 
     /// Returns the user that an OAUTHBEARER message requests to act as (its authzid), if any.
     #[must_use]
     pub fn bearer_acts_as(message: &[u8]) -> Option<String> {
         let header = String::from_utf8_lossy(message.split(|byte| *byte == 1).next()?);
-        let user = header.split(',').nth(1)?.strip_prefix("a=").filter(|it| !it.is_empty())?;
+        let user = header.split(',').nth(1)?.strip_prefix("a=").filter(|name| !name.is_empty())?;
         Some(user.replace("=2C", ",").replace("=3D", "="))
     }
 }
@@ -157,7 +157,7 @@ mod tests {
             let token = Token::of(&text).unwrap();
             prop_assert_eq!(token.id, id);
             let part = Token::of(&text.0[..cut].into());
-            prop_assert!(part.is_none_or(|it| !it.has_hash(&token.hash)));
+            prop_assert!(part.is_none_or(|partial| !partial.has_hash(&token.hash)));
         }
     }
 }

@@ -60,7 +60,8 @@ impl Keyring {
         stream: impl Stream + 'static,
         host: &str,
     ) -> io::Result<(Box<dyn Stream>, Certificate)> {
-        let (stream, keys) = (BufReader::with_capacity(READ_BYTES, stream), self.keys());
+        let stream = BufReader::with_capacity(READ_BYTES, stream);
+        let keys = self.keys();
         let connecting = TlsConnector::from(keys.client.clone()).connect(name_of(host)?, stream);
         let mut stream = connecting.await.map_err(|error| explain(&keys, error))?;
         let (_, tls) = stream.get_mut();

@@ -67,7 +67,7 @@ pub(crate) struct Keys {
 
 /// Verifies an optional client certificate, and names the certificate in a rejection.
 #[derive(Debug)]
-struct Naming(Arc<dyn ClientCertVerifier>);
+struct NamingVerifier(Arc<dyn ClientCertVerifier>);
 
 impl TlsFiles {
     pub(crate) fn read(&self) -> Result<Texts, TlsError> {
@@ -96,7 +96,8 @@ impl Keys {
         let authorities = listed.iter().filter_map(|der| Certificate::parse(der)).collect();
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(listed);
-        let (roots, provider) = (Arc::new(roots), provider());
+        let roots = Arc::new(roots);
+        let provider = provider();
         let trust = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
         let trust =
             trust.build().map_err(|_| TlsError::new(&files.authority, causes::MALFORMED))?;
@@ -112,7 +113,8 @@ impl Keys {
                 let client = client.with_client_auth_cert(chain.clone(), key.clone_key());
                 let server = ServerConfig::builder_with_provider(provider);
                 let server = server.with_safe_default_protocol_versions().expect(VERSIONS);
-                let server = server.with_client_cert_verifier(Arc::new(Naming(trust.clone())));
+                let server =
+                    server.with_client_cert_verifier(Arc::new(NamingVerifier(trust.clone())));
                 let mut server = server.with_single_cert(chain.clone(), key).map_err(unusable)?;
                 // Connections are few and long-lived, so session resumption would save nothing.
                 (server.session_storage, server.send_tls13_tickets) =
@@ -120,9 +122,10 @@ impl Keys {
                 (client.map_err(unusable)?, Some(server), chain)
             }
         };
-        client.alpn_protocols = protocols.iter().map(|it| it.to_vec()).collect();
+        client.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
         client.resumption = Resumption::disabled();
-        let (files, client) = (files.clone(), Arc::new(client));
+        let files = files.clone();
+        let client = Arc::new(client);
         Ok(Keys { files, client, server, trust, chain, authorities })
     }
 
@@ -139,7 +142,8 @@ impl Keys {
         let Ok(own) = ParsedCertificate::try_from(own) else { return false };
         let mut issuers = RootCertStore::empty();
         issuers.add_parsable_certificates(above.iter().cloned());
-        let (now, algorithms) = (UnixTime::now(), provider().signature_verification_algorithms.all);
+        let now = UnixTime::now();
+        let algorithms = provider().signature_verification_algorithms.all;
         matches!(
             verify_server_cert_signed_by_trust_anchor(&own, &issuers, &[], now, algorithms),
             Err(rustls::Error::InvalidCertificate(
@@ -161,15 +165,18 @@ impl Keys {
         let Some((file, _)) = &self.files.own else { return Vec::new() };
         let chain = Vec::from_iter(self.chain.iter().filter_map(|der| Certificate::parse(der)));
         let root = chain.iter().rev().find_map(|own| {
-            let issuers = self.authorities.iter().filter(|it| it.distinguished_name == own.issuer);
-            issuers.max_by_key(|it| it.ends_ms)
+            let issuers = self
+                .authorities
+                .iter()
+                .filter(|authority| authority.distinguished_name == own.issuer);
+            issuers.max_by_key(|authority| authority.ends_ms)
         });
-        let root = root.map(|it| (self.files.authority.clone(), it.clone()));
-        chain.into_iter().map(|it| (file.clone(), it)).chain(root).collect()
+        let root = root.map(|authority| (self.files.authority.clone(), authority.clone()));
+        chain.into_iter().map(|certificate| (file.clone(), certificate)).chain(root).collect()
     }
 }
 
-impl ClientCertVerifier for Naming {
+impl ClientCertVerifier for NamingVerifier {
     fn client_auth_mandatory(&self) -> bool {
         false
     }
@@ -232,7 +239,9 @@ fn verified(
 fn provider() -> Arc<CryptoProvider> {
     let mut provider = rustls::crypto::ring::default_provider();
     // Prefer the fastest suite: a record is encrypted three times on its way to three replicas.
-    provider.cipher_suites.sort_by_key(|it| it.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    provider
+        .cipher_suites
+        .sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     Arc::new(provider)
 }
 
@@ -275,8 +284,8 @@ fn read(file: &Path) -> Result<Vec<u8>, TlsError> {
         TlsError::new(file, format!("{error}; check the path, and that this user may read it"))
     };
     let mut text = Vec::new();
-    let read =
-        std::fs::File::open(file).and_then(|it| it.take(FILE_BYTES_MAX).read_to_end(&mut text));
+    let read = std::fs::File::open(file)
+        .and_then(|opened| opened.take(FILE_BYTES_MAX).read_to_end(&mut text));
     if read.map_err(unreadable)? as u64 == FILE_BYTES_MAX {
         return Err(TlsError::new(file, "it has 1 MiB or more; name a file in PEM"));
     }

@@ -92,7 +92,8 @@ impl NodeKeyring {
             return Ok(Accepted { stream, is_encrypted: false, certificate: None });
         }
         let begun = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
-        let is_peer = begun.client_hello().alpn().is_some_and(|mut all| all.any(|it| it == PEER));
+        let is_peer =
+            begun.client_hello().alpn().is_some_and(|mut all| all.any(|name| name == PEER));
         let keyring = if is_peer { &self.peer } else { self.for_clients() };
         let mut server = keyring.keys().server.clone().ok_or(io::ErrorKind::Unsupported)?;
         server.alpn_protocols.extend((protocol == Protocol::Grpc).then(|| HTTP_2.to_vec()));
@@ -154,7 +155,7 @@ impl NodeKeyring {
 /// Maps a rejected client certificate to `PermissionDenied`; other errors are unchanged.
 fn denied(error: io::Error) -> io::Error {
     let why = match alerts::of_tls(&error) {
-        // From `keys::Naming`.
+        // From `keys::NamingVerifier`.
         Some(Error::InvalidCertificate(CertificateError::Other(why)))
             if why.0.is::<io::Error>() =>
         {

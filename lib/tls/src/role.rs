@@ -53,7 +53,7 @@ impl Role {
                 (own.ok_or(causes::MALFORMED)?, hosts, hosts.last().filter(|_| has_none))
             }
         };
-        let kept = hosts.iter().filter(|host| before.is_some_and(|it| it.has_host(host)));
+        let kept = hosts.iter().filter(|host| before.is_some_and(|old| old.has_host(host)));
         let missing = needed.into_iter().chain(kept).find(|host| !keys.has_host(host));
         let cause = invalid_now(&own)
             .or_else(|| (!own.is_for_servers).then(|| causes::NOT_FOR_SERVERS.to_owned()))
@@ -62,13 +62,15 @@ impl Role {
                 Role::Server { .. } => broken_chain(keys, &own),
                 Role::Client | Role::Node { .. } => None,
             });
-        cause.map_or(Ok(()), |it| Err(format!("the certificate of {own} can't be used: {it}")))
+        cause
+            .map_or(Ok(()), |cause| Err(format!("the certificate of {own} can't be used: {cause}")))
     }
 }
 
 /// Why a certificate is outside its period of validity.
 fn invalid_now(certificate: &Certificate) -> Option<String> {
-    let (begins, ends) = (certificate.begins_ms / 1_000, certificate.ends_ms / 1_000);
+    let begins = certificate.begins_ms / 1_000;
+    let ends = certificate.ends_ms / 1_000;
     match UnixTime::now().as_secs() {
         now if now < begins => Some(causes::not_begun(begins)),
         now if now > ends => Some(causes::ended(ends)),
@@ -85,12 +87,12 @@ fn broken_chain(keys: &Keys, own: &Certificate) -> Option<String> {
             own.issuer
         ));
     }
-    let above = Vec::from_iter(keys.chain.iter().skip(1).filter_map(|it| Certificate::parse(it)));
+    let above = Vec::from_iter(keys.chain.iter().skip(1).filter_map(|der| Certificate::parse(der)));
     let mut name = &own.issuer;
     for _ in 0..above.len() {
         // Among certificates of the same name, a client picks a valid one.
-        let named = above.iter().filter(|it| it.distinguished_name == *name);
-        let issuer = named.min_by_key(|it| invalid_now(it).is_some())?;
+        let named = above.iter().filter(|issuer| issuer.distinguished_name == *name);
+        let issuer = named.min_by_key(|issuer| invalid_now(issuer).is_some())?;
         if let Some(cause) = invalid_now(issuer) {
             return Some(format!("its chain has the certificate of {issuer}, and {cause}"));
         }
@@ -101,11 +103,12 @@ fn broken_chain(keys: &Keys, own: &Certificate) -> Option<String> {
 
 /// Checks that a certificate's subject marks it as a node's.
 pub(crate) fn check_subject(certificate: &Certificate, part: &str) -> Result<(), String> {
-    match certificate.subject.iter().any(|it| it == part) {
-        true => Ok(()),
-        false => Err(format!(
+    if certificate.subject.iter().any(|attribute| attribute == part) {
+        Ok(())
+    } else {
+        Err(format!(
             "the certificate of {certificate} lacks {part}; issue it with that in its subject, or \
              change tls-node-subject"
-        )),
+        ))
     }
 }

@@ -39,7 +39,7 @@ pub struct Exchange {
     client_nonce: String,
     nonce: String,
     /// The messages so far, which both sides sign.
-    said: String,
+    transcript: String,
 }
 
 impl Hash {
@@ -104,13 +104,14 @@ impl Exchange {
         let (acts_as, bare) =
             message.strip_prefix(['n', 'y'])?.strip_prefix(',')?.split_once(',')?;
         let mut parts = bare.split(',');
-        let (user, nonce) = (parts.next()?.strip_prefix("n=")?, parts.next()?.strip_prefix("r=")?);
+        let user = parts.next()?.strip_prefix("n=")?;
+        let nonce = parts.next()?.strip_prefix("r=")?;
         (acts_as.is_empty() || acts_as.strip_prefix("a=") == Some(user)).then(|| Exchange {
             user: user.replace("=2C", ",").replace("=3D", "="),
             header: STANDARD.encode(&message[..message.len() - bare.len()]),
             client_nonce: nonce.to_owned(),
             nonce: String::new(),
-            said: bare.to_owned(),
+            transcript: bare.to_owned(),
         })
     }
 
@@ -119,7 +120,7 @@ impl Exchange {
         self.nonce = format!("{}{nonce}", self.client_nonce);
         let salt = STANDARD.encode(stored.salt);
         let message = format!("r={},s={salt},i={}", self.nonce, stored.iterations);
-        self.said = format!("{},{message}", self.said);
+        self.transcript = format!("{},{message}", self.transcript);
         message
     }
 
@@ -128,20 +129,21 @@ impl Exchange {
     pub fn finish(&self, stored: Stored<'_>, message: &[u8]) -> Option<String> {
         let (signed, proof) = str::from_utf8(message).ok()?.rsplit_once(",p=")?;
         let mut parts = signed.split(',');
-        let (header, nonce) =
-            (parts.next()?.strip_prefix("c=")?, parts.next()?.strip_prefix("r=")?);
+        let header = parts.next()?.strip_prefix("c=")?;
+        let nonce = parts.next()?.strip_prefix("r=")?;
         // librdkafka before 2.6.1 sends its own nonce twice.
         let before = nonce.strip_suffix(&self.nonce)?;
-        let (hash, proof) = (stored.hash, STANDARD.decode(proof).ok()?);
+        let hash = stored.hash;
+        let proof = STANDARD.decode(proof).ok()?;
         let is_ours = header == self.header && ["", &self.client_nonce].contains(&before);
         let (stored_key, server_key) = stored.keys.split_at_checked(hash.output_bytes())?;
-        let said = format!("{},{signed}", self.said);
-        let signature = hash.sign(stored_key, said.as_bytes());
+        let transcript = format!("{},{signed}", self.transcript);
+        let signature = hash.sign(stored_key, transcript.as_bytes());
         let client_key = Vec::from_iter(proof.iter().zip(&signature).map(|(a, b)| a ^ b));
         let is_proved =
             proof.len() == signature.len() && hash.digest(&client_key).ct_eq(stored_key).into();
         (is_ours && is_proved)
-            .then(|| format!("v={}", STANDARD.encode(hash.sign(server_key, said.as_bytes()))))
+            .then(|| format!("v={}", STANDARD.encode(hash.sign(server_key, transcript.as_bytes()))))
     }
 }
 
@@ -152,7 +154,8 @@ mod tests {
     /// The exchange is the example of RFC 7677, section 3.
     #[test]
     fn the_right_proof_passes_and_none_that_differs_in_a_bit() {
-        let (hash, iterations) = (Hash::Sha256, 4096);
+        let hash = Hash::Sha256;
+        let iterations = 4096;
         let salt = STANDARD.decode("W22ZaJ0SNY7soEsUEjb6gQ==").unwrap();
         let keys = hash.keys(&hash.salted(&"pencil".into(), &salt, iterations));
         let stored = Stored { hash, salt: &salt, iterations, keys: &keys };

@@ -119,7 +119,7 @@ impl BatchBuilder {
             return Err(PushError::Full);
         }
 
-        self.make_room(bytes_after);
+        self.reserve(bytes_after);
         record::write(record, deltas, body_bytes, &mut self.batch);
         assert_eq!(self.estimated_bytes(), bytes_after, "a record's size and bytes disagree");
         if self.is_empty() {
@@ -191,7 +191,7 @@ impl BatchBuilder {
 
     /// Reserves the full size once the batch is a quarter full. It is then likely to fill up, and
     /// growing by doubling would copy most of it again.
-    fn make_room(&mut self, bytes_after: usize) {
+    fn reserve(&mut self, bytes_after: usize) {
         if bytes_after > self.batch.capacity() && bytes_after >= self.bytes_max / 4 {
             self.batch.reserve_exact(self.bytes_max - self.batch.len());
         }

@@ -30,10 +30,10 @@ const GZIP_LEVEL: flate2::Compression = flate2::Compression::fast();
 const LZ4_MAGIC: [u8; 4] = 0x184d_2204_u32.to_le_bytes();
 
 /// Initial output buffer for a Zstandard frame: the larger of this and a multiple of the input.
-const ZSTD_ROOM_BYTES: usize = 64 * 1024;
-const ZSTD_ROOM_RATIO: usize = 8;
+const ZSTD_BUFFER_BYTES: usize = 64 * 1024;
+const ZSTD_BUFFER_RATIO: usize = 8;
 /// Growth factor of that buffer. All failed attempts together cost a third of the last one.
-const ZSTD_ROOM_GROWTH: usize = 4;
+const ZSTD_BUFFER_GROWTH: usize = 4;
 
 /// Compresses `records`. Returns `None` if the codec fails or saves nothing.
 pub(crate) fn compress(compression: Compression, records: &[u8]) -> Option<Vec<u8>> {
@@ -127,25 +127,26 @@ fn decompress_zstd(frame: &[u8], bytes_max: usize) -> Result<Vec<u8>, BatchError
     };
     let mut context = zstd_safe::DCtx::try_create()
         .ok_or_else(|| refused(Compression::Zstd, "no memory for its context"))?;
-    let mut room = ZSTD_ROOM_BYTES.max(frame.len().saturating_mul(ZSTD_ROOM_RATIO)).min(claimed);
+    let mut capacity =
+        ZSTD_BUFFER_BYTES.max(frame.len().saturating_mul(ZSTD_BUFFER_RATIO)).min(claimed);
     loop {
-        let mut plain = Vec::with_capacity(room);
+        let mut plain = Vec::with_capacity(capacity);
         match context.decompress(&mut plain, frame) {
             Ok(_) if plain.len() > bytes_max => return Err(too_large(bytes_max)),
             Ok(_) => return Ok(plain),
-            Err(code) if !is_out_of_room(code) => {
+            Err(code) if !is_buffer_too_small(code) => {
                 return Err(refused(Compression::Zstd, zstd_safe::get_error_name(code)));
             }
-            Err(_) if room >= bytes_max => return Err(too_large(bytes_max)),
+            Err(_) if capacity >= bytes_max => return Err(too_large(bytes_max)),
             Err(_) => {
-                room = room.saturating_mul(ZSTD_ROOM_GROWTH).clamp(1, bytes_max);
+                capacity = capacity.saturating_mul(ZSTD_BUFFER_GROWTH).clamp(1, bytes_max);
             }
         }
     }
 }
 
 /// The library's error numbers below 100 are stable; they come back as negative sizes.
-fn is_out_of_room(code: usize) -> bool {
+fn is_buffer_too_small(code: usize) -> bool {
     code == (zstd_safe::zstd_sys::ZSTD_ErrorCode::ZSTD_error_dstSize_tooSmall as usize)
         .wrapping_neg()
 }
@@ -237,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn what_expands_beyond_the_limit_is_refused() {
+    fn output_beyond_the_limit_is_rejected() {
         let bomb = vec![0; DECOMPRESSED_BYTES_MAX + 1];
         let info = FrameInfo::new().block_size(BlockSize::Max4MB);
         let sized = zstd::bulk::compress(&bomb, ZSTD_LEVEL).unwrap();
@@ -250,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn what_expands_to_the_limit_is_read() {
+    fn output_up_to_the_limit_is_read() {
         let most = vec![0; DECOMPRESSED_BYTES_MAX];
         let stream = zstd::stream::encode_all(most.as_slice(), ZSTD_LEVEL).unwrap();
         assert_eq!(decompress_zstd(&stream).unwrap().len(), DECOMPRESSED_BYTES_MAX);
@@ -299,7 +300,8 @@ mod tests {
             let mut frame = lz4(info, &text());
             let mut zstd = zstd::bulk::compress(&text(), ZSTD_LEVEL).unwrap();
             for (at, byte) in at {
-                let (lz4_bytes, zstd_bytes) = (frame.len(), zstd.len());
+                let lz4_bytes = frame.len();
+                let zstd_bytes = zstd.len();
                 frame[at % lz4_bytes] = byte;
                 zstd[at % zstd_bytes] = byte;
             }

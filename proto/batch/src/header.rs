@@ -116,8 +116,8 @@ impl BatchHeader {
             i32::from_be_bytes(field(header, 23)),
         )?;
         let records_bytes = size_bytes - HEADER_BYTES;
-        let room_for_records = records_bytes / RECORD_BYTES_MIN;
-        if compression == Compression::None && count_to_usize(record_count) > room_for_records {
+        let records_max = records_bytes / RECORD_BYTES_MIN;
+        if compression == Compression::None && count_to_usize(record_count) > records_max {
             return Err(BatchError::TooManyRecordsForSize { record_count, records_bytes });
         }
         let last_offset_delta = record_count - 1;
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn the_codecs_of_the_format_are_told_by_their_numbers() {
+    fn codecs_are_identified_by_their_numbers() {
         use Compression::{Gzip, Lz4, None, Snappy, Zstd};
         for (number, codec) in (0..).zip([None, Gzip, Snappy, Lz4, Zstd]) {
             assert_eq!(parse_with_attributes(number).unwrap().compression, codec);
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn attributes_that_ask_for_what_we_do_not_do_are_refused() {
+    fn unsupported_attributes_are_rejected() {
         assert_eq!(parse_with_attributes(TRANSACTIONAL), Err(BatchError::Transactional));
         assert_eq!(parse_with_attributes(CONTROL | TRANSACTIONAL), Err(BatchError::Control));
         let unknown = BatchError::UnknownAttributes { bits: 0x0040 };

@@ -136,7 +136,7 @@ fn varint_of(count: usize) -> usize {
 
 /// A reader's position in the records of a batch.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Place {
+pub(crate) struct ReadPosition {
     /// Byte offset of the next record.
     pub(crate) start: usize,
     /// Index of the next record.
@@ -145,41 +145,42 @@ pub(crate) struct Place {
     header_count: u32,
 }
 
-/// Reads and checks the record at `place`, and moves `place` to the next one.
+/// Reads and checks the record at `position`, and moves `position` to the next one.
 #[inline]
 pub(crate) fn read<'a>(
     batch: &BatchHeader,
     records: &'a [u8],
-    place: &mut Place,
+    position: &mut ReadPosition,
     on_header: impl FnMut(&'a [u8], Option<&'a [u8]>),
 ) -> Result<RecordView<'a>, RecordFault> {
-    let mut cursor = Cursor { bytes: records, at: place.start, end: records.len() };
+    let mut cursor = Cursor { bytes: records, at: position.start, end: records.len() };
     let length = cursor.varint()?;
     let length = usize::try_from(length)
         .map_err(|_| RecordFault::Negative { field: "record length", value: length })?;
     cursor.end = cursor.reach(length)?;
 
     cursor.attributes()?;
-    let (base_timestamp_ms, delta_ms) = (batch.base_timestamp_ms, cursor.varlong()?);
+    let base_timestamp_ms = batch.base_timestamp_ms;
+    let delta_ms = cursor.varlong()?;
     let created_ms = base_timestamp_ms
         .checked_add(delta_ms)
         .ok_or(RecordFault::Timestamp { base_timestamp_ms, delta_ms })?;
     let offset_delta = cursor.varint()?;
-    if u32::try_from(offset_delta) != Ok(place.index) {
-        return Err(RecordFault::OffsetDelta { offset_delta, expected: place.index });
+    if u32::try_from(offset_delta) != Ok(position.index) {
+        return Err(RecordFault::OffsetDelta { offset_delta, expected: position.index });
     }
     let key = cursor.field("key length")?;
     let value = cursor.field("value length")?;
-    let header_count = cursor.header_count(place.header_count)?;
+    let header_count = cursor.header_count(position.header_count)?;
     let headers = Headers::encoded(cursor.rest());
     cursor.headers(header_count, on_header)?;
     if cursor.at != cursor.end {
         return Err(RecordFault::BytesAfterFields { extra_bytes: cursor.end - cursor.at });
     }
-    let offset = batch.base_offset + u64::from(place.index);
-    place.start = cursor.end;
-    place.index += 1;
-    place.header_count += header_count;
+    let offset = batch.base_offset + u64::from(position.index);
+    position.start = cursor.end;
+    position.index += 1;
+    position.header_count += header_count;
     Ok(RecordView { offset, timestamp_ms: batch.timestamp_of(created_ms), key, value, headers })
 }
 

@@ -9,7 +9,7 @@ use crate::codec;
 use crate::error::BatchError;
 use crate::header::{BatchHeader, HEADER_BYTES};
 use crate::limits::DECOMPRESSED_BYTES_MAX;
-use crate::record::{self, Header, OffsetRecord, Place, Record};
+use crate::record::{self, Header, OffsetRecord, ReadPosition, Record};
 use crate::stored::verify;
 use crate::view::{RecordView, Views};
 
@@ -31,7 +31,7 @@ pub fn records_within(batch: Bytes, bytes_max: usize) -> Result<Records, BatchEr
     let header = verify(&batch)?;
     let bytes_max = bytes_max.min(DECOMPRESSED_BYTES_MAX);
     let body = codec::decompress(header.compression, batch.slice(HEADER_BYTES..), bytes_max)?;
-    Ok(Records { header, body, next: Place::default(), failed: false })
+    Ok(Records { header, body, next: ReadPosition::default(), failed: false })
 }
 
 /// Decodes all records of `batch`. The format's limits bound the memory that this takes.
@@ -47,7 +47,7 @@ pub fn decode(batch: Bytes) -> Result<Vec<OffsetRecord>, BatchError> {
 pub struct Records {
     header: BatchHeader,
     body: Bytes,
-    next: Place,
+    next: ReadPosition,
     failed: bool,
 }
 
@@ -70,12 +70,12 @@ impl Records {
     /// The first error that iterating would return.
     #[inline]
     pub fn validate(&self, mut visit: impl FnMut(RecordView<'_>)) -> Result<(), BatchError> {
-        let mut place = Place::default();
+        let mut position = ReadPosition::default();
         for index in 0..self.header.record_count {
-            let read = record::read(&self.header, &self.body, &mut place, |_, _| {});
+            let read = record::read(&self.header, &self.body, &mut position, |_, _| {});
             visit(read.map_err(|fault| BatchError::Record { index, fault })?);
         }
-        match self.body.len() - place.start {
+        match self.body.len() - position.start {
             0 => Ok(()),
             extra_bytes => Err(BatchError::BytesAfterRecords { extra_bytes }),
         }
@@ -111,7 +111,8 @@ impl Iterator for Records {
         self.failed = read.is_err();
         Some(match read {
             Ok(RecordView { offset, timestamp_ms, key, value, .. }) => {
-                let (key, value) = (key.map(share), value.map(share));
+                let key = key.map(share);
+                let value = value.map(share);
                 Ok(OffsetRecord { offset, record: Record { timestamp_ms, key, value, headers } })
             }
             Err(fault) => Err(BatchError::Record { index, fault }),

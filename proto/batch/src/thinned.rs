@@ -27,9 +27,9 @@ pub fn without(batch: Bytes, left_out: &[u32]) -> Result<Vec<u8>, BatchError> {
     let BatchHeader { base_timestamp_ms, log_append_time, .. } = *all.header();
     let mut thinned = batch[..HEADER_BYTES].to_vec();
     let mut count = 0;
-    for (place, found) in (0..).zip(all) {
+    for (index, found) in (0..).zip(all) {
         let found = found?.record;
-        if left_out.binary_search(&place).is_err() {
+        if left_out.binary_search(&index).is_err() {
             let timestamp_ms =
                 if log_append_time { 0 } else { found.timestamp_ms - base_timestamp_ms };
             let deltas = Deltas { timestamp_ms, offset: count };
@@ -77,8 +77,8 @@ mod tests {
         fn the_other_records_stay_as_they_were(all in vec(any_record(), 2..9), step in 2..4_u32) {
             let left_out: Vec<u32> = (0..9).map(|number| number * step).collect();
             let thinned = without(batch_of(&all), &left_out).unwrap();
-            let found = decode(thinned.into()).unwrap().into_iter().map(|it| it.record);
-            let kept = (0..).zip(all).filter(|(place, _)| place % step > 0).map(|it| it.1);
+            let found = decode(thinned.into()).unwrap().into_iter().map(|found| found.record);
+            let kept = (0..).zip(all).filter(|(index, _)| index % step > 0).map(|pair| pair.1);
             prop_assert!(found.eq(kept));
         }
 
@@ -88,8 +88,8 @@ mod tests {
             for batch in [without(stamped.clone(), &[0]).unwrap().into(), stamped] {
                 let mut opened = records(batch).unwrap();
                 prop_assert!(opened.header().log_append_time);
-                prop_assert!(opened.views().all(|it| it.unwrap().timestamp_ms == ms));
-                prop_assert!(opened.all(|it| it.unwrap().record.timestamp_ms == ms));
+                prop_assert!(opened.views().all(|view| view.unwrap().timestamp_ms == ms));
+                prop_assert!(opened.all(|found| found.unwrap().record.timestamp_ms == ms));
             }
         }
 
@@ -99,7 +99,7 @@ mod tests {
             prop_assert_eq!(opened.views().count(), all.len());
             for (view, record) in opened.views().map(Result::unwrap).zip(&all) {
                 prop_assert_eq!(&view.to_record(), record);
-                prop_assert_eq!(view.headers.get("a"), record.header("a").map(|it| &it[..]));
+                prop_assert_eq!(view.headers.get("a"), record.header("a").map(|value| &value[..]));
             }
         }
     }

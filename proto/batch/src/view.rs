@@ -88,7 +88,8 @@ impl<'a> Headers<'a> {
     #[must_use]
     #[inline]
     pub fn size_bytes(&self) -> usize {
-        let bytes = |it: &Header| 2 + it.name.len() + it.value.as_ref().map_or(0, Bytes::len);
+        let bytes =
+            |header: &Header| 2 + header.name.len() + header.value.as_ref().map_or(0, Bytes::len);
         self.encoded.0.len() + self.listed.iter().map(bytes).sum::<usize>()
     }
 }
@@ -124,7 +125,8 @@ impl<'a> Views<'a> {
         let timestamp_ms = self.header.base_timestamp_ms.saturating_add(record.number()?);
         let timestamp_ms = self.header.timestamp_of(timestamp_ms);
         let _offset_delta = record.number()?;
-        let (key, value) = (record.field()?, record.field()?);
+        let key = record.field()?;
+        let value = record.field()?;
         let _header_count = record.number()?;
         let offset = self.header.base_offset + u64::from(self.index);
         let headers = Headers { encoded: record, listed: &[] };

@@ -8,8 +8,8 @@ impl<P> Queue<P> {
     /// `None` if this is not the current attempt, or if an earlier attempt may have been appended.
     pub(crate) fn too_large(&self, Attempt { batch, request }: Attempt) -> Option<&P> {
         let batch = &self.batches[self.index_of(batch)?];
-        let is_it = batch.current == Some(request) && batch.unanswered == [request];
-        (is_it && !batch.unresolved).then_some(&batch.payload)
+        let is_current = batch.current == Some(request) && batch.unanswered == [request];
+        (is_current && !batch.unresolved).then_some(&batch.payload)
     }
 
     /// Replaces a batch that is [too large](Queue::too_large) with the parts that `split` returns,

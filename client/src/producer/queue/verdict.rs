@@ -11,7 +11,7 @@ pub(super) enum Verdict {
     /// Resend the batch at this index, and then all later ones.
     SendAgain(usize),
     /// Resend under a new producer id.
-    NumberAnew,
+    Renumber,
     /// Fail permanently; the attempt had this outcome.
     Fail(Outcome),
 }
@@ -69,6 +69,6 @@ impl<P> Queue<P> {
     fn judge_numbering(&self, index: usize) -> Verdict {
         let identity = self.batches[index].identity;
         let is_fresh = identity.is_some_and(|identity| identity.sequence_first == 0);
-        if is_fresh { Verdict::Fail(Outcome::Definite) } else { Verdict::NumberAnew }
+        if is_fresh { Verdict::Fail(Outcome::Definite) } else { Verdict::Renumber }
     }
 }

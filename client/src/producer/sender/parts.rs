@@ -13,14 +13,14 @@ impl Sender {
         let bytes_max = error.batch_bytes_max();
         if bytes_max.is_none() {
             // Older nodes don't report the limit, so fetch the topic's settings. Meanwhile, halve.
-            self.ask_about(Arc::clone(&self.partitions[lane].topic));
+            self.refresh_topic(Arc::clone(&self.partitions[lane].topic));
         }
         let bytes_max = bytes_max.unwrap_or(usize::MAX);
         let queue = &mut self.partitions[lane].queue;
         let parts = queue.too_large(attempt).and_then(|payload| payload.apart(bytes_max));
         let Some(parts) = parts else { return false };
         let numbers = queue.split(attempt.batch, |payload| payload.split(parts));
-        self.intake.batcher().split(numbers);
+        self.accumulator.batcher().split(numbers);
         true
     }
 }

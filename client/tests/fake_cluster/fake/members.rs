@@ -6,7 +6,7 @@ use quipu_proto::v1;
 use tokio::time::Instant;
 
 use super::services::Node;
-use super::{Fate, final_refusal};
+use super::{AppendScript, final_rejection};
 
 impl Node {
     /// Responds once the member's state differs from the test's assignment, or its wait has
@@ -25,12 +25,12 @@ impl Node {
                 let mut state = self.cluster.state();
                 self.lead(Some(state.coordinator))?;
                 if let Some(code) = state.expiries.pop_front() {
-                    return Err(final_refusal(code));
+                    return Err(final_rejection(code));
                 }
                 let (generation, partitions) = state.assignment.clone();
-                let told = generation != request.generation;
+                let reported = generation != request.generation;
                 let id = state.topics.get("t").map_or(0, |topic| topic.id);
-                if told || Instant::now() >= until || request.generation < 0 {
+                if reported || Instant::now() >= until || request.generation < 0 {
                     let part = v1::TopicPartitions {
                         topic: "t".to_owned(),
                         topic_id: id.to_be_bytes().to_vec().into(),
@@ -40,7 +40,7 @@ impl Node {
                     return Ok(v1::GroupHeartbeatResponse {
                         generation,
                         heartbeat_interval_ms: 0,
-                        assignment: (told || owned != partitions).then_some(assignment),
+                        assignment: (reported || owned != partitions).then_some(assignment),
                     });
                 }
             }
@@ -55,8 +55,8 @@ impl Node {
     ) -> Result<v1::CommitOffsetsResponse, v1::Error> {
         let mut state = self.cluster.state();
         self.lead(Some(state.coordinator))?;
-        let fate = state.fates.pop_front().unwrap_or(Fate::Fine);
-        if let Fate::Refused(error) = fate {
+        let script = state.append_scripts.pop_front().unwrap_or(AppendScript::Fine);
+        if let AppendScript::Refused(error) = script {
             return Err(error);
         }
         let group = state.groups.entry(request.group).or_default();
@@ -67,7 +67,7 @@ impl Node {
             {
                 return Err(v1::Error {
                     committed_offset: Some(known.offset),
-                    ..final_refusal(v1::ErrorCode::OffsetRegression)
+                    ..final_rejection(v1::ErrorCode::OffsetRegression)
                 });
             }
         }
@@ -75,8 +75,8 @@ impl Node {
             let committed = v1::GroupOffset { committed_at_ms: 5, ..offset };
             group.insert((committed.topic.clone(), committed.partition), committed);
         }
-        match fate {
-            Fate::WrittenThenError(error) => Err(error),
+        match script {
+            AppendScript::WrittenThenError(error) => Err(error),
             _ => Ok(v1::CommitOffsetsResponse {}),
         }
     }

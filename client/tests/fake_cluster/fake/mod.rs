@@ -39,9 +39,9 @@ pub(crate) struct State {
     pub(crate) topics_made: u64,
     pub(crate) producers_given: u64,
     /// Scripted outcomes of the next appends that reach a leader, in order.
-    pub(crate) fates: VecDeque<Fate>,
+    pub(crate) append_scripts: VecDeque<AppendScript>,
     /// Scripted errors for the next calls other than appends.
-    pub(crate) refusals: VecDeque<v1::Error>,
+    pub(crate) rejections: VecDeque<v1::Error>,
     /// Committed offsets by group, then by topic and partition.
     pub(crate) groups: BTreeMap<String, BTreeMap<(String, u32), v1::GroupOffset>>,
     /// The generation and the partitions of "t" that every member is assigned.
@@ -55,13 +55,13 @@ pub(crate) struct State {
     /// The node that leads all coordinator groups and the metadata group.
     pub(crate) coordinator: u64,
     /// Nodes that know of no topic.
-    pub(crate) ignorant: BTreeSet<u64>,
+    pub(crate) without_topics: BTreeSet<u64>,
     /// Nodes that the others report as unresponsive. With `None`, the field is not reported.
     pub(crate) silent: Option<BTreeSet<u64>>,
     /// A node that is partitioned from all others.
     pub(crate) cut_off: Option<u64>,
     /// Nodes that belong to no cluster.
-    pub(crate) strangers: BTreeSet<u64>,
+    pub(crate) uninitialized: BTreeSet<u64>,
     /// Nodes end a read stream after this many requests. With `None`, they don't support read
     /// streams.
     pub(crate) reads_of_a_stream: Option<usize>,
@@ -89,7 +89,7 @@ impl FakeTopic {
 
 /// The scripted outcome of an append at its leader.
 #[derive(Clone)]
-pub(crate) enum Fate {
+pub(crate) enum AppendScript {
     /// Written and acknowledged.
     Fine,
     /// Rejected; nothing is written.
@@ -117,7 +117,7 @@ impl State {
         }
         self.refused_for_size += 1;
         let batch_bytes_max = limit.filter(|_| !self.is_old);
-        Err(v1::Error { batch_bytes_max, ..final_refusal(ErrorCode::BatchTooLarge) })
+        Err(v1::Error { batch_bytes_max, ..final_rejection(ErrorCode::BatchTooLarge) })
     }
 
     /// Returns a page of groups. The default page size is 2, where a real node's is 10,000.
@@ -133,12 +133,13 @@ impl State {
         let topic = self.topics.get(&committed.topic);
         let number = usize::try_from(committed.partition).expect("small");
         let partition = topic.and_then(|topic| topic.partitions.get(number));
-        let lag = partition.map(|it| it.end().saturating_sub(committed.offset.max(it.log_start)));
+        let lag =
+            partition.map(|log| log.end().saturating_sub(committed.offset.max(log.log_start)));
         v1::PartitionLag {
             topic: committed.topic.clone(),
             partition: committed.partition,
             group_offset: Some(committed.offset),
-            log_start_offset: partition.map(|it| it.log_start),
+            log_start_offset: partition.map(|log| log.log_start),
             high_watermark: partition.map(FakePartition::end),
             lag,
             lag_ms: lag.map(|lag| lag * 1_000),
@@ -256,8 +257,8 @@ impl FakeCluster {
         }
     }
 
-    pub(crate) fn decide(&self, fates: impl IntoIterator<Item = Fate>) {
-        self.state().fates.extend(fates);
+    pub(crate) fn decide(&self, append_scripts: impl IntoIterator<Item = AppendScript>) {
+        self.state().append_scripts.extend(append_scripts);
     }
 
     /// All values of a partition, in order.
@@ -277,7 +278,7 @@ pub(crate) fn address(node: u64) -> String {
 }
 
 /// A definite, retriable error.
-pub(crate) fn refusal(code: ErrorCode) -> v1::Error {
+pub(crate) fn rejection(code: ErrorCode) -> v1::Error {
     v1::Error {
         code: code.into(),
         outcome: Outcome::Definite.into(),
@@ -288,13 +289,13 @@ pub(crate) fn refusal(code: ErrorCode) -> v1::Error {
 }
 
 /// A definite error that is not retriable.
-pub(crate) fn final_refusal(code: ErrorCode) -> v1::Error {
-    v1::Error { retriable: false, ..refusal(code) }
+pub(crate) fn final_rejection(code: ErrorCode) -> v1::Error {
+    v1::Error { retriable: false, ..rejection(code) }
 }
 
 /// A retriable error with an unknown outcome.
 pub(crate) fn unknown(code: ErrorCode) -> v1::Error {
-    v1::Error { outcome: Outcome::Unknown.into(), ..refusal(code) }
+    v1::Error { outcome: Outcome::Unknown.into(), ..rejection(code) }
 }
 
 /// Sleeps long enough for all ready work and short timers to finish.

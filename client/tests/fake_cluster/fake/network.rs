@@ -149,7 +149,7 @@ struct Pipe {
 
 impl Pipe {
     /// Returns the result that a fault forces, or `None` if bytes may pass.
-    fn trouble<T>(&self, cx: &Context<'_>) -> Option<Poll<io::Result<T>>> {
+    fn fault<T>(&self, cx: &Context<'_>) -> Option<Poll<io::Result<T>>> {
         let mut state = self.link.0.lock().unwrap();
         if state.cut {
             return Some(Poll::Ready(Err(io::ErrorKind::ConnectionReset.into())));
@@ -165,8 +165,8 @@ impl AsyncRead for Pipe {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if let Some(trouble) = self.trouble(cx) {
-            return trouble;
+        if let Some(fault) = self.fault(cx) {
+            return fault;
         }
         Pin::new(&mut self.inner).poll_read(cx, buf)
     }
@@ -178,15 +178,15 @@ impl AsyncWrite for Pipe {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        if let Some(trouble) = self.trouble(cx) {
-            return trouble;
+        if let Some(fault) = self.fault(cx) {
+            return fault;
         }
         Pin::new(&mut self.inner).poll_write(cx, buf)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if let Some(trouble) = self.trouble(cx) {
-            return trouble;
+        if let Some(fault) = self.fault(cx) {
+            return fault;
         }
         Pin::new(&mut self.inner).poll_flush(cx)
     }

@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use quipu_proto::v1;
 use quipu_proto::v1::ErrorCode;
 
-use super::{final_refusal, refusal};
+use super::{final_rejection, rejection};
 
 #[derive(Default)]
 pub(crate) struct FakePartition {
@@ -107,12 +107,12 @@ impl FakePartition {
     ) -> Result<v1::AppendResponse, v1::Error> {
         let header = quipu_batch::verify(&request.batch).map_err(|error| v1::Error {
             message: error.to_string(),
-            ..final_refusal(ErrorCode::BatchCorrupt)
+            ..final_rejection(ErrorCode::BatchCorrupt)
         })?;
         let base_offset = self.end();
         if let Some(identity) = header.producer() {
             if let Some(base) = self.dedupe(identity)? {
-                return Ok(self.answer(base, true));
+                return Ok(self.response(base, true));
             }
             self.check_condition(request, base_offset)?;
             let producer = self.producers.entry(identity.id).or_default();
@@ -125,10 +125,10 @@ impl FakePartition {
         let epoch = u32::try_from(self.epoch).expect("tests elect seldom");
         quipu_batch::patch(&mut batch, base_offset, epoch);
         self.batches.push((base_offset, header.records(), batch.freeze()));
-        Ok(self.answer(base_offset, false))
+        Ok(self.response(base_offset, false))
     }
 
-    fn answer(&self, base: u64, duplicate: bool) -> v1::AppendResponse {
+    fn response(&self, base: u64, duplicate: bool) -> v1::AppendResponse {
         v1::AppendResponse {
             window_bytes: None,
             offsets: Vec::new(),
@@ -145,7 +145,7 @@ impl FakePartition {
         let Some(producer) = self.producers.get(&identity.id) else {
             return match sequence {
                 0 => Ok(None),
-                _ => Err(final_refusal(ErrorCode::UnknownProducer)),
+                _ => Err(final_rejection(ErrorCode::UnknownProducer)),
             };
         };
         if let Some(base) = producer.taken.get(&sequence) {
@@ -154,7 +154,7 @@ impl FakePartition {
         if sequence != producer.sequence_expected {
             return Err(v1::Error {
                 sequence_expected: Some(producer.sequence_expected),
-                ..refusal(ErrorCode::SequenceOutOfOrder)
+                ..rejection(ErrorCode::SequenceOutOfOrder)
             });
         }
         Ok(None)
@@ -164,7 +164,7 @@ impl FakePartition {
         match request.expect_end_offset {
             Some(expected) if expected != end => Err(v1::Error {
                 end_offset: Some(end),
-                ..final_refusal(ErrorCode::EndOffsetConflict)
+                ..final_rejection(ErrorCode::EndOffsetConflict)
             }),
             _ => self.check_versions(request),
         }
@@ -177,7 +177,7 @@ impl FakePartition {
                 let actual = v1::KeyVersion { key: expected.key.clone(), version };
                 return Err(v1::Error {
                     key_version: Some(actual),
-                    ..final_refusal(ErrorCode::KeyVersionConflict)
+                    ..final_rejection(ErrorCode::KeyVersionConflict)
                 });
             }
         }
@@ -203,7 +203,7 @@ impl FakePartition {
             let version = u64::try_from(gone).unwrap();
             return Err(v1::Error {
                 key_version: Some(v1::KeyVersion { version, ..Default::default() }),
-                ..final_refusal(ErrorCode::OffsetOutOfRange)
+                ..final_rejection(ErrorCode::OffsetOutOfRange)
             });
         }
         let page: Vec<_> = all.iter().skip(after).take(2).collect();
@@ -222,7 +222,7 @@ impl FakePartition {
         v1::Error {
             log_start_offset: Some(self.log_start),
             high_watermark: Some(self.high_watermark_shown.unwrap_or(self.end())),
-            ..final_refusal(ErrorCode::OffsetOutOfRange)
+            ..final_rejection(ErrorCode::OffsetOutOfRange)
         }
     }
 

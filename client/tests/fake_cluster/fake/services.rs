@@ -12,7 +12,7 @@ use quipu_proto::v1::groups_server::{Groups, GroupsServer};
 use quipu_proto::v1::list_offsets_request::Position;
 use quipu_proto::v1::log_server::{Log, LogServer};
 use quipu_proto::v1::read_stream_request::Read;
-use quipu_proto::v1::read_stream_response::Result as Answered;
+use quipu_proto::v1::read_stream_response::Result as ReadResult;
 use quipu_proto::v1::{self, ErrorCode};
 use quipu_proto::{MESSAGE_BYTES_MAX, error_of_status, status_of_error};
 use tokio::net::TcpListener;
@@ -22,9 +22,11 @@ use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream, UnboundedReceive
 use tonic::transport::server::Router;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{FakeCluster, FakePartition, FakeTopic, Fate, State, final_refusal, refusal};
+use super::{
+    AppendScript, FakeCluster, FakePartition, FakeTopic, State, final_rejection, rejection,
+};
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 #[derive(Clone)]
 pub(super) struct Node {
@@ -59,15 +61,16 @@ impl Node {
         self.cluster.state().calls.push(format!("{} {name}", self.id));
     }
 
-    fn refuse_strangers(&self) -> Result<(), v1::Error> {
-        match self.cluster.state().strangers.contains(&self.id) {
-            true => Err(final_refusal(ErrorCode::NotInitialized)),
-            false => Ok(()),
+    fn reject_if_uninitialized(&self) -> Result<(), v1::Error> {
+        if self.cluster.state().uninitialized.contains(&self.id) {
+            Err(final_rejection(ErrorCode::NotInitialized))
+        } else {
+            Ok(())
         }
     }
 
-    fn refuse_if_told(&self) -> Result<(), v1::Error> {
-        self.cluster.state().refusals.pop_front().map_or(Ok(()), Err)
+    fn reject_if_scripted(&self) -> Result<(), v1::Error> {
+        self.cluster.state().rejections.pop_front().map_or(Ok(()), Err)
     }
 
     fn led<'a>(
@@ -76,11 +79,11 @@ impl Node {
         topic: &str,
         partition: u32,
     ) -> Result<&'a mut FakePartition, v1::Error> {
-        let topic = state.topics.get_mut(topic).ok_or(final_refusal(ErrorCode::UnknownTopic))?;
+        let topic = state.topics.get_mut(topic).ok_or(final_rejection(ErrorCode::UnknownTopic))?;
         let partition = topic
             .partitions
             .get_mut(usize::try_from(partition).unwrap())
-            .ok_or(final_refusal(ErrorCode::UnknownPartition))?;
+            .ok_or(final_rejection(ErrorCode::UnknownPartition))?;
         self.lead(partition.leader)?;
         Ok(partition)
     }
@@ -88,21 +91,21 @@ impl Node {
     pub(super) fn lead(&self, leader: Option<u64>) -> Result<(), v1::Error> {
         match leader {
             Some(leader) if leader == self.id => Ok(()),
-            None | Some(0) => Err(refusal(ErrorCode::LeaderUnknown)),
+            None | Some(0) => Err(rejection(ErrorCode::LeaderUnknown)),
             Some(leader) => {
                 let leader_address = self.cluster.address(leader);
-                Err(v1::Error { leader_address, ..refusal(ErrorCode::NotLeader) })
+                Err(v1::Error { leader_address, ..rejection(ErrorCode::NotLeader) })
             }
         }
     }
 
     /// Applies the scripted outcome; `None` means no response. Only appends at their leader use one
     /// up.
-    async fn append_as_fated(
+    async fn append_as_scripted(
         &self,
         request: &v1::AppendRequest,
     ) -> Option<Result<v1::AppendResponse, v1::Error>> {
-        let (fate, result) = {
+        let (script, result) = {
             let mut state = self.cluster.state();
             if let Err(error) = self.led(&mut state, &request.topic, request.partition) {
                 return Some(Err(error));
@@ -110,20 +113,25 @@ impl Node {
             if let Err(error) = state.check_size(request) {
                 return Some(Err(error));
             }
-            let fate = state.fates.pop_front().unwrap_or(Fate::Fine);
-            let writes = !matches!(fate, Fate::Refused(_) | Fate::Broken | Fate::Silent);
+            let script = state.append_scripts.pop_front().unwrap_or(AppendScript::Fine);
+            let writes = !matches!(
+                script,
+                AppendScript::Refused(_) | AppendScript::Broken | AppendScript::Silent
+            );
             let partition = self.led(&mut state, &request.topic, request.partition);
-            (fate, writes.then(|| partition.expect("looked up above").append(request)))
+            (script, writes.then(|| partition.expect("looked up above").append(request)))
         };
         self.cluster.changed.notify_waiters();
-        match (fate, result) {
-            (Fate::Refused(error) | Fate::WrittenThenError(error), _) => Some(Err(error)),
-            (Fate::Broken | Fate::WrittenThenBroken, _) => {
+        match (script, result) {
+            (AppendScript::Refused(error) | AppendScript::WrittenThenError(error), _) => {
+                Some(Err(error))
+            }
+            (AppendScript::Broken | AppendScript::WrittenThenBroken, _) => {
                 self.cluster.network.cut(&self.cluster.address(self.id));
                 std::future::pending().await
             }
-            (Fate::Silent | Fate::WrittenThenSilent, _) => None,
-            (Fate::Fine, result) => result,
+            (AppendScript::Silent | AppendScript::WrittenThenSilent, _) => None,
+            (AppendScript::Fine, result) => result,
         }
     }
 
@@ -132,7 +140,7 @@ impl Node {
             partition,
             group: partition + 10,
             leader: state.leader.unwrap_or(0),
-            leader_address: state.leader.map(|it| self.cluster.address(it)).unwrap_or_default(),
+            leader_address: state.leader.map(|node| self.cluster.address(node)).unwrap_or_default(),
             leader_epoch: state.epoch,
             replicas: vec![1, 2, 3],
         });
@@ -146,24 +154,24 @@ impl Node {
     }
 
     fn describe_by_name(&self, name: &str) -> Result<v1::TopicInfo, v1::Error> {
-        self.refuse_strangers()?;
+        self.reject_if_uninitialized()?;
         let state = self.cluster.state();
-        let topic = state.topics.get(name).filter(|_| !state.ignorant.contains(&self.id));
-        let topic = topic.ok_or(final_refusal(ErrorCode::UnknownTopic))?;
+        let topic = state.topics.get(name).filter(|_| !state.without_topics.contains(&self.id));
+        let topic = topic.ok_or(final_rejection(ErrorCode::UnknownTopic))?;
         Ok(self.describe(name, topic))
     }
 }
 
-fn answer<T>(result: Result<T, v1::Error>) -> Answer<T> {
+fn response<T>(result: Result<T, v1::Error>) -> RpcResult<T> {
     result.map(Response::new).map_err(|error| status_of_error(&error))
 }
 
 #[tonic::async_trait]
 impl Log for Node {
-    async fn append(&self, request: Request<v1::AppendRequest>) -> Answer<v1::AppendResponse> {
+    async fn append(&self, request: Request<v1::AppendRequest>) -> RpcResult<v1::AppendResponse> {
         self.note("append");
-        match self.append_as_fated(request.get_ref()).await {
-            Some(result) => answer(result),
+        match self.append_as_scripted(request.get_ref()).await {
+            Some(result) => response(result),
             None => std::future::pending().await,
         }
     }
@@ -174,15 +182,15 @@ impl Log for Node {
     async fn append_stream(
         &self,
         request: Request<Streaming<v1::AppendStreamRequest>>,
-    ) -> Answer<Self::AppendStreamStream> {
+    ) -> RpcResult<Self::AppendStreamStream> {
         self.note("append_stream");
         let node = self.clone();
         let mut requests = request.into_inner();
-        let (answers, receiver) = mpsc::channel(64);
+        let (responses, receiver) = mpsc::channel(64);
         tokio::spawn(async move {
             while let Ok(Some(request)) = requests.message().await {
                 let append = request.append.expect("every request carries an append");
-                let result = match node.append_as_fated(&append).await {
+                let result = match node.append_as_scripted(&append).await {
                     Some(Ok(appended)) => StreamResult::Appended(appended),
                     Some(Err(error)) => StreamResult::Error(error),
                     None => continue,
@@ -191,7 +199,7 @@ impl Log for Node {
                     request_id: request.request_id,
                     result: Some(result),
                 };
-                if answers.send(Ok(response)).await.is_err() {
+                if responses.send(Ok(response)).await.is_err() {
                     return;
                 }
             }
@@ -199,15 +207,18 @@ impl Log for Node {
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
     }
 
-    async fn read_key(&self, request: Request<v1::ReadKeyRequest>) -> Answer<v1::ReadKeyResponse> {
+    async fn read_key(
+        &self,
+        request: Request<v1::ReadKeyRequest>,
+    ) -> RpcResult<v1::ReadKeyResponse> {
         self.note("read_key");
         let request = request.into_inner();
         let mut state = self.cluster.state();
         let partition = self.led(&mut state, &request.topic, request.partition);
-        answer(partition.and_then(|partition| partition.read_key(&request)))
+        response(partition.and_then(|partition| partition.read_key(&request)))
     }
 
-    async fn fetch(&self, request: Request<v1::FetchRequest>) -> Answer<v1::FetchResponse> {
+    async fn fetch(&self, request: Request<v1::FetchRequest>) -> RpcResult<v1::FetchResponse> {
         self.note("fetch");
         let request = request.into_inner();
         let deadline = Instant::now() + Duration::from_millis(request.max_wait_ms.into());
@@ -215,22 +226,25 @@ impl Log for Node {
             let changed = self.cluster.changed.notified();
             let read = {
                 let mut state = self.cluster.state();
-                if let Some(error) = state.refusals.pop_front() {
-                    return answer(Err(error));
+                if let Some(error) = state.rejections.pop_front() {
+                    return response(Err(error));
                 }
                 let topic = state.topics.get(&request.topic);
                 let is_it = |topic: &FakeTopic| topic.id_text() == request.topic_id;
                 let compares = !request.topic_id.is_empty() && !state.is_old;
                 let is_other = compares && !topic.is_none_or(is_it);
                 let partition = self.led(&mut state, &request.topic, request.partition);
-                partition.and_then(|partition| match is_other {
-                    true => Err(partition.out_of_range()),
-                    false => partition.read(request.offset),
+                partition.and_then(|partition| {
+                    if is_other {
+                        Err(partition.out_of_range())
+                    } else {
+                        partition.read(request.offset)
+                    }
                 })
             };
             let is_empty = read.as_ref().is_ok_and(|read| read.record_set.is_empty());
             if !is_empty || timeout_at(deadline, changed).await.is_err() {
-                return answer(read);
+                return response(read);
             }
         }
     }
@@ -241,12 +255,12 @@ impl Log for Node {
     async fn read_stream(
         &self,
         request: Request<Streaming<v1::ReadStreamRequest>>,
-    ) -> Answer<Self::ReadStreamStream> {
+    ) -> RpcResult<Self::ReadStreamStream> {
         self.note("read_stream");
         let count = self.cluster.state().reads_of_a_stream;
         let count = count.ok_or_else(|| Status::unimplemented("an older build"))?;
         let node = self.clone();
-        let answers = request.into_inner().take(count).then(move |request| {
+        let responses = request.into_inner().take(count).then(move |request| {
             let node = node.clone();
             async move {
                 let v1::ReadStreamRequest { request_id, read } = request?;
@@ -254,19 +268,19 @@ impl Log for Node {
                 Ok(v1::ReadStreamResponse { request_id, result })
             }
         });
-        Ok(Response::new(Box::pin(answers)))
+        Ok(Response::new(Box::pin(responses)))
     }
 
     type FollowStream = Pin<Box<dyn Stream<Item = Result<v1::FetchResponse, Status>> + Send>>;
 
-    async fn follow(&self, _: Request<v1::FollowRequest>) -> Answer<Self::FollowStream> {
-        answer(Err(final_refusal(ErrorCode::NotSupported)))
+    async fn follow(&self, _: Request<v1::FollowRequest>) -> RpcResult<Self::FollowStream> {
+        response(Err(final_rejection(ErrorCode::NotSupported)))
     }
 
     async fn list_offsets(
         &self,
         request: Request<v1::ListOffsetsRequest>,
-    ) -> Answer<v1::ListOffsetsResponse> {
+    ) -> RpcResult<v1::ListOffsetsResponse> {
         self.note("list_offsets");
         let request = request.into_inner();
         let mut state = self.cluster.state();
@@ -286,38 +300,42 @@ impl Log for Node {
                 high_watermark: partition.end(),
             }
         });
-        answer(found)
+        response(found)
     }
 
     async fn new_producer(
         &self,
         _: Request<v1::NewProducerRequest>,
-    ) -> Answer<v1::NewProducerResponse> {
+    ) -> RpcResult<v1::NewProducerResponse> {
         self.note("new_producer");
-        answer(self.refuse_strangers().and_then(|()| self.refuse_if_told()).map(|()| {
-            let mut state = self.cluster.state();
-            state.producers_given += 1;
-            v1::NewProducerResponse { producer_id: state.producers_given, producer_epoch: 0 }
-        }))
+        response(self.reject_if_uninitialized().and_then(|()| self.reject_if_scripted()).map(
+            |()| {
+                let mut state = self.cluster.state();
+                state.producers_given += 1;
+                v1::NewProducerResponse { producer_id: state.producers_given, producer_epoch: 0 }
+            },
+        ))
     }
 }
 
 impl Node {
     /// Serves a streamed read like a unary call. A status without a node error ends the stream.
-    async fn read(&self, read: Read) -> Result<Answered, Status> {
-        let answer = match read {
-            Read::Fetch(it) => {
-                self.fetch(Request::new(it)).await.map(|it| Answered::Fetched(it.into_inner()))
-            }
-            Read::ListOffsets(it) => self
-                .list_offsets(Request::new(it))
+    async fn read(&self, read: Read) -> Result<ReadResult, Status> {
+        let response = match read {
+            Read::Fetch(request) => self
+                .fetch(Request::new(request))
                 .await
-                .map(|it| Answered::Offsets(it.into_inner())),
-            Read::ReadKey(it) => {
-                self.read_key(Request::new(it)).await.map(|it| Answered::Key(it.into_inner()))
-            }
+                .map(|response| ReadResult::Fetched(response.into_inner())),
+            Read::ListOffsets(request) => self
+                .list_offsets(Request::new(request))
+                .await
+                .map(|response| ReadResult::Offsets(response.into_inner())),
+            Read::ReadKey(request) => self
+                .read_key(Request::new(request))
+                .await
+                .map(|response| ReadResult::Key(response.into_inner())),
         };
-        answer.or_else(|status| error_of_status(&status).map(Answered::Error).ok_or(status))
+        response.or_else(|status| error_of_status(&status).map(ReadResult::Error).ok_or(status))
     }
 
     async fn take_time_for_offsets(&self) {
@@ -331,24 +349,24 @@ impl Groups for Node {
     async fn group_heartbeat(
         &self,
         request: Request<v1::GroupHeartbeatRequest>,
-    ) -> Answer<v1::GroupHeartbeatResponse> {
+    ) -> RpcResult<v1::GroupHeartbeatResponse> {
         self.note("group_heartbeat");
-        answer(self.heartbeat(request.into_inner()).await)
+        response(self.heartbeat(request.into_inner()).await)
     }
 
     async fn commit_offsets(
         &self,
         request: Request<v1::CommitOffsetsRequest>,
-    ) -> Answer<v1::CommitOffsetsResponse> {
+    ) -> RpcResult<v1::CommitOffsetsResponse> {
         self.note("commit_offsets");
         self.take_time_for_offsets().await;
-        answer(self.refuse_strangers().and_then(|()| self.commit(request.into_inner())))
+        response(self.reject_if_uninitialized().and_then(|()| self.commit(request.into_inner())))
     }
 
     async fn fetch_offsets(
         &self,
         request: Request<v1::FetchOffsetsRequest>,
-    ) -> Answer<v1::FetchOffsetsResponse> {
+    ) -> RpcResult<v1::FetchOffsetsResponse> {
         self.take_time_for_offsets().await;
         let request = request.into_inner();
         let state = self.cluster.state();
@@ -359,7 +377,7 @@ impl Groups for Node {
                     .iter()
                     .any(|one| one.topic == offset.topic && one.partition == offset.partition)
         };
-        answer(self.lead(Some(state.coordinator)).map(|()| {
+        response(self.lead(Some(state.coordinator)).map(|()| {
             let offsets = state.groups.get(&request.group).into_iter().flat_map(|one| one.values());
             v1::FetchOffsetsResponse { offsets: offsets.filter(wanted).cloned().collect() }
         }))
@@ -368,23 +386,24 @@ impl Groups for Node {
     async fn list_groups(
         &self,
         request: Request<v1::ListGroupsRequest>,
-    ) -> Answer<v1::ListGroupsResponse> {
+    ) -> RpcResult<v1::ListGroupsResponse> {
         self.note("list_groups");
         let v1::ListGroupsRequest { after, limit, .. } = request.into_inner();
-        answer(Ok(self.cluster.state().list(&after, limit)))
+        response(Ok(self.cluster.state().list(&after, limit)))
     }
 
     async fn describe_group(
         &self,
         request: Request<v1::DescribeGroupRequest>,
-    ) -> Answer<v1::DescribeGroupResponse> {
+    ) -> RpcResult<v1::DescribeGroupResponse> {
         let group = request.into_inner().group;
         let state = self.cluster.state();
         let found = self.lead(Some(state.coordinator)).and_then(|()| {
-            let offsets = state.groups.get(&group).ok_or(final_refusal(ErrorCode::UnknownGroup))?;
+            let offsets =
+                state.groups.get(&group).ok_or(final_rejection(ErrorCode::UnknownGroup))?;
             Ok(offsets.values().rev().cloned().collect::<Vec<_>>())
         });
-        answer(found.map(|offsets| v1::DescribeGroupResponse {
+        response(found.map(|offsets| v1::DescribeGroupResponse {
             group,
             coordinator: 2,
             leader_node: self.id,
@@ -397,12 +416,12 @@ impl Groups for Node {
     async fn delete_group(
         &self,
         request: Request<v1::DeleteGroupRequest>,
-    ) -> Answer<v1::DeleteGroupResponse> {
+    ) -> RpcResult<v1::DeleteGroupResponse> {
         let mut state = self.cluster.state();
         let deleted = self.lead(Some(state.coordinator)).and_then(|()| {
             let gone = state.groups.remove(&request.get_ref().group);
-            gone.map(|_| ()).ok_or(final_refusal(ErrorCode::UnknownGroup))
+            gone.map(|_| ()).ok_or(final_rejection(ErrorCode::UnknownGroup))
         });
-        answer(deleted.map(|()| v1::DeleteGroupResponse {}))
+        response(deleted.map(|()| v1::DeleteGroupResponse {}))
     }
 }

@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_short_is_refused() {
+    fn truncated_input_is_rejected() {
         let whole = framed(&[b"placed", b"shipped"]);
         let first = framed(&[b"placed"]).len();
         for end in (0..whole.len()).filter(|end| ![FRAMING_HEADER_BYTES, first].contains(end)) {

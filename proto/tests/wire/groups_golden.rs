@@ -1,7 +1,5 @@
 //! Golden wire bytes of the group membership messages, whose field numbers and types never change.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
-
 use bytes::Bytes;
 use prost::Message;
 use quipu_proto::v1;

@@ -6,27 +6,27 @@ use std::time::Duration;
 use quipu_client::{ConsumerConfig, ErrorCode, Outcome, ProduceRecord, ProducerConfig, StartAt};
 use tokio::time::{sleep, timeout};
 
-use crate::fake::{FakeCluster, Fate, address, final_refusal, refusal, unknown};
+use crate::fake::{AppendScript, FakeCluster, address, final_rejection, rejection, unknown};
 
 const PARTITIONS: usize = 2;
 const RECORDS: usize = 150;
 
-fn fate(rng: &mut fastrand::Rng) -> Fate {
+fn script(rng: &mut fastrand::Rng) -> AppendScript {
     match rng.u8(..16) {
-        0 => Fate::Refused(refusal(ErrorCode::Overloaded)),
-        1 => Fate::Refused(final_refusal(ErrorCode::BatchUnsupported)),
-        2 => Fate::WrittenThenError(unknown(ErrorCode::TimedOut)),
-        3 => Fate::Refused(unknown(ErrorCode::LeadershipLost)),
-        4 => Fate::Broken,
-        5 => Fate::WrittenThenBroken,
-        6 => Fate::Silent,
-        7 => Fate::WrittenThenSilent,
-        _ => Fate::Fine,
+        0 => AppendScript::Refused(rejection(ErrorCode::Overloaded)),
+        1 => AppendScript::Refused(final_rejection(ErrorCode::BatchUnsupported)),
+        2 => AppendScript::WrittenThenError(unknown(ErrorCode::TimedOut)),
+        3 => AppendScript::Refused(unknown(ErrorCode::LeadershipLost)),
+        4 => AppendScript::Broken,
+        5 => AppendScript::WrittenThenBroken,
+        6 => AppendScript::Silent,
+        7 => AppendScript::WrittenThenSilent,
+        _ => AppendScript::Fine,
     }
 }
 
 /// Injects one random fault, or none.
-fn trouble(cluster: &FakeCluster, rng: &mut fastrand::Rng) {
+fn fault(cluster: &FakeCluster, rng: &mut fastrand::Rng) {
     let node = rng.u64(1..=3);
     match rng.u8(..20) {
         0 => cluster.elect(Some(node)),
@@ -35,7 +35,7 @@ fn trouble(cluster: &FakeCluster, rng: &mut fastrand::Rng) {
         3 => cluster.network.silence(&address(node)),
         4 => cluster.network.cut(&address(node)),
         5..=8 => cluster.network.revive(&address(node)),
-        9..=12 => cluster.decide([fate(rng)]),
+        9..=12 => cluster.decide([script(rng)]),
         _ => {}
     }
 }
@@ -44,7 +44,7 @@ fn heal(cluster: &FakeCluster) {
     for node in 1..=3 {
         cluster.network.revive(&address(node));
     }
-    cluster.state().fates.clear();
+    cluster.state().append_scripts.clear();
     cluster.elect(Some(2));
 }
 
@@ -62,7 +62,7 @@ async fn run(seed: u64) {
     let producer = client.producer(config).unwrap();
     let mut sent = Vec::new();
     for number in 0..RECORDS {
-        trouble(&cluster, &mut rng);
+        fault(&cluster, &mut rng);
         let value = format!("value-{number:04}");
         let partition = u32::try_from(number % PARTITIONS).unwrap();
         let record =
@@ -114,7 +114,7 @@ async fn read_back(cluster: &FakeCluster, seed: u64, logs: &[Vec<String>]) {
     let mut seen: Vec<Vec<String>> = vec![Vec::new(); logs.len()];
     for step in 0..logs.iter().map(Vec::len).sum() {
         if step % 10 == 0 {
-            trouble(cluster, &mut rng);
+            fault(cluster, &mut rng);
         }
         let next = timeout(Duration::from_secs(3), consumer.next()).await;
         let record = match next {
@@ -131,7 +131,7 @@ async fn read_back(cluster: &FakeCluster, seed: u64, logs: &[Vec<String>]) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_said_is_true_in_trouble_of_many_kinds() {
+async fn reported_outcomes_are_true_under_random_faults() {
     for seed in 0..40 {
         run(seed).await;
     }

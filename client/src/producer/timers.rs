@@ -9,14 +9,14 @@ use tokio::time::Instant;
 
 /// Indexes that are due either immediately or at a set time.
 #[derive(Debug, Default)]
-pub(crate) struct Agenda {
+pub(crate) struct TimerQueue {
     at_once: BTreeSet<usize>,
     /// Invariant: holds exactly the pairs of `time_of`, reversed.
     by_time: BTreeSet<(Instant, usize)>,
     time_of: BTreeMap<usize, Instant>,
 }
 
-impl Agenda {
+impl TimerQueue {
     /// Makes `index` due immediately.
     pub(crate) fn mark(&mut self, index: usize) {
         self.at_once.insert(index);
@@ -59,26 +59,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_marked_or_due_is_given_out_once() {
+    fn marked_and_due_indexes_are_returned_once() {
         let now = Instant::now();
-        let mut agenda = Agenda::default();
-        agenda.mark(3);
-        agenda.set(1, Some(now));
-        agenda.set(2, Some(now + Duration::from_secs(1)));
-        assert_eq!(agenda.take_due(now), BTreeSet::from([1, 3]));
-        assert_eq!(agenda.take_due(now), BTreeSet::new());
-        assert_eq!(agenda.next(), Some(now + Duration::from_secs(1)));
+        let mut timers = TimerQueue::default();
+        timers.mark(3);
+        timers.set(1, Some(now));
+        timers.set(2, Some(now + Duration::from_secs(1)));
+        assert_eq!(timers.take_due(now), BTreeSet::from([1, 3]));
+        assert_eq!(timers.take_due(now), BTreeSet::new());
+        assert_eq!(timers.next(), Some(now + Duration::from_secs(1)));
     }
 
     #[test]
     fn a_new_time_replaces_the_old_one() {
         let now = Instant::now();
         let later = now + Duration::from_secs(1);
-        let mut agenda = Agenda::default();
-        agenda.set(1, Some(now));
-        agenda.set(1, Some(later));
-        assert_eq!(agenda.take_due(now), BTreeSet::new());
-        agenda.set(1, None);
-        assert_eq!(agenda.next(), None);
+        let mut timers = TimerQueue::default();
+        timers.set(1, Some(now));
+        timers.set(1, Some(later));
+        assert_eq!(timers.take_due(now), BTreeSet::new());
+        timers.set(1, None);
+        assert_eq!(timers.next(), None);
     }
 }

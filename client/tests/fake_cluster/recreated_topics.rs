@@ -30,8 +30,8 @@ async fn reader(
     let config = ConsumerConfig { out_of_range, ..ConsumerConfig::default() };
     let mut consumer = cluster.client().await.consumer(config).unwrap();
     let missed = Arc::new(Mutex::new(Vec::new()));
-    let told = Arc::clone(&missed);
-    consumer.on_missed(move |missed| told.lock().unwrap().push(missed.clone()));
+    let reported = Arc::clone(&missed);
+    consumer.on_missed(move |missed| reported.lock().unwrap().push(missed.clone()));
     consumer.assign(vec![("t".to_owned(), 0, StartAt::Earliest)]).await.unwrap();
     assert_eq!(values(&mut consumer, 2).await, ["a", "b"]);
     (consumer, missed)
@@ -59,7 +59,7 @@ async fn a_consumer_waits_for_its_topic_and_reads_the_new_one_from_the_start() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_topic_that_is_made_again_before_anybody_looks_is_read_from_the_start() {
+async fn a_topic_that_is_recreated_unnoticed_is_read_from_the_start() {
     let cluster = FakeCluster::start(1);
     let (mut consumer, missed) = reader(&cluster, OutOfRange::Earliest).await;
     cluster.state().topics.remove("t");
@@ -70,7 +70,7 @@ async fn a_topic_that_is_made_again_before_anybody_looks_is_read_from_the_start(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_goes_on_with_the_other_topics_and_with_the_one_that_is_made_again() {
+async fn a_group_continues_with_the_other_topics_and_with_the_recreated_one() {
     let cluster = FakeCluster::start(1);
     cluster.partition(0, |partition| partition.fill(&["a", "b"]));
     assign(&cluster, 1, &[0]);
@@ -94,7 +94,7 @@ async fn a_group_goes_on_with_the_other_topics_and_with_the_one_that_is_made_aga
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_heard_of_the_deletion_from_its_coordinator_alone_reads_the_new_topic() {
+async fn a_member_that_learns_of_a_deletion_only_from_its_coordinator_reads_the_new_topic() {
     for is_old in [false, true] {
         let cluster = FakeCluster::start(1);
         cluster.state().is_old = is_old;
@@ -115,7 +115,7 @@ async fn a_member_that_heard_of_the_deletion_from_its_coordinator_alone_reads_th
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_is_given_a_topic_that_was_just_deleted_waits_for_news() {
+async fn a_member_that_is_assigned_a_just_deleted_topic_waits_for_a_new_assignment() {
     let cluster = FakeCluster::start(1);
     cluster.delete("t");
     assign(&cluster, 1, &[0]);

@@ -1,7 +1,5 @@
 //! Property tests for valid batches, and for arbitrary or corrupted bytes.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot arrange its input fails")]
-
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::option;

@@ -13,27 +13,27 @@ use tokio::time::sleep;
 use crate::client::Shared;
 
 /// The refresh interval while no connection closes.
-const CALM: Duration = Duration::from_secs(30);
+const INTERVAL_IDLE: Duration = Duration::from_secs(30);
 /// The first interval after a connection has closed. It doubles until it is back to normal.
-const TROUBLED: Duration = Duration::from_secs(1);
+const INTERVAL_AFTER_CLOSE: Duration = Duration::from_secs(1);
 
 /// Runs until the client is dropped.
-pub(crate) async fn look_out(shared: Weak<Shared>, trouble: Arc<Notify>) {
-    let mut pause = CALM;
+pub(crate) async fn refresh_periodically(shared: Weak<Shared>, connection_closed: Arc<Notify>) {
+    let mut pause = INTERVAL_IDLE;
     loop {
-        let is_calm = tokio::select! {
+        let timed_out = tokio::select! {
             biased;
-            () = trouble.notified() => false,
+            () = connection_closed.notified() => false,
             () = sleep(pause) => true,
         };
-        if is_calm {
-            pause = (pause * 2).min(CALM);
+        if timed_out {
+            pause = (pause * 2).min(INTERVAL_IDLE);
         } else {
             // Sleep first, so that a flapping connection cannot increase the refresh rate.
-            sleep(TROUBLED).await;
-            pause = TROUBLED;
+            sleep(INTERVAL_AFTER_CLOSE).await;
+            pause = INTERVAL_AFTER_CLOSE;
         }
         let Some(shared) = shared.upgrade() else { return };
-        shared.look_for_nodes().await;
+        shared.refresh_nodes().await;
     }
 }

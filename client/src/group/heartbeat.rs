@@ -12,17 +12,17 @@ use quipu_proto::v1::groups_client::GroupsClient;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use super::membership::{Membership, News};
-use crate::calls::{Patience, Target};
+use super::membership::{Membership, MembershipChange};
+use crate::calls::{CallPolicy, Target};
 use crate::client::{Client, Shared};
 use crate::error::{CallError, Code};
 
 /// The state that the consumer shares with its heartbeat task.
 #[derive(Debug)]
-pub(super) struct Heart {
+pub(super) struct HeartbeatState {
     membership: Mutex<Membership>,
     /// Wakes the consumer when the assignment or the membership has changed.
-    pub(super) news: Notify,
+    pub(super) changed: Notify,
     /// Wakes the heartbeat task when partitions were released.
     pub(super) report: Notify,
     /// The fatal error that stopped the heartbeats.
@@ -30,11 +30,11 @@ pub(super) struct Heart {
     target: Target,
 }
 
-impl Heart {
-    pub(super) fn new(group: &str, membership: Membership) -> Heart {
-        Heart {
+impl HeartbeatState {
+    pub(super) fn new(group: &str, membership: Membership) -> HeartbeatState {
+        HeartbeatState {
             membership: Mutex::new(membership),
-            news: Notify::new(),
+            changed: Notify::new(),
             report: Notify::new(),
             ended: Mutex::new(None),
             target: Target::Coordinator(group.to_owned()),
@@ -52,20 +52,20 @@ impl Heart {
     }
 
     /// Sends heartbeats until a fatal error occurs or the task is aborted.
-    pub(super) async fn beat(self: Arc<Self>, client: Client) {
+    pub(super) async fn run(self: Arc<Self>, client: Client) {
         let mut rng = client.shared.fork_rng();
         loop {
-            let said = self.membership().heartbeat();
-            let answer = tokio::select! {
+            let request = self.membership().heartbeat();
+            let response = tokio::select! {
                 biased;
-                answer = self.send(&client.shared, said) => answer,
+                response = self.send(&client.shared, request) => response,
                 () = self.report.notified() => continue,
             };
-            let pause = match answer {
-                Ok(answer) => {
-                    let pause = Duration::from_millis(answer.heartbeat_interval_ms.into());
-                    if self.membership().on_answer(answer) != News::None {
-                        self.news.notify_one();
+            let pause = match response {
+                Ok(response) => {
+                    let pause = Duration::from_millis(response.heartbeat_interval_ms.into());
+                    if self.membership().on_response(response) != MembershipChange::None {
+                        self.changed.notify_one();
                     }
                     pause
                 }
@@ -80,12 +80,12 @@ impl Heart {
                         Code::Server(code) => Some(code),
                         _ => None,
                     };
-                    let news = self.membership().on_refused(code, id);
-                    if news == News::Ended {
+                    let changed = self.membership().on_refused(code, id);
+                    if changed == MembershipChange::Ended {
                         *self.ended.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
                     }
-                    self.news.notify_one();
-                    if news == News::Ended {
+                    self.changed.notify_one();
+                    if changed == MembershipChange::Ended {
                         return;
                     }
                     Duration::ZERO
@@ -103,15 +103,15 @@ impl Heart {
     pub(super) async fn send(
         &self,
         shared: &Shared,
-        said: v1::GroupHeartbeatRequest,
+        request: v1::GroupHeartbeatRequest,
     ) -> Result<v1::GroupHeartbeatResponse, CallError> {
-        let may_wait = Duration::from_millis(said.max_wait_ms.into());
-        let patience = shared.patience(true);
-        let patience = Patience { may_wait, deadline: patience.deadline + may_wait, ..patience };
+        let may_wait = Duration::from_millis(request.max_wait_ms.into());
+        let policy = shared.call_policy(true);
+        let policy = CallPolicy { may_wait, deadline: policy.deadline + may_wait, ..policy };
         shared
-            .call(&self.target, patience, |connection| {
-                let said = said.clone();
-                async move { GroupsClient::new(connection.channel).group_heartbeat(said).await }
+            .call(&self.target, policy, |connection| {
+                let request = request.clone();
+                async move { GroupsClient::new(connection.channel).group_heartbeat(request).await }
             })
             .await
     }

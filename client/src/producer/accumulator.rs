@@ -9,21 +9,21 @@ use crate::producer::config::ProducerConfig;
 
 /// The batcher, the buffer limit, and the signals between `send` and the sender task.
 #[derive(Debug)]
-pub(crate) struct Intake {
+pub(crate) struct Accumulator {
     batcher: Mutex<Batcher>,
     /// One permit for each free byte of the buffer. Closed when the producer is closed.
-    pub(crate) room: Semaphore,
+    pub(crate) buffer_permits: Semaphore,
     /// Wakes the sender task.
     pub(crate) wake: Notify,
     /// Every batch with a lower number is acknowledged or failed.
     pub(crate) settled_below: watch::Sender<u64>,
 }
 
-impl Intake {
-    pub(crate) fn new(config: &ProducerConfig) -> Intake {
-        Intake {
+impl Accumulator {
+    pub(crate) fn new(config: &ProducerConfig) -> Accumulator {
+        Accumulator {
             batcher: Mutex::new(Batcher::new(config.batcher())),
-            room: Semaphore::new(config.buffer_bytes),
+            buffer_permits: Semaphore::new(config.buffer_bytes),
             wake: Notify::new(),
             settled_below: watch::Sender::new(0),
         }

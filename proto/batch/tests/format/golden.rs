@@ -3,8 +3,6 @@
 //! The hexadecimal below is what kafka-python 3.0 wrote. docs/formats/record-batch.md explains the
 //! bytes of `THREE_RECORDS` one by one, and a test here reads them from that page.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot arrange its input fails")]
-
 use std::path::Path;
 
 use bytes::Bytes;

@@ -16,15 +16,15 @@ use super::config::ResetPolicy;
 use super::error::GroupConsumeError;
 use super::membership::text_of_id;
 use crate::client::Client;
-use crate::consumer::{self, Found, StartAt};
+use crate::consumer::{self, StartAt, StartOffset};
 use crate::error::{CallError, Code, ErrorCode};
 use crate::groups::GroupOffset;
 use crate::record::TopicPartition;
 
 /// Where a member starts in a newly assigned partition.
 #[derive(Debug)]
-pub(super) struct Beginning {
-    pub(super) place: TopicPartition,
+pub(super) struct PartitionStart {
+    pub(super) topic_partition: TopicPartition,
     pub(super) topic_id: Bytes,
     /// The group's committed offset, if it has one.
     pub(super) committed: Option<u64>,
@@ -32,11 +32,11 @@ pub(super) struct Beginning {
     pub(super) offset: u64,
 }
 
-impl Beginning {
+impl PartitionStart {
     /// Converts to the start position of the underlying consumer.
-    pub(super) fn found(&self) -> Found {
-        Found {
-            place: self.place.clone(),
+    pub(super) fn found(&self) -> StartOffset {
+        StartOffset {
+            topic_partition: self.topic_partition.clone(),
             offset: self.offset,
             topic_id: text_of_id(&self.topic_id),
         }
@@ -45,9 +45,9 @@ impl Beginning {
 
 /// The result of a background task.
 #[derive(Debug)]
-pub(super) enum Done {
+pub(super) enum TaskResult {
     /// The start offsets of these partitions were looked up.
-    Found(Vec<TopicPartition>, Result<Vec<Beginning>, GroupConsumeError>),
+    Resolved(Vec<TopicPartition>, Result<Vec<PartitionStart>, GroupConsumeError>),
     /// These partitions were released to other members.
     GivenUp(Vec<TopicPartition>),
     /// A commit of all partitions has finished.
@@ -56,33 +56,34 @@ pub(super) enum Done {
 
 /// The background tasks of one membership.
 #[derive(Debug, Default)]
-pub(super) struct Errands {
-    tasks: JoinSet<Done>,
+pub(super) struct BackgroundTasks {
+    tasks: JoinSet<TaskResult>,
     /// A result that has arrived but was not taken yet.
-    ended: Option<Done>,
+    ended: Option<TaskResult>,
     /// Partitions whose start is being looked up, or that are being released.
     under_way: BTreeSet<TopicPartition>,
     is_committing: bool,
 }
 
-impl Errands {
+impl BackgroundTasks {
     /// Whether a task is still working on the partition, so that no other may start.
-    pub(super) fn is_under_way(&self, place: &TopicPartition) -> bool {
-        self.under_way.contains(place)
+    pub(super) fn is_under_way(&self, topic_partition: &TopicPartition) -> bool {
+        self.under_way.contains(topic_partition)
     }
 
     /// Looks up the committed offsets, and applies the policy `start` where there are none.
-    pub(super) fn look_for_beginnings(
+    pub(super) fn resolve_starts(
         &mut self,
         client: Client,
         group: String,
         start: ResetPolicy,
         added: Vec<(TopicPartition, Bytes)>,
     ) {
-        let places: Vec<TopicPartition> = added.iter().map(|(place, _)| place.clone()).collect();
-        self.under_way.extend(places.iter().cloned());
+        let topic_partitions: Vec<TopicPartition> =
+            added.iter().map(|(topic_partition, _)| topic_partition.clone()).collect();
+        self.under_way.extend(topic_partitions.iter().cloned());
         self.tasks.spawn(async move {
-            let found = match beginnings(&client, &group, start, added).await {
+            let found = match partition_starts(&client, &group, start, added).await {
                 // A topic was just deleted, and the coordinator is about to revoke it. Partitions
                 // that stay assigned are looked up again.
                 Err(error) if is_about_existence(&error) => {
@@ -91,21 +92,21 @@ impl Errands {
                 }
                 found => found,
             };
-            Done::Found(places, found)
+            TaskResult::Resolved(topic_partitions, found)
         });
     }
 
     /// Commits the processed offsets of the partitions and then releases them, even while the
     /// application is busy.
-    pub(super) fn give_up(&mut self, commits: Arc<Commits>, places: Vec<TopicPartition>) {
-        self.under_way.extend(places.iter().cloned());
+    pub(super) fn give_up(&mut self, commits: Arc<Commits>, topic_partitions: Vec<TopicPartition>) {
+        self.under_way.extend(topic_partitions.iter().cloned());
         self.tasks.spawn(async move {
             // The next owner reprocesses the records that could not be committed.
-            if let Err(error) = commits.commit(Some(&places)).await {
+            if let Err(error) = commits.commit(Some(&topic_partitions)).await {
                 tracing::warn!(%error, "partitions are given up uncommitted");
             }
-            commits.hand_over(&places);
-            Done::GivenUp(places)
+            commits.release(&topic_partitions);
+            TaskResult::GivenUp(topic_partitions)
         });
     }
 
@@ -113,7 +114,7 @@ impl Errands {
     pub(super) fn commit(&mut self, commits: Arc<Commits>) {
         if !self.is_committing {
             self.is_committing = true;
-            self.tasks.spawn(async move { Done::Committed(commits.commit(None).await) });
+            self.tasks.spawn(async move { TaskResult::Committed(commits.commit(None).await) });
         }
     }
 
@@ -129,19 +130,20 @@ impl Errands {
     }
 
     /// Takes the result of any finished task.
-    pub(super) fn take(&mut self) -> Option<Done> {
+    pub(super) fn take(&mut self) -> Option<TaskResult> {
         let ended = self.ended.take().or_else(|| self.tasks.try_join_next().map(done))?;
         match &ended {
-            Done::Found(places, _) | Done::GivenUp(places) => {
-                self.under_way.retain(|place| !places.contains(place));
+            TaskResult::Resolved(topic_partitions, _) | TaskResult::GivenUp(topic_partitions) => {
+                self.under_way
+                    .retain(|topic_partition| !topic_partitions.contains(topic_partition));
             }
-            Done::Committed(_) => self.is_committing = false,
+            TaskResult::Committed(_) => self.is_committing = false,
         }
         Some(ended)
     }
 }
 
-fn done(joined: Result<Done, JoinError>) -> Done {
+fn done(joined: Result<TaskResult, JoinError>) -> TaskResult {
     joined.unwrap_or_else(|error| match error.try_into_panic() {
         Ok(panic) => std::panic::resume_unwind(panic),
         Err(error) => unreachable!("nobody ends an errand but by dropping all: {error}"),
@@ -153,31 +155,35 @@ fn is_about_existence(error: &GroupConsumeError) -> bool {
     codes.map(Code::Server).contains(&error.code())
 }
 
-async fn beginnings(
+async fn partition_starts(
     client: &Client,
     group: &str,
     start: ResetPolicy,
     added: Vec<(TopicPartition, Bytes)>,
-) -> Result<Vec<Beginning>, GroupConsumeError> {
-    let places: Vec<TopicPartition> = added.iter().map(|(place, _)| place.clone()).collect();
-    let offsets = client.groups().fetch(group, &places).await?;
-    let committed = |place: &TopicPartition| {
-        let is_it = |it: &&GroupOffset| it.topic == place.topic && it.partition == place.partition;
-        offsets.iter().find(is_it).map(|it| it.offset)
+) -> Result<Vec<PartitionStart>, GroupConsumeError> {
+    let topic_partitions: Vec<TopicPartition> =
+        added.iter().map(|(topic_partition, _)| topic_partition.clone()).collect();
+    let offsets = client.groups().fetch(group, &topic_partitions).await?;
+    let committed = |topic_partition: &TopicPartition| {
+        let is_same = |offset: &&GroupOffset| {
+            offset.topic == topic_partition.topic && offset.partition == topic_partition.partition
+        };
+        offsets.iter().find(is_same).map(|offset| offset.offset)
     };
-    let mut starts = Vec::with_capacity(places.len());
-    for place in places {
-        let Some(at) = committed(&place).map(StartAt::Offset).or_else(|| start.start()) else {
-            let TopicPartition { topic, partition } = place;
+    let mut starts = Vec::with_capacity(topic_partitions.len());
+    for topic_partition in topic_partitions {
+        let Some(at) = committed(&topic_partition).map(StartAt::Offset).or_else(|| start.start())
+        else {
+            let TopicPartition { topic, partition } = topic_partition;
             return Err(GroupConsumeError::NoOffset { group: group.to_owned(), topic, partition });
         };
-        starts.push((place, at));
+        starts.push((topic_partition, at));
     }
     let found = consumer::find_all(client, starts).await?;
     let offsets = found.into_iter().zip(added);
-    let beginning = |((place, offset), (_, topic_id))| {
-        let committed = committed(&place);
-        Beginning { place, topic_id, committed, offset }
+    let partition_start = |((topic_partition, offset), (_, topic_id))| {
+        let committed = committed(&topic_partition);
+        PartitionStart { topic_partition, topic_id, committed, offset }
     };
-    Ok(offsets.map(beginning).collect())
+    Ok(offsets.map(partition_start).collect())
 }

@@ -15,9 +15,9 @@ const NEXT_AFTER: Duration = Duration::from_millis(150);
 
 /// The outcome of a hedged request.
 #[derive(Debug)]
-pub(crate) struct Contacts<T> {
+pub(crate) struct Hedged<T> {
     /// The first successful response.
-    pub(crate) answer: Option<T>,
+    pub(crate) response: Option<T>,
     /// The addresses that returned an error or were unreachable, in order of failure.
     pub(crate) failed: Vec<(String, CallError)>,
     /// The addresses that were still pending when another one responded.
@@ -25,35 +25,35 @@ pub(crate) struct Contacts<T> {
 }
 
 /// Tries `addresses` in order until one responds successfully.
-pub(crate) async fn first_answer<T, F>(
+pub(crate) async fn first_response<T, F>(
     addresses: Vec<String>,
-    ask: impl Fn(String) -> F,
-) -> Contacts<T>
+    send: impl Fn(String) -> F,
+) -> Hedged<T>
 where
     F: Future<Output = Result<T, CallError>>,
 {
-    let mut contacts = Contacts { answer: None, failed: Vec::new(), silent: Vec::new() };
+    let mut hedged = Hedged { response: None, failed: Vec::new(), silent: Vec::new() };
     let mut addresses = addresses.into_iter();
-    let mut asked = FuturesUnordered::new();
+    let mut pending = FuturesUnordered::new();
     loop {
         if let Some(address) = addresses.next() {
-            contacts.silent.push(address.clone());
-            let asking = ask(address.clone());
-            asked.push(async move { (address, asking.await) });
+            hedged.silent.push(address.clone());
+            let attempt = send(address.clone());
+            pending.push(async move { (address, attempt.await) });
         }
         let is_last = addresses.len() == 0;
         tokio::select! {
             biased;
-            ended = asked.next() => match ended {
-                None => return contacts,
-                Some((address, answer)) => {
-                    contacts.silent.retain(|silent| *silent != address);
-                    match answer {
-                        Ok(answer) => {
-                            contacts.answer = Some(answer);
-                            return contacts;
+            ended = pending.next() => match ended {
+                None => return hedged,
+                Some((address, response)) => {
+                    hedged.silent.retain(|silent| *silent != address);
+                    match response {
+                        Ok(response) => {
+                            hedged.response = Some(response);
+                            return hedged;
                         }
-                        Err(error) => contacts.failed.push((address, error)),
+                        Err(error) => hedged.failed.push((address, error)),
                     }
                 }
             },
@@ -73,7 +73,7 @@ mod tests {
     }
 
     /// Simulates the nodes "hangs" and "refuses"; any other responds after 10 ms.
-    async fn ask(address: String) -> Result<String, CallError> {
+    async fn send(address: String) -> Result<String, CallError> {
         match address.as_str() {
             "hangs" => std::future::pending().await,
             "refuses" => Err(CallError::unreachable(&address, "as the test says")),
@@ -88,18 +88,18 @@ mod tests {
     async fn a_node_that_hangs_costs_a_moment_and_one_that_refuses_nothing() {
         let begun = Instant::now();
         let order = addresses(&["refuses", "hangs", "good", "unasked"]);
-        let Contacts { answer, failed, silent } = first_answer(order, ask).await;
-        assert_eq!(answer.as_deref(), Some("good"));
+        let Hedged { response, failed, silent } = first_response(order, send).await;
+        assert_eq!(response.as_deref(), Some("good"));
         assert_eq!((failed[0].0.as_str(), failed.len()), ("refuses", 1));
         assert_eq!(silent, ["hangs"]);
         assert_eq!(begun.elapsed(), NEXT_AFTER + Duration::from_millis(10));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn where_all_refuse_each_tells_why() {
+    async fn if_all_nodes_fail_each_error_is_returned() {
         let order = addresses(&["refuses", "refuses"]);
-        let Contacts { answer, failed, silent } = first_answer(order, ask).await;
-        assert!(answer.is_none() && silent.is_empty());
+        let Hedged { response, failed, silent } = first_response(order, send).await;
+        assert!(response.is_none() && silent.is_empty());
         assert_eq!(failed.len(), 2);
     }
 }

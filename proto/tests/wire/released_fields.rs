@@ -5,8 +5,6 @@
 //! definitions covers every message and value. `tests/golden/RELEASE/` has the definitions of each
 //! release; they are never changed.
 
-#![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
-
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
