@@ -1,6 +1,7 @@
-//! Stops a build that is going to fail, with one line that says what to install.
+//! Fails the build early, with a line that names the packages to install, if RocksDB can't be
+//! compiled on this machine.
 
-// The same file is the library, so that its tests run with all others.
+// The checks are also this crate's library, so that `cargo test` runs their tests.
 #[allow(dead_code, unreachable_pub, reason = "the module is the library too")]
 #[path = "src/lib.rs"]
 mod needs;
@@ -9,12 +10,12 @@ use std::path::Path;
 use std::process::Command;
 
 fn main() {
-    // Once it has passed it does not run again, whatever happens to the environment: each run would
-    // rebuild everything above it.
+    // After one success, don't run again when the environment changes: each run would rebuild every
+    // dependent crate.
     println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rerun-if-changed=src/lib.rs");
 
-    // Compilers of other systems, and for other systems, are found in too many ways.
+    // Only native Linux builds are checked. Other toolchains are located in too many ways.
     if !cfg!(target_os = "linux") || std::env::var_os("HOST") != std::env::var_os("TARGET") {
         return;
     }
@@ -29,7 +30,7 @@ fn main() {
     }
 }
 
-/// Where llvm-config says that LLVM is, as clang-sys asks it.
+/// The output of `llvm-config --prefix`, obtained as clang-sys does.
 fn llvm_prefix(program: Option<std::ffi::OsString>) -> Option<std::path::PathBuf> {
     let program = program.unwrap_or_else(|| "llvm-config".into());
     let output = Command::new(program).arg("--prefix").output().ok()?;

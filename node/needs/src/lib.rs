@@ -1,25 +1,25 @@
-//! Whether this machine has what compiling RocksDB needs: a C++ compiler, libclang, its headers.
+//! Checks that this machine can compile RocksDB: it needs a C++ compiler, libclang and its headers.
 //!
-//! Without them cargo would work for minutes and then fail with a page of text. The packages above
-//! depend on this one only so that its build script runs before theirs.
-//! The places are those where the crates `cc` and `clang-sys` look. In doubt nothing is missing: a
-//! build that fails late is better than one that is refused and would have worked.
+//! Without them cargo would run for minutes and then fail with a page of output. Other packages
+//! depend on this one only so that its build script runs before theirs. The checks search the same
+//! paths as the crates `cc` and `clang-sys`. When in doubt they pass, because a late failure is
+//! better than rejecting a build that would have worked.
 
 use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// What is looked at; a test brings its own.
+/// The file system and environment to inspect. Tests supply their own.
 pub struct Machine<'a> {
-    /// `/`.
+    /// The file system root: `/`, except in tests.
     pub root: &'a Path,
-    /// An environment variable that is not empty.
+    /// Returns an environment variable, or `None` if it is unset or empty.
     pub variable: &'a dyn Fn(&str) -> Option<OsString>,
-    /// What `llvm-config --prefix` prints.
+    /// The output of `llvm-config --prefix`.
     pub llvm_prefix: Option<PathBuf>,
 }
 
-/// A package manager, its command, and its names for a C++ compiler and for libclang with headers.
+/// For each package manager: program, install command, C++ compiler package, libclang package.
 const INSTALL: [(&str, &str, &str, &str); 4] = [
     ("apt-get", "apt-get install", "g++", "libclang-dev"),
     ("dnf", "dnf install", "gcc-c++", "clang-devel"),
@@ -27,7 +27,7 @@ const INSTALL: [(&str, &str, &str, &str); 4] = [
     ("pacman", "pacman -S", "gcc", "clang"),
 ];
 
-/// One line that says what is missing and how to get it.
+/// Returns a line that names what is missing and how to install it, or `None` if nothing is.
 pub fn missing(machine: &Machine<'_>) -> Option<String> {
     let what = match (machine.has_compiler(), machine.has_libclang()) {
         (true, true) => return None,
@@ -36,27 +36,28 @@ pub fn missing(machine: &Machine<'_>) -> Option<String> {
         (false, false) => "a C++ compiler and libclang with its headers",
     };
     let manager = INSTALL.iter().find(|(program, ..)| machine.has_program(|name| name == *program));
-    let how = match manager {
-        // Both, as neither hurts where it is there already.
+    let remedy = match manager {
+        // Always name both packages: installing one again is harmless.
         Some((_, install, compiler, clang)) => format!("run: {install} {compiler} {clang}"),
         None => "install it, or set CXX and LIBCLANG_PATH".to_owned(),
     };
-    Some(format!("quipud needs {what} to build RocksDB; {how}"))
+    Some(format!("quipud needs {what} to build RocksDB; {remedy}"))
 }
 
 impl Machine<'_> {
     fn has_compiler(&self) -> bool {
-        // A prebuilt RocksDB needs none.
+        // A prebuilt RocksDB needs no compiler.
         self.is_set("ROCKSDB_LIB_DIR")
             || ["CXX", "HOST_CXX", "TARGET_CXX"].iter().any(|name| self.is_set_for_target(name))
             || self.has_program(|name| ["c++", "g++", "clang++"].contains(&name))
     }
 
     fn has_libclang(&self) -> bool {
-        if let Some(named) = (self.variable)("LIBCLANG_PATH") {
-            // A file or a folder. Whoever names it knows about its headers.
-            let named = PathBuf::from(named);
-            return named.is_file() || entries(&named).iter().any(|file| is_libclang(file));
+        if let Some(path) = (self.variable)("LIBCLANG_PATH") {
+            // The variable names a file or a folder. A user who sets it is trusted to have the
+            // headers.
+            let path = PathBuf::from(path);
+            return path.is_file() || entries(&path).iter().any(|file| is_libclang(file));
         }
         let folders = self.library_folders();
         let found = |folder: &&PathBuf| entries(folder).iter().any(|file| is_libclang(file));
@@ -75,7 +76,7 @@ impl Machine<'_> {
         }
         for parent in ["usr", "usr/local"] {
             let top = entries(&self.root.join(parent));
-            for folder in top.into_iter().filter(|path| name_begins(path, &["lib", "llvm"])) {
+            for folder in top.into_iter().filter(|path| name_starts_with(path, &["lib", "llvm"])) {
                 let inner = entries(&folder);
                 folders.extend(inner.iter().flat_map(|folder| entries(folder)));
                 folders.extend(inner);
@@ -86,7 +87,7 @@ impl Machine<'_> {
         folders
     }
 
-    /// Whether `stddef.h` is anywhere where libclang finds it, or somebody says where.
+    /// Whether libclang will find `stddef.h`, or a variable supplies an include path.
     fn has_clang_headers(&self, library_folders: &[PathBuf]) -> bool {
         let beside = |folder: &PathBuf| {
             let versions = entries(&folder.join("clang"));
@@ -103,7 +104,7 @@ impl Machine<'_> {
         (self.variable)(name).is_some()
     }
 
-    /// Whether `NAME` is set, or `NAME_` with the target, spelled in one of its two ways.
+    /// Whether `NAME` or `NAME_<target>` is set, with hyphens or underscores in the target.
     fn is_set_for_target(&self, name: &str) -> bool {
         let target = (self.variable)("TARGET").unwrap_or_default();
         let target = target.to_string_lossy();
@@ -112,26 +113,26 @@ impl Machine<'_> {
             || self.is_set(&format!("{name}_{}", target.replace('-', "_")))
     }
 
-    fn has_program(&self, is_it: impl Fn(&str) -> bool) -> bool {
+    fn has_program(&self, matches: impl Fn(&str) -> bool) -> bool {
         let paths = (self.variable)("PATH").unwrap_or_default();
         std::env::split_paths(&paths)
             .flat_map(|folder| entries(&folder))
-            .any(|program| program.file_name().and_then(|name| name.to_str()).is_some_and(&is_it))
+            .any(|program| program.file_name().and_then(|name| name.to_str()).is_some_and(&matches))
     }
 }
 
-/// What is in a folder; nothing if there is none.
+/// The entries of a folder; empty if it does not exist.
 fn entries(folder: &Path) -> Vec<PathBuf> {
     fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
 }
 
-fn name_begins(path: &Path, beginnings: &[&str]) -> bool {
+fn name_starts_with(path: &Path, prefixes: &[&str]) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    beginnings.iter().any(|beginning| name.starts_with(beginning))
+    prefixes.iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// `libclang.so`, `libclang-14.so.1` and so on; `libclang-cpp.so` is another library. A link that
-/// leads nowhere does not count.
+/// Matches `libclang.so`, `libclang-14.so.1` and so on, but not `libclang-cpp.so`, which is another
+/// library, or a dangling symlink.
 fn is_libclang(file: &Path) -> bool {
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     (name.starts_with("libclang.so") || name.starts_with("libclang-") && name.contains(".so"))
@@ -145,9 +146,9 @@ mod tests {
 
     use super::*;
 
-    /// What [`missing`] says about a machine with these files and variables. `ROOT` in a variable
-    /// stands for the folder of the files.
-    fn said(name: &str, files: &[&str], variables: &[(&str, &str)]) -> Option<String> {
+    /// Runs [`missing`] on a machine with these files and variables. `ROOT` in a variable stands
+    /// for the folder that holds the files.
+    fn check(name: &str, files: &[&str], variables: &[(&str, &str)]) -> Option<String> {
         let root = std::env::temp_dir().join(format!("needs-{name}-{}", std::process::id()));
         for file in files {
             let file = root.join(file);
@@ -161,9 +162,9 @@ mod tests {
         variables.insert("PATH", root.join("usr/bin").display().to_string());
         variables.insert("TARGET", "x86_64-unknown-linux-gnu".to_owned());
         let variable = |name: &str| variables.get(name).map(Into::into);
-        let said = missing(&Machine { root: &root, variable: &variable, llvm_prefix: None });
+        let check = missing(&Machine { root: &root, variable: &variable, llvm_prefix: None });
         let _ = fs::remove_dir_all(root);
-        said
+        check
     }
 
     const COMPILER: &str = "usr/bin/c++";
@@ -171,12 +172,12 @@ mod tests {
     const HEADER: &str = "usr/lib/llvm-14/lib/clang/14.0.6/include/stddef.h";
 
     #[test]
-    fn a_machine_with_all_of_it_is_let_through() {
-        assert_eq!(said("debian", &[COMPILER, LIBRARY, HEADER], &[]), None);
+    fn a_machine_with_all_requirements_passes() {
+        assert_eq!(check("debian", &[COMPILER, LIBRARY, HEADER], &[]), None);
         let fedora = ["usr/bin/g++", "usr/lib64/libclang.so.21.1", "usr/bin/clang-21"];
-        assert_eq!(said("fedora", &fedora, &[]), None);
+        assert_eq!(check("fedora", &fedora, &[]), None);
         let own = ["usr/bin/c++", "usr/local/llvm20/lib/libclang.so", "usr/include/stddef.h"];
-        assert_eq!(said("own", &own, &[]), None);
+        assert_eq!(check("own", &own, &[]), None);
     }
 
     #[test]
@@ -192,22 +193,22 @@ mod tests {
         ];
         for (index, (files, what)) in cases.into_iter().enumerate() {
             let wanted = format!("quipud needs {what} {run}");
-            assert_eq!(said(&format!("part-{index}"), files, &[]), Some(wanted));
+            assert_eq!(check(&format!("part-{index}"), files, &[]), Some(wanted));
         }
-        assert!(said("unknown", &[], &[]).unwrap().ends_with("set CXX and LIBCLANG_PATH"));
+        assert!(check("unknown", &[], &[]).unwrap().ends_with("set CXX and LIBCLANG_PATH"));
     }
 
     #[test]
-    fn what_somebody_names_is_believed() {
+    fn paths_from_environment_variables_are_trusted() {
         let clang = ("LIBCLANG_PATH", "ROOT/opt/llvm");
         let library = "opt/llvm/libclang.so";
-        assert_eq!(said("cxx", &[library], &[clang, ("CXX_x86_64_unknown_linux_gnu", "a")]), None);
-        assert_eq!(said("built", &[library], &[clang, ("ROCKSDB_LIB_DIR", "/a")]), None);
+        assert_eq!(check("cxx", &[library], &[clang, ("CXX_x86_64_unknown_linux_gnu", "a")]), None);
+        assert_eq!(check("built", &[library], &[clang, ("ROCKSDB_LIB_DIR", "/a")]), None);
         let file = ("LIBCLANG_PATH", "ROOT/opt/llvm/libclang.so");
-        assert_eq!(said("file", &[COMPILER, library], &[file]), None);
+        assert_eq!(check("file", &[COMPILER, library], &[file]), None);
         let headers = ("BINDGEN_EXTRA_CLANG_ARGS", "-I/a");
-        assert_eq!(said("headers", &[COMPILER, LIBRARY], &[headers]), None);
-        // clang-sys looks nowhere else then.
-        assert!(said("wrong", &[COMPILER, LIBRARY, HEADER], &[clang]).is_some());
+        assert_eq!(check("headers", &[COMPILER, LIBRARY], &[headers]), None);
+        // With `LIBCLANG_PATH` set, clang-sys searches no other folder.
+        assert!(check("wrong", &[COMPILER, LIBRARY, HEADER], &[clang]).is_some());
     }
 }
