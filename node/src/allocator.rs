@@ -1,4 +1,5 @@
-//! The allocator of `quipud`, and when it gives memory back (docs/adr/0009-allocator.md).
+//! Configures mimalloc, the allocator of `quipud`, and when it returns freed memory to the
+//! operating system (docs/adr/0009-allocator.md).
 
 #![allow(unsafe_code, reason = "the allocator's options have no safe interface")]
 
@@ -10,44 +11,45 @@ use libmimalloc_sys::{mi_collect, mi_option_set_default, mi_option_t};
 use node::limits::{self, FREED_MEMORY_KEPT};
 use tokio::time::{Instant, sleep};
 
-/// Of RocksDB too.
+/// Also replaces `malloc`, so RocksDB allocates from it too.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-// Options of mimalloc.h that the crate does not name.
+// Options from mimalloc.h for which the crate has no constants.
 const PURGE_DELAY: mi_option_t = 15;
 const ARENA_PURGE_MULT: mi_option_t = 24;
 const PURGE_EXTEND_DELAY: mi_option_t = 25;
 
 const ARENA_PURGE_MULT_DEFAULT: c_long = 10;
 
-/// Variables such as `MIMALLOC_PURGE_DELAY` go before what is set here.
+/// Sets the allocator's default options. Environment variables such as `MIMALLOC_PURGE_DELAY` take
+/// precedence.
 pub(crate) fn configure() {
-    // The system counts all 2 MiB of a huge page as used, and a node with many partitions frees
-    // most of each. A system without huge pages needs nothing.
+    // The kernel counts all 2 MiB of a huge page as resident, although a node with many partitions
+    // frees most of each. The call may fail on a system without huge pages, which is harmless.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
-    // The buffer that is needed next is as large as the last. Making its pages anew would take a
-    // third of all processor time.
+    // Keep freed memory briefly: the next buffer is usually as large as the last, and faulting its
+    // pages in again would take a third of all CPU time.
     set_purge_delay(FREED_MEMORY_KEPT);
-    // Each freed buffer would add a millisecond, so under load the delay would never end.
+    // By default each freed buffer extends the delay by 1 ms, so under load it would never expire.
     set(PURGE_EXTEND_DELAY, 0);
-    // A start reads whole segments. mimalloc would reuse those buffers for small objects, and then
-    // never give back the pages that it doesn't need for them.
+    // Startup reads whole segments. Purge those buffers at once, or mimalloc reuses them for small
+    // objects and never releases the pages that these leave unused.
     set(ARENA_PURGE_MULT, 0);
 }
 
-/// From now on the largest blocks are kept for a while too.
-pub(crate) fn end_start() {
+/// Call when startup is complete: from then on the largest blocks are also purged with a delay.
+pub(crate) fn startup_finished() {
     set(ARENA_PURGE_MULT, ARENA_PURGE_MULT_DEFAULT);
 }
 
-/// Keeps no freed memory while large answers hold many bytes. Each thread would keep its own,
-/// and together they would take several times the budget of reads. Runs for ever.
-pub(crate) async fn follow_reads(reserved_bytes: impl Fn() -> u64) {
-    follow(reserved_bytes, set_purge_delay).await;
+/// Purges freed memory immediately while reads hold a lot of it. Otherwise each thread would cache
+/// its own freed responses, in total several times the read memory budget. Never returns.
+pub(crate) async fn adapt_to_reads(reserved_bytes: impl Fn() -> u64) {
+    adapt_purge_delay(reserved_bytes, set_purge_delay).await;
 }
 
-async fn follow(reserved_bytes: impl Fn() -> u64, mut set_delay: impl FnMut(Duration)) {
+async fn adapt_purge_delay(reserved_bytes: impl Fn() -> u64, mut set_delay: impl FnMut(Duration)) {
     let mut heavy_until = None;
     loop {
         sleep(limits::READ_MEMORY_POLL).await;
@@ -67,18 +69,19 @@ fn set_purge_delay(delay: Duration) {
 }
 
 fn set(option: mi_option_t, value: c_long) {
-    // SAFETY: an option is one atomic number, which any thread may set at any time.
+    // SAFETY: an option is a single atomic number, which any thread may set at any time.
     unsafe { mi_option_set_default(option, value) }
 }
 
-/// For a thread that is about to wait. The allocator has no timer, so a node that falls quiet would
-/// keep the memory of its last load.
-pub(crate) fn give_back_if_due() {
+/// Releases freed memory periodically; called by each thread before it parks. mimalloc has no
+/// timer, so an idle node would otherwise keep the memory of its last load.
+pub(crate) fn release_memory_if_due() {
     thread_local!(static DUE: Cell<Instant> = Cell::new(Instant::now()));
     let now = Instant::now();
     if now >= DUE.get() {
         DUE.set(now + 3 * FREED_MEMORY_KEPT);
-        // SAFETY: it frees nothing that is in use, and any thread may call it at any time.
+        // SAFETY: `mi_collect` frees nothing that is in use, and any thread may call it at any
+        // time.
         unsafe { mi_collect(false) }
     }
 }
@@ -87,13 +90,14 @@ pub(crate) fn give_back_if_due() {
 mod tests {
     use super::*;
 
-    /// In pages.
-    fn resident() -> u64 {
+    /// The resident set size of this process, in pages.
+    fn resident_pages() -> u64 {
         let pages = std::fs::read_to_string("/proc/self/statm").unwrap();
         pages.split(' ').nth(1).unwrap().parse().unwrap()
     }
 
-    /// Their neighbours have other defaults, should a later version count them anew.
+    /// Detects a mimalloc version that renumbers its options: the adjacent ones have other
+    /// defaults.
     #[test]
     fn the_options_that_are_set_have_the_defaults_of_their_documentation() {
         // SAFETY: an option is one atomic number.
@@ -104,10 +108,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn freed_memory_is_not_kept_during_heavy_reads_and_a_while_after() {
-        let (reserved, (sender, delays)) =
-            (node::metrics::Now::default(), std::sync::mpsc::channel());
+        let reserved = node::metrics::Now::default();
+        let (sender, delays) = std::sync::mpsc::channel();
         let gauge = reserved.clone();
-        tokio::spawn(follow(move || gauge.get(), move |delay| sender.send(delay).unwrap()));
+        tokio::spawn(adapt_purge_delay(
+            move || gauge.get(),
+            move |delay| sender.send(delay).unwrap(),
+        ));
         let changes =
             [(8, None), (17, Some(Duration::ZERO)), (0, None), (0, Some(FREED_MEMORY_KEPT))];
         for (mib, change) in changes {
@@ -120,7 +127,7 @@ mod tests {
     #[test]
     fn the_buffer_of_a_segment_is_given_back_at_once_only_during_the_start() {
         const ALONE: &str = "ALLOCATOR_TEST_IS_ALONE";
-        // Options hold for the whole process, so this test runs in one of its own.
+        // Options are process-wide, so the test runs itself again in a child process.
         if std::env::var_os(ALONE).is_none() {
             let mut test = std::process::Command::new(std::env::current_exe().unwrap());
             let output = test.arg("only_during_the_start").env(ALONE, "1").output().unwrap();
@@ -128,33 +135,33 @@ mod tests {
             assert!(printed.contains("ok. 1 passed"), "{printed}");
             return;
         }
-        let is_given_back = || {
+        let is_released = || {
             let buffer = std::hint::black_box(vec![7_u8; 64 << 20]);
-            let loaded = resident();
+            let loaded = resident_pages();
             drop(buffer);
-            resident() < loaded * 3 / 4
+            resident_pages() < loaded * 3 / 4
         };
         configure();
-        assert!(is_given_back());
-        end_start();
-        assert!(!is_given_back());
+        assert!(is_released());
+        startup_finished();
+        assert!(!is_released());
     }
 
     #[tokio::test(start_paused = true)]
     #[allow(clippy::disallowed_methods, reason = "the allocator has a heap for each real thread")]
     async fn a_thread_that_only_waits_gives_back_the_buffers_that_another_has_freed() {
         let buffers = std::hint::black_box(vec![vec![7_u8; 100 << 10]; 2_000]);
-        let loaded = resident();
+        let loaded = resident_pages();
         std::thread::spawn(|| drop(buffers)).join().unwrap();
         for _ in 0..30 {
-            give_back_if_due();
-            if resident() < loaded / 2 {
+            release_memory_if_due();
+            if resident_pages() < loaded / 2 {
                 return;
             }
             tokio::time::advance(3 * FREED_MEMORY_KEPT).await;
             // The allocator reads the real clock.
             std::thread::park_timeout(FREED_MEMORY_KEPT);
         }
-        panic!("{} of {loaded} pages are kept", resident());
+        panic!("{} of {loaded} pages are kept", resident_pages());
     }
 }

@@ -1,9 +1,10 @@
-//! One node of a Quipu cluster: a library, so that a simulation can run the very code of `quipud`.
+//! One node of a Quipu cluster. It is a library so that the simulator runs the same code as
+//! `quipud`.
 //!
-//! The way of an append: `edge` (gRPC) → `service` (limits, checks) → `partition` (waits, becomes
-//! part of an entry) → `raft` (order, majority) → `storage` (one fsync for all groups) →
-//! `node_core` (apply).
-//! docs/ARCHITECTURE.md leads along it, file by file.
+//! An append passes through `node_grpc` or `node_kafka` (protocol), `node_service` (limits and
+//! validation), `node_replica` (batching into a Raft entry), `node_raft` (replication),
+//! `node_storage` (one fsync for all groups) and `node_core` (the state machine).
+//! docs/ARCHITECTURE.md follows this path file by file.
 
 mod node;
 
@@ -11,6 +12,3 @@ pub use node::{Node, StartError};
 pub use node_replica::{harness, probe};
 pub use node_runtime::{config, env, http, limits, metrics, signals, telemetry, version};
 pub use node_storage as storage;
-
-#[cfg(test)]
-mod cluster_tests;

@@ -1,8 +1,8 @@
-//! `quipud`, the process: reads its configuration, runs one node until a signal, and says by its
-//! exit code how that ended.
+//! The `quipud` process: loads the configuration and runs one node until a signal or a failure.
 //!
-//! 0: stopped as asked. 1: could not start, failed, or was cut off while stopping. 2: the command
-//! line, the environment or the configuration file is wrong. What the node does is in the library.
+//! The exit code is 0 after a graceful stop; 1 if the node could not start, failed, or did not
+//! finish stopping; and 2 if the command line, environment or configuration file is invalid. The
+//! node itself is in the library.
 
 mod allocator;
 
@@ -28,16 +28,16 @@ use tokio::sync::{mpsc, watch};
 const EXIT_FAILURE: u8 = 1;
 const EXIT_USAGE: u8 = 2;
 
-/// How a running node came to its end.
+/// Why a running node exited.
 #[derive(Debug, PartialEq, Eq)]
-enum Ending {
-    /// By a signal, in order.
+enum ExitReason {
+    /// A signal arrived, and the node stopped gracefully.
     Stopped,
-    /// By a signal, but stopping took longer than the bound.
-    StoppedLate,
-    /// By a second signal while it was stopping.
+    /// A signal arrived, but the stop exceeded its timeout.
+    StopTimedOut,
+    /// A second signal arrived during the stop.
     Interrupted,
-    /// By itself; the text says why.
+    /// The node failed for the given reason.
     Failed(String),
 }
 
@@ -46,17 +46,17 @@ fn main() -> ExitCode {
     let mut loaded = match config::load(std::env::args_os(), std::env::vars_os()) {
         Ok(loaded) => loaded,
         Err(ConfigError::CommandLine(error)) => {
-            // Also --help and --version, which clap prints and counts as 0. Where nobody reads
-            // what is printed, the exit code still says it.
+            // clap also reports --help and --version as errors, with exit code 0. A failure to
+            // print is ignored, because the exit code still carries the result.
             let _ = error.print();
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(EXIT_USAGE));
         }
-        Err(error) => return usage(&error),
+        Err(error) => return usage_error(&error),
     };
     if let Some(release) = std::env::var_os(version::ACT_AS_VARIABLE) {
         match Release::acting_as(&release.to_string_lossy()) {
             Ok(release) => loaded.config.release = release,
-            Err(error) => return usage(&error),
+            Err(error) => return usage_error(&error),
         }
     }
     if let Some(document) = loaded.generate {
@@ -72,14 +72,14 @@ fn main() -> ExitCode {
         return print(loaded.to_toml().as_bytes());
     }
     if let Err(error) = telemetry::install(&loaded.config.log) {
-        return usage(&error);
+        return usage_error(&error);
     }
     telemetry::abort_on_panic();
 
-    raise_open_files();
+    raise_open_files_limit();
 
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    runtime.on_thread_park(allocator::give_back_if_due);
+    runtime.on_thread_park(allocator::release_memory_if_due);
     let runtime = match runtime.enable_all().thread_keep_alive(limits::IDLE_THREAD_KEPT).build() {
         Ok(runtime) => runtime,
         Err(error) => {
@@ -87,39 +87,40 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let (ending, store) = runtime.block_on(run(loaded.config));
-    // Whatever still runs is what a crash would cut off too.
+    let (exit_reason, store) = runtime.block_on(run(loaded.config));
+    // Abandoning the remaining tasks is safe: a crash would abandon them too.
     runtime.shutdown_background();
-    let code = exit_code(ending);
-    if store == Store::MayBeOpen {
-        exit_at_once(code);
+    let code = exit_code(exit_reason);
+    if store == StoreState::MayBeOpen {
+        exit_without_destructors(code);
     }
     ExitCode::from(code)
 }
 
-/// Ends the process without the destructors of its statics. While RocksDB is open its threads need
-/// them, and would abort the process.
+/// Exits without running static destructors. While RocksDB is open its background threads use those
+/// statics, and would abort the process.
 #[allow(unsafe_code, reason = "the standard library always runs them")]
-fn exit_at_once(code: u8) -> ! {
-    // SAFETY: any thread may call it at any time; standard output and error have no buffer left.
+fn exit_without_destructors(code: u8) -> ! {
+    // SAFETY: any thread may call `_exit` at any time. Standard output and error have no buffered
+    // data.
     unsafe { libc::_exit(code.into()) }
 }
 
-/// Takes as many open files as the system lets this process have, up to a bound: RocksDB and the
-/// connections of many clients need more than the usual 1,024.
-fn raise_open_files() {
+/// Raises the soft limit of open files to the hard limit, up to [`limits::OPEN_FILES_MAX`]. RocksDB
+/// and many client connections need more than the usual 1,024.
+fn raise_open_files_limit() {
     use rustix::process::{Resource, getrlimit, setrlimit};
     let mut limit = getrlimit(Resource::Nofile);
-    let most = limit.maximum.unwrap_or(limits::OPEN_FILES_MAX).min(limits::OPEN_FILES_MAX);
-    if limit.current.is_some_and(|current| current < most) {
-        limit.current = Some(most);
+    let wanted = limit.maximum.unwrap_or(limits::OPEN_FILES_MAX).min(limits::OPEN_FILES_MAX);
+    if limit.current.is_some_and(|current| current < wanted) {
+        limit.current = Some(wanted);
         if let Err(error) = setrlimit(Resource::Nofile, limit) {
             tracing::warn!(%error, "cannot raise the limit of open files");
         }
     }
 }
 
-/// Prints something instead of running.
+/// Writes to standard output, for flags that print instead of running a node.
 fn print(bytes: &[u8]) -> ExitCode {
     let printed = io::stdout().write_all(bytes);
     if printed.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
@@ -131,50 +132,52 @@ fn print_segment(file: &Path) -> ExitCode {
             let printed = print(found.text.as_bytes());
             if found.damaged == 0 { printed } else { ExitCode::FAILURE }
         }
-        Err(reason) => usage(&reason),
+        Err(reason) => usage_error(&reason),
     }
 }
 
-fn usage(error: &dyn std::fmt::Display) -> ExitCode {
+fn usage_error(error: &dyn std::fmt::Display) -> ExitCode {
     let _ = writeln!(io::stderr(), "quipud: {error}");
     ExitCode::from(EXIT_USAGE)
 }
 
-/// Says how the process ends.
-fn exit_code(ending: anyhow::Result<Ending>) -> u8 {
-    match ending {
-        Ok(Ending::Stopped) => {
+/// Logs why the process exits, and returns the exit code.
+fn exit_code(exit_reason: anyhow::Result<ExitReason>) -> u8 {
+    match exit_reason {
+        Ok(ExitReason::Stopped) => {
             tracing::info!("stopped");
             return 0;
         }
-        Ok(Ending::StoppedLate) => telemetry::last_words(&format!(
+        Ok(ExitReason::StopTimedOut) => telemetry::last_words(&format!(
             "not stopped after {} s, so the process exits; the next start recovers the rest",
             limits::STOP_WITHIN.as_secs()
         )),
-        Ok(Ending::Interrupted) => {
+        Ok(ExitReason::Interrupted) => {
             telemetry::last_words("second signal: the process exits at once")
         }
-        Ok(Ending::Failed(reason)) => telemetry::last_words(&format!("the node failed: {reason}")),
+        Ok(ExitReason::Failed(reason)) => {
+            telemetry::last_words(&format!("the node failed: {reason}"))
+        }
         Err(error) => telemetry::last_words(&format!("cannot start: {error:#}")),
     }
     EXIT_FAILURE
 }
 
-/// The data directory when the process ends.
+/// Whether the store is closed when the process exits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Store {
+enum StoreState {
     Closed,
     MayBeOpen,
 }
 
-/// Runs one node from start to end.
-async fn run(config: NodeConfig) -> (anyhow::Result<Ending>, Store) {
-    let mut store = Store::Closed;
-    let ending = run_on(config, &mut store).await;
-    (ending, store)
+/// Runs one node until it exits.
+async fn run(config: NodeConfig) -> (anyhow::Result<ExitReason>, StoreState) {
+    let mut store = StoreState::Closed;
+    let exit_reason = run_node(config, &mut store).await;
+    (exit_reason, store)
 }
 
-async fn run_on(config: NodeConfig, store: &mut Store) -> anyhow::Result<Ending> {
+async fn run_node(config: NodeConfig, store: &mut StoreState) -> anyhow::Result<ExitReason> {
     tracing::info!(version = version::VERSION, node_id = config.node_id, "starting");
     if config.release != Release::default() {
         tracing::warn!(release = config.release.build, "acts as another release, for a test");
@@ -184,39 +187,40 @@ async fn run_on(config: NodeConfig, store: &mut Store) -> anyhow::Result<Ending>
     }
     let mut signals = signals::listen().context("cannot listen for signals")?;
     let metrics = Metrics::new();
-    let (readiness, watched) = watch::channel(Readiness::NotReady("starting".into()));
+    let (readiness, readiness_receiver) = watch::channel(Readiness::NotReady("starting".into()));
     let exposition = Arc::new(Exposition::new(metrics.clone(), config.data_dir.clone()));
-    let http = serve_http(&config, Sources { exposition, readiness: watched }).await?;
+    let http = serve_http(&config, Sources { exposition, readiness: readiness_receiver }).await?;
 
     let reserved = metrics.fetch.reserved_bytes.clone();
-    tokio::spawn(allocator::follow_reads(move || reserved.get()));
+    tokio::spawn(allocator::adapt_to_reads(move || reserved.get()));
 
     let env = Env::real(config.data_dir.clone());
     let running = async {
-        *store = Store::MayBeOpen;
-        // A long recovery can be stopped by one signal, too.
+        *store = StoreState::MayBeOpen;
+        // A single signal also interrupts a long recovery.
         let node = tokio::select! {
             node = Node::start(config, env, metrics, readiness) => node?,
             Some(signal) = signals.recv() => {
                 tracing::info!(signal, "stopping during the start");
-                return Ok(Ending::Stopped);
+                return Ok(ExitReason::Stopped);
             }
         };
-        allocator::end_start();
-        let ending = supervise(node.failed(), node.stop(), &mut signals, limits::STOP_WITHIN).await;
-        let in_order = matches!(ending, Ending::Stopped | Ending::Failed(_));
-        if in_order && node.close().await {
-            *store = Store::Closed;
+        allocator::startup_finished();
+        let exit_reason =
+            supervise(node.failed(), node.stop(), &mut signals, limits::STOP_WITHIN).await;
+        let may_close = matches!(exit_reason, ExitReason::Stopped | ExitReason::Failed(_));
+        if may_close && node.close().await {
+            *store = StoreState::Closed;
         }
-        Ok(ending)
+        Ok(exit_reason)
     };
     tokio::select! {
-        ending = running => ending,
+        exit_reason = running => exit_reason,
         never = http => match never {},
     }
 }
 
-/// Binds the port of metrics and health, then serves it for as long as it is polled.
+/// Binds the HTTP port for metrics and health checks, and returns the future that serves it.
 async fn serve_http(
     config: &NodeConfig,
     sources: Sources,
@@ -240,23 +244,23 @@ async fn serve_http(
     })
 }
 
-/// Waits for the end: a failure, or a signal and then the orderly stop within `bound`.
+/// Waits until the node fails or a signal arrives. After a signal, runs `stop` for at most `bound`.
 async fn supervise(
     failed: impl Future<Output = String>,
     stop: impl Future<Output = ()>,
     signals: &mut mpsc::Receiver<&'static str>,
     bound: Duration,
-) -> Ending {
+) -> ExitReason {
     tokio::select! {
-        reason = failed => return Ending::Failed(reason),
+        reason = failed => return ExitReason::Failed(reason),
         Some(signal) = signals.recv() => tracing::info!(signal, "stopping"),
     }
     tokio::select! {
-        // In this order, so that what has just finished counts as finished.
+        // Poll `stop` first, so that a stop that has just finished counts as graceful.
         biased;
-        () = stop => Ending::Stopped,
-        Some(_) = signals.recv() => Ending::Interrupted,
-        () = tokio::time::sleep(bound) => Ending::StoppedLate,
+        () = stop => ExitReason::Stopped,
+        Some(_) = signals.recv() => ExitReason::Interrupted,
+        () = tokio::time::sleep(bound) => ExitReason::StopTimedOut,
     }
 }
 
@@ -277,31 +281,31 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_signal_stops_in_order() {
+    async fn a_signal_stops_the_node_gracefully() {
         let (_sender, mut signals) = received(1);
-        let ending = supervise(pending(), ready(()), &mut signals, LONG).await;
-        assert_eq!(ending, Ending::Stopped);
+        let exit_reason = supervise(pending(), ready(()), &mut signals, LONG).await;
+        assert_eq!(exit_reason, ExitReason::Stopped);
     }
 
     #[tokio::test]
     async fn a_second_signal_does_not_wait_for_the_stop() {
         let (_sender, mut signals) = received(2);
-        let ending = supervise(pending(), pending(), &mut signals, LONG).await;
-        assert_eq!(ending, Ending::Interrupted);
+        let exit_reason = supervise(pending(), pending(), &mut signals, LONG).await;
+        assert_eq!(exit_reason, ExitReason::Interrupted);
     }
 
     #[tokio::test]
     async fn a_stop_that_takes_too_long_is_cut_off() {
         let (_sender, mut signals) = received(1);
-        let ending = supervise(pending(), pending(), &mut signals, Duration::ZERO).await;
-        assert_eq!(ending, Ending::StoppedLate);
+        let exit_reason = supervise(pending(), pending(), &mut signals, Duration::ZERO).await;
+        assert_eq!(exit_reason, ExitReason::StopTimedOut);
     }
 
     #[tokio::test]
     async fn a_failure_ends_the_node_without_a_signal() {
         let (_sender, mut signals) = received(0);
         let failed = ready("the disk said no".to_owned());
-        let ending = supervise(failed, pending(), &mut signals, LONG).await;
-        assert_eq!(ending, Ending::Failed("the disk said no".to_owned()));
+        let exit_reason = supervise(failed, pending(), &mut signals, LONG).await;
+        assert_eq!(exit_reason, ExitReason::Failed("the disk said no".to_owned()));
     }
 }

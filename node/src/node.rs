@@ -1,4 +1,5 @@
-//! One node from start to stop: disk, identity, port, then the cluster it belongs to.
+//! Starts and stops one node: opens the store, checks its identity, binds the listeners, and then
+//! resumes or joins the cluster.
 
 use std::io;
 use std::sync::{Arc, Weak};
@@ -9,8 +10,6 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use node_grpc as edge;
-use node_kafka as kafka;
 use node_raft::peer::Peers;
 use node_replica::bootstrap::ClusterBootstrap;
 use node_replica::liveness::Departure;
@@ -35,21 +34,20 @@ pub enum StartError {
     /// The store could not be opened.
     #[error("the data directory can't be used: {0}")]
     Storage(#[from] StorageError),
-    /// The data directory is another node's or another cluster's.
+    /// The data directory belongs to another node or cluster.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The port could not be had.
+    /// A listener could not be bound.
     #[error("can't listen on {address}: {source}; is another process using the port?")]
     Listen {
-        /// As configured.
+        /// The configured listen address.
         address: String,
-        /// What the system said.
         source: io::Error,
     },
-    /// The groups on this disk could not be taken up again.
+    /// The Raft groups stored on this disk could not be resumed.
     #[error("can't take up the cluster's work: {0}")]
     Resume(String),
-    /// Its certificates can't be used.
+    /// The TLS certificates can't be used.
     #[error("can't use TLS: {0}")]
     Tls(String),
 }
@@ -59,20 +57,20 @@ pub struct Node {
     ctx: Arc<RequestContext>,
     bootstrap: Arc<ClusterBootstrap>,
     writer: LogWriter,
-    /// Gone when the last task of the node is.
+    /// Has no strong references once the store is closed, which happens when the last task ends.
     store: Weak<()>,
-    /// Why the node can't go on, beside its disk.
+    /// Set to the reason when the node must exit. Disk failures are reported by `writer` instead.
     fatal: watch::Sender<Option<String>>,
     stop: CancellationToken,
     readiness: watch::Sender<Readiness>,
 }
 
 impl Node {
-    /// Starts a node: it answers its port when this returns, and takes part in its cluster as
-    /// soon as it belongs to one.
+    /// Starts a node. Its listeners accept connections when this returns, and it takes part in a
+    /// cluster as soon as it belongs to one.
     ///
     /// # Errors
-    /// See [`StartError`]; nothing keeps running after one.
+    /// See [`StartError`]. No task keeps running after an error.
     pub async fn start(
         config: NodeConfig,
         env: Env,
@@ -80,7 +78,7 @@ impl Node {
         readiness: watch::Sender<Readiness>,
     ) -> Result<Self, StartError> {
         let acceptor = Acceptor::open(&config, env.network.clone()).map_err(StartError::Tls)?;
-        let Opened { engine, writer, store } = open_disk(&config, &env)?;
+        let OpenStore { engine, writer, store } = open_disk(&config, &env)?;
         let identity = NodeIdentity::open(
             &*engine,
             ExpectedIdentity {
@@ -123,73 +121,77 @@ impl Node {
             node.close().await;
             return Err(StartError::Resume(failure.to_string()));
         }
-        let announcing = bootstrap.clone();
-        spawn_until(stop.clone(), async move { announcing.announce_readiness().await });
-        node.end_when_removed();
+        let announcer = bootstrap.clone();
+        spawn_until(stop.clone(), async move { announcer.announce_readiness().await });
+        node.fail_when_removed();
         let levels = node_replica::levels::follow(bootstrap.clone(), node.fatal.clone());
         spawn_until(stop.clone(), levels);
         spawn_until(stop, join(bootstrap, node.fatal.clone()));
         Ok(node)
     }
 
-    /// How it comes to belong to a cluster, for tests of this crate.
-    #[cfg(test)]
-    pub(crate) fn bootstrap(&self) -> &Arc<ClusterBootstrap> {
+    /// The node's cluster bootstrap, through which the integration tests reach its replicas.
+    #[doc(hidden)]
+    pub fn bootstrap(&self) -> &Arc<ClusterBootstrap> {
         &self.bootstrap
     }
 
-    /// Bytes that wait for the disk, for tests of this crate.
-    #[cfg(test)]
-    pub(crate) fn writer_queue_bytes(&self) -> usize {
+    /// Bytes in the log writer's queue, for the integration tests.
+    #[doc(hidden)]
+    pub fn writer_queue_bytes(&self) -> usize {
         self.writer.stats().queue_bytes
     }
 
-    /// What each replica that is open here says of itself. For simulations, which hold it against
-    /// what the disks hold.
+    /// The state of each open replica. The simulator compares it with the contents of the disks.
     pub fn probe(&self) -> Vec<node_replica::probe::LiveReplica> {
         self.bootstrap.member().map(|member| member.probe()).unwrap_or_default()
     }
 
-    /// The cluster's metadata as applied here; `None` while the node belongs to no cluster. For
-    /// simulations, which hold the nodes' against each other.
+    /// The cluster metadata as applied on this node, or `None` while it belongs to no cluster. The
+    /// simulator compares it between nodes.
     pub fn metadata(&self) -> Option<Arc<MetadataState>> {
         self.bootstrap.member().map(|member| member.metadata())
     }
 
-    /// A node that was removed or replaced must not go on: the others have forgotten it.
-    fn end_when_removed(&self) {
-        let (mut member, fatal) = (self.bootstrap.watch(), self.fatal.clone());
+    /// Spawns a task that fails the node once it is removed from the cluster or replaced by another
+    /// data directory, because the other nodes no longer know it.
+    fn fail_when_removed(&self) {
+        let mut member = self.bootstrap.watch();
+        let fatal = self.fatal.clone();
         spawn_until(self.stop.clone(), async move {
-            let Ok(member) = member.wait_for(Option::is_some).await.map(|it| it.clone()) else {
+            let Ok(member) = member.wait_for(Option::is_some).await.map(|member| member.clone())
+            else {
                 return;
             };
             let Some(member) = member else { return };
             if member.liveness().departure().await == Departure::Replaced {
-                let what = format!(
+                let reason = format!(
                     "this data directory was replaced: another one has joined as node {} while \
                      it was away. Start the node with that directory, or with an empty one and \
                      --join; keep this one until `quipu cluster health` says healthy",
                     member.label()
                 );
-                fatal.send_replace(Some(what));
+                fatal.send_replace(Some(reason));
                 return;
             }
-            // A member of an earlier release says so while the others still count on its vote.
+            // A node of an earlier release reports the removal while the Raft groups still need
+            // this node's vote, so keep voting for a while.
             tokio::time::sleep(limits::REMOVED_VOTES_ON).await;
-            let what = "this node was removed from the cluster; its data directory can be \
-                        deleted, and with an empty one it can join again";
-            fatal.send_replace(Some(what.to_owned()));
+            let reason = "this node was removed from the cluster; its data directory can be \
+                          deleted, and with an empty one it can join again";
+            fatal.send_replace(Some(reason.to_owned()));
         });
     }
 
-    /// It was removed from its cluster, as another node said: why it ends, if it does.
+    /// Whether another node has reported that this node was removed from the cluster. Tells a
+    /// removal from other reasons for which [`Node::failed`] resolves.
     pub fn was_removed(&self) -> bool {
         self.bootstrap.member().is_some_and(|member| member.liveness().is_removed())
     }
 
-    /// Resolves when the node can't go on: a write or sync of its disk failed, or the nodes it was
-    /// told to join are another cluster's. The process should end; nothing is retried on a disk
-    /// that said no.
+    /// Resolves with the reason when the node can't continue: for example a disk write or sync
+    /// failed, the node was removed, or the nodes in `--join` belong to another cluster. The
+    /// process should then exit; a failed disk operation is never retried.
     pub async fn failed(&self) -> String {
         let mut fatal = self.fatal.subscribe();
         tokio::select! {
@@ -199,19 +201,19 @@ impl Node {
         }
     }
 
-    /// Hands its leaderships over, then stops. Takes at most about half of
-    /// [`limits::STOP_WITHIN`] for the first part.
+    /// Transfers this node's leaderships, then stops it. The transfer takes at most about half of
+    /// [`limits::STOP_WITHIN`].
     pub async fn stop(&self) {
         self.readiness.send_replace(Readiness::NotReady("it is stopping".into()));
         if let Some(member) = self.bootstrap.member() {
             upkeep::finish(&self.ctx).await;
             member.hand_over(Instant::now() + limits::STOP_WITHIN / 2).await;
         }
-        self.end().await;
+        self.shut_down().await;
     }
 
-    /// Ends every task and every replica, and writes what was queued. Safe to repeat.
-    async fn end(&self) {
+    /// Cancels all tasks, closes all replicas and flushes the log writer's queue. Idempotent.
+    async fn shut_down(&self) {
         self.stop.cancel();
         if let Some(member) = self.bootstrap.member() {
             member.close().await;
@@ -219,12 +221,13 @@ impl Node {
         self.writer.clone().close().await;
     }
 
-    /// Ends what still runs, lets go of everything and waits, at most a moment, until the store is
-    /// closed. Answers whether it is: a process whose store is open must not run the destructors of
-    /// its statics, since RocksDB's threads need them.
+    /// Shuts down whatever still runs, drops the node and waits briefly for the store to close.
+    ///
+    /// Returns whether the store is closed. If it is not, the process must exit without running
+    /// static destructors, because RocksDB's background threads still use those statics.
     pub async fn close(self) -> bool {
-        // On a disk that hangs it may never end.
-        drop(tokio::time::timeout(limits::STOP_WITHIN / 2, self.end()).await);
+        // The shutdown may never finish if the disk hangs.
+        drop(tokio::time::timeout(limits::STOP_WITHIN / 2, self.shut_down()).await);
         let store = self.store.clone();
         drop(self);
         for _ in 0..limits::STORE_CLOSE_POLLS {
@@ -239,22 +242,24 @@ impl Node {
 }
 
 fn serve(ctx: &Arc<RequestContext>, grpc: Vec<Listener>, kafka: Vec<Listener>) {
-    let (stop, recorder) = (ctx.node_ctx.stop.clone(), ctx.clone());
-    let refused: Refused = Arc::new(move |line, why| recorder.turned_away(line, why));
+    let stop = ctx.node_ctx.stop.clone();
+    let audit_ctx = ctx.clone();
+    let refused: Refused =
+        Arc::new(move |connection, reason| audit_ctx.turned_away(connection, reason));
     if !kafka.is_empty() {
         let guard = |listener| ctx.acceptor.guard(listener, Protocol::Other, refused.clone());
-        kafka::serve(kafka.into_iter().map(guard).collect(), ctx.clone());
+        node_kafka::serve(kafka.into_iter().map(guard).collect(), ctx.clone());
     }
     for (index, listener) in grpc.into_iter().enumerate() {
         let listener = ctx.acceptor.guard(listener, Protocol::Grpc, refused.clone());
-        edge::serve(listener, ctx.on_listener(index), &ctx.bootstrap, stop.clone());
+        node_grpc::serve(listener, ctx.on_listener(index), &ctx.bootstrap, stop.clone());
     }
     spawn_until(stop, Box::pin(upkeep::run(ctx.clone())));
 }
 
-async fn listen(env: &Env, all: Vec<ListenerConfig>) -> Result<Vec<Listener>, StartError> {
+async fn listen(env: &Env, configs: Vec<ListenerConfig>) -> Result<Vec<Listener>, StartError> {
     let mut listeners = Vec::new();
-    for address in all.into_iter().map(|it| it.listen.to_string()) {
+    for address in configs.into_iter().map(|config| config.listen.to_string()) {
         let listener = env.network.listen(address.clone()).await;
         listeners.push(listener.map_err(|source| StartError::Listen { address, source })?);
     }
@@ -278,19 +283,19 @@ async fn join(bootstrap: Arc<ClusterBootstrap>, fatal: watch::Sender<Option<Stri
     }
 }
 
-/// An open disk.
-struct Opened {
+/// An open storage engine with its log writer.
+struct OpenStore {
     engine: Arc<dyn Engine>,
     writer: LogWriter,
-    /// Has an owner until the store is closed.
+    /// Has strong references until the store is closed.
     store: Weak<()>,
 }
 
-fn open_disk(config: &NodeConfig, env: &Env) -> Result<Opened, StorageError> {
+fn open_disk(config: &NodeConfig, env: &Env) -> Result<OpenStore, StorageError> {
     match &env.disk {
         Disk::Directory(path) => {
             let rows = RocksEngine::open(path, RocksOptions::from(&config.storage))?;
-            // Twice the reserve: space shall come back before appends are refused.
+            // Aim for twice the reserve, so that space is reclaimed before appends are rejected.
             let free_bytes_wanted = config.disk_reserve_bytes.saturating_mul(2);
             rows.keep_free(free_bytes_wanted);
             let store = rows.until_closed();
@@ -299,23 +304,24 @@ fn open_disk(config: &NodeConfig, env: &Env) -> Result<Opened, StorageError> {
             let files = Arc::new(Directory::of_store(path));
             let engine = Arc::new(SegmentEngine::open(Arc::new(rows), files, options)?);
             let writer = LogWriter::on_thread(engine.clone())?;
-            Ok(Opened { engine, writer, store })
+            Ok(OpenStore { engine, writer, store })
         }
         Disk::Simulated { engine, sync } => {
-            let (disk, sync) = (engine.clone(), *sync);
+            let disk = engine.clone();
+            let sync = *sync;
             let engine: Arc<dyn Engine> = engine.clone();
             let delay = SyncDelay::drawn(move || sync + disk.sync_delay());
             let writer = LogWriter::on_task(engine.clone(), delay);
-            Ok(Opened { engine, writer, store: Weak::new() })
+            Ok(OpenStore { engine, writer, store: Weak::new() })
         }
         Disk::SimulatedStore { engine, sync } => {
             let sync = sync.clone();
             let writer = LogWriter::on_task(engine.clone(), SyncDelay::drawn(move || sync()));
-            Ok(Opened { engine: engine.clone(), writer, store: Weak::new() })
+            Ok(OpenStore { engine: engine.clone(), writer, store: Weak::new() })
         }
         Disk::Given(engine) => {
             let writer = LogWriter::on_thread(engine.clone())?;
-            Ok(Opened { engine: engine.clone(), writer, store: Weak::new() })
+            Ok(OpenStore { engine: engine.clone(), writer, store: Weak::new() })
         }
     }
 }

@@ -1,0 +1,145 @@
+//! Deleting and recreating topics, also while nodes are down.
+
+use node_core::ids::{GroupId, NodeUuid};
+use quipu_proto::v1::admin_client::AdminClient;
+use quipu_proto::v1::{ErrorCode, Outcome};
+
+use super::*;
+
+/// Deletes a topic through the gRPC API.
+async fn delete_topic(node: &TestNode, name: &str) -> Result<(), v1::Error> {
+    let admin = AdminClient::connect(format!("http://{}", node.address)).await;
+    let request = v1::DeleteTopicRequest { topic: name.to_owned() };
+    let response = admin.expect("it listens").delete_topic(request).await;
+    response.map(drop).map_err(|status| quipu_proto::error_of_status(&status).expect("an error"))
+}
+
+/// Stops the nodes concurrently, and returns the node id and port of each for a restart.
+async fn stop_all(nodes: Vec<TestNode>) -> Vec<(u64, u16)> {
+    futures::future::join_all(nodes.iter().map(|node| node.node.stop())).await;
+    nodes.iter().map(|node| (node.member().label().0, node.port())).collect()
+}
+
+async fn start_all(root: &Path, stopped: Vec<(u64, u16)>) -> Vec<TestNode> {
+    let mut nodes = Vec::new();
+    for (label, port) in stopped {
+        nodes.push(start(label, port, &root.join(label.to_string()), &[]).await);
+    }
+    nodes
+}
+
+fn holders(node: &TestNode, group: GroupId) -> Vec<NodeUuid> {
+    let metadata = node.member().metadata();
+    metadata.groups()[&group].replicas.iter().map(|replica| replica.node).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recreated_topic_does_not_inherit_committed_offsets() {
+    let root = tempfile::tempdir().expect("a directory");
+    let nodes = three_nodes(root.path()).await;
+    let group: GroupName = "billing".parse().expect("a name");
+    let coordinator = nodes[0].member().coordinator_of(&group).expect("a coordinator");
+    let committed = |node: &TestNode| {
+        let replica = node.member().registry_ref().replica(coordinator)?;
+        let offset = replica
+            .groups()?
+            .read()
+            .offset(&group, &topic("t"), 0)
+            .map(|committed| committed.offset);
+        Some(offset)
+    };
+    create_topic(&nodes[0], "t", 1, TopicConfig::default()).await;
+    for round in 0..5 {
+        until("the offset everywhere", async || {
+            // After a leader change, the coordinator may delete the previous topic's offsets once
+            // more.
+            commit(&nodes, &group, 5).await;
+            nodes.iter().all(|node| committed(node) == Some(Some(5))).then_some(())
+        })
+        .await;
+        let id = nodes[0].member().metadata().topics()[&topic("t")].id;
+        let delete = MetadataCommand::DeleteTopic { name: topic("t"), id };
+        let outcome = nodes[0].member().propose(delete, deadline_in(10)).await;
+        assert_eq!(outcome, Ok(MetadataOutcome::TopicDeleted), "round {round}");
+        create_topic(&nodes[0], "t", 1, TopicConfig::default()).await;
+        until("the offset to be forgotten", async || {
+            nodes.iter().all(|node| committed(node) == Some(None)).then_some(())
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stale_metadata_does_not_recreate_a_deleted_replica() {
+    let root = tempfile::tempdir().expect("a directory");
+    let nodes = three_nodes(root.path()).await;
+    create_topic(&nodes[0], "t", 1, TopicConfig::default()).await;
+    let member = nodes[2].member();
+    let before = until("its replica", async || {
+        partition_of(&nodes[2], "t", 0)?;
+        Some(member.metadata())
+    })
+    .await;
+    let group = before.partition_group(&topic("t"), 0).expect("a partition");
+    let delete =
+        MetadataCommand::DeleteTopic { name: topic("t"), id: before.topics()[&topic("t")].id };
+    let outcome = nodes[0].member().propose(delete, deadline_in(10)).await;
+    assert_eq!(outcome, Ok(MetadataOutcome::TopicDeleted));
+    until("its end", async || member.registry_ref().local_replica(group).is_none().then_some(()))
+        .await;
+
+    assert!(member.host_what_is_placed(&before, &mut None).await, "the newest can be had");
+    assert_eq!(member.registry_ref().local_replica(group), None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deletion_is_not_done_while_nodes_that_missed_it_would_acknowledge_appends() {
+    let root = tempfile::tempdir().expect("a directory");
+    let root = root.path();
+    let mut nodes = start_all(root, (1..=5).map(|label| (label, free_port())).collect()).await;
+    form_cluster(&nodes).await;
+    create_topic(&nodes[0], "t", 1, TopicConfig::default()).await;
+    assert_eq!(append(&nodes, "t", 0, "before").await, 0);
+    let group = nodes[0].member().metadata().partition_group(&topic("t"), 0).expect("a partition");
+    let two = holders(&nodes[0], group)[..2].to_vec();
+    let missed = nodes.extract_if(.., |node| two.contains(&node.member().me())).collect();
+    let missed = stop_all(missed).await;
+
+    let first = delete_topic(&nodes[0], "t").await;
+    let again = delete_topic(&nodes[1], "t").await;
+
+    // While only the two nodes that missed the deletion are up, appends still go to the old log.
+    let informed = stop_all(nodes).await;
+    let mut nodes = start_all(root, missed).await;
+    assert_eq!(append(&nodes, "t", 0, "after").await, 1);
+    for response in [first, again] {
+        let error = response.expect_err("whoever believes it loses what was just acknowledged");
+        assert_eq!((error.code(), error.outcome()), (ErrorCode::TimedOut, Outcome::Unknown));
+    }
+
+    nodes.extend(start_all(root, informed).await);
+    let last = until("the last word", async || {
+        let error = delete_topic(&nodes[0], "t").await.expect_err("it is deleted already");
+        (error.outcome() == Outcome::Definite && !error.retriable).then_some(error)
+    })
+    .await;
+    assert_eq!(last.code(), ErrorCode::UnknownTopic);
+    create_topic(&nodes[0], "t", 1, TopicConfig::default()).await;
+    assert_eq!(append(&nodes, "t", 0, "new").await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_topic_is_deleted_and_made_again_while_one_of_three_nodes_is_away() {
+    let root = tempfile::tempdir().expect("a directory");
+    let mut nodes = three_nodes(root.path()).await;
+    create_topic(&nodes[0], "t", 8, TopicConfig::default()).await;
+    assert_eq!(append(&nodes, "t", 0, "before").await, 0);
+    let away = stop_all(nodes.split_off(2)).await;
+
+    assert_eq!(delete_topic(&nodes[0], "t").await, Ok(()));
+
+    create_topic(&nodes[0], "t", 1, TopicConfig::default()).await;
+    assert_eq!(append(&nodes, "t", 0, "new").await, 0);
+    nodes.extend(start_all(root.path(), away).await);
+    assert_eq!(append(&nodes, "t", 0, "newer").await, 1);
+}
