@@ -1,7 +1,7 @@
-//! How long the checkers take for a long history: a million operations, 32 at a time.
+//! Benchmarks the checkers on a history of a million operations, 32 of them concurrent.
 //!
-//! Sorting the history into observations and all checks of `check_all`, on one thread. Processor
-//! time is what counts on a machine that has other work too; the best round is the figure.
+//! It times `Observations::of` and `check_all` on one thread. It reports the CPU time of the best
+//! round, because the machine may have other work.
 
 #![allow(clippy::print_stdout, reason = "a benchmark prints")]
 
@@ -41,7 +41,7 @@ fn main() {
     println!("best: {} ms of processor time", best.unwrap_or_default().as_millis());
 }
 
-/// Of this process so far.
+/// CPU time that this process has used so far.
 fn processor_time() -> Duration {
     let time = clock_gettime(ClockId::ProcessCPUTime);
     let seconds = u64::try_from(time.tv_sec).unwrap_or_default();

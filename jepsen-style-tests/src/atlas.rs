@@ -1,11 +1,10 @@
-//! Which stored entries may be damaged so that a cluster must still recover from it.
+//! Decides which stored log entries the nemesis may corrupt while keeping them recoverable.
 //!
-//! Damage dealt out at random soon hits every copy of something, and then a failed run shows
-//! nothing. The atlas knows, of every entry, who holds it whole: of a group with 2f + 1 replicas at
-//! most f copies of one entry may be harmed, only of an entry that a majority holds, and one whole
-//! copy must be left beside them, on a node that does not stay dead when the faults end. Whatever
-//! is harmed within these bounds must be repaired and nobody may notice; beyond them a read must be
-//! refused, and nothing be passed over in silence.
+//! Random corruption soon hits every copy of some entry, and a failed run then proves nothing. The
+//! atlas tracks which nodes have an intact copy of each entry. In a group of 2f + 1 replicas at
+//! most f copies of an entry may be corrupted, and only if a majority holds the entry. One intact
+//! copy must remain on a node that is up after the faults end. Within these bounds the cluster must
+//! repair the damage without clients noticing. Beyond them a read must fail rather than skip data.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,22 +12,22 @@ use node::storage::memory::MemoryEngine;
 use node::storage::{Space, entry, keys};
 use node_core::ids::GroupId;
 
-/// A place in a group's log.
+/// A Raft group and a log index.
 pub type Place = (GroupId, u64);
 
-/// Who holds what, at one moment.
+/// A snapshot of which nodes hold which log entries.
 #[derive(Debug, Clone, Default)]
 pub struct Atlas {
-    /// Labels of the nodes with a replica of each group.
+    /// For each group, the ids of the nodes with a replica.
     replicas: BTreeMap<GroupId, BTreeSet<u64>>,
-    /// By place, then by node: the term of a whole copy, `None` of a harmed one.
+    /// For each entry and node, the term of the copy, or `None` if the copy is corrupt.
     copies: BTreeMap<Place, BTreeMap<u64, Option<u64>>>,
-    /// Nodes whose copies nobody can be given in the end.
+    /// Nodes that stay down after the faults, so their copies can't be used for repair.
     stay_dead: BTreeSet<u64>,
 }
 
 impl Atlas {
-    /// Looks at the disks of nodes, by label.
+    /// Scans the disks, given as (node id, disk).
     pub fn survey<'a>(disks: impl IntoIterator<Item = (u64, &'a MemoryEngine)>) -> Self {
         let mut atlas = Self::default();
         for (node, disk) in disks {
@@ -53,8 +52,8 @@ impl Atlas {
         atlas
     }
 
-    /// Only replicas that vote count: by group, the nodes that have one. What others hold may be
-    /// on its way to or from there, and groups that are not named are left alone.
+    /// Keeps only the replicas in `voters` (node ids by group), because other replicas may be in
+    /// the middle of a move. Groups that are not listed are never corrupted.
     pub fn keep_voters(&mut self, voters: &BTreeMap<GroupId, BTreeSet<u64>>) {
         let votes =
             |group: &GroupId, node: &u64| voters.get(group).is_some_and(|it| it.contains(node));
@@ -66,22 +65,21 @@ impl Atlas {
         }
     }
 
-    /// These nodes stay dead while the others must serve: no entry may be left to them alone.
+    /// Marks the nodes that stay down, so that none of them is left with an entry's only copy.
     pub fn count_out(&mut self, stay_dead: &BTreeSet<u64>) {
         self.stay_dead.clone_from(stay_dead);
     }
 
-    /// `node` has a replica of `group`.
     pub fn add_replica(&mut self, node: u64, group: GroupId) {
         self.replicas.entry(group).or_default().insert(node);
     }
 
-    /// `node` has a copy of an entry: with the term of a whole one, without of a harmed one.
+    /// Records a copy of an entry. `term` is `None` if the copy is corrupt.
     pub fn add_copy(&mut self, node: u64, place: Place, term: Option<u64>) {
         self.copies.entry(place).or_default().insert(node, term);
     }
 
-    /// Whether harming this copy leaves the entry recoverable.
+    /// Whether the entry stays recoverable if this copy is corrupted.
     pub fn may_harm(&self, node: u64, place: Place) -> bool {
         let Some(copies) = self.copies.get(&place) else { return false };
         let Some(Some(term)) = copies.get(&node).copied() else { return false };
@@ -90,7 +88,7 @@ impl Atlas {
         let harmed = copies.values().filter(|term| term.is_none()).count();
         let same = |copy: &&Option<u64>| **copy == Some(term);
         let whole = copies.values().filter(same).count();
-        // Harmed copies count as held: they were, and their holder has acknowledged them.
+        // Corrupt copies count toward the majority, because their nodes acknowledged them.
         let is_held = 2 * (whole + harmed) > replicas;
         let is_left = copies.iter().any(|(other, copy)| {
             *other != node && *copy == Some(term) && !self.stay_dead.contains(other)
@@ -98,9 +96,9 @@ impl Atlas {
         is_held && harmed < tolerated && is_left
     }
 
-    /// Whether a node's replica has a harmed copy that those who are left can't make good. They
-    /// need the entry, and also the replica's last whole one before it: by that one the replica
-    /// tells whether their entry belongs into its log.
+    /// Whether the node's replica has a corrupt entry that the surviving nodes can't repair. They
+    /// need that entry and also the replica's last intact entry before it, which the replica uses
+    /// to verify that their log matches its own.
     pub fn is_lost(&self, node: u64, group: GroupId) -> bool {
         let is_left = |(other, copy): (&u64, &Option<u64>)| {
             *other != node && copy.is_some() && !self.stay_dead.contains(other)
@@ -117,19 +115,19 @@ impl Atlas {
         false
     }
 
-    /// Remembers that a copy was harmed.
+    /// Records that a copy was corrupted.
     pub fn harm(&mut self, node: u64, place: Place) {
         self.add_copy(node, place, None);
     }
 
-    /// All copies of `node` that may be harmed, each for itself, in order.
+    /// The entries of `node` that may be corrupted, in order. Each is evaluated independently.
     pub fn targets(&self, node: u64) -> Vec<Place> {
         let places = self.copies.keys().filter(|place| self.may_harm(node, **place));
         places.copied().collect()
     }
 
-    /// All places of a group that some replica holds, whole or not: for damage that goes beyond
-    /// the bounds on purpose.
+    /// All entries of a group that any replica holds, intact or not. Used for corruption that
+    /// exceeds the bounds on purpose.
     pub fn places(&self, group: GroupId) -> Vec<Place> {
         self.copies.keys().filter(|(of, _)| *of == group).copied().collect()
     }
@@ -141,7 +139,7 @@ mod tests {
 
     const GROUP: GroupId = GroupId(1_000);
 
-    /// Replicas 1 to `replicas`; of entry 5 the copies with these terms, from node 1 on.
+    /// Builds replicas 1 to `replicas`, whose copies of entry 5 have `terms`, starting at node 1.
     fn atlas(replicas: u64, terms: &[Option<u64>]) -> Atlas {
         let mut atlas = Atlas::default();
         (1..=replicas).for_each(|node| atlas.add_replica(node, GROUP));
@@ -172,7 +170,7 @@ mod tests {
 
     #[test]
     fn a_whole_copy_is_left_whatever_is_harmed() {
-        // A bare majority of five holds it: two may be harmed, the third has it still.
+        // Three of five hold the entry: two copies may be corrupted, and the third remains.
         assert_eq!(harmed_at_most(atlas(5, &[Some(2), Some(2), Some(2)]), 5), 2);
         assert_eq!(harmed_at_most(atlas(3, &[Some(2), None, Some(2)]), 3), 0);
     }
@@ -209,7 +207,7 @@ mod tests {
     #[test]
     fn an_entry_that_no_majority_holds_is_left_alone() {
         assert_eq!(harmed_at_most(atlas(5, &[Some(2), Some(2)]), 5), 0);
-        // Nor one that others hold in another term: one of them was overruled.
+        // Copies with different terms form no majority: one of them is from a deposed leader.
         assert_eq!(harmed_at_most(atlas(3, &[Some(1), Some(2)]), 3), 0);
     }
 

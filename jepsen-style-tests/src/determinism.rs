@@ -1,16 +1,16 @@
-//! Whether a seed gives the same run twice, byte for byte.
+//! Checks that two runs of one seed are byte-identical.
 
 use std::fs;
 use std::path::Path;
 
 use crate::report::Report;
 
-/// What two runs of one seed have in common.
+/// The result of comparing two runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Comparison {
-    /// Everything: trace, disks, operations.
+    /// The traces, disks and operations are identical.
     Same,
-    /// Something differs. For people: where they part.
+    /// The runs differ; the text shows the first difference.
     Different(String),
 }
 

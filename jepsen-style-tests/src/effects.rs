@@ -1,7 +1,7 @@
-//! What came of the faults of a run, as its nodes counted and logged it.
+//! Counts the effects of a run's faults, from the nodes' metrics and logs.
 //!
-//! Injections show nothing by themselves; a sweep is worth what its faults brought about. Effects
-//! that only the nemesis can see are counted where it strikes.
+//! A sweep is only meaningful if its faults had effects, such as elections or repairs. Effects that
+//! only the nemesis can see are counted where it injects the fault.
 
 use node::metrics::Metrics;
 use node::probe;
@@ -12,7 +12,7 @@ use crate::world::NodeHost;
 
 type Counted = (&'static str, fn(&Metrics) -> u64);
 
-/// What nodes count.
+/// Effects that are read from metrics.
 const COUNTED: [Counted; 8] = [
     ("retries found in the log", |it| it.append.duplicates.get()),
     ("elections called", |it| it.raft.elections.get()),
@@ -24,7 +24,7 @@ const COUNTED: [Counted; 8] = [
     ("damaged entries repaired", |it| it.repair.repaired.get()),
 ];
 
-/// What nodes only log: the message and what it stands for.
+/// Effects that are read from the log: (message, name of the effect).
 pub(crate) const LOGGED: [(&str, &str); 5] = [
     ("a conflicting suffix is truncated", "conflicting suffixes truncated"),
     (
@@ -36,10 +36,10 @@ pub(crate) const LOGGED: [(&str, &str); 5] = [
     ("a vote is refused: the candidate's log is shorter", "elections with a shorter log refused"),
 ];
 
-/// By the end of a run, on disks that were lost and came back empty.
+/// The effect for replicas that were rebuilt on wiped disks by the end of a run.
 const MADE_AGAIN: &str = "replicas made again on lost disks";
 
-/// Adds them to what the nemesis counted.
+/// Adds the nodes' effects to `counts`.
 pub fn count(counts: &mut FaultCounts, nodes: &[NodeHost], notes: &LineNotes) {
     for (effect, of) in COUNTED {
         counts.count(effect, nodes.iter().map(|node| node.counted(of)).sum());

@@ -1,12 +1,14 @@
-//! What the clients asked and were answered, in the order in which it happened.
+//! The history of a run: client requests and responses, in the order in which they happened.
 //!
-//! Each operation is invoked once and ends at most once: `ok` with an answer, `fail` when it
-//! certainly had no effect, `unknown` when it may have had one or may have it still. The order of
-//! the events is the real-time order that the checkers go by: a simulation runs on one thread, so
-//! the event that was recorded first happened first. (A history that is put together from several
-//! machines must be sorted by time, and at equal times invocations before everything else.)
+//! Each operation is invoked once and completes at most once: `ok` with a response, `fail` if it
+//! definitely had no effect, or `unknown` if it may have had one or still may. The checkers treat
+//! the order of events as real-time order, which holds because a simulation runs on one thread. (A
+//! history merged from several machines must be sorted by time, with invocations first at equal
+//! times.)
 //!
-//! Saved as JSON lines, one event a line, so that it can be searched with ordinary tools.
+//! Histories are saved as JSON lines, one event per line, so that ordinary tools can search them.
+//! The names of types, variants and fields appear in the JSON or in the trace hash, so renaming one
+//! changes the output of every seed.
 
 mod recorder;
 
@@ -22,218 +24,174 @@ pub use recorder::Recorder;
 pub struct Event {
     /// Simulated time since the start of the run, microseconds.
     pub at_us: u64,
-    /// Who asked: a client's task, or the nemesis.
+    /// The client task that issued the operation, or the nemesis.
     pub process: String,
-    /// What happened.
     #[serde(flatten)]
     pub what: What,
 }
 
-/// What happened.
+/// The kinds of history events.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum What {
     /// An operation begins.
     Invoke {
-        /// Its number, unique in the history.
+        /// The operation's number, unique in the history.
         op: u64,
-        /// What is asked.
         call: Call,
     },
-    /// It had its effect.
+    /// The operation succeeded.
     Ok {
-        /// The operation.
         op: u64,
-        /// What was answered.
         answer: Answer,
     },
-    /// It had no effect and never will.
+    /// The operation had no effect and never will.
     Fail {
-        /// The operation.
         op: u64,
-        /// Why.
         error: Failure,
     },
-    /// It may have had its effect, or may have it still.
+    /// The operation may have taken effect, or still may.
     Unknown {
-        /// The operation.
         op: u64,
-        /// Why nobody knows.
         error: Failure,
     },
-    /// The nemesis did something.
+    /// The nemesis injected, skipped or healed a fault.
     Fault {
-        /// Which nemesis.
+        /// The kind of fault.
         name: String,
-        /// Whether it took hold.
         result: FaultResult,
-        /// What exactly, for people.
+        /// A human-readable description.
         detail: String,
     },
-    /// A node began to run: at the beginning, or after it had stopped in whatever way. What it had
-    /// in memory before is gone.
+    /// A node started or restarted, and has lost its in-memory state.
     Started {
-        /// Its label.
         node: u64,
     },
 }
 
-/// What is asked.
+/// A client request. `node` is the id of the node that the request is sent to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "f", rename_all = "snake_case")]
 pub enum Call {
     /// Append these records, in this order, as one batch.
     Append {
-        /// Where.
         partition: u32,
         /// The records; each is unique in the history.
         values: Vec<u64>,
     },
-    /// Append these records as one batch: on a condition, with a producer's number, or both.
+    /// Append one batch with a condition, a producer sequence, or both.
     ///
-    /// A retry that a client decides on is a call of its own with the same `producer` and the same
-    /// values; only such calls may share values. Refused because of the condition: answer
-    /// [`Answer::Conflict`].
+    /// A client's retry is a separate call with the same `producer` and values; only such calls may
+    /// share values. If the condition fails, the response is [`Answer::Conflict`].
     AppendWith {
-        /// Where.
         partition: u32,
-        /// The records.
         values: Vec<u64>,
-        /// Append only if this is the end.
+        /// Append only if the log ends at this offset.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         expect_end_offset: Option<u64>,
-        /// Who sends it, and which of its batches it is.
+        /// Set for an idempotent append.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         producer: Option<ProducerStamp>,
     },
     /// Read from an offset on, linearizable.
     Read {
-        /// Where.
         partition: u32,
-        /// Label of the node that is asked.
         node: u64,
-        /// First offset wanted.
         from: u64,
     },
     /// Read from an offset on, at a level that may lag.
     ReadAt {
-        /// Where.
         partition: u32,
-        /// Label of the node that is asked.
         node: u64,
-        /// First offset wanted.
         from: u64,
-        /// How fresh it must be.
         level: Level,
     },
-    /// Ask where a partition begins and ends, linearizable.
+    /// Get a partition's start and end offsets, linearizable.
     ListOffsets {
-        /// Which.
         partition: u32,
     },
-    /// A consumer goes to an offset: assigned there, or sought. The next poll begins there.
+    /// A consumer is assigned an offset or seeks to it. Its next poll begins there.
     Seek {
         /// The consumer: a name that is unique in the history.
         consumer: String,
-        /// Where.
         partition: u32,
-        /// The next offset to be given out.
+        /// The next offset to consume.
         offset: u64,
     },
-    /// A consumer takes what comes next, of whichever partition.
+    /// A consumer polls for the next records of any partition.
     Poll {
-        /// The consumer.
         consumer: String,
     },
-    /// A member of a group takes what comes next, of whichever partition it has.
+    /// A group member polls for the next records of any assigned partition.
     GroupPoll {
-        /// The group.
         group: String,
-        /// One life of one client: a name that is unique in the history.
+        /// One incarnation of a client; the name is unique in the history.
         member: String,
     },
     /// A member commits a group offset.
     MemberCommit {
-        /// The group.
         group: String,
-        /// Of which partition.
         partition: u32,
         /// The next offset to consume.
         offset: u64,
-        /// The member id.
         member: String,
-        /// One that the member was told, not before it was given the partition.
+        /// A generation that the member received with the partition's assignment or later.
         generation: i64,
-        /// Of a Kafka client's commit, which may go back: a number in its metadata that is unique
-        /// in the history. A group has either such members or others.
+        /// Set for Kafka clients, whose commits may lower the offset: a number in the commit's
+        /// metadata that is unique in the history. Either all commits of a group have one, or none.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         version: Option<u64>,
     },
-    /// Read the whole log that a node serves, and its chain hash. Done at the end.
+    /// Read a node's whole log and its chain hash, at the end of the run.
     FinalLog {
-        /// Which.
         partition: u32,
-        /// Label of the node that is asked.
         node: u64,
     },
-    /// Ask a node for the stored form of its batches. Done at the end.
+    /// Get the hashes of a node's stored batches, at the end of the run.
     SurveyBatches {
-        /// Which partition.
         partition: u32,
-        /// Label of the node that is asked.
         node: u64,
     },
     /// Commit a group offset.
     Commit {
-        /// The group.
         group: String,
-        /// Of which partition.
         partition: u32,
         /// The next offset to consume.
         offset: u64,
     },
-    /// Commit a group offset, or set it back, with a version in its metadata that is unique in the
-    /// history. A group and partition has either such commits or plain ones.
+    /// Commit or reset a group offset, with a version in its metadata that is unique in the
+    /// history. A group's partition has either only versioned commits or only plain ones.
     CommitVersion {
-        /// The group.
         group: String,
-        /// Of which partition.
         partition: u32,
         /// The next offset to consume.
         offset: u64,
-        /// Told by whoever fetches this commit.
+        /// Returned by fetches that see this commit.
         version: u64,
-        /// An explicit reset, which may go back.
+        /// An explicit reset, which may lower the offset.
         reset: bool,
     },
     /// Fetch a group offset, linearizable.
     FetchCommitted {
-        /// The group.
         group: String,
-        /// Of which partition.
         partition: u32,
     },
-    /// Create a topic.
     CreateTopic {
-        /// Its name.
         topic: String,
-        /// How many partitions.
         partitions: u32,
     },
-    /// Delete a topic. Partitions of a topic of the same name that is created later have numbers
-    /// of their own in the history: a record of the older one that is read there came from nowhere.
+    /// Delete a topic. If it is recreated, its partitions get new numbers in the history, so a
+    /// record of the old topic that is read there counts as a phantom.
     DeleteTopic {
-        /// Its name.
         topic: String,
     },
 }
 
-/// Which of its batches a producer sends.
+/// Identifies a batch of an idempotent producer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ProducerStamp {
-    /// The producer's id.
     pub id: u64,
-    /// Its epoch. A higher one of the same id fences this one.
+    /// A higher epoch with the same id fences this one.
     pub epoch: u32,
     /// Sequence of the batch's first record.
     pub sequence_first: u32,
@@ -245,14 +203,13 @@ pub struct ProducerStamp {
 pub enum Level {
     /// Whatever the node has applied.
     Committed,
-    /// No older than this.
+    /// Stale by at most `max_ms`.
     Bounded {
-        /// Milliseconds.
         max_ms: u64,
     },
 }
 
-/// What was answered.
+/// A successful response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "is", rename_all = "snake_case")]
 pub enum Answer {
@@ -261,25 +218,25 @@ pub enum Answer {
         /// Offset of the first record; not known for a very old retry.
         base_offset: Option<u64>,
     },
-    /// What was read.
+    /// The response to a linearizable read.
     Records {
-        /// In order, from the offset asked for, without gaps.
+        /// Consecutive records from the requested offset.
         values: Vec<u64>,
-        /// End (exclusive) of what the node serves.
+        /// The node's exclusive end offset.
         end: u64,
     },
     /// The condition of an append did not hold: nothing was appended.
     Conflict {
-        /// The end instead.
+        /// The actual end offset.
         end_offset: u64,
     },
-    /// What was read at a level that may lag.
+    /// The response to a read that may lag.
     RecordsAsOf {
-        /// In order, from the offset asked for, without gaps.
+        /// Consecutive records from the requested offset.
         values: Vec<u64>,
-        /// End (exclusive) of what the node serves.
+        /// The node's exclusive end offset.
         end: u64,
-        /// How old that may be, as the node said.
+        /// The staleness bound that the node reported.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         staleness_ms: Option<u64>,
     },
@@ -290,47 +247,45 @@ pub enum Answer {
         /// End (exclusive).
         end: u64,
     },
-    /// What a poll gave out.
+    /// The records that a poll returned.
     Polled {
-        /// Of which partition.
         partition: u32,
         /// Offset of the first record.
         base_offset: u64,
         /// In order, without gaps.
         values: Vec<u64>,
     },
-    /// What a survey found.
+    /// A node's final log.
     Log {
         /// First offset kept.
         start: u64,
         /// Every record from there on.
         values: Vec<u64>,
-        /// The chain hash below the end of `values`, in hex; not set if the node forgot it.
+        /// The chain hash at the end of `values`, in hex; `None` if the node no longer has it.
         chain_hash: Option<String>,
     },
     /// The stored batches of a node, in order.
     Batches {
-        /// Each of them.
         batches: Vec<BatchSum>,
     },
     /// The commit is acknowledged.
     Committed,
-    /// The commit was refused because it would have gone back.
+    /// The commit was rejected because it would have lowered the offset.
     Regression {
-        /// The offset in force.
+        /// The current committed offset.
         committed: u64,
     },
     /// The committed offset.
     GroupOffset {
-        /// Not set: the group has committed nothing there.
+        /// `None` if the group has no committed offset for the partition.
         offset: Option<u64>,
     },
     /// The committed offset, and the version it came with.
     GroupVersion {
-        /// Not set: the group has committed nothing there.
+        /// `None` if the group has no committed offset for the partition.
         found: Option<VersionedOffset>,
     },
-    /// It was done; there is nothing to tell.
+    /// Success, without a result.
     Done,
 }
 
@@ -343,35 +298,33 @@ pub struct VersionedOffset {
     pub version: u64,
 }
 
-/// A stored batch in short.
+/// A summary of a stored batch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BatchSum {
     /// Offset of its first record.
     pub base_offset: u64,
-    /// How many it has.
     pub record_count: u32,
     /// A hash of all its bytes, in hex.
     pub hash: String,
 }
 
-/// Why an operation has no answer.
+/// The error of a failed operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
     /// The client library's code, as it prints it.
     pub code: String,
-    /// For people.
     pub message: String,
 }
 
-/// Whether a fault took hold.
+/// The result of a nemesis action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FaultResult {
-    /// It did.
+    /// The fault was injected.
     Installed,
-    /// There was nothing to do it to.
+    /// The fault had no valid target.
     Skipped,
-    /// It was taken away again.
+    /// The fault was healed.
     Removed,
 }
 
@@ -384,9 +337,6 @@ pub struct History {
 
 impl History {
     /// Writes the history as JSON lines.
-    ///
-    /// # Errors
-    /// Of the writer.
     pub fn write(&self, mut to: impl Write) -> io::Result<()> {
         for event in &self.events {
             serde_json::to_writer(&mut to, event)?;
@@ -395,16 +345,13 @@ impl History {
         to.flush()
     }
 
-    /// Reads what [`History::write`] wrote.
-    ///
-    /// # Errors
-    /// For a line that is no event.
+    /// Parses the output of [`History::write`].
     pub fn parse(text: &str) -> Result<Self, serde_json::Error> {
         let events = text.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
         Ok(Self { events })
     }
 
-    /// The lines about these operations, for people.
+    /// The JSON lines of these operations, as evidence for a violation.
     pub fn about(&self, operations: &[u64]) -> Vec<String> {
         let is_about = |event: &&Event| match &event.what {
             What::Invoke { op, .. }
@@ -417,7 +364,7 @@ impl History {
         about.map(|event| serde_json::to_string(event).unwrap_or_default()).collect()
     }
 
-    /// The same history with nothing in it but these operations, and what happened to nodes.
+    /// A copy with only these operations, plus all faults and node starts.
     pub fn only(&self, operations: &[u64]) -> Self {
         let is_kept = |event: &&Event| match &event.what {
             What::Invoke { op, .. }

@@ -1,21 +1,23 @@
-//! The simulator: the real nodes and the real client library in a world that one seed decides.
+//! A deterministic simulator that runs the real nodes and client library. One seed determines a
+//! run.
 //!
-//! A run is a world × a workload × a nemesis × checkers:
+//! A run combines a world, a workload, a nemesis (fault injector) and checkers:
 //!
-//! - `plan`: what the seed decides before the run begins;
-//! - `world`: hosts with node code, network, disks, clocks, on turmoil;
-//! - `workload`: what clients do, `operator`: forms the cluster and looks at the end;
-//! - `kafka`: a client that speaks Kafka's protocol;
-//! - `nemesis`: what breaks, when, and whether it did; `atlas`: what may be damaged;
-//! - `history`: what was asked and answered; `observations`: the same, sorted for checking;
-//! - `checkers`: the promises, one a file; `violation`: how one was broken;
-//! - `cuts`: one node's storage, its power cut at every write and every sync;
-//! - `effects`: what came of the faults; `shrink`: a smaller plan that fails the same way;
-//! - `sweep`: many seeds, each in a process of its own;
-//! - `trace`, `log_lines`: everything that can be seen of a run as one hash, so that a run can be
-//!   shown to be repeatable.
+//! - `plan`: everything that is drawn from the seed before the run starts.
+//! - `world`: the hosts, network, disks and clocks, built on turmoil.
+//! - `workload`: the clients. `operator` bootstraps the cluster and does the final reads.
+//! - `kafka`: a simulated Kafka client.
+//! - `nemesis`: injects faults. `atlas` limits corruption to what is recoverable.
+//! - `history`: requests and responses. `observations` indexes them for the checkers.
+//! - `checkers`: one guarantee per file. `violation` describes a failure.
+//! - `cuts`: crash-consistency tests of one node's storage.
+//! - `live`: fault tests on real processes.
+//! - `effects`: counts what the faults caused. `shrink` minimizes a failing plan.
+//! - `sweep`: runs many seeds, each in its own process.
+//! - `trace`, `log_lines`: hash everything observable, to verify that a run is deterministic.
+//! - `zoo`: planted bugs that the checkers must catch.
 //!
-//! docs/TESTING.md says what is tested and what is not, and how to read a failure.
+//! docs/TESTING.md describes what is and is not tested, and how to read a failure.
 
 #[cfg(not(tokio_unstable))]
 compile_error!(

@@ -1,4 +1,4 @@
-//! The checks on real processes one after the other, as long as the time lasts: `live --for 2m`.
+//! `quipu-sim live --for 2m`: cycles through short checks on real processes for a given time.
 
 #![allow(clippy::print_stdout, reason = "a command prints")]
 
@@ -11,7 +11,7 @@ use anyhow::{Context as _, bail};
 use comfy_table::{Table, presets};
 use tokio::time::Instant;
 
-/// What is done in turn: short, so that each has its turn in half a minute.
+/// The checks, short enough that each runs within half a minute.
 const CHECKS: [&[&str]; 4] = [
     &["kill-all", "--rounds", "2", "--rate", "500"],
     &["linearizable", "--rounds", "200", "--moves", "10"],
@@ -19,11 +19,8 @@ const CHECKS: [&[&str]; 4] = [
     &["linearizable", "--pause", "1"],
 ];
 
-/// Runs checks of `quipu-live` until the time is over, each of them at least begun in its turn;
-/// `more` are further arguments of each. Prints a table. Answers whether all promises were kept.
-///
-/// # Errors
-/// If a check could not be carried out.
+/// Starts checks of `quipu-live` in turn until `lasts` has passed, adding `more` to their
+/// arguments. Prints a table, and returns whether all passed. Fails if a check could not run.
 pub fn run(quipu_live: &Path, lasts: Duration, more: &[OsString]) -> anyhow::Result<bool> {
     let started = Instant::now();
     let mut table = Table::new();

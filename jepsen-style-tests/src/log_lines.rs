@@ -1,8 +1,8 @@
-//! Takes the log lines of simulated nodes and clients into the trace, each with its host.
+//! Captures the log lines of simulated nodes and clients in the trace, tagged with their host.
 //!
-//! The text only of our own crates: others print what differs from run to run (real instants,
-//! addresses of memory). Lines at level `ERROR` are kept: they ask a person to act, and no fault of
-//! the simulation is one that a cluster can't mend by itself.
+//! Only our own crates' text is traced, because others log values that differ between runs, such as
+//! real instants and memory addresses. `ERROR` lines become violations: they call for an operator,
+//! and the cluster must recover from every simulated fault by itself.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,48 +20,48 @@ use crate::checkers::levels_are_kept::{is_refusal, meets_finalized};
 use crate::effects::LOGGED;
 use crate::trace::Trace;
 
-/// Prefixes of the crates whose lines are taken from `DEBUG` on.
+/// Prefixes of the crates that are traced at `DEBUG` and above.
 const OURS: [&str; 2] = ["node", "quipu_client"];
 
 thread_local! {
-    /// The host that runs, as turmoil's span says.
+    /// The current host, taken from turmoil's span.
     static HOST: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
-/// What was noticed of the lines. Clones share it.
+/// Information extracted from log lines. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub struct LineNotes(Arc<Mutex<Notes>>);
 
 #[derive(Debug, Default)]
 struct Notes {
     errors: Vec<String>,
-    /// By message.
+    /// Occurrences of each message in `LOGGED`.
     counts: BTreeMap<&'static str, u64>,
-    /// Labels of nodes on which a replica was opened; nobody has asked for them yet.
+    /// The nodes that opened a replica since the last `take_opened`.
     opened: Vec<u64>,
-    /// Hosts whose errors are what is to be expected: their disks fail.
+    /// Hosts whose errors are expected, because their disks are failing.
     excused: BTreeSet<String>,
     finalized: Option<FeatureLevel>,
 }
 
-/// What a node says when it has opened a replica.
+/// The message that a node logs when it opens a replica.
 const OPENED: &str = "a replica is open";
 
 impl LineNotes {
-    /// Lines at level `ERROR` that are kept.
+    /// The most `ERROR` lines that are kept.
     const COUNT_MAX: usize = 10;
 
-    /// The first lines at level `ERROR`.
+    /// Takes the `ERROR` lines that were kept.
     pub fn take_errors(&self) -> Vec<String> {
         std::mem::take(&mut self.notes().errors)
     }
 
-    /// How often nodes said this, of what is counted.
+    /// How often a counted message was logged.
     pub fn count(&self, message: &str) -> u64 {
         self.notes().counts.get(message).copied().unwrap_or(0)
     }
 
-    /// From now on errors of a host are to be expected, or no longer.
+    /// Sets whether a host's errors are expected.
     pub fn excuse(&self, host: &str, excused: bool) {
         let mut notes = self.notes();
         match excused {
@@ -70,12 +70,12 @@ impl LineNotes {
         };
     }
 
-    /// From now on replicas of older nodes may stop at commands up to this level.
+    /// Sets the finalized level. Replicas on older nodes may stop at commands up to that level.
     pub fn set_finalized(&self, level: Option<FeatureLevel>) {
         self.notes().finalized = level;
     }
 
-    /// Labels of the nodes on which a replica was opened since this was asked last.
+    /// Takes the ids of the nodes that opened a replica since the last call.
     pub fn take_opened(&self) -> Vec<u64> {
         std::mem::take(&mut self.notes().opened)
     }
@@ -87,7 +87,7 @@ impl LineNotes {
         }
         let counts = level == Level::ERROR && !notes.excused.contains(host);
         if counts && notes.errors.len() < Self::COUNT_MAX {
-            // A node that is refused ends, and the world judges its end.
+            // A node that is too old exits, and `World` checks whether that was justified.
             let line = line();
             if !is_refusal(&line) && !meets_finalized(&line, notes.finalized) {
                 notes.errors.push(line);
@@ -104,7 +104,7 @@ impl LineNotes {
     }
 }
 
-/// The label of the node that a host runs.
+/// Parses the node id from a host name.
 fn label_of(host: &str) -> Option<u64> {
     host.strip_prefix("node-")?.parse().ok()
 }
@@ -116,7 +116,7 @@ pub struct LogLines {
 }
 
 impl LogLines {
-    /// Lines go into `trace`, and what is noticed of them into `notes`.
+    /// Writes lines to `trace`, and extracted information to `notes`.
     pub fn new(trace: Trace, notes: LineNotes) -> Self {
         Self { trace, notes }
     }
@@ -140,10 +140,10 @@ fn is_ours(metadata: &Metadata<'_>) -> bool {
     OURS.iter().any(|prefix| krate.starts_with(prefix))
 }
 
-/// openraft logs as errors what it also answers to the node, which acts on it: that a message was
-/// for a replica that was closed on purpose, as when its topic is deleted (what ends a replica
-/// otherwise is named in its place), and that a leader could not begin to change its members
-/// because it had just lost touch with them, or lost its leadership while it did.
+/// Whether this is an error that openraft logs but also returns to the node, which handles it.
+/// There are two cases. A message was for a replica that was closed on purpose, as when its topic
+/// is deleted (other causes name the real error). Or a membership change failed because the leader
+/// lost contact with its members or lost its leadership.
 fn is_answered_to_the_node(message: &str) -> bool {
     let is_lost = message.contains("failed to send") || message.contains("failed to receive");
     is_lost && message.contains("RaftCore")
@@ -152,9 +152,9 @@ fn is_answered_to_the_node(message: &str) -> bool {
         || message.contains("step error:") && message.contains("has to forward request")
 }
 
-/// openraft ends a replica that needs a damaged entry which nobody gives, as when a leader is cut
-/// off from the one node that has it whole. The replica is opened again; if it stays damaged, the
-/// node says so itself, and the demands at the end find it out.
+/// Whether openraft stopped a replica because no peer could supply a corrupt entry, as when a
+/// leader is cut off from the only intact copy. The replica is reopened. If the damage persists,
+/// the node logs its own error and the final checks fail.
 fn is_about_damage_that_may_pass(message: &str) -> bool {
     message.contains("is damaged and no replica could give it")
 }
@@ -173,7 +173,7 @@ impl Subscriber for LogLines {
     }
 
     fn new_span(&self, span: &Attributes<'_>) -> Id {
-        // Hosts run one after the other: the span that is made next is the one that is entered.
+        // Hosts run one at a time, so the newest span is the one that is entered next.
         HOST.with_borrow_mut(|host| {
             host.clear();
             span.record(&mut HostName(host));

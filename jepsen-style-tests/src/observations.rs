@@ -1,9 +1,9 @@
-//! A history, sorted by what it is about: the form in which checkers want it.
+//! Indexes a history by partition, group and consumer, for the checkers.
 //!
-//! An operation is here one value with the moment at which it was invoked and, if it was
-//! answered, the moment at which it returned. Moments are places in the history: see `history`
-//! for why that is real time. An operation whose outcome is unknown never returns, because its
-//! effect may come at any time.
+//! Each operation becomes one value with its number `op`, the moment `invoked` and, if it got a
+//! response, the moment `returned`. Moments are event indexes, which `history` defines as real-time
+//! order. An operation with an unknown outcome never returns, because it may take effect at any
+//! time.
 
 mod sorting;
 
@@ -12,292 +12,244 @@ use std::sync::Arc;
 
 use crate::history::{BatchSum, Failure, ProducerStamp};
 
-/// A place in the history.
+/// An index into the history's events.
 pub type Moment = usize;
 
-/// What a run showed.
+/// All operations of a run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Observations {
-    /// By number.
+    /// By partition number.
     pub partitions: BTreeMap<u32, PartitionObservations>,
     /// By group and partition.
     pub groups: BTreeMap<(String, u32), GroupObservations>,
     /// What each consumer did in each partition, in order.
     pub consumers: BTreeMap<(String, u32), Vec<ConsumerStep>>,
-    /// What members of each group were given of each partition, in the order of invocation.
+    /// The records delivered to each group from each partition, in order of invocation.
     pub deliveries: BTreeMap<(String, u32), Vec<Delivery>>,
-    /// When each group was last asked for records.
+    /// The invocation of each group's last poll.
     pub last_polls: BTreeMap<String, Moment>,
-    /// What members committed, by group and partition, in the order of invocation. They are also
-    /// among `groups`.
+    /// Commits by members, by group and partition, in order of invocation. `groups` has them too.
     pub member_commits: BTreeMap<(String, u32), Vec<MemberCommit>>,
 }
 
-/// What the moments of a history were.
+/// The simulated times and node starts of a history.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Course {
     /// Simulated time of each moment, microseconds.
     pub times_us: Vec<u64>,
-    /// When each node, by its label, began to run.
+    /// When each node started, by node id.
     pub starts: BTreeMap<u64, Vec<Moment>>,
 }
 
-/// What it showed of one partition.
+/// The operations on one partition. Every list is in order of invocation.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PartitionObservations {
-    /// In the order of invocation. Calls that repeat a batch of a producer are one append.
+    /// Retries of an idempotent batch are merged into one append.
     pub appends: Vec<Append>,
-    /// Every call that sent a numbered batch, in the order of invocation.
+    /// Every call that sent an idempotent batch.
     pub attempts: Vec<Attempt>,
-    /// Conditions of appends that did not hold, in the order of invocation.
+    /// Conditional appends whose condition failed.
     pub conflicts: Vec<Conflict>,
-    /// Linearizable ones that were answered, in the order of invocation: reads, questions for the
-    /// end, and conflicts, which tell the end too.
+    /// Successful linearizable reads, including `ListOffsets` and conflicts, which also return the
+    /// end offset.
     pub reads: Vec<Read>,
-    /// Those at a level that may lag, and the polls of consumers, in the order of invocation.
+    /// Successful reads at a level that may lag, including consumer polls.
     pub lagging_reads: Vec<LaggingRead>,
-    /// Those that were answered, in the order of invocation.
+    /// Successful final reads.
     pub surveys: Vec<FinalLog>,
-    /// Those that were answered, in the order of invocation.
+    /// Successful requests for batch hashes.
     pub batch_surveys: Vec<BatchSurvey>,
-    /// Reads and surveys that failed, in the order of invocation.
+    /// Reads and final reads that failed definitely.
     pub failed_reads: Vec<FailedRead>,
-    /// The whole history's.
+    /// Shared by all partitions.
     pub course: Arc<Course>,
 }
 
-/// One append.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Append {
-    /// The operation.
     pub op: u64,
-    /// Its records, in order.
     pub values: Vec<u64>,
-    /// The end offset that was its condition.
+    /// The expected end offset of a conditional append.
     pub expects: Option<u64>,
-    /// When it, or the first attempt at it, began.
+    /// The invocation of the first attempt.
     pub invoked: Moment,
-    /// How it ended: the best that any attempt was told.
+    /// The most informative outcome of any attempt.
     pub outcome: AppendOutcome,
 }
 
-/// One call that sent a numbered batch.
+/// One call that sent an idempotent batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attempt {
-    /// The operation.
     pub op: u64,
-    /// Which batch of whom.
     pub stamp: ProducerStamp,
-    /// When it began.
     pub invoked: Moment,
-    /// When it was acknowledged and where the batch stands, as it was told.
+    /// The moment of the acknowledgement, and the base offset in it.
     pub acked: Option<(Moment, Option<u64>)>,
-    /// The error it was refused with.
+    /// The error of a definite failure.
     pub refused: Option<Failure>,
 }
 
 /// An append whose condition did not hold.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Conflict {
-    /// The operation.
     pub op: u64,
-    /// The end that was its condition.
+    /// The expected end offset.
     pub expected: u64,
-    /// The end, as it was told.
+    /// The actual end offset in the response.
     pub end: u64,
 }
 
 /// How an append ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AppendOutcome {
-    /// Acknowledged.
     Acked {
         /// Offset of the first record; not known for a very old retry.
         base_offset: Option<u64>,
-        /// When.
         returned: Moment,
     },
-    /// It had no effect and never will.
+    /// The append had no effect and never will.
     Refused(Failure),
-    /// Nobody knows, or it had not ended when the run did.
+    /// The outcome is unknown, or the append was still in flight when the run ended.
     Unknown,
 }
 
-/// One answered linearizable read.
+/// A successful linearizable read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Read {
-    /// The operation.
     pub op: u64,
-    /// Label of the node that was asked; none if it could be any.
+    /// The node that served the read; `None` if the client library chose it.
     pub node: Option<u64>,
     /// First offset wanted, and offset of the first record returned.
     pub from: u64,
-    /// The records returned.
     pub values: Vec<u64>,
-    /// End (exclusive) of what the node serves, as it said.
+    /// The node's exclusive end offset.
     pub end: u64,
-    /// When it began.
     pub invoked: Moment,
-    /// When it was answered.
     pub returned: Moment,
 }
 
-/// One answered read that may lag.
+/// A successful read that may lag.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LaggingRead {
-    /// The operation.
     pub op: u64,
-    /// Label of the node that was asked; none if it could be any.
+    /// The node that served the read; `None` if the client library chose it.
     pub node: Option<u64>,
     /// Offset of the first record returned.
     pub from: u64,
-    /// The records returned.
     pub values: Vec<u64>,
-    /// End (exclusive) of what the node serves, as it said.
+    /// The node's exclusive end offset.
     pub end: u64,
-    /// How old that may be: the least of what was allowed and of what the node said.
+    /// The lower of the requested and the reported staleness bounds.
     pub staleness_ms: Option<u64>,
-    /// When it began.
     pub invoked: Moment,
-    /// When it was answered.
     pub returned: Moment,
 }
 
-/// The whole log as one node serves it at the end.
+/// A node's whole log at the end of the run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FinalLog {
-    /// The operation.
     pub op: u64,
-    /// Label of the node.
     pub node: u64,
     /// First offset kept.
     pub start: u64,
     /// Every record from there on.
     pub values: Vec<u64>,
-    /// The chain hash below the end of `values`.
+    /// The chain hash at the end of `values`.
     pub chain_hash: Option<String>,
-    /// When it began.
     pub invoked: Moment,
-    /// When it was answered.
     pub returned: Moment,
 }
 
 /// The stored batches of one node at the end.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BatchSurvey {
-    /// The operation.
     pub op: u64,
-    /// Label of the node.
     pub node: u64,
-    /// Each batch in short.
     pub batches: Vec<BatchSum>,
 }
 
-/// What a consumer did.
+/// A seek or a poll of a consumer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ConsumerStep {
-    /// It went elsewhere.
     Seek {
-        /// The operation.
         op: u64,
-        /// Where it goes on.
         offset: u64,
     },
-    /// It was given records.
     Poll {
-        /// The operation.
         op: u64,
-        /// Offset of the first one.
         base_offset: u64,
-        /// How many.
         record_count: u64,
     },
 }
 
-/// Records that a member of a group was given.
+/// Records delivered to a member of a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Delivery {
-    /// The operation.
     pub op: u64,
-    /// Offset of the first one.
     pub base_offset: u64,
-    /// How many.
     pub record_count: u64,
 }
 
 /// A commit by a member of a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberCommit {
-    /// The operation.
     pub op: u64,
-    /// Who.
     pub member: String,
-    /// One that it was told, not before it was given the partition.
+    /// A generation that the member received with the partition's assignment or later.
     pub generation: i64,
-    /// What was committed.
     pub offset: u64,
-    /// When it began.
     pub invoked: Moment,
-    /// When it was accepted, if it was.
+    /// When the commit was accepted, if it was.
     pub returned: Option<Moment>,
 }
 
-/// A read without an answer.
+/// A read that failed definitely.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FailedRead {
-    /// The operation.
     pub op: u64,
-    /// Why.
     pub error: Failure,
 }
 
-/// What it showed of one group in one partition.
+/// The offset commits and fetches of one group in one partition.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct GroupObservations {
     /// In the order of invocation.
     pub commits: Vec<Commit>,
-    /// Those that were answered, in the order of invocation.
+    /// Successful fetches, in order of invocation.
     pub fetches: Vec<CommittedFetch>,
 }
 
 /// One commit of a group offset.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Commit {
-    /// The operation.
     pub op: u64,
-    /// What was committed.
     pub offset: u64,
-    /// When it began.
     pub invoked: Moment,
-    /// When it was acknowledged, if it was.
+    /// When the commit was acknowledged, if it was.
     pub returned: Option<Moment>,
-    /// It certainly had no effect.
+    /// The commit definitely had no effect.
     pub refused: bool,
-    /// Unique in the history, where commits have one.
+    /// Unique in the history, for versioned commits.
     pub version: Option<u64>,
     /// An explicit reset.
     pub reset: bool,
 }
 
-/// One answered fetch of a group offset.
+/// A successful fetch of a group offset.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommittedFetch {
-    /// The operation.
     pub op: u64,
-    /// What it saw.
     pub offset: Option<u64>,
-    /// Which commit it saw, where commits have versions.
+    /// The version of the commit that the fetch saw, for versioned commits.
     pub version: Option<u64>,
-    /// It is a commit that was refused because the offset in force, which it was told, is higher.
+    /// This is really a rejected commit, whose error returned the higher current offset.
     pub refusal: bool,
-    /// When it began.
     pub invoked: Moment,
-    /// When it was answered.
     pub returned: Moment,
 }
 
 impl Append {
-    /// The offset of each record, where it is known.
+    /// (offset, record) pairs; empty if the base offset is unknown.
     pub fn offsets(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
         let base = match &self.outcome {
             AppendOutcome::Acked { base_offset, .. } => *base_offset,
@@ -308,14 +260,14 @@ impl Append {
 }
 
 impl Read {
-    /// Offset and record of what was returned.
+    /// The returned (offset, record) pairs.
     pub fn offsets(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
         (self.from..).zip(self.values.iter().copied())
     }
 }
 
 impl FinalLog {
-    /// Offset and record of what was returned.
+    /// The returned (offset, record) pairs.
     pub fn offsets(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
         (self.start..).zip(self.values.iter().copied())
     }
@@ -327,7 +279,7 @@ impl FinalLog {
 }
 
 impl LaggingRead {
-    /// Offset and record of what was returned.
+    /// The returned (offset, record) pairs.
     pub fn offsets(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
         (self.from..).zip(self.values.iter().copied())
     }

@@ -1,11 +1,10 @@
-//! The client that makes the cluster, watches who leads it, and looks at the end whether it serves.
+//! The operator client: bootstraps the cluster, tracks its leaders, and does the final checks.
 //!
-//! When the faults are over it demands, of a majority whose fellows stay dead, an append to every
-//! partition that has a majority among the living and a linearizable read of it on each of them;
-//! whether these came in time is judged by `serves_after_healing`. Then all are back, and it
-//! demands the same of everybody, the whole log from every replica, and the offsets of every group.
-//! Where members changed, every change must have come to its end before that, and the last
-//! placement says who holds what.
+//! After the faults, while some nodes stay down, it appends to every partition that still has a
+//! majority, and reads it linearizably on each live replica. `serves_after_healing` checks the
+//! deadlines. When all nodes are back, it appends to every partition again, reads every replica's
+//! whole log, and fetches every group's offsets. If the membership changed, it first waits until
+//! all changes are complete, and then uses the final placement.
 
 mod demands;
 mod events;
@@ -31,48 +30,45 @@ use crate::workload::events::Stories;
 use crate::workload::{Attendance, Phase, TOPIC, Worker};
 use crate::world::Census;
 
-/// Forming the cluster and creating the topic is given up after this long.
+/// The timeout for each step of bootstrapping the cluster and creating the topic.
 const FORMED_WITHIN: Duration = Duration::from_secs(30);
-/// After the last fault, each single demand must be met within this time.
+/// After the last fault, each required operation must succeed within this time.
 pub const SERVES_WITHIN: Duration = Duration::from_secs(30);
-/// How often the operator asks who leads.
+/// How often the operator refreshes the leaders.
 const WATCH_EVERY: Duration = Duration::from_millis(150);
-/// A group that nobody else commits for.
+/// A group that only the operator commits for.
 const GROUP: &str = "operator";
 
-/// What the operator found wrong by itself.
+/// Violations that clients or the run loop detect directly, without a checker.
 pub type Complaints = Rc<RefCell<Vec<Violation>>>;
 
 /// The operator of a run.
 pub struct Operator {
-    /// Its client task.
     pub worker: Worker,
-    /// Whose phases it sets.
+    /// Announces the run's phase to all clients.
     pub phase: watch::Sender<Phase>,
     /// "host:port" of the nodes that form the cluster.
     pub founders: Vec<String>,
-    /// Groups that others commit for.
+    /// The groups that other clients commit for.
     pub groups: Vec<String>,
-    /// Where it tells who leads.
+    /// The operator keeps this up to date for the nemesis and the readers.
     pub leaders: LeaderBoard,
-    /// Which nodes run.
     pub running: Census,
-    /// The other clients.
+    /// Waits for the other clients.
     pub others: Attendance,
-    /// Those that consume what is left, when all nodes are back.
+    /// Waits for the members that consume the remaining records once all nodes are back.
     pub last_members: Attendance,
-    /// What the clients of events share, if there are such.
+    /// The shared state of the event clients, if the plan has any.
     pub stories: Option<Stories>,
-    /// Where it complains.
     pub complaints: Complaints,
 }
 
 impl Operator {
-    /// Does all of it.
+    /// Runs all phases, and reports the first violation.
     pub async fn run(self, plan: Plan) {
         if let Err(violation) = self.demand_all(&plan).await {
             self.complaints.borrow_mut().push(violation);
-            // Nothing that comes later would say more.
+            // Skip the remaining phases, which would add no information.
             self.phase.send_replace(Phase::Ending);
         }
     }
@@ -139,7 +135,7 @@ impl Operator {
         Ok(client)
     }
 
-    /// Asks who leads and who holds what.
+    /// Refreshes the leaders and replicas of the main topic.
     async fn look(&self, client: &Client) -> Result<(), AdminError> {
         let topic = client.admin().describe_topic(TOPIC).await?;
         for partition in topic.partitions {
@@ -148,16 +144,17 @@ impl Operator {
         Ok(())
     }
 
-    /// Asks again and again who leads, until the faults are over.
+    /// Keeps refreshing the leaders until the faults end.
     async fn watch_leaders(&self, client: &Client) {
         while self.worker.is_working() {
-            // What can't be asked stays as it was heard last.
+            // On an error, keep the previous leaders.
             drop(self.look(client).await);
             sleep(WATCH_EVERY).await;
         }
     }
 
-    /// Demands of the living what [`healings`] say, until it has it or the time is over.
+    /// Retries the operations that [`healings`] requires, until they succeed or the deadline
+    /// passes.
     async fn ask_the_living(&self, client: &Client, plan: &Plan) {
         let deadline = Instant::now() + SERVES_WITHIN;
         let healings = healings(plan, &self.leaders, Duration::ZERO);
@@ -177,7 +174,7 @@ impl Operator {
         .await;
     }
 
-    /// Commits once. Answers whether it did.
+    /// Commits once, and returns whether that succeeded.
     async fn commit(&self, client: &Client, group: &str) -> bool {
         let (group, partition, offset) = (group.to_owned(), 0, 1);
         let op = self.worker.invoke(Call::Commit { group: group.clone(), partition, offset });
@@ -193,8 +190,8 @@ impl Operator {
     }
 }
 
-/// What the living must serve while some nodes stay dead: each partition that has a majority among
-/// them, by those of them that hold it, and commits where no group can have lost its majority.
+/// What must work while some nodes stay down: every partition with a live majority, on its live
+/// replicas, and offset commits if no coordinator can have lost its majority.
 pub fn healings(plan: &Plan, board: &LeaderBoard, healed: Duration) -> Vec<Healing> {
     let base = Healing {
         healed_us: micros(healed),
@@ -203,8 +200,7 @@ pub fn healings(plan: &Plan, board: &LeaderBoard, healed: Duration) -> Vec<Heali
     };
     let mut healings = Vec::new();
     for partition in 0..plan.topic.partitions {
-        // While replicas are still being moved nobody can say who shall be read: all are read when
-        // that has ended.
+        // Replicas may still be moving, so require no reads yet. The final reads cover them.
         if plan.changes_members() {
             healings.push(Healing { partitions: [partition].into(), ..base.clone() });
             continue;
@@ -216,7 +212,7 @@ pub fn healings(plan: &Plan, board: &LeaderBoard, healed: Duration) -> Vec<Heali
             healings.push(Healing { core, partitions: [partition].into(), ..base.clone() });
         }
     }
-    // A coordinator group has three replicas, on nodes that the plan does not know.
+    // A coordinator group has three replicas, on nodes that the plan does not specify.
     if plan.stay_dead.len() <= 1 {
         healings.push(Healing { groups: [GROUP.to_owned()].into(), ..base });
     }

@@ -1,10 +1,8 @@
-//! What a seed decides before a run begins: the cluster, the clients, the faults.
+//! The plan of a run: the cluster, clients and faults that are drawn from the seed in advance.
 //!
-//! The plan is drawn whole and written beside the history, so that a person sees what a run was
-//! about, so that a failure can be kept although a change of the code maps its seed to another
-//! plan, and so that a smaller plan can be tried. What is decided while the run goes on (which
-//! node leads when a fault strikes, how long a message takes) follows from the same seed by other
-//! generators.
+//! The plan is saved beside the history. It documents the run, keeps a failure reproducible when a
+//! code change maps its seed to another plan, and can be shrunk. Choices during the run, such as
+//! message latencies, come from other generators with the same seed.
 
 mod draw;
 mod schedule;
@@ -21,91 +19,85 @@ pub use draw::Draw;
 pub use schedule::{FaultChoice, UnknownFault};
 pub use versions::{Pair, Side, Versions};
 
-/// A run. Times are in milliseconds of simulated time.
+/// The parameters of a run. Times are in milliseconds of simulated time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
-    /// Where everything comes from.
     pub seed: u64,
-    /// How long clients work under faults.
+    /// How long the clients run under faults.
     pub until_ms: u64,
-    /// One step of time. Messages arrive between steps.
+    /// The length of a simulation step. Messages arrive between steps.
     pub tick_ms: u64,
-    /// The cluster.
+    /// The initial nodes.
     pub nodes: Vec<NodePlan>,
-    /// Nodes that do not run at first; a fault has them join.
+    /// Nodes that start only when a fault makes them join.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub spares: Vec<NodePlan>,
-    /// Nodes are of two releases; `None`: all are of this build.
+    /// The two releases of a mixed-version run; `None` if all nodes run this build.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub versions: Option<Versions>,
-    /// Stores never begin segments, and keep the write-ahead log that RocksDB has.
+    /// Stores never migrate to segments, and keep using RocksDB's write-ahead log.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub without_segments: bool,
-    /// The topic that all but a few clients work on.
+    /// The main topic, which most clients use.
     pub topic: TopicPlan,
-    /// Least time of a message between two hosts.
     pub latency_min_ms: u64,
-    /// Greatest time of a message between two hosts.
     pub latency_max_ms: u64,
     /// Clients that append.
     pub producers: Vec<ProducerPlan>,
-    /// Clients that read, each at all nodes.
+    /// Clients that read from every replica.
     pub readers: u32,
     /// Clients that follow the log with the library's consumer.
     pub consumers: u32,
-    /// Members that commit group offsets, each for a group of its own.
+    /// Clients that commit offsets, each for its own group.
     pub committers: u32,
-    /// Groups whose members join, consume, crash and come back, and how many members each has.
+    /// The number of members of each consumer group. They join, consume, crash and rejoin.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<u32>,
-    /// Clients that speak Kafka's protocol, beside producers.
+    /// Kafka clients other than producers.
     #[serde(default, skip_serializing_if = "KafkaPlan::is_empty")]
     pub kafka: KafkaPlan,
-    /// Clients that change aggregates, each event on the condition of its key's version.
+    /// Clients that update aggregates with appends that are conditional on a key's version.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub aggregates: u32,
     /// Clients that append, search and filter events.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub events: Option<EventsPlan>,
-    /// Clients that let users in and revoke them. With any, the nodes offer logins.
+    /// Clients that create and revoke users. If there are any, the nodes offer authentication.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub guests: u32,
-    /// Somebody creates and deletes topics, and appends to them.
+    /// A client repeatedly creates a topic, appends to it and deletes it.
     pub churns_topics: bool,
-    /// By time.
+    /// Sorted by time.
     pub faults: Vec<FaultPlan>,
-    /// Labels of nodes that stay dead after the faults until the others have shown that they serve.
+    /// The nodes that stay down after the faults, until the others have proven that they serve.
     pub stay_dead: BTreeSet<u64>,
 }
 
 /// One node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodePlan {
-    /// Its label, from 1.
+    /// The node id, from 1.
     pub label: u64,
-    /// How long each sync of its disk takes.
+    /// The latency of each disk sync.
     pub sync_ms: u64,
-    /// How far its wall clock is off at the beginning.
+    /// The initial error of the wall clock.
     pub clock_offset_ms: i64,
-    /// Millionths that it runs too fast.
+    /// The drift of the wall clock, in parts per million.
     pub clock_drift_ppm: i64,
 }
 
-/// The topic.
+/// The main topic's settings.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicPlan {
-    /// How many partitions.
     pub partitions: u32,
-    /// Replicas of each.
     pub replication_factor: u32,
-    /// Its `checkpoint.bytes`: small where replicas shall fall off the log's start.
+    /// `checkpoint.bytes`. Small values let lagging replicas fall behind the log start.
     pub checkpoint_bytes: u64,
 }
 
 /// How a client appends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProducerPlan {
-    /// By which calls.
     pub style: ProducerStyle,
     /// Longest pause between two appends or bursts.
     pub pause_ms: u64,
@@ -116,11 +108,11 @@ pub struct ProducerPlan {
 /// Consumers and readers that speak Kafka's protocol.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct KafkaPlan {
-    /// Clients that read at leaders.
+    /// Clients that fetch from leaders.
     pub readers: u32,
-    /// Consumers on their own.
+    /// Consumers without a group.
     pub consumers: u32,
-    /// Classic groups, and how many members each has.
+    /// The number of members of each classic group.
     pub groups: Vec<u32>,
 }
 
@@ -130,40 +122,36 @@ impl KafkaPlan {
     }
 }
 
-/// By which calls a client appends.
+/// The API that a producer uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ProducerStyle {
-    /// One batch after the other, each numbered by the client.
+    /// One batch at a time, with sequences set by the client.
     OneShot,
-    /// One batch after the other, without numbers: a retry of the library may be written twice,
-    /// so it retries nothing that may have been written.
+    /// One batch at a time, without sequences. The library does not retry after an unknown outcome,
+    /// because that could write a duplicate.
     Plain,
-    /// Each batch on the condition that the log ends where the client thinks.
+    /// Each batch is conditional on the end offset that the client last saw.
     Conditional,
-    /// Numbered, and each batch sent again and again, also long after, and by a client of which
-    /// a newer one has taken over.
+    /// Idempotent batches that are resent repeatedly, even much later and after a newer epoch.
     Zombie,
-    /// Through the library's producer: many records under way, retried in order.
+    /// The library's producer, with many records in flight and ordered retries.
     Pipelined,
-    /// The same through Kafka's protocol, as its idempotent producer does it.
+    /// Kafka's idempotent producer, likewise pipelined.
     Kafka,
 }
 
-/// What a person may ask of a plan.
+/// The options from which a plan is drawn.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Wishes {
-    /// Where everything comes from.
     pub seed: u64,
-    /// How long clients work under faults.
+    /// How long the clients run under faults.
     pub until: Duration,
-    /// How many nodes; drawn where it is not said.
+    /// The number of nodes; drawn if `None`.
     pub nodes: Option<u64>,
-    /// Which faults.
     pub faults: FaultChoice,
-    /// What clients do.
     pub workload: Workload,
-    /// Nodes are of two releases, as they are in a quarter of all seeds.
+    /// Forces two releases, which otherwise a quarter of the seeds has.
     pub mixed_versions: bool,
     /// See [`Plan::without_segments`].
     pub without_segments: bool,
@@ -188,7 +176,7 @@ pub enum Workload {
 }
 
 impl Workload {
-    /// How the command line asks for it, with a blank before; nothing for the usual one.
+    /// The command-line argument for this workload, with a leading space; empty for the default.
     pub fn argument(self) -> &'static str {
         match self {
             Workload::Mixed => "",
@@ -215,20 +203,20 @@ impl Plan {
         let (readers, consumers, committers) = (rng.u32(2..=4), rng.u32(0..=2), rng.u32(1..=2));
         let churns_topics = rng.u8(0..4) == 0;
         let mut stay_dead = draw_dead(count, &mut rng);
-        // Coarse steps are cheap, fine ones show more orders of events.
+        // Long ticks are cheap; short ones explore more event orders.
         let tick_ms = [1, 1, 2, 3][rng.usize(..4)];
         let mut draw = Draw { rng: &mut rng, nodes: count, partitions: topic.partitions };
         let mut faults = schedule::draw(until_ms, &wishes.faults, &mut draw);
-        // Who lost its disk may not vote again yet, and then nobody else may be missing for good.
+        // A node that lost its disk may not be a voter again yet, so no other may stay down.
         let has = |fits: fn(&Fault) -> bool| faults.iter().any(|it| fits(&it.fault));
         if has(|fault| matches!(fault, Fault::LostDisk(_))) {
             stay_dead.clear();
         }
         let mut spares = Vec::new();
         if has(|fault| matches!(fault, Fault::Membership(_))) {
-            // Where the replicas are is known when all is over, and not which nodes may be missing.
+            // The final placement is unknown, so no node is known to be dispensable.
             stay_dead.clear();
-            // An empty directory would join under the label of a node that was removed meanwhile.
+            // An empty directory could join with the id of a node that was removed meanwhile.
             for planned in &mut faults {
                 if let Fault::EmptyDirectory(empty) = &mut planned.fault {
                     empty.joins = false;
@@ -272,19 +260,19 @@ impl Plan {
         plan.with_versions(wishes)
     }
 
-    /// Some clients lose their patience while it runs.
+    /// Whether the plan has retry storms.
     pub fn has_storms(&self) -> bool {
         self.faults.iter().any(|it| matches!(it.fault, Fault::RetryStorm(_)))
     }
 
-    /// Nodes come and go while it runs.
+    /// Whether the plan has membership changes.
     pub fn changes_members(&self) -> bool {
         self.faults.iter().any(|it| matches!(it.fault, Fault::Membership(_)))
     }
 
-    /// Two releases in a quarter of the seeds, and wherever they are wanted.
+    /// Adds a second release for a quarter of the seeds, and whenever the options require it.
     fn with_versions(mut self, wishes: &Wishes) -> Self {
-        // Drawn apart, so that a seed has the same plan beside it with and without them.
+        // Use a separate generator, so that the rest of the plan is the same either way.
         let mut rng = fastrand::Rng::with_seed(wishes.seed ^ 0x7665_7273_696f_6e73);
         let is_upgrade = |it: &FaultPlan| matches!(it.fault, Fault::Upgrade(_));
         let named =
@@ -296,7 +284,7 @@ impl Plan {
         let labels = self.nodes.iter().chain(&self.spares).map(|node| node.label);
         self.versions = Some(Versions::draw(labels, &mut rng));
         if let Some(versions) = self.versions.as_mut().filter(|_| !self.kafka.is_empty()) {
-            // The release before turns Kafka clients away.
+            // The previous release rejects Kafka clients.
             versions.pair = Pair::ThisAndNext;
         }
         let nodes = u64::try_from(self.nodes.len()).expect("a few");
@@ -306,8 +294,8 @@ impl Plan {
         self
     }
 
-    /// The same cluster and faults, with clients that consume in groups. What retention takes
-    /// nobody can be given, so it takes nothing.
+    /// Switches to consumer groups. Removes the retention faults, because deleted records can't be
+    /// delivered.
     fn with_groups(mut self, rng: &mut fastrand::Rng) -> Self {
         self.groups = (0..rng.usize(1..=2)).map(|_| rng.u32(2..=4)).collect();
         self.producers.truncate(2);
@@ -317,7 +305,7 @@ impl Plan {
         self
     }
 
-    /// The same cluster and faults, with few other clients beside those of events.
+    /// Switches to event clients, and keeps only a few others.
     fn with_events(mut self, rng: &mut fastrand::Rng) -> Self {
         self.producers.truncate(1);
         (self.readers, self.consumers, self.committers) = (1, 0, 1);
@@ -326,8 +314,8 @@ impl Plan {
         Self { events: Some(EventsPlan { checkpoint_bytes, retention_bytes }), ..self }
     }
 
-    /// The same cluster and faults, with Kafka clients beside a few of our own. They consume in
-    /// groups, or retention takes records from them.
+    /// Switches to Kafka clients, and keeps a few native ones. A plan has either Kafka groups or
+    /// retention faults.
     fn with_kafka(mut self, rng: &mut fastrand::Rng) -> Self {
         self.producers.truncate(1);
         let kafka = (0..rng.usize(2..=3)).map(|_| ProducerPlan::draw(rng));
@@ -349,9 +337,9 @@ fn is_zero(number: &u32) -> bool {
     *number == 0
 }
 
-/// Nodes that may stay dead: no more than a majority can do without, in groups of any size.
+/// Draws the nodes that stay down: at most a minority of the cluster.
 fn draw_dead(count: u64, rng: &mut fastrand::Rng) -> BTreeSet<u64> {
-    // The metadata has at most five voters, of whichever nodes.
+    // The metadata group has at most five voters, on any nodes.
     let most = (count.saturating_sub(1) / 2).min(2);
     let mut labels: Vec<u64> = (1..=count).collect();
     rng.shuffle(&mut labels);
@@ -385,7 +373,7 @@ impl ProducerPlan {
         let styles = [OneShot, OneShot, Plain, Conditional, Zombie, Pipelined, Pipelined];
         let style = styles[rng.usize(..styles.len())];
         let pause_ms = draw::log_uniform(rng, 2, 200);
-        // Several hundred records a second at most, or histories grow without showing more.
+        // Limit the rate to several hundred records per second; more only lengthens the history.
         let records = draw::log_uniform(rng, 1, 60).min(1 + pause_ms);
         Self { style, pause_ms, records }
     }

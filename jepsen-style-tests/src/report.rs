@@ -1,7 +1,6 @@
-//! What a run leaves behind: a small report for tables and comparisons, and files for people.
+//! The output of a run: a small report for summaries and comparisons, and files for debugging.
 //!
-//! In the folder of the run: `plan.json`, `history.jsonl`, `report.json`, and `trace.txt` if it was
-//! asked for.
+//! The run's folder has `plan.json`, `history.jsonl`, `report.json` and, on request, `trace.txt`.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -17,59 +16,49 @@ use crate::plan::Plan;
 /// The outcome of one run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// Its seed.
     pub seed: u64,
     /// How many nodes the cluster had.
     pub nodes: usize,
     /// Simulated time that passed, in milliseconds.
     pub simulated_ms: u64,
-    /// Hash of everything that could be seen.
+    /// The hash of all observable events.
     pub trace_hash: String,
-    /// Events that went into it.
+    /// The number of hashed events.
     pub trace_events: u64,
     /// Hash of what is on each node's disk at the end, visible rows only.
     pub disk_hashes: Vec<String>,
     /// Operations by kind and outcome.
     pub operations: BTreeMap<String, u64>,
-    /// What the faults did.
+    /// Counts of the faults and their effects.
     pub faults: FaultCounts,
-    /// What was wrong. Empty: nothing.
+    /// Empty if the run passed.
     pub violations: Vec<Finding>,
 }
 
 /// A violation for the report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
-    /// Its short name.
+    /// The violation's short name.
     pub kind: String,
-    /// In plain words.
+    /// The violation's message.
     pub what: String,
-    /// The lines of the history that show it.
+    /// The history lines that prove the violation.
     pub evidence: Vec<String>,
 }
 
-/// Writes a plan into `folder`, which must be there.
-///
-/// # Errors
-/// If the file can't be written.
+/// Writes `plan.json` into `folder`, which must exist.
 pub fn write_plan(folder: &Path, plan: &Plan) -> io::Result<()> {
     serde_json::to_writer_pretty(File::create(folder.join("plan.json"))?, plan)?;
     Ok(())
 }
 
-/// Reads the plan of a run from its folder, or from a file.
-///
-/// # Errors
-/// If there is none, or it is not of this version.
+/// Reads a plan from a run's folder or from a file. Fails if it is missing or incompatible.
 pub fn read_plan(path: &Path) -> io::Result<Plan> {
     let path = if path.is_dir() { path.join("plan.json") } else { path.to_owned() };
     Ok(serde_json::from_str(&fs::read_to_string(path)?)?)
 }
 
-/// Writes the files of a run into `folder`, which is made if it is missing.
-///
-/// # Errors
-/// If the folder or a file can't be written.
+/// Writes the files of a run, creating `folder` if necessary.
 pub fn write(folder: &Path, plan: &Plan, history: &History, report: &Report) -> io::Result<()> {
     fs::create_dir_all(folder)?;
     write_plan(folder, plan)?;

@@ -1,6 +1,6 @@
-//! One run of one seed, from the first step of its world to the verdict.
+//! Runs one plan: builds the world and its clients, steps it to the end, and checks the history.
 //!
-//! At most one run per process, because some state below us is kept per process or thread.
+//! A process can execute only one run, because some dependencies keep global or thread-local state.
 
 use std::cell::Cell;
 use std::fs;
@@ -32,26 +32,21 @@ use crate::workload::{
 };
 use crate::world::World;
 
-/// Simulated time after which a run that should have ended has not, beside the time of the plan.
+/// A run fails if it continues for this much simulated time beyond the plan's duration.
 const ENDS_WITHIN: Duration = Duration::from_secs(300);
 
-/// What to run.
 #[derive(Debug, Clone)]
 pub struct RunOptions {
-    /// Decides everything.
     pub plan: Plan,
     /// Where the files of the run go.
     pub folder: PathBuf,
     /// Also write every event of the trace as text.
     pub trace_text: bool,
-    /// Goes on after Raft broke a promise, to see what clients make of it.
+    /// Continue after a Raft safety violation, to see its effect on the clients.
     pub to_the_end: bool,
 }
 
-/// Runs a plan and writes its files.
-///
-/// # Errors
-/// If the files can't be written. What is wrong with the cluster stands in the report.
+/// Runs a plan and writes its files. Violations are in the report; only I/O fails the call.
 pub fn run(options: &RunOptions) -> io::Result<Report> {
     fs::create_dir_all(&options.folder)?;
     let trace = match options.trace_text {
@@ -122,7 +117,7 @@ struct Stage {
     complaints: Complaints,
     stories: Option<Stories>,
     guests: Guests,
-    /// When the faults were over.
+    /// When the faults were healed.
     healed: Option<Duration>,
 }
 
@@ -174,7 +169,7 @@ impl Stage {
         self
     }
 
-    /// What each client host does: few hosts, since each costs time in every step.
+    /// Distributes the client tasks over a few hosts, because each host costs time in every step.
     fn client_tasks(
         &self,
         plan: &Plan,
@@ -241,7 +236,7 @@ impl Stage {
         hosts
     }
 
-    /// Consumers and readers that speak Kafka's protocol. Producers that do are among the others.
+    /// Kafka consumers and readers. Kafka producers are created with the other producers.
     fn kafka_tasks(&self, plan: &Plan, workers: &mut Workers) -> Vec<LocalBoxFuture<'static, ()>> {
         let mut all: Vec<LocalBoxFuture<'static, ()>> = Vec::new();
         let KafkaPlan { readers, consumers, groups } = &plan.kafka;
@@ -288,7 +283,7 @@ impl Stage {
         all
     }
 
-    /// Who consumes what is left when everything is over: one member for each group.
+    /// One member per group, which consumes the remaining records at the end.
     fn last_members(&self, plan: &Plan, workers: &mut Workers) -> Vec<LocalBoxFuture<'static, ()>> {
         let mut last: Vec<LocalBoxFuture<'static, ()>> = Vec::new();
         for (number, _) in (1..).zip(&plan.groups) {
@@ -304,7 +299,7 @@ impl Stage {
         last
     }
 
-    /// Steps the world to the end of the run. What goes wrong on the way is complained about.
+    /// Steps the world until the run ends, and collects the violations on the way.
     fn play(&mut self, plan: &Plan, to_the_end: bool) -> FaultCounts {
         let until = Duration::from_millis(plan.until_ms);
         let mut nemesis: Option<(Nemesis, Duration)> = None;
@@ -363,13 +358,13 @@ fn kafka_groups(plan: &Plan) -> impl Iterator<Item = (String, u32)> {
     groups.map(|(number, count): (u32, _)| (format!("kafka-members-{number}"), *count))
 }
 
-/// Hosts that clients share, beside the operator's.
+/// The number of hosts that the clients share, excluding the operator's.
 const CLIENT_HOSTS: usize = 3;
 
-/// Client tasks that lose their patience in storms.
+/// The number of client tasks that take part in retry storms.
 const STORMERS: u32 = 3;
 
-/// Gives each client task what it needs.
+/// Creates the [`Worker`] of each client task.
 struct Workers {
     values: Rc<Cell<u64>>,
     count: u64,

@@ -1,18 +1,14 @@
-//! Makes a failing plan smaller as long as it fails in the same way.
+//! Shrinks a failing plan for as long as it fails with the same kind of violation.
 //!
-//! First whole kinds of faults go, then half of the faults, a quarter and so on down to single
-//! ones, then clients, then time. Each smaller plan is a run of its own: another plan is another
-//! run, so a smaller one may fail for another reason or not at all, and luck decides how far this
-//! goes. It stops after a number of tries.
+//! It removes whole fault kinds, then ever smaller ranges of faults, then clients, then time. Each
+//! candidate is a different run, which may fail for another reason or not at all, so the result
+//! depends on luck. The number of tries is limited.
 
 use crate::nemesis::KINDS;
 use crate::plan::Plan;
 
-/// Tries smaller plans. `fails` runs one and says whether it breaks the same promise. Returns the
-/// smallest that did, and how many were tried.
-///
-/// # Errors
-/// Of `fails`.
+/// Returns the smallest failing plan, and the number of tries. `fails` runs a plan and returns
+/// whether it violates the same guarantee; its errors are passed on.
 pub fn shrink<E>(
     plan: &Plan,
     tries_max: u32,
@@ -37,7 +33,7 @@ pub fn shrink<E>(
     Ok((best, tries))
 }
 
-/// Plans that are smaller by one step, the boldest first.
+/// The plans that are one step smaller, with the largest reductions first.
 fn candidates(plan: &Plan) -> Vec<Plan> {
     let mut smaller = Vec::new();
     let with_faults = |keep: &dyn Fn(usize) -> bool| {

@@ -1,4 +1,4 @@
-//! What many runs did, as one table.
+//! Summarizes the reports of many runs in one table.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +15,7 @@ pub struct Summary {
     simulated: Duration,
     operations: BTreeMap<String, u64>,
     faults: FaultCounts,
-    /// By effect: in how many runs it came.
+    /// For each effect, the number of runs in which it occurred.
     seeds_with: BTreeMap<String, u64>,
     /// Seeds of runs with violations, in the order in which they ended.
     failed: Vec<u64>,
@@ -41,7 +41,7 @@ impl Summary {
         &self.failed
     }
 
-    /// The table. `wall` is how long the runs took.
+    /// Formats the table. `wall` is the real time that the runs took.
     pub fn table(&self, wall: Duration) -> String {
         let mut table = Table::new();
         table.load_preset(presets::NOTHING);

@@ -1,9 +1,8 @@
-//! Runs many seeds, each in a process of its own, some at a time.
+//! Runs many seeds in parallel, each in its own process.
 //!
-//! A process per run, because the crates below us keep state per process, and because a run that
-//! aborts must not take the others along. A child finds its plan in its folder, writes its report
-//! there and leaves; what it prints on standard error goes to a file beside the report. One that
-//! does not end, or takes the machine's memory, is ended and counts as broken.
+//! Dependencies keep per-process state, and a run that aborts must not stop the others. A child
+//! reads the plan from its folder, and writes its report and standard error there. A child that
+//! exceeds the time or memory limit is killed and counts as failed.
 
 use std::fs::{self, File};
 use std::io;
@@ -19,31 +18,30 @@ use crate::nemesis::FaultCounts;
 use crate::plan::Plan;
 use crate::report::{self, Finding, Report};
 
-/// How often running children are looked at.
+/// How often the children are polled.
 const POLL: Duration = Duration::from_millis(20);
 
-/// A run of a minute under all faults takes ten seconds of a quiet processor.
+/// The time limit of a run. A simulated minute under all faults takes ten seconds on an idle CPU.
 const RUN_WITHIN: Duration = Duration::from_secs(20 * 60);
-/// Some hundred megabytes are usual.
+/// The memory limit of a run, which usually needs a few hundred megabytes.
 const RUN_BYTES_MAX: u64 = 8 << 30;
 
-/// The name under which the binary runs the plan of a folder in this very process.
+/// The hidden subcommand that runs one plan in the current process.
 pub const ONE_RUN: &str = "one-run";
 
-/// Which runs, and how.
+/// A set of runs and their options.
 #[derive(Debug, Clone)]
 pub struct Sweep {
-    /// One run each.
     pub plans: Vec<Plan>,
-    /// Each run has a folder in it, named by its seed.
+    /// Each run gets a subfolder named after its seed.
     pub folder: PathBuf,
-    /// Runs at a time.
+    /// The number of parallel runs.
     pub jobs: usize,
     /// Also write traces as text.
     pub trace_text: bool,
-    /// The planted bug that nodes shall have. Only in a build of the zoo.
+    /// The planted bug to enable. Needs a build with `--cfg quipu_zoo`.
     pub planted: Option<String>,
-    /// Go on after Raft broke a promise.
+    /// Continue after a Raft safety violation.
     pub to_the_end: bool,
 }
 
@@ -57,11 +55,8 @@ struct Running {
 }
 
 impl Sweep {
-    /// Runs all seeds. `each` gets every report, in the order in which runs end, and says whether
-    /// further runs shall begin.
-    ///
-    /// # Errors
-    /// If a child can't be started or ends without a report.
+    /// Runs the plans. `each` gets every report in order of completion, and returns whether to
+    /// start further runs. Fails if a child can't be started or exits without a report.
     pub fn run(&self, mut each: impl FnMut(&Report) -> bool) -> anyhow::Result<()> {
         let mut plans = self.plans.iter();
         let mut running: Vec<Running> = Vec::new();
@@ -87,7 +82,7 @@ impl Sweep {
                     },
                     Some(status) => {
                         let report = run.report(&status.to_string());
-                        // Children that still run are waited for also if this one failed.
+                        // If `each` returns false, the running children are still awaited.
                         more &= each(&report?);
                     }
                 }
@@ -127,14 +122,13 @@ impl Sweep {
 }
 
 impl Running {
-    /// What the run left; if it left nothing, because it was aborted, what it said last.
+    /// Reads the child's report. If the child aborted, builds one from its first panic.
     fn report(&self, status: &str) -> anyhow::Result<Report> {
         let path = self.folder.join("report.json");
         let Ok(text) = fs::read_to_string(&path) else {
             let errors = fs::read_to_string(self.folder.join("stderr.txt")).unwrap_or_default();
             return match first_panic(&errors) {
-                // One that could not be caught: while a node was torn down after it, something
-                // panicked again.
+                // The panic could not be caught, because the node's teardown panicked again.
                 Some(panic) => {
                     let what = format!("something panicked ({status}): {panic}");
                     Ok(self.without_report("panicked", what))
@@ -145,12 +139,12 @@ impl Running {
         serde_json::from_str(&text).with_context(|| format!("{} is damaged", path.display()))
     }
 
-    /// Why the run must not go on, if that is so.
+    /// Describes the limit that the run has exceeded, if any.
     fn excess(&self) -> Option<String> {
         if self.started.elapsed() > RUN_WITHIN {
             return Some(format!("the run did not end within {} s", RUN_WITHIN.as_secs()));
         }
-        // One that has just ended takes nothing.
+        // A process that has just exited counts as using no memory.
         let bytes = usage(self.child.id()).map_or(0, |usage| usage.resident_bytes);
         (bytes > RUN_BYTES_MAX).then(|| format!("the run took {} MiB of memory", bytes >> 20))
     }
@@ -170,7 +164,7 @@ impl Running {
     }
 }
 
-/// Place and message of the first panic, as the standard hook prints them.
+/// Extracts the location and message of the first panic from the standard hook's output.
 fn first_panic(errors: &str) -> Option<String> {
     let mut lines = errors.lines().skip_while(|line| !line.contains(" panicked at "));
     let (place, message) = (lines.next()?, lines.next().unwrap_or_default());

@@ -1,9 +1,9 @@
-//! Everything that can be seen of a run, as one running hash.
+//! A running hash of everything observable in a run.
 //!
-//! What goes in: bytes that arrive at a socket, events of the history, lines that nodes and clients
-//! log, faults; each with the simulated time and the host. Two runs of one seed must give one hash.
-//! If they don't, something reads a real clock, draws real randomness or depends on a thread, and
-//! the traces written out as text show the first place where they part.
+//! It covers the bytes that arrive at sockets, history events, log lines and faults, each with its
+//! simulated time and host. Two runs of one seed must have the same hash. Otherwise some code reads
+//! a real clock, uses real randomness or depends on a thread, and the text traces show the first
+//! divergence.
 
 use std::cell::Cell;
 use std::fmt::{self, Write as _};
@@ -24,14 +24,14 @@ pub struct Trace {
 struct Inner {
     hash: Xxh3,
     events: u64,
-    /// Where the lines go, if somebody wants to read them.
+    /// The text trace, if one was requested.
     text: Option<BufWriter<File>>,
-    /// Kept between events to save its allocation.
+    /// A buffer that is reused between events.
     line: String,
 }
 
 thread_local! {
-    /// Simulated time for whatever runs outside of a host.
+    /// The simulated time for code that runs outside of a host.
     static OUTSIDE_NOW: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
 
@@ -41,10 +41,7 @@ impl Trace {
         Self::with_text(None)
     }
 
-    /// An empty trace whose lines are also written to a file.
-    ///
-    /// # Errors
-    /// If the file can't be created.
+    /// Creates a trace that is also written to `path` as text.
     pub fn to_file(path: &Path) -> io::Result<Self> {
         Ok(Self::with_text(Some(BufWriter::new(File::create(path)?))))
     }
@@ -59,12 +56,12 @@ impl Trace {
         turmoil::sim_elapsed().unwrap_or_else(|| OUTSIDE_NOW.get())
     }
 
-    /// Tells what time it is while no host runs.
+    /// Sets the simulated time for code that runs outside of a host.
     pub fn set_outside_now(&self, now: Duration) {
         OUTSIDE_NOW.set(now);
     }
 
-    /// Takes an event in.
+    /// Adds an event.
     pub fn record(&self, kind: &str, what: fmt::Arguments<'_>) {
         let now = self.now();
         let mut guard = self.inner();
@@ -78,7 +75,7 @@ impl Trace {
         if let Some(text) = &mut inner.text
             && text.write_all(inner.line.as_bytes()).is_err()
         {
-            // A full disk of the machine must not change the run; the text ends here.
+            // Stop the text trace, because a full real disk must not change the run.
             inner.text = None;
         }
     }
@@ -87,7 +84,7 @@ impl Trace {
     pub fn hash(&self) -> (u128, u64) {
         let mut inner = self.inner();
         if let Some(text) = &mut inner.text {
-            // What can't be written is missing in the text only.
+            // A write error affects only the text trace, not the hash.
             drop(text.flush());
         }
         (inner.hash.digest128(), inner.events)

@@ -1,9 +1,9 @@
-//! The bugs that `node` has when it is built for the zoo, and the checks that must catch them.
+//! The catalogue of planted bugs (`--cfg quipu_zoo`), and the checkers that must catch each one.
 //!
-//! A check that was never seen red is not to be trusted. Each bug is one that somebody could write;
-//! within a number of seeds the check that is meant for it must find it, and the same build without
-//! a bug must raise no alarm. Seeds are drawn as for any run, with the kinds of faults that the bug
-//! needs: a run of all kinds meets the same faults, more rarely.
+//! This is mutation testing: a checker that has never failed can't be trusted. Each bug is a
+//! plausible mistake. Its checker must find it within a number of seeds, and the same build without
+//! a bug must report nothing. The seeds enable only the fault kinds that the bug needs; runs with
+//! all kinds hit the same faults, but less often.
 
 mod visit;
 
@@ -11,42 +11,40 @@ use node_core::zoo::Bug;
 
 pub use visit::{Visit, list};
 
-/// A planted bug and what must become of it.
+/// A planted bug, and how it must be caught.
 #[derive(Debug, Clone, Copy)]
 pub struct Specimen {
-    /// What is wrong.
     pub bug: Bug,
-    /// The promise that it breaks.
+    /// The guarantee that the bug violates.
     pub breaks: &'static str,
-    /// Checks that are meant for it; one of them must find it.
+    /// One of these checkers must find the bug.
     pub checks: &'static [&'static str],
-    /// Where it is looked for.
     pub habitat: Habitat,
-    /// It is caught in a few runs, so it is looked for in every check of a commit.
+    /// The bug is caught within a few runs, so CI searches for it on every commit.
     pub quick: bool,
 }
 
-/// Where a bug is looked for.
+/// The workload and the fault kinds (comma-separated, or `all`) that expose a bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Habitat {
-    /// Seeds whose faults are of these kinds, with commas between them, or `all`.
+    /// The default workload.
     Seeds(&'static str),
-    /// The same, with clients that consume in groups.
+    /// Consumer groups.
     Groups(&'static str),
-    /// The same, with clients that speak Kafka's protocol.
+    /// Kafka clients.
     Kafka(&'static str),
-    /// The same, with clients that append, search and filter events.
+    /// Clients that append, search and filter events.
     Events(&'static str),
-    /// The same, with users that are revoked.
+    /// Users that are revoked.
     Access(&'static str),
     /// Power cuts at every write and sync of one node (`quipu-sim cuts`).
     Cuts,
 }
 
-/// The name under which `quipu-sim cuts` stands among the checks.
+/// The name of `quipu-sim cuts` in [`CHECKS`].
 pub const CUTS: &str = "cuts";
 
-/// By check: what it finds, by the short names of violations.
+/// Each checker, with the short names of the violations that it reports.
 pub const CHECKS: &[(&str, &[&str])] = &[
     ("acked_appends_survive", &["lost"]),
     ("read_records_survive", &["unread"]),
@@ -100,7 +98,7 @@ pub fn check_of(kind: &str) -> Option<&'static str> {
 
 macro_rules! specimens {
     ($($bug:ident: $breaks:literal, $checks:expr, $habitat:expr, $quick:literal;)+) => {
-        /// All of them, as the node has them.
+        /// All planted bugs, in the order of `Bug::ALL`.
         pub const SPECIMENS: &[Specimen] = &[
             $(Specimen {
                 bug: Bug::$bug,
@@ -120,7 +118,7 @@ specimens! {
         Seeds("power-cut-all"), true;
     AckBeforeQuorum: "durable", ["acked_appends_survive", "one_value_per_offset"],
         Seeds("crash,isolate-leader"), true;
-    // By what clients lose, not only by what raft_safety sees of it before.
+    // Must be caught as data loss, not only by the earlier alarm of `raft_safety`.
     EntriesNotSynced: "durable", ["acked_appends_survive"],
         Seeds("power-cut-all,slow-disk"), false;
     VoteNotAwaited: "consensus", ["raft_safety"], Seeds("power-cut,isolate-leader"), true;

@@ -1,13 +1,11 @@
-//! An acknowledged record is in the log that every node serves at the end, at its offset.
+//! Checks durability: every acknowledged record is at its offset in every node's final log.
 //!
-//! This is the promise "durable". The surveys are made after all faults have been removed. Records
-//! below a node's log start were given up by retention and are not looked for; a run that wants
-//! them all switches retention off.
+//! The final logs are read after all faults are healed. Records below a node's log start offset
+//! were deleted by retention and are skipped; a run that needs all of them disables retention.
 
 use super::layout::Case;
 use crate::violation::{Place, Violation};
 
-/// Checks one partition.
 pub fn check(case: &Case<'_>) -> Result<(), Violation> {
     for survey in &case.observed.surveys {
         for append in &case.observed.appends {

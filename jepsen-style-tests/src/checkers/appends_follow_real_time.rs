@@ -1,13 +1,12 @@
-//! Offsets follow real time: an append that was acknowledged before another began stands before it.
+//! Checks ordering: an append acknowledged before another was invoked has the lower offset.
 //!
-//! This is the promise "ordered". One pass in the order of the log: an append that returned before
-//! one that stands in front of it was invoked is out of order. An append of unknown outcome never
-//! returned, but if a reader saw it, its place counts for those behind it.
+//! One pass in log order finds any append that returned before an append with a lower offset was
+//! invoked. An append with an unknown outcome never returned, but once a read has located it, it
+//! constrains the appends after it.
 
 use super::layout::{Batch, Case};
 use crate::violation::Violation;
 
-/// Checks one partition.
 pub fn check(case: &Case<'_>) -> Result<(), Violation> {
     let mut latest: Option<&Batch<'_>> = None;
     for batch in &case.layout.batches {

@@ -1,9 +1,8 @@
-//! While a node runs, what it has applied only grows: no read that it answers shows less than one
-//! that it answered before.
+//! Checks that reads from one node process are monotonic: the end offset never decreases.
 //!
-//! This is what "applied prefix" means in the promise of committed reads. A node that was started
-//! again has to apply its log anew and may show less for a while, so reads are compared within one
-//! run of a node; a read during which the node was started says nothing.
+//! Committed reads guarantee an "applied prefix". A restarted node re-applies its log and may
+//! return a lower end offset for a while. Reads are therefore compared only within one run of a
+//! node, and a read that overlaps a restart is ignored.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +10,7 @@ use super::layout::Case;
 use crate::observations::Moment;
 use crate::violation::Violation;
 
-/// A read that one run of a node answered.
+/// A read served entirely within one run of a node.
 struct Answered {
     invoked: Moment,
     returned: Moment,
@@ -20,7 +19,6 @@ struct Answered {
     may_lag: bool,
 }
 
-/// Checks one partition.
 pub fn check(case: &Case<'_>) -> Result<(), Violation> {
     if case.observed.lagging_reads.is_empty() {
         return Ok(());
@@ -38,7 +36,7 @@ pub fn check(case: &Case<'_>) -> Result<(), Violation> {
                     highest = Some((end, by));
                 }
             }
-            // Reads that may not lag have a stronger promise, and a checker of their own.
+            // Linearizable reads have a stronger guarantee and their own checker.
             if let Some((needed, shown_by)) = highest
                 && read.may_lag
                 && read.end < needed
@@ -58,7 +56,7 @@ pub fn check(case: &Case<'_>) -> Result<(), Violation> {
     Ok(())
 }
 
-/// By node, and by how often it had been started.
+/// Groups the reads by node id and the number of times that the node had started.
 fn by_run(case: &Case<'_>) -> BTreeMap<(u64, usize), Vec<Answered>> {
     let reads = case.observed.reads.iter();
     let reads = reads.map(|it| (it.node, it.invoked, it.returned, it.end, it.op, false));

@@ -1,15 +1,14 @@
-//! The records of one append stand one behind the other and become visible together.
+//! Checks batch atomicity: the records of an append are contiguous and become visible together.
 //!
-//! This is the promise "atomic batch". No reader is told an end that lies inside a batch, nor
-//! given only the first part of one; no two batches reach into each other. Where an append of
-//! unknown outcome stands is known once somebody saw one of its records.
+//! No read returns an end offset inside a batch or only a prefix of a batch, and no two batches
+//! overlap. An append with an unknown outcome is located as soon as a read returns one of its
+//! records.
 
 use std::collections::BTreeMap;
 
 use super::layout::{Batch, Case};
 use crate::violation::Violation;
 
-/// Checks one partition.
 pub fn check(case: &Case<'_>) -> Result<(), Violation> {
     records_are_neighbours(case)?;
     batches_keep_apart(case)?;
@@ -21,11 +20,11 @@ fn torn(case: &Case<'_>, append: u64, operation: u64, shown_by: u64) -> Violatio
 }
 
 fn records_are_neighbours(case: &Case<'_>) -> Result<(), Violation> {
-    // By append: where it stands, and who shows it.
+    // For each append, its base offset and the operation that revealed it.
     let mut bases: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
     for (offset, slot) in case.layout.slots() {
         let Some((append, at)) = case.layout.sender(slot.value) else { continue };
-        // An acknowledgement places all records alike; single records always stand together.
+        // Nothing to check for a single record, or for one at its acknowledged offset.
         let acked = append.offsets().next().map(|(base, _)| base + at);
         if append.values.len() < 2 || acked == Some(offset) {
             continue;

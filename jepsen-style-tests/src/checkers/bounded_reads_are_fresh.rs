@@ -1,23 +1,21 @@
-//! A read that is bounded sees at least what had been acknowledged so long before it began, and a
-//! node that tells how stale it may be is no staler.
+//! Checks bounded staleness: a read sees every append acknowledged more than the bound before the
+//! read was invoked. The bound is the one requested or the one that the node reported.
 //!
-//! Judged by simulated time. The node looks after the read began, so everything acknowledged
-//! before the beginning less the bound must be there. One millisecond is forgiven, because what is
-//! told is rounded to milliseconds.
+//! The check uses simulated time. It allows one extra millisecond, because nodes round the
+//! staleness that they report to milliseconds.
 
 use super::layout::{Case, returned};
 use crate::violation::Violation;
 
 const ROUNDING_MS: u64 = 1;
 
-/// Checks one partition.
 pub fn check(case: &Case<'_>) -> Result<(), Violation> {
     if case.observed.lagging_reads.iter().all(|read| read.staleness_ms.is_none()) {
         return Ok(());
     }
     let times_us = &case.observed.course.times_us;
     let time_us = |moment: usize| times_us.get(moment).copied().unwrap_or(u64::MAX);
-    // When acknowledged, the end that this showed, by whom.
+    // (time of the acknowledgement, end offset after the append, operation).
     let mut acked: Vec<(u64, u64, u64)> = Vec::new();
     for append in &case.observed.appends {
         if let Some(returned) = returned(append)
@@ -27,7 +25,7 @@ pub fn check(case: &Case<'_>) -> Result<(), Violation> {
         }
     }
     acked.sort_unstable();
-    // The highest end shown up to and with each acknowledgement.
+    // The running maximum of the end offset, with the append that reached it.
     let mut highest: Vec<(u64, u64)> = Vec::with_capacity(acked.len());
     for (_, end, append) in &acked {
         let before = highest.last().copied().unwrap_or((0, *append));

@@ -1,15 +1,13 @@
-//! A conditional append stands at the end that was its condition or nowhere, and is refused only
-//! if the end was another one.
+//! Checks conditional appends: one is written only at its expected end offset, and is rejected only
+//! if the end offset differs.
 //!
-//! This is the promise "conditional": of two appends that race with one expectation exactly one
-//! wins. Two winners would stand on one offset, which `one_value_per_offset` finds; that somebody
-//! won where everybody was refused follows from the end that the losers are told, which counts as
-//! a linearizable read.
+//! Of two racing appends with the same expectation, exactly one wins. Two winners would share an
+//! offset, which `one_value_per_offset` detects. Zero winners are detected because the end offset
+//! returned to a loser counts as a linearizable read.
 
 use super::layout::Case;
 use crate::violation::Violation;
 
-/// Checks one partition.
 pub fn check(case: &Case<'_>) -> Result<(), Violation> {
     let partition = case.number;
     for batch in &case.layout.batches {
@@ -64,7 +62,7 @@ mod tests {
         assert_eq!(race(false, true), []);
         let both = race(true, true);
         assert!(both.iter().any(|it| it.kind() == "inconsistent"), "{both:?}");
-        // Each was told that somebody had appended, and nobody had.
+        // Both conflicts imply that another append was written, but there was none.
         let none = race(false, false);
         assert!(none.iter().any(|it| it.kind() == "hole"), "{none:?}");
     }

@@ -1,14 +1,13 @@
-//! A consumer is given every record from where it began, in order, each once.
+//! Checks that a consumer receives every record from its start offset, in order and once.
 //!
-//! Offsets are dense, so a poll begins where the one before it ended, or where the consumer was
-//! sent since. Jumping ahead leaves records out; going back repeats them.
+//! Offsets are dense, so a poll must begin where the previous poll ended or at the latest seek. A
+//! jump forward skips records, and a jump back repeats them.
 
 use crate::observations::ConsumerStep;
 use crate::violation::{Place, Violation};
 
-/// Checks one consumer in one partition.
 pub fn check(consumer: &str, partition: u32, steps: &[ConsumerStep]) -> Result<(), Violation> {
-    // The next offset, and who left the consumer there.
+    // The next expected offset, and the operation that set it.
     let mut position: Option<(u64, u64)> = None;
     for step in steps {
         position = match *step {

@@ -1,8 +1,8 @@
-//! The fast checkers against the search through every order: on many short random histories, some
-//! of them valid, most with something wrong, both must give one verdict.
+//! Differential test of the fast checkers against the exhaustive search.
 //!
-//! Each history that the fast checkers find broken is also cut down to the operations that the
-//! violation names; those alone must break a promise, all but always the same one.
+//! Both must give the same verdict on many short random histories, most of which are invalid. Each
+//! invalid history is also reduced to the operations that the violation names. Those alone must
+//! violate a guarantee, almost always the same one.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,34 +17,32 @@ use crate::history::History;
 use crate::observations::Observations;
 use crate::violation::Violation;
 
-/// Environment variable with the number of histories of a longer run.
+/// Environment variable that overrides the number of histories.
 pub const HISTORIES_VARIABLE: &str = "QUIPU_CHECKER_HISTORIES";
-/// Environment variable with another seed.
+/// Environment variable that overrides the seed.
 pub const SEED_VARIABLE: &str = "QUIPU_CHECKER_SEED";
 
-/// Of four histories one stays as it was made.
+/// How many of every four histories get a planted violation.
 const PLANTED_OF_FOUR: u8 = 3;
 
-/// What to compare on.
+/// Parameters of a differential test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Comparison {
-    /// Decides all histories.
+    /// Determines all generated histories.
     pub seed: u64,
-    /// How many.
     pub histories: u64,
 }
 
-/// What was compared.
+/// Statistics of a differential test that passed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// The seed.
     pub seed: u64,
-    /// Histories that both found to have an order.
+    /// Histories that both found linearizable.
     pub kept: u64,
-    /// Histories that both found to have none.
+    /// Histories that both found not linearizable.
     pub broken: u64,
-    /// Violations whose operations, alone, break another promise than in the whole history. Rare:
-    /// an answer must be wrong in two ways for that.
+    /// Violations whose operations, on their own, fail another check than in the full history. This
+    /// is rare, because a response must be wrong in two ways.
     pub shown_otherwise: u64,
     /// Violations found, by kind; a history may have several.
     pub kinds: BTreeMap<&'static str, u64>,
@@ -53,16 +51,14 @@ pub struct Tally {
 /// A history on which the checkers disagree with the search, or with themselves.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Disagreement {
-    /// The seed of that history alone.
+    /// The seed that generates this history.
     pub seed: u64,
-    /// What is wrong.
     pub what: String,
-    /// The history.
     pub history: History,
 }
 
 impl Comparison {
-    /// As asked for by the environment, else as given.
+    /// Applies the overrides from the environment variables.
     pub fn from_environment(self) -> Self {
         let number = |name: &str| std::env::var(name).ok()?.parse().ok();
         Self {
@@ -71,15 +67,12 @@ impl Comparison {
         }
     }
 
-    /// Compares.
-    ///
-    /// # Errors
-    /// The first history on which they disagree.
+    /// Runs the comparison. The error is the first history with differing verdicts.
     pub fn run(self) -> Result<Tally, Box<Disagreement>> {
         self.run_without(None)
     }
 
-    /// Compares as if one check were missing, by its number: what only it finds is found out.
+    /// Runs without the check at index `missing`, so that a test can show that it is needed.
     fn run_without(self, missing: Option<usize>) -> Result<Tally, Box<Disagreement>> {
         let mut tally = Tally { seed: self.seed, ..Tally::default() };
         let mut seeds = Rng::with_seed(self.seed);
@@ -90,7 +83,6 @@ impl Comparison {
     }
 }
 
-/// Compares on one history.
 fn compare_one(
     seed: u64,
     missing: Option<usize>,
@@ -154,7 +146,7 @@ fn history_of(seed: u64) -> (History, bool) {
     (history, !planted)
 }
 
-/// What each check of a partition finds, with the check's number.
+/// Returns each violation with the index of the check that found it.
 fn judge(history: &History) -> Vec<(usize, Violation)> {
     let observations = Observations::of(history);
     let partitions = observations.partitions.iter();

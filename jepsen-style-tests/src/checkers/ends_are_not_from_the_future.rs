@@ -1,12 +1,11 @@
-//! Whoever is told an end has seen all that stands below it, also what was not returned: each of
-//! those appends had begun by then.
+//! Checks that every append below a returned end offset was invoked before the read returned.
 //!
-//! One pass over the log finds, for each place, the append begun last among those up to there.
+//! This includes appends whose records the read did not return. One pass over the log finds the
+//! latest invocation in each prefix.
 
 use super::layout::Case;
 use crate::violation::Violation;
 
-/// Checks one partition.
 pub fn check(case: &Case<'_>) -> Result<(), Violation> {
     let batches = &case.layout.batches;
     let mut latest: Vec<usize> = Vec::with_capacity(batches.len());

@@ -1,56 +1,54 @@
-//! Indexes, filters and groups that filter give exactly the events that are there, and each event
-//! id has one offset.
+//! Checks that event indexes, filtered reads and filtering consumer groups return exactly the
+//! matching events, and that each event id has one offset.
 //!
-//! Acknowledgements and plain reads say what is there. Every answer is compared with that, for the
-//! offsets that it claims to cover. So two replicas that cover the same offsets give the same.
+//! Acknowledgements and unfiltered reads establish the log's contents. Each query result is
+//! compared with them over the offsets that it covers. Replicas therefore agree on the same
+//! offsets.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use crate::violation::Violation;
 
-/// Event `n` is caused by `n / 2`, and belongs to the story `n / STORY_EVENTS`.
+/// Event `n` is caused by event `n / 2`, and has the correlation id `n / TRACE_EVENTS`.
 pub const STORY_EVENTS: u64 = 8;
 
-/// What [`Question::Filter`] asks, in CEL.
+/// The CEL expression of [`Question::Filter`].
 pub const FILTER: &str = "type == 't0' && data.n % 2 == 0";
 
-/// Which events were asked for.
+/// Which events a query selects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Question {
-    /// This one, its effects, and its story.
+    /// This event, the events that it caused, and those with its correlation id.
     Around(u64),
-    /// Those with these ids.
+    /// The events with these ids.
     Ids(Range<u64>),
-    /// Those that [`FILTER`] wants.
+    /// The events that match [`FILTER`].
     Filter,
 }
 
-/// "These are all such events at these offsets."
+/// A query result, which claims to contain every matching event in `offsets`.
 #[derive(Debug, Clone)]
 pub struct Claim {
-    /// For people: who says so.
+    /// The source of the result, for error messages.
     pub by: String,
-    /// Where.
     pub partition: u32,
-    /// What it covers.
     pub offsets: Range<u64>,
-    /// What was asked.
     pub question: Question,
-    /// By offset.
+    /// Event numbers by offset.
     pub events: BTreeMap<u64, u64>,
 }
 
-/// What clients have learned in a run.
+/// Everything that clients observed about events in a run.
 #[derive(Debug, Clone, Default)]
 pub struct Ledger {
-    /// Partition, offset and event, as acknowledged or read without a filter.
+    /// (partition, offset, event), from acknowledgements and unfiltered reads.
     pub sightings: Vec<(u32, u64, u64)>,
-    /// By partition: where its log ended at last.
+    /// The final end offset of each partition.
     pub ends: BTreeMap<u32, u64>,
-    /// By partition and offset: what the members of the group were given.
+    /// The events delivered to the consumer group, by partition and offset.
     pub delivered: BTreeMap<u32, BTreeMap<u64, u64>>,
-    /// In the order in which they were made.
+    /// Query results in the order of their arrival.
     pub claims: Vec<Claim>,
 }
 
@@ -64,7 +62,7 @@ impl Question {
     }
 }
 
-/// The first violation.
+/// Returns the first violation.
 pub fn check(ledger: &Ledger) -> Option<Violation> {
     let broken = |kind, what| Some(Violation::Told { kind, what });
     let (mut log, mut places) = (BTreeMap::new(), BTreeMap::new());

@@ -1,32 +1,28 @@
-//! Whether there is an order at all: a search through every order of one partition's operations.
+//! A linearizability checker that searches every order of one partition's operations.
 //!
-//! The partition is an object with a list of records. Append puts a batch at the end, on a
-//! condition or not, and answers its offset; a read answers the length of the list and a part of
-//! it that ends with a batch. Operations may be put in any order that is true to real time; one of
-//! unknown outcome may be put in after it began, or left out. (Wing and Gong 1993, with the memory
-//! of visited states of Lowe 2017.)
+//! The model is a list of records. An append adds a batch, optionally on a condition, and returns
+//! its offset. A read returns the list's length and a slice that ends at a batch boundary. Any
+//! order consistent with real time is allowed; an operation with an unknown outcome may take effect
+//! at any time after its invocation, or never. (Wing and Gong 1993, with the cache of visited
+//! states of Lowe 2017.)
 //!
-//! Takes exponential time and knows nothing of intervals and offsets, and reads the history by
-//! itself: it is here to be compared with the fast checkers, which must give the same verdict.
+//! The search takes exponential time. It shares no logic with the fast checkers and parses the
+//! history itself, because it is the reference that they are compared with.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::history::{Answer, Call, History, What};
 
-/// More operations than this are not searched: their order must fit 64 bits, four for each.
+/// The longest searchable history: an order is packed into 64 bits, four per operation.
 pub const OPERATIONS_MAX: usize = 16;
 
-/// A history that is too long to be searched.
+/// The history has more than [`OPERATIONS_MAX`] operations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TooLong {
-    /// Operations it has.
     pub operations: usize,
 }
 
-/// Whether the operations on a partition have an order.
-///
-/// # Errors
-/// If there are more than [`OPERATIONS_MAX`].
+/// Whether the operations on a partition are linearizable.
 pub fn has_order(history: &History, partition: u32) -> Result<bool, TooLong> {
     let steps = steps(history, partition);
     if steps.len() > OPERATIONS_MAX {
@@ -36,11 +32,11 @@ pub fn has_order(history: &History, partition: u32) -> Result<bool, TooLong> {
     Ok(search.goes_on(0, 0))
 }
 
-/// An operation to be put in order.
+/// An operation to linearize.
 #[derive(Debug)]
 struct Step<'a> {
     invoked: usize,
-    /// `None`: it may be left out.
+    /// `None` if the outcome is unknown, so that the operation may be omitted.
     returned: Option<usize>,
     what: Effect<'a>,
 }
@@ -50,14 +46,14 @@ enum Effect<'a> {
     Append {
         values: &'a [u64],
         expected: Option<u64>,
-        /// As it was told; not set where it was not told or is not known.
+        /// The base offset in the response, if there was one.
         base: Option<u64>,
     },
     Read {
         from: u64,
         values: &'a [u64],
         end: u64,
-        /// An end that it must not be.
+        /// For a conflict, the expected end offset, which the actual one must differ from.
         other_than: Option<u64>,
     },
 }
@@ -132,7 +128,7 @@ fn step<'a>(
     Some(Step { invoked, returned, what })
 }
 
-/// The list of records, and where its batches end.
+/// The model: the records and the batch boundaries.
 #[derive(Debug, Default)]
 struct Log {
     values: Vec<u64>,
@@ -140,7 +136,7 @@ struct Log {
 }
 
 impl Log {
-    /// Whether the operation is told the truth now. An append is put at the end.
+    /// Whether the operation's response is correct in the current state. Applies an append if so.
     fn takes(&mut self, what: &Effect<'_>) -> bool {
         let length = self.values.len();
         match what {
@@ -178,13 +174,13 @@ impl Log {
 
 struct Search<'a> {
     steps: &'a [Step<'a>],
-    /// Which operations were put in, and the order of the appends among them.
+    /// Visited states: a bit set of the linearized operations, and the order of their appends.
     visited: BTreeSet<(u32, u64)>,
     log: Log,
 }
 
 impl Search<'_> {
-    /// Whether an order of what is not in `done` goes on from here.
+    /// Whether the operations not in `done` can be linearized from the current state.
     fn goes_on(&mut self, done: u32, order: u64) -> bool {
         let left = || (0..self.steps.len()).filter(|index| done & (1 << index) == 0);
         let Some(first_return) = left().filter_map(|index| self.steps[index].returned).min() else {

@@ -1,8 +1,7 @@
-//! Histories that nobody ran: valid by construction, and with a violation planted.
+//! Generates synthetic histories from a seed: valid ones, and ones with a planted violation.
 //!
-//! A list of records stands for the partition. Processes begin operations, which take effect at one
-//! moment between their beginning and their end, so what they are told is right, whatever the
-//! order. Everything follows from a seed.
+//! A list of records models the partition. Each operation takes effect at one instant between its
+//! invocation and its response, so the history is linearizable by construction.
 
 use std::collections::VecDeque;
 
@@ -10,29 +9,28 @@ use fastrand::Rng;
 
 use crate::history::{Answer, Call, Event, Failure, History, What};
 
-/// What a history is like.
+/// Parameters of a generated history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shape {
-    /// How many operations it has.
     pub operations: usize,
-    /// How many of them are under way at once, at most.
+    /// The maximum number of concurrent operations.
     pub processes: usize,
     /// Records of a batch, at most.
     pub batch_records_max: usize,
     /// Batches that one read returns, at most.
     pub read_batches_max: usize,
-    /// Operations of unknown outcome, of a thousand.
+    /// Share of operations with an unknown outcome.
     pub unknown_per_mille: u32,
-    /// Appends that are refused for good, of a thousand.
+    /// Share of appends that fail definitely.
     pub refused_per_mille: u32,
-    /// Appends that have a condition, of a thousand.
+    /// Share of appends with a condition.
     pub conditional_per_mille: u32,
-    /// Reads that only ask for the end, of a thousand.
+    /// Share of reads that only list offsets.
     pub list_per_mille: u32,
 }
 
 impl Shape {
-    /// Few operations, much trouble.
+    /// Few operations, with many failures and conflicts.
     pub const SHORT: Self = Self {
         operations: 10,
         processes: 4,
@@ -44,7 +42,7 @@ impl Shape {
         list_per_mille: 250,
     };
 
-    /// As a long run of a healthy cluster would give.
+    /// Resembles a long run of a healthy cluster.
     pub const LONG: Self = Self {
         operations: 1_000_000,
         processes: 32,
@@ -57,7 +55,7 @@ impl Shape {
     };
 }
 
-/// A history of partition 0 that keeps every promise.
+/// Generates a valid history of partition 0.
 pub fn valid(shape: Shape, rng: &mut Rng) -> History {
     let mut making = Making {
         shape,
@@ -76,14 +74,13 @@ pub fn valid(shape: Shape, rng: &mut Rng) -> History {
     making.history
 }
 
-/// An operation under way.
 struct UnderWay {
     op: u64,
     process: usize,
     call: Call,
-    /// Set when it has taken effect: what it will be told.
+    /// The response, set once the operation has taken effect.
     answer: Option<Answer>,
-    /// It will be told nothing.
+    /// The client will get no response.
     unknown: bool,
     refused: bool,
 }
@@ -91,11 +88,11 @@ struct UnderWay {
 struct Making {
     shape: Shape,
     history: History,
-    /// Where batches end, ascending; 0 is the first.
+    /// Batch boundaries in ascending order, starting with 0.
     ends: Vec<u64>,
     records: Vec<u64>,
     under_way: Vec<UnderWay>,
-    /// Appends that were given up and may still take effect.
+    /// Appends that timed out and may still take effect.
     adrift: VecDeque<Call>,
     op: u64,
     value: u64,
@@ -109,7 +106,7 @@ impl Making {
     fn go_on(&mut self, rng: &mut Rng) {
         let may_begin =
             self.under_way.len() < self.shape.processes && self.op_index() < self.shape.operations;
-        // Mostly many at once.
+        // Start operations often, to keep concurrency high.
         if may_begin && (self.under_way.is_empty() || rng.u8(0..8) < 4) {
             self.begin(rng);
             return;
@@ -123,7 +120,7 @@ impl Making {
         }
         let index = rng.usize(..self.under_way.len());
         if self.under_way[index].answer.is_none() && !self.under_way[index].refused {
-            // One that is given up may not have taken effect yet.
+            // An operation that times out may not have taken effect yet.
             if !self.under_way[index].unknown || rng.bool() {
                 let call = self.under_way[index].call.clone();
                 self.under_way[index].answer = Some(self.take_effect(&call, rng));
@@ -170,7 +167,7 @@ impl Making {
         Call::AppendWith { partition, values, expect_end_offset, producer: None }
     }
 
-    /// Something that was given up takes effect after all, or never will.
+    /// Applies or discards the oldest append that timed out.
     fn land(&mut self, rng: &mut Rng) {
         if let Some(call) = self.adrift.pop_front()
             && rng.bool()
@@ -195,7 +192,7 @@ impl Making {
         }
     }
 
-    /// Whole batches behind `from`, but for the first, which may have begun before.
+    /// Returns the records from `from` up to a batch boundary.
     fn read(&self, from: u64, rng: &mut Rng) -> Vec<u64> {
         let first = self.ends.partition_point(|end| *end <= from);
         let last = first.checked_add(rng.usize(0..=self.shape.read_batches_max));
@@ -225,24 +222,22 @@ impl Making {
     }
 
     fn push(&mut self, process: usize, what: What) {
-        // Time is nothing but the order here.
         let at_us = u64::try_from(self.history.events.len()).expect("a usize fits");
         self.history.events.push(Event { at_us, process: format!("process-{process}"), what });
     }
 }
 
-/// Changes something at one place of a history, so that it is mostly, but not always, one that no
-/// partition could give.
+/// Makes one random change to a history, which usually, but not always, invalidates it.
 pub fn plant(history: &mut History, rng: &mut Rng) {
     let events = &mut history.events;
     let Some(last) = events.len().checked_sub(1) else { return };
     let index = rng.usize(0..=last);
     match rng.u8(0..8) {
-        // Real time: two neighbours change places.
+        // Swap two adjacent events.
         0 | 1 if index < last && movable(&events[index].what, &events[index + 1].what) => {
             events.swap(index, index + 1);
         }
-        // An answer comes much later or earlier.
+        // Move a response much earlier or later.
         2 => {
             let to = rng.usize(0..=last);
             if (index.min(to)..=index.max(to)).all(|at| op_of(events, at) != op_of(events, index))
@@ -252,10 +247,10 @@ pub fn plant(history: &mut History, rng: &mut Rng) {
                 events.insert(to, event);
             }
         }
-        // What was acknowledged is said to be refused, or the other way round.
+        // Change an operation's outcome.
         3 => swap_outcome(&mut events[index].what, rng),
         _ => {
-            // The first answer from there on.
+            // Alter the next response.
             let answers = events.iter_mut().skip(index);
             let mut answers = answers.filter_map(|event| match &mut event.what {
                 What::Ok { answer, .. } => Some(answer),
@@ -278,7 +273,7 @@ fn op_of(events: &[Event], index: usize) -> Option<u64> {
     }
 }
 
-/// An ending may move to wherever its operation has begun.
+/// A response may move to any position after its invocation.
 fn is_later_ending(events: &[Event], index: usize, to: usize) -> bool {
     let op = op_of(events, index);
     let begun = events.iter().position(
@@ -306,7 +301,7 @@ fn swap_outcome(what: &mut What, rng: &mut Rng) {
     };
 }
 
-/// Makes an answer say something a little different.
+/// Alters a response slightly.
 fn change(answer: &mut Answer, rng: &mut Rng) {
     let nudge = |offset: &mut u64, rng: &mut Rng| {
         *offset = if rng.bool() { *offset + rng.u64(1..=2) } else { offset.saturating_sub(1) };

@@ -1,12 +1,11 @@
-//! Commits and fetches of a group offset are those of one register: there is an order, true to real
-//! time, in which each fetch sees the commit before it.
+//! Checks that the commits and fetches of a group offset form a linearizable register.
 //!
-//! Commits that carry a version, unique in the history, make this checkable without a search, also
-//! around resets, which let offsets come back. Gibbons and Korach (Testing shared memories, SIAM
-//! J. Comput. 1997): a commit and the fetches that saw it form a zone, from the first of them to
-//! return to the last to be invoked. In a forward zone (first return before last invocation) the
-//! commit was in force throughout; two of those must not overlap, and no other commit and all its
-//! fetches may happen wholly within one. That is also enough.
+//! Each commit carries a unique version, so no search is needed, even when resets repeat an offset.
+//! The method is from Gibbons and Korach (Testing shared memories, SIAM J. Comput. 1997). A commit
+//! and the fetches that saw it form a zone, from the earliest response to the latest invocation. In
+//! a forward zone (response before invocation) the commit is the current value throughout. The
+//! history is linearizable if and only if no two forward zones overlap and no other zone lies
+//! entirely within a forward zone.
 
 use std::collections::BTreeMap;
 
@@ -18,19 +17,18 @@ use crate::violation::Violation;
 struct Zone {
     first_returned: Moment,
     last_invoked: Moment,
-    /// The commit and the operations at both borders.
+    /// The commit and the operations that define the zone's two ends.
     operations: Vec<u64>,
 }
 
 impl Zone {
-    /// In force from the first to the second.
+    /// The interval in which the commit must be the current value, if this is a forward zone.
     fn forward(&self) -> Option<(Moment, Moment)> {
         (self.first_returned < self.last_invoked)
             .then_some((self.first_returned, self.last_invoked))
     }
 }
 
-/// Checks one group in one partition.
 pub fn check(group: &str, partition: u32, observed: &GroupObservations) -> Result<(), Violation> {
     if observed.commits.iter().any(|commit| commit.version.is_none()) {
         return Ok(());
@@ -96,7 +94,7 @@ fn zones(
         fetches.entry(fetch.version).or_default().push(fetch);
     }
     let mut zones = Vec::new();
-    // Nothing was committed before the history began.
+    // Fetches that saw no offset form the zone of the initial value.
     if let Some(seen) = fetches.get(&None)
         && let Some(last) = seen.iter().max_by_key(|fetch| fetch.invoked)
     {
@@ -110,7 +108,7 @@ fn zones(
     Ok(zones)
 }
 
-/// `None` for a commit that nobody saw and that may not have happened.
+/// Returns `None` for an unacknowledged commit that no fetch saw.
 fn zone_of(commit: &Commit, seen: &[&CommittedFetch]) -> Option<Zone> {
     let returns = seen.iter().map(|fetch| (fetch.returned, fetch.op));
     let acked = commit.returned.map(|returned| (returned, commit.op));
@@ -130,7 +128,7 @@ mod tests {
         check("g", 0, &story.group())
     }
 
-    /// A commit that is acknowledged at once.
+    /// Records a commit and its acknowledgement.
     fn committed(story: &Story, offset: u64, version: u64, reset: bool) -> u64 {
         let op = story.commit_version(offset, version, reset);
         story.committed(op);

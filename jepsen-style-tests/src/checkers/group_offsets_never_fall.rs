@@ -1,17 +1,19 @@
-//! A fetch of a group offset sees at least what was committed, or seen by another fetch, before it
-//! was invoked, and nothing that nobody had committed; a commit that would go back is refused, and
-//! no other.
+//! Checks that committed group offsets are monotonic.
 //!
-//! Only an explicit reset may go back. What was shown before a reset, or while it was under way,
-//! says nothing about what comes after it; while one of unknown outcome may still come, nothing is
-//! demanded. The order of commits around resets is checked by `group_offsets_are_a_register`.
+//! A fetch sees at least every offset committed or fetched before its invocation, and only offsets
+//! that were committed. A commit is rejected as a regression if and only if it would lower the
+//! offset.
+//!
+//! Only an explicit reset may lower the offset. Offsets observed before or during a reset do not
+//! constrain later operations, and nothing is required while a reset with an unknown outcome may
+//! still take effect. `group_offsets_are_a_register` checks the order around resets.
 
 use std::collections::BTreeMap;
 
 use crate::observations::{GroupObservations, Moment};
 use crate::violation::Violation;
 
-/// An offset that was in force at some moment while an operation was under way.
+/// An offset that was current at some instant during an operation.
 struct Shown {
     invoked: Moment,
     returned: Moment,
@@ -19,7 +21,7 @@ struct Shown {
     operation: u64,
 }
 
-/// What an operation was told; it had to be at least what had been shown.
+/// An operation whose offset must be at least the highest one observed before it.
 struct Demand {
     invoked: Moment,
     returned: Moment,
@@ -28,7 +30,6 @@ struct Demand {
     is_commit: bool,
 }
 
-/// Checks one group in one partition.
 pub fn check(group: &str, partition: u32, observed: &GroupObservations) -> Result<(), Violation> {
     let mut shown = shown(observed);
     shown.sort_unstable_by_key(|it| it.returned);
@@ -95,7 +96,7 @@ fn demands(observed: &GroupObservations) -> Vec<Demand> {
     fetches.chain(commits).collect()
 }
 
-/// A commit is refused only if the offset in force is higher.
+/// Checks that a commit was rejected as a regression only if the current offset was higher.
 fn refusals_were_right(
     group: &str,
     partition: u32,
@@ -134,9 +135,10 @@ fn somebody_committed(
     Ok(())
 }
 
-/// Resets that may have had an effect.
+/// The resets that may have taken effect.
 struct Resets {
-    /// By invocation: when it began, and when all up to it were over at the latest.
+    /// Sorted by invocation: each reset's invocation, and the latest response of the resets up to
+    /// it.
     begun: Vec<(Moment, Moment)>,
 }
 
@@ -154,7 +156,7 @@ impl Resets {
         Self { begun }
     }
 
-    /// How many had begun by then, and when those are over.
+    /// The number of resets invoked before `moment`, and when the last of them finished.
     fn before(&self, moment: Moment) -> (usize, Option<Moment>) {
         let count = self.begun.partition_point(|(begun, _)| *begun < moment);
         (count, count.checked_sub(1).map(|last| self.begun[last].1))

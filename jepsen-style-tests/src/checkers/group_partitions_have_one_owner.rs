@@ -1,22 +1,20 @@
-//! A partition has one owner at a time, as far as accepted commits show: when another member's
-//! commit for it had been accepted before one began, that one comes from a later generation.
+//! Checks that a partition has one owner at a time, judging by accepted offset commits.
 //!
-//! Each grant of a partition takes a new generation, above all that were told before, and whoever
-//! commits was told that of its grant. So where the owner changes between two commits the second
-//! has the higher generation, whatever else happened between them; an owner that lives on beside
-//! another one, and a zombie that is accepted, do not.
+//! Each assignment of a partition uses a new, higher generation, and the owner commits with at
+//! least that generation. So if one member's commit was accepted before another member's was
+//! invoked, the second has the higher generation. A concurrent second owner or an unfenced zombie
+//! violates this.
 
 use crate::observations::{MemberCommit, Moment};
 use crate::violation::Violation;
 
-/// An accepted commit, by when it returned.
+/// An accepted commit and the moment of its response.
 #[derive(Clone, Copy)]
 struct Accepted<'a> {
     returned: Moment,
     commit: &'a MemberCommit,
 }
 
-/// Checks one group in one partition.
 pub fn check(group: &str, partition: u32, commits: &[MemberCommit]) -> Result<(), Violation> {
     let accepted = commits.iter().filter_map(|commit| {
         let returned = commit.returned?;
@@ -27,7 +25,7 @@ pub fn check(group: &str, partition: u32, commits: &[MemberCommit]) -> Result<()
     let mut by_beginning = accepted.clone();
     by_beginning.sort_unstable_by_key(|it| it.commit.invoked);
     let mut before = accepted.into_iter().peekable();
-    // The highest generation seen, and the highest of any other member.
+    // The commit with the highest generation, and the highest one from any other member.
     let (mut first, mut second): (Option<Accepted<'_>>, Option<Accepted<'_>>) = (None, None);
     for Accepted { commit, .. } in by_beginning {
         while let Some(next) = before.next_if(|next| next.returned < commit.invoked) {
@@ -46,7 +44,7 @@ pub fn check(group: &str, partition: u32, commits: &[MemberCommit]) -> Result<()
     Ok(())
 }
 
-/// The best of each of two members.
+/// Adds `next`, and returns the two commits of different members with the highest generations.
 fn ranked<'a>(
     first: Option<Accepted<'a>>,
     second: Option<Accepted<'a>>,

@@ -1,16 +1,14 @@
-//! A group is given every acknowledged record at least once.
+//! Checks at-least-once delivery: a consumer group receives every acknowledged record.
 //!
-//! Judged by offsets: that a record stands where it was acknowledged, and that what was given out
-//! is what stands there, other checks say. Asked for are records that were acknowledged before the
-//! group's last poll began; the history must go on until the group had the time to consume them
-//! all, see `workload/members.rs`.
+//! Only offsets are compared; other checkers verify the records. The check covers the records
+//! acknowledged before the group's last poll was invoked, so the history must continue until the
+//! group has had time to consume them (see `workload/members.rs`).
 
 use std::collections::BTreeMap;
 
 use crate::observations::{Append, AppendOutcome, Delivery, Moment};
 use crate::violation::{Place, Violation};
 
-/// Checks one group in one partition.
 pub fn check(
     group: &str,
     partition: u32,
@@ -39,7 +37,7 @@ pub fn check(
     Ok(())
 }
 
-/// Runs of offsets that somebody was given: start to end (exclusive), apart from each other.
+/// Merges the delivered offsets into disjoint ranges, as a map from start to exclusive end.
 fn merged(deliveries: &[Delivery]) -> BTreeMap<u64, u64> {
     let mut runs: Vec<(u64, u64)> =
         deliveries.iter().map(|it| (it.base_offset, it.base_offset + it.record_count)).collect();

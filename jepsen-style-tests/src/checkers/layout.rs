@@ -1,41 +1,38 @@
-//! What stands where in one partition, put together once from all that was answered and seen.
+//! Reconstructs a partition's log from the history, once for all checkers.
 //!
-//! Acknowledgements give the order of the log; reads place what has no acknowledgement. Where
-//! operations contradict each other the first one counts here, and the others are listed for
-//! `one_value_per_offset` to report: whatever the history says, every checker can go on.
+//! Acknowledgements give the offsets of appends, and reads locate the unacknowledged ones. If
+//! operations contradict each other, the first one wins and the others are listed for
+//! `one_value_per_offset`, so that every checker can run on any history.
 //!
-//! Offsets are dense, so a plain vector by offset serves instead of a map: that is what makes a
-//! million operations a matter of a fraction of a second. Offsets that no honest log of so many
-//! records can have go to a map beside it.
+//! Offsets are dense, so they index a vector, which handles a million operations in a fraction of a
+//! second. Offsets too high for a valid log of this size go into an overflow map.
 
 use std::collections::BTreeMap;
 
 use crate::observations::{Append, AppendOutcome, Moment, PartitionObservations};
 
-/// A partition and its layout: what a checker is given.
+/// The input of a partition checker.
 pub struct Case<'a> {
-    /// The partition.
+    /// The partition number.
     pub number: u32,
-    /// What was answered and seen.
     pub observed: &'a PartitionObservations,
-    /// Where everything stands.
     pub layout: Layout<'a>,
 }
 
-/// What stands where.
+/// The reconstructed log of a partition.
 pub struct Layout<'a> {
     slots: Vec<Option<Slot>>,
-    /// Slots behind those.
+    /// Slots whose offsets are too high for `slots`.
     far: BTreeMap<u64, Slot>,
-    /// Sightings that do not agree with a slot, in the order in which they were found.
+    /// Observations that disagree with a slot, in the order in which they were found.
     pub contradictions: Vec<Sighting>,
-    /// Appends whose place is known, by that place.
+    /// Appends with a known offset, sorted by it.
     pub batches: Vec<Batch<'a>>,
-    /// How many of those begin below each offset.
+    /// For each offset, the number of batches that begin below it.
     below: Vec<u32>,
-    /// Appends that may stand somewhere and that nobody saw.
+    /// Appends that may have been written, but whose offset no operation revealed.
     pub adrift: Vec<&'a Append>,
-    /// Every end that somebody was told: of the log, and of what one answer held.
+    /// Every end offset in a response: the log's end, and the end of the returned records.
     pub told_ends: Vec<ToldEnd>,
     senders: Senders<'a>,
 }
@@ -43,51 +40,43 @@ pub struct Layout<'a> {
 /// The record at an offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Slot {
-    /// The record.
     pub value: u64,
-    /// The operation that put or saw it there.
+    /// The operation that wrote or read the record.
     pub operation: u64,
-    /// How.
     pub source: Source,
 }
 
-/// How it is known what stands at an offset. The first of these that is known counts.
+/// How the record at an offset is known, in order of precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Source {
     /// An append was acknowledged.
     Acknowledged,
-    /// A reader was given the record.
+    /// A read returned the record.
     Read,
-    /// A survey at the end found it.
+    /// The final read of a node's log returned the record.
     FinalLog,
 }
 
-/// A record at an offset, as one operation put or saw it.
+/// One operation's observation of a record at an offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sighting {
-    /// The offset.
     pub offset: u64,
-    /// The record.
     pub value: u64,
-    /// The operation.
     pub operation: u64,
-    /// When it returned.
     pub returned: Moment,
 }
 
-/// An append whose place is known.
+/// An append with a known offset.
 #[derive(Debug, Clone, Copy)]
 pub struct Batch<'a> {
     /// Offset of its first record.
     pub base: u64,
-    /// The append.
     pub append: &'a Append,
-    /// The operation that shows where it stands.
+    /// The operation that revealed the offset.
     pub shown_by: u64,
 }
 
 impl<'a> Case<'a> {
-    /// Puts a partition together.
     pub fn new(number: u32, observed: &'a PartitionObservations) -> Self {
         Self { number, observed, layout: Layout::of(observed) }
     }
@@ -99,7 +88,7 @@ impl Batch<'_> {
         self.base.saturating_add(length(self.append.values.len()))
     }
 
-    /// When it was acknowledged, if it was.
+    /// When the append was acknowledged, if it was.
     pub fn returned(&self) -> Option<Moment> {
         returned(self.append)
     }
@@ -113,7 +102,7 @@ pub fn returned(append: &Append) -> Option<Moment> {
     }
 }
 
-/// A number of things as an offset.
+/// Converts a record count to the type of offsets.
 pub fn length(count: usize) -> u64 {
     u64::try_from(count).expect("a usize fits")
 }
@@ -131,7 +120,7 @@ impl<'a> Layout<'a> {
             told_ends: told_ends(observed),
             senders,
         };
-        // More than honest logs need, and never more memory than the history has.
+        // Larger than any valid log, but bounded by the size of the history.
         let dense = layout.senders.places.len() * 2 + 1_024;
         layout.slots.reserve(layout.senders.places.len());
         for_each_sighting(observed, |source, sighting| layout.put(dense, source, sighting));
@@ -192,20 +181,20 @@ impl<'a> Layout<'a> {
         }
     }
 
-    /// What is known to stand at each offset, ascending.
+    /// The known records with their offsets, in ascending order.
     pub fn slots(&self) -> impl Iterator<Item = (u64, Slot)> + '_ {
         let near = self.slots.iter().zip(0_u64..);
         let near = near.filter_map(|(slot, offset)| Some((offset, (*slot)?)));
         near.chain(self.far.iter().map(|(offset, slot)| (*offset, *slot)))
     }
 
-    /// Who sent a record, and which of the append's records it is.
+    /// The append that sent a record, and the record's index in it.
     pub fn sender(&self, value: u64) -> Option<(&'a Append, u64)> {
         let (append, at) = self.senders.find(value)?;
         Some((&self.senders.appends[append], at))
     }
 
-    /// How many batches begin below `end`; the first of `batches` that does not has that index.
+    /// The number of batches that begin below `end`, which is also the index of the next batch.
     pub fn batches_below(&self, end: u64) -> usize {
         let known = usize::try_from(end).ok().and_then(|end| self.below.get(end));
         match known.copied().map(usize::try_from) {
@@ -214,7 +203,7 @@ impl<'a> Layout<'a> {
         }
     }
 
-    /// Numbers the records that somebody sent, from 0 on: for tables of them.
+    /// A dense index from 0 for each record that was sent, for use in lookup tables.
     pub fn record_number(&self, value: u64) -> Option<usize> {
         self.senders.place(value)
     }
@@ -225,7 +214,7 @@ impl<'a> Layout<'a> {
     }
 }
 
-/// Calls `each` for all that was acknowledged, then all that was read, then all surveys.
+/// Calls `each` for the acknowledged records, then for reads, then for final logs.
 pub fn for_each_sighting(observed: &PartitionObservations, mut each: impl FnMut(Source, Sighting)) {
     for append in &observed.appends {
         let Some(returned) = returned(append) else { continue };
@@ -254,14 +243,11 @@ pub fn for_each_sighting(observed: &PartitionObservations, mut each: impl FnMut(
     }
 }
 
-/// An end (exclusive) of the log that somebody was told.
+/// An exclusive end offset in a response.
 #[derive(Debug, Clone, Copy)]
 pub struct ToldEnd {
-    /// The end.
     pub end: u64,
-    /// The operation.
     pub operation: u64,
-    /// When it returned.
     pub returned: Moment,
 }
 
@@ -286,10 +272,10 @@ fn told_ends(observed: &PartitionObservations) -> Vec<ToldEnd> {
     ends
 }
 
-/// Who sent which record.
+/// Maps each record to the append that sent it.
 struct Senders<'a> {
     appends: &'a [Append],
-    /// Value, append, place in the append; by value.
+    /// (value, index of the append, index within the append), sorted by value.
     places: Vec<(u64, u32, u32)>,
 }
 
@@ -306,8 +292,7 @@ impl<'a> Senders<'a> {
         Self { appends, places }
     }
 
-    /// Values are mostly numbered one after the other, so that the place of one follows from the
-    /// first.
+    /// Values are mostly consecutive, so this tries a direct index before the binary search.
     fn place(&self, value: u64) -> Option<usize> {
         let guess = usize::try_from(value.checked_sub(self.places.first()?.0)?).ok()?;
         if self.places.get(guess).is_some_and(|place| place.0 == value) {
@@ -316,7 +301,7 @@ impl<'a> Senders<'a> {
         self.places.binary_search_by_key(&value, |place| place.0).ok()
     }
 
-    /// The append, as an index, and which of its records it is.
+    /// Returns the index of the append, and the record's index within it.
     fn find(&self, value: u64) -> Option<(usize, u64)> {
         let (_, append, at) = self.places[self.place(value)?];
         Some((usize::try_from(append).ok()?, u64::from(at)))

@@ -1,7 +1,7 @@
-//! A feature level is finalized only when every member speaks it, what it brings is used only from
-//! then on, and from then on nobody is a member who does not speak it.
+//! Checks feature levels: a level is finalized only when every member supports it, its features are
+//! used only afterwards, and no node without support remains a member.
 //!
-//! Seen from inside the nodes, after each step of the world.
+//! The checker inspects the nodes' internal state after each simulation step.
 
 use std::fmt;
 
@@ -9,46 +9,44 @@ use node::version::Release;
 use node_core::features::FeatureLevel;
 use node_core::metadata::MetadataState;
 
-/// How levels were not kept to.
+/// A violation of the rules for feature levels.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LevelViolation {
-    /// A member does not speak the finalized level.
+    /// A member does not support the finalized level.
     TooEarly {
-        /// Label of the node whose metadata say so.
+        /// The node whose metadata shows the violation.
         node: u64,
-        /// The level.
         level: FeatureLevel,
-        /// Label of the member.
+        /// The member that lacks support.
         member: u64,
     },
-    /// A node was refused though it speaks the finalized level.
+    /// A node was rejected although it supports the finalized level.
     RefusedWrongly {
-        /// Its label.
         node: u64,
-        /// The level; `None`: there is no cluster yet.
+        /// `None` if the cluster does not exist yet.
         level: Option<FeatureLevel>,
-        /// What it said.
+        /// The node's error message.
         reason: String,
     },
-    /// A replica met a command of a level that is not finalized, and stopped.
+    /// A replica stopped at a command of a level that is not finalized.
     UsedTooEarly {
-        /// What it said.
+        /// The replica's log line.
         line: String,
     },
 }
 
-/// What a replica says when it meets such a command.
+/// Part of the message that a replica logs for a command of an unsupported level.
 const BEYOND: &str = "this needs feature level";
-/// What a node says when its cluster has finalized a level that it does not speak.
+/// Parts of the messages of a node that does not support the finalized level.
 const REFUSED: [&str; 2] = ["has finalized feature level", "is finalized, and this build speaks"];
 
-/// Whether a node says here that it is of too old a release for its cluster.
+/// Whether `text` reports that the node's release is too old for its cluster.
 pub fn is_refusal(text: &str) -> bool {
     REFUSED.iter().any(|said| text.contains(said))
 }
 
-/// Whether a replica says here that it met a command of a level that is `finalized`. A node that is
-/// too old may hear such a command BEFORE its metadata have it refused.
+/// Whether `text` reports an unsupported command whose level is finalized. An old node may receive
+/// such a command BEFORE its metadata shows that it must stop.
 pub fn meets_finalized(text: &str, finalized: Option<FeatureLevel>) -> bool {
     let level = text.split_once(BEYOND).and_then(|(_, rest)| rest.split_once(", and this build"));
     let needed = level.and_then(|(level, _)| level.trim().parse().ok()).map(FeatureLevel);
@@ -56,12 +54,12 @@ pub fn meets_finalized(text: &str, finalized: Option<FeatureLevel>) -> bool {
 }
 
 impl LevelViolation {
-    /// The violation that a logged line tells of.
+    /// The violation that a log line reports, if any.
     pub fn of_line(line: &str) -> Option<Self> {
         line.contains(BEYOND).then(|| Self::UsedTooEarly { line: line.to_owned() })
     }
 
-    /// A short name.
+    /// The violation's short name in reports.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::TooEarly { .. } => "finalized-too-early",
@@ -93,7 +91,7 @@ impl fmt::Display for LevelViolation {
     }
 }
 
-/// Remembers which level is finalized.
+/// Tracks the finalized level.
 #[derive(Debug, Default)]
 pub struct LevelWatch {
     finalized: Option<FeatureLevel>,
@@ -101,10 +99,7 @@ pub struct LevelWatch {
 }
 
 impl LevelWatch {
-    /// Looks at the metadata as a node has applied them.
-    ///
-    /// # Errors
-    /// If a member does not speak the level that is finalized in them.
+    /// Checks a node's applied metadata. Fails if a member does not support the finalized level.
     pub fn look(&mut self, node: u64, metadata: &MetadataState) -> Result<(), LevelViolation> {
         let level = metadata.level();
         if metadata.cluster_id().is_none() || self.finalized >= Some(level) {
@@ -114,7 +109,7 @@ impl LevelWatch {
             let member = metadata.nodes().get(&member).map_or(0, |record| record.label.0);
             return Err(LevelViolation::TooEarly { node, level, member });
         }
-        // The first one is that with which the cluster was formed.
+        // The level at bootstrap does not count as an increase.
         self.raised += u64::from(self.finalized.is_some());
         self.finalized = Some(level);
         Ok(())
@@ -135,7 +130,7 @@ impl LevelWatch {
         self.raised
     }
 
-    /// The violation of a node that was refused though it is admitted.
+    /// The violation for a node that was rejected although [`Self::admits`] its release.
     pub fn refused_wrongly(&self, node: u64, reason: String) -> LevelViolation {
         LevelViolation::RefusedWrongly { node, level: self.finalized, reason }
     }

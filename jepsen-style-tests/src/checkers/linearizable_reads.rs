@@ -1,23 +1,23 @@
-//! A linearizable read sees at least what was acknowledged, or seen by another read, before it was
-//! invoked; on whichever node.
+//! Checks that a linearizable read, on any node, sees everything acknowledged or read before it was
+//! invoked.
 //!
-//! One pass in real time. Whatever returns raises the end that every read invoked from then on
-//! must reach; a read that may lag raises it too, since what it shows is committed, but need not
-//! reach it. A question for the end is a read, and so is the end that a conditional append is
-//! refused with. That a read sees nothing too early is checked by `reads_return_what_was_sent`.
+//! One pass in real-time order: each response raises the end offset that later reads must reach. A
+//! read that may lag also raises it, because it returns committed data, but need not reach it.
+//! Listing offsets counts as a read, and so does the conflict response to a conditional append.
+//! `reads_return_what_was_sent` checks that reads return only records that were sent.
 
 use super::layout::Case;
 use crate::observations::{AppendOutcome, Moment, PartitionObservations};
 use crate::violation::Violation;
 
-/// What one operation showed when it returned.
+/// The end offset that an operation proved when it returned.
 struct Shown {
     at: Moment,
     end: u64,
     operation: u64,
 }
 
-/// What one read had to see when it was invoked.
+/// A read's invocation, and the end offset that it returned.
 struct Demand {
     at: Moment,
     end: u64,
@@ -25,7 +25,6 @@ struct Demand {
     read: u64,
 }
 
-/// Checks one partition.
 pub fn check(case: &Case<'_>) -> Result<(), Violation> {
     let observed = case.observed;
     let mut shown = shown(observed);

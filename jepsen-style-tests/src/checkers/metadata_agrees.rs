@@ -1,8 +1,7 @@
-//! All nodes make the same metadata of one log, to the last byte, whatever release they are of and
-//! whether they applied every entry or began with a snapshot.
+//! Checks that all nodes derive byte-identical metadata from the same log, regardless of their
+//! release and of whether they started from a snapshot.
 //!
-//! Seen from inside the nodes: of what each has applied at a moment a hash is kept, by the place in
-//! the log, and whoever is at the same place must have the same.
+//! The checker hashes each node's applied state and compares the hashes at equal log indexes.
 
 use std::collections::BTreeMap;
 
@@ -11,20 +10,17 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::violation::Violation;
 
-/// Remembers what it saw.
+/// Tracks the hashes of the nodes' metadata.
 #[derive(Debug, Default)]
 pub struct MetadataWatch {
-    /// By index: who had applied the log up to there, and a hash of what it made of it.
+    /// For each log index, the first node seen there and the hash of its state.
     seen: BTreeMap<u64, (u64, u128)>,
-    /// By node: the last index at which it was looked at.
+    /// For each node, the last index that was checked.
     last: BTreeMap<u64, u64>,
 }
 
 impl MetadataWatch {
-    /// Looks at the metadata as a node has applied them.
-    ///
-    /// # Errors
-    /// If another node has made something else of the same log.
+    /// Checks a node's applied metadata. Fails if another node had a different state at this index.
     pub fn look(&mut self, node: u64, metadata: &MetadataState) -> Result<(), Violation> {
         let Some(applied) = metadata.applied() else { return Ok(()) };
         if self.last.insert(node, applied.index) == Some(applied.index) {
@@ -38,7 +34,7 @@ impl MetadataWatch {
         }
     }
 
-    /// A node begins anew with what its disk has.
+    /// Forgets a node's last index, because a restarted node re-applies its log.
     pub fn restarted(&mut self, node: u64) {
         self.last.remove(&node);
     }

@@ -91,8 +91,7 @@ pub(crate) const PARTITION_CHECKS: [PartitionCheck; 14] = [
     bounded_reads_are_fresh::check,
 ];
 
-/// Runs every check on everything. Returns the first violation of each check in each partition,
-/// each group and each consumer.
+/// Runs all checkers. Returns the first violation of each one per partition, group and consumer.
 pub fn check_all(observations: &Observations) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (number, partition) in &observations.partitions {
@@ -106,7 +105,7 @@ pub fn check_all(observations: &Observations) -> Vec<Violation> {
         violations.extend(group_partitions_have_one_owner::check(group, *partition, commits).err());
     }
     for (group, last_poll) in &observations.last_polls {
-        // A group that was given nothing of a partition at all is asked about it, too.
+        // Also check the partitions from which the group received nothing.
         for (number, observed) in &observations.partitions {
             let given = observations.deliveries.get(&(group.clone(), *number));
             let (given, appends) = (given.map_or(&[][..], Vec::as_slice), &observed.appends);

@@ -1,33 +1,31 @@
-//! Offsets are dense: below everything that was acknowledged, seen or told, none is left out.
+//! Checks that offsets are dense: there is no hole below any acknowledged or observed offset.
 //!
-//! A hole would make a consumer wait for a record that never comes. An append whose outcome is
-//! unknown may fill a hole, if it began before the first thing behind the hole had returned, if it
-//! is as long as the hole or a part of it, and if its condition allows the place. Finding out who
-//! fills what is packing, hence hard for many candidates; then only the lengths are added up,
-//! which raises no false alarm. That an offset is not given twice is checked by
-//! `one_value_per_offset`.
+//! A hole would make a consumer wait forever. An append with an unknown outcome can fill all or
+//! part of a hole if it fits, if its condition allows that offset, and if it was invoked before
+//! anything after the hole returned. Assigning appends to holes is a packing problem. With many
+//! candidates only the total lengths are compared, which can miss a violation but never reports a
+//! false one. `one_value_per_offset` checks that no offset is assigned twice.
 
 use super::layout::{Case, length};
 use crate::observations::{Append, Moment};
 use crate::violation::{Place, Violation};
 
-/// More candidates than this are not tried one by one.
+/// The most candidates for which the packing search runs.
 const CANDIDATES_MAX: usize = 14;
-/// Steps after which a search for who fills what is given up, with the benefit of the doubt.
+/// The search gives up after this many steps and assumes that the holes can be filled.
 const STEPS_MAX: u32 = 20_000;
 
-/// Offsets that nobody is known to fill.
+/// A range of offsets that no located append covers.
 #[derive(Debug, Clone, Copy)]
 struct Hole {
     start: u64,
     end: u64,
-    /// Something that stands behind it, or was told that something does, had returned then.
+    /// The earliest response that proves that the log extends past the hole.
     filled_before: Moment,
-    /// That operation.
+    /// The operation with that response.
     shown_by: u64,
 }
 
-/// Checks one partition.
 pub fn check(case: &Case<'_>) -> Result<(), Violation> {
     let holes = holes(case);
     let missing = |hole: &Hole| Violation::OffsetMissing {
@@ -59,7 +57,7 @@ pub fn check(case: &Case<'_>) -> Result<(), Violation> {
     Ok(())
 }
 
-/// All holes, ascending. A place that is known to be between two batches divides a hole.
+/// Returns all holes in ascending order. A known batch boundary splits a hole in two.
 fn holes(case: &Case<'_>) -> Vec<Hole> {
     let told_ends = &case.layout.told_ends;
     let mut holes = gaps(case);
@@ -96,7 +94,7 @@ fn holes(case: &Case<'_>) -> Vec<Hole> {
     for batch in &case.layout.batches {
         show(batch.base, batch.returned().unwrap_or(Moment::MAX), batch.shown_by);
     }
-    // What stands behind a hole stands behind those before it.
+    // Evidence that a hole was filled also applies to all earlier holes.
     let mut earliest: Option<Hole> = None;
     for hole in holes.iter_mut().rev() {
         if let Some(later) = earliest
@@ -109,7 +107,7 @@ fn holes(case: &Case<'_>) -> Vec<Hole> {
     holes
 }
 
-/// Between the batches, and up to the highest end that somebody was told.
+/// Returns the gaps between batches, up to the highest reported end offset.
 fn gaps(case: &Case<'_>) -> Vec<Hole> {
     let (filled_before, shown_by) = (Moment::MAX, 0);
     let mut gaps = Vec::new();
@@ -128,7 +126,7 @@ fn gaps(case: &Case<'_>) -> Vec<Hole> {
     gaps
 }
 
-/// Looks for a way to fill all holes with candidates.
+/// A backtracking search that fills all holes with candidate appends.
 struct Packing<'a> {
     candidates: Vec<&'a Append>,
     holes: &'a [Hole],
@@ -136,8 +134,8 @@ struct Packing<'a> {
 }
 
 impl Packing<'_> {
-    /// Whether the holes from `hole` on can be filled, that one from `offset` on, with candidates
-    /// whose bits are not in `used`.
+    /// Whether the candidates not in the bit set `used` can fill hole `hole` from `offset`, and all
+    /// later holes.
     fn fills(&mut self, hole: usize, offset: u64, used: u32) -> bool {
         let Some(current) = self.holes.get(hole).copied() else { return true };
         if offset == current.end {
@@ -230,7 +228,7 @@ mod tests {
             let short = story.append(&[value]);
             story.unknown(short);
         }
-        // They began after the acknowledgement that shows the hole.
+        // Both appends were invoked after the acknowledgement that reveals the hole.
         assert!(story.judge(check).is_err());
         let repaired = Story::new();
         for value in [4, 5] {

@@ -1,15 +1,14 @@
-//! One record per offset, and one offset per record, whoever looks.
+//! Checks that each offset has one record and each record has one offset.
 //!
-//! Acknowledgements, reads and surveys all say what stands where; they must say the same. Two
-//! records at one offset is a log that two consumers disagree about; one record at two offsets is
-//! a retry that was written twice, which the promise "once" forbids.
+//! Acknowledgements, reads and final logs must all agree. Two records at one offset mean that
+//! consumers see different logs. One record at two offsets means that a retry was written twice,
+//! which violates idempotence.
 
 use std::collections::BTreeMap;
 
 use super::layout::Case;
 use crate::violation::{Place, Seen, SeenAt, Violation};
 
-/// Checks one partition.
 pub fn check(case: &Case<'_>) -> Result<(), Violation> {
     if let Some(sighting) = case.layout.contradictions.first() {
         let place = Place { partition: case.number, offset: sighting.offset };

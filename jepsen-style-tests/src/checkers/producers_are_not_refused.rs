@@ -1,21 +1,19 @@
-//! A producer that numbers its batches as it must is never told that one is missing, that it is
-//! unknown, or that a newer session of it exists.
+//! Checks that a well-behaved idempotent producer never gets a sequence, unknown-producer or
+//! fencing error.
 //!
-//! The simulated producers keep the rules: the next batch goes out when the one before it was
-//! acknowledged, and an append of unknown outcome is followed by a new producer id. A partition
-//! that refuses such a producer has lost or made up a part of its memory of producers. A session
-//! that a newer one has fenced on purpose may be told so.
+//! The simulated producers send a batch only after the previous one was acknowledged, and take a
+//! new producer id after an unknown outcome. A partition that rejects such a producer has lost or
+//! corrupted producer state. The exception is a session that a newer epoch has really fenced.
 
 use super::layout::Case;
 use crate::observations::{AppendOutcome, PartitionObservations};
 use crate::violation::Violation;
 
-/// What a node says of a session when a newer one of the same producer exists.
+/// The error code for a producer session with an outdated epoch.
 const FENCED: &str = "PRODUCER_FENCED";
-/// What a node says when its memory of producers and the batch do not fit together.
+/// The error codes for a batch that does not match the partition's producer state.
 const REFUSALS: [&str; 3] = ["SEQUENCE_OUT_OF_ORDER", "UNKNOWN_PRODUCER", FENCED];
 
-/// Checks one partition.
 pub fn check(case: &Case<'_>) -> Result<(), Violation> {
     let refused = |append: u64, error: &crate::history::Failure| {
         let reason = format!("{}: {}", error.code, error.message);
@@ -32,7 +30,7 @@ pub fn check(case: &Case<'_>) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Whether a newer session of the operation's producer had sent something.
+/// Whether the operation's producer has sent a batch with a higher epoch.
 fn is_superseded(observed: &PartitionObservations, op: u64) -> bool {
     let attempts = &observed.attempts;
     let Some(old) = attempts.iter().find(|attempt| attempt.op == op) else { return false };

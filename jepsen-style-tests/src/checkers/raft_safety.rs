@@ -1,21 +1,19 @@
-//! What Raft promises (Ongaro, dissertation, figure 3.2), seen from inside the nodes: what running
-//! replicas say of themselves, and what their disks would keep if the power went now.
+//! Checks Raft's safety properties (Ongaro, dissertation, figure 3.2) on the replicas' in-memory
+//! state and on what their disks would keep after a power cut.
 //!
-//! - one leader: at most one replica leads a group in a term;
-//! - elected on disk: when a replica leads, a majority of the voters has on disk a vote for it or
-//!   for a later term;
-//! - votes: what a disk holds of a vote never goes back, and no voter changes its mind in a term,
-//!   but to follow who won it;
-//! - log matching: one index and one term is one entry, with one entry before it, on every disk;
-//! - committed on disk: an index that a leader reports committed is on the disks of a majority of
-//!   the voters at that moment;
-//! - committed for good: no replica reports or holds another entry at a committed index;
-//! - kept on disk: a committed entry that a disk holds leaves it at the log's beginning only;
-//! - complete leaders: who leads has everything that was known to be committed in earlier terms.
+//! - Election safety: a group has at most one leader per term.
+//! - Durable election: a majority of voters has persisted a vote for the leader or a later term.
+//! - Votes: a persisted vote never regresses, and changes within a term only to the winner.
+//! - Log matching: an index and a term identify one entry and one predecessor, on every disk.
+//! - Durable commit: an index that a leader reports committed is on a majority of the voters' disks
+//!   at that moment.
+//! - State machine safety: no replica reports or holds a different entry at a committed index.
+//! - No truncation: a committed entry leaves a disk only by a purge of the log's prefix.
+//! - Leader completeness: a leader has every entry known to be committed in earlier terms.
 //!
-//! A simulation looks at all replicas of a group at one moment and hands the probes over together.
-//! What is not there to be looked at is given the benefit of the doubt, so a lost disk raises no
-//! false alarm; but it must be told ([`RaftSafety::disk_lost`]).
+//! The simulation probes all replicas of a group at the same instant. State that can't be inspected
+//! is assumed to be correct, so a lost disk causes no false alarm, provided that it is reported
+//! with [`RaftSafety::disk_lost`].
 
 mod checkpoint_list;
 mod ledger;
@@ -34,7 +32,7 @@ pub use watch::{NodeLook, RaftWatch};
 
 use ledger::Ledger;
 
-/// Watches the groups of a cluster.
+/// Checks the Raft groups of a cluster.
 #[derive(Debug, Default)]
 pub struct RaftSafety {
     groups: BTreeMap<u32, Group>,
@@ -42,19 +40,19 @@ pub struct RaftSafety {
 
 #[derive(Debug, Default)]
 struct Group {
-    /// By term: who leads or led in it.
+    /// The leader of each term.
     leaders: BTreeMap<u64, u64>,
     ledger: Ledger,
     replicas: BTreeMap<u64, Replica>,
-    /// Indexes below it were on the disks of a majority when a leader reported them committed.
+    /// Committed indexes below this one have passed the durability check.
     seen_durable_end: u64,
 }
 
-/// What is remembered of a replica between probes.
+/// A replica's state as of the last probe.
 #[derive(Debug, Default)]
 struct Replica {
     node: u64,
-    /// Its disk has it no longer: it was deleted, with its topic or when it was moved away.
+    /// The replica is gone from its disk, because its topic was deleted or it was moved.
     deleted: bool,
     log: BTreeMap<u64, Checkpoint>,
     log_start: u64,
@@ -65,10 +63,8 @@ struct Replica {
 }
 
 impl RaftSafety {
-    /// Takes in what all replicas of one group look like at one moment.
-    ///
-    /// # Errors
-    /// The first promise that is broken. The history can't be judged any further then.
+    /// Checks simultaneous probes of all replicas of one group. Returns the first violation, after
+    /// which further results are unreliable.
     pub fn observe(&mut self, group: u32, probes: &[RaftProbe]) -> Result<(), RaftViolation> {
         let state = self.groups.entry(group).or_default();
         for (replica, known) in &mut state.replicas {
@@ -86,7 +82,7 @@ impl RaftSafety {
         Ok(())
     }
 
-    /// A node's disk was lost or set back on purpose: its replicas are not held to what it had.
+    /// Forgets a node's replicas after the nemesis has wiped or rolled back its disk.
     pub fn disk_lost(&mut self, node: u64) {
         for group in self.groups.values_mut() {
             group.replicas.retain(|_, replica| replica.node != node);
@@ -111,7 +107,7 @@ impl Group {
         self.ledger.keeps(group, probe.replica, &replica.log, end)?;
         replica.log_end = probe.log_end;
         replica.log_start = probe.log_start;
-        // Looked at first: splitting a map counts what is in it, and mostly there is nothing to do.
+        // Check before splitting: `split_off` counts the map's elements, and is rarely needed.
         if replica
             .log
             .last_key_value()
@@ -180,7 +176,7 @@ impl Group {
         let leader = probe.replica;
         let mine = Vote { term: live.term, replica: leader, committed: false };
         let elects = |voter: u64| match self.replicas.get(&voter) {
-            // It is not there to be asked.
+            // The voter was never probed, so assume that it voted.
             None => true,
             Some(replica) if replica.deleted || replica.vote_damaged => true,
             Some(replica) => {
@@ -198,12 +194,12 @@ impl Group {
         }
         let holds = |voter: u64| match self.replicas.get(&voter) {
             None => true,
-            // What it had by then went with it, perhaps before anybody looked.
+            // The replica may have held the entry before it was deleted.
             Some(replica) if replica.deleted => true,
             Some(replica) if committed.index < replica.log_start => true,
             Some(replica) => match replica.log.get(&committed.index) {
                 Some(checkpoint) => checkpoint.id == committed,
-                // It is there and can't be read.
+                // The entry is on disk but unreadable.
                 None => committed.index < replica.log_end,
             },
         };

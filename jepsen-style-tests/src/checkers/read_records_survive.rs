@@ -1,13 +1,12 @@
-//! A record that any reader was given is in the log at the end, at its offset.
+//! Checks that every record that a read returned is at its offset in the final log.
 //!
-//! A read at any level and a consumer see committed data only: what was shown once stays, also if
-//! its append was never acknowledged. Who was given a record that is gone has read something
-//! uncommitted, or something that was lost.
+//! Reads at every level and consumers see only committed data, so a record that was read must
+//! survive even if its append was never acknowledged. Otherwise the read was dirty or data was
+//! lost.
 
 use super::layout::{Case, Source};
 use crate::violation::{Place, Violation};
 
-/// Checks one partition.
 pub fn check(case: &Case<'_>) -> Result<(), Violation> {
     let observed = case.observed;
     let returned_before = |read: u64, moment: usize| {

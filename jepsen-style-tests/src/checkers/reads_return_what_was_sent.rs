@@ -1,17 +1,17 @@
-//! A read returns only records that somebody sent and that were not refused for good, undamaged.
+//! Checks that reads return only intact records that a client sent and that did not fail
+//! definitely.
 //!
-//! A record out of nowhere is another partition's or damage; one that was refused breaks the
-//! promise that a `Definite` error means that nothing happened. That a record is not read before it
-//! was sent is checked by `ends_are_not_from_the_future`.
+//! A record that was never sent is corrupt or from another partition. A rejected one violates the
+//! guarantee that a `Definite` error has no effect. `ends_are_not_from_the_future` checks that no
+//! record is read before it was sent.
 
 use super::layout::{Case, Source, length};
 use crate::observations::AppendOutcome;
 use crate::violation::{Place, Violation};
 
-/// Codes of the client library for an answer that can't be what was appended.
+/// The client library's error codes for a corrupt response.
 const DAMAGE_CODES: [&str; 3] = ["BAD_ANSWER", "Corrupt", "Gap"];
 
-/// Checks one partition.
 pub fn check(case: &Case<'_>) -> Result<(), Violation> {
     let damaged = |code: &str| DAMAGE_CODES.contains(&code);
     if let Some(failed) = case.observed.failed_reads.iter().find(|it| damaged(&it.error.code)) {
@@ -19,7 +19,7 @@ pub fn check(case: &Case<'_>) -> Result<(), Violation> {
         return Err(Violation::DamagedRead { read: failed.op, reason });
     }
     answers_fit_themselves(case)?;
-    // Each offset once: whoever saw something else there is listed as a contradiction.
+    // Visit each offset once; reads that disagree with it are in `contradictions`.
     let known = case.layout.slots().filter(|(_, slot)| slot.source != Source::Acknowledged);
     let known = known.map(|(offset, slot)| (offset, slot.value, slot.operation));
     let others = case.layout.contradictions.iter();
@@ -38,7 +38,7 @@ pub fn check(case: &Case<'_>) -> Result<(), Violation> {
     Ok(())
 }
 
-/// No answer holds more records than its own end allows.
+/// Checks that no response has records beyond its own end offset.
 fn answers_fit_themselves(case: &Case<'_>) -> Result<(), Violation> {
     let reads = case.observed.reads.iter().map(|it| (it.op, it.from, it.values.len(), it.end));
     let lagging = case.observed.lagging_reads.iter();

@@ -1,9 +1,8 @@
-//! All replicas have the same chain hash below the same offset, and the same bytes of each batch.
+//! Checks that all replicas have the same chain hash at the same offset, and identical batches.
 //!
-//! The chain hash runs over every accepted batch and its offset, so one comparison stands for the
-//! bytes of the whole log, also those that no reader happened to read. It is what each replica
-//! believes to have applied; the batches themselves are compared too, as they are stored. Surveys
-//! that ended at different offsets are compared as far as both reach.
+//! The chain hash covers every accepted batch and its offset, so one comparison covers the whole
+//! log, including records that no client read. It only shows what each replica applied, so the
+//! stored batches are compared too. Logs of different lengths are compared where they overlap.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +10,6 @@ use crate::history::BatchSum;
 use crate::observations::{FinalLog, PartitionObservations};
 use crate::violation::{Place, Violation};
 
-/// Checks one partition.
 pub fn check(partition: u32, observed: &PartitionObservations) -> Result<(), Violation> {
     chain_hashes_agree(partition, observed)?;
     batches_agree(partition, observed)
@@ -36,7 +34,7 @@ fn batches_agree(partition: u32, observed: &PartitionObservations) -> Result<(),
     let mut surveys = observed.batch_surveys.iter();
     let Some(first) = surveys.next() else { return Ok(()) };
     for other in surveys {
-        // Retention may have left one of them behind the other.
+        // Retention may have advanced further on one replica.
         let from = start(&first.batches).max(start(&other.batches));
         let kept = |batches: &'_ [BatchSum]| -> usize {
             batches.partition_point(|batch| batch.base_offset < from)

@@ -1,9 +1,8 @@
-//! One batch of a producer stands at one place, whoever asks and how often; batches of a producer
-//! stand in the order of their sequences; a fenced session adds nothing.
+//! Checks idempotent appends: all retries of a batch get the same offset, a producer's batches are
+//! in sequence order, and a fenced session appends nothing.
 //!
-//! This is the promise "once" as the answers tell it. That the records themselves do not stand in
-//! the log twice is checked by `one_value_per_offset`. A very old retry is told no offset, which
-//! is no contradiction.
+//! This checker uses only the responses; `one_value_per_offset` checks the log for duplicates. A
+//! very old retry is acknowledged without an offset, which is allowed.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +10,6 @@ use super::layout::Case;
 use crate::observations::{Attempt, Moment};
 use crate::violation::{SeenAt, Violation};
 
-/// Checks one partition.
 pub fn check(case: &Case<'_>) -> Result<(), Violation> {
     let attempts = &case.observed.attempts;
     let placed = retries_stand_still(case.number, attempts)?;
@@ -19,7 +17,7 @@ pub fn check(case: &Case<'_>) -> Result<(), Violation> {
     zombies_are_refused(case.number, attempts)
 }
 
-/// Producer, epoch, sequence; then offset and operation.
+/// Maps (producer, epoch, sequence) to the offset and the operation that returned it.
 type Placed = BTreeMap<(u64, u32, u32), SeenAt>;
 
 fn retries_stand_still(partition: u32, attempts: &[Attempt]) -> Result<Placed, Violation> {
@@ -52,9 +50,9 @@ fn sequences_ascend(partition: u32, placed: &Placed) -> Result<(), Violation> {
     Ok(())
 }
 
-/// A session is fenced from the moment on at which anything of a newer one was acknowledged.
+/// A session is fenced once any batch with a higher epoch has been acknowledged.
 fn zombies_are_refused(partition: u32, attempts: &[Attempt]) -> Result<(), Violation> {
-    // By producer and epoch: the first acknowledgement.
+    // The first acknowledgement of each (producer, epoch).
     let mut first: BTreeMap<(u64, u32), (Moment, u64)> = BTreeMap::new();
     for attempt in attempts {
         let Some((returned, _)) = attempt.acked else { continue };

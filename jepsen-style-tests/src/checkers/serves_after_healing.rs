@@ -1,23 +1,23 @@
-//! When a majority of the nodes is healed, and the others stay dead, the cluster serves again
-//! within a time: every partition takes appends and is read linearizably on every healed node,
-//! group offsets are committed, a topic can be created.
+//! Checks liveness: once a majority is healed, the cluster serves again within a deadline, even if
+//! the other nodes stay down.
 //!
-//! This is the promise "recovers". Somebody must have tried: what nobody asked for after the
-//! healing counts as not served, so that a harness that forgets to ask is found out.
+//! Every partition must accept appends and serve linearizable reads on every healed node, and
+//! offset commits and topic creation must succeed. An operation that no client attempted counts as
+//! not served, which exposes a harness that forgets to try.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::history::{Answer, Call, Failure, History, What};
 use crate::violation::Violation;
 
-/// What was healed, and what must work.
+/// When the faults were healed, and what must work afterwards.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Healing {
-    /// Simulated time at which the last fault was taken away, microseconds.
+    /// The simulated time at which the last fault was healed.
     pub healed_us: u64,
-    /// Each demand must be met so long after that, microseconds.
+    /// Each operation must succeed within this time after `healed_us`.
     pub within_us: u64,
-    /// Labels of the nodes that run and reach each other: a majority of every group.
+    /// The ids of the nodes that are up and connected: a majority of every group.
     pub core: BTreeSet<u64>,
     /// Partitions that must be served.
     pub partitions: BTreeSet<u32>,
@@ -27,7 +27,7 @@ pub struct Healing {
     pub topic: bool,
 }
 
-/// Something that must work.
+/// An operation that must succeed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Demand {
     Append { partition: u32 },
@@ -36,7 +36,6 @@ enum Demand {
     CreateTopic,
 }
 
-/// How far a demand is from being met.
 #[derive(Debug, Clone, Default)]
 enum Progress<'a> {
     #[default]
@@ -45,7 +44,7 @@ enum Progress<'a> {
     Met,
 }
 
-/// Checks a history that goes on after the healing. Returns every demand that was not met.
+/// Returns a violation for each required operation that did not succeed in time after healing.
 pub fn check(history: &History, healing: &Healing) -> Vec<Violation> {
     let mut demands: BTreeMap<Demand, Progress<'_>> =
         healing.demands().into_iter().map(|demand| (demand, Progress::NotTried)).collect();
@@ -92,8 +91,7 @@ pub fn check(history: &History, healing: &Healing) -> Vec<Violation> {
 }
 
 fn is_success(answer: &Answer) -> bool {
-    // A condition that does not hold, or a commit that would go back, is an answer of a cluster
-    // that serves, but not what was demanded.
+    // A conflict or a regression shows a live cluster, but not the required successful write.
     !matches!(answer, Answer::Conflict { .. } | Answer::Regression { .. })
 }
 
@@ -159,7 +157,7 @@ mod tests {
         }
     }
 
-    /// Everything that is demanded, each answered so long after the healing.
+    /// A history in which every required operation succeeds `after_us` after the healing.
     fn served(after_us: u64) -> History {
         let append = Call::Append { partition: 0, values: vec![1] };
         let read = |node| Call::Read { partition: 0, node, from: 0 };

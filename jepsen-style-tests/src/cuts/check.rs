@@ -1,12 +1,12 @@
-//! What must be true of a replica's disk after its power was cut and it was opened again.
+//! The invariants of a replica's storage after a power cut and recovery.
 //!
-//! - A vote that was acknowledged did not go back.
-//! - An acknowledged entry is there, byte for byte, unless something asked for later may have
-//!   taken it: a truncation, a purge, a snapshot.
-//! - Everything that is there was asked for; an entry whose removal was acknowledged is not.
-//! - What is applied is the state that the true log makes, and the log reaches that far.
-//! - Checkpoints are whole, the offset index leads to entries that are there.
-//! - The replica can go on, and ends up with the state of all others.
+//! - An acknowledged vote has not regressed.
+//! - An acknowledged entry is intact, unless a later truncation, purge or snapshot may have removed
+//!   it.
+//! - Every stored entry was appended, and no entry survives an acknowledged removal.
+//! - The applied state matches the reference log, and the stored log reaches the applied index.
+//! - Checkpoints are intact, and the offset index points only to stored entries.
+//! - The replica can continue, and reaches the same state as the other replicas.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,10 +22,10 @@ use node_core::position::RaftPosition;
 use super::story::Story;
 use super::workload::{Fact, Step};
 
-/// Entries beyond what was found that a replica is given to see whether it can go on.
+/// Entries appended after recovery, to show that the replica can continue.
 const GOES_ON_FOR: u64 = 6;
 
-/// A replica as it was opened again.
+/// A replica's state after recovery.
 struct Found {
     vote: u64,
     purged: Option<u64>,
@@ -34,11 +34,8 @@ struct Found {
     entries: BTreeMap<u64, HarnessEntry>,
 }
 
-/// Opens the replica of `story` and checks it. What `facts` say was acknowledged when the engine
-/// had made `writes` writes must be there.
-///
-/// # Errors
-/// What is wrong, in words.
+/// Reopens a replica and checks it. Every step in `facts` that was acknowledged within the engine's
+/// first `writes` writes must have survived. The error describes the violation.
 pub(super) async fn check(
     engine: &Arc<dyn Engine>,
     story: &Story,
@@ -100,12 +97,12 @@ fn votes_stand(found: &Found, facts: &[Fact], writes: u64) -> Result<(), String>
     }
 }
 
-/// What may stand at one index, and what must.
+/// The entries that are allowed at one index.
 #[derive(Default)]
 struct Place {
     /// Oldest first.
     candidates: Vec<HarnessEntry>,
-    /// The last of them was acknowledged and nothing later may have taken it.
+    /// The last candidate must be present: it was acknowledged, and no later step may remove it.
     must: bool,
 }
 
@@ -129,7 +126,8 @@ fn places(facts: &[Fact], writes: u64) -> BTreeMap<u64, Place> {
                     }
                 }
             }
-            // Both purge at most what is applied here, or replaced by the snapshot.
+            // A snapshot may purge any applied entry; an install purges the entries that it
+            // replaces.
             Step::Snapshot => places.values_mut().for_each(|place| place.must = false),
             Step::Install(at) => {
                 for place in places.range_mut(..=at.index).map(|(_, place)| place) {
@@ -165,8 +163,7 @@ fn entries_stand(found: &Found, facts: &[Fact], writes: u64) -> Result<(), Strin
     Ok(())
 }
 
-/// The snapshot with which the replica began, if it began with one: the last that it was given of
-/// those that lie in what it has applied.
+/// The index of the last installed snapshot at or below the applied index, if any.
 fn began_with(found: &Found, facts: &[Fact]) -> Option<u64> {
     let applied = found.applied?.index;
     let installs = facts.iter().filter_map(|fact| match fact.step {
@@ -209,7 +206,7 @@ fn state_is_that_of(
     Ok(())
 }
 
-/// Compares the rows of a partition with what its applied entries must have made of them.
+/// Compares a partition's stored rows with the state that its applied entries produce.
 fn rows_are_whole(
     engine: &dyn Engine,
     story: &Story,
@@ -288,21 +285,21 @@ fn snapshot_is_whole(engine: &dyn Engine, story: &Story, found: &Found) -> Resul
     }
 }
 
-/// The last entry, purged ones included, up to which this is the true log.
+/// The last index, including purged entries, up to which the log matches the reference log.
 fn parted_after(found: &Found, story: &Story) -> Option<u64> {
     let is_true = |(index, entry): &(&u64, &HarnessEntry)| story.entry(**index) == Some(*entry);
     let last = found.entries.iter().rev().find(is_true).map(|(index, _)| *index);
     last.max(found.purged)
 }
 
-/// How far a replica goes on.
+/// The index that the replica must reach after recovery.
 fn goal(found: &Found, story: &Story) -> u64 {
     let applied = found.applied.map(|at| at.index);
     let from = applied.max(parted_after(found, story)).unwrap_or(0);
     (from + GOES_ON_FOR).min(story.last_index())
 }
 
-/// Gives the replica the true log from where it parted from it, and applies that.
+/// Appends and applies the reference log from the point where the replica diverges.
 async fn go_on(harness: &mut ReplicaHarness, story: &Story, found: &Found) -> std::io::Result<()> {
     let kept = parted_after(found, story).and_then(|index| story.entry(index));
     let kept = kept.map(|entry| entry.at);

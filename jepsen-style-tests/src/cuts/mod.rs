@@ -1,19 +1,19 @@
-//! Crash points: one node's storage code, its power cut at every write and at every fsync.
+//! Crash-consistency tests: cuts the power of one node's storage at every write and every fsync.
 //!
-//! Replicas of three groups vote, append, truncate, apply, make checkpoints, purge and install
-//! snapshots through one log writer: the real code from openraft's storage traits down, on the
-//! simulated disk. The power goes before step N, for every N, and the disk keeps nothing of what
-//! was not synced, or a drawn first part of it, or all of it but the write that was under way.
-//! After each cut the disk is opened again and `check` says what must be true. Where the older of
-//! two logs lost its un-synced end, the store must open without what the newer one kept. If the
-//! disk kept a later write of one log and not an earlier one, the store must refuse to open.
+//! Replicas of three groups vote, append, truncate, apply, checkpoint, purge and install snapshots
+//! through one log writer. This is the real code from openraft's storage traits down, on a
+//! simulated disk. For every N, the power fails before step N, and the disk keeps none of its
+//! unsynced writes, a random prefix, or all but the write in progress. The disk is then reopened
+//! and `check` verifies it. If the older of two write-ahead logs lost its unsynced tail, the store
+//! must open and discard the newer log. If one log kept a later write but not an earlier one, the
+//! store must refuse to open.
 //!
-//! `controls` are disks that break the rules; the same checks must find each of them out, or they
-//! prove nothing. `rocks` does the same on RocksDB, at fewer points, and cuts its log at bytes.
-//! `segments` does it on the log of segments, whose disk loses single sectors and tears blocks.
+//! Negative controls are disks that break these rules; the same checks must detect each of them.
 //!
-//! - `story`: the log that leaders wrote; `workload`: what a replica is asked; `check`: what must
-//!   be true.
+//! - `story`: the reference log that leaders wrote.
+//! - `workload`: the steps that a replica executes.
+//! - `rocks`: the same test on RocksDB, at fewer points, and with its log truncated at any byte.
+//! - `segments`: the same test on the segment log, with lost sectors and torn blocks.
 
 mod check;
 mod rocks;
@@ -37,19 +37,18 @@ use self::check::check;
 use self::story::Story;
 use self::workload::{Fact, Journal, Step, draw, drive};
 
-/// Groups: two of partitions, one of a table.
+/// (group, whether it is a partition). The other group is a coordinator.
 const GROUPS: [(GroupId, bool); 3] =
     [(GroupId(1_000), true), (GroupId(2), false), (GroupId(1_001), true)];
 
-/// Violations that are told; one says enough.
+/// The most violations that a report lists.
 const VIOLATIONS_MAX: usize = 10;
 
-/// What to cut.
+/// Parameters of a crash test.
 #[derive(Debug, Clone)]
 pub struct Args {
-    /// Where workloads and drawn cuts come from; workload N has seed + N.
+    /// Determines the workloads and random cuts; workload N uses `seed + N`.
     pub seed: u64,
-    /// How many workloads.
     pub workloads: u64,
     /// Operations of one workload, over all groups.
     pub operations: usize,
@@ -63,35 +62,34 @@ impl Default for Args {
     }
 }
 
-/// What was cut and what was found.
+/// Counts and violations of a crash test.
 #[derive(Debug, Clone, Default)]
 pub struct Report {
     /// Operations of all workloads.
     pub operations: u64,
     /// Writes and syncs at which the power was cut.
     pub steps: u64,
-    /// Cuts of the simulated disk by what it kept.
+    /// The number of cuts, by which unsynced data the disk kept.
     pub cuts: BTreeMap<&'static str, u64>,
-    /// Writes that the cuts took.
+    /// Unsynced writes that the cuts discarded.
     pub writes_lost: u64,
     /// Cuts after which the store refused to open, as it must.
     pub refused: u64,
-    /// Files of segments that were used again, in runs without a cut.
+    /// Segment files that were recycled in the runs without a cut.
     pub files_reused: u64,
-    /// Entries that were copied to another segment, likewise.
+    /// Entries that garbage collection copied to another segment in those runs.
     pub entries_moved: u64,
     /// Processes killed on RocksDB, each opened again.
     pub rocks_kills: u64,
     /// Cuts of RocksDB's log at a byte, each opened again.
     pub rocks_log_cuts: u64,
-    /// What a control was found out by, or `None`: it went unseen.
+    /// For each negative control, the violation that exposed it; `None` if it went undetected.
     pub controls: BTreeMap<&'static str, Option<String>>,
-    /// What was wrong.
     pub violations: Vec<String>,
 }
 
 impl Report {
-    /// No violation, and every control was found out.
+    /// Whether there is no violation and every negative control was detected.
     pub fn is_clean(&self) -> bool {
         self.violations.is_empty() && self.controls.values().all(Option::is_some)
     }
@@ -131,10 +129,7 @@ impl fmt::Display for Report {
     }
 }
 
-/// Cuts everywhere and tells what was found.
-///
-/// # Errors
-/// If a directory for RocksDB can't be made or read.
+/// Runs all crash tests. Fails if a directory for RocksDB can't be created or read.
 pub fn run(args: &Args) -> std::io::Result<Report> {
     let mut report = Report::default();
     for seed in args.seed..args.seed + args.workloads {
@@ -152,18 +147,18 @@ pub fn run(args: &Args) -> std::io::Result<Report> {
     Ok(report)
 }
 
-/// Workloads that a control may take to be found out, and their length. A hole shows only if what
-/// was kept depends on what was lost, which many workloads never offer. The search ends at the
-/// first find, so a high limit costs time only where the checks are blind.
+/// How many workloads, and of what length, may be tried to detect a negative control. A hole shows
+/// only if a kept write depends on a lost one, which many workloads never produce. The search stops
+/// at the first detection, so a high limit costs time only if the checks are blind.
 const CONTROL_SEEDS: u64 = 200;
 const CONTROL_OPERATIONS: usize = 80;
 
-/// What three replicas are asked.
+/// The reference log and the steps of each of three replicas.
 struct Workload {
     replicas: Vec<(Arc<Story>, Vec<Step>)>,
 }
 
-/// What they were told.
+/// One journal per replica.
 type Journals = Vec<Journal>;
 
 impl Workload {
@@ -207,7 +202,7 @@ impl Workload {
         self.replicas.iter().map(|_| Journal::default()).collect()
     }
 
-    /// Runs all replicas on a simulated disk as far as it lets them.
+    /// Runs all replicas on a simulated disk until they finish or the disk fails.
     fn run_on(&self, disk: &MemoryEngine) -> Vec<Vec<Fact>> {
         self.run_on_store(Arc::new(disk.clone()))
     }
@@ -239,7 +234,7 @@ impl Workload {
     }
 }
 
-/// The same order of tasks every time.
+/// Runs a future on a single thread, so that tasks are scheduled deterministically.
 fn on_one_thread<T>(run: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     runtime.expect("a runtime without sockets can be had").block_on(run)
@@ -279,7 +274,7 @@ fn cut_everywhere(workload: &Workload, seed: u64, report: &mut Report) {
     }
 }
 
-/// The cut that only a log in two files can have.
+/// The name of the cut that needs a write-ahead log in two files.
 const OLDER_END_LOST: &str = "the older log's end lost, the newer log kept";
 
 enum Reopened {
@@ -287,7 +282,7 @@ enum Reopened {
     Refused,
 }
 
-/// Cuts a disk that died, in each way.
+/// Applies each kind of power cut to a copy of the failed disk, and checks the recovery.
 fn cut_at(
     workload: &Workload,
     (disk, facts): (&MemoryEngine, &[Vec<Fact>]),
@@ -326,7 +321,7 @@ fn cut_at(
     }
 }
 
-/// A disk that breaks the rules.
+/// A negative control: a disk that breaks the durability rules.
 #[derive(Debug, Clone, Copy)]
 enum Control {
     AnswersBeforeItSyncs,

@@ -1,10 +1,10 @@
-//! The same on RocksDB: a process killed between any two writes, and its write-ahead log cut off
-//! at any byte.
+//! Crash tests on RocksDB: kills the process between writes, and truncates the write-ahead log at
+//! any byte.
 //!
-//! A copy of the directory, made while the writer stands still, is what a killed process leaves:
-//! the kernel has all that was written. A log cut off at a byte is what a power cut leaves on a
-//! file system that extends a file only after its data is written, whatever had been synced: so
-//! what was synced before that byte must be there, and what comes after may not be half there.
+//! A copy of the directory, taken while the writer is paused, equals what a killed process leaves,
+//! because the kernel has every write. A truncated log equals what a power cut leaves on a file
+//! system that extends a file only after writing its data. Writes before the truncation point must
+//! survive, and later ones must not be partially visible.
 
 use std::fs;
 use std::io;
@@ -24,7 +24,7 @@ use super::{Journals, Report, Workload, on_one_thread};
 /// Processes killed in one workload.
 const KILLS: u64 = 6;
 
-/// RocksDB, watched: it counts its writes, and at some of them a copy of its directory is made.
+/// Wraps RocksDB to count its writes, and copies its directory after the writes in `copy_at`.
 struct Watched {
     engine: RocksEngine,
     directory: PathBuf,
@@ -37,15 +37,15 @@ struct Watched {
 
 #[derive(Default)]
 struct Seen {
-    /// Copies, by the count of writes that were made.
+    /// For each copy, the write count and the journals at that time.
     copies: Vec<(u64, Vec<Vec<Fact>>)>,
-    /// How long the log was after that many writes.
+    /// The length of the write-ahead log after each write.
     log_lengths: Vec<u64>,
     failed: Option<io::Error>,
 }
 
 impl Watched {
-    /// On the writer's own thread: no write is under way and none is answered.
+    /// Runs on the writer's thread, so no write is in progress or being acknowledged.
     fn look(&self, writes: u64) {
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         let length = newest_log(&self.directory).and_then(|log| Ok(fs::metadata(log)?.len()));
@@ -54,7 +54,7 @@ impl Watched {
             Err(error) => seen.failed = Some(error),
         }
         if self.copy_at.contains(&writes) {
-            // BEFORE the copy: what is acknowledged in between is not in it.
+            // Copy the journals BEFORE the directory, which may lack steps acknowledged later.
             let facts = self.journals.iter().map(Journal::copy).collect();
             let copied = copy_directory(&self.directory, &self.images.join(writes.to_string()));
             match copied {
@@ -112,7 +112,7 @@ pub(super) fn cut(
 ) -> io::Result<()> {
     let root = tempfile::tempdir()?;
     let mut rng = fastrand::Rng::with_seed(seed);
-    // Requests share writes: there are fewer of these than operations.
+    // Requests are batched, so there are fewer writes than operations.
     let spread = (workload.operations() / 4).max(2);
     let copy_at: Vec<u64> = (0..KILLS).map(|_| rng.u64(1..spread)).collect();
     let run = match run_once(workload, root.path(), copy_at) {
@@ -138,8 +138,8 @@ pub(super) fn cut(
         let length = fs::metadata(&log)?.len();
         let length = rng.u64(..=length);
         fs::OpenOptions::new().write(true).open(&log)?.set_len(length)?;
-        // The store's note of what it synced would refuse what is tried here: that a log which
-        // ends anywhere gives back all that stands before its end.
+        // With its marker of the synced length, the store would refuse to open. This test needs it
+        // to recover everything before an arbitrary truncation point.
         fs::remove_file(image.join("SYNCED"))?;
         let whole = run.log_lengths.iter().take_while(|end| **end <= length).count();
         let writes = u64::try_from(whole).expect("a usize fits 64 bits");
@@ -190,7 +190,7 @@ fn run_once(workload: &Workload, root: &Path, copy_at: Vec<u64>) -> Result<Run, 
     });
     let writer = LogWriter::on_thread(watched.clone())?;
     on_one_thread(workload.run(watched.clone(), writer, &journals, &writes));
-    // While it is open: closing would tidy up.
+    // Copy while the store is open, because a clean shutdown would change the files.
     copy_directory(&directory, &root.join("last"))?;
     let seen = std::mem::take(&mut *watched.seen.lock().unwrap_or_else(PoisonError::into_inner));
     if let Some(error) = seen.failed {
@@ -226,7 +226,7 @@ fn copy_directory(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir_all(to)?;
     for file in fs::read_dir(from)? {
         let file = file?;
-        // The one directory holds logs that are spent.
+        // Skip the only subdirectory, which holds obsolete logs.
         if file.file_type()?.is_file() {
             fs::copy(file.path(), to.join(file.file_name()))?;
         }

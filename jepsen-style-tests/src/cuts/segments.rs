@@ -1,11 +1,11 @@
-//! The same on the log of segments: the power goes before each creation, write, sync and deletion
-//! of a file, and before each write and flush of the rows.
+//! Crash tests on the segment log: cuts the power before each file creation, write, sync and
+//! deletion, and before each write and flush of the rows.
 //!
-//! The disk keeps its un-synced sectors in each of six ways, and the rows had flushed none, some or
-//! all of their writes. Every such disk must open. In a third of the cuts the power goes again
-//! while the store is opened.
+//! The disk keeps its unsynced sectors in each of six patterns, and the row store has flushed none,
+//! some or all of its writes. Every such disk must open. In a third of the cuts, the power fails
+//! again during recovery.
 //!
-//! All of it runs again with doublewrite, where each cut also tears blocks that were being written.
+//! The test is repeated with doublewrite, where each cut also tears the blocks being written.
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ const FORMATS: [Format; 2] = [
     },
     Format {
         level: FeatureLevel::DOUBLEWRITE,
-        // The slots take the first 16 KiB.
+        // The doublewrite slots take the first 16 KiB.
         options: SegmentOptions::simulated(26 << 10),
         cuts: &[Kept::All, Kept::Some(50)],
     },
@@ -40,7 +40,7 @@ const FORMATS: [Format; 2] = [
 
 pub(super) const TORN_BLOCKS: &str = "segments with doublewrite, blocks torn";
 
-/// The second cut comes within so many steps of the start.
+/// The second cut happens within this many steps of recovery.
 const START_STEPS: u64 = 4;
 
 pub(super) fn cut_everywhere(workload: &Workload, seed: u64, report: &mut Report) {
@@ -91,7 +91,7 @@ impl Format {
     }
 }
 
-/// Begins the segments and runs the workload, as far as the disk lets it.
+/// Enables segments, and runs the workload until it finishes or the disk fails.
 fn run(workload: &Workload, format: &Format, disk: &SegmentDisk) -> (Vec<Vec<Fact>>, GcOutcome) {
     let engine =
         Arc::new(disk.open(format.options).expect("an empty disk is opened without a write"));

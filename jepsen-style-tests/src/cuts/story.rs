@@ -1,5 +1,5 @@
-//! What the leaders of one group wrote: the log that every replica must end up with, the entries
-//! of overruled leaders beside it, and the state after each entry.
+//! The reference log of one Raft group, which every replica must converge to. It also provides
+//! conflicting entries of deposed leaders, and the expected state after each entry.
 
 use std::collections::BTreeMap;
 
@@ -14,23 +14,23 @@ use node_core::position::RaftPosition;
 use node_core::time::EntryTime;
 use quipu_batch::{BatchBuilder, Compression, ProducerIdentity, Record};
 
-/// A rung every few entries, so that a short story has several.
+/// A checkpoint every few entries, so that a short log has several.
 const CHECKPOINT_LIST: CheckpointLimits = CheckpointLimits { bytes: 600, ms: u64::MAX };
 
-/// One group's true log.
+/// One group's reference log.
 #[derive(Debug, Clone)]
 pub(super) struct Story {
     pub(super) group: GroupId,
     is_partition: bool,
     /// By index, from 0.
     pub(super) entries: Vec<HarnessEntry>,
-    /// Snapshots that a leader could have sent, by the position they are of.
+    /// Snapshots that a leader could send, by the index of their last entry.
     pub(super) snapshots: BTreeMap<u64, (RaftPosition, Bytes)>,
 }
 
-/// A replica's state as it must be.
+/// The expected state of a replica.
 pub(super) struct Expected {
-    /// In one buffer.
+    /// The encoded state machine.
     pub(super) state: Bytes,
     /// Checkpoints by the index of their entry.
     pub(super) checkpoints: BTreeMap<u64, Bytes>,
@@ -85,17 +85,16 @@ impl Story {
         self.is_partition
     }
 
-    /// Index of the last entry.
     pub(super) fn last_index(&self) -> u64 {
         self.entries.last().map_or(0, |entry| entry.at.index)
     }
 
-    /// The entry at `index`.
     pub(super) fn entry(&self, index: u64) -> Option<&HarnessEntry> {
         self.entries.get(usize::try_from(index).ok()?)
     }
 
-    /// The entry that a leader overruled at `index` would have had there: of the term before.
+    /// The entry at `index` in a deposed leader's suffix that starts at `first`. It has the term of
+    /// the entry before `first`.
     pub(super) fn stale_entry(&self, first: u64, index: u64) -> Option<HarnessEntry> {
         let term = self.entry(first.checked_sub(1)?)?.at.term;
         let at = RaftPosition { term, index };
@@ -106,8 +105,8 @@ impl Story {
         Some(HarnessEntry { at, command })
     }
 
-    /// The state of a replica that applied everything up to and with `applied`, and began with the
-    /// snapshot at `began`.
+    /// The state of a replica that started from the snapshot at `began` and applied up to and
+    /// including `applied`.
     pub(super) fn expected(&self, applied: Option<u64>, began: Option<u64>) -> Option<Expected> {
         let Some(applied) = applied else {
             let state = match self.is_partition {

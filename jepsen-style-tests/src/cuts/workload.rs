@@ -1,4 +1,4 @@
-//! What a replica is asked to do, drawn from a seed, and what it was told in return.
+//! Generates the storage operations of a replica, runs them, and records their acknowledgements.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,10 +11,10 @@ use tokio::task::JoinHandle;
 
 use super::story::Story;
 
-/// Appends on their way at once.
+/// The most concurrent appends.
 const IN_FLIGHT_MAX: usize = 3;
 
-/// One step of a replica, as openraft would ask for it.
+/// One storage operation, as openraft would request it.
 #[derive(Debug, Clone)]
 pub(super) enum Step {
     /// Vote in a term, before any of its entries.
@@ -23,24 +23,24 @@ pub(super) enum Step {
     Append(Vec<HarnessEntry>),
     /// Wait for all appends.
     Await,
-    /// Everything up to there is committed: apply it.
+    /// Commit and apply up to this position.
     Commit(RaftPosition),
-    /// An overruled leader's entries go.
+    /// Remove a deposed leader's entries.
     TruncateAfter(Option<RaftPosition>),
-    /// Make the snapshot at the log start, purge behind it.
+    /// Take the snapshot at the log start, and purge the entries before it.
     Snapshot,
-    /// Begin anew with a leader's snapshot.
+    /// Install a leader's snapshot.
     Install(RaftPosition),
 }
 
-/// A step that was begun. `acked`: the engine's count of writes when it was known to be done.
+/// A step that was started. `acked` is the engine's write count when the step was acknowledged.
 #[derive(Debug, Clone)]
 pub(super) struct Fact {
     pub(super) step: Step,
     pub(super) acked: Option<u64>,
 }
 
-/// What one replica was asked and told, in order.
+/// The steps of one replica, in order.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Journal(Arc<Mutex<Vec<Fact>>>);
 
@@ -49,7 +49,6 @@ impl Journal {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The journal as it is now.
     pub(super) fn copy(&self) -> Vec<Fact> {
         self.facts().clone()
     }
@@ -65,7 +64,7 @@ impl Journal {
     }
 }
 
-/// Draws `count` steps over a story.
+/// Generates about `count` random steps that follow the reference log.
 pub(super) fn draw(story: &Story, count: usize, rng: &mut fastrand::Rng) -> Vec<Step> {
     let mut drawing = Drawing { story, steps: Vec::new(), next: 0, committed: None, stale: 0 };
     drawing.steps.push(Step::Vote(1));
@@ -79,10 +78,10 @@ pub(super) fn draw(story: &Story, count: usize, rng: &mut fastrand::Rng) -> Vec<
 struct Drawing<'a> {
     story: &'a Story,
     steps: Vec<Step>,
-    /// The first true entry that the replica does not have.
+    /// The first index of the reference log that the replica lacks.
     next: u64,
     committed: Option<u64>,
-    /// Entries of an overruled leader behind it.
+    /// The number of a deposed leader's entries from `next` on.
     stale: u64,
 }
 
@@ -92,7 +91,7 @@ impl Drawing<'_> {
             0..10 => self.append(rng),
             10..13 => self.commit(rng),
             13..15 => self.steps.push(Step::Await),
-            // Of nothing no snapshot is ever asked for.
+            // openraft never requests a snapshot before the first commit.
             15..17 if self.committed.is_some() => self.steps.push(Step::Snapshot),
             15..17 => {}
             17..19 => self.append_stale(rng),
@@ -126,7 +125,7 @@ impl Drawing<'_> {
         }
         let mut entries = Vec::new();
         for _ in 0..rng.u8(1..=5) {
-            // A term ends: the next leader asks for a vote first.
+            // End the batch at a term boundary, because the next leader requests a vote first.
             if !entries.is_empty() && self.begins_a_term() {
                 break;
             }
@@ -147,7 +146,7 @@ impl Drawing<'_> {
         self.steps.push(Step::Append(entries.collect()));
     }
 
-    /// Bit by bit, so that several writes that nobody waits for follow each other.
+    /// Commits in small steps, to produce several consecutive unsynced writes.
     fn commit(&mut self, rng: &mut fastrand::Rng) {
         for _ in 0..rng.u8(1..=5) {
             let first = self.committed.map_or(0, |committed| committed + 1);
@@ -212,7 +211,7 @@ pub(super) async fn drive(
         if done.is_err() {
             return;
         }
-        // The writer takes what was queued so far for itself.
+        // Yield, so that the log writer takes the queued requests as one batch.
         tokio::task::yield_now().await;
         if !matches!(step, Step::Append(_) | Step::Await) {
             journal.ack(number, writes.load(Ordering::SeqCst));

@@ -1,4 +1,4 @@
-//! Takes a history down while a simulation runs.
+//! Records the history of a simulation.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -7,7 +7,7 @@ use super::{Answer, Call, Event, Failure, FaultResult, History, What};
 use crate::log_lines::LineNotes;
 use crate::trace::Trace;
 
-/// Takes down what happens while a simulation runs. Clones write into one history.
+/// Appends events to a history. Clones share the history.
 #[derive(Clone)]
 pub struct Recorder {
     history: Rc<RefCell<History>>,
@@ -22,18 +22,18 @@ impl Recorder {
         Self::with_notes(trace, LineNotes::default())
     }
 
-    /// The same. It takes down each replica that a node opens, as `notes` know it: one that was
-    /// moved away and back, or that had ended, may show less than before.
+    /// Like [`Self::new`], but also records a `Started` event whenever `notes` sees a node open a
+    /// replica. A reopened or moved replica may return a lower end offset than before.
     pub fn with_notes(trace: Trace, notes: LineNotes) -> Self {
         Self { history: Rc::default(), operations: Rc::default(), trace, notes }
     }
 
-    /// What is noticed of log lines.
+    /// The information extracted from log lines.
     pub fn notes(&self) -> &LineNotes {
         &self.notes
     }
 
-    /// An operation begins. Returns its number.
+    /// Records an invocation, and returns the operation's number.
     pub fn invoke(&self, process: &str, call: Call) -> u64 {
         let op = {
             let mut operations = self.operations.borrow_mut();
@@ -44,28 +44,28 @@ impl Recorder {
         op
     }
 
-    /// It was answered.
+    /// Records a successful response.
     pub fn ok(&self, process: &str, op: u64, answer: Answer) {
         self.push(process, What::Ok { op, answer });
     }
 
-    /// It failed; `unknown` says that it may have had its effect all the same.
+    /// Records a failure. If `unknown`, the operation may still have taken effect.
     pub fn failed(&self, process: &str, op: u64, unknown: bool, error: Failure) {
         let what = if unknown { What::Unknown { op, error } } else { What::Fail { op, error } };
         self.push(process, what);
     }
 
-    /// The nemesis did something.
+    /// Records an action of the nemesis.
     pub fn fault(&self, name: &str, result: FaultResult, detail: String) {
         self.push("nemesis", What::Fault { name: name.to_owned(), result, detail });
     }
 
-    /// A node begins to run.
+    /// Records that a node started.
     pub fn started(&self, node: u64) {
         self.push("nemesis", What::Started { node });
     }
 
-    /// A copy of what was taken down so far.
+    /// A copy of the history so far.
     pub fn history(&self) -> History {
         self.history.borrow().clone()
     }

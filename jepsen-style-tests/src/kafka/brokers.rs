@@ -1,5 +1,4 @@
-//! The nodes as a Kafka client knows them: where they are, who leads each partition, and a
-//! connection to each that it has asked.
+//! The simulated Kafka client's cluster metadata and its connections to brokers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,45 +14,45 @@ use tokio::time::{sleep, timeout};
 
 use super::Failure;
 
-/// `socket.connection.setup.timeout.ms`, shorter than the real one as all times are here.
+/// `socket.connection.setup.timeout.ms`, shortened like all timeouts of this client.
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 /// `retry.backoff.ms`.
 pub(super) const AGAIN_AFTER: Duration = Duration::from_millis(100);
 
-/// Who leads a partition.
+/// A partition's leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leader {
-    /// Its number.
+    /// The broker id.
     pub node: u64,
     /// "host:port".
     pub address: String,
-    /// Of its leadership.
+    /// The leader epoch.
     pub epoch: i32,
 }
 
-/// What a client knows of the cluster.
+/// Cached cluster metadata and open connections.
 pub struct Brokers {
     network: Arc<dyn Network>,
-    /// Its client id.
+    /// `client.id`.
     pub client: String,
     /// `request.timeout.ms`.
     pub patience: Duration,
     bootstrap: Vec<String>,
-    /// Whom it asks for metadata next, counted round.
+    /// Round-robin index of the broker for the next metadata request.
     asked_next: usize,
     addresses: BTreeMap<i32, String>,
     connections: BTreeMap<String, Connection<Socket>>,
-    /// The topic that it works on.
+    /// The only topic that this client uses.
     pub topic: TopicName,
     pub(super) topic_id: uuid::Uuid,
-    /// By partition: the leader, if there is one, and the greatest epoch that was told.
+    /// For each partition, the leader (if any) and the highest leader epoch seen.
     leaders: BTreeMap<i32, (Option<i32>, i32)>,
-    /// Something does not fit any more.
+    /// The metadata must be refreshed.
     pub(super) is_stale: bool,
 }
 
 impl Brokers {
-    /// Knows nobody but `bootstrap`, "host:port" each.
+    /// Starts with only the `bootstrap` addresses ("host:port").
     pub fn new(
         network: Arc<dyn Network>,
         (client, bootstrap): (&str, Vec<String>),
@@ -64,7 +63,7 @@ impl Brokers {
             network,
             client: client.to_owned(),
             patience,
-            // So that not all begin with the same one.
+            // Spread clients over the brokers.
             asked_next: client.bytes().map(usize::from).sum(),
             bootstrap,
             addresses: BTreeMap::new(),
@@ -76,7 +75,7 @@ impl Brokers {
         }
     }
 
-    /// Who leads a partition, if somebody does.
+    /// The cached leader of a partition.
     pub fn leader(&self, partition: i32) -> Option<Leader> {
         let (node, epoch) = *self.leaders.get(&partition)?;
         let node = node?;
@@ -89,7 +88,7 @@ impl Brokers {
         self.leaders.keys().copied().collect()
     }
 
-    /// Asks who leads, if what is known does not fit any more. Answers whether it does now.
+    /// Refreshes the metadata if it is stale. Returns whether it is now current.
     pub async fn refresh(&mut self) -> bool {
         if self.is_stale && self.ask().await.is_err() {
             sleep(AGAIN_AFTER).await;
@@ -99,7 +98,7 @@ impl Brokers {
 
     async fn ask(&mut self) -> Result<(), Failure> {
         let address = self.anybody();
-        // One that is cut off may not know of a new leader for long.
+        // Rotate, because an isolated broker may return an old leader for a long time.
         self.ask_another();
         let topic = MetadataRequestTopic::default().with_name(Some(self.topic.clone()));
         let request = MetadataRequest::default()
@@ -109,7 +108,7 @@ impl Brokers {
         self.learn(answer)
     }
 
-    /// Any node: those that are known, or those that it began with.
+    /// The address of a known broker, or of a bootstrap server if none is known.
     pub(super) fn anybody(&self) -> String {
         let known: Vec<&String> = match self.addresses.is_empty() {
             true => self.bootstrap.iter().collect(),
@@ -118,12 +117,12 @@ impl Brokers {
         known[self.asked_next % known.len()].clone()
     }
 
-    /// Another one is asked next time.
+    /// Selects the next broker for metadata requests.
     pub(super) fn ask_another(&mut self) {
         self.asked_next = self.asked_next.wrapping_add(1);
     }
 
-    /// As if metadata had told it: partitions with the addresses of their leaders.
+    /// Sets the leaders' addresses as a metadata response would.
     #[cfg(test)]
     pub(super) fn know_leaders(&mut self, leaders: impl IntoIterator<Item = (i32, &'static str)>) {
         for (partition, address) in leaders {
@@ -153,22 +152,19 @@ impl Brokers {
                     known.0 = None;
                     lacks_leader = true;
                 }
-                // Whoever tells an older epoch is behind.
+                // Ignore a response with an older leader epoch.
                 None if partition.leader_epoch >= known.1 => {
                     *known = (Some(partition.leader_id.0), partition.leader_epoch);
                 }
                 None => {}
             }
         }
-        // It holds up no other partition.
+        // Refresh again later, but let the partitions with a leader proceed.
         self.is_stale = lacks_leader;
         Ok(())
     }
 
-    /// Asks a node and waits for the answer.
-    ///
-    /// # Errors
-    /// If there is none in time.
+    /// Sends a request and waits for the response, for at most the request timeout.
     pub async fn call<R: Request>(
         &mut self,
         address: &str,
@@ -192,7 +188,7 @@ impl Brokers {
         Ok(answer)
     }
 
-    /// The connection to a node, for who speaks to several at once.
+    /// Takes or opens a connection, so that the caller can use several brokers concurrently.
     pub(super) async fn take(&mut self, address: &str) -> Result<Connection<Socket>, Failure> {
         if let Some(connection) = self.connections.remove(address) {
             return Ok(connection);
@@ -204,7 +200,7 @@ impl Brokers {
         }
     }
 
-    /// One that has no request under way.
+    /// Returns a connection to the pool. It must have no request in flight.
     pub(super) fn put_back(&mut self, address: &str, connection: Connection<Socket>) {
         self.connections.insert(address.to_owned(), connection);
     }
@@ -225,7 +221,7 @@ pub(super) async fn call<R: Request>(
 pub(super) fn no_answer(error: &CallError) -> Failure {
     match error {
         CallError::Io(_) => Failure::NoAnswer(error.to_string()),
-        // A node never sends this, whatever strikes.
+        // No fault can make a node send a malformed response.
         CallError::WrongAnswer(_) => panic!("{error}"),
     }
 }

@@ -1,9 +1,9 @@
-//! A consumer's positions: where each came from, whether it is still valid, and what comes next.
+//! A simulated Kafka consumer: tracks positions, validates them and fetches records.
 //!
-//! After a change of leader a position is not gone on with before the new leader has told, by
-//! OffsetForLeaderEpoch, that it still has what was read (KIP-320). If it says that its log ends
-//! before, Java's consumer goes back to that end by itself, and so does this one. Where a leader
-//! says that there is no such offset it goes to the beginning (`auto.offset.reset=earliest`).
+//! After a leader change, the consumer validates its position with OffsetForLeaderEpoch (KIP-320)
+//! before it continues. If the new leader's log ends earlier, the consumer rewinds to that offset,
+//! as Java's does. On OFFSET_OUT_OF_RANGE it resets to the log start
+//! (`auto.offset.reset=earliest`).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -33,76 +33,71 @@ const BY_ID: i16 = 13;
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 
-/// Where a consumer is in a partition.
+/// The consumer's position in a partition.
 #[derive(Debug, Clone, Copy)]
 struct Position {
     next: u64,
-    /// Epoch of the last record that was given out; -1 before.
+    /// The leader epoch of the last record returned; -1 if there is none.
     epoch: i32,
-    /// Epoch of the last leader that was found to have all up to here.
+    /// The leader epoch in which the position was last validated.
     valid_in: i32,
 }
 
-/// What a consumer is given.
+/// The result of a poll.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Polled {
     /// Records of a partition, in order, without gaps.
     Records {
-        /// Which.
         partition: i32,
         /// Offset of the first.
         base_offset: u64,
-        /// Their values.
         values: Vec<Option<Bytes>>,
     },
-    /// Retention took what came next.
+    /// Retention deleted the next records.
     Skipped {
-        /// Of which partition.
         partition: i32,
-        /// Where it goes on.
+        /// The offset at which the consumer continues.
         offset: u64,
     },
-    /// Nothing.
     Nothing,
 }
 
-/// A consumer of the partitions that it was told to have.
+/// A consumer with manually assigned partitions.
 pub struct Consumer {
-    /// Whom it asks.
     pub brokers: Brokers,
-    /// Of Fetch: by name or by id.
+    /// The Fetch version, which decides whether topics are identified by name or by id.
     version: i16,
     positions: BTreeMap<i32, Position>,
     ready: VecDeque<(Polled, i32)>,
 }
 
-/// What one fetch got of one partition.
+/// The fetch result for one partition.
 #[derive(Debug)]
 pub struct Fetched {
     /// The node that answered.
     pub node: u64,
-    /// Records from the offset asked for, in order, without gaps.
+    /// Consecutive records from the requested offset.
     pub values: Vec<Option<Bytes>>,
     /// End (exclusive) of what the node serves.
     pub high_watermark: u64,
-    /// Epoch of the last record.
+    /// The leader epoch of the last record.
     epoch: i32,
 }
 
 impl Consumer {
-    /// Has no partitions. `version` is that of Fetch.
+    /// Creates a consumer without partitions. `version` is the Fetch version.
     pub fn new(brokers: Brokers, version: i16) -> Self {
         Self { brokers, version, positions: BTreeMap::new(), ready: VecDeque::new() }
     }
 
-    /// From now on it has these partitions and no others, and goes on at these offsets.
+    /// Replaces the assignment with these (partition, next offset) pairs.
     pub fn assign(&mut self, places: impl IntoIterator<Item = (i32, u64)>) {
         let place = |next| Position { next, epoch: -1, valid_in: -1 };
         self.positions = places.into_iter().map(|(number, next)| (number, place(next))).collect();
         self.ready.clear();
     }
 
-    /// Goes elsewhere in a partition that it has.
+    /// Sets the position in a partition, and discards its buffered records.
     pub fn seek(&mut self, partition: i32, next: u64) {
         self.positions.insert(partition, Position { next, epoch: -1, valid_in: -1 });
         let is_other = |(polled, _): &(Polled, i32)| match polled {
@@ -112,15 +107,13 @@ impl Consumer {
         self.ready.retain(is_other);
     }
 
-    /// The next offset of a partition to be given out.
+    /// The next offset to return from a partition.
     pub fn position(&self, partition: i32) -> Option<u64> {
         self.positions.get(&partition).map(|position| position.next)
     }
 
-    /// What comes next, of whichever partition. Waits a little if there is nothing.
-    ///
-    /// # Errors
-    /// If a node gave damaged records. Whatever else fails is tried again by the next poll.
+    /// Returns the next records of any partition, waiting up to `wait` for new ones. Fails only on
+    /// corrupt records; the next poll retries after any other error.
     pub async fn poll(&mut self, wait: Duration) -> Result<Polled, Failure> {
         if self.ready.is_empty() {
             if !self.brokers.refresh().await {
@@ -139,7 +132,7 @@ impl Consumer {
         Ok(polled)
     }
 
-    /// Asks new leaders whether they have what was read.
+    /// Validates the positions in partitions whose leader has changed.
     async fn make_sure(&mut self) {
         let numbers: Vec<i32> = self.positions.keys().copied().collect();
         for number in numbers {
@@ -152,7 +145,7 @@ impl Consumer {
                 continue;
             }
             let next = match position.epoch {
-                // Nothing was read yet that could be gone.
+                // No record was read yet, so none can have been truncated.
                 -1 => position.next,
                 epoch => match self.end_of_epoch(number, &leader, epoch).await {
                     Ok(end) => position.next.min(end),
@@ -190,12 +183,12 @@ impl Consumer {
         let end = &answer.topics[0].partitions[0];
         match end.error_code.err() {
             Some(error) => Err(Failure::Refused(error)),
-            // It knows nothing of such an epoch: to the beginning.
+            // A negative offset means an unknown epoch: restart from offset 0.
             None => Ok(u64::try_from(end.end_offset).unwrap_or(0)),
         }
     }
 
-    /// Asks every leader at once for what comes next.
+    /// Fetches from all leaders concurrently.
     async fn fetch(&mut self, wait: Duration) -> Result<(), Failure> {
         let mut wanted: BTreeMap<String, Vec<(i32, u64, Leader)>> = BTreeMap::new();
         for (number, position) in &self.positions {
@@ -237,7 +230,7 @@ impl Consumer {
             }
         }
         if self.brokers.is_stale {
-            // Somebody may refuse at once, again and again.
+            // Back off, because a broker may keep rejecting requests immediately.
             sleep(AGAIN_AFTER).await;
         }
         Ok(())
@@ -274,18 +267,12 @@ impl Consumer {
 }
 
 impl Brokers {
-    /// Where a partition ends, as its leader says.
-    ///
-    /// # Errors
-    /// If it does not.
+    /// Gets a partition's end offset from its leader.
     pub async fn latest(&mut self, partition: i32) -> Result<u64, Failure> {
         self.list_offset(partition, LATEST).await
     }
 
-    /// Where a partition begins, as its leader says.
-    ///
-    /// # Errors
-    /// If it does not.
+    /// Gets a partition's log start offset from its leader.
     pub async fn earliest(&mut self, partition: i32) -> Result<u64, Failure> {
         self.list_offset(partition, EARLIEST).await
     }
@@ -311,10 +298,7 @@ impl Brokers {
         Ok(u64::try_from(found.offset).expect("every partition has a beginning and an end"))
     }
 
-    /// Reads a partition from an offset on, without any position.
-    ///
-    /// # Errors
-    /// If its leader does not answer with records.
+    /// Fetches once from the partition's leader, without tracking a position.
     pub async fn read(
         &mut self,
         version: i16,
@@ -360,7 +344,7 @@ fn request(
         .with_topics(vec![topic])
 }
 
-/// Opens what a node sent of a partition.
+/// Decodes and validates one partition of a fetch response.
 fn fetched(data: PartitionData, from: u64, node: u64) -> Result<Fetched, Failure> {
     if let Some(error) = data.error_code.err() {
         return Err(Failure::Refused(error));
@@ -375,7 +359,7 @@ fn fetched(data: PartitionData, from: u64, node: u64) -> Result<Fetched, Failure
         fetched.epoch = records.header().partition_leader_epoch;
         for record in records {
             let record = record.map_err(|it| damaged(&it))?;
-            // Batches come whole, also where they begin before.
+            // The first batch may begin before the requested offset.
             if record.offset < from {
                 continue;
             }

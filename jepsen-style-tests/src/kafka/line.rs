@@ -1,29 +1,28 @@
-//! The batches of an idempotent producer for one partition: which goes out next, and what an answer
-//! means for them. Nothing here waits or sends.
+//! The state machine of an idempotent Kafka producer for one partition. It does no I/O.
 //!
-//! The rules are those of Java's `Sender` and `TransactionManager`. Up to five batches are under
-//! way. One that failed is sent again with the same sequence; while one is to be sent again they go
-//! one by one, the oldest first. "Out of order" is what a batch behind a failed one is told, and it
-//! is sent again; but told to the oldest one, it can only mean that the partition forgot something:
-//! the producer takes the next epoch and numbers anew from 0. If the batch was there already, it is
-//! there twice then.
+//! The rules are those of Java's `Sender` and `TransactionManager`. Up to five batches are in
+//! flight. A failed batch is retried with the same sequence, and while a retry is pending, batches
+//! are sent one at a time, oldest first. OUT_OF_ORDER_SEQUENCE_NUMBER is expected for a batch after
+//! a failed one, which is then retried. For the oldest batch it means that the partition lost
+//! state, so the producer bumps its epoch and restarts the sequences at 0. That duplicates the
+//! batch if it was already written.
 
 use std::collections::VecDeque;
 
 use kafka_protocol::error::ResponseError;
 use quipu_batch::{ProducerIdentity, sequence_add};
 
-/// `max.in.flight.requests.per.connection`, the most with which order is kept.
+/// `max.in.flight.requests.per.connection`: the highest value that preserves ordering.
 const UNDER_WAY_MAX: usize = 5;
 
-/// Batches in the order of their sequences, without those that have ended.
+/// The incomplete batches, in sequence order.
 #[derive(Debug)]
 pub(super) struct Line<T> {
     producer: u64,
     epoch: u16,
     sequence_next: u32,
     batches: VecDeque<Batch<T>>,
-    /// All is numbered anew, once nothing is under way.
+    /// Bump the epoch and renumber the batches once none is in flight.
     wants_epoch: bool,
 }
 
@@ -32,7 +31,7 @@ struct Batch<T> {
     sequence: u32,
     count: u32,
     state: State,
-    /// Nobody knows what became of an attempt at it.
+    /// An earlier attempt has an unknown outcome.
     is_doubtful: bool,
     what: T,
 }
@@ -47,14 +46,14 @@ enum State {
 /// How one attempt ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Attempt {
-    /// Where the batch stands.
+    /// The batch's base offset.
     Appended(i64),
-    /// With the partition's log start.
+    /// The error, and the partition's log start offset.
     Refused(ResponseError, i64),
     NoAnswer,
 }
 
-/// What became of a batch.
+/// The outcome of a batch.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict<T> {
     Appended(T, Option<i64>),
@@ -64,7 +63,7 @@ pub(super) enum Verdict<T> {
         error: ResponseError,
         is_doubtful: bool,
     },
-    /// It is sent again.
+    /// The batch will be retried.
     Again,
 }
 
@@ -84,7 +83,7 @@ impl<T> Line<T> {
         self.batches.len()
     }
 
-    /// The batch that goes out now, if one may.
+    /// Returns the next batch that may be sent, and marks it as in flight.
     pub(super) fn next(&mut self) -> Option<(ProducerIdentity, &T)> {
         let under_way = self.batches.iter().filter(|it| it.state == State::UnderWay).count();
         if self.wants_epoch && under_way == 0 {
@@ -113,14 +112,14 @@ impl<T> Line<T> {
         }
     }
 
-    /// An attempt at the batch with this sequence has ended.
+    /// Handles the result of an attempt to send the batch with this sequence.
     pub(super) fn ended(&mut self, sequence: u32, attempt: Attempt) -> Option<Verdict<T>> {
         let place = self.batches.iter().position(|it| it.sequence == sequence)?;
         let batch = &mut self.batches[place];
         batch.state = State::Again;
         let (error, log_start) = match attempt {
             Attempt::Appended(offset) => return self.appended(place, Some(offset)),
-            // The first copy is so old that its offset is forgotten.
+            // The batch was written so long ago that the broker no longer knows its offset.
             Attempt::Refused(ResponseError::DuplicateSequenceNumber, _) => {
                 return self.appended(place, None);
             }
@@ -132,14 +131,14 @@ impl<T> Line<T> {
         };
         match error {
             ResponseError::OutOfOrderSequenceNumber => self.wants_epoch |= place == 0,
-            // Whoever can't say where the log begins is asked again.
+            // Without a log start offset in the response, just retry.
             ResponseError::UnknownProducerId => self.wants_epoch |= log_start >= 0,
-            // By these a leader also tells that it was deposed while the batch was on its way.
+            // A leader that was deposed during the append also returns these errors.
             error if error.is_retriable() => batch.is_doubtful = true,
             error => {
                 let Batch { what, is_doubtful, .. } = self.batches.remove(place)?;
                 let is_doubtful = is_doubtful || error == ResponseError::UnknownServerError;
-                // Its sequence is missing now.
+                // The dropped batch leaves a gap in the sequences.
                 self.wants_epoch = true;
                 return Some(Verdict::Failed { what, error, is_doubtful });
             }
@@ -151,7 +150,7 @@ impl<T> Line<T> {
         Some(Verdict::Appended(self.batches.remove(place)?.what, offset))
     }
 
-    /// What has not ended.
+    /// The incomplete batches.
     pub(super) fn into_rest(self) -> impl Iterator<Item = T> {
         self.batches.into_iter().map(|batch| batch.what)
     }
@@ -161,7 +160,7 @@ impl<T> Line<T> {
 mod tests {
     use super::*;
 
-    /// One record each.
+    /// A queue of `count` batches with one record each.
     fn line(count: u32) -> Line<u32> {
         let mut line = Line::new(7);
         (0..count).for_each(|what| line.push(1, what));

@@ -1,6 +1,6 @@
-//! A member of a classic consumer group: FindCoordinator, JoinGroup, SyncGroup, Heartbeat,
-//! LeaveGroup, and what it commits. Partitions are shared as Java's `RangeAssignor` does it, and
-//! eagerly: whoever rebalances has nothing until it has its new share.
+//! A simulated member of a classic Kafka consumer group: FindCoordinator, JoinGroup, SyncGroup,
+//! Heartbeat, LeaveGroup and offset commits. It assigns partitions like Java's `RangeAssignor`, and
+//! rebalances eagerly: a member owns no partitions until it has its new assignment.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,17 +28,15 @@ use super::brokers::{AGAIN_AFTER, Brokers};
 
 const PROTOCOL: &str = "range";
 const CONSUMERS: &str = "consumer";
-/// Heartbeats in a session.
+/// Heartbeats per session timeout.
 const HEARTBEATS: u32 = 4;
-/// An answer to JoinGroup may come so long after the members' time to meet.
+/// How long to wait for a JoinGroup response beyond the rebalance timeout.
 const MEETS_LATER: Duration = Duration::from_secs(5);
 
-/// What a member says of itself.
 #[derive(Debug, Clone)]
 pub struct MemberConfig {
-    /// Its group.
     pub group: String,
-    /// The name that it keeps over restarts.
+    /// `group.instance.id`, for static membership.
     pub instance: Option<String>,
     /// `session.timeout.ms`.
     pub session: Duration,
@@ -46,44 +44,41 @@ pub struct MemberConfig {
     pub rebalance: Duration,
 }
 
-/// Who commits.
+/// The identity with which a member commits offsets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// The member id.
     pub member: String,
-    /// The instance id.
     pub instance: Option<String>,
-    /// The generation that it was told last.
+    /// The latest generation that the member received.
     pub generation: i32,
 }
 
-/// An offset on its way.
+/// An offset to commit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Committing {
-    /// Of which partition.
     pub partition: i32,
     /// The next to be consumed.
     pub offset: u64,
-    /// Whoever fetches the offset gets this text.
+    /// Returned with the offset by OffsetFetch.
     pub metadata: String,
 }
 
-/// How it is with a member's group.
+/// A member's state in its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
-    /// It has its share.
+    /// The member has its assignment.
     Settled,
-    /// It is to join again, and may commit before.
+    /// The member must rejoin, and may commit first.
     Rebalances,
-    /// What it had may be another's.
+    /// The member's partitions may have been reassigned.
     Lost,
 }
 
-/// One life of a member.
+/// One incarnation of a group member.
 pub struct Member {
     config: MemberConfig,
     coordinator: Option<String>,
-    /// Empty until it is given one.
+    /// Empty until the coordinator assigns a member id.
     id: StrBytes,
     generation: i32,
     heard_at: Instant,
@@ -91,14 +86,14 @@ pub struct Member {
 }
 
 impl Member {
-    /// In no group yet.
+    /// Creates a member that has not joined yet.
     pub fn new(config: MemberConfig) -> Self {
         let (coordinator, id, generation) = (None, StrBytes::new(), -1);
         let (heard_at, standing) = (Instant::now(), Standing::Lost);
         Self { config, coordinator, id, generation, heard_at, standing }
     }
 
-    /// Who it is in its group, if it is in it.
+    /// The member's identity, if it is in the group.
     pub fn identity(&self) -> Option<Identity> {
         (self.generation >= 0).then(|| Identity {
             member: self.id.to_string(),
@@ -107,7 +102,7 @@ impl Member {
         })
     }
 
-    /// How it was with the group when it was last asked.
+    /// The state as of the coordinator's last response.
     pub fn standing(&self) -> Standing {
         self.standing
     }
@@ -120,10 +115,7 @@ impl Member {
         self.config.instance.clone().map(StrBytes::from_string)
     }
 
-    /// Meets the others and gets its share, or fails and may be called again.
-    ///
-    /// # Errors
-    /// Whatever was in the way.
+    /// Joins the group and returns the assigned partitions. The caller may retry after an error.
     pub async fn join(&mut self, brokers: &mut Brokers) -> Result<Vec<i32>, Failure> {
         let shared = self.join_once(brokers).await;
         if let Err(failure) = &shared {
@@ -136,7 +128,7 @@ impl Member {
     async fn join_once(&mut self, brokers: &mut Brokers) -> Result<Vec<i32>, Failure> {
         brokers.refresh().await;
         if brokers.partitions().is_empty() {
-            // As the leader it would share out nothing.
+            // Without metadata, this member would assign nothing if it became the group leader.
             return Err(Failure::Refused(ResponseError::LeaderNotAvailable));
         }
         let topics = vec![brokers.topic.0.clone()];
@@ -190,7 +182,7 @@ impl Member {
         Ok(share.assigned_partitions.into_iter().flat_map(|topic| topic.partitions).collect())
     }
 
-    /// Asks the coordinator, which is looked for first if it is not known.
+    /// Sends a request to the coordinator, finding it first if necessary.
     async fn ask<R: Request>(
         &mut self,
         brokers: &mut Brokers,
@@ -207,7 +199,7 @@ impl Member {
         answer
     }
 
-    /// Draws the conclusions that a real member draws.
+    /// Updates the state after an error, as a real client does.
     fn note(&mut self, failure: &Failure) {
         match failure {
             Failure::NoAnswer(_) | Failure::Damaged(_) => self.coordinator = None,
@@ -226,7 +218,7 @@ impl Member {
         }
     }
 
-    /// Says that it is there, if it is time to. Answers how it is with the group.
+    /// Sends a heartbeat if one is due, and returns the member's state.
     pub async fn hear(&mut self, brokers: &mut Brokers) -> Standing {
         if self.standing != Standing::Settled
             || self.heard_at.elapsed() < self.config.session / HEARTBEATS
@@ -249,7 +241,7 @@ impl Member {
         self.standing
     }
 
-    /// Leaves. If nobody hears it, its session ends by itself.
+    /// Leaves the group. If the request is lost, the session times out.
     pub async fn leave(mut self, brokers: &mut Brokers) {
         let member = MemberIdentity::default()
             .with_member_id(self.id.clone())
@@ -260,10 +252,8 @@ impl Member {
         drop(self.ask(brokers, 5, &request, patience).await);
     }
 
-    /// Commits as the member that it is now. By partition: whether it was refused.
-    ///
-    /// # Errors
-    /// If there is no answer.
+    /// Commits with the current identity. Returns each partition's error, and fails if there is no
+    /// response.
     pub async fn commit(
         &mut self,
         brokers: &mut Brokers,
@@ -281,10 +271,7 @@ impl Member {
         Ok(told)
     }
 
-    /// What the group has committed of these partitions: offset and text.
-    ///
-    /// # Errors
-    /// If the coordinator does not say.
+    /// Fetches the committed offset and its metadata for these partitions.
     pub async fn committed(
         &mut self,
         brokers: &mut Brokers,
@@ -312,7 +299,7 @@ impl Member {
     }
 }
 
-/// Whether a commit that was refused so certainly had no effect.
+/// Whether a commit that failed with this error definitely had no effect.
 pub fn is_definite(error: ResponseError) -> bool {
     matches!(
         error,
@@ -324,10 +311,7 @@ pub fn is_definite(error: ResponseError) -> bool {
     )
 }
 
-/// Commits as a member that may not be one any more.
-///
-/// # Errors
-/// If there is no answer.
+/// Commits with a possibly outdated identity, as a zombie would. Fails if there is no response.
 pub async fn commit_as(
     brokers: &mut Brokers,
     group: &str,
@@ -370,7 +354,7 @@ fn errors(
     partitions.map(|told| told.error_code.err()).collect()
 }
 
-/// "host:port" of the node that keeps a group.
+/// Finds the "host:port" of the group's coordinator.
 async fn coordinator(brokers: &mut Brokers, group: &str) -> Result<String, Failure> {
     let key = StrBytes::from_string(group.to_owned());
     let request = FindCoordinatorRequest::default().with_coordinator_keys(vec![key]);
@@ -387,7 +371,7 @@ async fn coordinator(brokers: &mut Brokers, group: &str) -> Result<String, Failu
     }
 }
 
-/// Who gets what: runs of neighbouring partitions, the longer ones first.
+/// Assigns ranges of consecutive partitions; the first members get the longer ranges.
 fn shares(joined: &JoinGroupResponse, brokers: &Brokers) -> Vec<SyncGroupRequestAssignment> {
     let mut members: Vec<&StrBytes> = joined.members.iter().map(|it| &it.member_id).collect();
     members.sort_unstable();
@@ -411,7 +395,7 @@ fn shares(joined: &JoinGroupResponse, brokers: &Brokers) -> Vec<SyncGroupRequest
     shares
 }
 
-/// What members write to each other begins with its version, 0.
+/// Encodes a consumer protocol message, prefixed with its version, 0.
 fn written<E: std::fmt::Debug>(encode: impl FnOnce(&mut BytesMut) -> Result<(), E>) -> Bytes {
     let mut bytes = BytesMut::zeroed(2);
     encode(&mut bytes).expect("version 0 has a place for it");

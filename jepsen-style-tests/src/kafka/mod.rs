@@ -1,12 +1,12 @@
-//! A client that speaks Kafka's protocol and keeps the rules of real ones, of Java's above all.
+//! A simulated Kafka client for one topic, which follows the rules of the Java client.
 //!
-//! - `brokers`: which node leads what, and connections to them;
-//! - `line`: the batches of a producer for one partition, and what an answer means for them;
-//!   `producer`: all its lines, with several requests under way;
-//! - `consumer`: positions, and how they are made sure of after a change of leader;
-//! - `member`: a member of a classic group: joining, heartbeats, commits.
+//! - `brokers`: cluster metadata and connections.
+//! - `line`: the idempotent producer's state for one partition.
+//! - `producer`: sends the batches of all partitions, with pipelined requests.
+//! - `consumer`: positions, and their validation after a leader change.
+//! - `member`: a classic group member, with joins, heartbeats and commits.
 //!
-//! It works on one topic. What it does goes into a history elsewhere (`workload/kafka`).
+//! `workload/kafka` records the client's operations in the history.
 
 mod brokers;
 mod consumer;
@@ -21,22 +21,22 @@ pub use consumer::{Consumer, Fetched, Polled};
 pub use member::{Committing, Identity, Member, MemberConfig, Standing, commit_as, is_definite};
 pub use producer::{Delivery, Ended, Parcel, Producer};
 
-/// Why a node did not do what it was asked.
+/// The error of a Kafka request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
-    /// It may have done it.
+    /// No response arrived, so the request may have succeeded.
     #[error("no answer: {0}")]
     NoAnswer(String),
-    /// By Kafka's number.
+    /// The broker returned an error code.
     #[error("{0:?}")]
     Refused(ResponseError),
-    /// Records that can't be those that were appended.
+    /// The response has corrupt records.
     #[error("damaged records: {0}")]
     Damaged(String),
 }
 
 impl Failure {
-    /// Its short name in a history.
+    /// The error's code in the history.
     pub fn code(&self) -> String {
         match self {
             Self::NoAnswer(_) => "NO_ANSWER".to_owned(),

@@ -1,5 +1,5 @@
-//! An idempotent producer: a line of batches for each partition, one request for each leader that
-//! has something to get, several of them under way.
+//! A simulated idempotent Kafka producer, with a batch queue per partition and pipelined requests
+//! to each leader.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -19,52 +19,47 @@ use super::brokers::{AGAIN_AFTER, Brokers, no_answer};
 use super::line::{Attempt, Line, Verdict};
 
 const BATCH_BYTES_MAX: usize = 1 << 20;
-/// What a node may take for an append: `request.timeout.ms` beside ours.
+/// The timeout in Produce requests, which is independent of the client's own request timeout.
 const APPEND_WITHIN_MS: i32 = 30_000;
 
-/// Records that go to a partition together.
+/// Records that are sent to a partition as one batch.
 #[derive(Debug, Clone)]
 pub struct Parcel {
-    /// The caller's number for it.
+    /// The batch's operation number in the history.
     pub op: u64,
-    /// What the records hold.
     pub payloads: Vec<Bytes>,
 }
 
-/// A parcel's end.
+/// The completion of a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Delivery {
-    /// The parcel's number.
     pub op: u64,
-    /// What became of it.
     pub ended: Ended,
 }
 
-/// What became of a parcel.
+/// The outcome of a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Ended {
-    /// It stands in the log, from this offset on; nobody remembers where if there is none.
+    /// The batch was written at this offset; `None` if the broker no longer knows the offset.
     Appended(Option<u64>),
-    /// It was refused for good.
+    /// The batch failed with an error that is not retriable.
     Refused {
-        /// Why.
         error: ResponseError,
-        /// It may stand in the log all the same.
+        /// The batch may have been written nevertheless.
         is_doubtful: bool,
     },
 }
 
-/// A producer.
 pub struct Producer {
     brokers: Brokers,
     id: u64,
     lines: BTreeMap<i32, Line<Parcel>>,
     wires: BTreeMap<String, Wire>,
-    /// What was refused waits so long.
+    /// For each partition, when its retry backoff ends.
     rests_until: BTreeMap<i32, Instant>,
 }
 
-/// A connection and what was sent through it.
+/// A connection and its in-flight requests.
 struct Wire {
     connection: Connection<Socket>,
     under_way: VecDeque<Request>,
@@ -72,14 +67,14 @@ struct Wire {
 
 struct Request {
     sent: Sent,
-    /// Its answer is not waited for any longer.
+    /// When the request times out.
     late_at: Instant,
     /// By partition, the sequence of its batch.
     batches: BTreeMap<i32, u32>,
 }
 
 impl Producer {
-    /// Asks for a producer id until it has one, or until nobody wants it any more.
+    /// Retries InitProducerId until it succeeds, or until `is_wanted` returns false.
     pub async fn new(mut brokers: Brokers, is_wanted: impl Fn() -> bool) -> Option<Self> {
         while is_wanted() {
             let request = InitProducerIdRequest::default()
@@ -100,18 +95,19 @@ impl Producer {
         None
     }
 
-    /// Takes records for a partition.
+    /// Queues a batch for a partition.
     pub fn push(&mut self, partition: i32, parcel: Parcel) {
         let count = u32::try_from(parcel.payloads.len()).expect("a parcel is small");
         self.lines.entry(partition).or_insert_with(|| Line::new(self.id)).push(count, parcel);
     }
 
-    /// Parcels that have not ended.
+    /// The number of incomplete batches.
     pub fn backlog(&self) -> usize {
         self.lines.values().map(Line::len).sum()
     }
 
-    /// Works for a while, or until something has ended.
+    /// Sends what is ready, then waits for one response, a timeout or `until`. Returns the
+    /// completed batches.
     pub async fn turn(&mut self, until: Instant) -> Vec<Delivery> {
         self.brokers.refresh().await;
         self.send().await;
@@ -148,15 +144,16 @@ impl Producer {
         }
     }
 
-    /// Ends. Answers what has not ended: nobody knows what becomes of it.
+    /// Stops the producer. Returns the operations of the incomplete batches, whose outcome is
+    /// unknown.
     pub fn give_up(self) -> Vec<u64> {
         self.lines.into_values().flat_map(Line::into_rest).map(|parcel| parcel.op).collect()
     }
 
-    /// Sends to each leader what may go out now: of each partition one batch in a request.
+    /// Sends all batches that are ready, with at most one batch per partition in each request.
     async fn send(&mut self) {
-        // What fails from here on rests longer than this. By a later clock two leaders that can't
-        // be reached would be tried in turn for ever.
+        // Read the clock once, so that a backoff that starts during this loop outlasts it.
+        // Otherwise two unreachable leaders would be retried in turn forever.
         let now = Instant::now();
         loop {
             let mut requests: BTreeMap<String, BTreeMap<i32, (u32, Bytes)>> = BTreeMap::new();
@@ -262,7 +259,7 @@ impl Producer {
         }
     }
 
-    /// Who does not answer in time is not listened to any more.
+    /// Closes the connections whose oldest request has timed out.
     fn hang_up_late(&mut self) {
         let now = Instant::now();
         let is_late = |wire: &Wire| wire.under_way.front().is_some_and(|it| it.late_at <= now);
@@ -298,7 +295,7 @@ mod tests {
 
     use super::*;
 
-    /// Each connection to it takes until the caller gives up.
+    /// A network on which connection attempts never complete.
     struct Silent;
 
     impl Network for Silent {

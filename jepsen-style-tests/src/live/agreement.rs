@@ -1,21 +1,17 @@
-//! Whether the replicas of bulk partitions hold the same: their ends, then their chain hashes at
-//! one offset.
+//! Checks that the replicas of bulk-loaded partitions have the same end offset and chain hash.
 
 use std::time::Duration;
 
 use quipu_client::{Client, Position};
 use tokio::time::{Instant, sleep};
 
-/// A follower has applied everything within this time after the last append.
+/// A follower must apply everything within this time after the last append.
 const WITHIN: Duration = Duration::from_secs(60);
 
 const AGAIN_AFTER: Duration = Duration::from_millis(50);
 
-/// Compares every partition on every node while nobody appends. Returns the sum of the ends, and
-/// what differs.
-///
-/// # Errors
-/// If the end of a partition can't be learned.
+/// Compares every partition on every node; no client may be appending. Returns the sum of the end
+/// offsets, and the differences. Fails if an end offset is unavailable.
 pub(super) async fn compare(
     client: &Client,
     nodes: &[u64],

@@ -1,8 +1,8 @@
-//! How a replica that lacks gigabytes catches up: one checkpoint, then the log, without holding up
-//! the leader, and from where it was when it is killed in the middle.
+//! Tests that a replica that is gigabytes behind catches up with one checkpoint and then the log.
+//! It must not slow the leader down, and must resume where it was if it is killed halfway.
 //!
-//! Two replicas lack it for two reasons: one was down while the log start moved past its end, one
-//! lost its disk. Appends go on all the time.
+//! One replica was down while the log start moved past its end, and another lost its disk. Appends
+//! continue throughout.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -29,19 +29,19 @@ const MIB: u64 = 1 << 20;
 /// Appended before the first replica goes down.
 const HEAD_BYTES: u64 = 256 * MIB;
 
-/// A snapshot of a log is no larger.
+/// The size limit of a partition's snapshot, which contains no records.
 const SNAPSHOT_BYTES_MAX: f64 = 1_048_576.0;
 
-/// In the middle of catching up, in percent of what is lacking.
+/// The node is killed when it has caught up this far.
 const KILL_AT_PERCENT: u64 = 40;
 
-/// The leader's rate is measured over this time before a replica comes back.
+/// The baseline append rate is measured for this long before a replica restarts.
 const BEFORE: Duration = Duration::from_secs(10);
 
-/// Behind by less than so many records counts as caught up, since appends go on.
+/// A lag of fewer records counts as caught up, because appends continue.
 const CAUGHT_UP_LAG: u64 = 5_000;
 
-/// Filling up, and catching up, are given up after so long a time for each GiB.
+/// The timeout for filling the topic and for catching up, per GiB.
 const WITHIN_PER_GIB: Duration = Duration::from_secs(240);
 
 const POLL: Duration = Duration::from_millis(50);
@@ -66,7 +66,7 @@ pub(super) struct CatchUp {
     rate_percent_min: u64,
 }
 
-/// A cluster with a topic that is appended to.
+/// A running catch-up test: a cluster with a topic under load.
 struct Scene<'a> {
     args: &'a CatchUp,
     stage: &'a Stage,
@@ -78,22 +78,23 @@ struct Scene<'a> {
     report: Report,
 }
 
-/// What a process that catches up counts until its end.
+/// The metrics of one process of the node that catches up.
 #[derive(Debug, Clone, Copy, Default)]
 struct Life {
     snapshots: f64,
     snapshot_bytes: f64,
-    /// Written to the log: what was fetched in this life, and not before.
+    /// Bytes that this process wrote to its log.
     log_bytes: f64,
     memory_max: u64,
 }
 
-/// How a node caught up: ends by offset, and what its two processes counted.
+/// A node's end offsets during catch-up, and the metrics before and after the kill.
 #[derive(Debug)]
 struct Course {
     start: u64,
     killed_end: u64,
-    /// Applied when it answered first; what is stored beyond is applied again.
+    /// The applied end offset at the first response after the restart. Stored entries beyond it are
+    /// applied again.
     resumed_end: u64,
     caught_up_end: u64,
     first: Life,
@@ -108,7 +109,7 @@ impl Course {
 
 impl CatchUp {
     fn retained_bytes(&self) -> u64 {
-        // Whole MiB; a fraction of one is of no interest.
+        // Round to whole MiB.
         let mib = (self.gib * 1_024.0).clamp(1.0, 1_048_576.0);
         format!("{mib:.0}").parse::<u64>().map_or(u64::MAX, |mib| mib * MIB)
     }
@@ -117,12 +118,11 @@ impl CatchUp {
         Duration::from_secs(60) + WITHIN_PER_GIB.mul_f64(self.gib.clamp(0.1, 1_024.0))
     }
 
-    /// Filled once, caught up twice, read twice.
+    /// Allows for filling once, catching up twice and reading twice.
     pub(super) fn bound(&self) -> Duration {
         Duration::from_secs(300) + 5 * self.within()
     }
 
-    /// Carries it out.
     pub(super) async fn run(&self, stage: &Stage) -> anyhow::Result<Report> {
         let cluster = stage.cluster().await?;
         let client = cluster.client(stage.client_config(1)).await?;
@@ -220,7 +220,7 @@ impl Scene<'_> {
         Ok(self.client.admin().describe_replica(node, TOPIC, PARTITION, None).await?)
     }
 
-    /// Waits until so many bytes are appended and the log start has passed `end`.
+    /// Waits until `bytes` are retained and the log start has passed `end`.
     async fn fill(&self, bytes: u64, end: Option<u64>) -> anyhow::Result<()> {
         let value_bytes = u64::try_from(self.args.value_bytes)?;
         let deadline = Instant::now() + self.args.within();
@@ -250,7 +250,7 @@ impl Scene<'_> {
         }
     }
 
-    /// A node that is down comes back, is killed in the middle, and catches up.
+    /// Restarts a node, kills it halfway through its catch-up, and lets it finish.
     async fn come_back(&mut self, node: u64, why: &str) -> anyhow::Result<String> {
         let before = self.rate_over(BEFORE).await;
         let (p50_before, p99_before) = self.done.latencies();
@@ -322,7 +322,7 @@ impl Scene<'_> {
         report.demand(second.snapshots == 0.0, || {
             format!("node {node} installed {} snapshots after it was killed", second.snapshots)
         });
-        // Batches have headers, and what was under way at the kill comes again; but not all of it.
+        // Allow for batch headers and for entries in flight at the kill, but not for starting over.
         let expected = (lacked + lacked / 10 + had / 4) / MIB;
         let wrote = mebibytes(second.log_bytes);
         report.demand(resumed_end > start && wrote <= expected, || {
@@ -343,7 +343,7 @@ impl Scene<'_> {
         rate(self.done.acked() - acked, from.elapsed())
     }
 
-    /// Waits until the node's own end has come to `offset`. Returns that end and what it counted.
+    /// Waits until the node's end offset reaches `offset`. Returns that end offset and its metrics.
     async fn wait_end(&self, node: u64, offset: u64) -> anyhow::Result<(u64, Life)> {
         let deadline = Instant::now() + self.args.within();
         loop {
@@ -357,7 +357,7 @@ impl Scene<'_> {
         }
     }
 
-    /// The end that a node tells when it answers first.
+    /// The end offset in the node's first successful response.
     async fn first_end(&self, node: u64) -> anyhow::Result<u64> {
         let deadline = Instant::now() + self.args.within();
         loop {
@@ -395,7 +395,7 @@ impl Scene<'_> {
     }
 }
 
-/// Whole MiB of a counter of bytes.
+/// Rounds a byte counter to MiB.
 fn mebibytes(bytes: f64) -> u64 {
     let mib = bytes / 1_048_576.0;
     format!("{mib:.0}").parse().unwrap_or(u64::MAX)

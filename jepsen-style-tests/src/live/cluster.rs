@@ -1,7 +1,7 @@
-//! A cluster of real processes: start, form, break, wait until it serves again.
+//! A cluster of real `quipud` processes: starts, bootstraps and kills them, and waits for recovery.
 //!
-//! The harness never guesses: a node counts as up when it says so itself, a cluster as healthy
-//! when every node says so, and a process that ends without having been killed is a violation.
+//! A node counts as ready, and the cluster as healthy, only when the nodes report it themselves. A
+//! process that exits without being killed is a violation.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,13 +15,13 @@ use tokio::time::{Instant, sleep};
 use crate::live::node::{LiveNode, Program};
 use crate::violation::Violation;
 
-/// A node that was started answers within this time, also after a crash with much to recover.
+/// A node must be ready within this time, even after a crash with a long recovery.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 
-/// A cluster whose nodes are all ready has all its leaders within this time.
+/// Once all nodes are ready, every group must have a leader within this time.
 const HEALTHY_WITHIN: Duration = Duration::from_secs(60);
 
-/// Between two questions to a node that is not ready.
+/// The interval between readiness checks.
 const POLL: Duration = Duration::from_millis(20);
 
 /// Three or more nodes on this machine. Dropping it kills them.
@@ -29,15 +29,13 @@ const POLL: Duration = Duration::from_millis(20);
 pub(super) struct LiveCluster {
     program: Program,
     nodes: Vec<LiveNode>,
-    /// What ended without having been killed.
+    /// Descriptions of the processes that exited without being killed.
     stopped: Vec<String>,
 }
 
 impl LiveCluster {
-    /// Starts `count` fresh nodes with their data and logs below `dir`, and forms a cluster.
-    ///
-    /// # Errors
-    /// If that doesn't succeed in time; says what the log of the node ends with.
+    /// Starts `count` new nodes with their data and logs in `dir`, and bootstraps a cluster. On
+    /// failure, the error includes the end of the node's log.
     pub(super) async fn start(program: Program, dir: &Path, count: u64) -> anyhow::Result<Self> {
         let mut ports = ports::free(usize::try_from(count)? * 2)?.into_iter();
         let mut nodes = Vec::new();
@@ -74,17 +72,15 @@ impl LiveCluster {
         }
     }
 
-    /// The labels of the nodes.
     pub(super) fn ids(&self) -> Vec<u64> {
         self.nodes.iter().map(|node| node.id).collect()
     }
 
-    /// "host:port" of every node, by label.
+    /// The "host:port" of every node, in order of id.
     pub(super) fn addresses(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.address.clone()).collect()
     }
 
-    /// The node of this label.
     pub(super) fn node(&self, id: u64) -> &LiveNode {
         self.nodes.iter().find(|node| node.id == id).expect("a label of this cluster")
     }
@@ -93,32 +89,26 @@ impl LiveCluster {
         self.nodes.iter_mut().find(|node| node.id == id).expect("a label of this cluster")
     }
 
-    /// Gives a setting to every node that starts from now on.
+    /// Sets a setting for all later node starts.
     pub(super) fn set(&mut self, name: &str, value: &str) {
         self.program.settings.retain(|(known, _)| known != name);
         self.program.settings.push((name.to_owned(), value.to_owned()));
     }
 
     /// Starts a node that is down.
-    ///
-    /// # Errors
-    /// If the process can't be started.
     pub(super) fn start_node(&mut self, id: u64) -> anyhow::Result<()> {
         let join = self.addresses().join(",");
         let program = self.program.clone();
         self.node_mut(id).start(&program, &join)
     }
 
-    /// Sends SIGKILL to these nodes, all BEFORE waiting for the end of any.
-    ///
-    /// # Errors
-    /// If one of them is not running.
+    /// Sends SIGKILL to all of these nodes BEFORE waiting for any of them to exit.
     pub(super) fn kill(&mut self, ids: &[u64]) -> anyhow::Result<()> {
         self.kill_and(ids, || Ok(()))
     }
 
-    /// The same, and calls `meanwhile` when the nodes run no more code, but may still be in a
-    /// system call.
+    /// Like [`Self::kill`], but calls `meanwhile` after the signals. The nodes then run no more
+    /// code, but may still be in a system call.
     pub(super) fn kill_and(
         &mut self,
         ids: &[u64],
@@ -135,10 +125,8 @@ impl LiveCluster {
         Ok(())
     }
 
-    /// Waits until a node that was started is part of the cluster and has opened its groups.
-    ///
-    /// # Errors
-    /// If the process ends, or is not ready in time.
+    /// Waits until a node has joined the cluster and opened its groups. Fails if the process exits
+    /// or the wait times out.
     pub(super) async fn wait_ready(&mut self, id: u64) -> anyhow::Result<()> {
         let deadline = Instant::now() + READY_WITHIN;
         loop {
@@ -161,10 +149,7 @@ impl LiveCluster {
         }
     }
 
-    /// Waits until every node says that nothing is wrong.
-    ///
-    /// # Errors
-    /// If that takes too long; says what was wrong.
+    /// Waits until no node reports a problem. On timeout, the error lists the problems.
     pub(super) async fn wait_healthy(&mut self) -> anyhow::Result<()> {
         for id in self.ids() {
             self.wait_ready(id).await?;
@@ -187,26 +172,16 @@ impl LiveCluster {
         Ok(())
     }
 
-    /// A client of the whole cluster.
-    ///
-    /// # Errors
-    /// If no node answers.
+    /// Connects a client to the whole cluster.
     pub(super) async fn client(&self, config: ClientConfig) -> anyhow::Result<Client> {
         Ok(Client::connect(ClientConfig { nodes: self.addresses(), ..config }).await?)
     }
 
-    /// The metrics of one node.
-    ///
-    /// # Errors
-    /// If it doesn't answer.
     pub(super) async fn metrics(&self, id: u64) -> anyhow::Result<http::Metrics> {
         http::metrics(&self.node(id).http).await
     }
 
-    /// The metrics of every node, by label.
-    ///
-    /// # Errors
-    /// If one of them doesn't answer.
+    /// The metrics of every node, with its id.
     pub(super) async fn metrics_of_all(&self) -> anyhow::Result<Vec<(u64, http::Metrics)>> {
         let mut all = Vec::new();
         for id in self.ids() {
@@ -224,7 +199,7 @@ impl LiveCluster {
         }
     }
 
-    /// What no fault explains: processes that ended by themselves, and panics in the logs.
+    /// Unexpected exits, and panics in the logs.
     pub(super) fn violations(&mut self) -> Vec<Violation> {
         self.take_note_of_ends();
         let stopped = self.stopped.iter().cloned();
@@ -241,13 +216,13 @@ impl LiveCluster {
         violations
     }
 
-    /// Lines of the logs that say ERROR, each kind once with its number: for people, to look into.
+    /// The distinct ERROR lines of the logs with their counts, for manual inspection.
     pub(super) fn errors_logged(&self) -> Vec<String> {
         let mut kinds = std::collections::BTreeMap::new();
         for node in &self.nodes {
             for line in node.log().lines() {
                 if let Some((_, said)) = line.split_once(" ERROR ") {
-                    // Numbers differ from line to line; the kind doesn't.
+                    // Group lines that differ only in their numbers.
                     let kind: String = said.chars().filter(|c| !c.is_ascii_digit()).collect();
                     let entry = kinds.entry(kind).or_insert((0_u64, node.id, said.to_owned()));
                     entry.0 += 1;

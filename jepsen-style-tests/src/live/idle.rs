@@ -1,4 +1,4 @@
-//! What many partitions cost while nobody uses them: processor time and memory of every node.
+//! Measures the CPU time and memory that many idle partitions cost on each node.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::live::stage::{Report, Stage};
 
 const TOPIC: &str = "idle";
 
-/// A leader and its followers all rest within this time after the last append.
+/// All groups must quiesce within this time after the last append.
 const PARKED_WITHIN: Duration = Duration::from_secs(60);
 
 const POLL: Duration = Duration::from_millis(500);
@@ -32,12 +32,11 @@ pub(super) struct Idle {
 }
 
 impl Idle {
-    /// What is measured, and time to create and to park.
+    /// The measurement, plus time to create the partitions and let them quiesce.
     pub(super) fn bound(&self) -> Duration {
         Duration::from_secs(300 + self.seconds)
     }
 
-    /// Carries it out.
     pub(super) async fn run(&self, stage: &Stage) -> anyhow::Result<Report> {
         let mut cluster = stage.cluster().await?;
         let client = cluster.client(stage.client_config(1)).await?;
@@ -49,7 +48,7 @@ impl Idle {
             self.partitions,
             created_at.elapsed().as_millis()
         ));
-        // One record each, so that none rests only because it never worked.
+        // Append to each partition, so that it has been active before it quiesces.
         for partition in 0..self.partitions {
             let records = vec![AppendRecord::new("x")];
             client.append(TOPIC, partition, records, AppendOptions::default()).await?;
@@ -88,7 +87,7 @@ impl Idle {
         Ok(report)
     }
 
-    /// Waits until every group of every node rests. Says whether that came.
+    /// Waits until all groups are quiesced. Returns false on timeout.
     async fn wait_parked(&self, stage: &Stage, cluster: &LiveCluster) -> anyhow::Result<bool> {
         let deadline = Instant::now() + PARKED_WITHIN;
         let started = Instant::now();
@@ -98,7 +97,7 @@ impl Idle {
                 let hosted = metrics.get("quipu_groups_hosted")?;
                 counts.push((node, metrics.get("quipu_groups_parked")?, hosted));
             }
-            // A node counts the groups that it leads and that rest.
+            // Each node counts only the quiesced groups that it leads.
             let parked: f64 = counts.iter().map(|(_, parked, _)| parked).sum();
             let all = counts.iter().all(|(_, _, hosted)| parked >= *hosted);
             if all || Instant::now() >= deadline {

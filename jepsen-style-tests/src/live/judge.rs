@@ -1,7 +1,7 @@
-//! From a history to a verdict: the simulator's checkers, and the counts of the verdict line.
+//! Runs the simulator's checkers on a live history, and computes the counts of the verdict line.
 //!
-//! The checkers tell the first violation of each kind; here all are counted. A survey that lacks a
-//! chain hash counts as a disagreement, since nothing was compared.
+//! The checkers report only the first violation of each kind; this module counts all of them. A
+//! final log without a chain hash counts as a disagreement, because nothing was compared.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,35 +12,34 @@ use crate::history::History;
 use crate::observations::{AppendOutcome, Observations, PartitionObservations};
 use crate::violation::Violation;
 
-/// What the verdict line says.
+/// The numbers in the verdict line.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Counts {
     /// Records acknowledged.
     pub(super) acked: usize,
-    /// Records whose append may or may not have had its effect.
+    /// Records whose append has an unknown outcome.
     pub(super) unknown: usize,
-    /// Records refused for good.
+    /// Records whose append failed definitely.
     pub(super) refused: usize,
-    /// Records in the log at the end, by the node that has fewest.
+    /// Records in the shortest final log of each partition.
     pub(super) read: usize,
     /// Acknowledged records that are missing on some node.
     pub(super) lost: usize,
-    /// Records that stand in the log once more than they should.
+    /// Extra copies of records in the log.
     pub(super) duplicated: usize,
     /// Partitions whose order contradicts real time.
     pub(super) reordered: usize,
-    /// Every replica told its hash, and all are equal.
+    /// Every replica returned a chain hash, and all are equal.
     pub(super) replicas_agree: bool,
 }
 
-/// Counts and violations.
 #[derive(Debug, Clone)]
 pub(super) struct Judgement {
     pub(super) counts: Counts,
     pub(super) violations: Vec<Violation>,
 }
 
-/// Judges a history that ends with a survey of every node.
+/// Checks a history that ends with a final read of every node.
 pub(super) fn judge(history: &History) -> Judgement {
     let observations = Observations::of(history);
     let violations = checkers::check_all(&observations);
@@ -94,7 +93,7 @@ impl Counts {
         self.duplicated += duplicated;
     }
 
-    /// The verdict line. `failover`: the longest pause that the faults made.
+    /// Formats the verdict line. `failover` is the longest outage that the faults caused.
     pub(super) fn line(&self, failover: Option<Duration>) -> String {
         let failover = failover.map_or("none".to_owned(), |it| format!("{} ms", it.as_millis()));
         format!("verdict: {self}, failover {failover}, {}", self.agreement())

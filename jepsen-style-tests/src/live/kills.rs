@@ -1,7 +1,7 @@
-//! Kill -9 under appends: all nodes at once at random moments, or one after the other.
+//! Tests SIGKILL under append load: of all nodes at random moments, or of one node at a time.
 //!
-//! Page caches survive kill -9, so this shows that a crash of the processes loses nothing, not
-//! that a power cut doesn't. `power_cuts` runs the same rounds on disks that each kill shuts down.
+//! The page cache survives SIGKILL, so this covers process crashes but not power loss. `power_cuts`
+//! runs the same rounds and also shuts the file systems down.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -26,22 +26,21 @@ const TOPIC: &str = "kills";
 const PARTITIONS: u32 = 6;
 const PRODUCERS: u32 = 3;
 
-/// After the last node is back, every partition acknowledges within this time.
+/// Every partition must acknowledge an append within this time after the last restart.
 const SERVES_WITHIN: Duration = Duration::from_secs(60);
 
 const POLL: Duration = Duration::from_millis(5);
 
-/// Between a round's recovery and its kill.
+/// The time between a round's recovery and the next kill.
 const UP_MS: std::ops::Range<u64> = 700..2_700;
 
-/// Between a kill and the restart.
+/// The time between a kill and the restart.
 const DOWN_MS: std::ops::Range<u64> = 0..500;
 
-/// From the restart to a second kill, in the rounds that have one: the time in which a node opens
-/// its store and looks for a leader.
+/// The time from the restart to a second kill, chosen to hit store recovery and elections.
 const SECOND_KILL_AFTER_MS: std::ops::Range<u64> = 20..900;
 
-/// One round in so many kills the nodes again while they recover.
+/// One in this many rounds kills the nodes again during recovery.
 const SECOND_KILL_ONE_IN: u32 = 4;
 
 /// What is appended.
@@ -75,24 +74,25 @@ pub(super) struct KillTurns {
     appends: Appends,
 }
 
-/// What a run measures besides its history.
+/// The timings of a run, and the violations that are not derived from its history.
 #[derive(Debug, Default)]
 struct Measured {
     /// From the restart to the first acknowledgement.
     first_ack: Vec<Duration>,
-    /// From the kill to an acknowledgement in every partition that was hit.
+    /// From the kill until every affected partition has acknowledged an append.
     pause: Vec<Duration>,
-    /// Time in which all partitions served, and what was acknowledged in it.
+    /// The time in which all partitions were available; `acked_up` counts its acknowledgements.
     up: Duration,
     acked_up: usize,
     violations: Vec<Violation>,
 }
 
-/// A cluster under load.
+/// A running kill test: a cluster under load.
 pub(super) struct Scene<'a> {
     stage: &'a Stage,
     cluster: LiveCluster,
-    /// With them, each kill is a power cut. Invariant: after `cluster`, which is dropped first.
+    /// If set, each kill is also a power cut. Invariant: declared after `cluster`, so that the
+    /// nodes are dropped first.
     disks: Option<LoopDisks>,
     client: Client,
     recorder: Recorder,
@@ -102,12 +102,11 @@ pub(super) struct Scene<'a> {
 }
 
 impl KillAll {
-    /// Each round's recovery is bounded, and the rest takes about as long as it is told to.
+    /// Allows a fixed time for each round, plus setup and the final reads.
     pub(super) fn bound(&self) -> Duration {
         Duration::from_secs(240) + Duration::from_secs(30) * self.rounds
     }
 
-    /// Carries it out.
     pub(super) async fn run(&self, stage: &Stage) -> anyhow::Result<Report> {
         let scene = Scene::set(stage, &self.appends, stage.dir()).await?;
         scene.kill_all_repeatedly(self.rounds, &self.appends).await
@@ -115,12 +114,11 @@ impl KillAll {
 }
 
 impl KillTurns {
-    /// As long as it is told to, and time to end.
+    /// Twice the requested duration, plus time for setup and the final reads.
     pub(super) fn bound(&self) -> Duration {
         Duration::from_secs(300 + 2 * self.seconds)
     }
 
-    /// Carries it out.
     pub(super) async fn run(&self, stage: &Stage) -> anyhow::Result<Report> {
         let mut scene = Scene::set(stage, &self.appends, stage.dir()).await?;
         let until = Instant::now() + Duration::from_secs(self.seconds);
@@ -144,7 +142,7 @@ impl<'a> Scene<'a> {
         Ok(Self { disks: Some(disks), ..Self::set(stage, appends, dir).await? })
     }
 
-    /// Kills all nodes `rounds` times, and judges.
+    /// Kills all nodes `rounds` times, then checks the history.
     pub(super) async fn kill_all_repeatedly(
         mut self,
         rounds: u32,
@@ -158,8 +156,9 @@ impl<'a> Scene<'a> {
         self.end(appends).await
     }
 
-    /// Cuts the power once, with no append in flight, and judges. The disks are synced before the
-    /// last appends, so a cluster whose own syncs are ignored starts again and shows what it lost.
+    /// Cuts the power once, with no append in flight, then checks the history. The disks are synced
+    /// before the last appends, so that a cluster whose own syncs are ignored can still restart and
+    /// reveal its losses.
     pub(super) async fn cut_once_after_load(mut self, appends: &Appends) -> anyhow::Result<Report> {
         self.disks.as_ref().map_or(Ok(()), LoopDisks::sync)?;
         self.stay_up().await;
@@ -184,7 +183,7 @@ impl<'a> Scene<'a> {
             topic: TOPIC,
             partitions: PARTITIONS,
             producers: PRODUCERS,
-            // A little more than is demanded, so that a late tick doesn't miss it.
+            // Send 10 % more than required, so that a late tick does not fail the test.
             rate: appends.rate + appends.rate / 10,
             value_bytes: appends.value_bytes,
         };
@@ -196,8 +195,8 @@ impl<'a> Scene<'a> {
         Ok(scene)
     }
 
-    /// Waits until every partition has acknowledged something at or after `since`. Tells when the
-    /// first and the last of them did; `None` is a violation.
+    /// Waits until every partition has acknowledged an append at or after `since`. Returns the
+    /// times of the first and last partition, or records a violation and returns `None`.
     async fn serves_since(&mut self, since: Instant) -> Option<(Instant, Instant)> {
         let deadline = Instant::now() + SERVES_WITHIN;
         loop {
@@ -217,7 +216,7 @@ impl<'a> Scene<'a> {
         }
     }
 
-    /// Lets the load run for a random time, which counts for the rate that was reached.
+    /// Lets the load run for a random time, which counts toward the measured rate.
     async fn stay_up(&mut self) {
         let from = Instant::now();
         sleep(Duration::from_millis(self.rng.u64(UP_MS))).await;
@@ -226,7 +225,7 @@ impl<'a> Scene<'a> {
         self.measured.acked_up += self.load.acks.count_between(from, to);
     }
 
-    /// One round. Says whether the cluster serves again.
+    /// Runs one round. Returns whether the cluster recovered.
     async fn kill_all(&mut self, round: u32) -> anyhow::Result<bool> {
         self.stay_up().await;
         let acked = self.load.acks.count();
@@ -261,7 +260,7 @@ impl<'a> Scene<'a> {
         Ok(true)
     }
 
-    /// Kills one node and starts it again. Says whether the cluster serves.
+    /// Kills and restarts one node. Returns whether the cluster recovered.
     async fn kill_one(&mut self, node: u64) -> anyhow::Result<bool> {
         self.stay_up().await;
         let topic = self.client.admin().describe_topic(TOPIC).await?;
@@ -291,7 +290,8 @@ impl<'a> Scene<'a> {
         Ok(true)
     }
 
-    /// From the kill to an acknowledgement by a new leader in each of these partitions.
+    /// The time from the kill until a new leader has acknowledged an append in each partition of
+    /// `led`.
     async fn taken_over(&mut self, killed_at: Instant, led: &[(u32, u64)]) -> Option<Duration> {
         let deadline = killed_at + SERVES_WITHIN;
         loop {
@@ -314,7 +314,7 @@ impl<'a> Scene<'a> {
     async fn kill(&mut self, ids: &[u64], detail: &str) -> anyhow::Result<()> {
         self.recorder.fault("kill", FaultResult::Installed, detail.to_owned());
         let Some(disks) = &mut self.disks else { return self.cluster.kill(ids) };
-        // The signal comes first, or a node would see its disk fail and end by itself.
+        // Send the signal first, or a node would see its disk fail and exit by itself.
         self.cluster.kill_and(ids, || disks.shut_down())?;
         disks.remount()
     }
@@ -329,12 +329,12 @@ impl<'a> Scene<'a> {
         Ok(restarted_at)
     }
 
-    /// Ends the load, asks every node, and judges.
+    /// Stops the load, reads every node's log, and checks the history.
     async fn end(mut self, appends: &Appends) -> anyhow::Result<Report> {
         for violation in &self.measured.violations {
             self.stage.say(format_args!("{violation}"));
         }
-        // After a failure, too, all are asked.
+        // Read all nodes, even after a failed round.
         for id in self.cluster.ids() {
             if !self.cluster.node(id).is_up() {
                 self.cluster.start_node(id)?;
@@ -365,20 +365,20 @@ impl<'a> Scene<'a> {
         let line = counts.line(self.measured.pause.last().copied());
         let errors_logged = self.cluster.errors_logged();
         let mut report = Report { line, violations, history, errors_logged, ..Report::default() };
-        // Loop devices say nothing about speed.
+        // The rate on loop devices is not meaningful.
         report.demand(self.disks.is_some() || rate >= u64::from(appends.rate), || {
             format!("{rate} records/s were reached while up, not {}", appends.rate)
         });
         let agree = judgement.counts.replicas_agree;
         report.demand(agree, || "not every replica told the same chain hash".to_owned());
-        // Every pause is far shorter than a producer's patience.
+        // Every outage is far shorter than the delivery timeout, so no append may fail.
         let given_up = failures(&report.history);
         report.misses.extend(given_up);
         Ok(report)
     }
 }
 
-/// Records that a patient producer gave up, by the reason.
+/// Summarizes the failed operations by outcome and error code.
 fn failures(history: &History) -> Vec<String> {
     let mut reasons: BTreeMap<(&str, &str), (usize, &str)> = BTreeMap::new();
     for event in &history.events {
@@ -402,7 +402,7 @@ fn per_second(count: usize, time: Duration) -> u64 {
     u64::try_from(count * 1_000 / millis).unwrap_or(u64::MAX)
 }
 
-/// Least, middle and greatest, for people; sorts.
+/// Sorts `times`, and formats their minimum, median and maximum.
 fn spread(times: &mut [Duration]) -> String {
     times.sort_unstable();
     match (times.first(), times.get(times.len() / 2), times.last()) {

@@ -1,9 +1,9 @@
-//! A linearizable read on each node right after an acknowledged append must see it, while leaders
-//! move from node to node.
+//! Tests that a linearizable read on every node sees the append that was just acknowledged, while
+//! leadership moves between nodes.
 //!
-//! Two of the three nodes asked are followers, so that most reads go the long way: read index from
-//! the leader, wait until applied, read the own replica. That the bytes came from the node that was
-//! asked is held against that node's metrics.
+//! Two of the three nodes are followers, so most reads get the read index from the leader, wait
+//! until it is applied, and read the local replica. Each node's metrics must confirm that it served
+//! the bytes itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,10 +36,10 @@ const VALUE_BYTES: usize = 100;
 
 const FETCH_BYTES: u32 = 64 << 10;
 
-/// The series that counts what linearizable reads served.
+/// The metric that counts the bytes served to linearizable reads.
 const BYTES_SERVED: &str = "quipu_fetch_bytes_total{level=\"linearizable\"}";
 
-/// Rounds without a move in which nothing else is waited for.
+/// How often the task that moves leaders checks whether a move is due.
 const MOVER_POLL: Duration = Duration::from_millis(2);
 
 /// Appends, reads on every node, moves of leaders.
@@ -57,13 +57,13 @@ pub(super) struct Linearizable {
     pause: Option<u32>,
 }
 
-/// What all tasks of a run share.
+/// The state that all tasks of a run share.
 #[derive(Debug, Clone)]
 pub(super) struct Shared {
     pub(super) client: Client,
     pub(super) recorder: Recorder,
     pub(super) nodes: Vec<u64>,
-    /// The next record.
+    /// The number of the next record.
     pub(super) numbers: Arc<AtomicU64>,
 }
 
@@ -72,9 +72,9 @@ struct Worker {
     process: String,
     shared: Shared,
     rng: fastrand::Rng,
-    /// Rounds that are begun.
+    /// Rounds started by all workers.
     begun: Arc<AtomicU64>,
-    /// Rounds that are over.
+    /// Rounds completed by all workers.
     done: Arc<AtomicU64>,
     rounds: u64,
     identity: ProducerIdentity,
@@ -83,14 +83,13 @@ struct Worker {
 }
 
 impl Linearizable {
-    /// A round takes some milliseconds and a move at most seconds.
+    /// A round takes milliseconds, and a leader move at most seconds.
     pub(super) fn bound(&self) -> Duration {
         let work = Duration::from_millis(50 * self.rounds) + Duration::from_secs(2 * self.moves);
         let pauses = Duration::from_secs(30) * self.pause.unwrap_or(0);
         Duration::from_secs(180) + work + pauses
     }
 
-    /// Carries it out.
     pub(super) async fn run(&self, stage: &Stage) -> anyhow::Result<Report> {
         let cluster = stage.cluster().await?;
         let client = cluster.client(config(stage)).await?;
@@ -154,7 +153,7 @@ impl Linearizable {
         Ok(report)
     }
 
-    /// Moves leaderships, spread over the rounds. Returns how many arrived.
+    /// Transfers leaderships, spread evenly over the rounds. Returns how many succeeded.
     async fn move_leaders(
         &self,
         stage: &Stage,
@@ -164,7 +163,7 @@ impl Linearizable {
         let mut rng = stage.rng(3);
         let (mut arrived, mut refused) = (0_u64, 0_u64);
         let mut reasons = BTreeSet::new();
-        // Some are refused or overtaken by an election; not without end.
+        // Allow a bounded number of retries: a transfer may be rejected or lose to an election.
         for attempt in 1..=self.moves * 3 {
             if arrived == self.moves {
                 break;
@@ -192,7 +191,7 @@ impl Linearizable {
     }
 }
 
-/// Reads are answered by the node that is asked or not at all, so that waiting long is no use.
+/// A short timeout, because a read can't fail over from the node that it targets.
 fn config(stage: &Stage) -> ClientConfig {
     ClientConfig { request_timeout: Duration::from_secs(5), ..stage.client_config(1) }
 }
@@ -203,7 +202,7 @@ async fn bytes_served(cluster: &LiveCluster) -> anyhow::Result<Vec<(u64, f64)>> 
     bytes.collect()
 }
 
-/// One move to another node; an error if the leader is not there afterwards.
+/// Transfers one partition's leadership, and verifies that the target node now leads.
 async fn move_one(shared: &Shared, rng: &mut fastrand::Rng) -> anyhow::Result<()> {
     let admin = shared.client.admin();
     let partition = rng.u32(..PARTITIONS);
@@ -229,15 +228,14 @@ async fn move_one(shared: &Shared, rng: &mut fastrand::Rng) -> anyhow::Result<()
 impl Worker {
     async fn run(mut self) -> anyhow::Result<()> {
         while self.begun.fetch_add(1, Ordering::Relaxed) < self.rounds {
-            // A round that an append of unknown outcome spoils is made again.
+            // Repeat a round in which the append or a read failed.
             while !self.round().await? {}
             self.done.fetch_add(1, Ordering::Relaxed);
         }
         Ok(())
     }
 
-    /// Appends, then reads on every node at once. Says whether the append was acknowledged and
-    /// every node answered.
+    /// Appends, then reads from all nodes concurrently. Returns whether every call succeeded.
     async fn round(&mut self) -> anyhow::Result<bool> {
         let partition = self.rng.u32(..PARTITIONS);
         let Some(offset) = self.append(partition).await? else { return Ok(false) };
@@ -261,7 +259,7 @@ impl Worker {
                 Ok(offset)
             }
             Err(Outcome::Definite) => Ok(None),
-            // Its sequence may be taken: only a new producer can go on.
+            // The sequence may have been used, so continue with a new producer id.
             Err(Outcome::Unknown) => {
                 self.identity = shared.client.new_producer().await?;
                 self.sequences.clear();
@@ -298,7 +296,7 @@ impl Shared {
         }
     }
 
-    /// Reads at one node from `offset` on. Says whether it answered.
+    /// Reads from one node, starting at `offset`. Returns whether the node responded.
     pub(super) async fn read_at(
         &self,
         process: &str,
@@ -320,7 +318,7 @@ impl Shared {
                 self.recorder.ok(process, op, answer);
                 true
             }
-            // The node says that its log ends below what was acknowledged: an answer, and stale.
+            // An end offset below the acknowledged one is a stale response, not a failure.
             Err(ReadError::OffsetOutOfRange { high_watermark, .. }) if high_watermark < offset => {
                 let answer = Answer::Records { values: Vec::new(), end: high_watermark };
                 self.recorder.ok(process, op, answer);
@@ -355,7 +353,7 @@ fn astray(fetched: Fetched) -> ReadError {
     ReadError::Corrupt { offset: fetched.next_offset, reason }
 }
 
-/// Judges a history of appends and reads, and tells what was read where.
+/// Checks a history of appends and reads, and prints the operation counts.
 pub(super) fn conclude(stage: &Stage, history: History, mut violations: Vec<Violation>) -> Report {
     let judgement = judge(&history);
     violations.extend(judgement.violations);
@@ -375,7 +373,7 @@ pub(super) fn conclude(stage: &Stage, history: History, mut violations: Vec<Viol
     report
 }
 
-/// Bytes that each node served to linearizable reads, by its own count.
+/// Bytes that each node served to linearizable reads, according to its metrics.
 struct Served(Vec<(u64, f64)>);
 
 impl Served {
@@ -384,7 +382,7 @@ impl Served {
         Self(pairs.map(|((node, before), (_, after))| (*node, after - before)).collect())
     }
 
-    /// Each node must have served at least the values that the history says came from it.
+    /// Requires each node to have served at least the bytes that the history attributes to it.
     fn hold_against(&self, stage: &Stage, report: &mut Report) {
         let values = values_read(&report.history);
         for (node, served) in &self.0 {

@@ -1,8 +1,8 @@
-//! Idempotent producers at a given rate, whose every record is in the history.
+//! Generates load at a fixed rate with idempotent producers, and records every append.
 //!
-//! Records go out by the clock, not as fast as answers come, so that a cluster that stops answering
-//! shows as a gap in the acknowledgements and not as a slower test. What may be unanswered at once
-//! is bounded; while that many are, nothing is sent and nothing is owed for later.
+//! The load is open-loop, so an outage appears as a gap in the acknowledgements rather than as a
+//! slower test. The number of records in flight is bounded; records that are due while the bound is
+//! reached are skipped, not sent later.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,39 +22,33 @@ use crate::history::{Answer, Call};
 use crate::live::payload;
 use crate::live::recorder::{Recorder, failure};
 
-/// Between two looks at how many records are due.
+/// How often a producer checks how many records are due.
 const TICK: Duration = Duration::from_millis(2);
 
-/// Unanswered records of one producer. Four seconds' worth at the usual rate, and far below what
-/// the producer's own buffer holds.
+/// The most records in flight per producer: four seconds at the usual rate, and far below the
+/// producer's own buffer limit.
 const UNANSWERED_MAX: usize = 20_000;
 
-/// A record that no healthy cluster acknowledged for so long has failed.
+/// The producers' delivery timeout.
 const DELIVERY_WITHIN: Duration = Duration::from_secs(60);
 
-/// What to send.
 #[derive(Debug, Clone)]
 pub(super) struct Plan {
-    /// Where to.
     pub(super) topic: &'static str,
-    /// How many partitions it has; all get the same.
+    /// Records are spread evenly over this many partitions.
     pub(super) partitions: u32,
-    /// Producers, each with a connection of its own.
+    /// Each producer has its own connection.
     pub(super) producers: u32,
-    /// Records per second, of all together.
+    /// Records per second, over all producers.
     pub(super) rate: u32,
-    /// Of each record.
     pub(super) value_bytes: usize,
 }
 
-/// One acknowledgement.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Ack {
-    /// When it came.
     pub(super) at: Instant,
-    /// Of which partition.
     pub(super) partition: u32,
-    /// The term of the leader that gave it.
+    /// The term of the leader that acknowledged the record.
     pub(super) leader_epoch: u64,
 }
 
@@ -62,38 +56,36 @@ pub(super) struct Ack {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Acks(Arc<Mutex<Vec<Ack>>>);
 
-/// Producers at work. Dropping it ends them.
+/// Running producers. Dropping this value stops them.
 #[derive(Debug)]
 pub(super) struct Load {
-    /// What they were told.
     pub(super) acks: Acks,
     stop: watch::Sender<bool>,
     producers: JoinSet<()>,
 }
 
 impl Acks {
-    /// How many there are.
     pub(super) fn count(&self) -> usize {
         self.all().len()
     }
 
-    /// The first that came to each partition at or after this moment, those that got none left out.
+    /// Each partition's first acknowledgement at or after `moment`, if it has one.
     pub(super) fn first_since(&self, moment: Instant, partitions: u32) -> Vec<Ack> {
         let all = self.all();
-        // They stand in the order in which they came.
+        // The acknowledgements are sorted by time.
         let later = &all[all.partition_point(|ack| ack.at < moment)..];
         let first = |partition| later.iter().find(|ack| ack.partition == partition);
         (0..partitions).filter_map(first).copied().collect()
     }
 
-    /// The first of this partition from a leader of a higher term.
+    /// The partition's first acknowledgement with a leader epoch above `epoch`.
     pub(super) fn first_above(&self, partition: u32, epoch: u64) -> Option<Ack> {
         let all = self.all();
         let mut above = all.iter().filter(|ack| ack.partition == partition);
         above.find(|ack| ack.leader_epoch > epoch).copied()
     }
 
-    /// How many came between two moments.
+    /// The number of acknowledgements in `from..to`.
     pub(super) fn count_between(&self, from: Instant, to: Instant) -> usize {
         let all = self.all();
         let place = |moment| all.partition_point(|ack| ack.at < moment);
@@ -103,7 +95,7 @@ impl Acks {
     fn add(&self, metadata: &RecordMetadata) {
         let (partition, leader_epoch) = (metadata.partition, metadata.leader_epoch);
         let mut all = self.all();
-        // With the lock held, so that they stand in the order of their times.
+        // Read the clock under the lock, to keep the list sorted by time.
         all.push(Ack { at: Instant::now(), partition, leader_epoch });
     }
 
@@ -113,10 +105,7 @@ impl Acks {
 }
 
 impl Load {
-    /// Sets the producers to work, each on one of these clients.
-    ///
-    /// # Errors
-    /// If a producer's configuration is refused.
+    /// Starts the producers, distributed over `clients`. Fails if their configuration is invalid.
     pub(super) fn start(
         clients: &[Client],
         plan: &Plan,
@@ -147,10 +136,8 @@ impl Load {
         Ok(Self { acks, stop, producers })
     }
 
-    /// Sends nothing more, and waits until every record has come to its end.
-    ///
-    /// # Errors
-    /// If a producer panicked, or records did not end within the time the producer promises.
+    /// Stops sending, and waits until every record is complete. Fails if a producer panicked or
+    /// exceeded its delivery timeout.
     pub(super) async fn stop(&mut self) -> anyhow::Result<()> {
         self.stop.send_replace(true);
         let all = async {
@@ -235,7 +222,7 @@ impl AtWork {
     }
 }
 
-/// How many records a rate (per second) asks for in so long a time.
+/// The number of records due after `elapsed`, at `rate` per second.
 fn due(elapsed: Duration, rate: u32) -> u64 {
     let due = elapsed.as_micros() * u128::from(rate) / 1_000_000;
     u64::try_from(due).unwrap_or(u64::MAX)

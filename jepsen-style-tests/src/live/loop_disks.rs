@@ -22,10 +22,10 @@ use clap::ValueEnum;
 use crate::live::NODES;
 use crate::live::node::data_dir;
 
-/// Of each image, which is a sparse file.
+/// The size of each disk image, which is a sparse file.
 const IMAGE_BYTES: u64 = 4 << 30;
 
-/// The same request on ext4, XFS and btrfs, and its flag to flush neither data nor journal.
+/// The shutdown ioctl of ext4, XFS and btrfs, and its flag to flush neither data nor journal.
 const FS_IOC_SHUTDOWN: libc::Ioctl = libc::_IOR::<u32>(0x58, 125);
 const SHUTDOWN_NOLOGFLUSH: u32 = 2;
 
@@ -41,11 +41,11 @@ pub(super) enum FileSystem {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Syncs {
     Performed,
-    /// Nothing: the directory is an overlay with the mount option `volatile`.
+    /// The directory is an overlay with the mount option `volatile`, so `fsync` does nothing.
     Ignored,
 }
 
-/// The disks of all nodes. Dropping it unmounts them; the nodes must have ended.
+/// The disks of all nodes. Dropping this value unmounts them; the nodes must have exited.
 #[derive(Debug)]
 pub(super) struct LoopDisks(Vec<LoopDisk>);
 
@@ -134,7 +134,7 @@ impl LoopDisks {
         Ok(())
     }
 
-    /// Mounts the disks again, which replays their journals. The nodes must have ended.
+    /// Remounts the disks, which replays their journals. The nodes must have exited.
     pub(super) fn remount(&mut self) -> anyhow::Result<()> {
         self.0.iter_mut().try_for_each(|disk| disk.unmount().and_then(|()| disk.mount()))
     }
@@ -166,7 +166,7 @@ impl LoopDisk {
         Ok(())
     }
 
-    /// The root of the loop file system, and never a directory of the host's.
+    /// Opens the root of the loop file system. Fails rather than open a directory of the host.
     fn open_root(&self) -> anyhow::Result<File> {
         let root = File::open(&self.mount_point)?;
         let host = fs::metadata(self.mount_point.join(".."))?.dev();
@@ -178,7 +178,7 @@ impl LoopDisk {
 
 impl Drop for LoopDisk {
     fn drop(&mut self) {
-        // What stays mounted goes with the namespace.
+        // Anything still mounted disappears with the namespace.
         let _ = self.unmount();
     }
 }

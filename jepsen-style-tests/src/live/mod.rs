@@ -102,7 +102,7 @@ enum Check {
 }
 
 impl Check {
-    /// The time after which it has not succeeded.
+    /// The time after which the check fails as too slow.
     fn bound(&self) -> Duration {
         match self {
             Self::KillAll(check) => check.bound(),
@@ -130,7 +130,7 @@ impl Check {
     }
 }
 
-/// Runs the check that the arguments ask for, and says how it ended.
+/// Runs the selected check, and returns the exit code.
 pub fn main(args: &LiveArgs) -> ExitCode {
     if let Check::PowerCuts(check) = &args.check
         && let Err(error) = loop_disks::enter_namespace(check.file_system)
@@ -142,7 +142,7 @@ pub fn main(args: &LiveArgs) -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return stage::not_carried_out(&error.into()),
     };
-    // Whatever still runs is dropped with the runtime, and the processes with it.
+    // Dropping the runtime drops the remaining tasks, which kills their processes.
     runtime.block_on(run(args))
 }
 
@@ -154,7 +154,7 @@ async fn run(args: &LiveArgs) -> ExitCode {
     let bound = args.check.bound();
     let ended = tokio::select! {
         ended = timeout(bound, args.check.run(&stage)) => ended,
-        // Dropping the check ends its processes.
+        // Dropping the check kills its processes.
         () = interrupted() => return stage.interrupted(),
     };
     match ended {
@@ -169,7 +169,7 @@ fn setting(text: &str) -> Result<(String, String), String> {
     Ok((name.to_owned(), value.to_owned()))
 }
 
-/// Returns when somebody wants this program to end.
+/// Returns on SIGINT or SIGTERM.
 async fn interrupted() {
     let terminated = signal(SignalKind::terminate());
     let Ok(mut terminated) = terminated else { return std::future::pending().await };

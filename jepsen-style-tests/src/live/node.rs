@@ -1,7 +1,7 @@
-//! One `quipud` process: started, killed, stopped and continued through its own child handle.
+//! Controls one `quipud` process through its child handle.
 //!
-//! A process is only ever signalled while its handle is held and not waited for, so that its
-//! number can't belong to anybody else. Dropping the node kills the process.
+//! A process is signalled only while its handle is held and it has not been reaped, so its pid
+//! can't have been reused. Dropping the node kills the process.
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::process::CommandExt as _;
@@ -11,22 +11,20 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use anyhow::Context as _;
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 
-/// Lines of a log that are shown with a failure.
+/// The number of log lines shown with a failure.
 const LOG_LINES: usize = 25;
 
-/// What is run on every node.
+/// The binary and the settings of every node.
 #[derive(Debug, Clone)]
 pub(super) struct Program {
-    /// The binary.
     pub(super) quipud: PathBuf,
-    /// Further settings, by name.
+    /// Additional settings, as (name, value).
     pub(super) settings: Vec<(String, String)>,
 }
 
 /// A node of the cluster under test, running or not.
 #[derive(Debug)]
 pub(super) struct LiveNode {
-    /// Its label.
     pub(super) id: u64,
     /// "127.0.0.1:port" of gRPC.
     pub(super) address: String,
@@ -46,15 +44,12 @@ impl LiveNode {
         Self { id, address: grpc, http, data_dir, log, child: None }
     }
 
-    /// Starts the process. Its log goes on where it ended.
-    ///
-    /// # Errors
-    /// If the process or its log can't be opened.
+    /// Starts the process, appending to its log file.
     pub(super) fn start(&mut self, program: &Program, join: &str) -> anyhow::Result<()> {
         let log = OpenOptions::new().create(true).append(true).open(&self.log);
         let log = log.with_context(|| format!("can't write {}", self.log.display()))?;
         let mut command = Command::new(&program.quipud);
-        // A setting meant for another node must not reach this one.
+        // Do not inherit node settings from the environment.
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("QUIPUD_") {
                 command.env_remove(name);
@@ -73,7 +68,7 @@ impl LiveNode {
             .stdin(Stdio::null())
             .stdout(log.try_clone().context("can't share the log file")?)
             .stderr(log)
-            // An interrupt at the terminal is this program's to handle.
+            // Keep Ctrl-C from reaching the node; this program handles it.
             .process_group(0)
             .spawn()
             .with_context(|| format!("can't start {}", program.quipud.display()))?;
@@ -81,20 +76,14 @@ impl LiveNode {
         Ok(())
     }
 
-    /// Sends SIGKILL; [`LiveNode::reap`] waits for the end.
-    ///
-    /// # Errors
-    /// If the process is not running.
+    /// Sends SIGKILL; [`LiveNode::reap`] waits for the exit. Fails if the node is not running.
     pub(super) fn kill(&mut self) -> anyhow::Result<()> {
         let id = self.id;
         let child = self.child.as_mut().with_context(|| format!("node {id} is not running"))?;
         child.kill().with_context(|| format!("can't kill node {id}"))
     }
 
-    /// Waits for the end of a process that was killed: the kernel's work alone, some milliseconds.
-    ///
-    /// # Errors
-    /// If the process can't be waited for.
+    /// Waits for a killed process to exit, which blocks for a few milliseconds.
     pub(super) fn reap(&mut self) -> anyhow::Result<()> {
         if let Some(mut child) = self.child.take() {
             child.wait().with_context(|| format!("can't wait for node {}", self.id))?;
@@ -102,37 +91,30 @@ impl LiveNode {
         Ok(())
     }
 
-    /// Sends a signal that the process survives: SIGSTOP, SIGCONT.
-    ///
-    /// # Errors
-    /// If the process is not running.
+    /// Sends a non-fatal signal, such as SIGSTOP or SIGCONT. Fails if the node is not running.
     pub(super) fn signal(&self, signal: Signal) -> anyhow::Result<()> {
         let child = self.child.as_ref().with_context(|| format!("node {} is down", self.id))?;
         kill_process(Pid::from_child(child), signal)
             .with_context(|| format!("can't signal node {}", self.id))
     }
 
-    /// How the process ended, if it did without having been killed from here.
+    /// The exit status, if the process has exited without being killed.
     pub(super) fn ended(&mut self) -> Option<ExitStatus> {
         let status = self.child.as_mut()?.try_wait().ok()??;
         self.child = None;
         Some(status)
     }
 
-    /// The process's number while it runs.
     pub(super) fn pid(&self) -> Option<u32> {
         self.child.as_ref().map(Child::id)
     }
 
-    /// Whether it was started and not killed since.
+    /// Whether the node was started and has not been reaped since.
     pub(super) fn is_up(&self) -> bool {
         self.child.is_some()
     }
 
-    /// Deletes the data of a node that is down, as a broken disk would.
-    ///
-    /// # Errors
-    /// If the folder can't be deleted.
+    /// Deletes the data directory of a stopped node, to simulate a lost disk.
     pub(super) fn lose_disk(&self) -> anyhow::Result<()> {
         assert!(!self.is_up(), "a running node would write on");
         fs::remove_dir_all(&self.data_dir)
@@ -155,7 +137,7 @@ impl LiveNode {
 impl Drop for LiveNode {
     fn drop(&mut self) {
         if let Some(child) = &mut self.child {
-            // What has ended already can't be killed, and needs no killing.
+            // Errors mean that the process has already exited.
             let _ = child.kill();
             let _ = child.wait();
         }

@@ -1,9 +1,9 @@
-//! An old leader that was stopped across an election must not serve what it remembers.
+//! Tests that a leader that was paused across an election serves no stale reads.
 //!
-//! SIGSTOP stops a process between two instructions, SIGCONT lets it go on there: it still believes
-//! that it leads, and its timers have not run. Reads are sent while it is stopped, so that they lie
-//! in its sockets when it wakes and are the first thing it finds; more follow as soon as it is
-//! woken. Each of them began after appends were acknowledged elsewhere. An error is a good answer.
+//! After SIGSTOP and SIGCONT the process still believes that it leads, because its timers have not
+//! run. Reads are sent while it is stopped, so that they are the first thing that it handles; more
+//! follow right after it resumes. Each read begins after the new leader has acknowledged appends.
+//! An error is an acceptable response.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,33 +21,33 @@ use crate::live::stage::{Report, Stage};
 use crate::live::survey::survey;
 use crate::violation::Violation;
 
-/// Reads that wait in the sockets of a stopped node, on connections of their own.
+/// Reads that queue in the stopped node's sockets, each on its own connection.
 const READERS: u64 = 8;
 
 /// Appends acknowledged by the new leader while the old one is stopped.
 const APPENDS: u32 = 10;
 
-/// After SIGCONT, further reads begin for this long.
+/// Further reads are sent for this long after SIGCONT.
 const READ_FOR: Duration = Duration::from_millis(500);
 
-/// Longer than a node is stopped, so that no connection is given up meanwhile.
+/// Longer than any pause, so that no connection times out.
 const PATIENCE: Duration = Duration::from_secs(45);
 
 /// A stopped leader is replaced within this time.
 const ELECTED_WITHIN: Duration = Duration::from_secs(30);
 
-/// Further time for which the old leader stays stopped, once there is a new one.
+/// How long the old leader stays stopped after a new one is elected.
 const STOPPED_MS: std::ops::Range<u64> = 0..1_500;
 
 const AGAIN_AFTER: Duration = Duration::from_millis(20);
 
-/// One pause.
+/// The partition and the leader of one pause.
 struct Pause {
     partition: u32,
     node: u64,
 }
 
-/// Carries out so many pauses.
+/// Pauses a leader `times` times, and checks the history.
 pub(super) async fn run(
     stage: &Stage,
     mut cluster: LiveCluster,
@@ -57,7 +57,7 @@ pub(super) async fn run(
     let mut rng = stage.rng(4);
     let mut readers = Vec::new();
     for reader in 0..READERS {
-        // A probe that a stopped node leaves unanswered must not end the connection.
+        // An unanswered keep-alive ping must not close the connection.
         let config = ClientConfig {
             keep_alive: PATIENCE,
             request_timeout: PATIENCE,
@@ -95,7 +95,7 @@ pub(super) async fn run(
     Ok(report)
 }
 
-/// What came of one pause.
+/// The result of one pause.
 struct Told {
     text: String,
     answered: usize,
@@ -110,7 +110,7 @@ async fn choose(shared: &Shared, rng: &mut fastrand::Rng) -> anyhow::Result<Paus
 }
 
 impl Pause {
-    /// `None`: no other node took over.
+    /// Returns `None` if no other node became leader.
     async fn carry_out(
         &self,
         cluster: &LiveCluster,
@@ -142,7 +142,7 @@ impl Pause {
 
         let waiting = join_all(reads(offset));
         let following = async {
-            // The reads are in the sockets by then; if one is not, it comes at once after.
+            // The reads should be queued by then; a late one still arrives right after SIGCONT.
             sleep(Duration::from_millis(50)).await;
             cluster.node(node).signal(Signal::CONT)?;
             shared.recorder.fault("pause", FaultResult::Removed, format!("node {node}"));
@@ -167,7 +167,8 @@ impl Pause {
         Ok(Some(Told { text, answered, refused }))
     }
 
-    /// Appends until a new leader has acknowledged some. Returns its term and the last offset.
+    /// Appends until a new leader has acknowledged [`APPENDS`] records. Returns its term and the
+    /// last offset.
     async fn append_elsewhere(&self, shared: &Shared) -> anyhow::Result<Option<(u64, u64)>> {
         let deadline = Instant::now() + ELECTED_WITHIN;
         let (mut acked, mut last) = (0, None);

@@ -1,17 +1,16 @@
-//! A record's value from its number, so that a reader can tell whether it is what was sent without
-//! anybody having kept what was sent.
+//! Derives a record's value from its number, so that a reader can verify it without a stored copy.
 //!
-//! The number, then bytes drawn from it: a value that was cut, mixed up or shifted does not fit its
-//! own number. The bytes don't compress, so that what is stored is as large as what was sent.
+//! The value is the number followed by pseudo-random bytes seeded with it, so a damaged or shifted
+//! value does not match. The bytes are incompressible, so the stored size equals the sent size.
 
 use bytes::Bytes;
 
-/// The number and at least some of the drawn bytes.
+/// The number, plus eight pseudo-random bytes.
 pub(super) const VALUE_BYTES_MIN: usize = 16;
 
 const NUMBER_BYTES: usize = size_of::<u64>();
 
-/// The value of record `number`, `bytes` long or [`VALUE_BYTES_MIN`].
+/// The value of record `number`, with a length of `bytes` but at least [`VALUE_BYTES_MIN`].
 pub(super) fn value(number: u64, bytes: usize) -> Bytes {
     let bytes = bytes.max(VALUE_BYTES_MIN);
     let mut value = Vec::with_capacity(bytes + NUMBER_BYTES);

@@ -1,8 +1,8 @@
-//! Power cuts of all nodes under appends, on real file systems.
+//! Tests power cuts of all nodes under append load, on real file systems.
 //!
-//! The rounds and the verdict are those of `kills`; the disks are in `loop_disks`. A control comes
-//! first: the same binary on disks that ignore syncs must lose acknowledged records. Otherwise the
-//! cuts drop nothing on this machine, and a clean run would prove nothing.
+//! The rounds and the verdict come from `kills`, and the disks from `loop_disks`. A negative
+//! control runs first: the same binary on disks that ignore syncs must lose acknowledged records.
+//! Otherwise the cuts drop nothing on this machine, and a clean run would prove nothing.
 
 use std::time::Duration;
 
@@ -28,12 +28,11 @@ pub(super) struct PowerCuts {
 }
 
 impl PowerCuts {
-    /// As for kills, and the control.
+    /// The limit of a kill test, plus time for the negative control.
     pub(super) fn bound(&self) -> Duration {
         Duration::from_secs(360) + Duration::from_secs(30) * self.rounds
     }
 
-    /// Carries it out.
     pub(super) async fn run(&self, stage: &Stage) -> anyhow::Result<Report> {
         let disks = LoopDisks::create(stage.dir(), self.file_system, Syncs::Performed)?;
         let control = self.control(stage).await.context("the control without syncs")?;

@@ -1,24 +1,22 @@
-//! How prompt the answers in a history were: what was not done in time, and the longest time in
-//! which a partition acknowledged nothing.
+//! Measures append timeliness in a history: missed deadlines, and the longest stall of a partition.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::history::{Call, History, What};
 
-/// Of appends alone.
+/// Timeliness statistics of the appends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Promptness {
-    /// Appends that were asked for.
+    /// Appends that were invoked.
     pub(super) asked: usize,
-    /// Those of them that were not acknowledged within the deadline.
+    /// Appends that were not acknowledged within the deadline.
     pub(super) late: usize,
     /// The longest time between two acknowledgements of one partition.
     pub(super) stall: Duration,
 }
 
 impl Promptness {
-    /// Looks at every append of a history.
     pub(super) fn of(history: &History, deadline: Duration) -> Promptness {
         let deadline_us = u64::try_from(deadline.as_micros()).unwrap_or(u64::MAX);
         let mut waiting: BTreeMap<u64, (u32, u64)> = BTreeMap::new();
@@ -39,7 +37,7 @@ impl Promptness {
                 _ => {}
             }
         }
-        // What failed, or was never answered, was not done in time either.
+        // Failed and incomplete appends also count as late.
         found.late += waiting.len();
         found.stall = Duration::from_micros(stall_us);
         found

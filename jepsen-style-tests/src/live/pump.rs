@@ -1,5 +1,7 @@
-//! Appends in bulk: as fast as they are acknowledged, or at a rate. Counted, not recorded:
-//! gigabytes of history would measure the harness. What was appended is found again by its payload.
+//! Generates bulk append load, at full speed or at a fixed rate.
+//!
+//! Records are only counted, because recording gigabytes of history would measure the harness.
+//! Readers verify each record by its payload.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,30 +20,27 @@ const DELIVERY_WITHIN: Duration = Duration::from_secs(60);
 
 const BATCH_BYTES: usize = 256 << 10;
 
-/// Records of one producer without an answer, by bytes.
+/// The most unacknowledged bytes per producer.
 const BUFFER_BYTES: usize = 4 << 20;
 
-/// One latency in so many is kept.
+/// One in this many latencies is sampled.
 const SAMPLE_ONE_IN: u64 = 64;
 
 const TICK: Duration = Duration::from_millis(2);
 
-/// What to append.
 #[derive(Debug, Clone)]
 pub(super) struct Plan {
-    /// Where to.
     pub(super) topic: &'static str,
-    /// How many partitions it has; all get the same.
+    /// Records are spread evenly over this many partitions.
     pub(super) partitions: u32,
-    /// Producers, each with a connection of its own.
+    /// Each producer has its own connection.
     pub(super) producers: u32,
-    /// Of each record.
     pub(super) value_bytes: usize,
     /// Records per second of all producers; 0: as fast as they are acknowledged.
     pub(super) rate: u32,
 }
 
-/// What was done so far. Clones share it.
+/// Counters and latency samples. Clones share them.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Done {
     /// Records acknowledged.
@@ -52,7 +51,7 @@ pub(super) struct Done {
     latencies: Arc<Mutex<Vec<Duration>>>,
 }
 
-/// Producers at work. Dropping it ends them.
+/// Running producers. Dropping this value stops them.
 #[derive(Debug)]
 pub(super) struct Pump {
     pub(super) done: Done,
@@ -75,7 +74,7 @@ impl Done {
         self.acked.load(Ordering::Relaxed)
     }
 
-    /// How many failed, and why the first did.
+    /// The number of failed records, and the first error.
     pub(super) fn failed(&self) -> (u64, Option<String>) {
         let reason = self.reason.lock().unwrap_or_else(PoisonError::into_inner).clone();
         (self.failed.load(Ordering::Relaxed), reason)
@@ -105,10 +104,8 @@ impl Done {
 }
 
 impl Pump {
-    /// Sets the producers to work; `done` goes on counting, `numbers` goes on numbering.
-    ///
-    /// # Errors
-    /// If a producer's configuration is refused.
+    /// Starts the producers. `done` and `numbers` continue from their current values. Fails if the
+    /// producers' configuration is invalid.
     pub(super) fn start(
         clients: &[Client],
         plan: &Plan,
@@ -137,10 +134,8 @@ impl Pump {
         Ok(Self { done: done.clone(), stop, producers })
     }
 
-    /// Sends nothing more, and waits until every record has come to its end.
-    ///
-    /// # Errors
-    /// If a producer panicked, or records came to no end.
+    /// Stops sending, and waits until every record is complete. Fails if a producer panicked or the
+    /// wait times out.
     pub(super) async fn stop(mut self) -> anyhow::Result<()> {
         self.stop.send_replace(true);
         let all = async {
@@ -161,7 +156,7 @@ impl AtWork {
         let (paced_from, mut sent) = (Instant::now(), 0_u64);
         while !*self.stopped.borrow() {
             let due = match self.rate {
-                // Sending waits while the buffer is full, which is the pace.
+                // The producer's backpressure sets the pace.
                 0 => sent + 1,
                 rate => {
                     tick.tick().await;
@@ -183,7 +178,7 @@ impl AtWork {
         }
     }
 
-    /// Takes what has ended, without waiting for what has not.
+    /// Handles the completed records without blocking.
     async fn take_ended<F>(&self, waiting: &mut FuturesUnordered<F>)
     where
         F: Future<Output = Ended>,

@@ -1,9 +1,9 @@
-//! Takes down the history of real clients, which run at the same time on several threads.
+//! Records the history of real clients that run on several threads.
 //!
-//! One lock orders all events. An invocation is taken down before the request leaves and an ending
-//! after the answer came, so that an operation looks longer than it was, never shorter: what then
-//! breaks a promise breaks it for sure. Events are written to the file as they happen; a harness
-//! that is killed leaves the history up to there.
+//! One lock orders all events. An invocation is recorded before the request is sent, and a
+//! completion after the response arrives. An operation can thus only appear longer than it was, so
+//! every violation is real. Events are written to the file as they happen, so a killed harness
+//! leaves a partial history.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write as _};
@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::history::{Answer, Call, Event, Failure, FaultResult, History, What};
 
-/// Clones write into one history.
+/// Appends events to a history. Clones share the history.
 #[derive(Debug, Clone)]
 pub(super) struct Recorder {
     inner: Arc<Mutex<Inner>>,
@@ -27,22 +27,19 @@ struct Inner {
     history: History,
     operations: u64,
     file: BufWriter<File>,
-    /// What went wrong first in writing the file.
+    /// The first error in writing the file.
     failed: Option<io::Error>,
 }
 
 impl Recorder {
-    /// An empty history, to be written to this file too.
-    ///
-    /// # Errors
-    /// If the file can't be created.
+    /// Creates an empty history that is also written to `path`.
     pub(super) fn to_file(path: &Path) -> io::Result<Self> {
         let file = BufWriter::new(File::create(path)?);
         let inner = Inner { history: History::default(), operations: 0, file, failed: None };
         Ok(Self { inner: Arc::new(Mutex::new(inner)), started: Instant::now() })
     }
 
-    /// An operation begins. Returns its number.
+    /// Records an invocation, and returns the operation's number.
     pub(super) fn invoke(&self, process: &str, call: Call) -> u64 {
         let mut inner = self.inner();
         inner.operations += 1;
@@ -51,12 +48,12 @@ impl Recorder {
         op
     }
 
-    /// It was answered.
+    /// Records a successful response.
     pub(super) fn ok(&self, process: &str, op: u64, answer: Answer) {
         self.inner().push(self.event(process, What::Ok { op, answer }));
     }
 
-    /// It failed.
+    /// Records a failure.
     pub(super) fn failed(&self, process: &str, op: u64, outcome: Outcome, error: Failure) {
         let what = match outcome {
             Outcome::Definite => What::Fail { op, error },
@@ -65,16 +62,13 @@ impl Recorder {
         self.inner().push(self.event(process, what));
     }
 
-    /// Something was broken or mended.
+    /// Records that a fault was injected or healed.
     pub(super) fn fault(&self, name: &str, result: FaultResult, detail: String) {
         let what = What::Fault { name: name.to_owned(), result, detail };
         self.inner().push(self.event("nemesis", what));
     }
 
-    /// The whole history, of which nothing stays here.
-    ///
-    /// # Errors
-    /// If it could not be written to the file.
+    /// Flushes the file and takes the history. Fails if any write to the file failed.
     pub(super) fn finish(&self) -> io::Result<History> {
         let mut inner = self.inner();
         inner.file.flush()?;
@@ -84,7 +78,7 @@ impl Recorder {
         }
     }
 
-    /// To be called with the lock held, so that times stand in the order of the events.
+    /// Must be called with the lock held, so that timestamps follow the order of events.
     fn event(&self, process: &str, what: What) -> Event {
         let at_us = u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX);
         Event { at_us, process: process.to_owned(), what }
@@ -105,13 +99,13 @@ impl Inner {
     }
 }
 
-/// As the checkers want it.
+/// Converts a client error for the history.
 pub(super) fn failure(code: Code, message: impl ToString) -> Failure {
     Failure { code: code.name().to_owned(), message: message.to_string() }
 }
 
-/// A failed read. Damage has codes of its own: it is the library that found it, and it is no
-/// honest answer.
+/// Converts a read error. Corruption that the library detected gets its own codes, which the
+/// checkers treat as violations.
 pub(super) fn read_failure(error: &ReadError) -> Failure {
     let code = match error {
         ReadError::Corrupt { .. } => "Corrupt",

@@ -1,7 +1,7 @@
-//! Many partitions saturated for long: whoever leads goes on leading.
+//! Tests that no leader changes while many partitions are saturated for a long time.
 //!
-//! The nodes share this machine's processors with each other and with the producers, which is the
-//! point: signs of life must get through when everything else is late.
+//! The nodes deliberately compete for CPU with each other and with the producers: node heartbeats
+//! must get through even when everything else is delayed.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -19,17 +19,17 @@ use crate::live::stage::{Report, Stage};
 const TOPIC: &str = "saturate";
 const PRODUCERS: u32 = 4;
 
-/// Kept of each partition, so that a long run doesn't fill the disk.
+/// Retention per partition, so that a long run doesn't fill the disk.
 const RETAINED_BYTES: u64 = 64 << 20;
 
-/// How often a line tells how it goes.
+/// The interval between progress lines.
 const TELL_EVERY: Duration = Duration::from_secs(10);
 
-/// Leaders have settled when nothing moved for so long; looked at so often.
+/// Leadership is stable once it has not changed for this long.
 const SETTLED_AFTER: Duration = Duration::from_secs(3);
 const SETTLING_LOOKS_MAX: u32 = 20;
 
-/// What must not move.
+/// The counters that must not increase.
 const COUNTERS: [&str; 2] = ["quipu_raft_leader_changes_total", "quipu_raft_elections_total"];
 
 /// Appends as fast as it goes.
@@ -46,7 +46,7 @@ pub(super) struct Saturate {
     value_bytes: usize,
 }
 
-/// What must be the same before and after.
+/// A snapshot of leadership, which must be the same before and after the load.
 #[derive(Debug, PartialEq)]
 struct Reign {
     /// Leader and term of each partition.
@@ -56,12 +56,11 @@ struct Reign {
 }
 
 impl Saturate {
-    /// As long as it is told to, and time to begin and to end.
+    /// The requested duration, plus time for setup and the final comparison.
     pub(super) fn bound(&self) -> Duration {
         Duration::from_secs(400 + self.seconds)
     }
 
-    /// Carries it out.
     pub(super) async fn run(&self, stage: &Stage) -> anyhow::Result<Report> {
         let mut cluster = stage.cluster().await?;
         let client = cluster.client(stage.client_config(1)).await?;
@@ -118,7 +117,7 @@ impl Saturate {
         Ok(report)
     }
 
-    /// Tells how it goes until the time is over.
+    /// Prints progress until the requested duration has passed.
     async fn watch(
         &self,
         stage: &Stage,
@@ -150,7 +149,7 @@ impl Saturate {
     }
 }
 
-/// Connections for the producers, one each.
+/// Connects one client per producer.
 pub(super) async fn producers_clients(
     stage: &Stage,
     cluster: &LiveCluster,
@@ -163,7 +162,8 @@ pub(super) async fn producers_clients(
 }
 
 impl Reign {
-    /// The reign once nothing has moved for a while: leaders of new partitions are told late.
+    /// Waits for a stable snapshot, because the leaders of new partitions are reported with a
+    /// delay.
     async fn settled(cluster: &LiveCluster, client: &Client) -> anyhow::Result<Self> {
         let mut reign = Self::of(cluster, client).await?;
         for _ in 0..SETTLING_LOOKS_MAX {
@@ -192,7 +192,7 @@ impl Reign {
         Ok(counters)
     }
 
-    /// Leader changes and elections, of all nodes together.
+    /// The increase in leader changes and in elections, summed over all nodes.
     fn changes_since(&self, before: &Self) -> (f64, f64) {
         let sum = |counters: &[(u64, Vec<f64>)], index: usize| -> f64 {
             counters.iter().map(|(_, values)| values[index]).sum()

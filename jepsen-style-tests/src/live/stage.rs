@@ -1,7 +1,7 @@
-//! What every check has: a seed, a folder, a binary, and one way to say what happens.
+//! The environment of a live check: its seed, directory, binary and output.
 //!
-//! The folder holds the nodes' data and logs and the history. It stays when anything is wrong, so
-//! that what is reported can be looked at.
+//! The directory holds the nodes' data and logs and the history. It is kept after a failure, for
+//! inspection.
 
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -26,33 +26,32 @@ use crate::violation::Violation;
 /// builds none.
 const BUILDS: [&str; 2] = ["target/release/quipud", "target/debug/quipud"];
 
-/// Violations that are told in full; the rest is counted.
+/// The most violations printed in full; the rest are counted.
 const TOLD_MAX: usize = 20;
 
-/// Where a check is carried out.
+/// The environment in which a check runs.
 #[derive(Debug)]
 pub(super) struct Stage {
-    /// Decides what is done.
+    /// Determines the check's random choices.
     pub(super) seed: u64,
     program: Program,
     folder: TempDir,
     started: Instant,
-    /// A cluster has formed: what fails from then on is the cluster's failure.
+    /// Set after bootstrap; later errors count as failures of the cluster, not of the harness.
     formed: AtomicBool,
 }
 
-/// How a check ended.
+/// The result of a check.
 #[derive(Debug, Default)]
 pub(super) struct Report {
     /// Begins with "verdict: ".
     pub(super) line: String,
-    /// Promises that were broken.
     pub(super) violations: Vec<Violation>,
-    /// Numbers that were not reached, and what kept the check from looking.
+    /// Targets that were missed, and checks that could not be completed.
     pub(super) misses: Vec<String>,
-    /// Where the violations' operations are looked up.
+    /// The source of the evidence for the violations.
     pub(super) history: History,
-    /// What the nodes' logs complained of; told, not judged.
+    /// Errors in the nodes' logs, which are printed but do not affect the verdict.
     pub(super) errors_logged: Vec<String>,
 }
 
@@ -70,10 +69,7 @@ impl Report {
 }
 
 impl Stage {
-    /// A new folder, and the binary that is tested.
-    ///
-    /// # Errors
-    /// If either can't be had.
+    /// Creates the directory, and finds the binary under test.
     pub(super) fn new(args: &LiveArgs) -> anyhow::Result<Self> {
         let seed = args.seed.unwrap_or_else(|| u64::from(fastrand::u32(..)));
         let quipud = quipud::find(args.quipud.as_deref(), &BUILDS)?;
@@ -91,7 +87,6 @@ impl Stage {
         Ok(stage)
     }
 
-    /// The folder.
     pub(super) fn dir(&self) -> &Path {
         self.folder.path()
     }
@@ -106,20 +101,17 @@ impl Stage {
         &self.program.quipud
     }
 
-    /// A cluster was formed: what fails from now on is its failure.
+    /// Marks the cluster as bootstrapped, so that later errors count as its failures.
     pub(super) fn formed(&self) {
         self.formed.store(true, Ordering::Relaxed);
     }
 
-    /// A fresh cluster.
-    ///
-    /// # Errors
-    /// If it can't be started.
+    /// Starts and bootstraps a new cluster.
     pub(super) async fn cluster(&self) -> anyhow::Result<LiveCluster> {
         self.cluster_in(self.dir()).await
     }
 
-    /// The same with its data and logs in `dir`.
+    /// Like [`Self::cluster`], with the data and logs in `dir`.
     pub(super) async fn cluster_in(&self, dir: &Path) -> anyhow::Result<LiveCluster> {
         let cluster = LiveCluster::start(self.program.clone(), dir, NODES).await?;
         self.formed();
@@ -127,28 +119,25 @@ impl Stage {
         Ok(cluster)
     }
 
-    /// An empty history, written to the folder.
-    ///
-    /// # Errors
-    /// If the file can't be written.
+    /// Creates a recorder that writes to the check's directory.
     pub(super) fn recorder(&self) -> anyhow::Result<Recorder> {
         let path = self.dir().join("history.jsonl");
         Recorder::to_file(&path).with_context(|| format!("can't write {}", path.display()))
     }
 
-    /// A client's configuration, its jitter from the seed.
+    /// A client configuration whose retry jitter is derived from the seed.
     pub(super) fn client_config(&self, purpose: u64) -> ClientConfig {
         let seed = Some(self.rng(purpose).u64(..));
         ClientConfig { seed, retry_timeout: Duration::from_secs(30), ..ClientConfig::default() }
     }
 
-    /// One line of what happens, with the seconds since the start.
+    /// Prints a line, prefixed with the seconds since the start.
     pub(super) fn say(&self, what: impl std::fmt::Display) {
         let seconds = self.started.elapsed().as_secs_f64();
         print(format_args!("[{seconds:7.2}] {what}"));
     }
 
-    /// Tells how the check ended, for people and as an exit code.
+    /// Prints the report, and returns the exit code.
     pub(super) fn conclude(self, report: Report, keep: bool) -> ExitCode {
         for error in &report.errors_logged {
             self.say(format_args!("logged: {error}"));
@@ -179,7 +168,7 @@ impl Stage {
         ExitCode::from(EXIT_BROKEN)
     }
 
-    /// The check did not come to its end in time: something does not serve.
+    /// Reports that the check exceeded its time limit, which counts as a failure of the cluster.
     pub(super) fn late(self, bound: Duration) -> ExitCode {
         let seconds = bound.as_secs();
         print(format_args!("verdict: none, the check was not over after {seconds} s"));
@@ -188,8 +177,8 @@ impl Stage {
         ExitCode::from(EXIT_BROKEN)
     }
 
-    /// The check could not be carried out to its end. Once there was a cluster it is because that
-    /// did not answer, or a node did not come back.
+    /// Reports an error that aborted the check. After bootstrap it counts as a failure of the
+    /// cluster: a request failed, or a node did not restart.
     pub(super) fn failed(self, error: &anyhow::Error) -> ExitCode {
         let formed = self.formed.load(Ordering::Relaxed);
         let code = not_carried_out(error);
@@ -198,7 +187,7 @@ impl Stage {
         if formed { ExitCode::from(EXIT_BROKEN) } else { code }
     }
 
-    /// Somebody wanted it to end. Nothing is left behind.
+    /// Reports an interrupt, and deletes the directory.
     pub(super) fn interrupted(self) -> ExitCode {
         print(format_args!(
             "interrupted; the nodes are killed and {} deleted",
@@ -220,13 +209,13 @@ impl Stage {
     }
 }
 
-/// Says why a check has no verdict.
+/// Prints why a check could not run.
 pub(super) fn not_carried_out(error: &anyhow::Error) -> ExitCode {
     print(format_args!("verdict: none, {error:#}"));
     ExitCode::from(EXIT_NOT_CARRIED_OUT)
 }
 
-/// The one place that prints. Where nobody reads it, the exit code still tells.
+/// All output goes through here. A closed stdout is ignored; the exit code has the result.
 fn print(what: std::fmt::Arguments<'_>) {
     let _ = writeln!(io::stdout(), "{what}");
 }

@@ -1,7 +1,7 @@
-//! The end of a run with a history: every node is asked for its whole log and its chain hash.
+//! The final reads of a run: fetches every node's whole log and chain hash.
 //!
-//! Read at level linearizable from each node's own replica, every value compared with what was
-//! sent. What a node can't tell within the time is a violation, not a reason to end the harness.
+//! Each node's own replica is read at the linearizable level, and every value is verified. A node
+//! that does not respond in time is a violation, and does not abort the harness.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ const FETCH_BYTES: u32 = 4 << 20;
 
 const PROCESS: &str = "survey";
 
-/// The whole log of every partition from every node, into the history.
+/// Reads every partition from every node, and records the logs in the history.
 pub(super) async fn survey(
     cluster: &LiveCluster,
     client: &Client,
@@ -33,7 +33,7 @@ pub(super) async fn survey(
     survey_nodes(&cluster.ids(), client, topic, recorder).await
 }
 
-/// The same of nodes that are no children of this process.
+/// Does the final reads of nodes that are not children of this process.
 pub(super) async fn survey_nodes(
     nodes: &[u64],
     client: &Client,
@@ -68,7 +68,7 @@ async fn survey_one(
     let (start, values) = loop {
         match read_all(client, node, (topic, partition)).await {
             Ok(all) => break all,
-            // Damage doesn't go away by asking again.
+            // Retrying does not help against corruption.
             Err(error @ (ReadError::Corrupt { .. } | ReadError::Gap { .. })) => return Err(error),
             Err(error) if Instant::now() >= deadline => return Err(error),
             Err(_) => sleep(AGAIN_AFTER).await,
@@ -80,7 +80,7 @@ async fn survey_one(
         match admin.describe_replica(node, topic, partition, Some(end)).await {
             Ok(replica) => break replica.chain_hash.filter(|_| replica.chain_hash_offset == end),
             Err(_) if Instant::now() < deadline => sleep(AGAIN_AFTER).await,
-            // Seen by `replicas_are_compared`.
+            // The verdict counts a missing hash as a disagreement.
             Err(_) => break None,
         }
     };
@@ -129,7 +129,7 @@ pub(super) async fn read_all(
     }
 }
 
-/// Bytes as people write them.
+/// Formats bytes as hex.
 pub(super) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -1,13 +1,12 @@
-//! A rolling upgrade under appends, as an operator does it: with the command `quipu`.
+//! Tests a rolling upgrade under append load, using the `quipu` command as an operator would.
 //!
-//! Some nodes are exchanged, taken back, all are exchanged, and the new feature level is finalized;
-//! at the end an old node must be refused. Without `--from` the old release is this very build,
-//! told to act as it: what it announces, refuses and writes is that of the old release, while its
-//! code is not. A build of the old release can be named instead.
+//! Some nodes are upgraded and rolled back, then all are upgraded and the new feature level is
+//! finalized. A rollback must then be rejected. Without `--from`, this build impersonates the old
+//! release: it announces, rejects and writes what that release does, but runs the new code.
 //!
-//! With `--kill` a node is killed at every step (`kills`), and the command is given again until it
-//! is through: nothing may be lost by it, though appends may have to wait. All nodes are killed
-//! at once while their stores change to segments.
+//! With `--kill`, a node is killed at every step (see `kills`), and the command is repeated until
+//! it succeeds. Appends may then stall, but none may be lost. All nodes are also killed at once
+//! while their stores migrate to segments.
 
 mod kills;
 
@@ -33,11 +32,11 @@ const TOPIC: &str = "upgrade";
 const PARTITIONS: u32 = 6;
 const PRODUCERS: u32 = 3;
 
-/// First ports that are tried for the local cluster.
+/// The range from which the local cluster's base port is chosen.
 const BASE_PORTS: std::ops::Range<u16> = 20_000..31_000;
 const BASE_PORTS_TRIED_MAX: usize = 8;
 
-/// The load runs for so long before the first node is touched, and after the last.
+/// The load runs for this long before the first upgrade step and after the last.
 const AROUND: Duration = Duration::from_secs(2);
 
 /// The old release goes to the new one, back, and forward again.
@@ -66,7 +65,7 @@ pub(super) struct Upgrade {
     kill: bool,
 }
 
-/// The command, and the cluster it has started. Dropping it ends the nodes.
+/// Runs the `quipu` command on a local cluster. Dropping this value stops the nodes.
 struct Operator<'a> {
     stage: &'a Stage,
     quipu: PathBuf,
@@ -74,12 +73,11 @@ struct Operator<'a> {
 }
 
 impl Upgrade {
-    /// Nine exchanges of a node, each of which is bounded by the command's patience.
+    /// Allows for nine node replacements, each bounded by the command's own timeout.
     pub(super) fn bound(&self) -> Duration {
         Duration::from_secs(400 + 9 * self.soak + if self.kill { 600 } else { 0 })
     }
 
-    /// Carries it out.
     pub(super) async fn run(&self, stage: &Stage) -> anyhow::Result<Report> {
         let new = stage.quipud().canonicalize().context("the node's binary")?;
         let old = match &self.from {
@@ -152,7 +150,7 @@ impl Upgrade {
         let soak = self.soak.to_string();
         operator.quipu(&["upgrade", "plan", "--to", &new]).await?;
         let run = ["upgrade", "run", "--soak", &soak, "--to", &new, "--from", &old];
-        // One by one, since an order that is given again would count anew.
+        // Upgrade one node per command, because a repeated command would restart its count.
         for _ in 0..first {
             self.order(operator, &[&run[..], &["--count", "1"]].concat()).await?;
         }
@@ -175,7 +173,7 @@ impl Upgrade {
         Ok(())
     }
 
-    /// Has the command do something, whatever is killed meanwhile.
+    /// Runs a command to completion, with kills and retries if `--kill` is set.
     async fn order(&self, operator: &Operator<'_>, arguments: &[&str]) -> anyhow::Result<()> {
         match self.kill {
             true => kills::through(operator, arguments).await,
@@ -203,7 +201,7 @@ impl<'a> Operator<'a> {
                     stage.formed();
                     return Ok(operator);
                 }
-                // Ports that are taken are told before anything was started.
+                // The command reports occupied ports before it starts any node.
                 Err(error) => last = Some(error),
             }
         }
@@ -222,7 +220,7 @@ impl<'a> Operator<'a> {
         Ok(addresses)
     }
 
-    /// Runs the command to its end, and answers what it printed.
+    /// Runs `quipu`, and returns its standard output.
     async fn quipu(&self, arguments: &[&str]) -> anyhow::Result<String> {
         let shown = arguments.join(" ");
         self.stage.say(format_args!("$ quipu {shown}"));
@@ -243,7 +241,7 @@ impl<'a> Operator<'a> {
 
 impl Drop for Operator<'_> {
     fn drop(&mut self) {
-        // Nothing is left to do where it fails: the folder says which processes there were.
+        // Ignore failure: the directory records which processes were started.
         let _ = std::process::Command::new(&self.quipu)
             .args(["cluster", "down", "--dir"])
             .arg(&self.dir)
@@ -254,7 +252,7 @@ impl Drop for Operator<'_> {
     }
 }
 
-/// A file that starts the binary as another release.
+/// Writes a wrapper script that starts the binary as another release.
 fn acting_as(quipud: &Path, release: &str, dir: &Path) -> anyhow::Result<PathBuf> {
     let path = dir.join(format!("quipud-{release}"));
     let quoted = quipud.display().to_string().replace('\'', r"'\''");

@@ -1,4 +1,4 @@
-//! Clients that die, or that all want too much at once.
+//! Client faults: crashes and load spikes.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,17 +6,16 @@ use super::kinds::Kind;
 use super::scene::{Scene, Struck};
 use crate::plan::Draw;
 
-/// A client dies in the middle of its work; another one with its task begins anew.
+/// A client crashes in the middle of its work and restarts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientCrash {
-    /// Which of those that can die; counted round.
+    /// Selects one of the killable clients, modulo their number.
     pub number: u32,
 }
 
 /// Clients send far more than usual.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Overload {
-    /// How long, in milliseconds.
     pub lasts_ms: u64,
 }
 

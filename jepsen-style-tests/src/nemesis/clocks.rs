@@ -1,7 +1,7 @@
-//! Wall clocks that jump or run at the wrong speed.
+//! Clock faults: wall clocks that jump or drift.
 //!
-//! Only wall clocks: monotonic time is tokio's, one for the whole simulation, and can't be bent for
-//! one host. Nothing but the stamps of entries, retention and bounded reads goes by a wall clock.
+//! Monotonic time comes from tokio, is shared by the whole simulation, and can't be skewed per
+//! host. Only entry timestamps, retention and bounded reads use the wall clock.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,22 +12,17 @@ use crate::plan::Draw;
 /// A wall clock jumps, and later jumps back.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Step {
-    /// Whose, by label.
     pub node: u64,
-    /// How far, in milliseconds.
     pub by_ms: i64,
-    /// How long, in milliseconds.
     pub lasts_ms: u64,
 }
 
-/// A wall clock runs too fast or too slow, and later jumps to where it should be.
+/// A wall clock runs too fast or too slow, and later jumps back to its original offset.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Drift {
-    /// Whose, by label.
     pub node: u64,
-    /// Millionths that it is too fast.
+    /// The added drift, in parts per million.
     pub ppm: i64,
-    /// How long, in milliseconds.
     pub lasts_ms: u64,
 }
 

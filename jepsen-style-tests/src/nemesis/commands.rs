@@ -1,6 +1,6 @@
-//! Commands that an operator or a deployment repeats, at any moment and on any node.
+//! Repeats admin commands at any moment and on any node, as an operator or a deployment might.
 //!
-//! The docs call each of them safe to repeat, so no promise may break.
+//! The docs call each of them idempotent, so no guarantee may break.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,20 +12,19 @@ use crate::plan::Draw;
 /// An operator repeats a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepeatedCommand {
-    /// Which.
     pub command: Command,
 }
 
-/// What is repeated.
+/// The command to repeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Command {
     /// `quipu cluster init`.
     Init {
-        /// Which node is asked; modulo their number.
+        /// Selects the node that gets the request, modulo the number of founders.
         choice: u64,
     },
-    /// `quipu topic create` of the standing topic.
+    /// `quipu topic create` of the main topic.
     CreateTopic,
     /// The operator's last command, whichever fault caused it.
     Last,

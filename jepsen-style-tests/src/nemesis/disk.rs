@@ -1,7 +1,7 @@
-//! Disks that damage what they hold, fill up, or take seconds for a sync.
+//! Disk faults: corruption, lost disks, full disks and slow syncs.
 //!
-//! Damage is dealt out by the atlas, so that a whole copy is left and nobody but the node itself
-//! may notice. It strikes while the node is down: what a node has in memory it does not read.
+//! The atlas limits corruption so that an intact copy remains and clients must not notice. Entries
+//! are corrupted while the node is down, because a running node may serve them from memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,64 +18,55 @@ use crate::atlas::Atlas;
 use crate::plan::Draw;
 use crate::world::NodeHost;
 
-/// A node loses its disk: it comes back under its label with nothing, and the others take it in.
+/// A node loses its disk, restarts empty with the same id, and rejoins.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostDisk {
-    /// Who.
     pub target: Target,
-    /// How long it stays down, in milliseconds.
     pub down_ms: u64,
 }
 
-/// What a full disk still has: below the reserve that a node keeps.
+/// The free space of a full disk, which is below a node's reserve.
 const LEFT_BYTES: u64 = 8 << 20;
 
-/// A node goes down, and some entries on its disk are not what they were when it comes back.
+/// A node is killed, some of its stored entries are corrupted, and it restarts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DamagedEntries {
-    /// Who.
     pub target: Target,
-    /// Entries at most.
+    /// The most entries to corrupt.
     pub entries: usize,
-    /// What becomes of them.
     pub harm: HarmPlan,
-    /// Which, among those that may be harmed.
+    /// Seeds the choice among the entries that may be corrupted.
     pub choice: u64,
-    /// How long it stays down, in milliseconds.
     pub down_ms: u64,
 }
 
-/// What becomes of a stored entry.
+/// How a stored entry is corrupted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HarmPlan {
-    /// A bit turns.
+    /// Flips this bit.
     FlipBit(usize),
-    /// Only its first bytes are left.
+    /// Keeps only this many bytes.
     Truncate(usize),
-    /// Its block can't be read.
+    /// The entry's block can't be read.
     Unreadable,
-    /// Another entry stands there, and its own place can't be read.
+    /// A misdirected write: another entry overwrites this one, and becomes unreadable itself.
     Misdirect,
 }
 
-/// A node's disk has less left than its reserve.
+/// A node's free space drops below its reserve.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FullDisk {
-    /// Who.
     pub target: Target,
-    /// How long, in milliseconds.
     pub lasts_ms: u64,
 }
 
-/// Each sync of a node's disk takes long.
+/// A node's syncs become slow.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlowDisk {
-    /// Who.
     pub target: Target,
-    /// A sync takes so much longer, in milliseconds.
+    /// The latency added to each sync.
     pub sync_ms: u64,
-    /// How long, in milliseconds.
     pub lasts_ms: u64,
 }
 
@@ -161,7 +152,7 @@ impl Kind for LostDisk {
             Err(reason) => return Struck::Skipped(reason),
         };
         let hosts = scene.world.nodes();
-        // What was committed may be on two of three disks, and the other one must keep it.
+        // A committed entry may be on only two of three disks, so at most one may be lost.
         if hosts.iter().any(|host| host.was_lost()) {
             return Struck::Skipped("a disk was lost before");
         }
@@ -183,8 +174,8 @@ fn survey(nodes: &[NodeHost]) -> Atlas {
     atlas
 }
 
-/// Which nodes vote in each group, in all configurations that are in force, as the leaders know
-/// it; nothing of a group that nobody leads.
+/// The voting nodes of each group in all effective configurations, according to its leader. Groups
+/// without a leader are omitted.
 fn voters(nodes: &[NodeHost]) -> BTreeMap<GroupId, BTreeSet<u64>> {
     let live: Vec<(u64, LiveReplica)> = nodes
         .iter()
@@ -233,7 +224,7 @@ impl Kind for FullDisk {
     }
 }
 
-/// Leaves a disk `left` bytes, or more than it can ever need.
+/// Sets a disk's free space to `left` bytes; `None` is unlimited.
 fn set_capacity(nodes: &[NodeHost], label: u64, left: Option<u64>) {
     for host in nodes.iter().filter(|host| host.label() == label) {
         let used = host.disk().bytes_used().unwrap_or(0);
@@ -273,7 +264,7 @@ fn set_sync_delay(nodes: &[NodeHost], label: u64, ms: u64) {
     }
 }
 
-/// What became of the damage, as the disks saw it. Called at the end of a run.
+/// Adds the disks' counters of injected, detected and repaired faults, at the end of a run.
 pub fn count_effects(counts: &mut FaultCounts, nodes: &[NodeHost]) {
     for kind in [FaultKind::WriteError, FaultKind::SyncError, FaultKind::Full] {
         let all = nodes.iter().filter_map(|host| host.disk().effects().get(&kind).copied());

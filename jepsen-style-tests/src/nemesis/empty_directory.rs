@@ -1,7 +1,8 @@
-//! Nodes that start before their volumes are mounted, and later start again with them.
+//! Nodes that start before their volumes are mounted, and later restart with them.
 //!
-//! No disk is lost, so no promise may break, and each node must get its place back. One founder
-//! always keeps its volume: if all were empty, `cluster init` would rightly form a new cluster.
+//! No disk is lost, so no guarantee may break, and each node must regain its membership. One
+//! founder always keeps its volume: if all were empty, `cluster init` would rightly form a new
+//! cluster.
 
 use std::collections::BTreeSet;
 
@@ -15,13 +16,13 @@ use crate::plan::Draw;
 /// Nodes crash and run on empty directories for a while, shorter than `replace-after-ms`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EmptyDirectory {
-    /// By node: its label, and after how many milliseconds it restarts with its volume.
+    /// (node id, milliseconds until the node restarts with its volume).
     pub nodes: Vec<(u64, u64)>,
-    /// They have `--join` with all other nodes.
+    /// The nodes start with `--join` and the addresses of all others.
     pub joins: bool,
-    /// The deployment runs `quipu cluster init` on one of them after so many milliseconds.
+    /// When the deployment runs `quipu cluster init` on one of these nodes.
     pub init_after_ms: Option<u64>,
-    /// On which of them; modulo their number.
+    /// Selects that node, modulo their number.
     pub choice: u64,
 }
 

@@ -1,8 +1,8 @@
-//! Disks that say no: a write or a sync fails, or there is no space left, once or for a while.
+//! Disk errors: a write or a sync fails, or the disk runs out of space, once or for a while.
 //!
-//! A node must end then and acknowledge nothing after it: of a sync that failed nobody knows what
-//! it kept, and on many systems the next one succeeds although the data are gone. Somebody starts
-//! the node again, also while its disk still fails; it goes on with what the disk has.
+//! The node must exit and acknowledge nothing further. After a failed sync the disk's contents are
+//! unknown, and on many systems the next sync succeeds although the data is gone. The node is
+//! restarted, possibly while the disk still fails, and continues with what the disk has.
 
 use std::time::Duration;
 
@@ -19,14 +19,11 @@ use crate::world::World;
 /// A node's disk fails.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailingDisk {
-    /// Who.
     pub target: Target,
-    /// What fails.
     pub trouble: DiskFault,
-    /// How long, in milliseconds; then the disk is well, and the node is started.
+    /// After this time the disk recovers and the node is restarted.
     pub lasts_ms: u64,
-    /// The node is started again and again meanwhile, after so many milliseconds; the disk fails
-    /// each time.
+    /// The interval of restarts during the fault; the disk fails again each time.
     pub retry_ms: Option<u64>,
 }
 
@@ -36,11 +33,11 @@ pub struct FailingDisk {
 pub enum DiskFault {
     /// A write, with EIO.
     Write,
-    /// A sync, with EIO; later ones are answered, and nothing becomes durable.
+    /// A sync, with EIO. Later syncs succeed but make nothing durable.
     Sync,
-    /// A write, with ENOSPC, once so many more bytes are on the disk.
+    /// A write, with ENOSPC.
     NoSpace {
-        /// Bytes that there is still space for.
+        /// The bytes that can still be written.
         left: u64,
     },
 }
@@ -82,7 +79,7 @@ impl Kind for FailingDisk {
             let disk = world.host(label).disk();
             disk.forget_faults();
             disk.set_capacity(Some(u64::MAX));
-            // Refused a moment ago, it has perhaps not ended yet.
+            // A node that just got a disk error may not have exited yet.
             if refusals(disk) > before && world.host(label).is_up() {
                 world.kill(label);
                 world.set_disk_fails(label, false);
@@ -110,14 +107,14 @@ impl DiskFault {
     }
 }
 
-/// Operations that the disk answered with an error.
+/// The number of operations that the disk has failed.
 fn refusals(disk: &MemoryEngine) -> u64 {
     let kinds = [FaultKind::WriteError, FaultKind::SyncError, FaultKind::Full];
     let effects = disk.effects();
     kinds.iter().filter_map(|kind| effects.get(kind)).map(|seen| seen.met).sum()
 }
 
-/// Starts a node that ended because of its disk.
+/// Restarts a node that exited because of its disk.
 fn start_again(world: &mut World, label: u64, trouble: Option<DiskFault>) -> String {
     if !world.host(label).has_fallen() {
         return format!("node {label} has not ended");

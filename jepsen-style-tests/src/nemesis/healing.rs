@@ -1,9 +1,9 @@
-//! Who may stay dead when the faults end.
+//! Decides whether the planned nodes may stay down after the faults end.
 //!
-//! A group survives the loss of a minority. A replica whose disk was harmed, and of which the
-//! others have let go what was harmed, is such a loss until a new one votes in its place; with a
-//! dead one beside it a group of three has lost two. That holds while the replica is still open,
-//! too: it closes when it first reads the harmed entry, as a leader does for a follower.
+//! A group survives the loss of a minority. A replica with a corrupt entry that the others have
+//! purged counts as lost until a replacement votes; together with a dead node, a group of three has
+//! then lost two. This holds even while the replica is open, because it closes when it first reads
+//! the corrupt entry, as a leader does to serve a follower.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use node_core::ids::GroupId;
 use crate::atlas::Atlas;
 use crate::world::NodeHost;
 
-/// Whether each group that would have a majority without `dead` has one of whole replicas.
+/// Whether every group that has a majority without `dead` also has a majority of intact replicas.
 pub(super) fn can_do_without(dead: &BTreeSet<u64>, nodes: &[NodeHost]) -> bool {
     let mut atlas = Atlas::survey(nodes.iter().map(|host| (host.label(), host.disk())));
     atlas.count_out(dead);
@@ -45,8 +45,8 @@ pub(super) fn can_do_without(dead: &BTreeSet<u64>, nodes: &[NodeHost]) -> bool {
     })
 }
 
-/// Of so many voters, with so many on nodes that stay dead, and so many whole ones on others. Where
-/// the dead alone are too many nothing is demanded, and nothing is to be spared.
+/// `dead` voters are on nodes that stay down, and `whole` ones are intact on other nodes. If the
+/// dead ones alone break the majority, the group need not serve, so the result is true.
 fn keeps_its_majority(voters: usize, dead: usize, whole: usize) -> bool {
     2 * whole > voters || 2 * (voters - dead) <= voters
 }

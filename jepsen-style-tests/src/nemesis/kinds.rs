@@ -1,8 +1,8 @@
-//! The kinds of faults there are: one line each, and what every kind must be able to do.
+//! The registry of fault kinds, and the trait that each one implements.
 //!
-//! A kind is one file beside this one. It has a plan type (what a seed decides of one such fault),
-//! draws it, strikes with it, says how it is taken back and counts its effects. Whoever adds a kind
-//! adds a line to the list at the end of this file.
+//! Each kind has a plan type with the parameters of one fault. It draws these, injects the fault,
+//! schedules its healing and counts its effects. To add a kind, add a line to the list at the end
+//! of this file.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,33 +15,32 @@ use crate::plan::Draw;
 
 /// A kind of fault.
 pub trait Kind: Sized {
-    /// Its name on the command line, in plans and in tables.
+    /// The name on the command line, in plans and in tables.
     const NAME: &'static str;
-    /// A seed that has this kind draws its mean pause between two strikes from here, log-uniformly,
-    /// in milliseconds.
+    /// The range, in milliseconds, from which a seed draws the mean interval between two faults of
+    /// this kind, log-uniformly.
     const PAUSE_MS: (u64, u64);
 
-    /// Only runs that name it have it.
+    /// The kind is used only if `--faults` names it.
     const ON_REQUEST: bool = false;
 
     /// Draws one such fault.
     fn draw(draw: &mut Draw<'_>) -> Self;
 
-    /// Lets it happen. What is to be taken back later is left with the scene.
+    /// Injects the fault, and schedules its healing with `scene`.
     fn strike(&self, scene: &mut Scene<'_>) -> Struck;
 }
 
-/// One fault and when it strikes.
+/// A fault and its injection time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FaultPlan {
-    /// After the clients began to work, in milliseconds.
+    /// Measured from the start of the workload.
     pub at_ms: u64,
-    /// What happens.
     #[serde(flatten)]
     pub fault: Fault,
 }
 
-/// A kind in the list.
+/// The constants and the generator of one [`Kind`].
 pub struct KindEntry {
     /// [`Kind::NAME`].
     pub name: &'static str,
@@ -55,7 +54,7 @@ pub struct KindEntry {
 
 macro_rules! kinds {
     ($($variant:ident: $plan:ty, $doc:literal;)+) => {
-        /// What happens.
+        /// A fault of any kind.
         #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
         #[serde(tag = "kind", rename_all = "snake_case")]
         pub enum Fault {
@@ -73,7 +72,7 @@ macro_rules! kinds {
         ];
 
         impl Fault {
-            /// The name of its kind.
+            /// The name of the fault's kind.
             pub fn name(&self) -> &'static str {
                 match self {
                     $(Self::$variant(_) => <$plan as Kind>::NAME,)+

@@ -1,4 +1,4 @@
-//! Leaders that are moved by an operator while everything else goes on.
+//! Leadership transfers by an operator, concurrent with the other faults.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,9 +9,8 @@ use crate::plan::Draw;
 /// An operator moves a leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MoveLeader {
-    /// Of which partition.
     pub partition: u32,
-    /// Label of the node that shall lead. It may be down, or have no replica.
+    /// The target node, which may be down or have no replica.
     pub to: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Links between two nodes that break again and again, or are slow.
+//! Link faults between two nodes: flapping and high latency.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,27 +7,25 @@ use super::scene::{Scene, Struck};
 use crate::plan::Draw;
 use crate::world::{Barrier, Loss, World};
 
-/// A link breaks and heals again and again, losing what is on its way.
+/// A link repeatedly breaks and heals, dropping the messages in flight.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Flapping {
-    /// Labels of its ends.
+    /// The ids of the two nodes.
     pub between: (u64, u64),
-    /// How long it is broken each time, in milliseconds.
+    /// The duration of each outage.
     pub broken_ms: u64,
-    /// How long it is whole in between.
+    /// The time between outages.
     pub whole_ms: u64,
-    /// How often.
+    /// The number of outages.
     pub times: u32,
 }
 
-/// Messages between two nodes take long.
+/// A link between two nodes has high latency.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Slow {
-    /// Labels of its ends.
+    /// The ids of the two nodes.
     pub between: (u64, u64),
-    /// Greatest time of a message, in milliseconds.
     pub latency_max_ms: u64,
-    /// How long, in milliseconds.
     pub lasts_ms: u64,
 }
 

@@ -1,10 +1,9 @@
-//! Members that change while everything else strikes, by the calls that an operator has.
+//! Membership changes through the admin API, concurrent with the other faults.
 //!
-//! Nodes are drained and resumed, removed, and removals are cancelled or left to end; nodes with
-//! an empty disk join, first the spare ones of the plan and then those that were removed; single
-//! replicas are moved, and the cluster is evened out. The cluster itself refuses what would leave
-//! it too few nodes; then the strike was skipped. A change that was begun when the faults end must
-//! come to its end by itself.
+//! Nodes are drained, resumed and removed, and some removals are cancelled. Empty nodes join: the
+//! plan's spares, and nodes that were removed. Replicas are moved and rebalanced. If the cluster
+//! rejects a change that would leave too few nodes, the fault counts as skipped. A change that is
+//! in progress when the faults end must complete by itself.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,46 +13,40 @@ use super::target::Target;
 use crate::plan::Draw;
 use crate::world::NodeHost;
 
-/// An operator changes who belongs to the cluster, or who holds what.
+/// An operator changes the cluster's members or the placement of replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
-    /// What.
     pub change: Change,
 }
 
-/// What an operator does.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Change {
-    /// A node shall lead nothing for a while.
+    /// Drains a node of its leaderships for a while.
     Drain {
-        /// Who.
         who: Target,
-        /// How long, in milliseconds.
         lasts_ms: u64,
     },
-    /// A node leaves for good, its replicas first.
+    /// Removes a node after moving its replicas.
     Remove {
-        /// Who.
         who: Target,
-        /// The operator thinks better of it after so many milliseconds, if the node is still there.
+        /// Cancels the removal after this time, if it is still in progress.
         cancel_after_ms: Option<u64>,
     },
-    /// A node that is away starts with an empty disk and joins.
+    /// Starts a spare or removed node with an empty disk, and lets it join.
     Join {
-        /// Which of those that are away; counted round.
+        /// Selects the node, modulo the number of candidates.
         choice: u64,
     },
-    /// A replica of a partition goes from one node to another.
+    /// Moves one replica of a partition to another node.
     Move {
-        /// Whose.
         partition: u32,
-        /// From whom to whom.
+        /// Selects the source and target nodes.
         choice: u64,
     },
-    /// One of the changes that would even the cluster out.
+    /// Applies one change of the rebalance plan.
     Rebalance {
-        /// Which; counted round.
+        /// Selects the change, modulo their number.
         choice: u64,
     },
 }
@@ -116,7 +109,8 @@ impl Kind for Membership {
     }
 }
 
-/// A node of the cluster, up or down: operators also remove nodes that are dead.
+/// Resolves the target to a cluster member. It may be down, because operators also remove dead
+/// nodes.
 fn find(who: Target, scene: &Scene<'_>) -> Result<u64, &'static str> {
     let label = match who {
         Target::LeaderOf(partition) => scene.leaders.leader(partition),
@@ -129,7 +123,7 @@ fn find(who: Target, scene: &Scene<'_>) -> Result<u64, &'static str> {
     }
 }
 
-/// One of them, counted round.
+/// The element at `choice` modulo the length; `None` if the slice is empty.
 pub fn pick<T>(all: &[T], choice: u64) -> Option<&T> {
     let count = u64::try_from(all.len()).ok().filter(|count| *count > 0)?;
     all.get(usize::try_from(choice % count).ok()?)

@@ -1,14 +1,13 @@
-//! What breaks the world, when, and what that did.
+//! The nemesis, Jepsen's term for the fault injector: injects the planned faults and heals them.
 //!
-//! Faults strike at the times of the plan and are taken back some time later; several may be in
-//! force at once. Whether each took hold is written into the history and counted, and so is what
-//! came of it: a run whose faults found nothing to break has shown nothing.
+//! Several faults may be active at once. The history and the report record whether each fault was
+//! injected and what it caused, because a run whose faults had no effect proves nothing.
 //!
-//! - `kinds`: the list of kinds, and what a kind must be able to do;
-//! - `scene`: what a fault finds when it strikes and what it may leave behind;
-//! - `target`: whom a fault is aimed at;
-//! - `healing`: who may stay dead in the end;
-//! - one file for each family of kinds.
+//! - `kinds`: the registry of fault kinds, and their trait.
+//! - `scene`: the context in which a fault is injected.
+//! - `target`: selects the node for a fault.
+//! - `healing`: decides which nodes may stay down after the faults.
+//! - The other files each have one family of faults.
 
 mod clients;
 mod clocks;
@@ -47,10 +46,10 @@ pub use scene::{Carried, FaultCounts, LeaderBoard, Order, Orders, Scene, Struck,
 pub use target::Target;
 pub use upgrade::story as upgrade_story;
 
-/// The faults of a run.
+/// Injects and heals the faults of a run.
 pub struct Nemesis {
     to_come: scene::ToCome,
-    /// Labels of the nodes that stay dead when the faults end.
+    /// The nodes that stay down after the faults end.
     stay_dead: BTreeSet<u64>,
     in_force: scene::InForce,
     reach: Reach,
@@ -58,19 +57,19 @@ pub struct Nemesis {
     counts: FaultCounts,
 }
 
-/// What a nemesis reaches beside the world. Clones share it.
+/// The nemesis's handles to the clients. Clones share their state.
 #[derive(Clone, Default)]
 pub struct Reach {
-    /// Who leads.
+    /// The latest known leaders.
     pub leaders: LeaderBoard,
-    /// What a client does for it.
+    /// Commands for the admin client.
     pub orders: Orders,
-    /// What it does to clients.
+    /// Controls for client faults.
     pub clients: Controls,
 }
 
 impl Nemesis {
-    /// The faults of a plan, whose times count from `from`.
+    /// Schedules the plan's faults, relative to the simulated time `from`.
     pub fn new(plan: &Plan, from: Duration, reach: Reach, recorder: Recorder) -> Self {
         let mut to_come = scene::ToCome::default();
         for FaultPlan { at_ms, fault } in &plan.faults {
@@ -81,7 +80,7 @@ impl Nemesis {
         Self { to_come, stay_dead, in_force, reach, recorder, counts }
     }
 
-    /// Does what is due. Called after every step of the world.
+    /// Heals and injects the faults that are due. Called after every simulation step.
     pub fn act(&mut self, world: &mut World) {
         let now = world.now();
         self.take_back(world, Some(now));
@@ -91,8 +90,8 @@ impl Nemesis {
         }
     }
 
-    /// Takes everything back at once and strikes no more; only the nodes that the plan names lose
-    /// their power and stay dead, if a group can do without them.
+    /// Heals all faults and cancels the pending ones. Then cuts the power of the nodes in
+    /// `stay_dead`, provided that the groups can do without them.
     pub fn heal(&mut self, world: &mut World) {
         self.to_come.clear();
         self.take_back(world, None);
@@ -110,7 +109,7 @@ impl Nemesis {
         self.recorder.fault("heal", FaultResult::Installed, but);
     }
 
-    /// What the faults did so far.
+    /// The fault counts so far.
     pub fn counts(&self) -> &FaultCounts {
         &self.counts
     }

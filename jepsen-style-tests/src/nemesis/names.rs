@@ -1,4 +1,4 @@
-//! Names that resolve to the wrong node, as cached answers do after pods exchanged addresses.
+//! DNS faults: a name resolves to the wrong node, as a stale cache does after pods swap addresses.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,13 +11,11 @@ use crate::plan::Draw;
 /// A node crashes, and for a while new gRPC connections to its name reach another node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StaleName {
-    /// Whose name.
     pub target: Target,
-    /// Label of the node that answers instead.
+    /// The node that the name resolves to instead.
     pub other: u64,
-    /// How long the node stays down, in milliseconds.
     pub down_ms: u64,
-    /// How long the name is wrong, in milliseconds.
+    /// How long the name resolves wrongly.
     pub lasts_ms: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Parts of the cluster that can't talk to each other, both ways or one.
+//! Network partitions, symmetric and one-way.
 
 use std::collections::BTreeSet;
 
@@ -10,38 +10,31 @@ use super::target::Target;
 use crate::plan::Draw;
 use crate::world::{Barrier, Loss};
 
-/// A leader is cut off from the other nodes, so that it leads nobody and may not know it.
+/// A partition's leader is isolated from the other nodes, possibly without noticing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IsolateLeader {
-    /// Whose leader.
     pub partition: u32,
-    /// From its clients too.
+    /// The leader is also isolated from the clients.
     pub clients_too: bool,
-    /// What becomes of the messages.
     pub loss: Loss,
-    /// How long, in milliseconds.
     pub lasts_ms: u64,
 }
 
-/// The nodes fall into two parts.
+/// The nodes are split into two sides.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Split {
-    /// One part, by label; the others are the other part.
+    /// The ids of the nodes on one side.
     pub part: BTreeSet<u64>,
-    /// What becomes of the messages.
     pub loss: Loss,
-    /// How long, in milliseconds.
     pub lasts_ms: u64,
 }
 
-/// A node is not heard by the others, or hears nothing of them.
+/// One node's inbound or outbound messages are dropped.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OneWay {
-    /// Who.
     pub target: Target,
-    /// It hears nothing; else it is not heard.
+    /// Drops inbound messages if true, and outbound ones otherwise.
     pub deaf: bool,
-    /// How long, in milliseconds.
     pub lasts_ms: u64,
 }
 
@@ -112,7 +105,7 @@ impl Kind for OneWay {
     }
 }
 
-/// A fault that ends.
+/// A fault with a duration.
 trait Lasting {
     fn lasts_ms(&self) -> u64;
 }

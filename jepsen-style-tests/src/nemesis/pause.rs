@@ -1,10 +1,9 @@
-//! A node that stands still while its sockets stay open, as under SIGSTOP, and then goes on.
+//! Pauses a node with its sockets open, approximating SIGSTOP and SIGCONT.
 //!
-//! turmoil can't stop a host's timers. What can be had: nothing that the node sends leaves it and
-//! nothing reaches it, until all of it arrives at once; its disk ends no sync; its wall clock
-//! stands. So others see what they would see of a stopped process, and it gets old messages in a
-//! burst when it wakes; but its own timers fire meanwhile. `quipu-live linearizable --pause` stops
-//! real processes.
+//! turmoil can't stop a host's timers. Instead, all of the node's messages are held and later
+//! delivered at once, its syncs do not complete, and its wall clock stops. Peers see a stopped
+//! process, and the node gets a burst of old messages when it resumes, but its own timers keep
+//! firing. `quipu-live linearizable --pause` stops real processes.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,12 +12,10 @@ use super::scene::{Scene, Struck};
 use super::target::Target;
 use crate::plan::Draw;
 
-/// A node stands still.
+/// A node is paused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pause {
-    /// Who.
     pub target: Target,
-    /// How long, in milliseconds.
     pub lasts_ms: u64,
 }
 

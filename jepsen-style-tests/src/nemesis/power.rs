@@ -1,7 +1,7 @@
-//! Stops of nodes: the power of one or all, or only the process.
+//! Power cuts of one or all nodes, and process crashes.
 //!
-//! A process that is killed leaves its writes to the kernel; only a lost power shows what was
-//! acknowledged before it was on the disk. If all nodes lose it at once, nobody is left who knows.
+//! A killed process leaves its writes in the page cache. Only a power cut exposes data that was
+//! acknowledged before it was synced, and cutting all nodes at once leaves no copy of such data.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,11 +10,11 @@ use super::scene::{Scene, Struck};
 use super::target::Target;
 use crate::plan::Draw;
 
-/// Effect: a power cut took writes that were not synced.
+/// Effect: a power cut discarded unsynced writes.
 const LOSSY: &str = "power cuts that lost un-synced writes";
-/// Effect: the same on a majority of the nodes at once.
+/// Effect: a majority of the nodes lost unsynced writes at once.
 const LOSSY_MAJORITY: &str = "un-synced writes lost on a majority at once";
-/// Effect: writes taken.
+/// Effect: the number of discarded writes.
 const WRITES_LOST: &str = "un-synced writes lost";
 
 /// Effect: a node stopped while entries that it had proposed were not committed.
@@ -22,23 +22,20 @@ const IN_FLIGHT: &str = "leaders stopped with entries in flight";
 /// Effect: a leader stopped while its group had two sets of voters.
 const IN_JOINT: &str = "leaders stopped in a joint configuration";
 
-/// How a power cut goes.
+/// The parameters of a power cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cut {
-    /// Of the writes that were not synced, so many in a hundred survive: the oldest.
+    /// The share of the unsynced writes that survives, oldest first.
     pub keep_percent: u8,
-    /// Nobody is told: peers find out by silence, not by a closed connection.
+    /// Connections are not reset, so peers notice only by timeout.
     pub silent: bool,
 }
 
-/// A node loses its power: what it had not synced is gone.
+/// A node loses power, and with it its unsynced writes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PowerCutOne {
-    /// Who.
     pub target: Target,
-    /// What is lost, and how its peers hear of it.
     pub cut: Cut,
-    /// How long it stays down, in milliseconds.
     pub down_ms: u64,
 }
 
@@ -47,22 +44,20 @@ pub struct PowerCutOne {
 pub struct PowerCutAll {
     /// One for each node.
     pub cuts: Vec<Cut>,
-    /// How long each stays down, in milliseconds.
+    /// The downtime of each node.
     pub down_ms: Vec<u64>,
 }
 
-/// A node's process dies; what it wrote is in the page cache of its machine, which goes on.
+/// A node's process crashes; its writes survive in the page cache.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Crash {
-    /// Who.
     pub target: Target,
-    /// How long it stays down, in milliseconds.
     pub down_ms: u64,
 }
 
 impl Cut {
     pub(super) fn draw(draw: &mut Draw<'_>) -> Self {
-        // A disk that loses all it may lose finds most; one that keeps a part finds torn order.
+        // Losing everything finds the most bugs; keeping a prefix finds write-ordering bugs.
         let keep_percent = if draw.rng.bool() { 0 } else { draw.rng.u8(0..=100) };
         Self { keep_percent, silent: draw.rng.bool() }
     }

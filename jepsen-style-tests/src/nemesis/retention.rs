@@ -1,4 +1,4 @@
-//! Retention that lets go of nearly everything, so that replicas that lag fall off the log's start.
+//! Aggressive retention, so that lagging replicas fall behind the log start.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,10 +6,10 @@ use super::kinds::Kind;
 use super::scene::{Order, Scene, Struck};
 use crate::plan::Draw;
 
-/// Almost everything may go, until the next such order.
+/// Sets the main topic's `retention.bytes`, until the next such fault.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retention {
-    /// How much stays, in bytes; -1 is no limit.
+    /// -1 means no limit.
     pub bytes: i64,
 }
 

@@ -1,4 +1,4 @@
-//! What a fault finds when it strikes: the world, who leads, what is in force, what it may leave.
+//! The context in which a fault is injected, and the queues and counters that the nemesis shares.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -11,7 +11,7 @@ use super::kinds::Fault;
 use crate::workload::Controls;
 use crate::world::World;
 
-/// Who leads which partition of the standing topic and who holds it, as a client last heard.
+/// The leader and replicas of each partition of the main topic, as the operator last saw them.
 #[derive(Debug, Clone, Default)]
 pub struct LeaderBoard(Rc<RefCell<BTreeMap<u32, Holders>>>);
 
@@ -21,72 +21,63 @@ struct Holders {
     replicas: Vec<u64>,
 }
 
-/// What only a client can do for the nemesis.
+/// A command that the admin client executes for the nemesis. `node` is a node id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Order {
-    /// Move the leadership of a partition of the standing topic.
+    /// Transfer the leadership of a partition of the main topic to node `to`.
     MoveLeader {
-        /// Which.
         partition: u32,
-        /// Label of the node that shall lead.
         to: u64,
     },
-    /// Let a node lead nothing.
+    /// Drain a node of its leaderships.
     Drain {
-        /// Its label.
         node: u64,
     },
-    /// Let it lead again.
+    /// Let a drained node lead again.
     Resume {
-        /// Its label.
         node: u64,
     },
     /// Remove a node from the cluster.
     Remove {
-        /// Its label.
         node: u64,
     },
-    /// Take that back.
+    /// Cancel a node's removal.
     CancelRemoval {
-        /// Its label.
         node: u64,
     },
-    /// Move a replica of a partition of the standing topic.
+    /// Move a replica of a partition of the main topic.
     MoveReplica {
-        /// Which.
         partition: u32,
-        /// From whom to whom.
+        /// Selects the source and target nodes.
         choice: u64,
     },
-    /// Carry out one of the changes that would even the cluster out.
+    /// Apply one change of the rebalance plan.
     Rebalance {
-        /// Which.
+        /// Selects the change.
         choice: u64,
     },
     /// Finalize a feature level.
     FinalizeLevel {
-        /// Which.
         level: u32,
     },
-    /// Set `retention.bytes` of the standing topic; -1 is no limit.
+    /// Set `retention.bytes` of the main topic; -1 means no limit.
     Retention {
-        /// How much stays.
         bytes: i64,
     },
-    /// Form the cluster again.
+    /// Repeat `cluster init`.
     InitCluster {
-        /// "host:port" of the node that is asked.
+        /// The "host:port" of the node that gets the request.
         at: String,
-        /// "host:port" of the nodes that shall form it.
+        /// The "host:port" of the founders.
         addresses: Vec<String>,
     },
-    /// Create the standing topic again.
+    /// Create the main topic again.
     CreateTopic,
-    /// The last order once more.
+    /// Repeat the previous command.
     Again,
 }
 
-/// Orders that no client has taken yet, and what became of the others. Clones share it.
+/// Pending admin commands, and the outcomes of finished ones. Clones share the queue.
 #[derive(Debug, Clone, Default)]
 pub struct Orders(Rc<RefCell<OrderBook>>);
 
@@ -96,66 +87,61 @@ struct OrderBook {
     done: Vec<(&'static str, Carried, String)>,
 }
 
-/// What became of an order.
+/// The outcome of an admin command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Carried {
-    /// It was done.
     Out,
-    /// It was refused.
     Refused,
-    /// Nobody knows.
     Unknown,
 }
 
-/// What the faults of a run did.
+/// Counts of a run's faults and of their effects.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FaultCounts {
-    /// By kind: how often it took hold.
+    /// Injected faults, by kind.
     pub installed: BTreeMap<String, u64>,
-    /// By kind: how often there was nothing to break.
+    /// Faults without a valid target, by kind.
     pub skipped: BTreeMap<String, u64>,
-    /// By kind: how often nobody knows whether it took hold.
+    /// Faults with an unknown outcome, by kind.
     #[serde(default)]
     pub indeterminate: BTreeMap<String, u64>,
-    /// What came of it, by what it is.
+    /// Effects, by description.
     #[serde(default)]
     pub effects: BTreeMap<String, u64>,
 }
 
-/// What came of a strike.
+/// The result of an attempt to inject a fault.
 pub enum Struck {
-    /// It took hold; this is what was done, for people.
+    /// The fault was injected; the text describes it.
     Installed(String),
-    /// There was nothing to do it to.
+    /// The fault had no valid target, for this reason.
     Skipped(&'static str),
-    /// A client is told to do it; what came of that is counted when it is known.
+    /// The admin client must execute the fault; it is counted when the outcome is known.
     Ordered(Order),
 }
 
-/// Takes something back and says what, for people.
+/// Heals a fault, and returns a description.
 pub(super) type Undo = Box<dyn FnOnce(&mut World) -> String>;
 
-/// What strikes next, by time of the world.
+/// Faults that are not injected yet, sorted by simulated time.
 #[derive(Default)]
 pub(super) struct ToCome(Vec<(Duration, Fault)>);
 
-/// What is in force and when it ends.
+/// Active faults, with the time at which each is healed.
 #[derive(Default)]
 pub(super) struct InForce(Vec<(Duration, &'static str, Undo)>);
 
-/// What a fault finds when it strikes.
+/// Everything that a fault can access when it is injected.
 pub struct Scene<'a> {
-    /// Everything.
     pub world: &'a mut World,
-    /// Who leads.
+    /// The latest known leaders.
     pub leaders: &'a LeaderBoard,
-    /// What a client does for it.
+    /// Commands for the admin client.
     pub orders: &'a Orders,
-    /// What can be done to clients.
+    /// Controls for client faults.
     pub clients: &'a Controls,
-    /// Labels of the nodes that stay dead when the faults end.
+    /// The nodes that stay down after the faults end.
     pub stay_dead: &'a BTreeSet<u64>,
-    /// Effects to be counted.
     pub counts: &'a mut FaultCounts,
     pub(super) name: &'static str,
     pub(super) in_force: &'a mut InForce,
@@ -163,18 +149,18 @@ pub struct Scene<'a> {
 }
 
 impl Scene<'_> {
-    /// Lets `undo` happen after so long, or when everything is healed if that is sooner.
+    /// Runs `undo` after `ms`, or when all faults are healed if that is sooner.
     pub fn undo_after(&mut self, ms: u64, undo: impl FnOnce(&mut World) -> String + 'static) {
         let at = self.world.now() + Duration::from_millis(ms);
         self.in_force.0.push((at, self.name, Box::new(undo)));
     }
 
-    /// Strikes once more after so long, unless everything is healed by then.
+    /// Injects a follow-up fault after `ms`, unless all faults are healed by then.
     pub fn strike_after(&mut self, ms: u64, fault: Fault) {
         self.to_come.add(self.world.now() + Duration::from_millis(ms), fault);
     }
 
-    /// Gives an order after so long. What came of it is counted as a strike of this kind.
+    /// Queues an admin command after `ms`. Its outcome counts as a fault of the current kind.
     pub fn order_after(&mut self, ms: u64, order: Order) {
         let (orders, name) = (self.orders.clone(), self.name);
         self.undo_after(ms, move |_world| {
@@ -184,14 +170,14 @@ impl Scene<'_> {
         });
     }
 
-    /// Counts an effect, by what it is.
+    /// Counts an effect.
     pub fn count(&mut self, effect: &str, times: u64) {
         self.counts.count(effect, times);
     }
 }
 
 impl FaultCounts {
-    /// Counts an effect, by what it is. Kept at 0 too, so that a table shows what never happened.
+    /// Counts an effect. A count of 0 is kept, so that the summary shows what never happened.
     pub fn count(&mut self, effect: &str, times: u64) {
         *self.effects.entry(effect.to_owned()).or_default() += times;
     }
@@ -216,12 +202,12 @@ pub fn add_all(sum: &mut BTreeMap<String, u64>, other: &BTreeMap<String, u64>) {
 
 impl ToCome {
     pub(super) fn add(&mut self, at: Duration, fault: Fault) {
-        // Behind those of the same time.
+        // Insert after the faults with the same time.
         let place = self.0.partition_point(|(other, _)| *other <= at);
         self.0.insert(place, (at, fault));
     }
 
-    /// Takes out the first one that is due.
+    /// Removes and returns the first fault that is due.
     pub(super) fn due(&mut self, now: Duration) -> Option<Fault> {
         let is_due = self.0.first().is_some_and(|(at, _)| *at <= now);
         is_due.then(|| self.0.remove(0).1)
@@ -233,7 +219,7 @@ impl ToCome {
 }
 
 impl InForce {
-    /// Takes out what is due, in the order in which it began.
+    /// Removes the faults that are due for healing (all if `now` is `None`), in injection order.
     pub(super) fn due(&mut self, now: Option<Duration>) -> Vec<(&'static str, Undo)> {
         let (due, later) =
             self.0.drain(..).partition(|(at, _, _)| now.is_none_or(|now| *at <= now));
@@ -244,17 +230,17 @@ impl InForce {
 }
 
 impl LeaderBoard {
-    /// A client heard of a leader, or that there is none, and of the nodes with a replica.
+    /// Updates a partition's leader and replicas.
     pub fn set(&self, partition: u32, leader: Option<u64>, replicas: Vec<u64>) {
         self.0.borrow_mut().insert(partition, Holders { leader, replicas });
     }
 
-    /// Label of the node that leads a partition.
+    /// The id of the node that leads a partition.
     pub fn leader(&self, partition: u32) -> Option<u64> {
         self.0.borrow().get(&partition).and_then(|holders| holders.leader)
     }
 
-    /// Labels of the nodes that hold a partition.
+    /// The ids of the nodes with a replica of a partition.
     pub fn replicas(&self, partition: u32) -> Vec<u64> {
         let holders = self.0.borrow();
         holders.get(&partition).map(|holders| holders.replicas.clone()).unwrap_or_default()
@@ -266,12 +252,12 @@ impl Orders {
         self.0.borrow_mut().open.push_back((kind, order));
     }
 
-    /// The next order, for the client that carries them out.
+    /// Takes the next command, with the name of its fault kind.
     pub fn take(&self) -> Option<(&'static str, Order)> {
         self.0.borrow_mut().open.pop_front()
     }
 
-    /// What became of one.
+    /// Reports a command's outcome.
     pub fn done(&self, kind: &'static str, carried: Carried, detail: String) {
         self.0.borrow_mut().done.push((kind, carried, detail));
     }

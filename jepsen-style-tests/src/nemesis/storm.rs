@@ -1,4 +1,4 @@
-//! Storms of retries: many clients give up before an answer can come and send the same again.
+//! Retry storms: many clients time out before a response can arrive, and resend their requests.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,12 +7,10 @@ use super::scene::{Scene, Struck};
 use crate::plan::Draw;
 use crate::workload::Storm;
 
-/// Many clients with deadlines far shorter than an answer takes.
+/// Many clients use timeouts far shorter than the response time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetryStorm {
-    /// How they behave.
     pub storm: Storm,
-    /// How long, in milliseconds.
     pub lasts_ms: u64,
 }
 

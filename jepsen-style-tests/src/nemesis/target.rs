@@ -1,4 +1,4 @@
-//! Whom a fault is aimed at: mostly a leader, since leaders are where things go wrong.
+//! Selects the node for a fault: usually a leader, because most bugs involve one.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,14 +9,14 @@ use crate::plan::Draw;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Target {
-    /// Whoever leads this partition when the fault strikes.
+    /// The leader of this partition at injection time.
     LeaderOf(u32),
-    /// This one.
+    /// The node with this id.
     Node(u64),
 }
 
 impl Target {
-    /// A leader in two of three cases.
+    /// Draws a leader in two of three cases, and otherwise any node.
     pub fn draw(draw: &mut Draw<'_>) -> Self {
         if draw.rng.u8(0..3) < 2 { Self::leader(draw) } else { Self::Node(draw.label()) }
     }
@@ -26,10 +26,7 @@ impl Target {
         Self::LeaderOf(draw.partition())
     }
 
-    /// The node, if it is known and runs.
-    ///
-    /// # Errors
-    /// Why there is nobody to be struck.
+    /// Resolves the target to a running node. The error is the reason to skip the fault.
     pub fn find(self, scene: &Scene<'_>) -> Result<u64, &'static str> {
         let label = match self {
             Self::LeaderOf(partition) => scene.leaders.leader(partition),

@@ -1,9 +1,9 @@
-//! Nodes that are exchanged for those of another release, one after the other, and back.
+//! Rolling upgrades and rollbacks between two releases.
 //!
-//! Each is told to stop, as an operator does it, or it crashes or loses its power; it may lose it
-//! once more at any step, from its stop until it has caught up. When all are of the newer release
-//! the feature level is finalized. An operator also tries that too early, and starts an older node
-//! after it: both must be refused, with the reason.
+//! Each node stops gracefully, crashes or loses power, and may fail again at any point until it has
+//! caught up. When all nodes run the newer release, the feature level is finalized. The operator
+//! also tries to finalize too early, and starts an older node afterwards; both must be rejected
+//! with the reason.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,60 +15,56 @@ use super::target::Target;
 use crate::plan::{Draw, Side};
 use crate::world::{NodeHost, World};
 
-/// Effect: the level was to be finalized while an older node was a member.
+/// Effect: a finalization was rejected because an older node was a member.
 const TOO_EARLY: &str = "finalizations refused for an older node";
-/// Effect: a node went back, as it may before the level is finalized.
+/// Effect: a node was rolled back, which is allowed before the level is finalized.
 const ROLLED_BACK: &str = "nodes taken back before a level was finalized";
 
-/// While some node is down the level can't be finalized, so the operator asks again.
+/// The delays of the retries of a finalization, which fails while any node is down.
 const FINALIZE_AGAIN_MS: [u64; 3] = [1_000, 3_000, 7_000];
 
-/// Some or all nodes are exchanged, one after the other.
+/// Some or all nodes switch to another release, one at a time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Upgrade {
-    /// For nodes of this release.
+    /// The target release.
     pub to: Side,
-    /// One for each node; those that are of that release already need none.
+    /// One step per node; nodes that already run the target release need none.
     pub exchanges: Vec<Exchange>,
-    /// When that is done the feature level is to be finalized.
+    /// Finalize the feature level afterwards.
     pub finalizes: bool,
 }
 
-/// How one node is exchanged.
+/// How one node is switched to the other release. Times count from the start of the step.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exchange {
-    /// Which of those that are of the other release; counted round.
+    /// Selects one of the nodes on the other release, modulo their number.
     pub choice: u64,
-    /// How its process ends.
     pub stop: Stop,
-    /// It is started again so long after that began, in milliseconds, whether it had ended or not.
+    /// When the node is restarted, whether or not it has exited.
     pub down_ms: u64,
-    /// It stops again so long after that began.
+    /// A second failure during the step.
     pub mishap: Option<Mishap>,
-    /// The next one follows so long after that began.
+    /// When the next step starts.
     pub next_ms: u64,
 }
 
-/// How the process of a node ends.
+/// How a node's process is stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Stop {
-    /// It is told to: it hands its leaderships over first.
+    /// A graceful shutdown, which transfers the leaderships first.
     Told,
-    /// It dies.
     Crash,
-    /// With the power of its machine.
     PowerCut(Cut),
 }
 
-/// A node stops once more while it is exchanged.
+/// A second failure of a node that is being upgraded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mishap {
-    /// When, in milliseconds after the exchange began.
+    /// The time since the start of the step.
     pub after_ms: u64,
-    /// With the power of its machine; else it crashes.
+    /// A power cut, or a crash if `None`.
     pub cut: Option<Cut>,
-    /// How long it stays down, in milliseconds.
     pub down_ms: u64,
 }
 
@@ -126,8 +122,8 @@ fn finalize(scene: &mut Scene<'_>, level: u32) -> Struck {
     Struck::Ordered(Order::FinalizeLevel { level })
 }
 
-/// What an operator does in every run with two releases: tries to finalize the level too early,
-/// upgrades all nodes and finalizes it, and then starts an older node.
+/// The upgrade scenario of every mixed-version run: try to finalize too early, upgrade all nodes
+/// and finalize, then start an older node.
 pub fn story(until_ms: u64, draw: &mut Draw<'_>) -> Vec<FaultPlan> {
     let mut at = |from: u64, to: u64| draw.rng.u64(until_ms * from / 100..=until_ms * to / 100);
     let [early_ms, upgrade_ms, late_ms] = [at(2, 30), at(10, 60), at(75, 95)];
@@ -138,7 +134,7 @@ pub fn story(until_ms: u64, draw: &mut Draw<'_>) -> Vec<FaultPlan> {
     planned.map(|(at_ms, plan)| FaultPlan { at_ms, fault: Fault::Upgrade(plan) }).into()
 }
 
-/// Counts what came of an order to finalize the level.
+/// Counts a finalization that was rejected because of an older node.
 pub(super) fn count_order(counts: &mut FaultCounts, carried: Carried, detail: &str) {
     let refused = carried == Carried::Refused && detail.contains("does not speak feature level");
     if refused {
@@ -195,7 +191,7 @@ impl Exchange {
     }
 }
 
-/// Starts a node that was told to stop in its `run`th run, whether it has ended or not.
+/// Restarts a node that got a shutdown request in its `run`th run, killing it if necessary.
 fn start_again(world: &mut World, label: u64, run: u64) -> String {
     let host = world.host(label);
     let rests = host.rests();

@@ -1,5 +1,4 @@
-//! From events to operations: each call is put together with its ending and sorted by what it is
-//! about.
+//! Builds [`Observations`]: pairs each invocation with its completion, and indexes the operations.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -12,7 +11,7 @@ use super::{
 };
 use crate::history::{Answer, Call, Event, Failure, History, Level, ProducerStamp, What};
 
-/// An operation from its beginning to its end.
+/// An invocation and its completion.
 struct Operation<'a> {
     op: u64,
     call: &'a Call,
@@ -27,11 +26,11 @@ enum Ending<'a> {
     Unknown,
 }
 
-/// Numbered batches that were sent already, and the place of their append.
+/// Maps each idempotent batch to the index of its append.
 type Sent = BTreeMap<(u32, ProducerStamp), usize>;
 
 impl Observations {
-    /// Sorts a history.
+    /// Indexes a history.
     pub fn of(history: &History) -> Self {
         let mut observations = Self::default();
         let mut sent = Sent::new();
@@ -143,7 +142,7 @@ impl Observations {
     }
 }
 
-/// What a consumer was given, as a read.
+/// Represents a poll's records as a read that may lag.
 fn given(
     operation: &Operation<'_>,
     base_offset: u64,
@@ -174,7 +173,7 @@ impl PartitionObservations {
         self.appends.push(Append { op, values: values.to_vec(), expects, invoked, outcome });
     }
 
-    /// Another attempt at an append that is listed. It had its effect if any of them had.
+    /// Merges a retry into its append, which took effect if any attempt did.
     fn add_retry(&mut self, operation: &Operation<'_>, append: usize) {
         let Some(append) = self.appends.get_mut(append) else { return };
         let outcome = operation.append_outcome();
@@ -342,10 +341,10 @@ impl Operation<'_> {
     }
 }
 
-/// All operations, by their numbers, which is the order of invocation.
+/// All operations, sorted by number, which is the order of invocation.
 fn operations(events: &[Event]) -> Vec<Operation<'_>> {
     let invocations = events.iter().enumerate().filter_map(|(invoked, event)| match &event.what {
-        // What has not ended when the run does may have its effect.
+        // An operation that never completes has an unknown outcome.
         What::Invoke { op, call } => {
             Some(Operation { op: *op, call, invoked, ending: Ending::Unknown })
         }
@@ -374,7 +373,7 @@ fn operations(events: &[Event]) -> Vec<Operation<'_>> {
     operations
 }
 
-/// Numbers are mostly dense, so that the place of one follows from the first.
+/// Numbers are mostly consecutive, so this tries a direct index before the binary search.
 fn place_of(operations: &[Operation<'_>], op: u64) -> Option<usize> {
     let guess = usize::try_from(op.checked_sub(operations.first()?.op)?).ok()?;
     if operations.get(guess).is_some_and(|operation| operation.op == op) {

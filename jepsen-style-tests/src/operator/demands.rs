@@ -1,4 +1,4 @@
-//! The single demands of an operator, each tried again until it is met or late.
+//! The operations that the operator requires to succeed, each retried until a deadline.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -12,11 +12,11 @@ use crate::violation::Violation;
 use crate::workload::{TOPIC, groups, value_of};
 use crate::world::hex;
 
-/// Pause before something that failed is tried again.
+/// The backoff between retries.
 pub(super) const AGAIN_AFTER: Duration = Duration::from_millis(100);
 
 impl Operator {
-    /// Demands that a partition takes an append.
+    /// Requires a partition to accept an append.
     pub(super) async fn append(&self, client: &Client, partition: u32) -> Result<(), Violation> {
         let deadline = Instant::now() + SERVES_WITHIN;
         match self.append_until(client, partition, deadline).await {
@@ -28,7 +28,7 @@ impl Operator {
         }
     }
 
-    /// Answers the last failure, if it was late.
+    /// Retries an append until `deadline`. Returns the last error if it never succeeded.
     pub(super) async fn append_until(
         &self,
         client: &Client,
@@ -57,7 +57,7 @@ impl Operator {
         }
     }
 
-    /// Reads a node's end of a partition, linearizable, until that succeeds or is late.
+    /// Retries a linearizable read on one node until it succeeds or `deadline` passes.
     pub(super) async fn read_until(
         &self,
         client: &Client,
@@ -89,7 +89,7 @@ impl Operator {
         }
     }
 
-    /// Demands the whole log of a partition as a node serves it.
+    /// Reads a node's whole log and chain hash into the history.
     pub(super) async fn survey(
         &self,
         client: &Client,
@@ -100,7 +100,7 @@ impl Operator {
         let op = self.worker.invoke(Call::FinalLog { partition, node });
         let read = demand(&what, SERVES_WITHIN, async || {
             match read_all(client, node, partition).await {
-                // Damage does not go away by asking again.
+                // Retrying does not help against corruption.
                 Err(error @ (ReadError::Corrupt { .. } | ReadError::Gap { .. })) => Ok(Err(error)),
                 Err(error) => Err(error),
                 Ok(all) => Ok(Ok(all)),
@@ -124,7 +124,7 @@ impl Operator {
         Ok(())
     }
 
-    /// Demands the offsets of every group.
+    /// Requires every group's offsets to be fetched.
     pub(super) async fn look_at_groups(
         &self,
         client: &Client,
@@ -174,7 +174,7 @@ async fn read_all(
     }
 }
 
-/// Tries until it succeeds.
+/// Retries `attempt` until it succeeds. Returns a violation after `within`.
 pub(super) async fn demand<T, E: Display>(
     what: &str,
     within: Duration,

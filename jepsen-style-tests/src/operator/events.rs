@@ -1,5 +1,5 @@
-//! What is demanded of the topic of events when all is over: every replica's index has reached the
-//! end of the log, and so have the offsets of the group that filters.
+//! Final checks of the event topic: every replica's index, and the filtering group's offsets, must
+//! reach the end of the log.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::checkers::events_are_found::{Claim, Question};
 use crate::violation::Violation;
 use crate::workload::events::{GROUP, Stories, TOPIC, member, number_of};
 
-/// Ids of one search.
+/// Event ids per search request.
 const IDS_AT_ONCE: u16 = 1_000;
 
 pub(super) async fn demand_all(client: &Client, stories: &Stories) -> Result<(), Violation> {

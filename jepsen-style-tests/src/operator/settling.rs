@@ -1,7 +1,7 @@
-//! What is demanded of a cluster whose members changed: that every change came to its end.
+//! Final checks after membership changes: every change must complete.
 //!
-//! A node that is behind answers by the metadata that it has, as it should: clients look for
-//! leaders where it may know them. So a change has ended when every node says so.
+//! A lagging node rightly responds with its own, older metadata, so a change counts as complete
+//! only when every node reports it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,11 +14,11 @@ use crate::plan::Plan;
 use crate::violation::Violation;
 use crate::workload::TOPIC;
 
-/// Replicas that were on their way when the faults ended are where they belong after so long.
+/// Replica moves that were in progress when the faults ended must complete within this time.
 const SETTLES_WITHIN: Duration = Duration::from_secs(60);
 
 impl Operator {
-    /// Demands that every node that does not speak the finalized feature level has ended.
+    /// Requires every node that does not support the finalized feature level to have exited.
     pub(super) async fn demand_spoken(&self) -> Result<(), Violation> {
         demand("the end of all nodes of too old a release", SERVES_WITHIN, async || {
             let too_old = self.running.too_old();
@@ -30,9 +30,8 @@ impl Operator {
         .await
     }
 
-    /// Demands that no replica is on its way any more, that nobody is being removed, that those who
-    /// belong to the cluster are those who run, and that each partition has all its replicas. Then
-    /// asks for the last placement.
+    /// Requires that no move or removal is in progress, that the members are exactly the running
+    /// nodes, and that each partition has all its replicas. Also records the final placement.
     pub(super) async fn demand_settled(
         &self,
         client: &Client,
@@ -83,7 +82,7 @@ impl Operator {
         }
     }
 
-    /// Asks every node who holds what, and remembers it if they agree.
+    /// Gets the placement from every node, and records it if all agree.
     async fn look_everywhere(&self, client: &Client) -> Result<(), String> {
         let mut told = Vec::new();
         for asked in self.running.labels() {
@@ -98,7 +97,7 @@ impl Operator {
     }
 }
 
-/// The partitions as all nodes tell them, if these have the same replicas everywhere.
+/// Returns the partitions if all nodes report the same replicas.
 fn agreed(told: &[(u64, Vec<Partition>)]) -> Result<&[Partition], String> {
     let (first, partitions) = told.first().ok_or("no node runs")?;
     let replicas = |of: &[Partition]| of.iter().map(|it| it.replicas.clone()).collect::<Vec<_>>();
@@ -124,7 +123,7 @@ mod tests {
             replicas: replicas.to_vec(),
         };
         let new = vec![held_by(&[1, 4, 5], Some(4))];
-        // Node 1 has not heard that node 3 was removed; who leads is nobody's last word.
+        // Node 1 has not applied the removal of node 3. Leaders need not match.
         let behind = [(1, vec![held_by(&[1, 4, 3], Some(4))]), (4, new.clone())];
         assert!(agreed(&behind).is_err());
         let all = [(1, vec![held_by(&[1, 4, 5], None)]), (4, new)];

@@ -1,27 +1,27 @@
-//! What a kind of fault draws from.
+//! Random choices for generating faults.
 
-/// The generator, and what a fault can be aimed at.
+/// A random generator, and the ranges of the possible targets.
 pub struct Draw<'a> {
-    /// Where choices come from.
     pub rng: &'a mut fastrand::Rng,
-    /// Nodes are labelled 1 to this.
+    /// Node ids are `1..=nodes`.
     pub nodes: u64,
-    /// Partitions are numbered from 0 to below this.
+    /// Partition numbers are `0..partitions`.
     pub partitions: u32,
 }
 
 impl Draw<'_> {
-    /// Any node.
+    /// A random node id.
     pub fn label(&mut self) -> u64 {
         self.rng.u64(1..=self.nodes)
     }
 
-    /// Any partition of the standing topic.
+    /// A random partition of the main topic.
     pub fn partition(&mut self) -> u32 {
         self.rng.u32(..self.partitions)
     }
 
-    /// A number whose order of magnitude is drawn evenly, so that small and great are both met.
+    /// A number with a uniformly drawn order of magnitude, so that small and large values both
+    /// occur.
     pub fn log_uniform(&mut self, min: u64, max: u64) -> u64 {
         log_uniform(self.rng, min, max)
     }
@@ -29,7 +29,7 @@ impl Draw<'_> {
 
 /// See [`Draw::log_uniform`]. `min` is at least 1.
 pub(super) fn log_uniform(rng: &mut fastrand::Rng, min: u64, max: u64) -> u64 {
-    // In whole numbers, so that every machine draws the same: first the doubling, then within it.
+    // Use integers, so that every machine draws the same: first a power of two, then a value.
     let (low, high) = (min.max(1).ilog2(), max.max(1).ilog2());
     let doubling = rng.u32(low..=high);
     let least = (1_u64 << doubling).max(min);

@@ -1,7 +1,7 @@
-//! When faults strike: each kind by itself, so that they overlap as they like.
+//! Draws the fault schedule. Each kind is scheduled independently, so faults overlap.
 //!
-//! A seed that has every kind of fault finds less than one that has a few of them: they keep each
-//! other from going far. So each seed has only some (swarm testing: Groce and others, 2012).
+//! A run with every kind of fault finds fewer bugs than one with a few, because the faults mask
+//! each other. Each seed therefore enables a subset (swarm testing: Groce and others, 2012).
 
 use super::Draw;
 use crate::nemesis::{FaultPlan, KINDS, KindEntry};
@@ -9,13 +9,13 @@ use crate::nemesis::{FaultPlan, KINDS, KindEntry};
 /// Which kinds of faults a run has.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FaultChoice {
-    /// Each kind in half of the seeds, but those that must be named.
+    /// Each kind is enabled in half of the seeds, except those that run only on request.
     Swarm,
-    /// These and no others, in every seed; none of them: no faults.
+    /// Exactly these kinds, in every seed.
     Only(Vec<&'static str>),
 }
 
-/// Somebody asked for faults that do not exist.
+/// No fault kind has this name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnknownFault(pub String);
 
@@ -29,10 +29,7 @@ impl std::fmt::Display for UnknownFault {
 impl std::error::Error for UnknownFault {}
 
 impl FaultChoice {
-    /// Reads `all`, `none`, or names with commas between them.
-    ///
-    /// # Errors
-    /// For a name that no kind has.
+    /// Parses `all`, `none`, or a comma-separated list of kinds.
     pub fn parse(text: &str) -> Result<Self, UnknownFault> {
         match text {
             "all" => return Ok(Self::Swarm),
@@ -51,7 +48,7 @@ impl FaultChoice {
 pub(super) fn draw(until_ms: u64, choice: &FaultChoice, draw: &mut Draw<'_>) -> Vec<FaultPlan> {
     let mut faults = Vec::new();
     for kind in KINDS {
-        // Drawn in any case, so that a choice changes as little as possible.
+        // Draw disabled kinds too, so that the choice does not shift the other random draws.
         let drawn = draw_kind(kind, until_ms, draw);
         let tossed = draw.rng.bool();
         let is_on = match choice {
@@ -72,7 +69,7 @@ fn draw_kind(kind: &KindEntry, until_ms: u64, draw: &mut Draw<'_>) -> Vec<FaultP
     let (least, most) = kind.pause_ms;
     let mean_ms = draw.log_uniform(least, most);
     let mut faults = Vec::new();
-    // The first one comes early, so that a short run meets it.
+    // The first fault comes early, so that short runs include it.
     let mut at_ms = draw.rng.u64(500..=3_000 + mean_ms / 4);
     while at_ms < until_ms {
         faults.push(FaultPlan { at_ms, fault: (kind.draw)(&mut draw) });

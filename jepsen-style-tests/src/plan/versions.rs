@@ -1,7 +1,7 @@
-//! Clusters whose nodes are of two releases: which two, and what each start of a node is of.
+//! Plans mixed-version clusters: the two releases, and which one each node start uses.
 //!
-//! All nodes run the code of this build. One that acts as another release announces that one,
-//! refuses what is newer and writes no newer bytes; see `node::version`.
+//! All nodes run this build's code. A node that impersonates another release announces that
+//! release, rejects newer features and writes no newer formats; see `node::version`.
 
 use std::collections::BTreeMap;
 
@@ -15,41 +15,38 @@ use super::draw;
 /// Two releases in one cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Versions {
-    /// Which two.
     pub pair: Pair,
-    /// By label: what the starts of a node are of, one after the other and round, until an
-    /// operator exchanges it.
+    /// For each node id, the releases that its starts cycle through, until an upgrade fault sets
+    /// one.
     pub starts: BTreeMap<u64, Vec<Side>>,
-    /// Entries of the metadata's log, and of each coordinator's, after which a snapshot is made:
-    /// few, so that nodes of both releases write and read them.
+    /// Log entries between snapshots of the metadata and of each coordinator. It is small, so that
+    /// both releases write and read snapshots.
     pub snapshot_after: u64,
 }
 
-/// Two releases that follow each other.
+/// Two consecutive releases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Pair {
-    /// The one before this build, and this build.
+    /// The previous release, and this build.
     LastAndThis,
-    /// This build, and one to come that speaks one feature level more.
+    /// This build, and a future release with one more feature level.
     ThisAndNext,
 }
 
-/// One of the two.
+/// One release of a [`Pair`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Side {
-    /// The first of them.
     Older,
-    /// The other.
     Newer,
 }
 
 impl Versions {
-    /// Draws them for nodes with these labels.
+    /// Draws the releases for the nodes with these ids.
     pub(super) fn draw(labels: impl Iterator<Item = u64>, rng: &mut fastrand::Rng) -> Self {
         let pair = if rng.u8(0..3) == 0 { Pair::ThisAndNext } else { Pair::LastAndThis };
-        // Formed by older nodes, by newer ones, or by some of each.
+        // Bootstrap with older nodes, newer nodes, or a mix.
         let first = match rng.u8(0..8) {
             0..=4 => Some(Side::Older),
             5 => Some(Side::Newer),
@@ -64,7 +61,7 @@ impl Versions {
         Self { pair, starts, snapshot_after: draw::log_uniform(rng, 4, 1_000) }
     }
 
-    /// What a node says it is.
+    /// The release that a node on this side announces.
     pub fn release(&self, side: Side) -> Release {
         match (self.pair, side) {
             (Pair::LastAndThis, Side::Older) => last(),
@@ -75,7 +72,7 @@ impl Versions {
         }
     }
 
-    /// How long nodes let the logs of tables get.
+    /// The snapshot and purge thresholds of the metadata and coordinator logs.
     pub fn table_logs(&self) -> TableLogs {
         TableLogs { snapshot_after: self.snapshot_after, kept: self.snapshot_after / 2 }
     }
@@ -95,7 +92,7 @@ fn last() -> Release {
     Release::acting_as(last).expect("it stands in the list")
 }
 
-/// A release that there is not yet.
+/// A future release with one more feature level.
 fn next() -> Release {
     let max = FeatureLevel(SUPPORTED.max.0 + 1);
     Release { build: "next".to_owned(), levels: FeatureRange { max, ..SUPPORTED } }

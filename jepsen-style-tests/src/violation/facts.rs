@@ -1,9 +1,9 @@
-//! The short name of each violation, and the operations that show it.
+//! The short name of each violation, and the operations that prove it.
 
 use super::Violation;
 
 impl Violation {
-    /// A short name.
+    /// The violation's short name in reports.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Lost { .. } => "lost",
@@ -46,7 +46,7 @@ impl Violation {
         }
     }
 
-    /// The operations of the history that show it: these alone break the promise.
+    /// The operations that on their own violate the guarantee.
     pub fn operations(&self) -> Vec<u64> {
         match self {
             Self::Lost { append, survey, .. } => vec![*append, *survey],
@@ -104,7 +104,7 @@ impl Violation {
     }
 }
 
-/// In order of time, each once.
+/// Sorts operation numbers and removes duplicates.
 fn distinct<const COUNT: usize>(mut operations: [u64; COUNT]) -> Vec<u64> {
     operations.sort_unstable();
     let mut operations = operations.to_vec();

@@ -1,4 +1,4 @@
-//! Each violation in plain words: which promise was broken, where, and what shows it.
+//! The message of each violation: the guarantee, the location and the evidence.
 
 use std::fmt;
 
@@ -60,7 +60,7 @@ impl fmt::Display for Violation {
 }
 
 impl Violation {
-    /// Conditions and the numbers of producers.
+    /// Formats violations of conditional and idempotent appends.
     fn fmt_appends(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::ConditionIgnored { partition, append, expected, found, .. } => write!(
@@ -98,7 +98,7 @@ impl Violation {
         }
     }
 
-    /// Reads and consumers.
+    /// Formats violations of reads and consumers.
     fn fmt_reads(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::StaleRead { partition, read, node, end, needed, shown_by } => {
@@ -145,7 +145,7 @@ impl Violation {
         }
     }
 
-    /// Groups.
+    /// Formats violations of consumer groups.
     fn fmt_groups(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::GroupOffsetFell { group, partition, fetch, seen, needed, shown_by } => {
@@ -185,7 +185,7 @@ impl Violation {
         }
     }
 
-    /// Replicas and nodes.
+    /// Formats violations of replicas and nodes.
     fn fmt_cluster(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::ReplicasDiffer { place, nodes: [a, b], surveys } => write!(
@@ -214,7 +214,7 @@ impl Violation {
             Self::NodeStopped { reason } => write!(f, "node stopped: {reason}"),
             Self::ErrorLogged { line } => write!(f, "error logged: {line}"),
             Self::Panicked { what } => write!(f, "panicked: {what}"),
-            // Each of the functions above has its own kinds, and a test prints every kind.
+            // The functions above handle all other variants.
             _ => f.write_str(self.kind()),
         }
     }

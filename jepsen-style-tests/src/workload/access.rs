@@ -1,6 +1,7 @@
-//! Users that come and are revoked, and keep asking every node all the while.
+//! Clients that create and revoke users, while each user keeps calling every node.
 //!
-//! The check is here too: no call succeeds that began 5 s after its revocation was acknowledged.
+//! This module also has the check: no call may succeed if it began 5 s after the revocation was
+//! acknowledged.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -19,19 +20,19 @@ const OUT_WITHIN: Duration = Duration::from_secs(5);
 const WATCHED_FOR: Duration = Duration::from_secs(7);
 const AGAIN_AFTER: Duration = Duration::from_millis(250);
 
-/// What these clients have seen.
+/// The results that the access clients share.
 #[derive(Clone, Default)]
 pub struct Guests {
-    /// Calls that were served in time.
+    /// Successful calls before the revocation deadline.
     pub served: Rc<Cell<u64>>,
-    /// Calls that came too late, and were not served.
+    /// Failed calls after the deadline.
     pub kept_out: Rc<Cell<u64>>,
-    /// Those that were.
+    /// Successful calls after the deadline are reported here.
     pub complaints: Complaints,
 }
 
 impl Guests {
-    /// Lets in and revokes one user after the other, until the faults are over.
+    /// Creates and revokes one user after another, until the faults end.
     pub async fn come_and_go(self, mut worker: Worker) {
         let Some(access) = worker.client().await.map(|it| it.access()) else { return };
         while worker.is_working() {
@@ -53,7 +54,7 @@ impl Guests {
         }
     }
 
-    /// Asks one node for something that it can answer without any other.
+    /// Keeps sending one node a request that it can serve without its peers.
     async fn visit(
         &self,
         worker: &Worker,
@@ -88,7 +89,7 @@ impl Guests {
     }
 }
 
-/// The login of a new user, and one of the ways to end its access.
+/// Creates a user. Returns its credentials, and a random change that revokes its access.
 async fn invite(access: &Access, worker: &mut Worker) -> Option<(ConnectOptions, Changes)> {
     let (name, way) = (format!("guest-{:016x}", worker.rng.u64(..)), worker.rng.u8(..5));
     let user = |password: &str| vec![NewUser { name: name.clone(), password: password.into() }];

@@ -1,9 +1,9 @@
-//! Clients that change event-sourced aggregates: each reads a key, and appends to it on the
-//! condition of its version, of which others are doing the same.
+//! Clients that concurrently update event-sourced aggregates: each reads a key, and appends to it
+//! conditionally on its version.
 //!
-//! In the history each key is a partition of its own, and a version is its end. So all that holds
-//! for partitions is checked of keys too: no two appends win with one version, nothing that was
-//! acknowledged is lost, no read is older than what was acknowledged before it.
+//! The history models each key as a partition, and its version as the end offset. The partition
+//! checkers thus apply to keys: only one append wins a version, no acknowledged event is lost, and
+//! reads are linearizable.
 
 use std::time::Duration;
 
@@ -17,17 +17,17 @@ use super::{Worker, value_of};
 use crate::history::{Answer, Call};
 
 const NAME: &str = "aggregates";
-/// Where the numbers of keys begin in the history: above those of all partitions.
+/// The first partition number for keys in the history, above all real partitions.
 const NUMBERS_FROM: u32 = 1_000_000;
-/// Few, so that clients meet at them.
+/// Few keys, so that clients conflict.
 const KEYS: u32 = 6;
 const PARTITIONS: u32 = 2;
 /// Longest pause between two calls, in milliseconds.
 const PAUSE_MS_MAX: u64 = 60;
-/// Pause before something that failed is tried again.
+/// The backoff between retries.
 const AGAIN_AFTER: Duration = Duration::from_millis(200);
 
-/// Changes aggregates until the faults are over; then looks at each once more.
+/// Updates aggregates until the faults end, then reads each one to its end.
 pub async fn change(mut worker: Worker) {
     let Some(client) = worker.client().await else { return };
     if !create(&worker, &client).await {
@@ -45,7 +45,7 @@ pub async fn change(mut worker: Worker) {
     }
     for key in 0..KEYS {
         let mut after = 0;
-        // Some nodes may stay dead until all clients have ended, and with them a majority.
+        // Stop at an error: a majority may stay down until all clients have finished.
         while let Some(end) = read(&worker, &client, key, after).await
             && end > after
         {
@@ -54,7 +54,7 @@ pub async fn change(mut worker: Worker) {
     }
 }
 
-/// Answers whether the topic is there, whoever made it.
+/// Creates the topic. Returns whether it exists, regardless of which client created it.
 async fn create(worker: &Worker, client: &Client) -> bool {
     while worker.is_working() {
         let mut topic = NewTopic::new(NAME, PARTITIONS);
@@ -62,7 +62,7 @@ async fn create(worker: &Worker, client: &Client) -> bool {
         topic.configs.insert("checkpoint.bytes".to_owned(), "20000".to_owned());
         match client.admin().create_topic(topic).await {
             Ok(_) | Err(AdminError::TopicExists { .. }) => return true,
-            // Nodes of an older build are there.
+            // The cluster has nodes of an older release.
             Err(error) if error.code() == Code::Server(ErrorCode::NotSupported) => return false,
             Err(_) => sleep(AGAIN_AFTER).await,
         }
@@ -74,10 +74,10 @@ fn name_of(key: u32) -> String {
     format!("aggregate-{key}")
 }
 
-/// Appends if the key has the version. Answers which it has then, as far as this client knows.
+/// Appends if the key is at `version`. Returns the latest version that this client knows.
 async fn append(worker: &mut Worker, client: &Client, key: u32, version: u64) -> u64 {
     let count = worker.rng.usize(1..=4);
-    // Half of them can be sent again where nobody knows what became of them.
+    // Half of the appends are idempotent, so they can be retried after an unknown outcome.
     let identity = match worker.rng.bool() {
         true => client.new_producer().await.ok(),
         false => None,
@@ -114,11 +114,11 @@ async fn append(worker: &mut Worker, client: &Client, key: u32, version: u64) ->
     }
 }
 
-/// Reads one page, with room for all there is: one that is full may end within a batch, which the
-/// checks of partitions would take for a torn one. Answers up to which version it got.
+/// Reads one page, and returns the last version read. The page must be large enough for all
+/// records: a full page may end inside a batch, which the checkers would report as torn.
 async fn read(worker: &Worker, client: &Client, key: u32, after_version: u64) -> Option<u64> {
     let partition = NUMBERS_FROM + key;
-    // Whoever leads it answers; the history has no name for that, and no check asks which.
+    // Node 0 stands for the leader, whose id no checker needs.
     let op = worker.invoke(Call::Read { partition, node: 0, from: after_version });
     let options = ReadKeyOptions { after_version, ..ReadKeyOptions::default() };
     match client.read_key(NAME, name_of(key), options).await {

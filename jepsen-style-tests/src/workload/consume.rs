@@ -9,13 +9,13 @@ use tokio::time::timeout;
 use super::{TOPIC, Worker, value_of};
 use crate::history::{Answer, Call};
 
-/// A poll that brought nothing for so long is over, and another begins.
+/// The timeout of one poll.
 const POLL_FOR: Duration = Duration::from_millis(500);
 
-/// Follows every partition from its beginning; now and then it seeks.
+/// Consumes every partition from its beginning, with occasional seeks.
 pub async fn follow(mut worker: Worker) {
     let Some(client) = worker.client().await else { return };
-    // Somebody goes on where retention took records; what is missing then is no fault.
+    // After an out-of-range error `poll` seeks explicitly, so the gap is not a violation.
     let config = ConsumerConfig {
         out_of_range: OutOfRange::Error,
         max_wait: Duration::from_millis(200),
@@ -45,7 +45,7 @@ pub async fn follow(mut worker: Worker) {
     }
 }
 
-/// Takes down that the consumer is at a place now.
+/// Records a seek in the history.
 fn took(worker: &Worker, partition: u32, offset: u64) {
     let consumer = worker.process.clone();
     let op = worker.invoke(Call::Seek { consumer, partition, offset });
@@ -84,7 +84,7 @@ async fn poll(worker: &Worker, consumer: &mut Consumer, nexts: &mut BTreeMap<u32
                 seek(worker, consumer, nexts, partition, log_start_offset).await;
             }
         }
-        // A poll that brought nothing has nothing to tell.
+        // An empty poll has no result.
         Ok(None) | Err(_) => worker.ok(op, Answer::Done),
     }
 }

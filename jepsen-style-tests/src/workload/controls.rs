@@ -1,5 +1,4 @@
-//! What a nemesis can do to clients: kill one, make all of them send more, or some of them lose
-//! their patience.
+//! Lets the nemesis control the clients: kill one, raise their load, or start a retry storm.
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
@@ -8,56 +7,55 @@ use std::rc::Rc;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
-/// A client that can be killed: its name, and what kills it.
+/// A killable client's name and kill signal.
 type Mortal = (String, Rc<Notify>);
 
-/// Clients as a nemesis sees them. Clones share it.
+/// The state that the nemesis shares with the clients. Clones share it.
 #[derive(Clone, Default)]
 pub struct Controls {
-    /// How many faults want a rush.
+    /// The number of active overload faults.
     rushes: Rc<Cell<u32>>,
     storm: Rc<Cell<Option<Storm>>>,
-    /// Batches that were sent again in a storm.
+    /// Batches that were retried in storms.
     retries: Rc<Cell<u64>>,
     mortals: Rc<RefCell<Vec<Mortal>>>,
 }
 
-/// How impatient clients behave.
+/// The parameters of a retry storm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Storm {
-    /// They wait so long for an answer.
+    /// The clients' request timeout.
     pub patience_ms: u64,
-    /// Their batches have numbers.
+    /// The batches are idempotent.
     pub numbered: bool,
 }
 
 impl Controls {
-    /// How impatient clients behave now, if there is a storm.
+    /// The current retry storm, if any.
     pub fn storm(&self) -> Option<Storm> {
         self.storm.get()
     }
 
-    /// A storm begins or ends.
+    /// Starts or ends a retry storm.
     pub fn set_storm(&self, storm: Option<Storm>) {
         self.storm.set(storm);
     }
 
-    /// A batch is sent again.
     pub fn count_retry(&self) {
         self.retries.set(self.retries.get() + 1);
     }
 
-    /// Batches that were sent again in storms.
+    /// The number of batches retried in storms.
     pub fn retries(&self) -> u64 {
         self.retries.get()
     }
 
-    /// From now on clients send more.
+    /// Makes the clients send more.
     pub fn begin_rush(&self) {
         self.rushes.set(self.rushes.get() + 1);
     }
 
-    /// Not any more, if nobody else wants it.
+    /// Ends one overload; the load stays high while others are active.
     pub fn end_rush(&self) {
         self.rushes.set(self.rushes.get().saturating_sub(1));
     }
@@ -67,7 +65,7 @@ impl Controls {
         self.rushes.get() > 0
     }
 
-    /// Kills one of those that can be killed, counted round. Answers who that was.
+    /// Kills the client at `number` modulo the number of killable clients. Returns its name.
     pub fn kill(&self, number: u32) -> Option<String> {
         let mortals = self.mortals.borrow();
         let count = u32::try_from(mortals.len()).ok().filter(|count| *count > 0)?;
@@ -77,8 +75,8 @@ impl Controls {
         Some(name.clone())
     }
 
-    /// Lives one life after the other, each until it ends by itself or is killed: dropped wherever
-    /// it waits. The life that ends by itself is the last.
+    /// Runs a killable client. A kill drops the client's future at its current await point, and
+    /// `next` creates the next incarnation. Returns when an incarnation finishes.
     pub fn live<Life>(
         &self,
         name: &str,

@@ -1,6 +1,6 @@
-//! Clients that append events, many of them again, and search and filter them on every replica.
+//! Clients that append events, including duplicates, and search and filter them on every replica.
 //!
-//! An event follows from its number. What the clients learn goes into the ledger of
+//! Each event is derived from its number. The results go into the ledger of
 //! `checkers/events_are_found.rs`.
 
 use std::cell::{Cell, RefCell};
@@ -20,43 +20,40 @@ use tokio::time::{sleep, timeout};
 use super::Worker;
 use crate::checkers::events_are_found::{Claim, FILTER, Ledger, Question, STORY_EVENTS};
 
-/// Their topic.
+/// The event topic.
 pub const TOPIC: &str = "stories";
-/// Its partitions.
 pub const PARTITIONS: u32 = 2;
-/// The group that filters.
+/// The consumer group with a filter.
 pub const GROUP: &str = "filtering";
 
-/// Pause before something that failed is tried again.
+/// The backoff between retries.
 const AGAIN_AFTER: Duration = Duration::from_millis(200);
 
-/// What a seed decides about the topic.
+/// The event topic's settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventsPlan {
     /// Small, so that indexes have many runs.
     pub checkpoint_bytes: u64,
-    /// With retention there is no group, which could not be given what is gone.
+    /// With retention there is no consumer group, because deleted events can't be delivered.
     pub retention_bytes: Option<u64>,
 }
 
-/// What all these clients share.
+/// The state that all event clients share.
 #[derive(Clone)]
 pub struct Stories {
-    /// As drawn.
     pub plan: EventsPlan,
-    /// What they have learned.
+    /// The clients' observations.
     pub ledger: Rc<RefCell<Ledger>>,
     /// The number of the next new event.
     pub next: Rc<Cell<u64>>,
 }
 
 impl Stories {
-    /// Before any event.
     pub fn new(plan: EventsPlan) -> Self {
         Self { plan, ledger: Rc::default(), next: Rc::default() }
     }
 
-    /// Appends until the faults are over. A quarter are events that somebody has sent before.
+    /// Appends until the faults end. About a quarter of the events are duplicates.
     pub async fn append(self, mut worker: Worker) {
         let Some(client) = self.client(&mut worker).await else { return };
         let config =
@@ -110,7 +107,7 @@ impl Stories {
         }
     }
 
-    /// Is a member of the group until the faults are over.
+    /// Consumes as a member of the group until the faults end.
     pub async fn consume(self, mut worker: Worker) {
         let Some(client) = self.client(&mut worker).await else { return };
         let mut member = member(&client);
@@ -119,10 +116,10 @@ impl Stories {
         }
     }
 
-    /// Takes what the member is given within a moment.
+    /// Processes the member's records for one second.
     pub async fn take_some(&self, member: &mut GroupConsumer) {
         let handle = async |record: ConsumedRecord| {
-            // A member that is killed here has not handled it.
+            // A member that is killed during this sleep has not processed the record.
             sleep(Duration::from_millis(1)).await;
             let delivered = &mut self.ledger.borrow_mut().delivered;
             delivered
@@ -136,7 +133,7 @@ impl Stories {
         }
     }
 
-    /// One page of a search.
+    /// Gets one page of a search, and records it in the ledger.
     pub async fn find(
         &self,
         client: &Client,
@@ -170,7 +167,7 @@ impl Stories {
         self.ledger.borrow_mut().claims.push(Claim { by, partition, offsets, question, events });
     }
 
-    /// A client, as soon as the topic is there. With older nodes that is after the upgrade.
+    /// Connects and creates the topic. With older nodes that succeeds only after the upgrade.
     async fn client(&self, worker: &mut Worker) -> Option<Client> {
         let client = worker.client().await?;
         let mut topic = NewTopic::new(TOPIC, PARTITIONS);
@@ -199,7 +196,7 @@ pub fn member(client: &Client) -> GroupConsumer {
     client.group_consumer_where(FILTER, config).expect("the settings are valid")
 }
 
-/// The number of an event; `u64::MAX` for what is not as it was sent.
+/// An event's number; `u64::MAX` if the record differs from what was sent.
 pub fn number_of(record: &ConsumedRecord) -> u64 {
     let number = record.envelope().id.and_then(|id| str::from_utf8(id).ok()?.parse().ok());
     let is_it = |number: &u64| {

@@ -1,4 +1,4 @@
-//! Clients that commit group offsets, always forward, and others that look at them.
+//! Clients that commit mostly increasing group offsets, and clients that fetch them.
 
 use quipu_client::{Client, GroupError, GroupOffset, TopicPartition};
 
@@ -7,10 +7,10 @@ use crate::history::{Answer, Call};
 
 /// Longest pause between two commits or fetches, in milliseconds.
 const PAUSE_MS_MAX: u64 = 120;
-/// How far one commit goes at most.
+/// The largest step of one commit.
 const STEP_MAX: u64 = 10;
 
-/// Commits for a group that nobody else commits for.
+/// Commits for a group that no other client commits for.
 pub async fn commit(mut worker: Worker, group: String) {
     let Some(client) = worker.client().await else { return };
     let mut offsets = vec![0_u64; usize::try_from(worker.partitions).expect("a u32 fits")];
@@ -19,7 +19,7 @@ pub async fn commit(mut worker: Worker, group: String) {
         let partition = worker.partition();
         let step = worker.rng.u64(1..=STEP_MAX);
         let next = &mut offsets[usize::try_from(partition).expect("a u32 fits")];
-        // Sometimes it goes back, which is refused, and the refusal tells the offset in force.
+        // Sometimes lower the offset. That is rejected with the current offset in the error.
         let back = worker.rng.u8(0..20) == 0;
         let before = *next;
         let offset = if back { before.saturating_sub(step) } else { before + step };
@@ -34,7 +34,7 @@ pub async fn commit(mut worker: Worker, group: String) {
             }
             Err(error) => {
                 if let GroupError::OffsetBeyondEnd { .. } = &error {
-                    // Nothing was committed; it goes on when more was appended.
+                    // Nothing was committed; advance again when the log has grown.
                     *next = before;
                 }
                 worker.failed(op, error.code(), error.outcome(), &error);
@@ -43,7 +43,7 @@ pub async fn commit(mut worker: Worker, group: String) {
     }
 }
 
-/// Looks at the offsets of these groups.
+/// Fetches random offsets of these groups until the faults end.
 pub async fn fetch(mut worker: Worker, groups: Vec<String>) {
     let Some(client) = worker.client().await else { return };
     while worker.is_working() {
@@ -54,12 +54,12 @@ pub async fn fetch(mut worker: Worker, groups: Vec<String>) {
     }
 }
 
-/// Looks once. Answers whether there was an answer.
+/// Fetches one offset. Returns whether that succeeded.
 pub async fn fetch_once(worker: &Worker, client: &Client, group: String, partition: u32) -> bool {
     committed(worker, client, group, partition).await.is_ok()
 }
 
-/// What a group has committed, if anything. The history has it, and why there is no answer.
+/// Fetches a group's committed offset, and records the result in the history.
 pub(super) async fn committed(
     worker: &Worker,
     client: &Client,

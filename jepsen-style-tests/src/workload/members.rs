@@ -1,8 +1,9 @@
-//! Members of groups: they join, consume, commit, now and then too late, leave, crash, and come
-//! back as zombies; and one for each group that, when the faults are over, consumes what is left.
+//! Members of native consumer groups, which join, consume, commit (sometimes late), leave, crash
+//! and return as zombies. After the faults, one last member per group consumes the remaining
+//! records.
 //!
-//! Commits are the member's own calls, so that the history has each of them with the member id and
-//! the generation. What a poll gave out counts as delivered: the member has it in hand.
+//! Commits are manual, so that the history has each one with its member id and generation. A record
+//! counts as delivered once a poll has returned it.
 
 use std::time::Duration;
 
@@ -17,32 +18,33 @@ use crate::history::{Answer, Call};
 use crate::operator::Complaints;
 use crate::violation::Violation;
 
-/// A poll that brought nothing for so long is over, and another begins.
+/// The timeout of one poll.
 const POLL_FOR: Duration = Duration::from_millis(500);
-/// Longest pause between two polls: how long a record is at work.
+/// The longest pause between two polls, which simulates processing.
 const WORK_MS_MAX: u64 = 60;
-/// Polls of one life of a member, at most.
+/// The most polls in one incarnation of a member.
 const POLLS_MAX: u64 = 120;
-/// The group has consumed everything so long after all nodes are back, or its assignment does not
-/// converge: the longest session and rebalance time-outs, an election, and reading it all.
+/// The group must consume everything within this time after all nodes are back, or its assignment
+/// does not converge. It covers the longest session and rebalance timeouts, an election, and the
+/// reads.
 const CONSUMED_WITHIN: Duration = Duration::from_secs(90);
-/// How often the finisher compares what it has with the ends.
+/// How often the last member compares its positions with the end offsets.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// How a life of a member ends.
+/// How an incarnation of a member ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Death {
-    /// It commits and leaves.
+    /// The member commits and leaves.
     Leaves,
-    /// It is gone without a word.
+    /// The member disappears without leaving.
     Crashes,
-    /// The same, and then it commits what it had in hand as if nothing had been.
+    /// The member disappears, and later commits its offsets with its old identity.
     Zombie,
 }
 
-/// What a member could commit at some time.
+/// A commit that a member prepared and may send later.
 struct InHand {
-    /// Its id and the generation that it was in.
+    /// The member id and generation at that time.
     by: (String, i64),
     offsets: Vec<GroupOffset>,
 }
@@ -55,7 +57,7 @@ impl InHand {
     }
 }
 
-/// Lives one life after the other until the faults are over.
+/// Runs one incarnation of a member after another, until the faults end.
 pub async fn consume(mut worker: Worker, group: String) {
     let Some(client) = worker.client().await else { return };
     let mut life = 0;
@@ -70,7 +72,7 @@ pub async fn consume(mut worker: Worker, group: String) {
 async fn live(worker: &mut Worker, client: &Client, group: &str, name: String) {
     let Ok(mut consumer) = client.group_consumer(config(worker, group)) else { return };
     let polls = worker.rng.u64(1..=POLLS_MAX);
-    // A commit that was ready at some time and arrives much later, if at all.
+    // A prepared commit that is sent much later, if at all.
     let mut late: Option<InHand> = None;
     for _ in 0..polls {
         if !worker.is_working() {
@@ -86,7 +88,7 @@ async fn live(worker: &mut Worker, client: &Client, group: &str, name: String) {
         let is_old = late.as_ref().is_some_and(|late| Some(&late.by) != consumer.member().as_ref());
         match worker.rng.u8(0..16) {
             0..=3 if late.is_none() => late = InHand::of(&consumer),
-            // Best when others have got what this member had, and have begun to commit.
+            // Prefer a commit from an old generation, when other members may own its partitions.
             4..=6 if is_old => commit_late(worker, client, group, late.take()).await,
             7 => commit_late(worker, client, group, late.take()).await,
             _ => {}
@@ -107,7 +109,7 @@ async fn live(worker: &mut Worker, client: &Client, group: &str, name: String) {
         Death::Zombie => {
             let in_hand = InHand::of(&consumer);
             drop(consumer);
-            // Its session ends meanwhile, or not.
+            // The session may or may not expire during this pause.
             worker.pause(12_000).await;
             commit_late(worker, client, group, in_hand).await;
         }
@@ -132,7 +134,7 @@ fn config(worker: &mut Worker, group: &str) -> GroupConfig {
     }
 }
 
-/// Takes what comes. Answers whether the member may go on.
+/// Polls once. Returns whether the member can continue.
 async fn poll(worker: &Worker, consumer: &mut GroupConsumer, group: &str, member: &str) -> bool {
     let call = Call::GroupPoll { group: group.to_owned(), member: member.to_owned() };
     let op = worker.invoke(call);
@@ -148,7 +150,7 @@ async fn poll(worker: &Worker, consumer: &mut GroupConsumer, group: &str, member
             worker.failed(op, error.code(), error.outcome(), &error);
             error.retriable()
         }
-        // A poll that brought nothing has nothing to tell.
+        // An empty poll has no result.
         Err(_) => {
             worker.ok(op, Answer::Done);
             true
@@ -156,7 +158,7 @@ async fn poll(worker: &Worker, consumer: &mut GroupConsumer, group: &str, member
     }
 }
 
-/// Commits everything in hand, as the history has it: one operation for each partition.
+/// Commits all consumed offsets, recording one operation per partition.
 async fn commit(worker: &Worker, consumer: &mut GroupConsumer, group: &str) {
     let Some((member, generation)) = consumer.member() else { return };
     let offsets = consumer.uncommitted();
@@ -174,9 +176,9 @@ async fn commit(worker: &Worker, consumer: &mut GroupConsumer, group: &str) {
     }
 }
 
-/// Commits what a member had in hand at some time, as the member that it was then. Where the group
-/// has gone on, that would be refused as a step back whoever it is: then what the group has
-/// committed is committed again, which passes over nothing and is its owner's alone all the same.
+/// Sends a prepared commit with the identity that the member had at the time. An offset below the
+/// group's would be rejected as a regression regardless of the sender, so it is raised to the
+/// committed offset. That skips no record, and still only the owner may commit it.
 async fn commit_late(worker: &Worker, client: &Client, group: &str, late: Option<InHand>) {
     let Some(InHand { by: (member, generation), offsets }) = late else { return };
     for mut offset in offsets {
@@ -214,10 +216,10 @@ fn call(group: &str, (member, generation): (&str, i64), offset: &GroupOffset) ->
     }
 }
 
-/// When nobody appends any more and all nodes are back: consumes what is left, alone in the group,
-/// which every promise of it is needed for.
+/// Consumes the remaining records as the group's only member, once the appends have stopped and all
+/// nodes are back.
 pub async fn finish(mut worker: Worker, group: String, complaints: Complaints) {
-    // The sender lives as long as the world.
+    // This can't fail, because the sender lives as long as the world.
     let _ = worker.phase.wait_for(|phase| *phase == Phase::Ending).await;
     let name = worker.process.clone();
     let Ok(client) = timeout(CONSUMED_WITHIN, connected(&worker)).await else {
@@ -244,7 +246,7 @@ pub async fn finish(mut worker: Worker, group: String, complaints: Complaints) {
                 return;
             }
         }
-        // What fails may come right until the time is over.
+        // Retry errors until the deadline.
         if !poll(&worker, &mut consumer, &group, &name).await {
             sleep(LOOK_EVERY).await;
         }
@@ -268,7 +270,7 @@ async fn connected(worker: &Worker) -> Client {
     }
 }
 
-/// Every partition is this member's, and has been given out to its end.
+/// Whether this member owns every partition and has consumed it to its end.
 async fn has_all(worker: &Worker, client: &Client, consumer: &GroupConsumer) -> bool {
     for partition in 0..worker.partitions {
         let Some(position) = consumer.position(TOPIC, partition) else { return false };

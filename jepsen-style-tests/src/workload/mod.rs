@@ -1,7 +1,7 @@
-//! What clients do while faults strike: one behaviour a file.
+//! The clients that run during the faults, one behaviour per file.
 //!
-//! Each is a task with its own client of the library, on a host of its own, and takes down every
-//! operation. It works until the faults are over, then ends what it has begun.
+//! Each is a task with its own library client, and records every operation in the history. It works
+//! until the faults end, then finishes its open operations.
 
 pub mod access;
 pub mod aggregates;
@@ -33,52 +33,46 @@ use tokio::time::sleep;
 use crate::history::{Answer, Call, Failure, Recorder};
 pub use controls::{Controls, Storm};
 
-/// The standing topic of a run.
+/// The main topic, which exists for the whole run.
 pub const TOPIC: &str = "events";
 
-/// Pause before a client that could not be made is tried again.
+/// The backoff between connection attempts.
 const CONNECT_AGAIN: Duration = Duration::from_millis(200);
-/// Digits of a record's number, with which its value begins.
+/// A record's value begins with its number, padded to this many digits.
 const NUMBER_DIGITS: usize = 20;
 
-/// How far a run is.
+/// The phase of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
-    /// The cluster is being formed.
+    /// The cluster is being bootstrapped.
     Forming,
-    /// Clients work, faults strike.
+    /// Clients run while faults are injected.
     Working,
-    /// Faults are over, but some nodes stay dead; clients end what they have begun, and then the
-    /// living must serve.
+    /// The faults are healed, but some nodes stay down. Clients finish, and the live nodes must
+    /// serve.
     Core,
     /// All nodes are back.
     Ending,
 }
 
-/// What every client task has.
+/// The context of a client task.
 #[derive(Clone)]
 pub struct Worker {
-    /// Its name in the history.
+    /// The task's name in the history.
     pub process: String,
-    /// Where it writes what it does.
     pub recorder: Recorder,
-    /// How far the run is.
     pub phase: watch::Receiver<Phase>,
-    /// Its choices.
     pub rng: fastrand::Rng,
-    /// Partitions of the topic.
+    /// The partition count of the main topic.
     pub partitions: u32,
-    /// The number that the next record gets, over all clients.
+    /// The next record number, shared by all clients.
     pub values: Rc<Cell<u64>>,
-    /// How its client behaves.
     pub config: ClientConfig,
-    /// How it reaches the nodes as a Kafka client.
     pub kafka: KafkaDoors,
-    /// What the nemesis wants of clients.
     pub controls: Controls,
 }
 
-/// Where Kafka clients are let in.
+/// How Kafka clients reach the nodes.
 #[derive(Clone)]
 pub struct KafkaDoors {
     /// The network as a client sees it.
@@ -87,21 +81,20 @@ pub struct KafkaDoors {
     pub addresses: Vec<String>,
 }
 
-/// A partition as a client names it and as the history does.
+/// A partition, as the client addresses it and as the history numbers it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Place {
-    /// Its topic.
     pub topic: String,
-    /// Its number in the topic.
+    /// The partition's number in its topic.
     pub partition: u32,
-    /// Its number in the history, where a topic made again has numbers of its own.
+    /// The partition's number in the history, which is new for a recreated topic.
     pub number: u32,
 }
 
 impl Worker {
-    /// Waits until the cluster serves, and connects. `None` if the run ends before.
+    /// Waits for bootstrap, and connects. Returns `None` if the faults end first.
     pub async fn client(&mut self) -> Option<Client> {
-        // The sender lives as long as the world.
+        // This can't fail, because the sender lives as long as the world.
         let _ = self.phase.wait_for(|phase| *phase > Phase::Forming).await;
         while self.is_working() {
             match Client::connect(self.config.clone()).await {
@@ -112,12 +105,12 @@ impl Worker {
         None
     }
 
-    /// Whether faults still strike.
+    /// Whether faults are still being injected.
     pub fn is_working(&self) -> bool {
         *self.phase.borrow() == Phase::Working
     }
 
-    /// The same task in its `life`th life, after it was killed.
+    /// The context for the task's `life`th incarnation, with its own name and random seeds.
     #[must_use]
     pub fn reborn(&self, life: u32) -> Self {
         let mut other = self.clone();
@@ -130,8 +123,8 @@ impl Worker {
         other
     }
 
-    /// Waits for up to so many milliseconds, at least one; less while there is a rush. Now and then
-    /// time must pass, or whoever is refused at once would try again for ever in one moment.
+    /// Sleeps for a random time up to `ms_max`, or a twentieth of that during an overload. Loops
+    /// must call this, or a client that is rejected immediately would retry forever at one instant.
     pub async fn pause(&mut self, ms_max: u64) {
         sleep(self.draw_pause(ms_max)).await;
     }
@@ -141,19 +134,19 @@ impl Worker {
         Duration::from_millis(self.rng.u64(0..=ms_max))
     }
 
-    /// Any partition of the standing topic; the first ones more often.
+    /// A random partition of the main topic, biased toward low numbers.
     pub fn partition(&mut self) -> u32 {
         let end = self.rng.u32(1..=self.partitions);
         self.rng.u32(..end)
     }
 
-    /// Any place in the standing topic.
+    /// Like [`Self::partition`], with the topic's name.
     pub fn place(&mut self) -> Place {
         let partition = self.partition();
         Place { topic: TOPIC.to_owned(), partition, number: partition }
     }
 
-    /// Numbers for so many records.
+    /// Allocates `count` unique record numbers.
     pub fn take_values(&self, count: usize) -> Vec<u64> {
         let first = self.values.get();
         let values: Vec<u64> = (first..).take(count).collect();
@@ -161,7 +154,7 @@ impl Worker {
         values
     }
 
-    /// A record's bytes: its number, and something behind it.
+    /// A record's value: its number, and padding of random length.
     pub fn payload(&mut self, value: u64) -> Bytes {
         let padding = self.rng.usize(0..=300);
         let mut text = format!("{value:0NUMBER_DIGITS$}");
@@ -169,42 +162,40 @@ impl Worker {
         text.into()
     }
 
-    /// An operation begins.
+    /// Records an invocation, and returns the operation's number.
     pub fn invoke(&self, call: Call) -> u64 {
         self.recorder.invoke(&self.process, call)
     }
 
-    /// It was answered.
+    /// Records a successful response.
     pub fn ok(&self, op: u64, answer: Answer) {
         self.recorder.ok(&self.process, op, answer);
     }
 
-    /// It failed.
+    /// Records a failure.
     pub fn failed(&self, op: u64, code: Code, outcome: Outcome, error: &dyn std::error::Error) {
         let failure = Failure { code: code.name().to_owned(), message: error.to_string() };
         self.recorder.failed(&self.process, op, outcome == Outcome::Unknown, failure);
     }
 }
 
-/// The number that a record's value begins with; `u64::MAX` for what is no record of ours, which
-/// nobody ever sends.
+/// Parses a record's number. Returns `u64::MAX`, which no client sends, for a malformed value.
 pub fn value_of(payload: Option<&Bytes>) -> u64 {
     let digits = payload.and_then(|bytes| bytes.get(..NUMBER_DIGITS));
     let number = digits.and_then(|digits| std::str::from_utf8(digits).ok()?.parse().ok());
     number.unwrap_or(u64::MAX)
 }
 
-/// Says when all client tasks have ended.
+/// Waits for a set of client tasks to finish.
 #[derive(Clone)]
 pub struct Attendance(watch::Sender<usize>);
 
 impl Attendance {
-    /// Nobody is there yet.
     pub fn new() -> Self {
         Self(watch::Sender::new(0))
     }
 
-    /// Wraps a task that counts as there until it ends.
+    /// Wraps a task, which counts as running from now until it finishes.
     pub fn attend<T>(&self, task: T) -> impl Future<Output = ()> + use<T>
     where
         T: Future<Output = ()> + 'static,
@@ -217,9 +208,9 @@ impl Attendance {
         }
     }
 
-    /// Waits until nobody is there.
+    /// Waits until all tasks have finished.
     pub async fn all_gone(&self) {
-        // The sender lives in `self`.
+        // This can't fail, because `self` owns the sender.
         let _ = self.0.subscribe().wait_for(|count| *count == 0).await;
     }
 }

@@ -1,4 +1,4 @@
-//! The client that does for the nemesis what only a client can do.
+//! The admin client, which executes commands for the nemesis.
 
 use std::time::Duration;
 
@@ -8,12 +8,12 @@ use tokio::time::{sleep, timeout};
 use super::{TOPIC, Worker};
 use crate::nemesis::{Carried, Order, Orders, pick};
 
-/// How often it looks for orders.
+/// How often the client polls for commands.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// The operator interrupts `cluster init` after this long, so that other orders are not held up.
 const INIT_WITHIN: Duration = Duration::from_secs(1);
 
-/// Carries out orders until the faults are over.
+/// Executes commands until the faults end.
 pub async fn carry_out(mut worker: Worker, orders: Orders) {
     let Some(client) = worker.client().await else { return };
     let mut last = Order::Again;
@@ -81,7 +81,7 @@ async fn carry(client: &Client, order: &Order) -> (Carried, String) {
     }
 }
 
-/// A replica of a partition goes to a node that has none.
+/// Plans the move of one replica of a partition to a node that has none.
 async fn planned_move(
     client: &Client,
     partition: u32,

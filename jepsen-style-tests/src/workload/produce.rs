@@ -1,7 +1,8 @@
-//! Clients that append: one batch after the other in several ways, or many records under way.
+//! Producer clients: several styles of one batch at a time, and a pipelined one.
 //!
-//! An append that is not acknowledged ends a producer's identity: nobody knows which number is
-//! next, or, if it was refused, its number would stand for other records in the history.
+//! After an unacknowledged append a producer takes a new id. With an unknown outcome the next
+//! sequence is unknown, and after a rejection the sequence would stand for two different batches in
+//! the history.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,14 +16,14 @@ use super::{Place, TOPIC, Worker, kafka};
 use crate::history::{Answer, Call};
 use crate::plan::{ProducerPlan, ProducerStyle};
 
-/// Times that a batch is sent again after it was acknowledged, at most.
+/// The most times that a batch is resent immediately.
 const REPEATS_MAX: u32 = 3;
-/// Batches that a zombie remembers and sends again.
+/// The number of old batches that a zombie keeps for resending.
 const OLD_BATCHES_MAX: usize = 8;
-/// How often a burst is that much larger than usual while there is a rush.
+/// The factor by which batches grow during an overload.
 const RUSH_FACTOR: u64 = 8;
 
-/// Works as planned until the faults are over.
+/// Runs the planned producer until the faults end.
 pub async fn run(worker: Worker, plan: ProducerPlan) {
     match plan.style {
         ProducerStyle::OneShot => one_shot(worker, plan).await,
@@ -40,7 +41,7 @@ pub(super) fn count(worker: &mut Worker, plan: ProducerPlan) -> u64 {
     worker.rng.u64(1..=most)
 }
 
-/// Numbers for the batches of one identity: the next sequence, by partition.
+/// A producer identity and its next sequence in each partition.
 #[derive(Debug, Clone)]
 struct Numbers {
     identity: ProducerIdentity,
@@ -69,7 +70,7 @@ async fn one_shot(mut worker: Worker, plan: ProducerPlan) {
     while worker.is_working() {
         worker.pause(plan.pause_ms).await;
         let Some(known) = &mut numbers else {
-            // Asking has no effect that a history could show.
+            // Getting a producer id has no observable effect, so it is not recorded.
             numbers = client.new_producer().await.ok().map(Numbers::new);
             continue;
         };
@@ -104,14 +105,14 @@ async fn conditional(mut worker: Worker, plan: ProducerPlan) {
         match parcel.send(&worker, &client).await {
             Sent::At(Some(base)) => *end = base + count,
             Sent::Conflict(actual) => *end = actual,
-            // Where it ends is found out by the next conflict.
+            // The next conflict will return the end offset.
             Sent::At(None) | Sent::Refused | Sent::Unknown => {}
         }
     }
 }
 
-/// Numbers its batches, repeats them at once and long after, and now and then is taken over by
-/// another one with a higher epoch and goes on all the same.
+/// An idempotent producer that resends batches immediately and much later. Occasionally a higher
+/// epoch takes over, and the old session sends one more batch.
 async fn zombie(mut worker: Worker, plan: ProducerPlan) {
     let Some(client) = worker.client().await else { return };
     let mut numbers: Option<Numbers> = None;
@@ -154,7 +155,7 @@ fn remember(old: &mut Vec<Parcel>, parcel: Parcel) {
     old.push(parcel);
 }
 
-/// The first answer that says where it stands; it is sent some times more after that.
+/// Sends a batch several times, and returns the most informative result.
 async fn send_again_and_again(worker: &mut Worker, client: &Client, parcel: &Parcel) -> Sent {
     let mut best = parcel.send(worker, client).await;
     for _ in 0..worker.rng.u32(0..=REPEATS_MAX) {
@@ -166,8 +167,8 @@ async fn send_again_and_again(worker: &mut Worker, client: &Client, parcel: &Par
     best
 }
 
-/// A newer incarnation writes with the next epoch; then the older one tries to go on. Answers who
-/// goes on, if that is known.
+/// Appends with the next epoch, then with the old one. Returns the new session if its append was
+/// acknowledged.
 async fn take_over(worker: &mut Worker, client: &Client, mut older: Numbers) -> Option<Numbers> {
     let epoch = older.identity.epoch.checked_add(1)?;
     let mut newer = Numbers::new(ProducerIdentity { epoch, ..older.identity });
@@ -211,7 +212,7 @@ async fn pipelined(mut worker: Worker, plan: ProducerPlan) {
                 }
             });
         }
-        // Mostly it does not wait for what is under way.
+        // Wait only if many records are in flight, or occasionally at random.
         while under_way.len() > 4 * count || worker.rng.u8(0..8) == 0 && !under_way.is_empty() {
             under_way.next().await;
         }

@@ -1,4 +1,4 @@
-//! A client that reads at all nodes: mostly at the end of the log, mostly linearizable.
+//! A client that reads from all replicas, mostly linearizably and at the end of the log.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,12 +11,12 @@ use crate::nemesis::LeaderBoard;
 
 /// Longest pause between two reads, in milliseconds.
 const PAUSE_MS_MAX: u64 = 100;
-/// A node that is down or cut off must not keep a reader from reading elsewhere.
+/// A short timeout, so that an unreachable node does not block reads from the others.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// Small, so that a read often ends before the log does.
 const READ_BYTES_MAX: u32 = 16 << 10;
 
-/// Reads at whichever node has a replica.
+/// Reads from random replicas until the faults end.
 pub async fn everywhere(mut worker: Worker, board: LeaderBoard) {
     worker.config.request_timeout = PATIENCE;
     worker.config.retry_timeout = PATIENCE;
@@ -50,7 +50,7 @@ async fn list_offsets(worker: &Worker, client: &Client, place: &Place) {
     }
 }
 
-/// Answers where to go on.
+/// Reads once, and returns the next offset to read, if it is known.
 async fn read(
     worker: &Worker,
     client: &Client,
@@ -71,8 +71,7 @@ async fn read(
             worker.ok(op, answer(values, fetched.high_watermark, fetched.staleness, level));
             Some(fetched.next_offset)
         }
-        // This says where the log ends, and must be no less true than an answer; but not how
-        // stale that is.
+        // This error has the end offset, which is checked like a response, but no staleness.
         Err(ReadError::OffsetOutOfRange { high_watermark, log_start_offset, .. }) => {
             worker.ok(op, answer(Vec::new(), high_watermark, None, level));
             Some(log_start_offset)

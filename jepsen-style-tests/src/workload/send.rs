@@ -1,11 +1,11 @@
-//! One append with the library's one-shot call, as the history has it.
+//! Sends one append with the library's single-call API, and records it in the history.
 
 use quipu_client::{AppendError, AppendOptions, AppendRecord, Client, Outcome, ProducerIdentity};
 
 use super::{Place, Worker};
 use crate::history::{Answer, Call, ProducerStamp};
 
-/// An append, ready to be sent, also more than once.
+/// An append that can be sent, possibly more than once.
 #[derive(Debug, Clone)]
 pub(super) struct Parcel {
     pub place: Place,
@@ -15,28 +15,27 @@ pub(super) struct Parcel {
     pub expects: Option<u64>,
 }
 
-/// How it went.
+/// The outcome of one attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Sent {
-    /// It stands in the log; where is not known for old repetitions.
+    /// Written at this base offset; `None` for a very old retry.
     At(Option<u64>),
-    /// Its condition does not hold; the log ends here.
+    /// The condition failed; this is the actual end offset.
     Conflict(u64),
-    /// It had no effect.
+    /// The attempt definitely had no effect.
     Refused,
-    /// Nobody knows.
     Unknown,
 }
 
 impl Parcel {
-    /// So many new records.
+    /// An append of `count` new records.
     pub(super) fn new(worker: &mut Worker, place: Place, count: u64) -> Self {
         let values = worker.take_values(usize::try_from(count).unwrap_or(1));
         let records = values.iter().map(|value| AppendRecord::new(worker.payload(*value)));
         Self { place, records: records.collect(), values, identity: None, expects: None }
     }
 
-    /// Appends it and takes down how that went.
+    /// Sends the append, and records the attempt in the history.
     pub(super) async fn send(&self, worker: &Worker, client: &Client) -> Sent {
         let op = worker.invoke(self.call());
         let options = AppendOptions {

@@ -1,8 +1,8 @@
-//! Clients that give up long before an answer can come, and send the same again and again.
+//! The clients of a retry storm, which time out long before a response can arrive and resend.
 //!
-//! Each carrier takes a new producer's identity for each batch and sends it several times at once,
-//! until one of its attempts is answered or the storm is over. Without numbers, what may be in the
-//! log already is not sent again but other records in its place.
+//! Each sender takes a new producer id per batch, and sends the batch several times concurrently
+//! until an attempt succeeds or the storm ends. Without idempotence a batch is never resent,
+//! because it may be in the log; new records are sent instead.
 
 use std::time::Duration;
 
@@ -13,11 +13,11 @@ use tokio::time::sleep;
 use super::send::{Parcel, Sent};
 use super::{Storm, Worker};
 
-/// Who carries batches at a time, in each client task.
+/// Concurrent senders per client task.
 const CARRIERS: usize = 6;
-/// How often a batch is sent at once.
+/// Concurrent attempts per batch.
 const AT_ONCE: usize = 3;
-/// How often it is looked whether a storm has begun.
+/// How often a client checks whether a storm has begun.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// Longest pause before a batch is sent again, in milliseconds.
 const PAUSE_MS_MAX: u64 = 5;
@@ -50,7 +50,7 @@ async fn rage(worker: &mut Worker, patient: &Client, storm: Storm) {
     join_all(carriers.collect::<Vec<_>>()).await;
 }
 
-/// Carries one batch after the other while the storm lasts.
+/// Sends one batch after another while the storm lasts.
 async fn carry(mut worker: Worker, patient: &Client, client: Client, numbered: bool) {
     let mut identity: Option<ProducerIdentity> = None;
     while is_raging(&worker) {
@@ -64,7 +64,7 @@ async fn carry(mut worker: Worker, patient: &Client, client: Client, numbered: b
         let (place, count) = (worker.place(), worker.rng.u64(1..=3));
         let mut parcel = Parcel::new(&mut worker, place, count);
         parcel.identity = identity;
-        // Its next batch may be for another partition, which counts from 0.
+        // The next batch may go to another partition, whose sequence must start at 0.
         identity = None;
         while is_raging(&worker) && !once(&mut worker, &client, &parcel).await {
             worker.controls.count_retry();
@@ -75,7 +75,7 @@ async fn carry(mut worker: Worker, patient: &Client, client: Client, numbered: b
     }
 }
 
-/// Answers whether there is an answer.
+/// Sends one round of attempts. Returns whether any was acknowledged.
 async fn once(worker: &mut Worker, client: &Client, parcel: &Parcel) -> bool {
     let times = if parcel.identity.is_some() { AT_ONCE } else { 1 };
     let sent = join_all((0..times).map(|_| parcel.send(worker, client))).await;

@@ -1,5 +1,5 @@
-//! A client that creates a topic, appends to it, reads it, deletes it, and creates it again under
-//! the same name: nothing of the older one may be seen in the newer.
+//! A client that repeatedly creates a topic, appends, reads, and deletes it. No record of a deleted
+//! topic may appear in its successor with the same name.
 
 use std::time::Duration;
 
@@ -10,18 +10,17 @@ use super::send::Parcel;
 use super::{Place, Worker, value_of};
 use crate::history::{Answer, Call};
 
-/// The name that is used again and again.
+/// The reused topic name.
 const NAME: &str = "comes-and-goes";
-/// Where the numbers of its partitions begin in the history: above those of the standing topic.
+/// The first partition number in the history, above those of the main topic.
 const NUMBERS_FROM: u32 = 1_000;
-/// Partitions of each.
 const PARTITIONS: u32 = 2;
 /// Longest pause between two calls, in milliseconds.
 const PAUSE_MS_MAX: u64 = 80;
-/// Pause before something that failed is tried again.
+/// The backoff between retries.
 const AGAIN_AFTER: Duration = Duration::from_millis(200);
 
-/// Does so until the faults are over.
+/// Creates, uses and deletes the topic until the faults end.
 pub async fn come_and_go(mut worker: Worker) {
     let Some(client) = worker.client().await else { return };
     for round in 0.. {
@@ -49,8 +48,8 @@ pub async fn come_and_go(mut worker: Worker) {
     }
 }
 
-/// Answers whether it exists now, made by this call or an earlier one whose outcome was unknown.
-/// Nobody else makes it, and it was not there before.
+/// Returns whether the topic now exists. No other client creates it, so an existing topic is from
+/// an earlier attempt with an unknown outcome.
 async fn create(worker: &Worker, client: &Client) -> bool {
     while worker.is_working() {
         let (topic, partitions) = (NAME.to_owned(), PARTITIONS);
@@ -72,7 +71,7 @@ async fn create(worker: &Worker, client: &Client) -> bool {
     false
 }
 
-/// Answers whether it is gone now.
+/// Returns whether the topic is now deleted.
 async fn delete(worker: &Worker, client: &Client) -> bool {
     while worker.is_working() {
         let op = worker.invoke(Call::DeleteTopic { topic: NAME.to_owned() });
@@ -95,7 +94,7 @@ async fn delete(worker: &Worker, client: &Client) -> bool {
 
 async fn read(worker: &Worker, client: &Client, place: &Place) {
     let (partition, from) = (place.number, 0);
-    // Whoever leads it answers; the history has no name for that, and no check asks which.
+    // Node 0 stands for the leader, whose id no checker needs.
     let op = worker.invoke(Call::Read { partition, node: 0, from });
     match client.fetch(NAME, place.partition, from, FetchOptions::default()).await {
         Ok(fetched) => {

@@ -1,11 +1,12 @@
-//! The wall clocks of simulated hosts: simulated time, each a little off, and bent by faults.
+//! The wall clocks of simulated hosts: simulated time plus an offset and a drift, which faults
+//! change.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use node::env::Clock;
 
-/// When simulations begin: some time in November 2026.
+/// The start of every simulation, in November 2026.
 const EPOCH: Duration = Duration::from_secs(1_795_000_000);
 
 /// The time at which simulations begin.
@@ -18,20 +19,19 @@ pub(super) fn epoch() -> SystemTime {
 pub struct SimulatedClock(Arc<Mutex<Inner>>);
 
 struct Inner {
-    /// How far it was off at `since_ms`.
+    /// The clock's error at `since_ms`.
     offset_ms: i64,
-    /// Millionths that it is too fast since `since_ms`.
+    /// The drift since `since_ms`, in parts per million.
     drift_ppm: i64,
     since_ms: u64,
-    /// True time, as last seen; taken where there is no simulated time, as while a host is torn
-    /// down.
+    /// The last true time seen. It is used when there is no simulated time, as during a host's
+    /// teardown.
     last_ms: u64,
-    /// What it tells while it stands.
+    /// The time shown while the clock is frozen.
     stands_at: Option<u64>,
 }
 
 impl SimulatedClock {
-    /// A clock that is off by this and runs too fast by so many millionths.
     pub(super) fn new(offset_ms: i64, drift_ppm: i64) -> Self {
         let begin_ms = millis(EPOCH);
         let inner =
@@ -39,21 +39,20 @@ impl SimulatedClock {
         Self(Arc::new(Mutex::new(inner)))
     }
 
-    /// It jumps.
+    /// Makes the clock jump.
     pub fn step(&self, by_ms: i64) {
         let mut inner = self.inner();
         inner.offset_ms = inner.offset_ms.saturating_add(by_ms);
     }
 
-    /// It runs faster by so many millionths than it did, and is where it should be apart from what
-    /// it was off at the beginning.
+    /// Adds to the drift rate, and discards the error that the previous drift has accumulated.
     pub fn drift(&self, by_ppm: i64) {
         let mut inner = self.inner();
         inner.drift_ppm = inner.drift_ppm.saturating_add(by_ppm);
         inner.since_ms = inner.last_ms;
     }
 
-    /// It stands, or goes on as if it had not stood.
+    /// Freezes the clock, or resumes it as if it had never stopped.
     pub(super) fn stand(&self, stands: bool) {
         let mut inner = self.inner();
         inner.stands_at = stands.then(|| inner.tells());

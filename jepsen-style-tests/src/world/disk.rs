@@ -1,11 +1,12 @@
-//! The disk of a host: the node's real log of segments on simulated files, and a model beside it.
+//! A host's disk: the node's real segment log on simulated files, checked against a model.
 //!
-//! The model is a plain [`MemoryEngine`] that gets the same writes. Faults are ordered there and
-//! handed on, and checkers look there. The node reads from the real store only. After each crash
-//! the real store decides which un-synced writes are left, and must then equal the model.
+//! The model is a plain [`MemoryEngine`] that gets the same writes. Faults are injected into the
+//! model and forwarded, and checkers inspect the model. The node reads only from the real store.
+//! After each crash the real store decides which unsynced writes survive, and must then equal the
+//! model.
 //!
-//! Until the feature level of segments is finalized, the model alone is the store: it stands for
-//! RocksDB with two files of its write-ahead log.
+//! Until the feature level of segments is finalized, the model alone is the store. It stands for
+//! RocksDB with two write-ahead log files.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -23,7 +24,7 @@ use node_core::features::FeatureLevel;
 const OPTIONS: SegmentOptions =
     SegmentOptions { gc_mode: GcMode::EveryWrites(61), ..SegmentOptions::simulated(64 << 10) };
 
-/// Clones share it.
+/// The model and the real store of one host. Clones share them.
 #[derive(Clone)]
 pub(crate) struct HostDisk {
     model: MemoryEngine,
@@ -36,13 +37,13 @@ struct Real {
     store: SegmentEngine,
     /// The frame of each write that the model has not synced.
     unsynced: Vec<Option<u64>>,
-    /// Until the node ends.
+    /// A failure persists until the node exits.
     failure: Option<StorageError>,
     was_damaged: bool,
-    /// Power cuts tear blocks only once the store promises to survive that.
+    /// Power cuts tear blocks only once doublewrite protects against that.
     has_doublewrite: bool,
     blocks_torn: u64,
-    /// Entries, by the stores before this one.
+    /// Entries that garbage collection moved before the last recovery.
     moved: u64,
     recoveries: u64,
 }
@@ -62,7 +63,8 @@ impl HostDisk {
         Disk::SimulatedStore { engine: Arc::new(self.clone()), sync }
     }
 
-    /// Keeps about so much of what was not synced. Returns how many writes are gone.
+    /// Cuts the power, keeping about `keep_percent` of the unsynced data. Returns the number of
+    /// lost writes.
     pub(super) fn cut_power(&self, keep_percent: u8) -> usize {
         let torn = self.real().as_mut().map_or(0, |real| {
             if real.has_doublewrite && real.rng().bool() {
@@ -74,7 +76,7 @@ impl HostDisk {
         let pending = self.model.pending_in_logs();
         let percent = usize::from(keep_percent);
         let older = (pending.older + pending.newer) * percent / 100;
-        // The newer log may keep something though the older one lost its end.
+        // The newer log may keep writes although the older one lost its tail.
         let newer = match older.checked_sub(pending.older) {
             Some(newer) => newer,
             None => (pending.newer * percent).div_ceil(100),
@@ -82,7 +84,7 @@ impl HostDisk {
         torn + self.model.cut_logs(LogEnds { older, newer })
     }
 
-    /// The process ends, and the page cache stays.
+    /// Simulates a process exit, which preserves the page cache.
     pub(super) fn restart_process(&self) {
         if let Some(real) = &mut *self.real() {
             let has_failed = real.failure.is_some();
@@ -98,7 +100,7 @@ impl HostDisk {
         self.model.wipe();
     }
 
-    /// Damages an entry of a node that is down; `false` if there is none.
+    /// Corrupts an entry of a stopped node. Returns false if the entry does not exist.
     pub(crate) fn damage(&self, key: &[u8], damage: Damage) -> bool {
         if let Some(real) = &mut *self.real() {
             real.was_damaged |= real.disk.damage(key, damage.clone());
@@ -106,7 +108,7 @@ impl HostDisk {
         self.model.damage(Space::Log, key, damage)
     }
 
-    /// The entry `from` landed where `onto` stands, and its own place can't be read.
+    /// Simulates a misdirected write: entry `from` overwrites `onto` and becomes unreadable itself.
     pub(crate) fn misdirect(&self, from: &[u8], onto: &[u8]) -> bool {
         let value = self.model.durable().get(Space::Log, from).ok().flatten();
         value.is_some_and(|value| {
@@ -114,7 +116,7 @@ impl HostDisk {
         })
     }
 
-    /// What its segments went through.
+    /// The segment log's counters, for the report.
     pub(crate) fn effects(&self) -> [(&'static str, u64); 4] {
         let count = |of: fn(&Real) -> u64| self.real().as_ref().map_or(0, of);
         [
@@ -132,7 +134,7 @@ impl HostDisk {
     fn read<T>(&self, read: impl Fn(&dyn Engine) -> T) -> T {
         let Some(real) = &*self.real() else { return read(&self.model) };
         if real.was_damaged {
-            // It counts which damage was met.
+            // Also read the model, which counts the corrupt entries that are read.
             read(&self.model);
         }
         read(&real.store)
@@ -140,12 +142,12 @@ impl HostDisk {
 }
 
 impl Real {
-    /// The same for the same run, and no other generator notices that it was drawn from.
+    /// A deterministic generator that does not disturb the run's other generators.
     fn rng(&self) -> fastrand::Rng {
         fastrand::Rng::with_seed(self.disk.files.steps())
     }
 
-    /// Opens the store again. Returns how many writes are gone.
+    /// Reopens the store after a crash. Returns the number of lost writes.
     fn recover(&mut self, model: &MemoryEngine) -> usize {
         self.moved += self.store.tended().moved;
         self.disk.files.fail_next_write(None);
@@ -191,7 +193,7 @@ impl Real {
         self.failure = model.write(WriteBatch::new(), durability).err();
         self.disk.files.fail_next_sync(self.failure.as_ref().map(fault_of));
         self.store.write(WriteBatch::new(), durability)?;
-        // The store may have had nothing left to sync.
+        // Report the model's failure even if the store had nothing to sync.
         self.failure.clone().map_or(Ok(()), Err)?;
         if durability == Durability::Synced {
             self.unsynced.clear();
@@ -250,7 +252,7 @@ impl Engine for HostDisk {
             real.has_doublewrite = has_doublewrite;
             return Ok(());
         }
-        // A sync has just been answered, so writes are pending only on a disk that has failed.
+        // A sync has just completed, so writes are pending only on a failed disk.
         let stays = self.without_segments || self.model.pending_batches() > 0;
         if level < FeatureLevel::SEGMENTS || stays {
             return Ok(());

@@ -1,4 +1,4 @@
-//! The hosts of nodes: real node code on a simulated disk, which outlives it.
+//! A simulated host that runs the real node code on a disk that outlives the process.
 
 mod empty_directory;
 
@@ -34,7 +34,7 @@ use crate::nemesis::Cut;
 use crate::plan::NodePlan;
 use crate::trace::Trace;
 
-/// The port at which every node serves.
+/// The gRPC port of every node.
 const PORT: u16 = 9400;
 const KAFKA_PORT: u16 = 9092;
 
@@ -45,31 +45,31 @@ pub struct NodeHost {
     disk: HostDisk,
     /// The directory on which a node runs while `disk` is not mounted. The host counts as down.
     empty: Option<HostDisk>,
-    /// What the next start runs instead of its node.
+    /// If set, the next start runs on an empty directory.
     empty_start: Rc<Cell<Option<EmptyStart>>>,
-    /// With which its node starts the next time.
+    /// The configuration for the next start.
     config: Rc<RefCell<NodeConfig>>,
     clock: SimulatedClock,
-    /// What each start of the node counted, the last one last.
+    /// The metrics of each run of the node, oldest first.
     metrics: Rc<RefCell<Vec<Metrics>>>,
-    /// Its node, while it runs.
+    /// The node, while it runs.
     running: Rc<RefCell<Weak<Node>>>,
     up: bool,
     lost: bool,
-    /// It belongs to no cluster: it was never started, or it was removed.
+    /// The node is not a member: it is a spare that never started, or it was removed.
     away: bool,
     ends: Ends,
-    /// Its node ended because of its disk, and it is down.
+    /// The node is down because it exited after a disk failure.
     fallen: bool,
-    /// Its node was told to stop and did, and it is down.
+    /// The node is down after a graceful shutdown.
     rests: bool,
     falls: u64,
-    /// How often it became a member while the cluster ran, and was removed again.
+    /// How often the node joined the running cluster; `goings` counts its removals.
     comings: u64,
     goings: u64,
-    /// It was started to join, and is not a member yet.
+    /// The node was started to join, and is not a member yet.
     joins: bool,
-    /// Keeps others from hearing of its end, while it is down silently.
+    /// After a silent power cut, the barrier that keeps connection resets from reaching peers.
     pub(super) silence: Option<BarrierId>,
 }
 
@@ -113,7 +113,7 @@ impl NodeHost {
                 (seat.clone(), kept_ends.clone()),
             );
             let recorder = recorder.clone();
-            // In the task: outside of it there is no simulated time.
+            // Record inside the task, because simulated time is not available outside.
             async move {
                 recorder.started(label);
                 node.await
@@ -144,42 +144,42 @@ impl NodeHost {
         }
     }
 
-    /// Its label.
+    /// The node id.
     pub fn label(&self) -> u64 {
         self.label
     }
 
-    /// Its name in the network.
+    /// The host name.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// "host:port" of its node.
+    /// The node's gRPC "host:port".
     pub fn address(&self) -> String {
         format!("{}:{PORT}", self.name)
     }
 
-    /// "host:port" of its node for Kafka clients.
+    /// The node's Kafka "host:port".
     pub fn kafka_address(&self) -> String {
         format!("{}:{KAFKA_PORT}", self.name)
     }
 
-    /// Whether its node runs.
+    /// Whether the node is running.
     pub fn is_up(&self) -> bool {
         self.up
     }
 
-    /// Whether it lost its disk.
+    /// Whether the host has lost its disk in this run.
     pub fn was_lost(&self) -> bool {
         self.lost
     }
 
-    /// Whether it belongs to no cluster: it was never started, or it was removed.
+    /// Whether the node is not a member: it is a spare that never started, or it was removed.
     pub fn is_away(&self) -> bool {
         self.away
     }
 
-    /// Whether its disk may fail.
+    /// Whether a disk failure is being injected.
     pub fn disk_fails(&self) -> bool {
         self.ends.disk_fails.get()
     }
@@ -188,17 +188,17 @@ impl NodeHost {
         self.ends.disk_fails.set(fails);
     }
 
-    /// Whether its node ended because of its disk, and was not started since.
+    /// Whether the node exited after a disk failure and has not restarted.
     pub fn has_fallen(&self) -> bool {
         self.fallen
     }
 
-    /// How often its node ended because of its disk.
+    /// How often the node exited after a disk failure.
     pub fn falls(&self) -> u64 {
         self.falls
     }
 
-    /// Stops the host of a node that ended because of its disk.
+    /// Stops the host if its node has exited after a disk failure.
     pub(super) fn pick_up(&mut self, sim: &mut Sim<'static>) {
         if self.ends.falls.take() && self.up {
             self.kill(sim);
@@ -207,12 +207,12 @@ impl NodeHost {
         }
     }
 
-    /// Tells its node to stop, as SIGTERM does: it hands over what it leads first.
+    /// Starts a graceful shutdown, as SIGTERM does: the node transfers its leaderships first.
     pub(super) fn tell_to_stop(&self) {
         self.ends.told.notify_one();
     }
 
-    /// Stops the host of a node that has done so.
+    /// Stops the host if its node has completed a graceful shutdown.
     pub(super) fn lay_down(&mut self, sim: &mut Sim<'static>) {
         if self.ends.stopped.take() && self.up {
             self.kill(sim);
@@ -220,94 +220,91 @@ impl NodeHost {
         }
     }
 
-    /// Whether its node was told to stop and did, and was not started since.
+    /// Whether the node shut down gracefully and has not restarted.
     pub fn rests(&self) -> bool {
         self.rests
     }
 
-    /// Why its node ended, if that is because of its release.
+    /// Takes the node's error, if it exited because its release is too old.
     pub(super) fn take_refusal(&self) -> Option<String> {
         self.ends.refused.take().filter(|_| self.up)
     }
 
-    /// What its node says it is from its next start on.
+    /// Sets the release for the node's next start.
     pub(super) fn set_release(&self, release: Release) {
         self.config.borrow_mut().release = release;
     }
 
-    /// How often it became a member while the cluster ran.
+    /// How often the node joined the running cluster.
     pub fn comings(&self) -> u64 {
         self.comings
     }
 
-    /// How often it was removed from the cluster and ended.
+    /// How often the node was removed from the cluster and exited.
     pub fn goings(&self) -> u64 {
         self.goings
     }
 
-    /// What its disk must hold, and where faults are ordered.
+    /// The model of the disk, which checkers inspect and faults are injected into.
     pub fn disk(&self) -> &MemoryEngine {
         self.disk.model()
     }
 
-    /// Its disk with the store on it.
+    /// The disk, including the real store.
     pub(crate) fn store(&self) -> &HostDisk {
         &self.disk
     }
 
-    /// Its wall clock.
     pub fn clock(&self) -> &SimulatedClock {
         &self.clock
     }
 
-    /// What each replica that is open on it says of itself.
+    /// The in-memory Raft state of each open replica.
     pub fn live(&self) -> Vec<LiveReplica> {
         let node = self.running.borrow().upgrade();
         node.map(|node| node.probe()).unwrap_or_default()
     }
 
-    /// The cluster's metadata as applied on it.
+    /// The metadata that the node has applied.
     pub(super) fn metadata(&self) -> Option<Arc<MetadataState>> {
         self.running.borrow().upgrade()?.metadata()
     }
 
-    /// How often its node was started.
+    /// How many times the node has started.
     pub fn run(&self) -> u64 {
         u64::try_from(self.metrics.borrow().len()).expect("a usize fits")
     }
 
-    /// What consensus looks like on it at this moment.
+    /// The node's current state, for the Raft safety checks.
     pub(super) fn look(&self) -> NodeLook<'_> {
         let live = self.live();
         NodeLook { node: self.label, run: self.run(), live, disk: self.disk() }
     }
 
-    /// Entries that its node has proposed and that are not committed yet.
+    /// The node's proposals that are not committed yet.
     pub fn proposals_in_flight(&self) -> u64 {
         let metrics = self.metrics.borrow();
         metrics.last().map_or(0, |metrics| metrics.raft.proposals_in_flight.get())
     }
 
-    /// The sum over all starts of its node of something that it counts.
+    /// Sums a metric over all runs of the node.
     pub fn counted(&self, count: impl Fn(&Metrics) -> u64) -> u64 {
         self.metrics.borrow().iter().map(count).sum()
     }
 
-    /// Stops the node without a word and takes from its disk what was not synced. Returns how many
-    /// writes are gone.
+    /// Stops the node abruptly and discards unsynced writes. Returns the number of lost writes.
     pub(super) fn cut_power(&mut self, sim: &mut Sim<'static>, cut: Cut) -> usize {
         self.stop(sim);
         self.disk.cut_power(cut.keep_percent)
     }
 
-    /// Stops the node without a word. What it wrote is in the page cache.
+    /// Stops the node abruptly. Its writes survive in the page cache.
     pub(super) fn kill(&mut self, sim: &mut Sim<'static>) {
         self.stop(sim);
         self.disk.restart_process();
     }
 
-    /// Stops the node without a word and empties its disk. When it starts again it asks the others
-    /// to take it in: nodes 1 to `nodes`.
+    /// Stops the node abruptly and wipes its disk. On restart it joins through nodes `1..=nodes`.
     pub(super) fn lose_disk(&mut self, sim: &mut Sim<'static>, nodes: u64) {
         self.stop(sim);
         self.disk.wipe();
@@ -316,13 +313,13 @@ impl NodeHost {
         self.joins_at(nodes);
     }
 
-    /// Never starts until it is to join.
+    /// Keeps a spare node stopped until it joins.
     pub(super) fn stay_away(&mut self, sim: &mut Sim<'static>) {
         self.stop(sim);
         self.away = true;
     }
 
-    /// Ends the host of a node that was removed from its cluster. Answers whether it was.
+    /// Stops the host if its node was removed from the cluster, and returns whether it was.
     pub(super) fn see_off(&mut self, sim: &mut Sim<'static>) -> bool {
         let left = self.ends.left.take() && self.up;
         if left {
@@ -333,7 +330,7 @@ impl NodeHost {
         left
     }
 
-    /// Starts a node that is away, with an empty disk: it asks nodes 1 to `nodes` to take it in.
+    /// Starts a spare or removed node with an empty disk. It joins through nodes `1..=nodes`.
     pub(super) fn come(&mut self, sim: &mut Sim<'static>, nodes: u64) {
         assert!(self.away, "only a node that is away can come");
         self.disk.wipe();
@@ -342,7 +339,7 @@ impl NodeHost {
         self.restart(sim);
     }
 
-    /// Counts it once it is a member.
+    /// Counts the join once the node has a replica.
     pub(super) fn note_joined(&mut self) {
         if self.joins && !self.live().is_empty() {
             self.joins = false;
@@ -361,16 +358,16 @@ impl NodeHost {
         self.up = false;
     }
 
-    /// Starts the node again on what its disk has kept.
+    /// Restarts the node with what its disk has kept.
     pub(super) fn restart(&mut self, sim: &mut Sim<'static>) {
         assert!(!self.up, "only a node that is down can be started");
-        // What its last run was told is not for the next one.
+        // Discard a shutdown request that was meant for the previous run.
         let _told = self.ends.told.notified().now_or_never();
         sim.bounce(self.name.as_str());
         (self.up, self.fallen, self.rests) = (true, false, false);
     }
 
-    /// A hash of all keys and values on its disk.
+    /// A hash of all keys and values on the disk.
     pub fn disk_hash(&self) -> u128 {
         let mut hash = Xxh3::new();
         self.disk().for_each_row(|space, key, value| {
@@ -382,7 +379,7 @@ impl NodeHost {
     }
 }
 
-/// Nodes that form the cluster; those beyond join it.
+/// The most nodes that bootstrap the cluster; the others join it.
 pub(super) const FOUNDERS: u64 = 5;
 
 fn address<A: std::str::FromStr<Err: std::fmt::Debug>>(label: u64) -> A {
@@ -409,25 +406,24 @@ fn config(label: u64, name: &str) -> NodeConfig {
     config
 }
 
-/// How the node of a host may end without that being the end of the run. Clones share it.
+/// Signals the node exits that do not fail the run. Clones share the flags.
 #[derive(Clone, Default)]
 struct Ends {
-    /// It may end because of its disk.
+    /// An exit after a disk failure is allowed.
     disk_fails: Rc<Cell<bool>>,
-    /// It did.
+    /// The node exited after a disk failure.
     falls: Rc<Cell<bool>>,
-    /// It was removed from its cluster.
+    /// The node was removed from the cluster.
     left: Rc<Cell<bool>>,
-    /// It says that its release is too old for its cluster.
+    /// The error of a node whose release is too old for the cluster.
     refused: Rc<RefCell<Option<String>>>,
-    /// It is told to stop, and has.
+    /// Requests a graceful shutdown; `stopped` is set when it is complete.
     told: Rc<Notify>,
     stopped: Rc<Cell<bool>>,
 }
 
 impl Ends {
-    /// The end of a node for this reason, until the world has seen it; an error where it is none
-    /// that may be.
+    /// Flags an allowed exit and waits for `World` to stop the host. Any other exit is an error.
     async fn meet(&self, label: u64, was_removed: bool, reason: String) -> turmoil::Result {
         if is_refusal(&reason) {
             self.refused.replace(Some(reason));
@@ -444,8 +440,8 @@ impl Ends {
     }
 }
 
-/// What a host runs. Its end is the end of the run: nothing in this world stops a node but a crash,
-/// its operator, its disk, and that its cluster does not want it.
+/// A host's main task. If it returns, the run fails: a node may stop only through a crash, a
+/// shutdown request, a disk failure, or because the cluster rejects or removes it.
 async fn run(
     config: NodeConfig,
     env: Env,

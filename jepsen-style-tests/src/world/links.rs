@@ -1,7 +1,7 @@
-//! Which hosts can talk to which, as it should be, and the calls that make it so.
+//! Tracks network partitions, and applies them to turmoil's links.
 //!
-//! Several faults may want to cut the same link, and each takes only its own wish back. So the
-//! wishes are kept, and the state of each link follows from all of them.
+//! Several faults may cut the same link, and each one heals only its own cut. So every cut is
+//! stored as a barrier, and a link's state is derived from all active barriers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,31 +11,30 @@ use turmoil::Sim;
 /// Hosts by name.
 pub type Names = BTreeSet<String>;
 
-/// What becomes of messages between hosts that are cut off.
+/// What happens to messages that cross a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Loss {
-    /// They arrive when the link is whole again, as TCP sends again what was lost.
+    /// They are delivered when the partition heals, as with TCP retransmission.
     Late,
-    /// They are gone, and so is every connection that carried one, though nobody says so: as when
-    /// a box in between forgot the connection.
+    /// They are dropped, and their connections break silently, as when a middlebox loses its state.
     Never,
 }
 
-/// A wish that some hosts can't talk to others.
+/// A network partition between two sets of hosts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Barrier {
-    /// Who is not heard.
+    /// The senders whose messages are blocked.
     pub from: Names,
-    /// By whom.
+    /// The receivers.
     pub to: Names,
-    /// The other way is open.
+    /// The opposite direction stays open.
     pub one_way: bool,
-    /// What becomes of messages. One way they are always lost.
+    /// Ignored for a one-way barrier, which always drops messages.
     pub loss: Loss,
 }
 
-/// A barrier that was made.
+/// A handle to a barrier.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BarrierId(u64);
 
@@ -44,9 +43,9 @@ pub struct BarrierId(u64);
 enum State {
     #[default]
     Whole,
-    /// Messages wait.
+    /// Messages are delayed.
     Held,
-    /// Messages are lost: those of the first host, those of the second.
+    /// Whether the first host's messages, and the second's, are dropped.
     Cut(bool, bool),
 }
 
@@ -54,10 +53,10 @@ enum State {
 #[derive(Debug, Default)]
 pub(super) struct Links {
     hosts: Names,
-    /// Made, and whether it is up.
+    /// Each barrier, and whether it is active.
     barriers: BTreeMap<BarrierId, (Barrier, bool)>,
     made: u64,
-    /// Links that are not whole.
+    /// The links that are held or cut.
     current: BTreeMap<(String, String), State>,
 }
 
@@ -66,7 +65,7 @@ impl Links {
         self.hosts.insert(host.to_owned());
     }
 
-    /// Makes a barrier that is not up yet.
+    /// Registers an inactive barrier.
     pub(super) fn reserve(&mut self, barrier: Barrier) -> BarrierId {
         self.made += 1;
         let id = BarrierId(self.made);
@@ -74,7 +73,7 @@ impl Links {
         id
     }
 
-    /// Puts a barrier up.
+    /// Activates a barrier.
     pub(super) fn raise(&mut self, sim: &Sim<'_>, id: BarrierId) {
         if let Some((_, is_up)) = self.barriers.get_mut(&id) {
             *is_up = true;
@@ -82,13 +81,13 @@ impl Links {
         }
     }
 
-    /// Takes it away for good.
+    /// Removes a barrier permanently.
     pub(super) fn lower(&mut self, sim: &Sim<'_>, id: BarrierId) {
         self.barriers.remove(&id);
         self.follow(sim);
     }
 
-    /// Makes the links as they are wished.
+    /// Updates turmoil's links to match the active barriers.
     fn follow(&mut self, sim: &Sim<'_>) {
         let mut next = BTreeMap::new();
         for a in &self.hosts {
@@ -125,14 +124,14 @@ impl Links {
         match (held, cut_a, cut_b) {
             (false, false, false) => State::Whole,
             (true, false, false) => State::Held,
-            // What is held one way and lost the other is lost both ways: turmoil has no such link.
+            // turmoil can't hold one direction and drop the other, so drop both.
             (held, cut_a, cut_b) => State::Cut(cut_a || held, cut_b || held),
         }
     }
 }
 
 fn change(sim: &Sim<'_>, (a, b): (&str, &str), was: State, wished: State) {
-    // Whole first: what was held and is not lost now arrives.
+    // Repair the link first, which delivers the held messages.
     match was {
         State::Whole => {}
         State::Held => sim.release(a, b),

@@ -1,11 +1,10 @@
-//! A cluster from one seed: hosts with real node code, clients, a network, disks, clocks.
+//! The simulated world: hosts with the real node code, clients, a network, disks and clocks.
 //!
-//! - `hosts`: a node and its disk; `net`: sockets; `links`: who can talk to whom; `clock`: wall
-//!   clocks;
-//! - here: time goes on, and what a nemesis may do.
+//! This module advances time, and has the operations that the nemesis uses. `hosts` runs a node on
+//! its disk, `net` has the sockets, `links` the partitions, and `clock` the wall clocks.
 //!
-//! One world per process. All randomness of the node's code comes from one generator per thread,
-//! and crates below us (the `select!` of futures-util) keep such state too.
+//! A process can have only one world. The node's randomness comes from one generator per thread,
+//! and dependencies (the `select!` of futures-util) keep such state too.
 
 mod clock;
 mod disk;
@@ -45,11 +44,11 @@ use links::Links;
 pub use links::{Barrier, BarrierId, Loss, Names};
 pub(crate) use net::hex;
 
-/// Segments that a connection may have on its way.
+/// The most TCP segments in flight on a connection.
 const TCP_SEGMENTS: usize = 65_536;
-/// Between two looks at what consensus promises.
+/// The interval between checks of the nodes' internal invariants.
 const LOOKS_EVERY: Duration = Duration::from_millis(20);
-/// Longer than any run: how long a run may take is decided outside.
+/// Longer than any run, because the run loop enforces its own limit.
 const FOR_EVER: Duration = Duration::from_secs(1_000_000);
 
 /// A simulated world.
@@ -63,14 +62,14 @@ pub struct World {
     latency_max: Duration,
     raft: RaftWatch,
     metadata: MetadataWatch,
-    /// Where nodes are of two releases.
+    /// Set in a mixed-version run.
     mixed: Option<versions::Mixed>,
     looks_next: Duration,
     census: Census,
     notes: LineNotes,
 }
 
-/// Labels of the nodes that run and are not away, as the world last saw it. Clones share it.
+/// The ids of the running members, as of the last invariant check. Clones share the sets.
 #[derive(Clone, Default)]
 pub struct Census {
     running: Rc<RefCell<BTreeSet<u64>>>,
@@ -78,18 +77,17 @@ pub struct Census {
 }
 
 impl Census {
-    /// The labels.
     pub fn labels(&self) -> BTreeSet<u64> {
         self.running.borrow().clone()
     }
 
-    /// Those of them that do not speak the finalized feature level: they must end.
+    /// The running nodes that do not support the finalized feature level, and must exit.
     pub fn too_old(&self) -> BTreeSet<u64> {
         self.too_old.borrow().clone()
     }
 }
 
-/// A node that stands still.
+/// A handle to resume a paused node.
 #[derive(Debug, Clone, Copy)]
 pub struct Paused {
     label: u64,
@@ -97,8 +95,7 @@ pub struct Paused {
 }
 
 impl World {
-    /// The world of a plan, at time zero. Everything random in it, on this thread, follows from
-    /// the plan's seed.
+    /// Builds a plan's world at time zero, and seeds all randomness on this thread.
     pub fn new(plan: &Plan, trace: Trace, recorder: &Recorder) -> Self {
         panics::remember();
         process_clock::show(Duration::ZERO);
@@ -173,7 +170,7 @@ impl World {
         });
     }
 
-    /// How the `number`th client reaches the cluster.
+    /// The configuration of the `number`th client.
     pub fn client_config(&self, number: u64) -> ClientConfig {
         let clock = SimulatedClock::new(0, 0);
         let now_ms = move || i64::try_from(clock.now_ms()).unwrap_or(i64::MAX);
@@ -188,7 +185,7 @@ impl World {
         }
     }
 
-    /// Where clients that speak Kafka's protocol reach it.
+    /// The network and the addresses for Kafka clients.
     pub fn kafka_doors(&self) -> KafkaDoors {
         let network = Arc::new(net::SimulatedNetwork::new(self.trace.clone()));
         KafkaDoors { network, addresses: self.nodes.iter().map(NodeHost::kafka_address).collect() }
@@ -206,10 +203,8 @@ impl World {
         self.nodes.iter().map(NodeHost::address).collect()
     }
 
-    /// Lets one tick pass. Answers whether all clients have ended.
-    ///
-    /// # Errors
-    /// If a node stopped, something panicked or Raft broke a promise: the world can't go on then.
+    /// Advances one tick, and returns whether all clients have finished. Fails if a node exited
+    /// unexpectedly, code panicked, or an internal invariant was violated.
     pub fn step(&mut self) -> Result<bool, Violation> {
         let sim = &mut self.sim;
         let stepped = catch_unwind(AssertUnwindSafe(|| sim.step()));
@@ -230,7 +225,7 @@ impl World {
         }
     }
 
-    /// Holds Raft's promises against what the nodes say and what their disks keep.
+    /// Checks Raft safety and metadata agreement, if the next check is due.
     fn look(&mut self) -> Result<(), Violation> {
         if self.sim.elapsed() < self.looks_next {
             return Ok(());
@@ -259,7 +254,7 @@ impl World {
         self.census.running.replace(running);
     }
 
-    /// From now on Raft's promises are not looked at any more.
+    /// Disables the periodic invariant checks for the rest of the run.
     pub fn look_away(&mut self) {
         self.looks_next = Duration::MAX;
     }
@@ -269,7 +264,7 @@ impl World {
         self.sim.elapsed()
     }
 
-    /// The nodes, by label.
+    /// The hosts, in order of node id.
     pub fn nodes(&self) -> &[NodeHost] {
         &self.nodes
     }
@@ -290,7 +285,7 @@ impl World {
         self.clients.clone()
     }
 
-    /// Cuts the power of a node that is up. Returns how many of its writes are gone.
+    /// Cuts the power of a running node. Returns the number of lost writes.
     pub fn cut_power(&mut self, label: u64, cut: Cut) -> usize {
         if cut.silent {
             let from = self.names(&[label].into());
@@ -303,13 +298,13 @@ impl World {
         self.nodes[index].cut_power(&mut self.sim, cut)
     }
 
-    /// Ends the process of a node that is up.
+    /// Kills the process of a running node.
     pub fn kill(&mut self, label: u64) {
         let index = self.index(label);
         self.nodes[index].kill(&mut self.sim);
     }
 
-    /// Ends the process of a node that is up and empties its disk.
+    /// Kills a running node and wipes its disk.
     pub fn lose_disk(&mut self, label: u64) {
         let index = self.index(label);
         let nodes = self.labels_end();
@@ -317,7 +312,7 @@ impl World {
         self.raft.disk_lost(label);
     }
 
-    /// Starts a node that is away, with an empty disk: it joins.
+    /// Starts a spare or removed node with an empty disk, so that it joins.
     pub fn take_in(&mut self, label: u64) {
         let (index, nodes) = (self.index(label), self.labels_end());
         self.raft.disk_lost(label);
@@ -326,19 +321,19 @@ impl World {
         self.nodes[index].come(&mut self.sim, nodes);
     }
 
-    /// A node's disk fails from now on, or not any more: it may end because of that, and say so.
+    /// Sets whether a node's disk is failing, in which case it may log errors and exit.
     pub fn set_disk_fails(&mut self, label: u64, fails: bool) {
         let index = self.index(label);
         self.nodes[index].set_disk_fails(fails);
         self.notes.excuse(self.nodes[index].name(), fails);
     }
 
-    /// Labels of the nodes that run and are not away. What it shows is kept up to date.
+    /// A handle to the set of running members, which the world keeps up to date.
     pub fn census(&self) -> Census {
         self.census.clone()
     }
 
-    /// Nodes are labelled 1 to this.
+    /// The highest node id.
     fn labels_end(&self) -> u64 {
         self.nodes.last().map_or(0, NodeHost::label)
     }
@@ -354,12 +349,13 @@ impl World {
         self.nodes[index].restart(&mut self.sim);
     }
 
-    /// Tells a node to stop: it hands over what it leads first. Whoever does it plans its return.
+    /// Starts a graceful shutdown, which transfers leaderships first. The caller must schedule the
+    /// restart.
     pub fn tell_to_stop(&self, label: u64) {
         self.host(label).tell_to_stop();
     }
 
-    /// Lets a node stand still, for so long.
+    /// Pauses a node; `lasts_ms` is the delay of its syncs.
     pub fn pause(&mut self, label: u64, lasts_ms: u64) -> Paused {
         let from = self.names(&[label].into());
         let to = self.node_names().union(&self.clients).cloned().collect();
@@ -370,7 +366,7 @@ impl World {
         Paused { label, barrier }
     }
 
-    /// Lets it go on.
+    /// Resumes a paused node.
     pub fn resume(&mut self, paused: Paused) {
         let host = self.host_mut(paused.label);
         host.clock().stand(false);
@@ -378,24 +374,24 @@ impl World {
         self.lower(paused.barrier);
     }
 
-    /// Puts up a barrier between hosts.
+    /// Activates a new network partition.
     pub fn raise(&mut self, barrier: Barrier) -> BarrierId {
         let id = self.links.reserve(barrier);
         self.links.raise(&self.sim, id);
         id
     }
 
-    /// Makes a barrier that is put up later.
+    /// Registers a partition for later activation.
     pub fn reserve(&mut self, barrier: Barrier) -> BarrierId {
         self.links.reserve(barrier)
     }
 
-    /// Puts up a barrier that was made, if it was not taken away meanwhile.
+    /// Activates a registered partition, unless it has been removed.
     pub fn raise_reserved(&mut self, barrier: BarrierId) {
         self.links.raise(&self.sim, barrier);
     }
 
-    /// Takes a barrier away.
+    /// Heals a partition.
     pub fn lower(&mut self, barrier: BarrierId) {
         self.links.lower(&self.sim, barrier);
     }
@@ -405,7 +401,7 @@ impl World {
         net::resolve(self.host(label).address(), self.host(to).address());
     }
 
-    /// Sets the greatest time of a message between two nodes; `None` is that of the plan.
+    /// Sets the maximum latency between two nodes; `None` restores the plan's value.
     pub fn set_latency_max(&mut self, one: u64, other: u64, ms: Option<u64>) {
         let latency = ms.map_or(self.latency_max, Duration::from_millis);
         let [one, other] = [one, other].map(|label| self.nodes[self.index(label)].name());
@@ -417,7 +413,6 @@ impl World {
         self.nodes[self.index(label)].clock()
     }
 
-    /// A node.
     pub fn host(&self, label: u64) -> &NodeHost {
         &self.nodes[self.index(label)]
     }

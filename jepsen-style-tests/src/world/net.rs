@@ -1,8 +1,7 @@
-//! Sockets between simulated hosts, handed to the real gRPC stack of nodes and clients.
+//! Simulated sockets for the real gRPC stack of nodes and clients.
 //!
-//! turmoil's TCP delivers late and drops, but never sends again: a connection whose SYN was lost
-//! would wait for ever, hence the time-out. Everything that arrives at a socket goes into the
-//! trace.
+//! turmoil's TCP delays and drops segments but never retransmits, so a connection attempt with a
+//! lost SYN needs a timeout. Everything that arrives at a socket goes into the trace.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -27,7 +26,7 @@ use crate::trace::Trace;
 const CONNECT_WITHIN: Duration = Duration::from_secs(5);
 
 thread_local! {
-    /// By "host:port": where new connections to it go instead. A thread has one world.
+    /// Redirections of new connections, by "host:port". A thread has only one world.
     static RESOLVED: RefCell<BTreeMap<String, String>> = const { RefCell::new(BTreeMap::new()) };
 }
 
@@ -42,7 +41,7 @@ pub(super) struct SimulatedNetwork {
 }
 
 impl SimulatedNetwork {
-    /// What arrives goes into `trace`.
+    /// Received bytes are recorded in `trace`.
     pub(super) fn new(trace: Trace) -> Self {
         Self { trace }
     }

@@ -1,13 +1,11 @@
-//! What panicked first, while a world stands.
-//!
-//! turmoil ends a run when a task of a host panics, but tells only that one did.
+//! Captures the first panic's message, because turmoil reports only that a host's task panicked.
 
 use std::panic;
 use std::sync::{Mutex, PoisonError};
 
 static FIRST: Mutex<Option<String>> = Mutex::new(None);
 
-/// Begins to remember, for the rest of the process.
+/// Installs the panic hook for the rest of the process.
 pub(super) fn remember() {
     let print = panic::take_hook();
     panic::set_hook(Box::new(move |panic| {
@@ -22,7 +20,7 @@ pub(super) fn remember() {
     }));
 }
 
-/// The first panic.
+/// The message and location of the first panic.
 pub(super) fn first() -> String {
     let first = FIRST.lock().unwrap_or_else(PoisonError::into_inner);
     first.clone().unwrap_or_else(|| "something panicked without a word".to_owned())

@@ -1,7 +1,7 @@
-//! Which release each node is of, start by start, and what the cluster makes of it.
+//! Tracks the release of each node start in a mixed-version run.
 //!
-//! A node that does not speak the finalized level must end and say why; then its operator starts
-//! it with the newer release, here at once.
+//! A node that does not support the finalized level must exit with the reason. The world then
+//! restarts it immediately with the newer release, as an operator would.
 
 use std::collections::BTreeMap;
 
@@ -14,25 +14,25 @@ use crate::nemesis::FaultCounts;
 use crate::plan::{Side, Versions};
 use crate::violation::Violation;
 
-/// The nodes of a world with two releases.
+/// The state of a mixed-version run.
 pub(super) struct Mixed {
     versions: Versions,
-    /// By label.
+    /// By node id.
     turns: BTreeMap<u64, Turn>,
     levels: LevelWatch,
-    /// Older nodes that were refused, as they should be.
+    /// Older nodes that were rightly rejected.
     refused: u64,
-    /// Batches that nodes had acknowledged at the last look, and those of them while both releases
+    /// Batches acknowledged as of the last check; `batches_mixed` counts those while both releases
     /// ran.
     batches: u64,
     batches_mixed: u64,
 }
 
-/// Where a node is in its list of releases.
+/// A node's position in its cycle of releases.
 #[derive(Default)]
 struct Turn {
     starts: usize,
-    /// An operator has exchanged it.
+    /// The release set by an upgrade, which overrides the cycle.
     chosen: Option<Side>,
     side: Option<Side>,
 }
@@ -49,7 +49,7 @@ impl Mixed {
         }
     }
 
-    /// What a node that is about to start says it is.
+    /// Selects the release for a node's next start.
     pub(super) fn next(&mut self, label: u64) -> Release {
         let turn = self.turns.entry(label).or_default();
         let drawn = self.versions.starts.get(&label).filter(|sides| !sides.is_empty());
@@ -73,7 +73,7 @@ impl Mixed {
         turn.chosen.or(turn.side)
     }
 
-    /// Whether the node runs a release that does not speak what is finalized.
+    /// Whether the node's release does not support the finalized level.
     pub(super) fn is_too_old(&self, label: u64) -> bool {
         let side = self.turns.get(&label).and_then(|turn| turn.side);
         side.is_some_and(|side| !self.levels.admits(&self.versions.release(side)))
@@ -101,31 +101,32 @@ impl Mixed {
 }
 
 impl World {
-    /// The release that a node is of, or will be of when it starts; `None` where all are of one.
+    /// The node's current or chosen release; `None` unless the run has mixed versions.
     pub fn release_of(&self, label: u64) -> Option<Side> {
         self.mixed.as_ref()?.side(label)
     }
 
-    /// The feature level that only the newer release speaks; `None` where all are of one.
+    /// The feature level that only the newer release supports; `None` unless the run has mixed
+    /// versions.
     pub fn newer_level(&self) -> Option<u32> {
         let versions = &self.mixed.as_ref()?.versions;
         Some(versions.release(Side::Newer).levels.max.0.into())
     }
 
-    /// From its next start on the node is of this release.
+    /// Sets the release for all later starts of the node.
     pub fn choose_release(&mut self, label: u64, side: Side) {
         if let Some(mixed) = &mut self.mixed {
             mixed.turns.entry(label).or_default().chosen = Some(side);
         }
     }
 
-    /// Whether a level is finalized that the older release does not speak.
+    /// Whether the finalized level is one that the older release does not support.
     pub fn has_finalized_newer(&self) -> bool {
         let older = |mixed: &Mixed| !mixed.levels.admits(&mixed.versions.release(Side::Older));
         self.mixed.as_ref().is_some_and(older)
     }
 
-    /// What came of two releases in one cluster.
+    /// Adds the effects of running mixed versions to `counts`.
     pub fn count_versions(&self, counts: &mut FaultCounts) {
         let Some(mixed) = &self.mixed else { return };
         counts.count("batches acknowledged while both releases ran", mixed.batches_mixed);
@@ -133,7 +134,7 @@ impl World {
         counts.count("older nodes refused after that", mixed.refused);
     }
 
-    /// Gives the node that starts next the release that it is of.
+    /// Configures a node's release before it starts.
     pub(super) fn dress(&mut self, index: usize) {
         if let Some(mixed) = &mut self.mixed {
             let host = &self.nodes[index];
@@ -141,7 +142,7 @@ impl World {
         }
     }
 
-    /// Sees which level is finalized, and judges the ends of nodes that did not speak it.
+    /// Tracks the finalized level, and checks and restarts the nodes that exited because of it.
     pub(super) fn follow_levels(&mut self) -> Result<(), Violation> {
         if let Some(mixed) = &mut self.mixed {
             mixed.look(&self.nodes)?;

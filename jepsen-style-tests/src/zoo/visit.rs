@@ -1,4 +1,4 @@
-//! Runs seeds on nodes with one bug until the check that is meant for it finds it.
+//! Runs seeds with one planted bug at a time, until the expected checker catches it.
 
 #![allow(clippy::print_stdout, reason = "a command prints")]
 
@@ -17,43 +17,41 @@ use crate::plan::{FaultChoice, Plan, Wishes, Workload};
 use crate::report::Report;
 use crate::sweep::Sweep;
 
-/// How far a visit goes.
+/// The options of a search for planted bugs.
 #[derive(Debug, Clone)]
 pub struct Visit {
     /// The first seed for each bug.
     pub seed: u64,
     /// Seeds for each bug, at most.
     pub runs: u64,
-    /// How long clients work under faults.
+    /// How long the clients run under faults.
     pub until: Duration,
-    /// Instead of the faults that each bug needs.
+    /// Overrides the fault kinds that each bug specifies.
     pub faults: Option<String>,
-    /// Runs at a time.
+    /// The number of parallel runs.
     pub jobs: NonZeroUsize,
     /// Where the files of runs go.
     pub folder: PathBuf,
 }
 
-/// What became of a bug.
+/// The result of the search for one bug.
 #[derive(Debug, Clone)]
 struct Verdict {
     specimen: &'static Specimen,
-    /// The check that found it, at which seed and in which words.
+    /// The checker that caught the bug, the seed, and the violation's message.
     caught: Option<(&'static str, u64, String)>,
-    /// Runs until then.
+    /// The number of runs.
     runs: u64,
-    /// Other checks that were red.
+    /// Other checkers that reported a violation.
     others: BTreeSet<&'static str>,
     /// Real time.
     took: Duration,
 }
 
 impl Visit {
-    /// Looks for bugs, then runs seeds without one; tells all of it. Answers whether every bug was
-    /// caught and nothing raised an alarm without one.
-    ///
-    /// # Errors
-    /// If a run can't be started or leaves no report.
+    /// Searches for each bug, then runs seeds without a bug, and prints the results. Returns
+    /// whether every bug was caught and there was no false alarm. Fails if a run can't start or
+    /// leaves no report.
     pub fn run(
         &self,
         chosen: impl Iterator<Item = &'static Specimen>,
@@ -72,7 +70,7 @@ impl Visit {
             verdicts.push(verdict);
         }
         let mut alarms: u64 = 0;
-        // Half of them with Kafka clients.
+        // Half of the runs without a bug use Kafka clients.
         for (workload, runs) in
             [(Workload::Mixed, clean_runs.div_ceil(2)), (Workload::Kafka, clean_runs / 2)]
         {
@@ -90,10 +88,6 @@ impl Visit {
         Ok(caught == verdicts.len() && alarms == 0)
     }
 
-    /// Looks for one bug.
-    ///
-    /// # Errors
-    /// If a run can't be started or leaves no report.
     fn look_for(&self, specimen: &'static Specimen) -> anyhow::Result<Verdict> {
         let started = Instant::now();
         let (caught, others) = (None, BTreeSet::new());
@@ -119,7 +113,7 @@ impl Visit {
         let bug = verdict.specimen.bug.name();
         let faults = self.faults.as_deref().unwrap_or(faults);
         let planted = Some(bug.to_owned());
-        // Raft is looked at first, and other checks are to be seen red, too.
+        // The Raft checks fire first, so continue past them if another checker must catch the bug.
         let to_the_end = !verdict.specimen.checks.contains(&"raft_safety");
         let sweep = self.sweep(faults, workload, planted, self.folder.join(bug))?;
         let sweep = Sweep { to_the_end, ..sweep };
@@ -129,10 +123,7 @@ impl Visit {
         })
     }
 
-    /// Runs seeds without a bug: `each` gets every report.
-    ///
-    /// # Errors
-    /// If a run can't be started or leaves no report.
+    /// Runs seeds without a bug, and passes each report to `each`.
     fn without_a_bug(
         &self,
         workload: Workload,
@@ -185,7 +176,7 @@ impl Verdict {
     }
 }
 
-/// Cuts the power of one node that has the bug, in a process of its own.
+/// Runs `quipu-sim cuts` with the bug, in a separate process.
 fn cut(verdict: &mut Verdict) -> anyhow::Result<()> {
     let output = Command::new(std::env::current_exe()?)
         .args(["cuts", "--rocks-cuts", "0", "--workloads", "4"])
@@ -201,7 +192,7 @@ fn cut(verdict: &mut Verdict) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What became of all of them.
+/// Formats the results as a table.
 fn table(verdicts: &[Verdict]) -> String {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING);
@@ -236,7 +227,7 @@ fn table(verdicts: &[Verdict]) -> String {
     table.to_string()
 }
 
-/// What there is, and what must find it.
+/// Formats the table of planted bugs and their checkers.
 pub fn list() -> String {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING);

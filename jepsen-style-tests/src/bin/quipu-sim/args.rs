@@ -1,4 +1,4 @@
-//! The arguments of `quipu-sim`, and the runs that they ask for.
+//! Command-line arguments of `quipu-sim`, and their conversion to sweeps.
 
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
@@ -214,7 +214,7 @@ impl SeedArgs {
         })
     }
 
-    /// The command that runs one of the seeds again.
+    /// The command line that reproduces the run of `seed`.
     pub(super) fn reproduce(&self, seed: u64) -> String {
         let nodes = self.nodes.map(|nodes| format!(" --nodes {nodes}")).unwrap_or_default();
         let named = Some(&self.faults).filter(|faults| *faults != "all");
@@ -240,7 +240,7 @@ impl PlanArgs {
     }
 }
 
-/// Runs at a time.
+/// The number of parallel runs; by default one per processor.
 pub(super) fn jobs(wanted: Option<NonZeroUsize>) -> NonZeroUsize {
     let processors = || std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
     wanted.unwrap_or_else(processors)
@@ -251,7 +251,7 @@ pub(super) fn default_folder() -> PathBuf {
     Path::new(&target).join("sim")
 }
 
-/// A time such as 30s, 500ms or 2m.
+/// Parses a duration such as 30s, 500ms or 2m.
 pub(super) fn duration(text: &str) -> anyhow::Result<Duration> {
     let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
     let (number, unit) = text.split_at(digits);

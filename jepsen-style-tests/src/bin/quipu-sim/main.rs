@@ -1,8 +1,8 @@
-//! The simulator's command line: run seeds, replay and shrink what failed, check that runs repeat,
-//! visit the zoo.
+//! The simulator's command line: runs seeds, replays and shrinks failed plans, checks determinism,
+//! and searches for planted bugs.
 //!
-//! Exit codes: 0 all is well; 1 a promise was broken, a run did not repeat, or a planted bug was
-//! not caught; 2 wrong usage, or the simulator itself failed.
+//! Exit codes: 0 success; 1 a guarantee was violated, a run was not deterministic, or a planted bug
+//! was not caught; 2 wrong usage, or the simulator itself failed.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command prints")]
 
@@ -31,13 +31,13 @@ use self::args::{
     ZooTask, duration, jobs,
 };
 
-/// docs/adr/0009-allocator.md
+/// See docs/adr/0009-allocator.md for the choice of allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Lines of evidence shown for one violation; all of them are in the report.
+/// Lines of evidence printed per violation. The report has all of them.
 const EVIDENCE_LINES_MAX: usize = 8;
-/// Characters shown of one of them.
+/// Characters printed per line of evidence.
 const EVIDENCE_COLUMNS_MAX: usize = 300;
 
 fn main() -> ExitCode {

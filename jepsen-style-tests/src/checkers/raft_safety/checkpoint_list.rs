@@ -1,21 +1,21 @@
-//! Follows one log on a disk from probe to probe, reading only what is new.
+//! Tracks one replica's on-disk log between probes, reading only the entries that changed.
 
 use super::probe::Checkpoint;
 
-/// What was last read of one replica's log.
+/// The entries last read from one replica's log.
 #[derive(Debug, Clone, Default)]
 pub struct CheckpointList {
-    /// Without gaps.
+    /// Consecutive entries.
     checkpoints: Vec<Checkpoint>,
     start: u64,
 }
 
 impl CheckpointList {
-    /// Reads what has changed in a log that now has the entries of `start..end`. Answers where the
-    /// change begins and all entries from there on, as a probe wants them.
+    /// Reads the changes to a log that now spans `start..end`. Returns the first changed index and
+    /// all entries from there on.
     ///
-    /// A log changes at its end only: whatever is rewritten gets another term, so the first entry
-    /// from the back that is still the same ends the search.
+    /// Only a suffix can change, and a rewritten entry has a different term. The backward scan
+    /// therefore stops at the first unchanged entry.
     pub fn follow(
         &mut self,
         (start, end): (u64, u64),
@@ -34,7 +34,7 @@ impl CheckpointList {
             self.checkpoints.pop();
         }
         let changed = self.checkpoints.last().map_or(start, |last| last.id.index + 1);
-        // What can't be read ends the log, as far as can be told.
+        // Stop at the first unreadable entry.
         let new: Vec<Checkpoint> = (changed..end).map_while(read).collect();
         self.checkpoints.extend(&new);
         (changed, new)

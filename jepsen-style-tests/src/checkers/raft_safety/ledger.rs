@@ -1,4 +1,4 @@
-//! What a group has written and committed, as far as anybody has shown it.
+//! Records every entry that a Raft group is known to have written or committed.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +9,12 @@ use super::violation::RaftViolation;
 #[derive(Debug, Clone, Copy)]
 struct Written {
     hash: u64,
-    /// The entry before it, where that is known.
+    /// The preceding entry, if known.
     before: Option<LogId>,
     replica: u64,
 }
 
-/// Which entry is committed at an index, and the term of who first said so.
+/// A committed entry, with the replica that first reported it and that replica's term.
 #[derive(Debug, Clone, Copy)]
 struct Committed {
     id: LogId,
@@ -22,7 +22,7 @@ struct Committed {
     told_by: u64,
 }
 
-/// Entries by place and term, committed entries by place.
+/// Written entries by (index, term), and committed entries by index.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     written: BTreeMap<(u64, u64), Written>,
@@ -30,7 +30,7 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    /// A disk holds this entry behind that one.
+    /// Records that a disk holds an entry after `before`, and checks log matching.
     pub(super) fn take_in(
         &mut self,
         group: u32,
@@ -49,8 +49,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// A replica in some term says that everything up to `committed` is committed. What stands
-    /// before it is found in a log that holds it.
+    /// Records a replica's report that everything up to `committed` is committed. The earlier
+    /// entries are taken from any log that holds `committed`.
     pub(super) fn committed<'a>(
         &mut self,
         group: u32,
@@ -74,7 +74,7 @@ impl Ledger {
         let Some(log) = logs.find(holds) else { return Ok(()) };
         for (index, checkpoint) in log.range(..committed.index).rev() {
             match self.committed.get(index) {
-                // Everything before it was looked at when that was told.
+                // The earlier entries were checked when this one was recorded.
                 Some(known) if known.id == checkpoint.id => break,
                 Some(known) => return Err(changed(known, checkpoint.id)),
                 None => {
@@ -86,10 +86,9 @@ impl Ledger {
         Ok(())
     }
 
-    /// A log holds, up to what its replica knows to be committed, nothing else. The end of it is
-    /// enough: a log that agrees there agrees before. Where the `disk_is_behind`, an entry of an
-    /// earlier term may still stand on it: its end, and what replaces it, wait to be synced while
-    /// others have committed that.
+    /// Checks that a log holds only committed entries up to its replica's commit index `end`. By
+    /// log matching, the last entry is enough. If `disk_is_behind`, the disk may still hold an
+    /// entry of an earlier term, because its truncation and replacement are not synced yet.
     pub(super) fn still_holds(
         &self,
         group: u32,
@@ -110,8 +109,7 @@ impl Ledger {
         }
     }
 
-    /// A log that now ends at `end` has not lost a committed entry there: such entries leave a disk
-    /// at the log's beginning only.
+    /// Checks that no committed entry was truncated from a log that now ends at `end`.
     pub(super) fn keeps(
         &self,
         group: u32,
@@ -130,7 +128,7 @@ impl Ledger {
         }
     }
 
-    /// A leader's log reaches over everything that was told to be committed in earlier terms.
+    /// Checks that a leader's log covers everything reported committed in earlier terms.
     pub(super) fn is_complete(
         &self,
         group: u32,

@@ -1,4 +1,4 @@
-//! What a simulation reads off a replica: plain data, filled every so many ticks.
+//! The data that the simulation samples from each replica for the Raft safety checks.
 
 use std::collections::BTreeSet;
 
@@ -7,62 +7,56 @@ use std::collections::BTreeSet;
 pub struct RaftProbe {
     /// Unique among the replicas of the group, and never used again.
     pub replica: u64,
-    /// Label of its node.
+    /// The id of the replica's node.
     pub node: u64,
-    /// What it says of itself; none while its node is down or the replica is not open.
+    /// The in-memory state; `None` if the node is down or the replica is not open.
     pub live: Option<LiveReplica>,
-    /// Of the disk, as a power cut would leave it: the vote.
+    /// The durable vote. This and the following fields show the disk as a power cut would leave it.
     pub vote: Option<Vote>,
-    /// Of the disk: the vote is there and can't be read, so nothing is known of it.
+    /// A vote is stored but unreadable.
     pub vote_damaged: bool,
-    /// Of the disk: the first index that is not purged. What is purged was committed.
+    /// The first index that is not purged. Purged entries were committed.
     pub log_start: u64,
-    /// Of the disk: where `checkpoint_list` begins. The entries before it are the same as in the probe
-    /// before; those from here on are exactly `checkpoint_list`.
+    /// The index at which `checkpoint_list` begins. Earlier entries are unchanged since the
+    /// previous probe; later ones are replaced by `checkpoint_list`.
     pub checkpoint_list_start: u64,
-    /// Of the disk: entries in order, without gaps. [`super::CheckpointList`] finds the new ones.
+    /// Consecutive entries, as returned by [`super::CheckpointList`].
     pub checkpoint_list: Vec<Checkpoint>,
-    /// Of the disk: the index after the last entry. Entries between the end of the ladder and here
-    /// can't be read, so nothing is known of them.
+    /// The index after the last entry. Entries between the end of `checkpoint_list` and this index
+    /// are unreadable.
     pub log_end: u64,
 }
 
-/// What a running replica says of itself.
+/// The in-memory state of a running replica.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LiveReplica {
-    /// How often its node had been started.
+    /// How many times the node has started.
     pub run: u64,
-    /// What it does in its group.
     pub role: RaftRole,
-    /// Its term.
     pub term: u64,
-    /// Index of the last entry of its log, on disk or not.
+    /// The last log index, including entries that are not on disk yet.
     pub last_index: Option<u64>,
-    /// The last entry that it knows to be committed.
+    /// The last entry that the replica knows to be committed.
     pub committed: Option<LogId>,
-    /// The configuration in force.
+    /// The effective membership configuration.
     pub voters: Voters,
-    /// Its node has writes queued, or written and not yet synced: only then may its disk still
-    /// hold what it knows to be overruled.
+    /// The node has queued or unsynced writes. Only then may its disk hold entries that the replica
+    /// knows to be superseded.
     pub disk_is_behind: bool,
 }
 
-/// What a replica does in its group.
+/// Whether a replica is the leader.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum RaftRole {
-    /// It leads.
     Leader,
-    /// Anything else.
     #[default]
     Other,
 }
 
-/// Place of an entry, and the term in which a leader made it.
+/// The index of an entry, and the term of the leader that created it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogId {
-    /// The term.
     pub term: u64,
-    /// The index.
     pub index: u64,
 }
 
@@ -73,26 +67,24 @@ impl PartialOrd for LogId {
 }
 
 impl Ord for LogId {
-    /// By index first: how far a log reaches.
+    /// Compares by index first, unlike Raft's up-to-date rule.
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
         (self.index, self.term).cmp(&(other.index, other.term))
     }
 }
 
-/// A vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Vote {
-    /// The term.
     pub term: u64,
-    /// Whom it is for.
+    /// The candidate.
     pub replica: u64,
-    /// It is known that a majority voted so.
+    /// The candidate is known to have won the election.
     pub committed: bool,
 }
 
 impl Vote {
-    /// Whether a disk that held `before` may hold this one later. A candidate that lost stores
-    /// who won in its term: that is no other vote, because a majority has voted already.
+    /// Whether this vote may replace `before` on a disk. A losing candidate stores the winner of
+    /// its term; that is not a second vote, because the election is already decided.
     pub fn may_follow(self, before: Self) -> bool {
         match (before.committed, self.committed) {
             _ if self.term != before.term => self.term > before.term,
@@ -102,33 +94,31 @@ impl Vote {
         }
     }
 
-    /// Whether it is for the same candidate in the same term.
+    /// Whether both votes are for the same candidate in the same term.
     pub fn is_for(self, other: Self) -> bool {
         (self.term, self.replica) == (other.term, other.replica)
     }
 }
 
-/// An entry, as a hash of everything stored of it.
+/// An entry's id, and a hash of its stored bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Checkpoint {
-    /// Its place.
     pub id: LogId,
-    /// The hash.
     pub hash: u64,
 }
 
 /// The voters of a group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Voters {
-    /// One set, or two while a change of members is under way: the old one first.
+    /// One set, or the old and the new set in a joint configuration.
     pub sets: Vec<BTreeSet<u64>>,
-    /// Index of the entry that says so.
+    /// The index of the membership entry.
     pub since: u64,
 }
 
 impl Voters {
-    /// Whether a majority agrees; of each set, but for what stands before the entry that
-    /// introduced the second set only the first one is asked.
+    /// Whether a majority of each set agrees. Only the first set counts if `index` is `None` or
+    /// precedes the membership entry.
     pub fn has_majority(&self, index: Option<u64>, agrees: impl Fn(u64) -> bool) -> bool {
         let asked = match index {
             Some(index) if index >= self.since => self.sets.len(),
@@ -140,7 +130,7 @@ impl Voters {
         })
     }
 
-    /// All of them.
+    /// The union of the sets.
     pub fn all(&self) -> BTreeSet<u64> {
         self.sets.iter().flatten().copied().collect()
     }

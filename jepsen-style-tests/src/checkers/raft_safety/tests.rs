@@ -1,4 +1,4 @@
-//! A group of three replicas, told probe by probe: each promise broken once, and kept once.
+//! Tests each Raft safety property with a violating and a valid sequence of probes.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ fn id(term: u64, index: u64) -> LogId {
     LogId { term, index }
 }
 
-/// Three disks, of which a test changes what it is about.
+/// Probes of three replicas, which a test modifies.
 struct Told {
     safety: RaftSafety,
     probes: Vec<RaftProbe>,
@@ -55,7 +55,7 @@ impl Told {
         self.probe(replica).live.as_mut().expect("it runs")
     }
 
-    /// A new entry comes to the log and to the disk of a replica.
+    /// Writes an entry to a replica's log and disk.
     fn write(&mut self, replica: usize, id: LogId, hash: u64) {
         let probe = self.probe(replica);
         probe.checkpoint_list.retain(|checkpoint| checkpoint.id.index < id.index);
@@ -65,7 +65,7 @@ impl Told {
         self.live(replica).last_index = Some(id.index);
     }
 
-    /// A replica is elected, with votes of these.
+    /// Makes `leader` the leader of `term`, with persisted votes from `voters`.
     fn elect(&mut self, leader: usize, term: u64, voters: &[usize]) {
         let replica = u64::try_from(leader).expect("small");
         for voter in voters {
@@ -100,14 +100,14 @@ fn a_leader_that_is_followed_by_another_in_a_later_term_is_in_order() {
     let mut told = Told::new();
     told.elect(2, 2, &[2, 3]);
     assert_eq!(told.look(), Ok(()));
-    // The old leader, cut off, does not know yet; it adds what is never committed.
+    // The isolated old leader appends an entry that is never committed.
     told.write(1, id(1, 2), 99);
     for replica in [2, 3] {
         told.write(replica, id(2, 2), 12);
         told.live(replica).committed = Some(id(2, 2));
     }
     assert_eq!(told.look(), Ok(()));
-    // It hears of it, and its suffix is replaced.
+    // The old leader learns of the new term, and its suffix is replaced.
     told.probe(1).vote = Some(Vote { term: 2, replica: 2, committed: true });
     told.live(1).role = RaftRole::Other;
     told.live(1).term = 2;
@@ -184,7 +184,7 @@ fn one_entry_behind_two_different_ones_is_a_violation() {
     told.write(1, id(3, 3), 13);
     told.write(2, id(2, 2), 22);
     told.write(2, id(3, 3), 13);
-    // The later call has replaced nothing before it.
+    // Both probes must contain both entries.
     told.probes[0].checkpoint_list =
         vec![Checkpoint { id: id(1, 2), hash: 12 }, Checkpoint { id: id(3, 3), hash: 13 }];
     told.probes[1].checkpoint_list =
@@ -287,7 +287,7 @@ fn a_log_that_ends_before_a_committed_entry_that_it_had_is_a_violation() {
         (probe.checkpoint_list_start, probe.log_end) = (end, end);
         probe.checkpoint_list.clear();
     };
-    // Nobody knows yet that the last one is committed.
+    // The last entry is not known to be committed, so it may be truncated.
     cut(&mut told, 2);
     assert_eq!(told.look(), Ok(()));
     cut(&mut told, 1);
@@ -316,7 +316,7 @@ fn a_disk_that_was_lost_on_purpose_is_not_held_to_what_it_had() {
     told.probes.pop();
     told.write(1, id(1, 2), 12);
     told.live(1).committed = Some(id(1, 2));
-    // Whether it had the entry nobody can tell any more.
+    // The lost disk may have held the entry.
     assert_eq!(told.look(), Ok(()));
 }
 
@@ -326,7 +326,7 @@ fn a_replica_that_was_deleted_since_may_have_voted_and_held_what_was_committed()
     told.elect(2, 2, &[2]);
     told.write(2, id(2, 2), 12);
     told.live(2).committed = Some(id(2, 2));
-    // Replica 3 voted and acknowledged, and was deleted before the next look.
+    // Replica 3 voted and acknowledged, and was deleted before the next probe.
     told.probes.pop();
     assert_eq!(told.look(), Ok(()));
 }

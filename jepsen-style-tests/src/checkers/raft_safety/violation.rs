@@ -1,107 +1,81 @@
-//! How a promise of Raft was broken.
+//! Violations of Raft's safety properties, and their messages.
 
 use std::fmt;
 
 use super::probe::{LogId, Vote};
 
-/// A promise of Raft that was broken. Replicas are named by their ids.
+/// A violated Raft safety property. Replicas are named by replica id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RaftViolation {
     /// Two replicas lead in one term.
     TwoLeaders {
-        /// The group.
         group: u32,
-        /// The term.
         term: u64,
-        /// Who leads.
         leaders: [u64; 2],
     },
     /// A replica leads without votes of a majority on disk.
     ElectedWithoutMajority {
-        /// The group.
         group: u32,
-        /// Who leads.
         leader: u64,
-        /// The term.
         term: u64,
     },
-    /// What a disk holds of a vote went back, or to another candidate of the same term.
+    /// A persisted vote regressed, or changed to another candidate in the same term.
     VoteFell {
-        /// The group.
         group: u32,
-        /// Whose vote.
         replica: u64,
         /// What the disk held.
         before: Vote,
         /// What it holds now.
         now: Option<Vote>,
     },
-    /// While it ran, a replica's term or what it knows to be committed went back.
+    /// A replica's term or commit index decreased without a restart.
     WentBack {
-        /// The group.
         group: u32,
-        /// Whose.
         replica: u64,
         /// Before and after.
         terms: [u64; 2],
         /// Before and after.
         committed: [Option<LogId>; 2],
     },
-    /// Two disks hold different entries of one index and term, or different ones before it.
+    /// Two disks differ in the entry with one index and term, or in its predecessor.
     LogsDiffer {
-        /// The group.
         group: u32,
-        /// Which entry.
         id: LogId,
-        /// Whose logs.
         replicas: [u64; 2],
     },
     /// A leader reports an entry committed that is not on the disks of a majority.
     CommitNotDurable {
-        /// The group.
         group: u32,
-        /// Who leads.
         leader: u64,
-        /// The entry.
         committed: LogId,
         /// Voters whose disks don't hold it.
         missing: Vec<u64>,
     },
     /// Two entries are committed at one index, or a committed one was overwritten.
     CommittedChanged {
-        /// The group.
         group: u32,
-        /// The entry that was committed.
         committed: LogId,
-        /// The other one.
         other: LogId,
-        /// Who showed the one and the other.
+        /// The replicas that reported `committed` and `other`.
         replicas: [u64; 2],
     },
     /// A replica's log ends before a committed entry that it had.
     CommittedCutOff {
-        /// The group.
         group: u32,
-        /// Whose log.
         replica: u64,
-        /// The entry.
         committed: LogId,
     },
     /// A leader lacks an entry that was committed in an earlier term.
     LeaderIncomplete {
-        /// The group.
         group: u32,
-        /// Who leads.
         leader: u64,
-        /// In which term.
         term: u64,
-        /// The entry.
         committed: LogId,
     },
 }
 
 impl RaftViolation {
-    /// A short name.
+    /// The violation's short name in reports.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::TwoLeaders { .. } => "two-leaders",

@@ -1,7 +1,7 @@
-//! Looks at the nodes of a simulation and hands what it sees to [`RaftSafety`].
+//! Probes the simulated nodes and passes the results to [`RaftSafety`].
 //!
-//! To be called between two steps of the world, every so many of them: all nodes are looked at in
-//! one moment. Of each log only what is new is read.
+//! It runs between simulation steps, so that all nodes are probed at the same instant. It reads
+//! only the new part of each log.
 
 use std::collections::BTreeMap;
 
@@ -16,17 +16,15 @@ use super::{
 
 /// One node at one moment.
 pub struct NodeLook<'a> {
-    /// Its label.
     pub node: u64,
-    /// How often it had been started.
+    /// How many times the node has started.
     pub run: u64,
-    /// What `node::Node::probe` says; empty while the node is down.
+    /// The result of `node::Node::probe`; empty while the node is down.
     pub live: Vec<probe::LiveReplica>,
-    /// Its disk.
     pub disk: &'a MemoryEngine,
 }
 
-/// Remembers what it saw.
+/// The state kept between probes.
 #[derive(Debug, Default)]
 pub struct RaftWatch {
     safety: RaftSafety,
@@ -35,14 +33,11 @@ pub struct RaftWatch {
 }
 
 impl RaftWatch {
-    /// Looks at all nodes.
-    ///
-    /// # Errors
-    /// The first promise of Raft that is broken.
+    /// Probes all nodes, and returns the first violation.
     pub fn look(&mut self, nodes: &[NodeLook<'_>]) -> Result<(), RaftViolation> {
         let mut groups: BTreeMap<u32, Vec<RaftProbe>> = BTreeMap::new();
         for node in nodes {
-            // A disk whose list of replicas is damaged shows nothing.
+            // A disk with a corrupt replica list is skipped.
             let _damaged = self.probe(node, &mut groups);
         }
         for (group, probes) in groups {
@@ -51,7 +46,7 @@ impl RaftWatch {
         Ok(())
     }
 
-    /// A node's disk was lost or set back on purpose.
+    /// Forgets a node's replicas after the nemesis has wiped or rolled back its disk.
     pub fn disk_lost(&mut self, node: u64) {
         self.ladders.retain(|(of, ..), _| *of != node);
         self.safety.disk_lost(node);

@@ -1,7 +1,7 @@
-//! Kills a node whenever an upgrade comes to another step, and starts it again.
+//! Kills and restarts a node at each step of an upgrade.
 //!
-//! Which node runs what is read from the file in which `quipu upgrade` keeps its progress, as the
-//! command itself does after an interrupt.
+//! Each node's current binary is read from the progress file of `quipu upgrade`, as the command
+//! itself does after an interrupt.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,16 +14,16 @@ use tokio::time::{Instant, sleep};
 use super::Operator;
 use crate::live::NODES;
 
-/// Between two looks at the progress.
+/// How often the progress file is read.
 const POLL: Duration = Duration::from_millis(50);
 
-/// A step that begins is followed by a kill so soon, at most: an exchange takes about a second.
+/// The longest delay from the start of a step to the kill. Replacing a node takes about a second.
 const KILL_WITHIN_MS: u64 = 2_000;
 
-/// A killed node is back, and an order is carried out, within this time.
+/// The timeout for restarting a killed node, and for completing a command.
 const DONE_WITHIN: Duration = Duration::from_secs(120);
 
-/// Gives an order again and again until it is carried out, while nodes are killed.
+/// Repeats a command until it succeeds, while nodes are killed.
 pub(super) async fn through(operator: &Operator<'_>, arguments: &[&str]) -> anyhow::Result<()> {
     let is_over = AtomicBool::new(false);
     let ordering = async {
@@ -31,13 +31,13 @@ pub(super) async fn through(operator: &Operator<'_>, arguments: &[&str]) -> anyh
         is_over.store(true, Ordering::Relaxed);
         ended
     };
-    // The killer brings back whom it has killed before it ends.
+    // The killing task restarts its victim before it returns.
     let (ordered, killed) = tokio::join!(ordering, kill_at_each_step(operator, &is_over));
     ordered.and(killed)
 }
 
-/// Finalizes the new level, and kills all nodes as soon as one has begun to change its store. What
-/// a power cut takes beyond that, `quipu-sim cuts` takes at every step of the change.
+/// Finalizes the new level, and kills all nodes as soon as one starts to migrate its store.
+/// `quipu-sim cuts` covers power loss at every step of the migration.
 pub(super) async fn all_while_finalizing(operator: &Operator<'_>) -> anyhow::Result<()> {
     let has_begun = |node| operator.dir.join(format!("node-{node}/data/segments")).exists();
     let killing = async {
@@ -62,7 +62,7 @@ async fn order(operator: &Operator<'_>, arguments: &[&str]) -> anyhow::Result<()
         match operator.quipu(arguments).await {
             Ok(_) => return Ok(()),
             Err(error) if Instant::now() >= deadline => return Err(error),
-            // It halts where a node does not answer, and goes on when it is given again.
+            // The command stops at an unresponsive node, and resumes when it is repeated.
             Err(_) => sleep(POLL).await,
         }
     }
@@ -79,11 +79,11 @@ async fn kill_at_each_step(operator: &Operator<'_>, is_over: &AtomicBool) -> any
         }
         steps = progress["nodes"].clone();
         sleep(Duration::from_millis(rng.u64(..KILL_WITHIN_MS))).await;
-        // In half of the cases the node that is being exchanged, if one is.
+        // Half of the time, kill the node that is being replaced, if there is one.
         let changing = steps.as_array().into_iter().flatten().find(|it| it["state"] == "changing");
         let changing = changing.and_then(|node| node["node_id"].as_u64()).filter(|_| rng.bool());
         let victim = changing.unwrap_or_else(|| rng.u64(1..=NODES));
-        // One that is down already is being exchanged.
+        // The kill fails if the upgrade has already stopped the node.
         if operator.quipu(&["cluster", "kill", &victim.to_string()]).await.is_ok() {
             raise(operator, victim).await?;
         }
@@ -91,13 +91,13 @@ async fn kill_at_each_step(operator: &Operator<'_>, is_over: &AtomicBool) -> any
     Ok(())
 }
 
-/// Starts the nodes that are down with what `victim` should run by now.
+/// Starts the stopped nodes with the binary that `victim` should now run.
 async fn raise(operator: &Operator<'_>, victim: u64) -> anyhow::Result<()> {
     let deadline = Instant::now() + DONE_WITHIN;
     loop {
         let progress = progress(&operator.dir).context("an upgrade was begun")?;
         let quipud = binary_of(&progress, victim).context("the progress has another form")?;
-        // Refused while the upgrade itself stops or starts a node, which may be this one.
+        // This is rejected while the upgrade itself stops or starts a node.
         match operator.quipu(&["cluster", "up", "--quipud", quipud]).await {
             Ok(_) => return Ok(()),
             Err(error) if Instant::now() >= deadline => {
@@ -109,11 +109,11 @@ async fn raise(operator: &Operator<'_>, victim: u64) -> anyhow::Result<()> {
 }
 
 fn progress(cluster: &Path) -> Option<Value> {
-    // Replaced as a whole, so it is never half of one.
+    // The file is replaced atomically, so it is never partial.
     serde_json::from_slice(&std::fs::read(cluster.join("upgrade.json")).ok()?).ok()
 }
 
-/// The binary that a node runs, or is being given.
+/// The binary that a node runs or is being switched to.
 fn binary_of(progress: &Value, node_id: u64) -> Option<&str> {
     let node = progress["nodes"].as_array()?.iter().find(|it| it["node_id"] == node_id)?;
     let is_new = match node["state"].as_str()? {

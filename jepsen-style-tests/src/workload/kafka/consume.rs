@@ -1,8 +1,7 @@
-//! A consumer that follows the whole topic on its own.
+//! A Kafka consumer without a group, which reads the whole topic.
 //!
-//! When a leader says that it does not have what was read, Kafka's consumers go back by themselves,
-//! and the history shows it: a record is given out twice. Only where retention took what came next,
-//! and where the program seeks, is another place the right one.
+//! If a new leader lacks records that were read, a Kafka consumer rewinds by itself, and the
+//! history shows a repeated record. Only retention and explicit seeks are recorded as valid jumps.
 
 use std::time::Duration;
 
@@ -13,7 +12,7 @@ use crate::kafka::{Consumer, Polled};
 /// `fetch.max.wait.ms`.
 pub(super) const WAIT: Duration = Duration::from_millis(200);
 
-/// Follows every partition from its beginning; now and then it seeks.
+/// Consumes every partition from its beginning, with occasional seeks.
 pub async fn follow(mut worker: Worker) {
     let brokers = worker.brokers().await;
     let mut consumer = Consumer::new(brokers, worker.fetch_version());

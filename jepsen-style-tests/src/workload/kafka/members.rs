@@ -1,9 +1,9 @@
-//! Members of classic groups: they join, consume, commit, now and then too late, leave, crash, and
-//! come back; and one for each group that, when the faults are over, consumes what is left.
+//! Members of classic Kafka groups, which join, consume, commit (sometimes late), leave, crash and
+//! rejoin. After the faults, one last member per group consumes the remaining records.
 //!
-//! A commit may go back, as it may in Kafka. So each carries a number in its metadata, by which the
-//! history tells which commit a fetch saw. A static member goes by its instance id: its new process
-//! has the share and the generation of the old one.
+//! Kafka lets a commit lower the offset, so each commit has a version in its metadata that shows
+//! which commit a fetch saw. A static member is identified by its instance id, because its new
+//! process inherits the assignment and the generation of the old one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,38 +22,38 @@ use crate::operator::Complaints;
 use crate::violation::Violation;
 use crate::workload::Phase;
 
-/// Longest pause between two polls: how long a record is at work.
+/// The longest pause between two polls, which simulates processing.
 const WORK_MS_MAX: u64 = 60;
-/// Polls of one life of a member, at most.
+/// The most polls in one incarnation of a member.
 const POLLS_MAX: u64 = 120;
-/// The group has consumed everything so long after all nodes are back: the longest session and
-/// rebalance time-outs, an election, and reading it all.
+/// The group must consume everything within this time after all nodes are back. It covers the
+/// longest session and rebalance timeouts, an election, and the reads.
 const CONSUMED_WITHIN: Duration = Duration::from_secs(90);
 
-/// After that it may go on while it advances: its small fetches take longer after an overload.
+/// Progress extends the deadline by this much, because small fetches are slow after an overload.
 const READS_ON_WITHIN: Duration = Duration::from_secs(5);
-/// How often the finisher compares what it has with the ends.
+/// How often the last member compares its positions with the end offsets.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// Longest pause between two looks at offsets, in milliseconds.
+/// The longest pause between two offset fetches.
 const LOOK_PAUSE_MS_MAX: u64 = 120;
 
-/// One life of a member.
+/// One incarnation of a member, with its consumer.
 struct Seat {
     group: String,
     /// A name that is unique in the history.
     life: String,
     member: Member,
     consumer: Consumer,
-    /// Partitions that it was given, and whose offset it does not know yet.
+    /// Assigned partitions whose start offset is not known yet.
     unplaced: Vec<i32>,
-    /// What was given out and is not committed, by partition: the next offset.
+    /// For each partition with uncommitted records, the next offset.
     in_hand: BTreeMap<i32, u64>,
 }
 
-/// What a member could commit at some time.
+/// A commit that a member prepared and may send later.
 type Late = (Identity, BTreeMap<i32, u64>);
 
-/// Lives one life after the other until the faults are over.
+/// Runs one incarnation of a member after another, until the faults end.
 pub async fn consume(mut worker: Worker, group: String) {
     let mut brokers = worker.brokers().await;
     let mut life = 0;
@@ -66,7 +66,7 @@ pub async fn consume(mut worker: Worker, group: String) {
 }
 
 async fn live(mut seat: Seat, worker: &mut Worker, others: &mut Brokers) {
-    // A commit that was ready at some time and arrives much later, if at all.
+    // A prepared commit that is sent much later, if at all.
     let mut late: Option<Late> = None;
     for _ in 0..worker.rng.u64(1..=POLLS_MAX) {
         if !worker.is_working() {
@@ -89,7 +89,7 @@ async fn live(mut seat: Seat, worker: &mut Worker, others: &mut Brokers) {
         _ if worker.is_working() => {
             let (group, in_hand) = (seat.group.clone(), seat.late());
             drop(seat);
-            // Its session ends meanwhile, or not.
+            // The session may or may not expire during this pause.
             worker.pause(12_000).await;
             commit_late(worker, others, &group, in_hand).await;
         }
@@ -116,7 +116,7 @@ impl Seat {
         }
     }
 
-    /// Does what is next: joins, finds its places, or takes what comes.
+    /// Does the next step: joins the group, finds the start offsets, or polls.
     async fn step(&mut self, worker: &Worker) {
         match self.member.hear(&mut self.consumer.brokers).await {
             Standing::Settled if self.unplaced.is_empty() => self.poll(worker).await,
@@ -138,7 +138,7 @@ impl Seat {
         }
     }
 
-    /// Goes on where the group has committed, or at the beginning.
+    /// Seeks to the committed offsets, or to the log start if there is none.
     async fn find_places(&mut self, worker: &Worker) {
         let ask = |partition: &i32| {
             let (group, partition) = (self.group.clone(), number(*partition));
@@ -184,7 +184,7 @@ impl Seat {
         }
     }
 
-    /// Commits everything in hand, as the history has it: one operation for each partition.
+    /// Commits all consumed offsets, recording one operation per partition.
     async fn commit(&mut self, worker: &Worker) {
         let Some(by) = self.member.identity().filter(|_| !self.in_hand.is_empty()) else { return };
         let (ops, offsets) = invoke(worker, &self.group, &by, &self.in_hand);
@@ -204,7 +204,7 @@ impl Seat {
         self.member.leave(&mut self.consumer.brokers).await;
     }
 
-    /// Every partition is this member's, and has been given out to its end.
+    /// Whether this member owns every partition and has consumed it to its end.
     async fn has_all(&mut self, partitions: u32) -> bool {
         for partition in (0..partitions).map(wire) {
             let Some(position) = self.consumer.position(partition) else { return false };
@@ -217,7 +217,7 @@ impl Seat {
     }
 }
 
-/// Commits what a member had in hand at some time, as the member that it was then.
+/// Sends a prepared commit with the identity that the member had at the time.
 async fn commit_late(worker: &Worker, brokers: &mut Brokers, group: &str, late: Option<Late>) {
     let Some((by, in_hand)) = late else { return };
     let (ops, offsets) = invoke(worker, group, &by, &in_hand);
@@ -231,7 +231,7 @@ fn invoke(
     offsets: &BTreeMap<i32, u64>,
 ) -> (Vec<u64>, Vec<Committing>) {
     let committing = offsets.iter().map(|(partition, offset)| {
-        // Unique in the history, as the numbers of records are.
+        // Record numbers are unique in the history, so they also serve as versions.
         let version = worker.take_values(1)[0];
         let op = worker.invoke(Call::MemberCommit {
             group: group.to_owned(),
@@ -247,7 +247,7 @@ fn invoke(
     committing.unzip()
 }
 
-/// Answers whether all was committed.
+/// Records the results of a commit. Returns whether all partitions succeeded.
 fn answer(
     worker: &Worker,
     ops: Vec<u64>,
@@ -277,7 +277,7 @@ fn versioned((offset, text): (u64, String)) -> VersionedOffset {
     VersionedOffset { offset, version: text.parse().unwrap_or(u64::MAX) }
 }
 
-/// Looks at the offsets of these groups with our own library.
+/// Fetches the offsets of these groups with the native client library.
 pub async fn look(mut worker: Worker, groups: Vec<String>) {
     let Some(client) = worker.client().await else { return };
     while worker.is_working() {
@@ -296,9 +296,10 @@ pub async fn look(mut worker: Worker, groups: Vec<String>) {
     }
 }
 
-/// When nobody appends any more and all nodes are back: consumes what is left, alone in the group.
+/// Consumes the remaining records as the group's only member, once the appends have stopped and all
+/// nodes are back.
 pub async fn finish(mut worker: Worker, group: String, complaints: Complaints) {
-    // The sender lives as long as the world.
+    // This can't fail, because the sender lives as long as the world.
     let _ = worker.phase.wait_for(|phase| *phase == Phase::Ending).await;
     let name = worker.process.clone();
     let mut seat = Seat::new(&mut worker, &group, name).await;

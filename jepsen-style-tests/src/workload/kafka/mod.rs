@@ -1,10 +1,13 @@
-//! Clients that speak Kafka's protocol, on the standing topic, beside those of our own library.
+//! Kafka clients that use the main topic alongside the native clients.
 //!
-//! - `produce`: an idempotent producer; `read`: reads and ends at leaders;
-//! - `consume`: a consumer on its own; `members`: members of classic groups.
+//! - `produce`: an idempotent producer.
+//! - `read`: fetches records and offsets from leaders.
+//! - `consume`: a consumer without a group.
+//! - `members`: members of classic groups.
 //!
-//! They write the same history, so all checks apply. Where the protocols differ the history says
-//! what Kafka's promises: a commit may go back, so each carries a version; a leader's read may lag.
+//! They write to the same history, so all checkers apply. The history reflects Kafka's weaker
+//! guarantees: commits may lower an offset and are therefore versioned, and a leader's read may
+//! lag.
 
 pub mod consume;
 pub mod members;
@@ -19,13 +22,13 @@ use crate::kafka::{Brokers, Failure};
 
 /// `request.timeout.ms`.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Versions of Fetch: the newest that names topics, and the newest of all.
+/// The Fetch versions in use: the last with topic names, and one with topic ids.
 const FETCH_VERSIONS: [i16; 2] = [12, 13];
 
 impl Worker {
-    /// Waits until the cluster is formed. What the client knows of it then it finds out by itself.
+    /// Waits for bootstrap, and creates a client that knows only the bootstrap servers.
     async fn brokers(&mut self) -> Brokers {
-        // The sender lives as long as the world.
+        // This can't fail, because the sender lives as long as the world.
         let _ = self.phase.wait_for(|phase| *phase > Phase::Forming).await;
         let client = (self.process.as_str(), self.kafka.addresses.clone());
         Brokers::new(self.kafka.network.clone(), client, TOPIC, PATIENCE)
@@ -35,13 +38,13 @@ impl Worker {
         FETCH_VERSIONS[self.rng.usize(..FETCH_VERSIONS.len())]
     }
 
-    /// A Kafka client's operation failed.
+    /// Records the failure of a Kafka operation.
     fn refused(&self, op: u64, unknown: bool, failure: &Failure) {
         let told = Told { code: failure.code(), message: failure.to_string() };
         self.recorder.failed(&self.process, op, unknown, told);
     }
 
-    /// Takes down that a consumer is at a place now.
+    /// Records a seek in the history.
     fn took(&self, partition: u32, offset: u64) {
         let consumer = self.process.clone();
         let op = self.invoke(Call::Seek { consumer, partition, offset });
@@ -53,12 +56,12 @@ fn values(records: &[Option<bytes::Bytes>]) -> Vec<u64> {
     records.iter().map(|value| value_of(value.as_ref())).collect()
 }
 
-/// A partition as the protocol writes it.
+/// Converts a partition number to Kafka's type.
 fn wire(partition: u32) -> i32 {
     i32::try_from(partition).expect("a few")
 }
 
-/// A partition as the history has it.
+/// Converts a Kafka partition number to the history's type.
 fn number(partition: i32) -> u32 {
     u32::try_from(partition).expect("nodes number partitions from 0")
 }

@@ -1,4 +1,4 @@
-//! A producer: each batch is one append, however often it is sent.
+//! A Kafka producer. Each batch is one append in the history, however often it is retried.
 
 use std::time::Duration;
 
@@ -13,10 +13,10 @@ use crate::plan::ProducerPlan;
 
 /// `buffer.memory`, in batches.
 const BACKLOG_MAX: usize = 40;
-/// What was begun when the faults ended has so long.
+/// How long to wait for incomplete batches after the faults end.
 const DELIVERED_WITHIN: Duration = Duration::from_secs(10);
 
-/// Appends until the faults are over, and waits for what is under way.
+/// Appends until the faults end, then waits for the incomplete batches.
 pub async fn run(mut worker: Worker, plan: ProducerPlan) {
     let brokers = worker.brokers().await;
     let working = worker.phase.clone();

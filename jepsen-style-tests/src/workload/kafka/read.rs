@@ -1,4 +1,4 @@
-//! A client that reads at leaders and asks them where partitions end, without being a consumer.
+//! A Kafka client that fetches records and offsets from leaders, without being a consumer.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +41,7 @@ async fn list_offsets(worker: &Worker, brokers: &mut Brokers, partition: i32) {
     }
 }
 
-/// Answers where to go on, if that is known.
+/// Reads once, and returns the next offset to read, if it is known.
 async fn read(
     worker: &Worker,
     brokers: &mut Brokers,
@@ -49,7 +49,7 @@ async fn read(
     (partition, from): (i32, u64),
 ) -> Option<u64> {
     let leader = brokers.leader(partition)?;
-    // A leader that does not know that it was deposed may lag.
+    // A deposed leader that has not noticed yet may lag.
     let (node, level) = (leader.node, Level::Committed);
     let op = worker.invoke(Call::ReadAt { partition: number(partition), node, from, level });
     match brokers.read(version, (partition, from)).await {
@@ -62,7 +62,7 @@ async fn read(
         Err(failure) => {
             worker.refused(op, false, &failure);
             match failure {
-                // Retention took it.
+                // Retention may have deleted the offset.
                 Failure::Refused(_) => {
                     brokers.earliest(partition).await.ok().map(|it| it.max(from))
                 }

@@ -1,7 +1,7 @@
-//! A host whose volume is not mounted: a node runs there on an empty directory.
+//! Runs a node on an empty directory, as when its volume is not mounted.
 //!
-//! For other faults the host is down meanwhile. `raft_safety` looks at both directories, so it
-//! notices a replica id that exists twice.
+//! Other faults treat the host as down meanwhile. `raft_safety` probes both directories, so it
+//! detects a duplicate replica id.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use crate::world::World;
 use crate::world::disk::HostDisk;
 use crate::world::versions::Mixed;
 
-/// Checkers know a host's empty directory by the host's label plus this.
+/// Checkers identify a host's empty directory by the node id plus this offset.
 const LABEL_OFFSET: u64 = 1_000;
 
 /// A node that is about to start on an empty directory.
@@ -28,7 +28,7 @@ pub(super) struct EmptyStart {
 }
 
 impl EmptyStart {
-    /// Runs it on the network and the clock of `env`. It must not end by itself.
+    /// Runs the node with the network and the clock of `env`. Any exit is an error.
     pub(super) async fn run(self, env: Env) -> turmoil::Result {
         let label = self.config.node_id;
         let env = Env { disk: self.disk.for_node(Duration::from_millis(1)), ..env };
@@ -42,7 +42,7 @@ impl EmptyStart {
 }
 
 impl NodeHost {
-    /// What consensus has stored in its empty directory, if it runs on one.
+    /// The Raft state in the empty directory, if the node runs on one.
     pub(in crate::world) fn look_at_empty(&self) -> Option<NodeLook<'_>> {
         let disk = self.empty.as_ref()?.model();
         Some(NodeLook { node: self.label + LABEL_OFFSET, run: self.run(), live: Vec::new(), disk })
@@ -50,7 +50,7 @@ impl NodeHost {
 }
 
 impl World {
-    /// Labels of the nodes that formed the cluster and have the same disk still, mounted.
+    /// The ids of the founders that still have their original disk mounted.
     pub fn intact_founders(&self) -> Vec<u64> {
         let intact = self.nodes.iter().filter(|host| {
             let is_first = !host.lost && !host.away && !host.joins && host.comings == 0;
@@ -59,8 +59,8 @@ impl World {
         intact.map(NodeHost::label).collect()
     }
 
-    /// Kills a node that is up and starts it on an empty directory, with `--join` if `joins`.
-    /// Whoever calls this plans [`World::mount_volume`].
+    /// Kills a running node and starts it on an empty directory, with `--join` if `joins`. The
+    /// caller must schedule [`World::mount_volume`].
     pub fn start_empty(&mut self, label: u64, joins: bool) {
         self.kill(label);
         let others = (1..=self.labels_end()).filter(|other| joins && *other != label);
@@ -69,7 +69,7 @@ impl World {
         let config = NodeConfig {
             join: others.map(address).collect(),
             replace_after: NodeConfig::default().replace_after,
-            // The older release would end if the newer one's level is finalized.
+            // The older release would exit if the newer one's level is finalized.
             release: self.mixed.as_ref().map(Mixed::newer).unwrap_or_default(),
             ..host.config.borrow().clone()
         };
