@@ -23,7 +23,8 @@ fn main() {
     println!("{operations} operations, up to {processes} at a time, seed {SEED}");
     let mut best = None;
     for round in 1..=ROUNDS {
-        let (started, used) = (Instant::now(), processor_time());
+        let started = Instant::now();
+        let used = processor_time();
         let observations = Observations::of(&history);
         let sorted = processor_time().saturating_sub(used);
         let violations = check_all(&observations);

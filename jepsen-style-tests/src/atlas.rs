@@ -13,7 +13,7 @@ use node::storage::{Space, entry, keys};
 use node_core::ids::GroupId;
 
 /// A Raft group and a log index.
-pub type Place = (GroupId, u64);
+pub type EntryId = (GroupId, u64);
 
 /// A snapshot of which nodes hold which log entries.
 #[derive(Debug, Clone, Default)]
@@ -21,29 +21,29 @@ pub struct Atlas {
     /// For each group, the ids of the nodes with a replica.
     replicas: BTreeMap<GroupId, BTreeSet<u64>>,
     /// For each entry and node, the term of the copy, or `None` if the copy is corrupt.
-    copies: BTreeMap<Place, BTreeMap<u64, Option<u64>>>,
+    copies: BTreeMap<EntryId, BTreeMap<u64, Option<u64>>>,
     /// Nodes that stay down after the faults, so their copies can't be used for repair.
     stay_dead: BTreeSet<u64>,
 }
 
 impl Atlas {
     /// Scans the disks, given as (node id, disk).
-    pub fn survey<'a>(disks: impl IntoIterator<Item = (u64, &'a MemoryEngine)>) -> Self {
+    pub fn scan<'a>(disks: impl IntoIterator<Item = (u64, &'a MemoryEngine)>) -> Self {
         let mut atlas = Self::default();
         for (node, disk) in disks {
-            let harmed = disk.harmed_keys();
+            let corrupted = disk.harmed_keys();
             disk.for_each_row(|space, key, value| match space {
                 Space::Log => {
                     let Some((group, index)) = keys::parse_log_entry(key) else { return };
-                    let whole = !harmed.contains(&(space, key.clone()));
+                    let whole = !corrupted.contains(&(space, key.clone()));
                     let stored = entry::decode(group, index, value.clone()).ok();
                     let term = stored.filter(|_| whole).map(|stored| stored.term);
                     atlas.add_copy(node, (group, index), term);
                 }
                 Space::State => {
                     let parsed = keys::parse_state(key);
-                    let hosted = parsed.filter(|it| it.kind == keys::KeyKind::Replica);
-                    if let Some(group) = hosted.and_then(|it| it.group) {
+                    let replica_key = parsed.filter(|parsed| parsed.kind == keys::KeyKind::Replica);
+                    if let Some(group) = replica_key.and_then(|replica_key| replica_key.group) {
                         atlas.add_replica(node, group);
                     }
                 }
@@ -55,8 +55,9 @@ impl Atlas {
     /// Keeps only the replicas in `voters` (node ids by group), because other replicas may be in
     /// the middle of a move. Groups that are not listed are never corrupted.
     pub fn keep_voters(&mut self, voters: &BTreeMap<GroupId, BTreeSet<u64>>) {
-        let votes =
-            |group: &GroupId, node: &u64| voters.get(group).is_some_and(|it| it.contains(node));
+        let votes = |group: &GroupId, node: &u64| {
+            voters.get(group).is_some_and(|nodes| nodes.contains(node))
+        };
         for (group, nodes) in &mut self.replicas {
             nodes.retain(|node| votes(group, node));
         }
@@ -66,7 +67,7 @@ impl Atlas {
     }
 
     /// Marks the nodes that stay down, so that none of them is left with an entry's only copy.
-    pub fn count_out(&mut self, stay_dead: &BTreeSet<u64>) {
+    pub fn set_stay_dead(&mut self, stay_dead: &BTreeSet<u64>) {
         self.stay_dead.clone_from(stay_dead);
     }
 
@@ -75,25 +76,25 @@ impl Atlas {
     }
 
     /// Records a copy of an entry. `term` is `None` if the copy is corrupt.
-    pub fn add_copy(&mut self, node: u64, place: Place, term: Option<u64>) {
-        self.copies.entry(place).or_default().insert(node, term);
+    pub fn add_copy(&mut self, node: u64, entry_id: EntryId, term: Option<u64>) {
+        self.copies.entry(entry_id).or_default().insert(node, term);
     }
 
     /// Whether the entry stays recoverable if this copy is corrupted.
-    pub fn may_harm(&self, node: u64, place: Place) -> bool {
-        let Some(copies) = self.copies.get(&place) else { return false };
+    pub fn may_corrupt(&self, node: u64, entry_id: EntryId) -> bool {
+        let Some(copies) = self.copies.get(&entry_id) else { return false };
         let Some(Some(term)) = copies.get(&node).copied() else { return false };
-        let replicas = self.replicas.get(&place.0).map_or(0, BTreeSet::len);
+        let replicas = self.replicas.get(&entry_id.0).map_or(0, BTreeSet::len);
         let tolerated = replicas.saturating_sub(1) / 2;
-        let harmed = copies.values().filter(|term| term.is_none()).count();
+        let corrupted = copies.values().filter(|term| term.is_none()).count();
         let same = |copy: &&Option<u64>| **copy == Some(term);
         let whole = copies.values().filter(same).count();
         // Corrupt copies count toward the majority, because their nodes acknowledged them.
-        let is_held = 2 * (whole + harmed) > replicas;
+        let is_held = 2 * (whole + corrupted) > replicas;
         let is_left = copies.iter().any(|(other, copy)| {
             *other != node && *copy == Some(term) && !self.stay_dead.contains(other)
         });
-        is_held && harmed < tolerated && is_left
+        is_held && corrupted < tolerated && is_left
     }
 
     /// Whether the node's replica has a corrupt entry that the surviving nodes can't repair. They
@@ -116,19 +117,19 @@ impl Atlas {
     }
 
     /// Records that a copy was corrupted.
-    pub fn harm(&mut self, node: u64, place: Place) {
-        self.add_copy(node, place, None);
+    pub fn mark_corrupt(&mut self, node: u64, entry_id: EntryId) {
+        self.add_copy(node, entry_id, None);
     }
 
     /// The entries of `node` that may be corrupted, in order. Each is evaluated independently.
-    pub fn targets(&self, node: u64) -> Vec<Place> {
-        let places = self.copies.keys().filter(|place| self.may_harm(node, **place));
-        places.copied().collect()
+    pub fn targets(&self, node: u64) -> Vec<EntryId> {
+        let entry_ids = self.copies.keys().filter(|entry_id| self.may_corrupt(node, **entry_id));
+        entry_ids.copied().collect()
     }
 
     /// All entries of a group that any replica holds, intact or not. Used for corruption that
     /// exceeds the bounds on purpose.
-    pub fn places(&self, group: GroupId) -> Vec<Place> {
+    pub fn entry_ids(&self, group: GroupId) -> Vec<EntryId> {
         self.copies.keys().filter(|(of, _)| *of == group).copied().collect()
     }
 }
@@ -149,53 +150,53 @@ mod tests {
         atlas
     }
 
-    fn harmed_at_most(mut atlas: Atlas, replicas: u64) -> usize {
-        let mut harmed = 0;
+    fn max_corrupted(mut atlas: Atlas, replicas: u64) -> usize {
+        let mut corrupted = 0;
         for node in 1..=replicas {
-            if atlas.may_harm(node, (GROUP, 5)) {
-                atlas.harm(node, (GROUP, 5));
-                harmed += 1;
+            if atlas.may_corrupt(node, (GROUP, 5)) {
+                atlas.mark_corrupt(node, (GROUP, 5));
+                corrupted += 1;
             }
         }
-        harmed
+        corrupted
     }
 
     #[test]
-    fn of_an_entry_that_all_hold_a_minority_may_be_harmed() {
+    fn a_minority_of_an_entrys_copies_may_be_corrupted() {
         for (replicas, tolerated) in [(1, 0), (2, 0), (3, 1), (4, 1), (5, 2), (7, 3)] {
             let terms = vec![Some(2); usize::try_from(replicas).expect("small")];
-            assert_eq!(harmed_at_most(atlas(replicas, &terms), replicas), tolerated);
+            assert_eq!(max_corrupted(atlas(replicas, &terms), replicas), tolerated);
         }
     }
 
     #[test]
-    fn a_whole_copy_is_left_whatever_is_harmed() {
+    fn one_intact_copy_always_remains() {
         // Three of five hold the entry: two copies may be corrupted, and the third remains.
-        assert_eq!(harmed_at_most(atlas(5, &[Some(2), Some(2), Some(2)]), 5), 2);
-        assert_eq!(harmed_at_most(atlas(3, &[Some(2), None, Some(2)]), 3), 0);
+        assert_eq!(max_corrupted(atlas(5, &[Some(2), Some(2), Some(2)]), 5), 2);
+        assert_eq!(max_corrupted(atlas(3, &[Some(2), None, Some(2)]), 3), 0);
     }
 
     #[test]
-    fn the_last_whole_copy_is_not_left_to_a_node_that_stays_dead() {
+    fn the_last_intact_copy_is_not_on_a_node_that_stays_down() {
         let mut atlas = atlas(3, &[None, Some(2), Some(2)]);
         atlas.copies.insert((GROUP, 6), BTreeMap::from([(1, Some(2)), (2, Some(2)), (3, Some(2))]));
         atlas.copies.insert((GROUP, 7), BTreeMap::from([(1, Some(2)), (2, Some(2))]));
-        atlas.count_out(&BTreeSet::from([2]));
+        atlas.set_stay_dead(&BTreeSet::from([2]));
         assert_eq!(atlas.targets(1), [(GROUP, 6)], "of 7 only node 2 would have a whole one");
         assert_eq!(atlas.targets(2), [(GROUP, 6), (GROUP, 7)]);
     }
 
     #[test]
-    fn a_replica_is_lost_when_nobody_left_has_what_it_lacks() {
+    fn a_replica_is_lost_when_no_live_node_has_its_corrupt_entry() {
         let mut atlas = atlas(3, &[None, Some(2)]);
         let lost = |atlas: &Atlas| [1, 2, 3].map(|node| atlas.is_lost(node, GROUP));
         assert_eq!(lost(&atlas), [false; 3]);
-        atlas.count_out(&BTreeSet::from([2]));
+        atlas.set_stay_dead(&BTreeSet::from([2]));
         assert_eq!(lost(&atlas), [true, false, false]);
     }
 
     #[test]
-    fn a_replica_is_lost_when_the_logs_of_the_others_begin_with_what_it_lacks() {
+    fn a_replica_is_lost_when_the_other_logs_begin_at_its_corrupt_entry() {
         let mut atlas = atlas(3, &[None, Some(2), Some(2)]);
         atlas.add_copy(1, (GROUP, 3), Some(2));
         atlas.add_copy(1, (GROUP, 4), Some(2));
@@ -206,25 +207,25 @@ mod tests {
 
     #[test]
     fn an_entry_that_no_majority_holds_is_left_alone() {
-        assert_eq!(harmed_at_most(atlas(5, &[Some(2), Some(2)]), 5), 0);
+        assert_eq!(max_corrupted(atlas(5, &[Some(2), Some(2)]), 5), 0);
         // Copies with different terms form no majority: one of them is from a deposed leader.
-        assert_eq!(harmed_at_most(atlas(3, &[Some(1), Some(2)]), 3), 0);
+        assert_eq!(max_corrupted(atlas(3, &[Some(1), Some(2)]), 3), 0);
     }
 
     #[test]
-    fn what_does_not_vote_is_no_whole_copy() {
+    fn a_non_voter_does_not_count_as_an_intact_copy() {
         let mut atlas = atlas(5, &[Some(2), Some(2), None, Some(2)]);
-        assert!(atlas.may_harm(1, (GROUP, 5)));
+        assert!(atlas.may_corrupt(1, (GROUP, 5)));
         atlas.keep_voters(&BTreeMap::from([(GROUP, BTreeSet::from([1, 2, 3]))]));
-        assert!(!atlas.may_harm(1, (GROUP, 5)), "one of three is harmed already");
+        assert!(!atlas.may_corrupt(1, (GROUP, 5)), "one of three is harmed already");
         atlas.keep_voters(&BTreeMap::new());
         assert_eq!(atlas.targets(1), []);
     }
 
     #[test]
-    fn what_nobody_holds_can_not_be_harmed() {
+    fn a_missing_copy_can_not_be_corrupted() {
         let atlas = atlas(3, &[Some(2), Some(2), Some(2)]);
-        assert!(!atlas.may_harm(4, (GROUP, 5)) && !atlas.may_harm(1, (GROUP, 6)));
+        assert!(!atlas.may_corrupt(4, (GROUP, 5)) && !atlas.may_corrupt(1, (GROUP, 6)));
         assert_eq!(atlas.targets(1), [(GROUP, 5)]);
     }
 }

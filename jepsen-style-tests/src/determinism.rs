@@ -20,14 +20,16 @@ pub fn compare(one: (&Report, &Path), other: (&Report, &Path)) -> Comparison {
         return Comparison::Same;
     }
     let text = |folder: &Path| fs::read_to_string(folder.join("trace.txt")).unwrap_or_default();
-    let (first, second) = (text(one.1), text(other.1));
-    let (mut lines, mut others) = (first.lines(), second.lines());
+    let first = text(one.1);
+    let second = text(other.1);
+    let mut lines = first.lines();
+    let mut others = second.lines();
     loop {
         match (lines.next(), others.next()) {
             (None, None) => break,
             (line, other) if line == other => {}
             (line, other) => {
-                let [line, other] = [line, other].map(|it| it.unwrap_or("(it has ended)"));
+                let [line, other] = [line, other].map(|text| text.unwrap_or("(it has ended)"));
                 return Comparison::Different(format!("  one run:   {line}\n  the other: {other}"));
             }
         }

@@ -6,7 +6,7 @@
 use node::metrics::Metrics;
 use node::probe;
 
-use crate::log_lines::LineNotes;
+use crate::log_lines::LogObserver;
 use crate::nemesis::{FaultCounts, count_disk_effects};
 use crate::world::NodeHost;
 
@@ -14,14 +14,14 @@ type Counted = (&'static str, fn(&Metrics) -> u64);
 
 /// Effects that are read from metrics.
 const COUNTED: [Counted; 8] = [
-    ("retries found in the log", |it| it.append.duplicates.get()),
-    ("elections called", |it| it.raft.elections.get()),
-    ("leader changes seen", |it| it.raft.leader_changes.get()),
-    ("read indices asked by followers", |it| it.raft.read_index_asked.get()),
-    ("boundary snapshots installed", |it| it.raft.snapshots_installed.get()),
-    ("moves begun by removals", |it| it.raft.moves_begun.get()),
-    ("damaged entries met", |it| it.repair.corrupt.get()),
-    ("damaged entries repaired", |it| it.repair.repaired.get()),
+    ("retries found in the log", |metrics| metrics.append.duplicates.get()),
+    ("elections called", |metrics| metrics.raft.elections.get()),
+    ("leader changes seen", |metrics| metrics.raft.leader_changes.get()),
+    ("read indices asked by followers", |metrics| metrics.raft.read_index_asked.get()),
+    ("boundary snapshots installed", |metrics| metrics.raft.snapshots_installed.get()),
+    ("moves begun by removals", |metrics| metrics.raft.moves_begun.get()),
+    ("damaged entries met", |metrics| metrics.repair.corrupt.get()),
+    ("damaged entries repaired", |metrics| metrics.repair.repaired.get()),
 ];
 
 /// Effects that are read from the log: (message, name of the effect).
@@ -40,19 +40,20 @@ pub(crate) const LOGGED: [(&str, &str); 5] = [
 const MADE_AGAIN: &str = "replicas made again on lost disks";
 
 /// Adds the nodes' effects to `counts`.
-pub fn count(counts: &mut FaultCounts, nodes: &[NodeHost], notes: &LineNotes) {
+pub fn count(counts: &mut FaultCounts, nodes: &[NodeHost], notes: &LogObserver) {
     for (effect, of) in COUNTED {
         counts.count(effect, nodes.iter().map(|node| node.counted(of)).sum());
     }
-    counts.count("nodes that joined", nodes.iter().map(NodeHost::comings).sum());
-    counts.count("removals that ended", nodes.iter().map(NodeHost::goings).sum());
-    counts.count("ends of nodes by their disks", nodes.iter().map(NodeHost::falls).sum());
+    counts.count("nodes that joined", nodes.iter().map(NodeHost::join_count).sum());
+    counts.count("removals that ended", nodes.iter().map(NodeHost::removal_count).sum());
+    counts.count("ends of nodes by their disks", nodes.iter().map(NodeHost::disk_exits).sum());
     count_disk_effects(counts, nodes);
     for (effect, count) in nodes.iter().flat_map(|node| node.store().effects()) {
         counts.count(effect, count);
     }
     let lost = nodes.iter().filter(|node| node.was_lost());
-    let made_again = lost.filter_map(|node| probe::replicas(node.disk()).ok()).map(|it| it.len());
+    let made_again =
+        lost.filter_map(|node| probe::replicas(node.disk()).ok()).map(|replicas| replicas.len());
     counts.count(MADE_AGAIN, made_again.map(|count| u64::try_from(count).unwrap_or(0)).sum());
     for (message, effect) in LOGGED {
         counts.count(effect, notes.count(message));

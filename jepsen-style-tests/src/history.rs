@@ -41,20 +41,11 @@ pub enum What {
         call: Call,
     },
     /// The operation succeeded.
-    Ok {
-        op: u64,
-        answer: Answer,
-    },
+    Ok { op: u64, answer: Answer },
     /// The operation had no effect and never will.
-    Fail {
-        op: u64,
-        error: Failure,
-    },
+    Fail { op: u64, error: Failure },
     /// The operation may have taken effect, or still may.
-    Unknown {
-        op: u64,
-        error: Failure,
-    },
+    Unknown { op: u64, error: Failure },
     /// The nemesis injected, skipped or healed a fault.
     Fault {
         /// The kind of fault.
@@ -64,9 +55,7 @@ pub enum What {
         detail: String,
     },
     /// A node started or restarted, and has lost its in-memory state.
-    Started {
-        node: u64,
-    },
+    Started { node: u64 },
 }
 
 /// A client request. `node` is the id of the node that the request is sent to.
@@ -143,7 +132,7 @@ pub enum Call {
         version: Option<u64>,
     },
     /// Read a node's whole log and its chain hash, at the end of the run.
-    FinalLog {
+    Survey {
         partition: u32,
         node: u64,
     },
@@ -204,9 +193,7 @@ pub enum Level {
     /// Whatever the node has applied.
     Committed,
     /// Stale by at most `max_ms`.
-    Bounded {
-        max_ms: u64,
-    },
+    Bounded { max_ms: u64 },
 }
 
 /// A successful response.
@@ -265,9 +252,7 @@ pub enum Answer {
         chain_hash: Option<String>,
     },
     /// The stored batches of a node, in order.
-    Batches {
-        batches: Vec<BatchSum>,
-    },
+    Batches { batches: Vec<BatchSum> },
     /// The commit is acknowledged.
     Committed,
     /// The commit was rejected because it would have lowered the offset.
@@ -412,7 +397,7 @@ impl Call {
             Self::Poll { .. } => "poll",
             Self::GroupPoll { .. } => "group_poll",
             Self::MemberCommit { .. } => "member_commit",
-            Self::FinalLog { .. } => "survey",
+            Self::Survey { .. } => "survey",
             Self::SurveyBatches { .. } => "survey_batches",
             Self::Commit { .. } => "commit",
             Self::CommitVersion { reset: true, .. } => "reset",

@@ -7,16 +7,17 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write as _};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use node_core::features::FeatureLevel;
+use parking_lot::{Mutex, MutexGuard};
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id, Record};
 use tracing::subscriber::Interest;
 use tracing::{Event, Level, Metadata, Subscriber};
 
-use crate::checkers::levels_are_kept::{is_refusal, meets_finalized};
+use crate::checkers::levels_are_kept::{is_about_finalized_level, is_too_old_error};
 use crate::effects::LOGGED;
 use crate::trace::Trace;
 
@@ -30,7 +31,7 @@ thread_local! {
 
 /// Information extracted from log lines. Clones share it.
 #[derive(Debug, Clone, Default)]
-pub struct LineNotes(Arc<Mutex<Notes>>);
+pub struct LogObserver(Arc<Mutex<Notes>>);
 
 #[derive(Debug, Default)]
 struct Notes {
@@ -47,7 +48,7 @@ struct Notes {
 /// The message that a node logs when it opens a replica.
 const OPENED: &str = "a replica is open";
 
-impl LineNotes {
+impl LogObserver {
     /// The most `ERROR` lines that are kept.
     const COUNT_MAX: usize = 10;
 
@@ -64,9 +65,10 @@ impl LineNotes {
     /// Sets whether a host's errors are expected.
     pub fn excuse(&self, host: &str, excused: bool) {
         let mut notes = self.notes();
-        match excused {
-            true => notes.excused.insert(host.to_owned()),
-            false => notes.excused.remove(host),
+        if excused {
+            notes.excused.insert(host.to_owned())
+        } else {
+            notes.excused.remove(host)
         };
     }
 
@@ -89,7 +91,7 @@ impl LineNotes {
         if counts && notes.errors.len() < Self::COUNT_MAX {
             // A node that is too old exits, and `World` checks whether that was justified.
             let line = line();
-            if !is_refusal(&line) && !meets_finalized(&line, notes.finalized) {
+            if !is_too_old_error(&line) && !is_about_finalized_level(&line, notes.finalized) {
                 notes.errors.push(line);
             }
         }
@@ -100,7 +102,7 @@ impl LineNotes {
     }
 
     fn notes(&self) -> MutexGuard<'_, Notes> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
@@ -110,14 +112,14 @@ fn label_of(host: &str) -> Option<u64> {
 }
 
 /// A `tracing` subscriber that writes to a trace.
-pub struct LogLines {
+pub struct LogSubscriber {
     trace: Trace,
-    notes: LineNotes,
+    notes: LogObserver,
 }
 
-impl LogLines {
+impl LogSubscriber {
     /// Writes lines to `trace`, and extracted information to `notes`.
-    pub fn new(trace: Trace, notes: LineNotes) -> Self {
+    pub fn new(trace: Trace, notes: LogObserver) -> Self {
         Self { trace, notes }
     }
 }
@@ -159,7 +161,7 @@ fn is_about_damage_that_may_pass(message: &str) -> bool {
     message.contains("is damaged and no replica could give it")
 }
 
-impl Subscriber for LogLines {
+impl Subscriber for LogSubscriber {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         wanted(metadata)
     }
@@ -189,7 +191,8 @@ impl Subscriber for LogLines {
         let metadata = event.metadata();
         let mut fields = Fields::default();
         event.record(&mut fields);
-        let (level, target) = (metadata.level(), metadata.target());
+        let level = metadata.level();
+        let target = metadata.target();
         let Fields { message, others } = &fields;
         let ours = is_ours(metadata);
         HOST.with_borrow(|host| {

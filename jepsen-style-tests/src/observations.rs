@@ -5,7 +5,7 @@
 //! order. An operation with an unknown outcome never returns, because it may take effect at any
 //! time.
 
-mod sorting;
+mod indexing;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub struct Observations {
 
 /// The simulated times and node starts of a history.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Course {
+pub struct Timeline {
     /// Simulated time of each moment, microseconds.
     pub times_us: Vec<u64>,
     /// When each node started, by node id.
@@ -56,13 +56,13 @@ pub struct PartitionObservations {
     /// Successful reads at a level that may lag, including consumer polls.
     pub lagging_reads: Vec<LaggingRead>,
     /// Successful final reads.
-    pub surveys: Vec<FinalLog>,
+    pub final_reads: Vec<FinalLog>,
     /// Successful requests for batch hashes.
-    pub batch_surveys: Vec<BatchSurvey>,
+    pub batch_listings: Vec<BatchListing>,
     /// Reads and final reads that failed definitely.
     pub failed_reads: Vec<FailedRead>,
     /// Shared by all partitions.
-    pub course: Arc<Course>,
+    pub timeline: Arc<Timeline>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -162,7 +162,7 @@ pub struct FinalLog {
 
 /// The stored batches of one node at the end.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct BatchSurvey {
+pub struct BatchListing {
     pub op: u64,
     pub node: u64,
     pub batches: Vec<BatchSum>,
@@ -171,15 +171,8 @@ pub struct BatchSurvey {
 /// A seek or a poll of a consumer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ConsumerStep {
-    Seek {
-        op: u64,
-        offset: u64,
-    },
-    Poll {
-        op: u64,
-        base_offset: u64,
-        record_count: u64,
-    },
+    Seek { op: u64, offset: u64 },
+    Poll { op: u64, base_offset: u64, record_count: u64 },
 }
 
 /// Records delivered to a member of a group.
@@ -243,7 +236,7 @@ pub struct CommittedFetch {
     /// The version of the commit that the fetch saw, for versioned commits.
     pub version: Option<u64>,
     /// This is really a rejected commit, whose error returned the higher current offset.
-    pub refusal: bool,
+    pub is_rejected_commit: bool,
     pub invoked: Moment,
     pub returned: Moment,
 }
@@ -301,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn moments_are_places_in_the_history() {
+    fn moments_are_indexes_into_the_history() {
         let recorder = Recorder::new(Trace::new());
         let first = recorder.invoke("a", Call::Append { partition: 0, values: vec![1] });
         let second = recorder.invoke("b", Call::Append { partition: 0, values: vec![2] });

@@ -20,15 +20,15 @@ use quipu_client::{AdminError, Client, GroupOffset, NewTopic};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use self::demands::{AGAIN_AFTER, demand};
+use self::demands::{RETRY_BACKOFF, require};
 use crate::checkers::serves_after_healing::Healing;
 use crate::history::{Answer, Call};
-use crate::nemesis::LeaderBoard;
+use crate::nemesis::LeaderCache;
 use crate::plan::Plan;
 use crate::violation::Violation;
-use crate::workload::events::Stories;
-use crate::workload::{Attendance, Phase, TOPIC, Worker};
-use crate::world::Census;
+use crate::workload::events::EventWorkload;
+use crate::workload::{Phase, TOPIC, WaitGroup, Worker};
+use crate::world::RunningNodes;
 
 /// The timeout for each step of bootstrapping the cluster and creating the topic.
 const FORMED_WITHIN: Duration = Duration::from_secs(30);
@@ -40,7 +40,7 @@ const WATCH_EVERY: Duration = Duration::from_millis(150);
 const GROUP: &str = "operator";
 
 /// Violations that clients or the run loop detect directly, without a checker.
-pub type Complaints = Rc<RefCell<Vec<Violation>>>;
+pub type ViolationSink = Rc<RefCell<Vec<Violation>>>;
 
 /// The operator of a run.
 pub struct Operator {
@@ -52,65 +52,66 @@ pub struct Operator {
     /// The groups that other clients commit for.
     pub groups: Vec<String>,
     /// The operator keeps this up to date for the nemesis and the readers.
-    pub leaders: LeaderBoard,
-    pub running: Census,
+    pub leaders: LeaderCache,
+    pub running: RunningNodes,
     /// Waits for the other clients.
-    pub others: Attendance,
+    pub others: WaitGroup,
     /// Waits for the members that consume the remaining records once all nodes are back.
-    pub last_members: Attendance,
+    pub last_members: WaitGroup,
     /// The shared state of the event clients, if the plan has any.
-    pub stories: Option<Stories>,
-    pub complaints: Complaints,
+    pub event_workload: Option<EventWorkload>,
+    pub violation_sink: ViolationSink,
 }
 
 impl Operator {
     /// Runs all phases, and reports the first violation.
     pub async fn run(self, plan: Plan) {
-        if let Err(violation) = self.demand_all(&plan).await {
-            self.complaints.borrow_mut().push(violation);
+        if let Err(violation) = self.require_all(&plan).await {
+            self.violation_sink.borrow_mut().push(violation);
             // Skip the remaining phases, which would add no information.
             self.phase.send_replace(Phase::Ending);
         }
     }
 
-    async fn demand_all(&self, plan: &Plan) -> Result<(), Violation> {
+    async fn require_all(&self, plan: &Plan) -> Result<(), Violation> {
         let client = self.form(plan).await?;
         self.phase.send_replace(Phase::Working);
         self.watch_leaders(&client).await;
-        self.ask_the_living(&client, plan).await;
-        self.others.all_gone().await;
+        self.probe_live_nodes(&client, plan).await;
+        self.others.wait().await;
         self.phase.send_replace(Phase::Ending);
-        self.last_members.all_gone().await;
-        self.demand_spoken().await?;
+        self.last_members.wait().await;
+        self.require_old_nodes_gone().await?;
         if plan.changes_members() {
-            self.demand_settled(&client, plan).await?;
+            self.require_settled(&client, plan).await?;
         }
         let all = 0..plan.topic.partitions;
         let appends = all.clone().map(|partition| self.append(&client, partition));
         join_all(appends).await.into_iter().collect::<Result<Vec<()>, _>>()?;
         for partition in all {
             let nodes = self.leaders.replicas(partition);
-            let surveys = nodes.into_iter().map(|node| self.survey(&client, node, partition));
-            join_all(surveys).await.into_iter().collect::<Result<Vec<()>, _>>()?;
+            let final_reads =
+                nodes.into_iter().map(|node| self.read_final_log(&client, node, partition));
+            join_all(final_reads).await.into_iter().collect::<Result<Vec<()>, _>>()?;
         }
-        if let Some(stories) = &self.stories {
-            Box::pin(events::demand_all(&client, stories)).await?;
+        if let Some(event_workload) = &self.event_workload {
+            Box::pin(events::require_all(&client, event_workload)).await?;
         }
-        self.look_at_groups(&client, plan.topic.partitions).await
+        self.fetch_group_offsets(&client, plan.topic.partitions).await
     }
 
     async fn form(&self, plan: &Plan) -> Result<Client, Violation> {
         let first = self.founders.first().cloned().unwrap_or_default();
-        let client = demand("a connection to the cluster", FORMED_WITHIN, async || {
+        let client = require("a connection to the cluster", FORMED_WITHIN, async || {
             Client::connect(self.worker.config.clone()).await
         });
         let client = client.await?;
         let admin = client.admin().at_address(first);
-        demand("the cluster is formed", FORMED_WITHIN, async || {
+        require("the cluster is formed", FORMED_WITHIN, async || {
             admin.init_cluster(&self.founders).await
         })
         .await?;
-        demand("every node belongs to the cluster", FORMED_WITHIN, async || {
+        require("every node belongs to the cluster", FORMED_WITHIN, async || {
             match client.admin().describe_cluster().await {
                 Ok(cluster) if cluster.nodes.len() == plan.nodes.len() => Ok(()),
                 Ok(cluster) => Err(format!("{} nodes", cluster.nodes.len())),
@@ -124,19 +125,22 @@ impl Operator {
             configs: BTreeMap::from([("checkpoint.bytes".to_owned(), checkpoint_bytes)]),
             ..NewTopic::new(TOPIC, plan.topic.partitions)
         };
-        demand("the topic is created", FORMED_WITHIN, async || {
+        require("the topic is created", FORMED_WITHIN, async || {
             match client.admin().create_topic(topic.clone()).await {
                 Ok(_) | Err(AdminError::TopicExists { .. }) => Ok(()),
                 Err(error) => Err(error),
             }
         })
         .await?;
-        demand("the topic is described", FORMED_WITHIN, async || self.look(&client).await).await?;
+        require("the topic is described", FORMED_WITHIN, async || {
+            self.refresh_leaders(&client).await
+        })
+        .await?;
         Ok(client)
     }
 
     /// Refreshes the leaders and replicas of the main topic.
-    async fn look(&self, client: &Client) -> Result<(), AdminError> {
+    async fn refresh_leaders(&self, client: &Client) -> Result<(), AdminError> {
         let topic = client.admin().describe_topic(TOPIC).await?;
         for partition in topic.partitions {
             self.leaders.set(partition.partition, partition.leader, partition.replicas);
@@ -148,14 +152,14 @@ impl Operator {
     async fn watch_leaders(&self, client: &Client) {
         while self.worker.is_working() {
             // On an error, keep the previous leaders.
-            drop(self.look(client).await);
+            drop(self.refresh_leaders(client).await);
             sleep(WATCH_EVERY).await;
         }
     }
 
     /// Retries the operations that [`healings`] requires, until they succeed or the deadline
     /// passes.
-    async fn ask_the_living(&self, client: &Client, plan: &Plan) {
+    async fn probe_live_nodes(&self, client: &Client, plan: &Plan) {
         let deadline = Instant::now() + SERVES_WITHIN;
         let healings = healings(plan, &self.leaders, Duration::ZERO);
         join_all(healings.iter().map(async |healing| {
@@ -167,7 +171,7 @@ impl Operator {
             }
             for group in &healing.groups {
                 while Instant::now() < deadline && !self.commit(client, group).await {
-                    sleep(AGAIN_AFTER).await;
+                    sleep(RETRY_BACKOFF).await;
                 }
             }
         }))
@@ -176,7 +180,9 @@ impl Operator {
 
     /// Commits once, and returns whether that succeeded.
     async fn commit(&self, client: &Client, group: &str) -> bool {
-        let (group, partition, offset) = (group.to_owned(), 0, 1);
+        let group = group.to_owned();
+        let partition = 0;
+        let offset = 1;
         let op = self.worker.invoke(Call::Commit { group: group.clone(), partition, offset });
         let offsets = vec![GroupOffset::new(TOPIC, partition, offset)];
         match client.groups().commit(&group, offsets).await {
@@ -192,7 +198,7 @@ impl Operator {
 
 /// What must work while some nodes stay down: every partition with a live majority, on its live
 /// replicas, and offset commits if no coordinator can have lost its majority.
-pub fn healings(plan: &Plan, board: &LeaderBoard, healed: Duration) -> Vec<Healing> {
+pub fn healings(plan: &Plan, board: &LeaderCache, healed: Duration) -> Vec<Healing> {
     let base = Healing {
         healed_us: micros(healed),
         within_us: micros(SERVES_WITHIN),

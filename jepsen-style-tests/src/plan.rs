@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::nemesis::{Fault, FaultPlan, upgrade_story};
+use crate::nemesis::{Fault, FaultPlan, upgrade_scenario};
 use crate::workload::events::EventsPlan;
 pub use draw::Draw;
-pub use schedule::{FaultChoice, UnknownFault};
+pub use schedule::{FaultChoice, UnknownFaultError};
 pub use versions::{Pair, Side, Versions};
 
 /// The parameters of a run. Times are in milliseconds of simulated time.
@@ -143,7 +143,7 @@ pub enum ProducerStyle {
 
 /// The options from which a plan is drawn.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wishes {
+pub struct PlanOptions {
     pub seed: u64,
     /// How long the clients run under faults.
     pub until: Duration,
@@ -191,24 +191,26 @@ impl Workload {
 
 impl Plan {
     /// Draws a run.
-    pub fn draw(wishes: &Wishes) -> Self {
-        let mut rng = fastrand::Rng::with_seed(wishes.seed ^ 0x7175_6970_755f_706c);
-        let until_ms = u64::try_from(wishes.until.as_millis()).unwrap_or(u64::MAX);
+    pub fn draw(options: &PlanOptions) -> Self {
+        let mut rng = fastrand::Rng::with_seed(options.seed ^ 0x7175_6970_755f_706c);
+        let until_ms = u64::try_from(options.until.as_millis()).unwrap_or(u64::MAX);
         let drawn = [3, 3, 3, 3, 3, 5, 5, 5, 5, 4, 6, 7][rng.usize(..12)];
-        let count = wishes.nodes.unwrap_or(drawn);
+        let count = options.nodes.unwrap_or(drawn);
         let nodes = (1..=count).map(|label| NodePlan::draw(label, &mut rng)).collect();
         let topic = TopicPlan::draw(count, &mut rng);
         let latency_max_ms = draw::log_uniform(&mut rng, 1, 40);
         let producers = (0..rng.usize(2..=5)).map(|_| ProducerPlan::draw(&mut rng)).collect();
-        let (readers, consumers, committers) = (rng.u32(2..=4), rng.u32(0..=2), rng.u32(1..=2));
+        let readers = rng.u32(2..=4);
+        let consumers = rng.u32(0..=2);
+        let committers = rng.u32(1..=2);
         let churns_topics = rng.u8(0..4) == 0;
         let mut stay_dead = draw_dead(count, &mut rng);
         // Long ticks are cheap; short ones explore more event orders.
         let tick_ms = [1, 1, 2, 3][rng.usize(..4)];
         let mut draw = Draw { rng: &mut rng, nodes: count, partitions: topic.partitions };
-        let mut faults = schedule::draw(until_ms, &wishes.faults, &mut draw);
+        let mut faults = schedule::draw(until_ms, &options.faults, &mut draw);
         // A node that lost its disk may not be a voter again yet, so no other may stay down.
-        let has = |fits: fn(&Fault) -> bool| faults.iter().any(|it| fits(&it.fault));
+        let has = |fits: fn(&Fault) -> bool| faults.iter().any(|planned| fits(&planned.fault));
         if has(|fault| matches!(fault, Fault::LostDisk(_))) {
             stay_dead.clear();
         }
@@ -226,13 +228,13 @@ impl Plan {
             spares = labels.map(|label| NodePlan::draw(label, &mut rng)).collect();
         }
         let plan = Self {
-            seed: wishes.seed,
+            seed: options.seed,
             until_ms,
             tick_ms,
             nodes,
             spares,
             versions: None,
-            without_segments: wishes.without_segments,
+            without_segments: options.without_segments,
             topic,
             latency_min_ms: 1,
             latency_max_ms,
@@ -249,7 +251,7 @@ impl Plan {
             faults,
             stay_dead,
         };
-        let plan = match wishes.workload {
+        let plan = match options.workload {
             Workload::Mixed => plan,
             Workload::Groups => plan.with_groups(&mut rng),
             Workload::Aggregates => Self { aggregates: rng.u32(3..=6), ..plan },
@@ -257,28 +259,28 @@ impl Plan {
             Workload::Events => plan.with_events(&mut rng),
             Workload::Access => Self { guests: 3, readers: 1, consumers: 0, ..plan },
         };
-        plan.with_versions(wishes)
+        plan.with_versions(options)
     }
 
     /// Whether the plan has retry storms.
     pub fn has_storms(&self) -> bool {
-        self.faults.iter().any(|it| matches!(it.fault, Fault::RetryStorm(_)))
+        self.faults.iter().any(|planned| matches!(planned.fault, Fault::RetryStorm(_)))
     }
 
     /// Whether the plan has membership changes.
     pub fn changes_members(&self) -> bool {
-        self.faults.iter().any(|it| matches!(it.fault, Fault::Membership(_)))
+        self.faults.iter().any(|planned| matches!(planned.fault, Fault::Membership(_)))
     }
 
     /// Adds a second release for a quarter of the seeds, and whenever the options require it.
-    fn with_versions(mut self, wishes: &Wishes) -> Self {
+    fn with_versions(mut self, options: &PlanOptions) -> Self {
         // Use a separate generator, so that the rest of the plan is the same either way.
-        let mut rng = fastrand::Rng::with_seed(wishes.seed ^ 0x7665_7273_696f_6e73);
-        let is_upgrade = |it: &FaultPlan| matches!(it.fault, Fault::Upgrade(_));
+        let mut rng = fastrand::Rng::with_seed(options.seed ^ 0x7665_7273_696f_6e73);
+        let is_upgrade = |planned: &FaultPlan| matches!(planned.fault, Fault::Upgrade(_));
         let named =
-            matches!(&wishes.faults, FaultChoice::Only(kinds) if kinds.contains(&"upgrade"));
-        if rng.u8(0..4) > 0 && !wishes.mixed_versions && !named {
-            self.faults.retain(|it| !is_upgrade(it));
+            matches!(&options.faults, FaultChoice::Only(kinds) if kinds.contains(&"upgrade"));
+        if rng.u8(0..4) > 0 && !options.mixed_versions && !named {
+            self.faults.retain(|planned| !is_upgrade(planned));
             return self;
         }
         let labels = self.nodes.iter().chain(&self.spares).map(|node| node.label);
@@ -289,7 +291,7 @@ impl Plan {
         }
         let nodes = u64::try_from(self.nodes.len()).expect("a few");
         let mut draw = Draw { rng: &mut rng, nodes, partitions: self.topic.partitions };
-        self.faults.extend(upgrade_story(self.until_ms, &mut draw));
+        self.faults.extend(upgrade_scenario(self.until_ms, &mut draw));
         self.faults.sort_by_key(|fault| fault.at_ms);
         self
     }
@@ -301,7 +303,7 @@ impl Plan {
         self.producers.truncate(2);
         (self.readers, self.consumers, self.committers) = (1, 0, 1);
         self.churns_topics = false;
-        self.faults.retain(|it| it.fault.name() != "retention");
+        self.faults.retain(|planned| planned.fault.name() != "retention");
         self
     }
 
@@ -326,7 +328,7 @@ impl Plan {
         self.kafka = KafkaPlan { readers: 1, consumers: rng.u32(1..=2), groups: Vec::new() };
         if rng.u8(0..3) > 0 {
             self.kafka.groups = (0..rng.usize(1..=2)).map(|_| rng.u32(2..=4)).collect();
-            self.faults.retain(|it| it.fault.name() != "retention");
+            self.faults.retain(|planned| planned.fault.name() != "retention");
         }
         self
     }
@@ -351,7 +353,8 @@ impl NodePlan {
     fn draw(label: u64, rng: &mut fastrand::Rng) -> Self {
         let slow = rng.u8(0..10) == 0;
         let sync_ms = if slow { rng.u64(20..=60) } else { rng.u64(1..=8) };
-        let (clock_offset_ms, clock_drift_ppm) = (rng.i64(-500..=500), rng.i64(-200..=200));
+        let clock_offset_ms = rng.i64(-500..=500);
+        let clock_drift_ppm = rng.i64(-200..=200);
         Self { label, sync_ms, clock_offset_ms, clock_drift_ppm }
     }
 }
@@ -386,7 +389,7 @@ mod tests {
 
     fn plan(seed: u64) -> Plan {
         let until = Duration::from_secs(60);
-        Plan::draw(&Wishes {
+        Plan::draw(&PlanOptions {
             seed,
             until,
             nodes: None,
@@ -407,7 +410,8 @@ mod tests {
     fn a_hundred_seeds_meet_every_kind_of_fault_and_no_seed_meets_all() {
         let plans: Vec<Plan> = (0..100).map(plan).collect();
         for kind in KINDS.iter().filter(|kind| !kind.on_request) {
-            let has = |plan: &&Plan| plan.faults.iter().any(|it| it.fault.name() == kind.name);
+            let has =
+                |plan: &&Plan| plan.faults.iter().any(|planned| planned.fault.name() == kind.name);
             let with = plans.iter().filter(has).count();
             assert!((20..=80).contains(&with), "{}: in {with} of 100 seeds", kind.name);
         }
@@ -425,7 +429,7 @@ mod tests {
         for seed in 0..50 {
             let workload = Workload::Groups;
             let faults = FaultChoice::Swarm;
-            let groups = Plan::draw(&Wishes {
+            let groups = Plan::draw(&PlanOptions {
                 seed,
                 until,
                 nodes: None,
@@ -436,7 +440,7 @@ mod tests {
             });
             assert!(groups.groups.iter().all(|members| *members >= 2) && !groups.groups.is_empty());
             let mut mixed = plan(seed).faults;
-            mixed.retain(|it| it.fault.name() != "retention");
+            mixed.retain(|planned| planned.fault.name() != "retention");
             assert_eq!(groups.faults, mixed);
         }
     }
@@ -446,7 +450,7 @@ mod tests {
         let mixed = (0..100).map(plan).filter(|plan| plan.versions.is_some()).count();
         assert!((20..=30).contains(&mixed), "{mixed} of 100");
         for (faults, mixed_versions) in [("upgrade", false), ("none", true)] {
-            let plan = Plan::draw(&Wishes {
+            let plan = Plan::draw(&PlanOptions {
                 seed: 7,
                 until: Duration::from_secs(60),
                 nodes: None,

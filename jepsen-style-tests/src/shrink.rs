@@ -14,7 +14,8 @@ pub fn shrink<E>(
     tries_max: u32,
     mut fails: impl FnMut(&Plan) -> Result<bool, E>,
 ) -> Result<(Plan, u32), E> {
-    let (mut best, mut tries) = (plan.clone(), 0);
+    let mut best = plan.clone();
+    let mut tries = 0;
     let mut progress = true;
     while progress {
         progress = false;
@@ -66,7 +67,9 @@ fn candidates(plan: &Plan) -> Vec<Plan> {
         shorter.faults.retain(|fault| fault.at_ms < until_ms);
         smaller.push(shorter);
     }
-    smaller.retain(|it| it != plan && it.until_ms >= 500 && !it.producers.is_empty());
+    smaller.retain(|candidate| {
+        candidate != plan && candidate.until_ms >= 500 && !candidate.producers.is_empty()
+    });
     smaller
 }
 
@@ -76,11 +79,12 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::plan::{FaultChoice, Wishes, Workload};
+    use crate::plan::{FaultChoice, PlanOptions, Workload};
 
     fn plan() -> Plan {
-        let (until, faults) = (Duration::from_secs(60), FaultChoice::Swarm);
-        Plan::draw(&Wishes {
+        let until = Duration::from_secs(60);
+        let faults = FaultChoice::Swarm;
+        Plan::draw(&PlanOptions {
             seed: 5,
             until,
             nodes: None,
@@ -92,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_failure_does_not_need_goes() {
+    fn shrinking_removes_what_the_failure_does_not_need() {
         let whole = plan();
         let needed = whole.faults[whole.faults.len() / 2].clone();
         let fails = |plan: &Plan| Ok::<_, Infallible>(plan.faults.contains(&needed));

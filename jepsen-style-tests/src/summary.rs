@@ -64,7 +64,8 @@ impl Summary {
         row("operations checked", checked.to_string());
         for kind in KINDS {
             let of = |counts: &BTreeMap<String, u64>| counts.get(kind.name).copied().unwrap_or(0);
-            let (installed, skipped) = (of(&self.faults.installed), of(&self.faults.skipped));
+            let installed = of(&self.faults.installed);
+            let skipped = of(&self.faults.skipped);
             let unknown = of(&self.faults.indeterminate);
             if installed + skipped + unknown > 0 {
                 let unknown = match unknown {

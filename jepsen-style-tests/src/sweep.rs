@@ -167,9 +167,10 @@ impl Running {
 /// Extracts the location and message of the first panic from the standard hook's output.
 fn first_panic(errors: &str) -> Option<String> {
     let mut lines = errors.lines().skip_while(|line| !line.contains(" panicked at "));
-    let (place, message) = (lines.next()?, lines.next().unwrap_or_default());
-    let place = place.split_once(" panicked at ").map_or(place, |(_, place)| place);
-    Some(format!("{message}, at {place}"))
+    let location = lines.next()?;
+    let message = lines.next().unwrap_or_default();
+    let location = location.split_once(" panicked at ").map_or(location, |(_, location)| location);
+    Some(format!("{message}, at {location}"))
 }
 
 fn remove_if_there(path: &Path) -> io::Result<()> {
@@ -184,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_panic_is_told_with_its_place() {
+    fn the_first_panic_is_reported_with_its_location() {
         let errors = "noise\n\nthread 'main' (1) panicked at a.rs:1:2:\nit broke\nstack\n\
             thread 'main' (1) panicked at b.rs:3:4:\nagain\n";
         assert_eq!(first_panic(errors).as_deref(), Some("it broke, at a.rs:1:2:"));

@@ -10,9 +10,10 @@ use std::fmt::{self, Write as _};
 use std::fs::File;
 use std::io::{self, BufWriter, Write as _};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use xxhash_rust::xxh3::Xxh3;
 
 /// A run's trace. Clones share it.
@@ -68,7 +69,8 @@ impl Trace {
         let inner = &mut *guard;
         inner.events += 1;
         inner.line.clear();
-        let (seconds, micros) = (now.as_secs(), now.subsec_micros());
+        let seconds = now.as_secs();
+        let micros = now.subsec_micros();
         writeln!(inner.line, "{seconds}.{micros:06} #{} {kind} {what}", inner.events)
             .expect("a string takes all");
         inner.hash.update(inner.line.as_bytes());
@@ -91,7 +93,7 @@ impl Trace {
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 }
 
@@ -122,7 +124,8 @@ mod tests {
 
     #[test]
     fn the_same_event_at_another_time_gives_another_hash() {
-        let (early, late) = (Trace::new(), Trace::new());
+        let early = Trace::new();
+        let late = Trace::new();
         early.set_outside_now(Duration::from_millis(1));
         early.record("test", format_args!("x"));
         late.set_outside_now(Duration::from_millis(2));

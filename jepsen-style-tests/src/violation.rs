@@ -3,51 +3,29 @@
 //! [`Violation::kind`] is the short name by which `zoo` matches a violation to a planted bug.
 //! [`Violation::operations`] are the operations in the history that prove it.
 
-mod facts;
-mod words;
+mod evidence;
+mod messages;
 
 pub use crate::checkers::levels_are_kept::LevelViolation;
 pub use crate::checkers::raft_safety::RaftViolation;
 
 /// A violated guarantee.
 ///
-/// Fields such as `append`, `read`, `fetch`, `commit`, `survey` (a final read) and `shown_by` are
-/// operation numbers in the history. `node` is a node id, `value` identifies a record, and `end` is
-/// the end offset in a response.
+/// Fields such as `append`, `read`, `fetch`, `commit`, `final_read` and `shown_by` are operation
+/// numbers in the history. `node` is a node id, `value` identifies a record, and `end` is the end
+/// offset in a response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Violation {
     /// An acknowledged record is missing from a node's final log.
-    Lost {
-        place: Place,
-        value: u64,
-        append: u64,
-        survey: u64,
-        node: u64,
-    },
+    Lost { position: LogPosition, value: u64, append: u64, final_read: u64, node: u64 },
     /// Two different records were observed at one offset.
-    TwoValuesAtOffset {
-        place: Place,
-        seen: [Seen; 2],
-    },
+    TwoValuesAtOffset { position: LogPosition, seen: [Seen; 2] },
     /// One record was observed at two offsets: a retry was written twice.
-    ValueAtTwoOffsets {
-        partition: u32,
-        value: u64,
-        seen: [SeenAt; 2],
-    },
+    ValueAtTwoOffsets { partition: u32, value: u64, seen: [SeenAt; 2] },
     /// A record that was read is missing from a node's final log: it was uncommitted or lost.
-    SeenThenGone {
-        place: Place,
-        value: u64,
-        read: u64,
-        survey: u64,
-        node: u64,
-    },
+    SeenThenGone { position: LogPosition, value: u64, read: u64, final_read: u64, node: u64 },
     /// The log extends past an offset that no append can have filled.
-    OffsetMissing {
-        place: Place,
-        shown_by: u64,
-    },
+    OffsetMissing { position: LogPosition, shown_by: u64 },
     /// Two batches cover the same offset, although no operation saw both records there.
     BatchesOverlap {
         partition: u32,
@@ -65,16 +43,9 @@ pub enum Violation {
         shown_by: u64,
     },
     /// A conditional append was rejected although the end offset in the error was the expected one.
-    ConditionHeld {
-        partition: u32,
-        append: u64,
-        end: u64,
-    },
+    ConditionHeld { partition: u32, append: u64, end: u64 },
     /// Two attempts of one idempotent batch were acknowledged with different offsets.
-    RetryMoved {
-        partition: u32,
-        told: [SeenAt; 2],
-    },
+    RetryMoved { partition: u32, reported: [SeenAt; 2] },
     /// A producer's batches are not in sequence order.
     SequencesReordered {
         partition: u32,
@@ -157,7 +128,7 @@ pub enum Violation {
     PollJumped {
         consumer: String,
         /// The consumer's expected position.
-        place: Place,
+        position: LogPosition,
         /// The offset that the poll returned instead.
         found: u64,
         /// The poll or seek that set the expected position.
@@ -166,7 +137,7 @@ pub enum Violation {
     },
     /// A read returned a record that was never sent, or whose append failed definitely.
     PhantomRead {
-        place: Place,
+        position: LogPosition,
         value: u64,
         read: u64,
         why: &'static str,
@@ -174,15 +145,9 @@ pub enum Violation {
         append: Option<u64>,
     },
     /// A response fails its checksum or has a gap.
-    DamagedRead {
-        read: u64,
-        reason: String,
-    },
+    DamagedRead { read: u64, reason: String },
     /// A well-behaved idempotent producer got a sequence, unknown-producer or fencing error.
-    ProducerRefused {
-        append: u64,
-        reason: String,
-    },
+    ProducerRefused { append: u64, reason: String },
     /// A group offset was lower than what had been committed or seen before.
     GroupOffsetFell {
         group: String,
@@ -195,12 +160,7 @@ pub enum Violation {
         shown_by: u64,
     },
     /// A fetch returned an offset that no client had committed by then.
-    GroupOffsetFromNowhere {
-        group: String,
-        partition: u32,
-        fetch: u64,
-        seen: u64,
-    },
+    GroupOffsetFromNowhere { group: String, partition: u32, fetch: u64, seen: u64 },
     /// A commit that lowers the offset was accepted, or another was rejected as a regression.
     CommitMisjudged {
         group: String,
@@ -218,30 +178,17 @@ pub enum Violation {
         operations: Vec<u64>,
     },
     /// A member's commit was accepted after another member's, without a higher generation.
-    TwoOwners {
-        group: String,
-        partition: u32,
-        commits: [u64; 2],
-    },
+    TwoOwners { group: String, partition: u32, commits: [u64; 2] },
     /// An acknowledged record was not delivered to any member of a group.
-    NeverDelivered {
-        group: String,
-        place: Place,
-        value: u64,
-        append: u64,
-    },
+    NeverDelivered { group: String, position: LogPosition, value: u64, append: u64 },
     /// Two replicas have different chain hashes at one offset.
-    ReplicasDiffer {
-        place: Place,
-        nodes: [u64; 2],
-        surveys: [u64; 2],
-    },
+    ReplicasDiffer { position: LogPosition, nodes: [u64; 2], final_reads: [u64; 2] },
     /// Two replicas hold different bytes for a batch.
     BatchesDiffer {
         /// The batch's position on the first node.
-        place: Place,
+        position: LogPosition,
         nodes: [u64; 2],
-        surveys: [u64; 2],
+        final_reads: [u64; 2],
     },
     /// Two nodes derived different metadata from the same log.
     MetadataDiffer {
@@ -250,10 +197,7 @@ pub enum Violation {
         nodes: [u64; 2],
     },
     /// A violation that a workload detects from its own records, not from the history.
-    Told {
-        kind: &'static str,
-        what: String,
-    },
+    Other { kind: &'static str, what: String },
     /// A rule for feature levels was violated.
     Level(LevelViolation),
     /// A Raft safety property was violated.
@@ -264,13 +208,9 @@ pub enum Violation {
         what: String,
     },
     /// A node exited although its disk was healthy.
-    NodeStopped {
-        reason: String,
-    },
+    NodeStopped { reason: String },
     /// A node logged an error, which no simulated fault should require.
-    ErrorLogged {
-        line: String,
-    },
+    ErrorLogged { line: String },
     /// The code of a node or of the client library panicked.
     Panicked {
         /// The panic's message and location.
@@ -280,7 +220,7 @@ pub enum Violation {
 
 /// An offset of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct LogPosition {
     pub partition: u32,
     pub offset: u64,
 }

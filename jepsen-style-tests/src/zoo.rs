@@ -5,28 +5,28 @@
 //! a bug must report nothing. The seeds enable only the fault kinds that the bug needs; runs with
 //! all kinds hit the same faults, but less often.
 
-mod visit;
+mod search;
 
 use node_core::zoo::Bug;
 
-pub use visit::{Visit, list};
+pub use search::{BugSearch, list};
 
 /// A planted bug, and how it must be caught.
 #[derive(Debug, Clone, Copy)]
-pub struct Specimen {
+pub struct PlantedBug {
     pub bug: Bug,
     /// The guarantee that the bug violates.
     pub breaks: &'static str,
     /// One of these checkers must find the bug.
     pub checks: &'static [&'static str],
-    pub habitat: Habitat,
+    pub exposure: Exposure,
     /// The bug is caught within a few runs, so CI searches for it on every commit.
     pub quick: bool,
 }
 
 /// The workload and the fault kinds (comma-separated, or `all`) that expose a bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Habitat {
+pub enum Exposure {
     /// The default workload.
     Seeds(&'static str),
     /// Consumer groups.
@@ -96,24 +96,24 @@ pub fn check_of(kind: &str) -> Option<&'static str> {
     CHECKS.iter().find(|(_, kinds)| kinds.contains(&kind)).map(|(check, _)| *check)
 }
 
-macro_rules! specimens {
-    ($($bug:ident: $breaks:literal, $checks:expr, $habitat:expr, $quick:literal;)+) => {
+macro_rules! planted_bugs {
+    ($($bug:ident: $breaks:literal, $checks:expr, $exposure:expr, $quick:literal;)+) => {
         /// All planted bugs, in the order of `Bug::ALL`.
-        pub const SPECIMENS: &[Specimen] = &[
-            $(Specimen {
+        pub const PLANTED_BUGS: &[PlantedBug] = &[
+            $(PlantedBug {
                 bug: Bug::$bug,
                 breaks: $breaks,
                 checks: &$checks,
-                habitat: $habitat,
+                exposure: $exposure,
                 quick: $quick,
             },)+
         ];
     };
 }
 
-use Habitat::{Access, Cuts, Events, Groups, Kafka, Seeds};
+use Exposure::{Access, Cuts, Events, Groups, Kafka, Seeds};
 
-specimens! {
+planted_bugs! {
     AckBeforeSync: "durable", ["acked_appends_survive", "raft_safety"],
         Seeds("power-cut-all"), true;
     AckBeforeQuorum: "durable", ["acked_appends_survive", "one_value_per_offset"],
@@ -187,22 +187,26 @@ mod tests {
 
     #[test]
     fn every_bug_of_the_nodes_is_here_and_has_checks_that_exist() {
-        let here: Vec<Bug> = SPECIMENS.iter().map(|it| it.bug).collect();
+        let here: Vec<Bug> = PLANTED_BUGS.iter().map(|planted| planted.bug).collect();
         assert_eq!(here, Bug::ALL);
-        for it in SPECIMENS {
+        for planted in PLANTED_BUGS {
             let known = |check: &&str| CHECKS.iter().any(|(name, _)| name == check);
-            assert!(!it.checks.is_empty() && it.checks.iter().all(known), "{:?}", it.bug);
-            assert_eq!(it.habitat == Cuts, it.checks == [CUTS], "{:?}", it.bug);
+            assert!(
+                !planted.checks.is_empty() && planted.checks.iter().all(known),
+                "{:?}",
+                planted.bug
+            );
+            assert_eq!(planted.exposure == Cuts, planted.checks == [CUTS], "{:?}", planted.bug);
         }
     }
 
     #[test]
     fn the_faults_that_a_bug_needs_exist() {
-        for it in SPECIMENS {
+        for planted in PLANTED_BUGS {
             if let Seeds(faults) | Groups(faults) | Kafka(faults) | Events(faults)
-            | Access(faults) = it.habitat
+            | Access(faults) = planted.exposure
             {
-                assert!(FaultChoice::parse(faults).is_ok(), "{:?}: {faults}", it.bug);
+                assert!(FaultChoice::parse(faults).is_ok(), "{:?}: {faults}", planted.bug);
             }
         }
     }

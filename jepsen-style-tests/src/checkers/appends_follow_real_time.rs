@@ -30,49 +30,49 @@ pub fn check(case: &Case<'_>) -> Result<(), Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::story::Story;
+    use crate::checkers::scenario::Scenario;
 
     #[test]
     fn a_later_append_in_front_of_an_acknowledged_one_is_a_violation() {
-        let story = Story::new();
-        let first = story.appended(&[1], 5);
-        let second = story.appended(&[2], 4);
+        let scenario = Scenario::new();
+        let first = scenario.appended(&[1], 5);
+        let second = scenario.appended(&[2], 4);
         let shown_by = [first, second];
         let expected = Violation::AppendsReordered { partition: 0, first, second, shown_by };
-        assert_eq!(story.judge(check), Err(expected));
+        assert_eq!(scenario.run_check(check), Err(expected));
     }
 
     #[test]
-    fn appends_at_the_same_time_may_stand_in_any_order() {
-        let story = Story::new();
-        let first = story.append(&[1]);
-        let second = story.append(&[2]);
-        story.acked(first, 1);
-        story.acked(second, 0);
-        assert_eq!(story.judge(check), Ok(()));
+    fn concurrent_appends_may_have_any_order() {
+        let scenario = Scenario::new();
+        let first = scenario.append(&[1]);
+        let second = scenario.append(&[2]);
+        scenario.acked(first, 1);
+        scenario.acked(second, 0);
+        assert_eq!(scenario.run_check(check), Ok(()));
     }
 
     #[test]
     fn an_append_of_unknown_outcome_that_was_seen_in_front_counts() {
-        let story = Story::new();
-        let first = story.appended(&[1], 1);
-        let second = story.append(&[2]);
-        story.unknown(second);
-        let read = story.has_read(0, &[2, 1], 2);
+        let scenario = Scenario::new();
+        let first = scenario.appended(&[1], 1);
+        let second = scenario.append(&[2]);
+        scenario.unknown(second);
+        let read = scenario.completed_read(0, &[2, 1], 2);
         let shown_by = [first, read];
         let expected = Violation::AppendsReordered { partition: 0, first, second, shown_by };
-        assert_eq!(story.judge(check), Err(expected));
+        assert_eq!(scenario.run_check(check), Err(expected));
     }
 
     #[test]
     fn the_violation_is_found_over_any_distance() {
-        let story = Story::new();
-        let first = story.appended(&[1], 9);
-        let second = story.append(&[2]);
-        let third = story.append(&[3]);
-        story.acked(second, 0);
-        story.acked(third, 1);
-        let found = story.judge(check);
+        let scenario = Scenario::new();
+        let first = scenario.appended(&[1], 9);
+        let second = scenario.append(&[2]);
+        let third = scenario.append(&[3]);
+        scenario.acked(second, 0);
+        scenario.acked(third, 1);
+        let found = scenario.run_check(check);
         let shown_by = [first, third];
         let expected = Violation::AppendsReordered { partition: 0, first, second: third, shown_by };
         assert_eq!(found, Err(expected));

@@ -24,9 +24,9 @@ pub fn check(case: &Case<'_>) -> Result<(), Violation> {
         return Ok(());
     }
     for ((node, _), mut answered) in by_run(case) {
-        answered.sort_unstable_by_key(|it| it.invoked);
+        answered.sort_unstable_by_key(|read| read.invoked);
         let mut shown: Vec<(Moment, u64, u64)> =
-            answered.iter().map(|it| (it.returned, it.end, it.read)).collect();
+            answered.iter().map(|read| (read.returned, read.end, read.read)).collect();
         shown.sort_unstable();
         let mut shown = shown.into_iter().peekable();
         let mut highest: Option<(u64, u64)> = None;
@@ -41,7 +41,9 @@ pub fn check(case: &Case<'_>) -> Result<(), Violation> {
                 && read.may_lag
                 && read.end < needed
             {
-                let (partition, end, read) = (case.number, read.end, read.read);
+                let partition = case.number;
+                let end = read.end;
+                let read = read.read;
                 return Err(Violation::AppliedFell {
                     partition,
                     node,
@@ -59,13 +61,16 @@ pub fn check(case: &Case<'_>) -> Result<(), Violation> {
 /// Groups the reads by node id and the number of times that the node had started.
 fn by_run(case: &Case<'_>) -> BTreeMap<(u64, usize), Vec<Answered>> {
     let reads = case.observed.reads.iter();
-    let reads = reads.map(|it| (it.node, it.invoked, it.returned, it.end, it.op, false));
+    let reads =
+        reads.map(|read| (read.node, read.invoked, read.returned, read.end, read.op, false));
     let lagging = case.observed.lagging_reads.iter();
-    let lagging = lagging.map(|it| (it.node, it.invoked, it.returned, it.end, it.op, true));
+    let lagging =
+        lagging.map(|read| (read.node, read.invoked, read.returned, read.end, read.op, true));
     let mut runs: BTreeMap<(u64, usize), Vec<Answered>> = BTreeMap::new();
     for (node, invoked, returned, end, read, may_lag) in reads.chain(lagging) {
         let Some(node) = node else { continue };
-        let starts = case.observed.course.starts.get(&node).map(Vec::as_slice).unwrap_or_default();
+        let starts =
+            case.observed.timeline.starts.get(&node).map(Vec::as_slice).unwrap_or_default();
         let run = starts.partition_point(|start| *start < invoked);
         if run == starts.partition_point(|start| *start < returned) {
             let answered = Answered { invoked, returned, end, read, may_lag };
@@ -78,35 +83,35 @@ fn by_run(case: &Case<'_>) -> BTreeMap<(u64, usize), Vec<Answered>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::story::Story;
+    use crate::checkers::scenario::Scenario;
 
     #[test]
     fn a_node_that_shows_less_than_before_is_a_violation() {
-        let story = Story::new();
-        story.appended(&[1], 0);
-        let shown_by = story.has_read_at(2, 0, &[1], 1);
-        let read = story.has_read_at(2, 0, &[], 0);
+        let scenario = Scenario::new();
+        scenario.appended(&[1], 0);
+        let shown_by = scenario.completed_read_at(2, 0, &[1], 1);
+        let read = scenario.completed_read_at(2, 0, &[], 0);
         let expected =
             Violation::AppliedFell { partition: 0, node: 2, read, end: 0, needed: 1, shown_by };
-        assert_eq!(story.judge(check), Err(expected));
+        assert_eq!(scenario.run_check(check), Err(expected));
     }
 
     #[test]
     fn a_node_that_was_started_again_may_show_less() {
-        let story = Story::new();
-        story.appended(&[1], 0);
-        story.has_read_at(2, 0, &[1], 1);
-        story.started(2);
-        story.has_read_at(2, 0, &[], 0);
-        assert_eq!(story.judge(check), Ok(()));
+        let scenario = Scenario::new();
+        scenario.appended(&[1], 0);
+        scenario.completed_read_at(2, 0, &[1], 1);
+        scenario.started(2);
+        scenario.completed_read_at(2, 0, &[], 0);
+        assert_eq!(scenario.run_check(check), Ok(()));
     }
 
     #[test]
     fn another_node_may_show_less() {
-        let story = Story::new();
-        story.appended(&[1], 0);
-        story.has_read_at(2, 0, &[1], 1);
-        story.has_read_at(3, 0, &[], 0);
-        assert_eq!(story.judge(check), Ok(()));
+        let scenario = Scenario::new();
+        scenario.appended(&[1], 0);
+        scenario.completed_read_at(2, 0, &[1], 1);
+        scenario.completed_read_at(3, 0, &[], 0);
+        assert_eq!(scenario.run_check(check), Ok(()));
     }
 }

@@ -61,12 +61,12 @@ fn batches_keep_apart(case: &Case<'_>) -> Result<(), Violation> {
 
 fn ends_are_between_batches(case: &Case<'_>) -> Result<(), Violation> {
     let batches = &case.layout.batches;
-    for told in &case.layout.told_ends {
-        let below = case.layout.batches_below(told.end);
+    for reported in &case.layout.reported_ends {
+        let below = case.layout.batches_below(reported.end);
         if let Some(last) = below.checked_sub(1).and_then(|last| batches.get(last))
-            && told.end < last.end()
+            && reported.end < last.end()
         {
-            return Err(torn(case, last.append.op, told.operation, last.shown_by));
+            return Err(torn(case, last.append.op, reported.operation, last.shown_by));
         }
     }
     Ok(())
@@ -75,61 +75,61 @@ fn ends_are_between_batches(case: &Case<'_>) -> Result<(), Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::story::Story;
+    use crate::checkers::scenario::Scenario;
 
     #[test]
     fn an_end_inside_a_batch_is_a_violation() {
-        let story = Story::new();
-        let append = story.append(&[1, 2, 3]);
-        let operation = story.has_read(2, &[], 2);
-        story.acked(append, 0);
+        let scenario = Scenario::new();
+        let append = scenario.append(&[1, 2, 3]);
+        let operation = scenario.completed_read(2, &[], 2);
+        scenario.acked(append, 0);
         let torn = Violation::TornBatch { partition: 0, append, operation, shown_by: append };
-        assert_eq!(story.judge(check), Err(torn));
+        assert_eq!(scenario.run_check(check), Err(torn));
     }
 
     #[test]
     fn a_reader_that_gets_only_the_first_part_of_a_batch_is_a_violation() {
-        let story = Story::new();
-        let append = story.appended(&[1, 2, 3], 0);
-        let operation = story.has_read(0, &[1, 2], 3);
+        let scenario = Scenario::new();
+        let append = scenario.appended(&[1, 2, 3], 0);
+        let operation = scenario.completed_read(0, &[1, 2], 3);
         let torn = Violation::TornBatch { partition: 0, append, operation, shown_by: append };
-        assert_eq!(story.judge(check), Err(torn));
+        assert_eq!(scenario.run_check(check), Err(torn));
     }
 
     #[test]
     fn records_of_one_append_that_are_not_neighbours_are_a_violation() {
-        let story = Story::new();
-        let append = story.append(&[1, 2]);
-        story.unknown(append);
-        story.appended(&[3], 1);
-        let operation = story.survey(1, &[1, 3, 2], "a");
+        let scenario = Scenario::new();
+        let append = scenario.append(&[1, 2]);
+        scenario.unknown(append);
+        scenario.appended(&[3], 1);
+        let operation = scenario.final_read(1, &[1, 3, 2], "a");
         let torn = Violation::TornBatch { partition: 0, append, operation, shown_by: operation };
-        assert_eq!(story.judge(check), Err(torn));
+        assert_eq!(scenario.run_check(check), Err(torn));
     }
 
     #[test]
-    fn a_batch_that_reaches_into_another_is_a_violation_though_nobody_saw_both_there() {
-        let story = Story::new();
-        let unknown = story.append(&[1, 2, 3]);
-        story.unknown(unknown);
-        let read = story.has_read(1, &[2, 3], 3);
-        let acked = story.append(&[4]);
-        story.acked(acked, 0);
+    fn overlapping_batches_are_a_violation_even_if_no_read_saw_both() {
+        let scenario = Scenario::new();
+        let unknown = scenario.append(&[1, 2, 3]);
+        scenario.unknown(unknown);
+        let read = scenario.completed_read(1, &[2, 3], 3);
+        let acked = scenario.append(&[4]);
+        scenario.acked(acked, 0);
         let expected = Violation::BatchesOverlap {
             partition: 0,
             appends: [unknown, acked],
             shown_by: [read, acked],
         };
-        assert_eq!(story.judge(check), Err(expected));
+        assert_eq!(scenario.run_check(check), Err(expected));
     }
 
     #[test]
     fn a_reader_may_begin_inside_a_batch() {
-        let story = Story::new();
-        story.appended(&[1, 2, 3], 0);
-        story.appended(&[4], 3);
-        story.has_read(1, &[2, 3], 4);
-        story.survey(1, &[1, 2, 3, 4], "a");
-        assert_eq!(story.judge(check), Ok(()));
+        let scenario = Scenario::new();
+        scenario.appended(&[1, 2, 3], 0);
+        scenario.appended(&[4], 3);
+        scenario.completed_read(1, &[2, 3], 4);
+        scenario.final_read(1, &[1, 2, 3, 4], "a");
+        assert_eq!(scenario.run_check(check), Ok(()));
     }
 }

@@ -13,7 +13,7 @@ pub fn check(case: &Case<'_>) -> Result<(), Violation> {
     if case.observed.lagging_reads.iter().all(|read| read.staleness_ms.is_none()) {
         return Ok(());
     }
-    let times_us = &case.observed.course.times_us;
+    let times_us = &case.observed.timeline.times_us;
     let time_us = |moment: usize| times_us.get(moment).copied().unwrap_or(u64::MAX);
     // (time of the acknowledgement, end offset after the append, operation).
     let mut acked: Vec<(u64, u64, u64)> = Vec::new();
@@ -40,7 +40,9 @@ pub fn check(case: &Case<'_>) -> Result<(), Violation> {
             continue;
         };
         if read.end < needed {
-            let (partition, end, read) = (case.number, read.end, read.op);
+            let partition = case.number;
+            let end = read.end;
+            let read = read.op;
             return Err(Violation::TooStale { partition, read, end, staleness_ms, needed, append });
         }
     }
@@ -50,20 +52,20 @@ pub fn check(case: &Case<'_>) -> Result<(), Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::story::Story;
+    use crate::checkers::scenario::Scenario;
     use crate::history::Level;
 
     fn read_after(
         ms: u64,
         level: Level,
-        told_ms: Option<u64>,
+        reported_ms: Option<u64>,
     ) -> (Result<(), Violation>, [u64; 2]) {
-        let story = Story::new();
-        let append = story.appended(&[1], 0);
-        story.wait_ms(ms);
-        let read = story.read_at(2, 0, level);
-        story.records_as_of(read, &[], 0, told_ms);
-        (story.judge(check), [append, read])
+        let scenario = Scenario::new();
+        let append = scenario.appended(&[1], 0);
+        scenario.wait_ms(ms);
+        let read = scenario.read_at(2, 0, level);
+        scenario.records_as_of(read, &[], 0, reported_ms);
+        (scenario.run_check(check), [append, read])
     }
 
     #[test]
@@ -78,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_must_not_be_staler_than_it_says() {
+    fn a_node_must_not_be_staler_than_it_reports() {
         assert!(read_after(150, Level::Committed, Some(20)).0.is_err());
         assert_eq!(read_after(150, Level::Committed, Some(200)).0, Ok(()));
         assert_eq!(read_after(150, Level::Committed, None).0, Ok(()));

@@ -12,7 +12,9 @@ pub fn check(case: &Case<'_>) -> Result<(), Violation> {
     let partition = case.number;
     for batch in &case.layout.batches {
         let Some(expected) = batch.append.expects else { continue };
-        let (append, found, shown_by) = (batch.append.op, batch.base, batch.shown_by);
+        let append = batch.append.op;
+        let found = batch.base;
+        let shown_by = batch.shown_by;
         if found != expected {
             let ignored =
                 Violation::ConditionIgnored { partition, append, expected, found, shown_by };
@@ -28,13 +30,13 @@ pub fn check(case: &Case<'_>) -> Result<(), Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::story::Story;
+    use crate::checkers::scenario::Scenario;
 
     #[test]
-    fn an_append_that_stands_elsewhere_than_it_wanted_is_a_violation() {
-        let story = Story::new();
-        let append = story.append_if(&[1], 0);
-        story.acked(append, 1);
+    fn an_append_at_another_offset_than_expected_is_a_violation() {
+        let scenario = Scenario::new();
+        let append = scenario.append_if(&[1], 0);
+        scenario.acked(append, 1);
         let expected = Violation::ConditionIgnored {
             partition: 0,
             append,
@@ -42,48 +44,46 @@ mod tests {
             found: 1,
             shown_by: append,
         };
-        assert_eq!(story.judge(check), Err(expected));
+        assert_eq!(scenario.run_check(check), Err(expected));
     }
 
     #[test]
     fn of_two_that_expect_the_same_exactly_one_wins() {
         let race = |first_wins: bool, second_wins: bool| {
-            let story = Story::new();
-            let (first, second) = (story.append_if(&[1], 0), story.append_if(&[2], 0));
+            let scenario = Scenario::new();
+            let first = scenario.append_if(&[1], 0);
+            let second = scenario.append_if(&[2], 0);
             for (append, wins) in [(first, first_wins), (second, second_wins)] {
-                match wins {
-                    true => story.acked(append, 0),
-                    false => story.conflicted(append, 1),
-                }
+                if wins { scenario.acked(append, 0) } else { scenario.conflicted(append, 1) }
             }
-            story.verdict()
+            scenario.verdict()
         };
         assert_eq!(race(true, false), []);
         assert_eq!(race(false, true), []);
         let both = race(true, true);
-        assert!(both.iter().any(|it| it.kind() == "inconsistent"), "{both:?}");
+        assert!(both.iter().any(|violation| violation.kind() == "inconsistent"), "{both:?}");
         // Both conflicts imply that another append was written, but there was none.
         let none = race(false, false);
-        assert!(none.iter().any(|it| it.kind() == "hole"), "{none:?}");
+        assert!(none.iter().any(|violation| violation.kind() == "hole"), "{none:?}");
     }
 
     #[test]
-    fn a_refusal_that_tells_the_very_end_that_was_expected_is_a_violation() {
-        let story = Story::new();
-        let append = story.append_if(&[1], 0);
-        story.conflicted(append, 0);
+    fn a_conflict_with_the_expected_end_offset_is_a_violation() {
+        let scenario = Scenario::new();
+        let append = scenario.append_if(&[1], 0);
+        scenario.conflicted(append, 0);
         let expected = Violation::ConditionHeld { partition: 0, append, end: 0 };
-        assert_eq!(story.judge(check), Err(expected));
+        assert_eq!(scenario.run_check(check), Err(expected));
     }
 
     #[test]
-    fn a_winner_of_unknown_outcome_is_known_by_who_saw_it() {
-        let story = Story::new();
-        story.appended(&[1], 0);
-        let append = story.append_if(&[2], 0);
-        story.unknown(append);
-        let read = story.has_read(0, &[1, 2], 2);
-        let found = story.judge(check).expect_err("a violation");
+    fn a_read_locates_a_conditional_append_of_unknown_outcome() {
+        let scenario = Scenario::new();
+        scenario.appended(&[1], 0);
+        let append = scenario.append_if(&[2], 0);
+        scenario.unknown(append);
+        let read = scenario.completed_read(0, &[1, 2], 2);
+        let found = scenario.run_check(check).expect_err("a violation");
         assert_eq!(found.operations(), [append, read]);
     }
 }

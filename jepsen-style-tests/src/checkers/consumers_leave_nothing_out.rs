@@ -4,7 +4,7 @@
 //! jump forward skips records, and a jump back repeats them.
 
 use crate::observations::ConsumerStep;
-use crate::violation::{Place, Violation};
+use crate::violation::{LogPosition, Violation};
 
 pub fn check(consumer: &str, partition: u32, steps: &[ConsumerStep]) -> Result<(), Violation> {
     // The next expected offset, and the operation that set it.
@@ -19,7 +19,7 @@ pub fn check(consumer: &str, partition: u32, steps: &[ConsumerStep]) -> Result<(
                 {
                     return Err(Violation::PollJumped {
                         consumer: consumer.to_owned(),
-                        place: Place { partition, offset },
+                        position: LogPosition { partition, offset },
                         found: base_offset,
                         before,
                         poll: op,
@@ -35,41 +35,41 @@ pub fn check(consumer: &str, partition: u32, steps: &[ConsumerStep]) -> Result<(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::story::Story;
+    use crate::checkers::scenario::Scenario;
 
-    fn judge(story: &Story) -> Result<(), Violation> {
-        check("c", 0, &story.consumer("c"))
+    fn run_check(scenario: &Scenario) -> Result<(), Violation> {
+        check("c", 0, &scenario.consumer("c"))
     }
 
     #[test]
     fn a_poll_that_leaves_a_record_out_is_a_violation() {
-        let story = Story::new();
-        let before = story.polled("c", 0, &[1, 2]);
-        let poll = story.polled("c", 3, &[4]);
-        let found = judge(&story).expect_err("a violation");
+        let scenario = Scenario::new();
+        let before = scenario.polled("c", 0, &[1, 2]);
+        let poll = scenario.polled("c", 3, &[4]);
+        let found = run_check(&scenario).expect_err("a violation");
         assert_eq!(found.operations(), [before, poll]);
         assert!(found.to_string().starts_with("poll skipped"), "{found}");
     }
 
     #[test]
     fn a_poll_that_repeats_a_record_is_a_violation() {
-        let story = Story::new();
-        story.polled("c", 0, &[1, 2]);
-        story.polled("c", 1, &[2]);
-        let found = judge(&story).expect_err("a violation");
+        let scenario = Scenario::new();
+        scenario.polled("c", 0, &[1, 2]);
+        scenario.polled("c", 1, &[2]);
+        let found = run_check(&scenario).expect_err("a violation");
         assert!(found.to_string().starts_with("poll went back"), "{found}");
     }
 
     #[test]
-    fn a_consumer_that_was_sent_elsewhere_goes_on_there_and_nowhere_else() {
-        let story = Story::new();
-        story.polled("c", 0, &[1, 2]);
-        story.sought("c", 7);
-        story.polled("c", 7, &[8]);
-        story.polled("c", 8, &[9]);
-        assert_eq!(judge(&story), Ok(()));
-        story.sought("c", 0);
-        story.polled("c", 9, &[10]);
-        assert!(judge(&story).is_err());
+    fn a_consumer_continues_exactly_at_its_seek_offset() {
+        let scenario = Scenario::new();
+        scenario.polled("c", 0, &[1, 2]);
+        scenario.seeked("c", 7);
+        scenario.polled("c", 7, &[8]);
+        scenario.polled("c", 8, &[9]);
+        assert_eq!(run_check(&scenario), Ok(()));
+        scenario.seeked("c", 0);
+        scenario.polled("c", 9, &[10]);
+        assert!(run_check(&scenario).is_err());
     }
 }

@@ -89,7 +89,7 @@ fn compare_one(
     tally: &mut Tally,
 ) -> Result<(), Box<Disagreement>> {
     let (history, is_valid) = history_of(seed);
-    let mut found = judge(&history);
+    let mut found = run_check(&history);
     found.retain(|(check, _)| Some(*check) != missing);
     let disagree = |what: String, history: &History| {
         Err(Box::new(Disagreement { seed, what, history: history.clone() }))
@@ -102,7 +102,7 @@ fn compare_one(
     };
     if ordered != found.is_empty() {
         let search = if ordered { "an order" } else { "no order" };
-        let fast: Vec<String> = found.iter().map(|(_, it)| it.to_string()).collect();
+        let fast: Vec<String> = found.iter().map(|(_, violation)| violation.to_string()).collect();
         return disagree(
             format!("the search finds {search}; the checkers find {fast:?}"),
             &history,
@@ -114,7 +114,7 @@ fn compare_one(
     for (check, violation) in &found {
         *tally.kinds.entry(violation.kind()).or_default() += 1;
         let shown = history.only(&violation.operations());
-        let again = judge(&shown);
+        let again = run_check(&shown);
         if again.iter().any(|(again, _)| again == check) {
             continue;
         }
@@ -147,7 +147,7 @@ fn history_of(seed: u64) -> (History, bool) {
 }
 
 /// Returns each violation with the index of the check that found it.
-fn judge(history: &History) -> Vec<(usize, Violation)> {
+fn run_check(history: &History) -> Vec<(usize, Violation)> {
     let observations = Observations::of(history);
     let partitions = observations.partitions.iter();
     let found = partitions.flat_map(|(number, observed)| {
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_check_is_found_out() {
+    fn a_missing_check_is_detected() {
         let log_checks: [PartitionCheck; 8] = [
             one_value_per_offset::check,
             offsets_are_dense::check,
@@ -209,8 +209,8 @@ mod tests {
             ends_are_not_from_the_future::check,
         ];
         for check in log_checks {
-            let is_it = |other: &PartitionCheck| std::ptr::fn_addr_eq(*other, check);
-            let number = PARTITION_CHECKS.iter().position(is_it);
+            let is_this_check = |other: &PartitionCheck| std::ptr::fn_addr_eq(*other, check);
+            let number = PARTITION_CHECKS.iter().position(is_this_check);
             let comparison = Comparison { seed: 1, histories: 50_000 };
             let found = comparison.run_without(number);
             assert!(number.is_some() && found.is_err(), "check {number:?} is not needed");

@@ -11,14 +11,14 @@ use std::ops::Range;
 use crate::violation::Violation;
 
 /// Event `n` is caused by event `n / 2`, and has the correlation id `n / TRACE_EVENTS`.
-pub const STORY_EVENTS: u64 = 8;
+pub const TRACE_EVENTS: u64 = 8;
 
-/// The CEL expression of [`Question::Filter`].
+/// The CEL expression of [`Query::Filter`].
 pub const FILTER: &str = "type == 't0' && data.n % 2 == 0";
 
 /// Which events a query selects.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Question {
+pub enum Query {
     /// This event, the events that it caused, and those with its correlation id.
     Around(u64),
     /// The events with these ids.
@@ -29,12 +29,12 @@ pub enum Question {
 
 /// A query result, which claims to contain every matching event in `offsets`.
 #[derive(Debug, Clone)]
-pub struct Claim {
+pub struct QueryResult {
     /// The source of the result, for error messages.
     pub by: String,
     pub partition: u32,
     pub offsets: Range<u64>,
-    pub question: Question,
+    pub query: Query,
     /// Event numbers by offset.
     pub events: BTreeMap<u64, u64>,
 }
@@ -43,19 +43,21 @@ pub struct Claim {
 #[derive(Debug, Clone, Default)]
 pub struct Ledger {
     /// (partition, offset, event), from acknowledgements and unfiltered reads.
-    pub sightings: Vec<(u32, u64, u64)>,
+    pub observed_events: Vec<(u32, u64, u64)>,
     /// The final end offset of each partition.
     pub ends: BTreeMap<u32, u64>,
     /// The events delivered to the consumer group, by partition and offset.
     pub delivered: BTreeMap<u32, BTreeMap<u64, u64>>,
     /// Query results in the order of their arrival.
-    pub claims: Vec<Claim>,
+    pub results: Vec<QueryResult>,
 }
 
-impl Question {
+impl Query {
     fn wants(&self, event: u64) -> bool {
         match self {
-            Self::Around(it) => event / 2 == *it || event / STORY_EVENTS == it / STORY_EVENTS,
+            Self::Around(center) => {
+                event / 2 == *center || event / TRACE_EVENTS == center / TRACE_EVENTS
+            }
             Self::Ids(ids) => ids.contains(&event),
             Self::Filter => event.is_multiple_of(6),
         }
@@ -64,29 +66,36 @@ impl Question {
 
 /// Returns the first violation.
 pub fn check(ledger: &Ledger) -> Option<Violation> {
-    let broken = |kind, what| Some(Violation::Told { kind, what });
-    let (mut log, mut places) = (BTreeMap::new(), BTreeMap::new());
-    for &(partition, offset, event) in &ledger.sightings {
-        let place = (partition, offset);
-        if let Some(other) = places.insert(event, place).filter(|other| *other != place) {
-            return broken("id-twice", format!("event {event} is at {other:?} and at {place:?}"));
+    let broken = |kind, what| Some(Violation::Other { kind, what });
+    let mut log = BTreeMap::new();
+    let mut positions = BTreeMap::new();
+    for &(partition, offset, event) in &ledger.observed_events {
+        let position = (partition, offset);
+        if let Some(other) = positions.insert(event, position).filter(|other| *other != position) {
+            return broken(
+                "id-twice",
+                format!("event {event} is at {other:?} and at {position:?}"),
+            );
         }
-        if let Some(other) = log.insert(place, event).filter(|other| *other != event) {
-            return broken("inconsistent", format!("events {other} and {event} are at {place:?}"));
+        if let Some(other) = log.insert(position, event).filter(|other| *other != event) {
+            return broken(
+                "inconsistent",
+                format!("events {other} and {event} are at {position:?}"),
+            );
         }
     }
-    for Claim { by, partition, offsets, question, events } in &ledger.claims {
-        let about = || format!("{by}, asked for {question:?} in {offsets:?} of {partition},");
+    for QueryResult { by, partition, offsets, query, events } in &ledger.results {
+        let about = || format!("{by}, asked for {query:?} in {offsets:?} of {partition},");
         for (offset, event) in events {
             let is_beyond = ledger.ends.get(partition).is_some_and(|end| offset >= end);
-            let is_other = log.get(&(*partition, *offset)).is_some_and(|it| it != event);
-            if is_beyond || is_other || !question.wants(*event) {
+            let is_other = log.get(&(*partition, *offset)).is_some_and(|logged| logged != event);
+            if is_beyond || is_other || !query.wants(*event) {
                 return broken("event-invented", format!("{} gave {event} at {offset}", about()));
             }
         }
         let covered = (*partition, offsets.start)..(*partition, offsets.end.max(offsets.start));
         for ((_, offset), event) in log.range(covered) {
-            if question.wants(*event) && !events.contains_key(offset) {
+            if query.wants(*event) && !events.contains_key(offset) {
                 return broken("event-left-out", format!("{} lacks {event} at {offset}", about()));
             }
         }
@@ -99,11 +108,12 @@ mod tests {
     use super::*;
 
     fn verdict(log: &[u64], offsets: Range<u64>, events: &[(u64, u64)]) -> Option<&'static str> {
-        let (by, events) = (String::new(), events.iter().copied().collect());
+        let by = String::new();
+        let events = events.iter().copied().collect();
         let ledger = Ledger {
-            sightings: (0..).zip(log).map(|(offset, event)| (0, offset, *event)).collect(),
+            observed_events: (0..).zip(log).map(|(offset, event)| (0, offset, *event)).collect(),
             ends: [(0, 3)].into(),
-            claims: vec![Claim { by, partition: 0, offsets, question: Question::Filter, events }],
+            results: vec![QueryResult { by, partition: 0, offsets, query: Query::Filter, events }],
             ..Ledger::default()
         };
         check(&ledger).map(|violation| violation.kind())

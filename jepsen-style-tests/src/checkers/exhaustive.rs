@@ -18,18 +18,18 @@ pub const OPERATIONS_MAX: usize = 16;
 
 /// The history has more than [`OPERATIONS_MAX`] operations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct TooLong {
+pub struct TooLongError {
     pub operations: usize,
 }
 
 /// Whether the operations on a partition are linearizable.
-pub fn has_order(history: &History, partition: u32) -> Result<bool, TooLong> {
+pub fn has_order(history: &History, partition: u32) -> Result<bool, TooLongError> {
     let steps = steps(history, partition);
     if steps.len() > OPERATIONS_MAX {
-        return Err(TooLong { operations: steps.len() });
+        return Err(TooLongError { operations: steps.len() });
     }
     let mut search = Search { steps: &steps, visited: BTreeSet::new(), log: Log::default() };
-    Ok(search.goes_on(0, 0))
+    Ok(search.can_complete(0, 0))
 }
 
 /// An operation to linearize.
@@ -114,7 +114,8 @@ fn step<'a>(
             Effect::Append { values, expected: *expect_end_offset, base: *base_offset }
         }
         (Call::AppendWith { expect_end_offset, .. }, Answer::Conflict { end_offset }) => {
-            let (end, other_than) = (*end_offset, *expect_end_offset);
+            let end = *end_offset;
+            let other_than = *expect_end_offset;
             Effect::Read { from: end, values: &[], end, other_than }
         }
         (Call::Read { from, .. }, Answer::Records { values, end }) => {
@@ -137,7 +138,7 @@ struct Log {
 
 impl Log {
     /// Whether the operation's response is correct in the current state. Applies an append if so.
-    fn takes(&mut self, what: &Effect<'_>) -> bool {
+    fn try_apply(&mut self, what: &Effect<'_>) -> bool {
         let length = self.values.len();
         match what {
             Effect::Append { values, expected, base } => {
@@ -181,7 +182,7 @@ struct Search<'a> {
 
 impl Search<'_> {
     /// Whether the operations not in `done` can be linearized from the current state.
-    fn goes_on(&mut self, done: u32, order: u64) -> bool {
+    fn can_complete(&mut self, done: u32, order: u64) -> bool {
         let left = || (0..self.steps.len()).filter(|index| done & (1 << index) == 0);
         let Some(first_return) = left().filter_map(|index| self.steps[index].returned).min() else {
             return true;
@@ -194,13 +195,13 @@ impl Search<'_> {
             if done & (1 << index) != 0 || step.invoked > first_return {
                 continue;
             }
-            if !self.log.takes(&step.what) {
+            if !self.log.try_apply(&step.what) {
                 continue;
             }
             let is_append = matches!(step.what, Effect::Append { .. });
-            let place = u64::try_from(index).expect("few operations");
-            let order = if is_append { order << 4 | place } else { order };
-            if self.goes_on(done | 1 << index, order) {
+            let digit = u64::try_from(index).expect("few operations");
+            let order = if is_append { order << 4 | digit } else { order };
+            if self.can_complete(done | 1 << index, order) {
                 return true;
             }
             if is_append {
@@ -216,9 +217,9 @@ mod tests {
     use super::*;
     use crate::history::{Event, Failure};
 
-    struct Told(History);
+    struct Fixture(History);
 
-    impl Told {
+    impl Fixture {
         fn new() -> Self {
             Self(History::default())
         }
@@ -256,36 +257,36 @@ mod tests {
     }
 
     #[test]
-    fn operations_under_way_together_may_have_any_order() {
-        let mut told = Told::new();
-        told.append(1, &[1]).append(2, &[2]).acked(1, 1).acked(2, 0).read(3, 0, &[2, 1], 2);
-        assert!(told.has_order());
+    fn concurrent_operations_may_have_any_order() {
+        let mut fixture = Fixture::new();
+        fixture.append(1, &[1]).append(2, &[2]).acked(1, 1).acked(2, 0).read(3, 0, &[2, 1], 2);
+        assert!(fixture.has_order());
     }
 
     #[test]
     fn a_read_that_misses_what_was_acknowledged_has_no_order() {
-        let mut told = Told::new();
-        told.append(1, &[1]).acked(1, 0).read(2, 0, &[], 0);
-        assert!(!told.has_order());
+        let mut fixture = Fixture::new();
+        fixture.append(1, &[1]).acked(1, 0).read(2, 0, &[], 0);
+        assert!(!fixture.has_order());
     }
 
     #[test]
     fn an_append_of_unknown_outcome_comes_late_or_never_but_stays() {
-        let mut told = Told::new();
-        told.append(1, &[1]).unknown(1).read(2, 0, &[], 0);
-        assert!(told.has_order());
-        told.read(3, 0, &[1], 1);
-        assert!(told.has_order());
-        told.read(4, 0, &[], 0);
-        assert!(!told.has_order());
+        let mut fixture = Fixture::new();
+        fixture.append(1, &[1]).unknown(1).read(2, 0, &[], 0);
+        assert!(fixture.has_order());
+        fixture.read(3, 0, &[1], 1);
+        assert!(fixture.has_order());
+        fixture.read(4, 0, &[], 0);
+        assert!(!fixture.has_order());
     }
 
     #[test]
     fn a_long_history_is_refused() {
-        let mut told = Told::new();
+        let mut fixture = Fixture::new();
         for op in 1..=17 {
-            told.append(op, &[op]);
+            fixture.append(op, &[op]);
         }
-        assert_eq!(has_order(&told.0, 0), Err(TooLong { operations: 17 }));
+        assert_eq!(has_order(&fixture.0, 0), Err(TooLongError { operations: 17 }));
     }
 }

@@ -57,24 +57,24 @@ impl Shape {
 
 /// Generates a valid history of partition 0.
 pub fn valid(shape: Shape, rng: &mut Rng) -> History {
-    let mut making = Making {
+    let mut generator = Generator {
         shape,
         history: History::default(),
         ends: vec![0],
         records: Vec::new(),
-        under_way: Vec::new(),
-        adrift: VecDeque::new(),
+        in_flight: Vec::new(),
+        unplaced: VecDeque::new(),
         op: 0,
         value: 0,
     };
-    making.history.events.reserve(shape.operations * 2);
-    while making.op_index() < shape.operations || !making.under_way.is_empty() {
-        making.go_on(rng);
+    generator.history.events.reserve(shape.operations * 2);
+    while generator.op_index() < shape.operations || !generator.in_flight.is_empty() {
+        generator.step(rng);
     }
-    making.history
+    generator.history
 }
 
-struct UnderWay {
+struct InFlight {
     op: u64,
     process: usize,
     call: Call,
@@ -85,45 +85,45 @@ struct UnderWay {
     refused: bool,
 }
 
-struct Making {
+struct Generator {
     shape: Shape,
     history: History,
     /// Batch boundaries in ascending order, starting with 0.
     ends: Vec<u64>,
     records: Vec<u64>,
-    under_way: Vec<UnderWay>,
+    in_flight: Vec<InFlight>,
     /// Appends that timed out and may still take effect.
-    adrift: VecDeque<Call>,
+    unplaced: VecDeque<Call>,
     op: u64,
     value: u64,
 }
 
-impl Making {
+impl Generator {
     fn op_index(&self) -> usize {
         usize::try_from(self.op).unwrap_or(usize::MAX)
     }
 
-    fn go_on(&mut self, rng: &mut Rng) {
+    fn step(&mut self, rng: &mut Rng) {
         let may_begin =
-            self.under_way.len() < self.shape.processes && self.op_index() < self.shape.operations;
+            self.in_flight.len() < self.shape.processes && self.op_index() < self.shape.operations;
         // Start operations often, to keep concurrency high.
-        if may_begin && (self.under_way.is_empty() || rng.u8(0..8) < 4) {
+        if may_begin && (self.in_flight.is_empty() || rng.u8(0..8) < 4) {
             self.begin(rng);
             return;
         }
-        if !self.adrift.is_empty() && rng.u8(0..8) == 0 {
-            self.land(rng);
+        if !self.unplaced.is_empty() && rng.u8(0..8) == 0 {
+            self.resolve_timed_out(rng);
             return;
         }
-        if self.under_way.is_empty() {
+        if self.in_flight.is_empty() {
             return;
         }
-        let index = rng.usize(..self.under_way.len());
-        if self.under_way[index].answer.is_none() && !self.under_way[index].refused {
+        let index = rng.usize(..self.in_flight.len());
+        if self.in_flight[index].answer.is_none() && !self.in_flight[index].refused {
             // An operation that times out may not have taken effect yet.
-            if !self.under_way[index].unknown || rng.bool() {
-                let call = self.under_way[index].call.clone();
-                self.under_way[index].answer = Some(self.take_effect(&call, rng));
+            if !self.in_flight[index].unknown || rng.bool() {
+                let call = self.in_flight[index].call.clone();
+                self.in_flight[index].answer = Some(self.take_effect(&call, rng));
                 return;
             }
         }
@@ -149,12 +149,13 @@ impl Making {
             let from = rng.u64(end.saturating_sub(back.unwrap_or(0))..=end + 1);
             (Call::Read { partition: 0, node: rng.u64(1..=3), from }, false)
         };
-        let busy = |process: &usize| self.under_way.iter().any(|it| it.process == *process);
+        let busy =
+            |process: &usize| self.in_flight.iter().any(|pending| pending.process == *process);
         let process = (0..shape.processes).find(|process| !busy(process)).unwrap_or(0);
         let op = self.op;
         self.push(process, What::Invoke { op, call: call.clone() });
         let answer = None;
-        self.under_way.push(UnderWay { op, process, call, answer, unknown, refused });
+        self.in_flight.push(InFlight { op, process, call, answer, unknown, refused });
     }
 
     fn append(&self, values: Vec<u64>, conditional: bool, rng: &mut Rng) -> Call {
@@ -168,8 +169,8 @@ impl Making {
     }
 
     /// Applies or discards the oldest append that timed out.
-    fn land(&mut self, rng: &mut Rng) {
-        if let Some(call) = self.adrift.pop_front()
+    fn resolve_timed_out(&mut self, rng: &mut Rng) {
+        if let Some(call) = self.unplaced.pop_front()
             && rng.bool()
         {
             self.take_effect(&call, rng);
@@ -204,7 +205,7 @@ impl Making {
     }
 
     fn end(&mut self, index: usize) {
-        let ended = self.under_way.swap_remove(index);
+        let ended = self.in_flight.swap_remove(index);
         let op = ended.op;
         let error = |code: &str| Failure { code: code.to_owned(), message: String::new() };
         let what = match ended.answer {
@@ -213,7 +214,7 @@ impl Making {
             took_effect => {
                 let is_append = matches!(ended.call, Call::Append { .. } | Call::AppendWith { .. });
                 if took_effect.is_none() && is_append {
-                    self.adrift.push_back(ended.call);
+                    self.unplaced.push_back(ended.call);
                 }
                 What::Unknown { op, error: error("TIMED_OUT") }
             }
@@ -333,7 +334,7 @@ mod tests {
     use crate::observations::Observations;
 
     #[test]
-    fn what_is_made_keeps_every_promise() {
+    fn generated_histories_pass_every_check() {
         for seed in 0..20 {
             let shape = Shape { operations: 2_000, ..Shape::LONG };
             let history = valid(shape, &mut Rng::with_seed(seed));

@@ -69,9 +69,9 @@ fn zones(
     observed: &GroupObservations,
 ) -> Result<Vec<Zone>, Violation> {
     let mut commits: BTreeMap<u64, &Commit> = BTreeMap::new();
-    commits.extend(observed.commits.iter().filter_map(|it| Some((it.version?, it))));
+    commits.extend(observed.commits.iter().filter_map(|commit| Some((commit.version?, commit))));
     let mut fetches: BTreeMap<Option<u64>, Vec<&CommittedFetch>> = BTreeMap::new();
-    for fetch in observed.fetches.iter().filter(|fetch| !fetch.refusal) {
+    for fetch in observed.fetches.iter().filter(|fetch| !fetch.is_rejected_commit) {
         let from_nowhere = |seen| Violation::GroupOffsetFromNowhere {
             group: group.to_owned(),
             partition,
@@ -122,81 +122,92 @@ fn zone_of(commit: &Commit, seen: &[&CommittedFetch]) -> Option<Zone> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::story::Story;
+    use crate::checkers::scenario::Scenario;
 
-    fn judge(story: &Story) -> Result<(), Violation> {
-        check("g", 0, &story.group())
+    fn run_check(scenario: &Scenario) -> Result<(), Violation> {
+        check("g", 0, &scenario.group())
     }
 
     /// Records a commit and its acknowledgement.
-    fn committed(story: &Story, offset: u64, version: u64, reset: bool) -> u64 {
-        let op = story.commit_version(offset, version, reset);
-        story.committed(op);
+    fn committed(scenario: &Scenario, offset: u64, version: u64, reset: bool) -> u64 {
+        let op = scenario.commit_version(offset, version, reset);
+        scenario.committed(op);
         op
     }
 
     #[test]
     fn a_fetch_that_sees_the_commit_before_the_last_is_a_violation() {
-        let story = Story::new();
-        let first = committed(&story, 5, 1, false);
-        let second = committed(&story, 3, 2, true);
-        let stale = story.fetched_version(5, 1);
-        let found = judge(&story).expect_err("a violation");
+        let scenario = Scenario::new();
+        let first = committed(&scenario, 5, 1, false);
+        let second = committed(&scenario, 3, 2, true);
+        let stale = scenario.fetched_version(5, 1);
+        let found = run_check(&scenario).expect_err("a violation");
         assert_eq!(found.operations(), [first, second, stale]);
-        let repaired = Story::new();
+        let repaired = Scenario::new();
         committed(&repaired, 5, 1, false);
         committed(&repaired, 3, 2, true);
         repaired.fetched_version(3, 2);
-        assert_eq!(judge(&repaired), Ok(()));
+        assert_eq!(run_check(&repaired), Ok(()));
     }
 
     #[test]
     fn two_commits_that_are_seen_in_turns_are_a_violation() {
-        let story = Story::new();
-        let (a, b) = (story.commit_version(5, 1, true), story.commit_version(5, 2, true));
-        story.fetched_version(5, 1);
-        story.fetched_version(5, 2);
-        story.fetched_version(5, 1);
-        story.committed(a);
-        story.committed(b);
-        assert_eq!(judge(&story).map_err(|it| it.kind()), Err("group-offset-disorder"));
-        let repaired = Story::new();
-        let (a, b) = (repaired.commit_version(5, 1, true), repaired.commit_version(5, 2, true));
+        let scenario = Scenario::new();
+        let a = scenario.commit_version(5, 1, true);
+        let b = scenario.commit_version(5, 2, true);
+        scenario.fetched_version(5, 1);
+        scenario.fetched_version(5, 2);
+        scenario.fetched_version(5, 1);
+        scenario.committed(a);
+        scenario.committed(b);
+        assert_eq!(
+            run_check(&scenario).map_err(|violation| violation.kind()),
+            Err("group-offset-disorder")
+        );
+        let repaired = Scenario::new();
+        let a = repaired.commit_version(5, 1, true);
+        let b = repaired.commit_version(5, 2, true);
         repaired.fetched_version(5, 2);
         repaired.fetched_version(5, 1);
         repaired.fetched_version(5, 1);
         repaired.committed(a);
         repaired.committed(b);
-        assert_eq!(judge(&repaired), Ok(()));
+        assert_eq!(run_check(&repaired), Ok(()));
     }
 
     #[test]
     fn nothing_is_seen_after_something_was() {
-        let story = Story::new();
-        let commit = story.commit_version(5, 1, false);
-        story.fetched_version(5, 1);
-        story.fetched(None);
-        story.unknown(commit);
-        assert_eq!(judge(&story).map_err(|it| it.kind()), Err("group-offset-disorder"));
+        let scenario = Scenario::new();
+        let commit = scenario.commit_version(5, 1, false);
+        scenario.fetched_version(5, 1);
+        scenario.fetched(None);
+        scenario.unknown(commit);
+        assert_eq!(
+            run_check(&scenario).map_err(|violation| violation.kind()),
+            Err("group-offset-disorder")
+        );
     }
 
     #[test]
     fn a_version_with_another_offset_is_a_violation() {
-        let story = Story::new();
-        committed(&story, 5, 1, false);
-        story.fetched_version(6, 1);
-        assert_eq!(judge(&story).map_err(|it| it.kind()), Err("group-offset-from-nowhere"));
+        let scenario = Scenario::new();
+        committed(&scenario, 5, 1, false);
+        scenario.fetched_version(6, 1);
+        assert_eq!(
+            run_check(&scenario).map_err(|violation| violation.kind()),
+            Err("group-offset-from-nowhere")
+        );
     }
 
     #[test]
     fn a_commit_of_unknown_outcome_may_come_late_or_never() {
-        let story = Story::new();
-        let late = story.commit_version(7, 1, false);
-        story.unknown(late);
-        let never = story.commit_version(8, 2, false);
-        story.unknown(never);
-        story.fetched(None);
-        story.fetched_version(7, 1);
-        assert_eq!(judge(&story), Ok(()));
+        let scenario = Scenario::new();
+        let late = scenario.commit_version(7, 1, false);
+        scenario.unknown(late);
+        let never = scenario.commit_version(8, 2, false);
+        scenario.unknown(never);
+        scenario.fetched(None);
+        scenario.fetched_version(7, 1);
+        assert_eq!(run_check(&scenario), Ok(()));
     }
 }

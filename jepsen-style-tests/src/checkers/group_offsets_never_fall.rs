@@ -14,7 +14,7 @@ use crate::observations::{GroupObservations, Moment};
 use crate::violation::Violation;
 
 /// An offset that was current at some instant during an operation.
-struct Shown {
+struct Observed {
     invoked: Moment,
     returned: Moment,
     offset: u64,
@@ -22,7 +22,7 @@ struct Shown {
 }
 
 /// An operation whose offset must be at least the highest one observed before it.
-struct Demand {
+struct Requirement {
     invoked: Moment,
     returned: Moment,
     seen: Option<u64>,
@@ -32,82 +32,92 @@ struct Demand {
 
 pub fn check(group: &str, partition: u32, observed: &GroupObservations) -> Result<(), Violation> {
     let mut shown = shown(observed);
-    shown.sort_unstable_by_key(|it| it.returned);
-    let mut demands = demands(observed);
-    demands.sort_unstable_by_key(|it| it.invoked);
+    shown.sort_unstable_by_key(|shown| shown.returned);
+    let mut requirements = requirements(observed);
+    requirements.sort_unstable_by_key(|requirement| requirement.invoked);
     let resets = Resets::of(observed);
     let mut shown = shown.into_iter().peekable();
     let mut highest: Option<(u64, u64)> = None;
     let mut begun = 0;
-    for demand in demands {
-        let (resets_begun, barrier) = resets.before(demand.invoked);
+    for requirement in requirements {
+        let (resets_begun, barrier) = resets.before(requirement.invoked);
         if resets_begun > begun {
             (begun, highest) = (resets_begun, None);
         }
-        while let Some(next) = shown.next_if(|next| next.returned < demand.invoked) {
+        while let Some(next) = shown.next_if(|next| next.returned < requirement.invoked) {
             let counts = barrier.is_none_or(|barrier| next.invoked > barrier);
             if counts && highest.is_none_or(|(highest, _)| highest < next.offset) {
                 highest = Some((next.offset, next.operation));
             }
         }
         if let Some((needed, shown_by)) = highest
-            && demand.seen.is_none_or(|seen| seen < needed)
-            && !resets.any_within(demand.invoked, demand.returned)
+            && requirement.seen.is_none_or(|seen| seen < needed)
+            && !resets.any_within(requirement.invoked, requirement.returned)
         {
-            return Err(fell(group, partition, &demand, (needed, shown_by)));
+            return Err(fell(group, partition, &requirement, needed, shown_by));
         }
     }
-    refusals_were_right(group, partition, observed)?;
-    somebody_committed(group, partition, observed)
+    check_rejections(group, partition, observed)?;
+    check_offsets_were_committed(group, partition, observed)
 }
 
-fn fell(group: &str, partition: u32, demand: &Demand, (needed, by): (u64, u64)) -> Violation {
+fn fell(group: &str, partition: u32, requirement: &Requirement, needed: u64, by: u64) -> Violation {
     let group = group.to_owned();
-    if demand.is_commit {
+    if requirement.is_commit {
         let why = "went back and was accepted";
-        let commit = demand.operation;
+        let commit = requirement.operation;
         return Violation::CommitMisjudged { group, partition, commit, shown_by: by, why };
     }
-    let (fetch, seen) = (demand.operation, demand.seen);
+    let fetch = requirement.operation;
+    let seen = requirement.seen;
     Violation::GroupOffsetFell { group, partition, fetch, seen, needed, shown_by: by }
 }
 
-fn shown(observed: &GroupObservations) -> Vec<Shown> {
-    let commits = observed.commits.iter().filter_map(|it| {
-        let (invoked, offset, operation) = (it.invoked, it.offset, it.op);
-        Some(Shown { invoked, returned: it.returned?, offset, operation })
+fn shown(observed: &GroupObservations) -> Vec<Observed> {
+    let commits = observed.commits.iter().filter_map(|commit| {
+        let invoked = commit.invoked;
+        let offset = commit.offset;
+        let operation = commit.op;
+        Some(Observed { invoked, returned: commit.returned?, offset, operation })
     });
-    let fetches = observed.fetches.iter().filter_map(|it| {
-        let (invoked, returned, operation) = (it.invoked, it.returned, it.op);
-        Some(Shown { invoked, returned, offset: it.offset?, operation })
+    let fetches = observed.fetches.iter().filter_map(|fetch| {
+        let invoked = fetch.invoked;
+        let returned = fetch.returned;
+        let operation = fetch.op;
+        Some(Observed { invoked, returned, offset: fetch.offset?, operation })
     });
     commits.chain(fetches).collect()
 }
 
-fn demands(observed: &GroupObservations) -> Vec<Demand> {
-    let fetches = observed.fetches.iter().map(|it| {
-        let (invoked, returned, operation) = (it.invoked, it.returned, it.op);
-        Demand { invoked, returned, seen: it.offset, operation, is_commit: false }
+fn requirements(observed: &GroupObservations) -> Vec<Requirement> {
+    let fetches = observed.fetches.iter().map(|fetch| {
+        let invoked = fetch.invoked;
+        let returned = fetch.returned;
+        let operation = fetch.op;
+        Requirement { invoked, returned, seen: fetch.offset, operation, is_commit: false }
     });
-    let commits = observed.commits.iter().filter(|it| !it.reset).filter_map(|it| {
-        let (invoked, seen, operation) = (it.invoked, Some(it.offset), it.op);
-        Some(Demand { invoked, returned: it.returned?, seen, operation, is_commit: true })
+    let commits = observed.commits.iter().filter(|commit| !commit.reset).filter_map(|commit| {
+        let invoked = commit.invoked;
+        let seen = Some(commit.offset);
+        let operation = commit.op;
+        Some(Requirement { invoked, returned: commit.returned?, seen, operation, is_commit: true })
     });
     fetches.chain(commits).collect()
 }
 
 /// Checks that a commit was rejected as a regression only if the current offset was higher.
-fn refusals_were_right(
+fn check_rejections(
     group: &str,
     partition: u32,
     observed: &GroupObservations,
 ) -> Result<(), Violation> {
-    for refusal in observed.fetches.iter().filter(|it| it.refusal) {
-        let commit = observed.commits.iter().find(|commit| commit.op == refusal.op);
-        if let (Some(commit), Some(in_force)) = (commit, refusal.offset)
+    for rejection in observed.fetches.iter().filter(|fetch| fetch.is_rejected_commit) {
+        let commit = observed.commits.iter().find(|commit| commit.op == rejection.op);
+        if let (Some(commit), Some(in_force)) = (commit, rejection.offset)
             && in_force <= commit.offset
         {
-            let (group, why) = (group.to_owned(), "did not go back and was refused");
+            let group = group.to_owned();
+            let why = "did not go back and was refused";
             let (commit, shown_by) = (commit.op, commit.op);
             return Err(Violation::CommitMisjudged { group, partition, commit, shown_by, why });
         }
@@ -115,7 +125,7 @@ fn refusals_were_right(
     Ok(())
 }
 
-fn somebody_committed(
+fn check_offsets_were_committed(
     group: &str,
     partition: u32,
     observed: &GroupObservations,
@@ -128,7 +138,8 @@ fn somebody_committed(
     for fetch in &observed.fetches {
         let Some(seen) = fetch.offset else { continue };
         if first_invoked.get(&seen).is_none_or(|invoked| *invoked > fetch.returned) {
-            let (group, fetch) = (group.to_owned(), fetch.op);
+            let group = group.to_owned();
+            let fetch = fetch.op;
             return Err(Violation::GroupOffsetFromNowhere { group, partition, fetch, seen });
         }
     }
@@ -144,9 +155,9 @@ struct Resets {
 
 impl Resets {
     fn of(observed: &GroupObservations) -> Self {
-        let resets = observed.commits.iter().filter(|it| it.reset && !it.refused);
+        let resets = observed.commits.iter().filter(|commit| commit.reset && !commit.refused);
         let mut begun: Vec<(Moment, Moment)> =
-            resets.map(|it| (it.invoked, it.returned.unwrap_or(Moment::MAX))).collect();
+            resets.map(|reset| (reset.invoked, reset.returned.unwrap_or(Moment::MAX))).collect();
         begun.sort_unstable();
         let mut latest = 0;
         for (_, over) in &mut begun {
@@ -170,20 +181,20 @@ impl Resets {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::story::Story;
+    use crate::checkers::scenario::Scenario;
 
-    fn judge(story: &Story) -> Result<(), Violation> {
-        check("g", 0, &story.group())
+    fn run_check(scenario: &Scenario) -> Result<(), Violation> {
+        check("g", 0, &scenario.group())
     }
 
     #[test]
     fn a_fetch_that_misses_an_acknowledged_commit_is_a_violation() {
-        let story = Story::new();
-        let first = story.commit(5);
-        story.committed(first);
-        let second = story.commit(8);
-        story.committed(second);
-        let fetch = story.fetched(Some(5));
+        let scenario = Scenario::new();
+        let first = scenario.commit(5);
+        scenario.committed(first);
+        let second = scenario.commit(8);
+        scenario.committed(second);
+        let fetch = scenario.fetched(Some(5));
         let expected = Violation::GroupOffsetFell {
             group: "g".to_owned(),
             partition: 0,
@@ -192,83 +203,83 @@ mod tests {
             needed: 8,
             shown_by: second,
         };
-        assert_eq!(judge(&story), Err(expected));
+        assert_eq!(run_check(&scenario), Err(expected));
     }
 
     #[test]
     fn a_fetch_that_sees_less_than_an_earlier_one_is_a_violation() {
-        let story = Story::new();
-        let commit = story.commit(5);
-        let first = story.fetched(Some(5));
-        let second = story.fetched(None);
-        story.unknown(commit);
-        let found = judge(&story).expect_err("a violation");
+        let scenario = Scenario::new();
+        let commit = scenario.commit(5);
+        let first = scenario.fetched(Some(5));
+        let second = scenario.fetched(None);
+        scenario.unknown(commit);
+        let found = run_check(&scenario).expect_err("a violation");
         assert_eq!(found.operations(), [first, second]);
     }
 
     #[test]
-    fn an_offset_that_nobody_committed_is_a_violation() {
-        let story = Story::new();
-        let commit = story.commit(5);
-        story.refused(commit, "OVERLOADED");
-        story.fetched(Some(5));
-        let found = judge(&story).expect_err("a violation");
+    fn an_offset_that_was_never_committed_is_a_violation() {
+        let scenario = Scenario::new();
+        let commit = scenario.commit(5);
+        scenario.refused(commit, "OVERLOADED");
+        scenario.fetched(Some(5));
+        let found = run_check(&scenario).expect_err("a violation");
         assert_eq!(found.kind(), "group-offset-from-nowhere");
     }
 
     #[test]
-    fn a_commit_under_way_may_be_seen_or_not() {
-        let story = Story::new();
-        let first = story.commit(5);
-        story.committed(first);
-        let second = story.commit(8);
-        story.fetched(Some(5));
-        story.fetched(Some(8));
-        story.committed(second);
-        assert_eq!(judge(&story), Ok(()));
+    fn a_commit_in_flight_may_be_seen_or_not() {
+        let scenario = Scenario::new();
+        let first = scenario.commit(5);
+        scenario.committed(first);
+        let second = scenario.commit(8);
+        scenario.fetched(Some(5));
+        scenario.fetched(Some(8));
+        scenario.committed(second);
+        assert_eq!(run_check(&scenario), Ok(()));
     }
 
     #[test]
     fn a_commit_that_goes_back_must_be_refused() {
-        let story = Story::new();
-        let first = story.commit(8);
-        story.committed(first);
-        let second = story.commit(5);
-        story.committed(second);
-        let found = judge(&story).expect_err("a violation");
+        let scenario = Scenario::new();
+        let first = scenario.commit(8);
+        scenario.committed(first);
+        let second = scenario.commit(5);
+        scenario.committed(second);
+        let found = run_check(&scenario).expect_err("a violation");
         assert_eq!((found.kind(), found.operations()), ("commit-misjudged", vec![first, second]));
-        let repaired = Story::new();
+        let repaired = Scenario::new();
         let first = repaired.commit(8);
         repaired.committed(first);
         let second = repaired.commit(5);
         repaired.regressed(second, 8);
-        assert_eq!(judge(&repaired), Ok(()));
+        assert_eq!(run_check(&repaired), Ok(()));
     }
 
     #[test]
     fn a_commit_that_goes_forward_must_not_be_refused_as_one_that_goes_back() {
-        let story = Story::new();
-        let first = story.commit(5);
-        story.committed(first);
-        let second = story.commit(8);
-        story.regressed(second, 5);
-        let found = judge(&story).expect_err("a violation");
+        let scenario = Scenario::new();
+        let first = scenario.commit(5);
+        scenario.committed(first);
+        let second = scenario.commit(8);
+        scenario.regressed(second, 5);
+        let found = run_check(&scenario).expect_err("a violation");
         assert_eq!(found.operations(), [second]);
     }
 
     #[test]
     fn only_a_reset_may_go_back() {
-        let story = Story::new();
-        let commit = story.commit_version(8, 1, false);
-        story.committed(commit);
-        let reset = story.commit_version(2, 2, true);
-        story.committed(reset);
-        story.fetched_version(2, 2);
-        assert_eq!(judge(&story), Ok(()));
-        let commit = story.commit_version(4, 3, false);
-        story.committed(commit);
-        story.fetched_version(2, 2);
-        let found = judge(&story).expect_err("a violation");
+        let scenario = Scenario::new();
+        let commit = scenario.commit_version(8, 1, false);
+        scenario.committed(commit);
+        let reset = scenario.commit_version(2, 2, true);
+        scenario.committed(reset);
+        scenario.fetched_version(2, 2);
+        assert_eq!(run_check(&scenario), Ok(()));
+        let commit = scenario.commit_version(4, 3, false);
+        scenario.committed(commit);
+        scenario.fetched_version(2, 2);
+        let found = run_check(&scenario).expect_err("a violation");
         assert_eq!(found.kind(), "group-offset-fell");
     }
 }

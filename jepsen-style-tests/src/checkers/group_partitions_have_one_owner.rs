@@ -21,9 +21,9 @@ pub fn check(group: &str, partition: u32, commits: &[MemberCommit]) -> Result<()
         Some(Accepted { returned, commit })
     });
     let mut accepted: Vec<Accepted<'_>> = accepted.collect();
-    accepted.sort_unstable_by_key(|it| it.returned);
+    accepted.sort_unstable_by_key(|accepted| accepted.returned);
     let mut by_beginning = accepted.clone();
-    by_beginning.sort_unstable_by_key(|it| it.commit.invoked);
+    by_beginning.sort_unstable_by_key(|accepted| accepted.commit.invoked);
     let mut before = accepted.into_iter().peekable();
     // The commit with the highest generation, and the highest one from any other member.
     let (mut first, mut second): (Option<Accepted<'_>>, Option<Accepted<'_>>) = (None, None);
@@ -32,7 +32,8 @@ pub fn check(group: &str, partition: u32, commits: &[MemberCommit]) -> Result<()
             (first, second) = ranked(first, second, next);
         }
         let other = [first, second].into_iter().flatten();
-        let other = other.map(|it| it.commit).find(|it| it.member != commit.member);
+        let other =
+            other.map(|accepted| accepted.commit).find(|other| other.member != commit.member);
         if let Some(other) = other.filter(|other| other.generation >= commit.generation) {
             return Err(Violation::TwoOwners {
                 group: group.to_owned(),
@@ -50,7 +51,7 @@ fn ranked<'a>(
     second: Option<Accepted<'a>>,
     next: Accepted<'a>,
 ) -> (Option<Accepted<'a>>, Option<Accepted<'a>>) {
-    let generation = |it: &Accepted<'_>| it.commit.generation;
+    let generation = |accepted: &Accepted<'_>| accepted.commit.generation;
     let Some(best) = first else { return (Some(next), second) };
     if best.commit.member == next.commit.member {
         let better = if generation(&next) > generation(&best) { next } else { best };
@@ -59,7 +60,8 @@ fn ranked<'a>(
     if generation(&next) > generation(&best) {
         return (Some(next), Some(best));
     }
-    let second = second.filter(|it| generation(it) >= generation(&next)).unwrap_or(next);
+    let second =
+        second.filter(|accepted| generation(accepted) >= generation(&next)).unwrap_or(next);
     (first, Some(second))
 }
 
@@ -69,7 +71,8 @@ mod tests {
 
     fn commit(op: u64, member: &str, generation: i64, moments: (Moment, Moment)) -> MemberCommit {
         let member = member.to_owned();
-        let (invoked, returned) = (moments.0, Some(moments.1));
+        let invoked = moments.0;
+        let returned = Some(moments.1);
         MemberCommit { op, member, generation, offset: op, invoked, returned }
     }
 
@@ -103,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn commits_that_were_under_way_together_may_stand_in_any_order() {
+    fn concurrent_commits_may_have_any_order() {
         let commits = [commit(1, "b", 4, (0, 3)), commit(2, "a", 3, (1, 2))];
         assert_eq!(check("g", 0, &commits), Ok(()));
     }

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use crate::observations::{Append, AppendOutcome, Delivery, Moment};
-use crate::violation::{Place, Violation};
+use crate::violation::{LogPosition, Violation};
 
 pub fn check(
     group: &str,
@@ -27,7 +27,7 @@ pub fn check(
             if run.is_none_or(|(_, end)| *end <= offset) {
                 return Err(Violation::NeverDelivered {
                     group: group.to_owned(),
-                    place: Place { partition, offset },
+                    position: LogPosition { partition, offset },
                     value,
                     append: append.op,
                 });
@@ -39,8 +39,10 @@ pub fn check(
 
 /// Merges the delivered offsets into disjoint ranges, as a map from start to exclusive end.
 fn merged(deliveries: &[Delivery]) -> BTreeMap<u64, u64> {
-    let mut runs: Vec<(u64, u64)> =
-        deliveries.iter().map(|it| (it.base_offset, it.base_offset + it.record_count)).collect();
+    let mut runs: Vec<(u64, u64)> = deliveries
+        .iter()
+        .map(|delivery| (delivery.base_offset, delivery.base_offset + delivery.record_count))
+        .collect();
     runs.sort_unstable();
     let mut merged: Vec<(u64, u64)> = Vec::new();
     for (start, end) in runs {
@@ -71,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_that_nobody_was_given_is_a_violation() {
+    fn an_undelivered_record_is_a_violation() {
         let appends = [append(1, Some(0), &[10, 11]), append(2, Some(2), &[12])];
         let given = [delivery(0, 1), delivery(2, 1)];
         let found = check("g", 3, &appends, &given, 9).expect_err("a violation");
@@ -81,20 +83,20 @@ mod tests {
     }
 
     #[test]
-    fn records_may_be_given_twice_and_by_parts() {
+    fn records_may_be_delivered_twice_and_in_parts() {
         let appends = [append(1, Some(0), &[10, 11]), append(2, Some(2), &[12])];
         let given = [delivery(1, 2), delivery(0, 1), delivery(0, 2)];
         assert_eq!(check("g", 3, &appends, &given, 9), Ok(()));
     }
 
     #[test]
-    fn what_was_acknowledged_after_the_last_poll_need_not_be_given() {
+    fn records_acknowledged_after_the_last_poll_need_not_be_delivered() {
         assert_eq!(check("g", 3, &[append(1, Some(0), &[10])], &[], 1), Ok(()));
         assert!(check("g", 3, &[append(1, Some(0), &[10])], &[], 2).is_err());
     }
 
     #[test]
-    fn what_was_not_acknowledged_need_not_be_given() {
+    fn unacknowledged_records_need_not_be_delivered() {
         let unknown = Append { outcome: AppendOutcome::Unknown, ..append(1, None, &[10]) };
         assert_eq!(check("g", 3, &[unknown, append(2, None, &[11])], &[], 9), Ok(()));
     }

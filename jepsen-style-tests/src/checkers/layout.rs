@@ -31,9 +31,9 @@ pub struct Layout<'a> {
     /// For each offset, the number of batches that begin below it.
     below: Vec<u32>,
     /// Appends that may have been written, but whose offset no operation revealed.
-    pub adrift: Vec<&'a Append>,
+    pub unplaced: Vec<&'a Append>,
     /// Every end offset in a response: the log's end, and the end of the returned records.
-    pub told_ends: Vec<ToldEnd>,
+    pub reported_ends: Vec<ReportedEnd>,
     senders: Senders<'a>,
 }
 
@@ -116,15 +116,15 @@ impl<'a> Layout<'a> {
             contradictions: Vec::new(),
             batches: Vec::new(),
             below: Vec::new(),
-            adrift: Vec::new(),
-            told_ends: told_ends(observed),
+            unplaced: Vec::new(),
+            reported_ends: reported_ends(observed),
             senders,
         };
         // Larger than any valid log, but bounded by the size of the history.
-        let dense = layout.senders.places.len() * 2 + 1_024;
-        layout.slots.reserve(layout.senders.places.len());
+        let dense = layout.senders.records.len() * 2 + 1_024;
+        layout.slots.reserve(layout.senders.records.len());
         for_each_sighting(observed, |source, sighting| layout.put(dense, source, sighting));
-        layout.place(observed);
+        layout.locate_batches(observed);
         layout.count_below(dense);
         layout
     }
@@ -146,7 +146,7 @@ impl<'a> Layout<'a> {
         }
     }
 
-    fn place(&mut self, observed: &'a PartitionObservations) {
+    fn locate_batches(&mut self, observed: &'a PartitionObservations) {
         let mut batches = Vec::with_capacity(observed.appends.len());
         let acked_at = |append: &Append| append.offsets().next().map(|(offset, _)| offset);
         let mut found: BTreeMap<usize, (u64, u64)> = BTreeMap::new();
@@ -163,7 +163,7 @@ impl<'a> Layout<'a> {
             if let Some((base, shown_by)) = acked.or_else(|| found.get(&index).copied()) {
                 batches.push(Batch { base, append, shown_by });
             } else if !matches!(append.outcome, AppendOutcome::Refused(_)) {
-                self.adrift.push(append);
+                self.unplaced.push(append);
             }
         }
         batches.sort_unstable_by_key(|batch| (batch.base, batch.append.op));
@@ -205,12 +205,12 @@ impl<'a> Layout<'a> {
 
     /// A dense index from 0 for each record that was sent, for use in lookup tables.
     pub fn record_number(&self, value: u64) -> Option<usize> {
-        self.senders.place(value)
+        self.senders.index_of(value)
     }
 
     /// How many records were sent.
     pub fn record_count(&self) -> usize {
-        self.senders.places.len()
+        self.senders.records.len()
     }
 }
 
@@ -225,19 +225,22 @@ pub fn for_each_sighting(observed: &PartitionObservations, mut each: impl FnMut(
     }
     for read in &observed.reads {
         for (offset, value) in read.offsets() {
-            let (operation, returned) = (read.op, read.returned);
+            let operation = read.op;
+            let returned = read.returned;
             each(Source::Read, Sighting { offset, value, operation, returned });
         }
     }
     for read in &observed.lagging_reads {
         for (offset, value) in read.offsets() {
-            let (operation, returned) = (read.op, read.returned);
+            let operation = read.op;
+            let returned = read.returned;
             each(Source::Read, Sighting { offset, value, operation, returned });
         }
     }
-    for survey in &observed.surveys {
-        for (offset, value) in survey.offsets() {
-            let (operation, returned) = (survey.op, survey.returned);
+    for final_read in &observed.final_reads {
+        for (offset, value) in final_read.offsets() {
+            let operation = final_read.op;
+            let returned = final_read.returned;
             each(Source::FinalLog, Sighting { offset, value, operation, returned });
         }
     }
@@ -245,19 +248,19 @@ pub fn for_each_sighting(observed: &PartitionObservations, mut each: impl FnMut(
 
 /// An exclusive end offset in a response.
 #[derive(Debug, Clone, Copy)]
-pub struct ToldEnd {
+pub struct ReportedEnd {
     pub end: u64,
     pub operation: u64,
     pub returned: Moment,
 }
 
-fn told_ends(observed: &PartitionObservations) -> Vec<ToldEnd> {
+fn reported_ends(observed: &PartitionObservations) -> Vec<ReportedEnd> {
     let mut ends = Vec::new();
     let mut add = |from: u64, count: usize, end: u64, operation: u64, returned: Moment| {
-        ends.push(ToldEnd { end, operation, returned });
+        ends.push(ReportedEnd { end, operation, returned });
         let last = from.saturating_add(length(count));
         if count > 0 && last != end {
-            ends.push(ToldEnd { end: last, operation, returned });
+            ends.push(ReportedEnd { end: last, operation, returned });
         }
     };
     for read in &observed.reads {
@@ -266,8 +269,14 @@ fn told_ends(observed: &PartitionObservations) -> Vec<ToldEnd> {
     for read in &observed.lagging_reads {
         add(read.from, read.values.len(), read.end, read.op, read.returned);
     }
-    for survey in &observed.surveys {
-        add(survey.start, survey.values.len(), survey.end(), survey.op, survey.returned);
+    for final_read in &observed.final_reads {
+        add(
+            final_read.start,
+            final_read.values.len(),
+            final_read.end(),
+            final_read.op,
+            final_read.returned,
+        );
     }
     ends
 }
@@ -276,34 +285,35 @@ fn told_ends(observed: &PartitionObservations) -> Vec<ToldEnd> {
 struct Senders<'a> {
     appends: &'a [Append],
     /// (value, index of the append, index within the append), sorted by value.
-    places: Vec<(u64, u32, u32)>,
+    records: Vec<(u64, u32, u32)>,
 }
 
 impl<'a> Senders<'a> {
     fn of(appends: &'a [Append]) -> Self {
         let count = appends.iter().map(|append| append.values.len()).sum();
-        let mut places = Vec::with_capacity(count);
+        let mut records = Vec::with_capacity(count);
         for (append, index) in appends.iter().zip(0_u32..) {
-            places.extend(append.values.iter().zip(0_u32..).map(|(value, at)| (*value, index, at)));
+            records
+                .extend(append.values.iter().zip(0_u32..).map(|(value, at)| (*value, index, at)));
         }
-        if !places.is_sorted() {
-            places.sort_unstable();
+        if !records.is_sorted() {
+            records.sort_unstable();
         }
-        Self { appends, places }
+        Self { appends, records }
     }
 
     /// Values are mostly consecutive, so this tries a direct index before the binary search.
-    fn place(&self, value: u64) -> Option<usize> {
-        let guess = usize::try_from(value.checked_sub(self.places.first()?.0)?).ok()?;
-        if self.places.get(guess).is_some_and(|place| place.0 == value) {
+    fn index_of(&self, value: u64) -> Option<usize> {
+        let guess = usize::try_from(value.checked_sub(self.records.first()?.0)?).ok()?;
+        if self.records.get(guess).is_some_and(|record| record.0 == value) {
             return Some(guess);
         }
-        self.places.binary_search_by_key(&value, |place| place.0).ok()
+        self.records.binary_search_by_key(&value, |record| record.0).ok()
     }
 
     /// Returns the index of the append, and the record's index within it.
     fn find(&self, value: u64) -> Option<(usize, u64)> {
-        let (_, append, at) = self.places[self.place(value)?];
+        let (_, append, at) = self.records[self.index_of(value)?];
         Some((usize::try_from(append).ok()?, u64::from(at)))
     }
 }

@@ -41,13 +41,13 @@ const BEYOND: &str = "this needs feature level";
 const REFUSED: [&str; 2] = ["has finalized feature level", "is finalized, and this build speaks"];
 
 /// Whether `text` reports that the node's release is too old for its cluster.
-pub fn is_refusal(text: &str) -> bool {
-    REFUSED.iter().any(|said| text.contains(said))
+pub fn is_too_old_error(text: &str) -> bool {
+    REFUSED.iter().any(|fragment| text.contains(fragment))
 }
 
 /// Whether `text` reports an unsupported command whose level is finalized. An old node may receive
 /// such a command BEFORE its metadata shows that it must stop.
-pub fn meets_finalized(text: &str, finalized: Option<FeatureLevel>) -> bool {
+pub fn is_about_finalized_level(text: &str, finalized: Option<FeatureLevel>) -> bool {
     let level = text.split_once(BEYOND).and_then(|(_, rest)| rest.split_once(", and this build"));
     let needed = level.and_then(|(level, _)| level.trim().parse().ok()).map(FeatureLevel);
     needed.is_some() && needed <= finalized
@@ -100,7 +100,7 @@ pub struct LevelWatch {
 
 impl LevelWatch {
     /// Checks a node's applied metadata. Fails if a member does not support the finalized level.
-    pub fn look(&mut self, node: u64, metadata: &MetadataState) -> Result<(), LevelViolation> {
+    pub fn observe(&mut self, node: u64, metadata: &MetadataState) -> Result<(), LevelViolation> {
         let level = metadata.level();
         if metadata.cluster_id().is_none() || self.finalized >= Some(level) {
             return Ok(());
@@ -161,27 +161,30 @@ mod tests {
     }
 
     #[test]
-    fn whoever_speaks_the_level_with_which_the_cluster_began_is_admitted() {
+    fn a_release_that_supports_the_finalized_level_is_admitted() {
         let mut levels = LevelWatch::default();
         let first = Release::acting_as("0.1").expect("the first release");
         assert!(levels.admits(&first), "nothing is finalized");
-        levels.look(1, &metadata("0.1.0")).expect("it speaks level 1");
+        levels.observe(1, &metadata("0.1.0")).expect("it speaks level 1");
         assert!(levels.admits(&first) && levels.admits(&Release::default()));
-        levels.look(1, &metadata("0.2.0+levels.1-2")).expect("it speaks level 2");
+        levels.observe(1, &metadata("0.2.0+levels.1-2")).expect("it speaks level 2");
         assert!(!levels.admits(&first) && levels.admits(&Release::default()));
         assert_eq!(levels.raised(), 1);
     }
 
     #[test]
-    fn lines_about_levels_are_told_apart() {
+    fn log_lines_about_levels_are_classified() {
         let beyond = "node-2 openraft: this needs feature level 2, and this build speaks 1: start";
-        let told = LevelViolation::of_line(beyond).expect("it was used too early");
-        assert_eq!(told.kind(), "used-too-early");
+        let reported = LevelViolation::of_line(beyond).expect("it was used too early");
+        assert_eq!(reported.kind(), "used-too-early");
         let refused = "the cluster has finalized feature level 2, and 0.1.0 speaks 1: start";
-        assert!(is_refusal(refused) && LevelViolation::of_line(refused).is_none());
-        assert!(!is_refusal(beyond));
+        assert!(is_too_old_error(refused) && LevelViolation::of_line(refused).is_none());
+        assert!(!is_too_old_error(beyond));
         let finalized = [None, Some(1), Some(2), Some(3)].map(|level| level.map(FeatureLevel));
-        assert_eq!(finalized.map(|it| meets_finalized(beyond, it)), [false, false, true, true]);
-        assert!(!meets_finalized("a disk has failed", Some(FeatureLevel(3))));
+        assert_eq!(
+            finalized.map(|level| is_about_finalized_level(beyond, level)),
+            [false, false, true, true]
+        );
+        assert!(!is_about_finalized_level("a disk has failed", Some(FeatureLevel(3))));
     }
 }

@@ -21,16 +21,17 @@ pub struct MetadataWatch {
 
 impl MetadataWatch {
     /// Checks a node's applied metadata. Fails if another node had a different state at this index.
-    pub fn look(&mut self, node: u64, metadata: &MetadataState) -> Result<(), Violation> {
+    pub fn observe(&mut self, node: u64, metadata: &MetadataState) -> Result<(), Violation> {
         let Some(applied) = metadata.applied() else { return Ok(()) };
         if self.last.insert(node, applied.index) == Some(applied.index) {
             return Ok(());
         }
         let hash = xxh3_128(&metadata.encode_snapshot());
         let (first, known) = *self.seen.entry(applied.index).or_insert((node, hash));
-        match known == hash {
-            true => Ok(()),
-            false => Err(Violation::MetadataDiffer { index: applied.index, nodes: [first, node] }),
+        if known == hash {
+            Ok(())
+        } else {
+            Err(Violation::MetadataDiffer { index: applied.index, nodes: [first, node] })
         }
     }
 
@@ -47,19 +48,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_nodes_that_make_different_things_of_one_log_are_told() {
+    fn different_metadata_at_one_index_is_a_violation() {
         let at = |index| RaftPosition { term: 1, index };
         let [mut one, mut other] = [MetadataState::default(), MetadataState::default()];
         let mut watch = MetadataWatch::default();
         for metadata in [&mut one, &mut other] {
             metadata.apply_blank(at(0));
         }
-        watch.look(1, &one).expect("the first");
-        watch.look(2, &other).expect("the same");
+        watch.observe(1, &one).expect("the first");
+        watch.observe(2, &other).expect("the same");
         one.apply_blank(at(1));
         other.apply_blank(RaftPosition { term: 2, index: 1 });
-        watch.look(1, &one).expect("nobody else is there");
-        let found = watch.look(2, &other).expect_err("another entry");
+        watch.observe(1, &one).expect("nobody else is there");
+        let found = watch.observe(2, &other).expect_err("another entry");
         assert_eq!(found.kind(), "metadata-differ");
     }
 }

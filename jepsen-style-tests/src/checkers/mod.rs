@@ -1,40 +1,40 @@
-//! The promises, one file each: what is promised, how it is checked, a history that breaks it.
+//! The checkers. Each file has one guarantee, its check, and histories that violate it.
 //!
-//! Each append carries records that are unique in the history and is answered with an offset, so
-//! the order of a partition's log is given and need not be searched for: every check here is a
-//! sort and a pass, whatever the concurrency, and together they are complete for the log. The
-//! argument: appends by offset, each read between the last append below the end that it answered
-//! and the next one, are one sequence. It is an order true to real time if and only if nothing in
-//! it had returned when something before it was invoked: give each operation the latest moment at
-//! which it or anything before it was invoked. The checks below say this for every pair of kinds.
-//! `exhaustive` searches for an order instead, and `differential` holds the two together.
+//! Records are unique and each append returns its offset, so the order of a partition's log is
+//! known and needs no search. Every check is a sort and one pass, whatever the concurrency, and
+//! together they decide linearizability of the log. To see why, order the appends by offset and put
+//! each read after the last append below its end offset. This sequence respects real time if and
+//! only if no operation returned before an earlier one in the sequence was invoked: linearize each
+//! operation at the latest invocation up to it. The checks test this for each pair of operation
+//! types. `exhaustive` searches for an order instead, and `differential` compares the two.
 //!
-//! | file | promise |
+//! | file | guarantee |
 //! |---|---|
-//! | `acked_appends_survive` | an acknowledged record is in the log at the end, at its offset |
-//! | `read_records_survive` | a record that a reader was given is in the log at the end |
+//! | `acked_appends_survive` | an acknowledged record is at its offset in the final log |
+//! | `read_records_survive` | a record that was read is in the final log |
 //! | `one_value_per_offset` | one record per offset, one offset per record |
-//! | `offsets_are_dense` | no offset is left out |
-//! | `appends_follow_real_time` | an append stands behind those acknowledged before it began |
-//! | `batches_are_atomic` | the records of one append stand together and appear together |
-//! | `conditions_hold` | a conditional append stands where it wanted to, or nowhere |
-//! | `retries_are_written_once` | a numbered batch stands at one place; zombies add nothing |
-//! | `producers_are_not_refused` | who numbers its batches rightly is not told otherwise |
+//! | `offsets_are_dense` | offsets have no holes |
+//! | `appends_follow_real_time` | an append follows those acknowledged before it began |
+//! | `batches_are_atomic` | an append's records are contiguous and become visible together |
+//! | `conditions_hold` | a conditional append is written at its expected offset or not at all |
+//! | `retries_are_written_once` | an idempotent batch has one offset; zombies are fenced |
+//! | `producers_are_not_refused` | a correct idempotent producer gets no sequence error |
 //! | `linearizable_reads` | a read sees what was acknowledged or read before it began |
-//! | `reads_return_what_was_sent` | nothing from nowhere, nothing that was refused, no damage |
-//! | `ends_are_not_from_the_future` | an end takes in only what had begun |
-//! | `applied_logs_never_fall` | while a node runs, what it shows only grows |
-//! | `bounded_reads_are_fresh` | a read is no staler than was allowed or told |
-//! | `consumers_leave_nothing_out` | a consumer is given every record once, in order |
-//! | `group_offsets_never_fall` | a committed group offset is seen and never goes back |
-//! | `group_offsets_are_a_register` | commits and fetches have one order, also around resets |
+//! | `reads_return_what_was_sent` | no phantom, rejected or corrupt record is read |
+//! | `ends_are_not_from_the_future` | an end offset includes only appends that had begun |
+//! | `applied_logs_never_fall` | reads from one node process are monotonic |
+//! | `bounded_reads_are_fresh` | a read is no staler than its requested or reported bound |
+//! | `consumers_leave_nothing_out` | a consumer receives every record once, in order |
+//! | `group_offsets_never_fall` | committed group offsets are visible and monotonic |
+//! | `group_offsets_are_a_register` | commits, resets and fetches are linearizable |
 //! | `group_partitions_have_one_owner` | a partition has one owner at a time; zombies are fenced |
-//! | `groups_deliver_everything` | a group is given every acknowledged record at least once |
-//! | `replicas_agree` | all replicas have one chain hash and the same bytes |
-//! | `metadata_agrees` | all nodes make the same metadata of one log |
-//! | `levels_are_kept` | what a feature level brings is used when all members speak it |
-//! | `raft_safety` | what Raft promises, seen from inside the nodes |
-//! | `serves_after_healing` | a majority that is healed serves again, in time |
+//! | `groups_deliver_everything` | a group receives every acknowledged record at least once |
+//! | `events_are_found` | indexes and filters return exactly the matching events |
+//! | `replicas_agree` | all replicas have the same chain hash and the same bytes |
+//! | `metadata_agrees` | all nodes derive the same metadata from one log |
+//! | `levels_are_kept` | a feature level is used only when all members support it |
+//! | `raft_safety` | Raft's safety properties hold inside the nodes |
+//! | `serves_after_healing` | a healed majority serves again within a deadline |
 
 pub mod acked_appends_survive;
 pub mod appends_follow_real_time;
@@ -64,9 +64,9 @@ pub mod read_records_survive;
 pub mod reads_return_what_was_sent;
 pub mod replicas_agree;
 pub mod retries_are_written_once;
-pub mod serves_after_healing;
 #[cfg(test)]
-pub(crate) mod story;
+pub(crate) mod scenario;
+pub mod serves_after_healing;
 
 use crate::observations::{Observations, PartitionObservations};
 use crate::violation::Violation;
@@ -108,7 +108,8 @@ pub fn check_all(observations: &Observations) -> Vec<Violation> {
         // Also check the partitions from which the group received nothing.
         for (number, observed) in &observations.partitions {
             let given = observations.deliveries.get(&(group.clone(), *number));
-            let (given, appends) = (given.map_or(&[][..], Vec::as_slice), &observed.appends);
+            let given = given.map_or(&[][..], Vec::as_slice);
+            let appends = &observed.appends;
             let found =
                 groups_deliver_everything::check(group, *number, appends, given, *last_poll);
             violations.extend(found.err());

@@ -8,7 +8,7 @@
 
 use super::layout::{Case, length};
 use crate::observations::{Append, Moment};
-use crate::violation::{Place, Violation};
+use crate::violation::{LogPosition, Violation};
 
 /// The most candidates for which the packing search runs.
 const CANDIDATES_MAX: usize = 14;
@@ -29,10 +29,10 @@ struct Hole {
 pub fn check(case: &Case<'_>) -> Result<(), Violation> {
     let holes = holes(case);
     let missing = |hole: &Hole| Violation::OffsetMissing {
-        place: Place { partition: case.number, offset: hole.start },
+        position: LogPosition { partition: case.number, offset: hole.start },
         shown_by: hole.shown_by,
     };
-    let mut candidates = case.layout.adrift.clone();
+    let mut candidates = case.layout.unplaced.clone();
     candidates.sort_unstable_by_key(|append| append.invoked);
     let mut records_wanted: u64 = 0;
     let mut records_ready: u64 = 0;
@@ -59,16 +59,16 @@ pub fn check(case: &Case<'_>) -> Result<(), Violation> {
 
 /// Returns all holes in ascending order. A known batch boundary splits a hole in two.
 fn holes(case: &Case<'_>) -> Vec<Hole> {
-    let told_ends = &case.layout.told_ends;
+    let reported_ends = &case.layout.reported_ends;
     let mut holes = gaps(case);
     if holes.is_empty() {
         return holes;
     }
     let mut dividers = Vec::new();
-    for told in told_ends {
-        let hole = holes.partition_point(|hole| hole.end <= told.end);
-        if holes.get(hole).is_some_and(|hole| hole.start < told.end) {
-            dividers.push(told.end);
+    for reported in reported_ends {
+        let hole = holes.partition_point(|hole| hole.end <= reported.end);
+        if holes.get(hole).is_some_and(|hole| hole.start < reported.end) {
+            dividers.push(reported.end);
         }
     }
     for divider in dividers {
@@ -88,8 +88,8 @@ fn holes(case: &Case<'_>) -> Vec<Hole> {
             (hole.filled_before, hole.shown_by) = (returned, operation);
         }
     };
-    for told in told_ends {
-        show(told.end, told.returned, told.operation);
+    for reported in reported_ends {
+        show(reported.end, reported.returned, reported.operation);
     }
     for batch in &case.layout.batches {
         show(batch.base, batch.returned().unwrap_or(Moment::MAX), batch.shown_by);
@@ -109,7 +109,8 @@ fn holes(case: &Case<'_>) -> Vec<Hole> {
 
 /// Returns the gaps between batches, up to the highest reported end offset.
 fn gaps(case: &Case<'_>) -> Vec<Hole> {
-    let (filled_before, shown_by) = (Moment::MAX, 0);
+    let filled_before = Moment::MAX;
+    let shown_by = 0;
     let mut gaps = Vec::new();
     let mut reach = 0;
     let mut skip_to = |start: u64, gaps: &mut Vec<Hole>, end: u64| {
@@ -121,8 +122,9 @@ fn gaps(case: &Case<'_>) -> Vec<Hole> {
     for batch in &case.layout.batches {
         skip_to(batch.base, &mut gaps, batch.end());
     }
-    let told_end = case.layout.told_ends.iter().map(|told| told.end).max().unwrap_or(0);
-    skip_to(told_end, &mut gaps, told_end);
+    let reported_end =
+        case.layout.reported_ends.iter().map(|reported| reported.end).max().unwrap_or(0);
+    skip_to(reported_end, &mut gaps, reported_end);
     gaps
 }
 
@@ -165,97 +167,97 @@ impl Packing<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::story::Story;
+    use crate::checkers::scenario::Scenario;
 
     #[test]
     fn a_hole_is_a_violation() {
-        let story = Story::new();
-        story.appended(&[1], 0);
-        let shown_by = story.appended(&[2], 2);
-        let place = Place { partition: 0, offset: 1 };
-        assert_eq!(story.judge(check), Err(Violation::OffsetMissing { place, shown_by }));
+        let scenario = Scenario::new();
+        scenario.appended(&[1], 0);
+        let shown_by = scenario.appended(&[2], 2);
+        let position = LogPosition { partition: 0, offset: 1 };
+        assert_eq!(scenario.run_check(check), Err(Violation::OffsetMissing { position, shown_by }));
     }
 
     #[test]
     fn a_log_that_does_not_begin_at_0_has_a_hole() {
-        let story = Story::new();
-        let shown_by = story.appended(&[1], 1);
-        let place = Place { partition: 0, offset: 0 };
-        assert_eq!(story.judge(check), Err(Violation::OffsetMissing { place, shown_by }));
+        let scenario = Scenario::new();
+        let shown_by = scenario.appended(&[1], 1);
+        let position = LogPosition { partition: 0, offset: 0 };
+        assert_eq!(scenario.run_check(check), Err(Violation::OffsetMissing { position, shown_by }));
     }
 
     #[test]
     fn an_append_of_unknown_outcome_may_fill_a_hole_of_its_size_and_no_larger_one() {
-        let story = Story::new();
-        story.appended(&[1], 0);
-        let unknown = story.append(&[2]);
-        story.unknown(unknown);
-        story.appended(&[3], 2);
-        assert_eq!(story.judge(check), Ok(()));
-        story.appended(&[4], 4);
-        assert!(story.judge(check).is_err());
+        let scenario = Scenario::new();
+        scenario.appended(&[1], 0);
+        let unknown = scenario.append(&[2]);
+        scenario.unknown(unknown);
+        scenario.appended(&[3], 2);
+        assert_eq!(scenario.run_check(check), Ok(()));
+        scenario.appended(&[4], 4);
+        assert!(scenario.run_check(check).is_err());
     }
 
     #[test]
     fn a_refused_append_fills_nothing() {
-        let story = Story::new();
-        let refused = story.append(&[1]);
-        story.refused(refused, "OVERLOADED");
-        story.appended(&[2], 1);
-        assert!(story.judge(check).is_err());
+        let scenario = Scenario::new();
+        let refused = scenario.append(&[1]);
+        scenario.refused(refused, "OVERLOADED");
+        scenario.appended(&[2], 1);
+        assert!(scenario.run_check(check).is_err());
     }
 
     #[test]
     fn an_append_that_began_only_later_fills_no_hole() {
-        let story = Story::new();
-        let read = story.has_read(1, &[], 1);
-        let unknown = story.append(&[1]);
-        story.unknown(unknown);
-        let place = Place { partition: 0, offset: 0 };
-        let expected = Violation::OffsetMissing { place, shown_by: read };
-        assert_eq!(story.judge(check), Err(expected));
+        let scenario = Scenario::new();
+        let read = scenario.completed_read(1, &[], 1);
+        let unknown = scenario.append(&[1]);
+        scenario.unknown(unknown);
+        let position = LogPosition { partition: 0, offset: 0 };
+        let expected = Violation::OffsetMissing { position, shown_by: read };
+        assert_eq!(scenario.run_check(check), Err(expected));
     }
 
     #[test]
     fn a_batch_that_is_too_long_fills_no_hole_and_two_short_ones_do() {
-        let story = Story::new();
-        let long = story.append(&[1, 2, 3]);
-        story.unknown(long);
-        story.appended(&[9], 2);
-        assert!(story.judge(check).is_err());
+        let scenario = Scenario::new();
+        let long = scenario.append(&[1, 2, 3]);
+        scenario.unknown(long);
+        scenario.appended(&[9], 2);
+        assert!(scenario.run_check(check).is_err());
         for value in [4, 5] {
-            let story = &story;
-            let short = story.append(&[value]);
-            story.unknown(short);
+            let scenario = &scenario;
+            let short = scenario.append(&[value]);
+            scenario.unknown(short);
         }
         // Both appends were invoked after the acknowledgement that reveals the hole.
-        assert!(story.judge(check).is_err());
-        let repaired = Story::new();
+        assert!(scenario.run_check(check).is_err());
+        let repaired = Scenario::new();
         for value in [4, 5] {
             let short = repaired.append(&[value]);
             repaired.unknown(short);
         }
         repaired.appended(&[9], 2);
-        assert_eq!(repaired.judge(check), Ok(()));
+        assert_eq!(repaired.run_check(check), Ok(()));
     }
 
     #[test]
-    fn a_conditional_append_fills_only_the_place_of_its_condition() {
+    fn a_conditional_append_fills_a_hole_only_at_its_expected_offset() {
         for (expected, fills) in [(0, true), (1, false)] {
-            let story = Story::new();
-            let unknown = story.append_if(&[1], expected);
-            story.unknown(unknown);
-            story.appended(&[2], 1);
-            assert_eq!(story.judge(check).is_ok(), fills);
+            let scenario = Scenario::new();
+            let unknown = scenario.append_if(&[1], expected);
+            scenario.unknown(unknown);
+            scenario.appended(&[2], 1);
+            assert_eq!(scenario.run_check(check).is_ok(), fills);
         }
     }
 
     #[test]
     fn an_end_beyond_all_that_was_sent_is_a_violation() {
-        let story = Story::new();
-        story.appended(&[1], 0);
-        let read = story.has_read(1, &[], 2);
-        let found = story.judge(check).expect_err("a violation");
+        let scenario = Scenario::new();
+        scenario.appended(&[1], 0);
+        let read = scenario.completed_read(1, &[], 2);
+        let found = scenario.run_check(check).expect_err("a violation");
         assert_eq!(found.operations(), [read]);
     }
 }

@@ -7,16 +7,16 @@
 use std::collections::BTreeMap;
 
 use super::layout::Case;
-use crate::violation::{Place, Seen, SeenAt, Violation};
+use crate::violation::{LogPosition, Seen, SeenAt, Violation};
 
 pub fn check(case: &Case<'_>) -> Result<(), Violation> {
     if let Some(sighting) = case.layout.contradictions.first() {
-        let place = Place { partition: case.number, offset: sighting.offset };
+        let position = LogPosition { partition: case.number, offset: sighting.offset };
         let known = case.layout.slots().find(|(offset, _)| *offset == sighting.offset);
         let known = known.map(|(_, slot)| Seen { value: slot.value, operation: slot.operation });
         let other = Seen { value: sighting.value, operation: sighting.operation };
         let seen = [known.unwrap_or(other), other];
-        return Err(Violation::TwoValuesAtOffset { place, seen });
+        return Err(Violation::TwoValuesAtOffset { position, seen });
     }
     offsets_of_values(case)
 }
@@ -31,7 +31,8 @@ fn offsets_of_values(case: &Case<'_>) -> Result<(), Violation> {
             None => unsent.insert(slot.value, seen),
         };
         if let Some(before) = before {
-            let (partition, value) = (case.number, slot.value);
+            let partition = case.number;
+            let value = slot.value;
             let seen = [before, seen];
             return Err(Violation::ValueAtTwoOffsets { partition, value, seen });
         }
@@ -42,45 +43,45 @@ fn offsets_of_values(case: &Case<'_>) -> Result<(), Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::story::Story;
+    use crate::checkers::scenario::Scenario;
 
     #[test]
     fn two_records_acknowledged_at_one_offset_are_a_violation() {
-        let story = Story::new();
-        let first = story.appended(&[10, 11], 0);
-        let second = story.appended(&[12], 1);
-        let place = Place { partition: 0, offset: 1 };
+        let scenario = Scenario::new();
+        let first = scenario.appended(&[10, 11], 0);
+        let second = scenario.appended(&[12], 1);
+        let position = LogPosition { partition: 0, offset: 1 };
         let seen = [Seen { value: 11, operation: first }, Seen { value: 12, operation: second }];
-        let expected = Violation::TwoValuesAtOffset { place, seen };
-        assert_eq!(story.judge(check), Err(expected));
+        let expected = Violation::TwoValuesAtOffset { position, seen };
+        assert_eq!(scenario.run_check(check), Err(expected));
     }
 
     #[test]
     fn two_reads_that_saw_different_records_at_one_offset_are_a_violation() {
-        let story = Story::new();
-        story.has_read(0, &[1, 2], 2);
-        story.has_read(1, &[3], 2);
-        let found = story.judge(check).expect_err("a violation");
+        let scenario = Scenario::new();
+        scenario.completed_read(0, &[1, 2], 2);
+        scenario.completed_read(1, &[3], 2);
+        let found = scenario.run_check(check).expect_err("a violation");
         assert_eq!(found.kind(), "inconsistent");
     }
 
     #[test]
-    fn a_record_that_stands_at_two_offsets_is_a_violation() {
-        let story = Story::new();
-        let append = story.appended(&[7], 0);
-        let survey = story.survey(1, &[7, 7], "a");
-        let seen = [(0, append), (1, survey)];
+    fn one_record_at_two_offsets_is_a_violation() {
+        let scenario = Scenario::new();
+        let append = scenario.appended(&[7], 0);
+        let final_read = scenario.final_read(1, &[7, 7], "a");
+        let seen = [(0, append), (1, final_read)];
         let seen = seen.map(|(offset, operation)| SeenAt { offset, operation });
         let expected = Violation::ValueAtTwoOffsets { partition: 0, value: 7, seen };
-        assert_eq!(story.judge(check), Err(expected));
+        assert_eq!(scenario.run_check(check), Err(expected));
     }
 
     #[test]
-    fn all_who_look_may_see_the_same() {
-        let story = Story::new();
-        story.appended(&[1, 2], 0);
-        story.has_read(1, &[2], 2);
-        story.survey(1, &[1, 2], "a");
-        assert_eq!(story.judge(check), Ok(()));
+    fn consistent_observations_pass() {
+        let scenario = Scenario::new();
+        scenario.appended(&[1, 2], 0);
+        scenario.completed_read(1, &[2], 2);
+        scenario.final_read(1, &[1, 2], "a");
+        assert_eq!(scenario.run_check(check), Ok(()));
     }
 }

@@ -12,7 +12,7 @@ use crate::violation::Violation;
 /// The error code for a producer session with an outdated epoch.
 const FENCED: &str = "PRODUCER_FENCED";
 /// The error codes for a batch that does not match the partition's producer state.
-const REFUSALS: [&str; 3] = ["SEQUENCE_OUT_OF_ORDER", "UNKNOWN_PRODUCER", FENCED];
+const PRODUCER_STATE_ERRORS: [&str; 3] = ["SEQUENCE_OUT_OF_ORDER", "UNKNOWN_PRODUCER", FENCED];
 
 pub fn check(case: &Case<'_>) -> Result<(), Violation> {
     let refused = |append: u64, error: &crate::history::Failure| {
@@ -21,7 +21,7 @@ pub fn check(case: &Case<'_>) -> Result<(), Violation> {
     };
     for append in &case.observed.appends {
         if let AppendOutcome::Refused(error) = &append.outcome
-            && REFUSALS.contains(&error.code.as_str())
+            && PRODUCER_STATE_ERRORS.contains(&error.code.as_str())
             && !(error.code == FENCED && is_superseded(case.observed, append.op))
         {
             return refused(append.op, error);
@@ -41,33 +41,33 @@ fn is_superseded(observed: &PartitionObservations, op: u64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::story::Story;
+    use crate::checkers::scenario::Scenario;
 
     #[test]
-    fn a_sequence_that_is_said_to_be_missing_is_a_violation() {
-        let story = Story::new();
-        let append = story.append(&[1]);
-        story.refused(append, "SEQUENCE_OUT_OF_ORDER");
-        let found = story.judge(check).expect_err("a violation");
+    fn a_sequence_error_is_a_violation() {
+        let scenario = Scenario::new();
+        let append = scenario.append(&[1]);
+        scenario.refused(append, "SEQUENCE_OUT_OF_ORDER");
+        let found = scenario.run_check(check).expect_err("a violation");
         assert_eq!(found.operations(), [append]);
     }
 
     #[test]
-    fn other_refusals_are_honest() {
-        let story = Story::new();
-        let append = story.append(&[1]);
-        story.refused(append, "OVERLOADED");
-        assert_eq!(story.judge(check), Ok(()));
+    fn other_errors_are_allowed() {
+        let scenario = Scenario::new();
+        let append = scenario.append(&[1]);
+        scenario.refused(append, "OVERLOADED");
+        assert_eq!(scenario.run_check(check), Ok(()));
     }
 
     #[test]
-    fn only_a_session_that_has_a_newer_one_is_told_that_it_is_fenced() {
-        let story = Story::new();
-        let old = story.numbered(7, 1, 0, &[1]);
-        story.refused(old, "PRODUCER_FENCED");
-        assert!(story.judge(check).is_err());
-        let newer = story.numbered(7, 2, 0, &[2]);
-        story.acked(newer, 0);
-        assert_eq!(story.judge(check), Ok(()));
+    fn only_a_superseded_session_may_be_fenced() {
+        let scenario = Scenario::new();
+        let old = scenario.numbered(7, 1, 0, &[1]);
+        scenario.refused(old, "PRODUCER_FENCED");
+        assert!(scenario.run_check(check).is_err());
+        let newer = scenario.numbered(7, 2, 0, &[2]);
+        scenario.acked(newer, 0);
+        assert_eq!(scenario.run_check(check), Ok(()));
     }
 }

@@ -15,8 +15,8 @@
 //! is assumed to be correct, so a lost disk causes no false alarm, provided that it is reported
 //! with [`RaftSafety::disk_lost`].
 
-mod checkpoint_list;
 mod ledger;
+mod log_tracker;
 mod probe;
 #[cfg(test)]
 mod tests;
@@ -25,10 +25,10 @@ mod watch;
 
 use std::collections::BTreeMap;
 
-pub use checkpoint_list::CheckpointList;
-pub use probe::{Checkpoint, LiveReplica, LogId, RaftProbe, RaftRole, Vote, Voters};
+pub use log_tracker::LogTracker;
+pub use probe::{EntryDigest, LiveReplica, LogId, RaftProbe, RaftRole, Vote, Voters};
 pub use violation::RaftViolation;
-pub use watch::{NodeLook, RaftWatch};
+pub use watch::{NodeProbe, RaftWatch};
 
 use ledger::Ledger;
 
@@ -54,7 +54,7 @@ struct Replica {
     node: u64,
     /// The replica is gone from its disk, because its topic was deleted or it was moved.
     deleted: bool,
-    log: BTreeMap<u64, Checkpoint>,
+    log: BTreeMap<u64, EntryDigest>,
     log_start: u64,
     log_end: u64,
     vote: Option<Vote>,
@@ -71,10 +71,10 @@ impl RaftSafety {
             known.deleted = probes.iter().all(|probe| probe.replica != *replica);
         }
         for probe in probes {
-            state.take_in_disk(group, probe)?;
+            state.check_disk_state(group, probe)?;
         }
         for probe in probes {
-            state.take_in_life(group, probe)?;
+            state.check_live_state(group, probe)?;
         }
         for probe in probes {
             state.check_leader(group, probe)?;
@@ -91,10 +91,11 @@ impl RaftSafety {
 }
 
 impl Group {
-    fn take_in_disk(&mut self, group: u32, probe: &RaftProbe) -> Result<(), RaftViolation> {
+    fn check_disk_state(&mut self, group: u32, probe: &RaftProbe) -> Result<(), RaftViolation> {
         let replica = self.replicas.entry(probe.replica).or_default();
         replica.node = probe.node;
-        let (before, now) = (replica.vote, probe.vote);
+        let before = replica.vote;
+        let now = probe.vote;
         if !probe.vote_damaged
             && let Some(before) = before
             && now.is_none_or(|now| !now.may_follow(before))
@@ -108,28 +109,28 @@ impl Group {
         replica.log_end = probe.log_end;
         replica.log_start = probe.log_start;
         // Check before splitting: `split_off` counts the map's elements, and is rarely needed.
-        if replica
-            .log
-            .last_key_value()
-            .is_some_and(|(last, _)| *last >= probe.checkpoint_list_start)
-        {
-            drop(replica.log.split_off(&probe.checkpoint_list_start));
+        if replica.log.last_key_value().is_some_and(|(last, _)| *last >= probe.entries_start) {
+            drop(replica.log.split_off(&probe.entries_start));
         }
         if replica.log.first_key_value().is_some_and(|(first, _)| *first < probe.log_start) {
             replica.log = replica.log.split_off(&probe.log_start);
         }
-        let first = replica.log.last_key_value().map(|(_, checkpoint)| *checkpoint);
-        let mut before =
-            first.filter(|checkpoint| checkpoint.id.index + 1 == probe.checkpoint_list_start);
-        for checkpoint in &probe.checkpoint_list {
-            self.ledger.take_in(group, probe.replica, before.map(|it| it.id), *checkpoint)?;
-            before = Some(*checkpoint);
-            replica.log.insert(checkpoint.id.index, *checkpoint);
+        let first = replica.log.last_key_value().map(|(_, digest)| *digest);
+        let mut before = first.filter(|digest| digest.id.index + 1 == probe.entries_start);
+        for digest in &probe.entries {
+            self.ledger.record_entry(
+                group,
+                probe.replica,
+                before.map(|entry| entry.id),
+                *digest,
+            )?;
+            before = Some(*digest);
+            replica.log.insert(digest.id.index, *digest);
         }
         Ok(())
     }
 
-    fn take_in_life(&mut self, group: u32, probe: &RaftProbe) -> Result<(), RaftViolation> {
+    fn check_live_state(&mut self, group: u32, probe: &RaftProbe) -> Result<(), RaftViolation> {
         let Some(live) = &probe.live else {
             self.replica(probe).live = None;
             return Ok(());
@@ -138,7 +139,8 @@ impl Group {
         if live.role == RaftRole::Leader {
             let leader = *self.leaders.entry(live.term).or_insert(replica);
             if leader != replica {
-                let (term, leaders) = (live.term, [leader, replica]);
+                let term = live.term;
+                let leaders = [leader, replica];
                 return Err(RaftViolation::TwoLeaders { group, term, leaders });
             }
         }
@@ -155,10 +157,15 @@ impl Group {
         }
         if let Some(committed) = live.committed {
             let logs = self.replicas.values().map(|replica| &replica.log);
-            self.ledger.committed(group, (replica, live.term), committed, logs)?;
+            self.ledger.committed(group, replica, live.term, committed, logs)?;
             if let Some(known) = self.replicas.get(&replica) {
-                let told = (replica, live.disk_is_behind);
-                self.ledger.still_holds(group, told, &known.log, committed.index)?;
+                self.ledger.still_holds(
+                    group,
+                    replica,
+                    live.disk_is_behind,
+                    &known.log,
+                    committed.index,
+                )?;
             }
         }
         self.replica(probe).live = Some(live.clone());
@@ -198,7 +205,7 @@ impl Group {
             Some(replica) if replica.deleted => true,
             Some(replica) if committed.index < replica.log_start => true,
             Some(replica) => match replica.log.get(&committed.index) {
-                Some(checkpoint) => checkpoint.id == committed,
+                Some(digest) => digest.id == committed,
                 // The entry is on disk but unreadable.
                 None => committed.index < replica.log_end,
             },

@@ -5,29 +5,29 @@
 //! lost.
 
 use super::layout::{Case, Source};
-use crate::violation::{Place, Violation};
+use crate::violation::{LogPosition, Violation};
 
 pub fn check(case: &Case<'_>) -> Result<(), Violation> {
     let observed = case.observed;
     let returned_before = |read: u64, moment: usize| {
-        let reads = observed.reads.iter().map(|it| (it.op, it.returned));
-        let lagging = observed.lagging_reads.iter().map(|it| (it.op, it.returned));
+        let reads = observed.reads.iter().map(|read| (read.op, read.returned));
+        let lagging = observed.lagging_reads.iter().map(|read| (read.op, read.returned));
         reads.chain(lagging).any(|(op, returned)| op == read && returned < moment)
     };
-    for survey in &observed.surveys {
+    for final_read in &observed.final_reads {
         for (offset, slot) in case.layout.slots() {
             if slot.source != Source::Read {
                 continue;
             }
-            let Some(index) = offset.checked_sub(survey.start) else { continue };
-            let found = survey.values.get(usize::try_from(index).unwrap_or(usize::MAX));
-            if found != Some(&slot.value) && returned_before(slot.operation, survey.invoked) {
+            let Some(index) = offset.checked_sub(final_read.start) else { continue };
+            let found = final_read.values.get(usize::try_from(index).unwrap_or(usize::MAX));
+            if found != Some(&slot.value) && returned_before(slot.operation, final_read.invoked) {
                 return Err(Violation::SeenThenGone {
-                    place: Place { partition: case.number, offset },
+                    position: LogPosition { partition: case.number, offset },
                     value: slot.value,
                     read: slot.operation,
-                    survey: survey.op,
-                    node: survey.node,
+                    final_read: final_read.op,
+                    node: final_read.node,
                 });
             }
         }
@@ -38,47 +38,47 @@ pub fn check(case: &Case<'_>) -> Result<(), Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::story::Story;
+    use crate::checkers::scenario::Scenario;
 
     #[test]
-    fn a_record_that_a_lagging_read_was_given_must_not_vanish() {
-        let story = Story::new();
-        let unknown = story.append(&[1]);
-        story.unknown(unknown);
-        let read = story.has_read_at(2, 0, &[1], 1);
-        let survey = story.survey(1, &[], "a");
-        let place = Place { partition: 0, offset: 0 };
-        let gone = Violation::SeenThenGone { place, value: 1, read, survey, node: 1 };
-        assert_eq!(story.judge(check), Err(gone));
+    fn a_record_returned_by_a_lagging_read_must_survive() {
+        let scenario = Scenario::new();
+        let unknown = scenario.append(&[1]);
+        scenario.unknown(unknown);
+        let read = scenario.completed_read_at(2, 0, &[1], 1);
+        let final_read = scenario.final_read(1, &[], "a");
+        let position = LogPosition { partition: 0, offset: 0 };
+        let gone = Violation::SeenThenGone { position, value: 1, read, final_read, node: 1 };
+        assert_eq!(scenario.run_check(check), Err(gone));
     }
 
     #[test]
-    fn a_record_that_a_consumer_was_given_must_not_be_replaced() {
-        let story = Story::new();
-        let unknown = story.append(&[1]);
-        story.unknown(unknown);
-        let poll = story.polled("c", 0, &[1]);
-        story.appended(&[2], 0);
-        let survey = story.survey(1, &[2], "a");
-        let found = story.verdict();
-        assert!(found.iter().any(|it| it.kind() == "inconsistent"), "{found:?}");
-        let repaired = Story::new();
+    fn a_consumed_record_must_not_be_replaced() {
+        let scenario = Scenario::new();
+        let unknown = scenario.append(&[1]);
+        scenario.unknown(unknown);
+        let poll = scenario.polled("c", 0, &[1]);
+        scenario.appended(&[2], 0);
+        let final_read = scenario.final_read(1, &[2], "a");
+        let found = scenario.verdict();
+        assert!(found.iter().any(|violation| violation.kind() == "inconsistent"), "{found:?}");
+        let repaired = Scenario::new();
         let unknown = repaired.append(&[1]);
         repaired.unknown(unknown);
         repaired.polled("c", 0, &[1]);
         repaired.appended(&[2], 1);
-        repaired.survey(1, &[1, 2], "a");
+        repaired.final_read(1, &[1, 2], "a");
         assert_eq!(repaired.verdict(), []);
-        assert!(poll < survey);
+        assert!(poll < final_read);
     }
 
     #[test]
-    fn what_only_one_survey_saw_may_have_come_after_the_other() {
-        let story = Story::new();
-        let unknown = story.append(&[1]);
-        story.unknown(unknown);
-        story.survey(1, &[], "a");
-        story.survey(2, &[1], "b");
-        assert_eq!(story.judge(check), Ok(()));
+    fn a_record_may_be_written_between_two_final_reads() {
+        let scenario = Scenario::new();
+        let unknown = scenario.append(&[1]);
+        scenario.unknown(unknown);
+        scenario.final_read(1, &[], "a");
+        scenario.final_read(2, &[1], "b");
+        assert_eq!(scenario.run_check(check), Ok(()));
     }
 }

@@ -7,14 +7,16 @@
 
 use super::layout::{Case, Source, length};
 use crate::observations::AppendOutcome;
-use crate::violation::{Place, Violation};
+use crate::violation::{LogPosition, Violation};
 
 /// The client library's error codes for a corrupt response.
 const DAMAGE_CODES: [&str; 3] = ["BAD_ANSWER", "Corrupt", "Gap"];
 
 pub fn check(case: &Case<'_>) -> Result<(), Violation> {
     let damaged = |code: &str| DAMAGE_CODES.contains(&code);
-    if let Some(failed) = case.observed.failed_reads.iter().find(|it| damaged(&it.error.code)) {
+    if let Some(failed) =
+        case.observed.failed_reads.iter().find(|failed| damaged(&failed.error.code))
+    {
         let reason = failed.error.message.clone();
         return Err(Violation::DamagedRead { read: failed.op, reason });
     }
@@ -23,7 +25,7 @@ pub fn check(case: &Case<'_>) -> Result<(), Violation> {
     let known = case.layout.slots().filter(|(_, slot)| slot.source != Source::Acknowledged);
     let known = known.map(|(offset, slot)| (offset, slot.value, slot.operation));
     let others = case.layout.contradictions.iter();
-    let others = others.map(|it| (it.offset, it.value, it.operation));
+    let others = others.map(|sighting| (sighting.offset, sighting.value, sighting.operation));
     for (offset, value, read) in known.chain(others) {
         let (why, append) = match case.layout.sender(value) {
             None => ("which nobody ever sent", None),
@@ -32,17 +34,18 @@ pub fn check(case: &Case<'_>) -> Result<(), Violation> {
             }
             Some(_) => continue,
         };
-        let place = Place { partition: case.number, offset };
-        return Err(Violation::PhantomRead { place, value, read, why, append });
+        let position = LogPosition { partition: case.number, offset };
+        return Err(Violation::PhantomRead { position, value, read, why, append });
     }
     Ok(())
 }
 
 /// Checks that no response has records beyond its own end offset.
 fn answers_fit_themselves(case: &Case<'_>) -> Result<(), Violation> {
-    let reads = case.observed.reads.iter().map(|it| (it.op, it.from, it.values.len(), it.end));
+    let reads =
+        case.observed.reads.iter().map(|read| (read.op, read.from, read.values.len(), read.end));
     let lagging = case.observed.lagging_reads.iter();
-    let lagging = lagging.map(|it| (it.op, it.from, it.values.len(), it.end));
+    let lagging = lagging.map(|read| (read.op, read.from, read.values.len(), read.end));
     for (read, from, count, end) in reads.chain(lagging) {
         let last = from.saturating_add(length(count));
         if count > 0 && last > end {
@@ -56,71 +59,72 @@ fn answers_fit_themselves(case: &Case<'_>) -> Result<(), Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::story::Story;
+    use crate::checkers::scenario::Scenario;
 
-    fn why(story: &Story) -> &'static str {
-        match story.judge(check) {
+    fn why(scenario: &Scenario) -> &'static str {
+        match scenario.run_check(check) {
             Err(Violation::PhantomRead { why, .. }) => why,
             other => panic!("expected a phantom, found {other:?}"),
         }
     }
 
     #[test]
-    fn a_record_that_nobody_sent_is_a_phantom() {
-        let story = Story::new();
-        story.appended(&[1], 0);
-        story.has_read(0, &[9], 1);
-        assert_eq!(why(&story), "which nobody ever sent");
+    fn a_record_that_was_never_sent_is_a_phantom() {
+        let scenario = Scenario::new();
+        scenario.appended(&[1], 0);
+        scenario.completed_read(0, &[9], 1);
+        assert_eq!(why(&scenario), "which nobody ever sent");
     }
 
     #[test]
     fn a_record_that_was_refused_for_good_is_a_phantom() {
-        let story = Story::new();
-        let refused = story.append(&[1]);
-        story.refused(refused, "OVERLOADED");
-        story.survey(1, &[1], "a");
-        assert_eq!(why(&story), "which had been refused for good");
+        let scenario = Scenario::new();
+        let refused = scenario.append(&[1]);
+        scenario.refused(refused, "OVERLOADED");
+        scenario.final_read(1, &[1], "a");
+        assert_eq!(why(&scenario), "which had been refused for good");
     }
 
     #[test]
     fn an_answer_that_fails_its_checksum_is_a_violation() {
-        let story = Story::new();
-        let read = story.read(0);
-        story.refused(read, "BAD_ANSWER");
-        let found = story.judge(check).expect_err("a violation");
+        let scenario = Scenario::new();
+        let read = scenario.read(0);
+        scenario.refused(read, "BAD_ANSWER");
+        let found = scenario.run_check(check).expect_err("a violation");
         assert_eq!(found.operations(), [read]);
     }
 
     #[test]
     fn a_record_of_unknown_outcome_may_be_read() {
-        let story = Story::new();
-        let unknown = story.append(&[1]);
-        story.has_read(0, &[1], 1);
-        story.unknown(unknown);
-        assert_eq!(story.judge(check), Ok(()));
+        let scenario = Scenario::new();
+        let unknown = scenario.append(&[1]);
+        scenario.completed_read(0, &[1], 1);
+        scenario.unknown(unknown);
+        assert_eq!(scenario.run_check(check), Ok(()));
     }
 
     #[test]
     fn a_lagging_read_and_a_poll_return_nothing_that_was_refused() {
         for lagging in [true, false] {
-            let story = Story::new();
-            let refused = story.append(&[1]);
-            story.refused(refused, "OVERLOADED");
-            let read = match lagging {
-                true => story.has_read_at(2, 0, &[1], 1),
-                false => story.polled("c", 0, &[1]),
+            let scenario = Scenario::new();
+            let refused = scenario.append(&[1]);
+            scenario.refused(refused, "OVERLOADED");
+            let read = if lagging {
+                scenario.completed_read_at(2, 0, &[1], 1)
+            } else {
+                scenario.polled("c", 0, &[1])
             };
-            let found = story.judge(check).expect_err("a violation");
+            let found = scenario.run_check(check).expect_err("a violation");
             assert_eq!(found.operations(), [refused, read]);
         }
     }
 
     #[test]
     fn an_answer_with_records_beyond_its_own_end_is_a_violation() {
-        let story = Story::new();
-        story.appended(&[1], 0);
-        let read = story.has_read(0, &[1], 0);
-        let found = story.judge(check).expect_err("a violation");
+        let scenario = Scenario::new();
+        scenario.appended(&[1], 0);
+        let read = scenario.completed_read(0, &[1], 0);
+        let found = scenario.run_check(check).expect_err("a violation");
         assert_eq!(found.operations(), [read]);
     }
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use crate::history::BatchSum;
 use crate::observations::{FinalLog, PartitionObservations};
-use crate::violation::{Place, Violation};
+use crate::violation::{LogPosition, Violation};
 
 pub fn check(partition: u32, observed: &PartitionObservations) -> Result<(), Violation> {
     chain_hashes_agree(partition, observed)?;
@@ -17,23 +17,24 @@ pub fn check(partition: u32, observed: &PartitionObservations) -> Result<(), Vio
 
 fn chain_hashes_agree(partition: u32, observed: &PartitionObservations) -> Result<(), Violation> {
     let mut first_at: BTreeMap<u64, (&FinalLog, &str)> = BTreeMap::new();
-    for survey in &observed.surveys {
-        let Some(hash) = &survey.chain_hash else { continue };
-        let (first, first_hash) = *first_at.entry(survey.end()).or_insert((survey, hash.as_str()));
+    for final_read in &observed.final_reads {
+        let Some(hash) = &final_read.chain_hash else { continue };
+        let (first, first_hash) =
+            *first_at.entry(final_read.end()).or_insert((final_read, hash.as_str()));
         if first_hash != hash {
-            let place = Place { partition, offset: survey.end() };
-            let nodes = [first.node, survey.node];
-            let surveys = [first.op, survey.op];
-            return Err(Violation::ReplicasDiffer { place, nodes, surveys });
+            let position = LogPosition { partition, offset: final_read.end() };
+            let nodes = [first.node, final_read.node];
+            let final_reads = [first.op, final_read.op];
+            return Err(Violation::ReplicasDiffer { position, nodes, final_reads });
         }
     }
     Ok(())
 }
 
 fn batches_agree(partition: u32, observed: &PartitionObservations) -> Result<(), Violation> {
-    let mut surveys = observed.batch_surveys.iter();
-    let Some(first) = surveys.next() else { return Ok(()) };
-    for other in surveys {
+    let mut final_reads = observed.batch_listings.iter();
+    let Some(first) = final_reads.next() else { return Ok(()) };
+    for other in final_reads {
         // Retention may have advanced further on one replica.
         let from = start(&first.batches).max(start(&other.batches));
         let kept = |batches: &'_ [BatchSum]| -> usize {
@@ -42,9 +43,13 @@ fn batches_agree(partition: u32, observed: &PartitionObservations) -> Result<(),
         let ours = first.batches.iter().skip(kept(&first.batches));
         let theirs = other.batches.iter().skip(kept(&other.batches));
         if let Some((differs, _)) = ours.zip(theirs).find(|(ours, theirs)| ours != theirs) {
-            let place = Place { partition, offset: differs.base_offset };
+            let position = LogPosition { partition, offset: differs.base_offset };
             let nodes = [first.node, other.node];
-            return Err(Violation::BatchesDiffer { place, nodes, surveys: [first.op, other.op] });
+            return Err(Violation::BatchesDiffer {
+                position,
+                nodes,
+                final_reads: [first.op, other.op],
+            });
         }
     }
     Ok(())
@@ -57,41 +62,42 @@ fn start(batches: &[BatchSum]) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::story::Story;
+    use crate::checkers::scenario::Scenario;
 
     #[test]
     fn two_hashes_below_one_offset_are_a_violation() {
-        let story = Story::new();
-        let surveys = [story.survey(1, &[1, 2], "a"), story.survey(2, &[1, 2], "b")];
-        let place = Place { partition: 0, offset: 2 };
-        let expected = Violation::ReplicasDiffer { place, nodes: [1, 2], surveys };
-        assert_eq!(check(0, &story.partition()), Err(expected));
+        let scenario = Scenario::new();
+        let final_reads =
+            [scenario.final_read(1, &[1, 2], "a"), scenario.final_read(2, &[1, 2], "b")];
+        let position = LogPosition { partition: 0, offset: 2 };
+        let expected = Violation::ReplicasDiffer { position, nodes: [1, 2], final_reads };
+        assert_eq!(check(0, &scenario.partition()), Err(expected));
     }
 
     #[test]
     fn hashes_below_different_offsets_are_not_compared() {
-        let story = Story::new();
-        story.survey(1, &[1, 2], "a");
-        story.survey(2, &[1], "b");
-        assert_eq!(check(0, &story.partition()), Ok(()));
+        let scenario = Scenario::new();
+        scenario.final_read(1, &[1, 2], "a");
+        scenario.final_read(2, &[1], "b");
+        assert_eq!(check(0, &scenario.partition()), Ok(()));
     }
 
     #[test]
     fn other_bytes_of_one_batch_are_a_violation() {
-        let story = Story::new();
-        let first = story.batches(1, &[(0, 2, "a"), (2, 1, "b")]);
-        let second = story.batches(2, &[(0, 2, "a"), (2, 1, "c")]);
-        let place = Place { partition: 0, offset: 2 };
-        let surveys = [first, second];
-        let expected = Violation::BatchesDiffer { place, nodes: [1, 2], surveys };
-        assert_eq!(check(0, &story.partition()), Err(expected));
+        let scenario = Scenario::new();
+        let first = scenario.batches(1, &[(0, 2, "a"), (2, 1, "b")]);
+        let second = scenario.batches(2, &[(0, 2, "a"), (2, 1, "c")]);
+        let position = LogPosition { partition: 0, offset: 2 };
+        let final_reads = [first, second];
+        let expected = Violation::BatchesDiffer { position, nodes: [1, 2], final_reads };
+        assert_eq!(check(0, &scenario.partition()), Err(expected));
     }
 
     #[test]
     fn batches_are_compared_where_both_replicas_have_them() {
-        let story = Story::new();
-        story.batches(1, &[(0, 2, "a"), (2, 1, "b"), (3, 1, "c")]);
-        story.batches(2, &[(2, 1, "b")]);
-        assert_eq!(check(0, &story.partition()), Ok(()));
+        let scenario = Scenario::new();
+        scenario.batches(1, &[(0, 2, "a"), (2, 1, "b"), (3, 1, "c")]);
+        scenario.batches(2, &[(2, 1, "b")]);
+        assert_eq!(check(0, &scenario.partition()), Ok(()));
     }
 }

@@ -24,11 +24,11 @@ fn retries_stand_still(partition: u32, attempts: &[Attempt]) -> Result<Placed, V
     let mut placed = Placed::new();
     for attempt in attempts {
         let Some((_, Some(offset))) = attempt.acked else { continue };
-        let told = SeenAt { offset, operation: attempt.op };
+        let reported = SeenAt { offset, operation: attempt.op };
         let stamp = attempt.stamp;
-        let first = placed.entry((stamp.id, stamp.epoch, stamp.sequence_first)).or_insert(told);
+        let first = placed.entry((stamp.id, stamp.epoch, stamp.sequence_first)).or_insert(reported);
         if first.offset != offset {
-            return Err(Violation::RetryMoved { partition, told: [*first, told] });
+            return Err(Violation::RetryMoved { partition, reported: [*first, reported] });
         }
     }
     Ok(placed)
@@ -36,16 +36,17 @@ fn retries_stand_still(partition: u32, attempts: &[Attempt]) -> Result<Placed, V
 
 fn sequences_ascend(partition: u32, placed: &Placed) -> Result<(), Violation> {
     let mut before: Option<((u64, u32), SeenAt)> = None;
-    for ((id, epoch, _), told) in placed {
+    for ((id, epoch, _), reported) in placed {
         let session = (*id, *epoch);
         if let Some((same, lower)) = before
             && same == session
-            && lower.offset >= told.offset
+            && lower.offset >= reported.offset
         {
-            let (first, second) = (lower.operation, told.operation);
+            let first = lower.operation;
+            let second = reported.operation;
             return Err(Violation::SequencesReordered { partition, first, second });
         }
-        before = Some((session, *told));
+        before = Some((session, *reported));
     }
     Ok(())
 }
@@ -61,13 +62,15 @@ fn zombies_are_refused(partition: u32, attempts: &[Attempt]) -> Result<(), Viola
         *known = (*known).min((returned, attempt.op));
     }
     for attempt in attempts.iter().filter(|attempt| attempt.acked.is_some()) {
-        let (id, epoch) = (attempt.stamp.id, attempt.stamp.epoch);
+        let id = attempt.stamp.id;
+        let epoch = attempt.stamp.epoch;
         let newer = first.range((id, epoch.saturating_add(1))..=(id, u32::MAX));
         if let Some((_, (_, newer))) = newer
             .filter(|((_, newer), (returned, _))| *newer > epoch && *returned < attempt.invoked)
             .min_by_key(|(_, (returned, _))| *returned)
         {
-            let (newer, zombie) = (*newer, attempt.op);
+            let newer = *newer;
+            let zombie = attempt.op;
             return Err(Violation::ZombieAccepted { partition, newer, zombie });
         }
     }
@@ -77,68 +80,72 @@ fn zombies_are_refused(partition: u32, attempts: &[Attempt]) -> Result<(), Viola
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::story::Story;
+    use crate::checkers::scenario::Scenario;
 
     #[test]
-    fn a_retry_that_is_told_another_offset_is_a_violation() {
-        let story = Story::new();
-        let first = story.numbered(7, 0, 0, &[1]);
-        story.acked(first, 0);
-        let retry = story.numbered(7, 0, 0, &[1]);
-        story.acked(retry, 1);
-        let told = [(0, first), (1, retry)];
-        let told = told.map(|(offset, operation)| SeenAt { offset, operation });
-        assert_eq!(story.judge(check), Err(Violation::RetryMoved { partition: 0, told }));
+    fn a_retry_with_another_offset_is_a_violation() {
+        let scenario = Scenario::new();
+        let first = scenario.numbered(7, 0, 0, &[1]);
+        scenario.acked(first, 0);
+        let retry = scenario.numbered(7, 0, 0, &[1]);
+        scenario.acked(retry, 1);
+        let reported = [(0, first), (1, retry)];
+        let reported = reported.map(|(offset, operation)| SeenAt { offset, operation });
+        assert_eq!(
+            scenario.run_check(check),
+            Err(Violation::RetryMoved { partition: 0, reported })
+        );
     }
 
     #[test]
-    fn a_retry_is_told_the_same_offset_or_none() {
-        let story = Story::new();
-        let first = story.numbered(7, 0, 0, &[1]);
-        story.unknown(first);
-        let retry = story.numbered(7, 0, 0, &[1]);
-        story.acked(retry, 0);
-        let again = story.numbered(7, 0, 0, &[1]);
-        story.acked_somewhere(again);
-        story.survey(1, &[1], "a");
-        assert_eq!(story.verdict(), []);
+    fn a_retry_returns_the_same_offset_or_none() {
+        let scenario = Scenario::new();
+        let first = scenario.numbered(7, 0, 0, &[1]);
+        scenario.unknown(first);
+        let retry = scenario.numbered(7, 0, 0, &[1]);
+        scenario.acked(retry, 0);
+        let again = scenario.numbered(7, 0, 0, &[1]);
+        scenario.acked_somewhere(again);
+        scenario.final_read(1, &[1], "a");
+        assert_eq!(scenario.verdict(), []);
     }
 
     #[test]
-    fn a_retry_that_was_written_again_is_found_though_it_was_told_the_first_offset() {
-        let story = Story::new();
-        let first = story.numbered(7, 0, 0, &[1]);
-        story.acked(first, 0);
-        story.survey(1, &[1, 1], "a");
-        let found = story.verdict();
-        assert!(found.iter().any(|it| it.kind() == "duplicated"), "{found:?}");
+    fn a_duplicate_is_found_even_if_the_response_had_the_first_offset() {
+        let scenario = Scenario::new();
+        let first = scenario.numbered(7, 0, 0, &[1]);
+        scenario.acked(first, 0);
+        scenario.final_read(1, &[1, 1], "a");
+        let found = scenario.verdict();
+        assert!(found.iter().any(|violation| violation.kind() == "duplicated"), "{found:?}");
     }
 
     #[test]
     fn a_lower_sequence_behind_a_higher_one_is_a_violation() {
-        let story = Story::new();
-        let second = story.numbered(7, 0, 1, &[2]);
-        let first = story.numbered(7, 0, 0, &[1]);
-        story.acked(second, 0);
-        story.acked(first, 1);
+        let scenario = Scenario::new();
+        let second = scenario.numbered(7, 0, 1, &[2]);
+        let first = scenario.numbered(7, 0, 0, &[1]);
+        scenario.acked(second, 0);
+        scenario.acked(first, 1);
         let expected = Violation::SequencesReordered { partition: 0, first, second };
-        assert_eq!(story.judge(check), Err(expected));
+        assert_eq!(scenario.run_check(check), Err(expected));
     }
 
     #[test]
     fn an_old_session_that_is_accepted_after_a_newer_one_is_a_violation() {
         let play = |late: bool| {
-            let story = Story::new();
-            let (newer, mut zombie) = (story.numbered(7, 1, 0, &[1]), 0);
+            let scenario = Scenario::new();
+            let newer = scenario.numbered(7, 1, 0, &[1]);
+            let mut zombie = 0;
             if !late {
-                zombie = story.numbered(7, 0, 0, &[2]);
+                zombie = scenario.numbered(7, 0, 0, &[2]);
             }
-            story.acked(newer, 0);
+            scenario.acked(newer, 0);
             if late {
-                zombie = story.numbered(7, 0, 0, &[2]);
+                zombie = scenario.numbered(7, 0, 0, &[2]);
             }
-            story.acked(zombie, 1);
-            (story.judge(check), newer, zombie)
+            scenario.acked(zombie, 1);
+            (scenario.run_check(check), newer, zombie)
         };
         let (judged, newer, zombie) = play(true);
         let expected = Violation::ZombieAccepted { partition: 0, newer, zombie };

@@ -29,7 +29,7 @@ pub struct Healing {
 
 /// An operation that must succeed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Demand {
+enum Requirement {
     Append { partition: u32 },
     Read { node: u64, partition: u32 },
     Commit { group: String },
@@ -46,20 +46,23 @@ enum Progress<'a> {
 
 /// Returns a violation for each required operation that did not succeed in time after healing.
 pub fn check(history: &History, healing: &Healing) -> Vec<Violation> {
-    let mut demands: BTreeMap<Demand, Progress<'_>> =
-        healing.demands().into_iter().map(|demand| (demand, Progress::NotTried)).collect();
+    let mut requirements: BTreeMap<Requirement, Progress<'_>> = healing
+        .requirements()
+        .into_iter()
+        .map(|requirement| (requirement, Progress::NotTried))
+        .collect();
     let deadline_us = healing.healed_us.saturating_add(healing.within_us);
-    let mut open: BTreeMap<u64, Demand> = BTreeMap::new();
+    let mut open: BTreeMap<u64, Requirement> = BTreeMap::new();
     for event in history.events.iter().filter(|event| event.at_us >= healing.healed_us) {
         let (op, met, failure) = match &event.what {
             What::Invoke { op, call } => {
-                if let Some(demand) = Demand::of(call)
-                    && let Some(progress) = demands.get_mut(&demand)
+                if let Some(requirement) = Requirement::of(call)
+                    && let Some(progress) = requirements.get_mut(&requirement)
                 {
                     if let Progress::NotTried = progress {
                         *progress = Progress::Tried(None);
                     }
-                    open.insert(*op, demand);
+                    open.insert(*op, requirement);
                 }
                 continue;
             }
@@ -69,14 +72,14 @@ pub fn check(history: &History, healing: &Healing) -> Vec<Violation> {
             What::Fail { op, error } | What::Unknown { op, error } => (*op, false, Some(error)),
             What::Fault { .. } | What::Started { .. } => continue,
         };
-        let progress = open.remove(&op).and_then(|demand| demands.get_mut(&demand));
+        let progress = open.remove(&op).and_then(|requirement| requirements.get_mut(&requirement));
         match progress {
             Some(Progress::Met) | None => {}
             Some(progress) if met => *progress = Progress::Met,
             Some(progress) => *progress = Progress::Tried(failure),
         }
     }
-    let unmet = demands.into_iter().filter_map(|(demand, progress)| {
+    let unmet = requirements.into_iter().filter_map(|(requirement, progress)| {
         let within_ms = healing.within_us / 1_000;
         let last = match progress {
             Progress::Met => return None,
@@ -84,7 +87,7 @@ pub fn check(history: &History, healing: &Healing) -> Vec<Violation> {
             Progress::Tried(None) => "there was no answer in time".to_owned(),
             Progress::Tried(Some(error)) => format!("last: {}: {}", error.code, error.message),
         };
-        let what = format!("{} was not had within {within_ms} ms; {last}", demand.in_words());
+        let what = format!("{} was not had within {within_ms} ms; {last}", requirement.describe());
         Some(Violation::NotServing { what })
     });
     unmet.collect()
@@ -96,25 +99,27 @@ fn is_success(answer: &Answer) -> bool {
 }
 
 impl Healing {
-    fn demands(&self) -> BTreeSet<Demand> {
-        let mut demands = BTreeSet::new();
+    fn requirements(&self) -> BTreeSet<Requirement> {
+        let mut requirements = BTreeSet::new();
         for &partition in &self.partitions {
-            demands.insert(Demand::Append { partition });
-            demands.extend(self.core.iter().map(|&node| Demand::Read { node, partition }));
+            requirements.insert(Requirement::Append { partition });
+            requirements
+                .extend(self.core.iter().map(|&node| Requirement::Read { node, partition }));
         }
-        demands.extend(self.groups.iter().map(|group| Demand::Commit { group: group.clone() }));
-        demands.extend(self.topic.then_some(Demand::CreateTopic));
-        demands
+        requirements
+            .extend(self.groups.iter().map(|group| Requirement::Commit { group: group.clone() }));
+        requirements.extend(self.topic.then_some(Requirement::CreateTopic));
+        requirements
     }
 }
 
-impl Demand {
+impl Requirement {
     fn of(call: &Call) -> Option<Self> {
         Some(match call {
             Call::Append { partition, .. } | Call::AppendWith { partition, .. } => {
                 Self::Append { partition: *partition }
             }
-            Call::Read { partition, node, .. } | Call::FinalLog { partition, node } => {
+            Call::Read { partition, node, .. } | Call::Survey { partition, node } => {
                 Self::Read { node: *node, partition: *partition }
             }
             Call::Commit { group, .. } | Call::CommitVersion { group, .. } => {
@@ -125,7 +130,7 @@ impl Demand {
         })
     }
 
-    fn in_words(&self) -> String {
+    fn describe(&self) -> String {
         match self {
             Self::Append { partition } => format!("an append to partition {partition}"),
             Self::Read { node, partition } => {
@@ -164,7 +169,7 @@ mod tests {
         let commit = Call::Commit { group: "g".to_owned(), partition: 0, offset: 1 };
         let topic = Call::CreateTopic { topic: "new".to_owned(), partitions: 1 };
         let records = || Answer::Records { values: vec![1], end: 1 };
-        let asked = [
+        let operations = [
             (append, Answer::Appended { base_offset: Some(0) }),
             (read(1), records()),
             (read(3), records()),
@@ -172,7 +177,7 @@ mod tests {
             (topic, Answer::Done),
         ];
         let mut history = History::default();
-        for ((call, answer), op) in asked.into_iter().zip(1..) {
+        for ((call, answer), op) in operations.into_iter().zip(1..) {
             history.events.push(event(1_000_000, What::Invoke { op, call }));
             history.events.push(event(1_000_000 + after_us, What::Ok { op, answer }));
         }
@@ -185,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_answered_too_late_or_never_asked_for_is_not_served() {
+    fn late_or_untried_operations_count_as_not_served() {
         assert_eq!(check(&served(500_001), &healing()).len(), 5);
         assert_eq!(check(&History::default(), &healing()).len(), 5);
     }
@@ -194,9 +199,9 @@ mod tests {
     fn a_node_of_the_core_that_can_not_be_read_is_named_with_its_last_error() {
         let mut history = served(1);
         let read = |event: &Event| matches!(&event.what, What::Ok { op: 3, .. });
-        let place = history.events.iter().position(read).expect("it was asked");
+        let index = history.events.iter().position(read).expect("it was asked");
         let error = Failure { code: "NO_LEADER".to_owned(), message: "nobody leads".to_owned() };
-        history.events[place].what = What::Fail { op: 3, error };
+        history.events[index].what = What::Fail { op: 3, error };
         let found = check(&history, &healing());
         let [Violation::NotServing { what }] = found.as_slice() else {
             panic!("expected one violation, found {found:?}");

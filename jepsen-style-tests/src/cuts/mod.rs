@@ -10,15 +10,15 @@
 //!
 //! Negative controls are disks that break these rules; the same checks must detect each of them.
 //!
-//! - `story`: the reference log that leaders wrote.
+//! - `reference_log`: the reference log that leaders wrote.
 //! - `workload`: the steps that a replica executes.
 //! - `rocks`: the same test on RocksDB, at fewer points, and with its log truncated at any byte.
 //! - `segments`: the same test on the segment log, with lost sectors and torn blocks.
 
 mod check;
+mod reference_log;
 mod rocks;
 mod segments;
-mod story;
 mod workload;
 
 use std::collections::BTreeMap;
@@ -34,8 +34,8 @@ use node::storage::memory::{LogEnds, MemoryEngine, PowerCut, Tear};
 use node_core::ids::GroupId;
 
 use self::check::check;
-use self::story::Story;
-use self::workload::{Fact, Journal, Step, draw, drive};
+use self::reference_log::ReferenceLog;
+use self::workload::{Journal, JournalEntry, Step, draw, drive};
 
 /// (group, whether it is a partition). The other group is a coordinator.
 const GROUPS: [(GroupId, bool); 3] =
@@ -109,9 +109,11 @@ impl fmt::Display for Report {
         }
         writeln!(f, "un-synced writes lost: {}", self.writes_lost)?;
         writeln!(f, "stores that refused to open, as they must: {}", self.refused)?;
-        let (reused, moved) = (self.files_reused, self.entries_moved);
+        let reused = self.files_reused;
+        let moved = self.entries_moved;
         writeln!(f, "segments: {reused} files used again, {moved} entries moved")?;
-        let (kills, cuts) = (self.rocks_kills, self.rocks_log_cuts);
+        let kills = self.rocks_kills;
+        let cuts = self.rocks_log_cuts;
         writeln!(f, "RocksDB: {kills} kills, {cuts} cuts of its log at a byte")?;
         for (control, found) in &self.controls {
             match found {
@@ -122,9 +124,10 @@ impl fmt::Display for Report {
         for violation in &self.violations {
             writeln!(f, "BROKEN: {violation}")?;
         }
-        match self.is_clean() {
-            true => write!(f, "verdict: every cut kept what was acknowledged"),
-            false => write!(f, "verdict: BROKEN"),
+        if self.is_clean() {
+            write!(f, "verdict: every cut kept what was acknowledged")
+        } else {
+            write!(f, "verdict: BROKEN")
         }
     }
 }
@@ -155,7 +158,7 @@ const CONTROL_OPERATIONS: usize = 80;
 
 /// The reference log and the steps of each of three replicas.
 struct Workload {
-    replicas: Vec<(Arc<Story>, Vec<Step>)>,
+    replicas: Vec<(Arc<ReferenceLog>, Vec<Step>)>,
 }
 
 /// One journal per replica.
@@ -167,9 +170,9 @@ impl Workload {
         let each = (operations / GROUPS.len()).max(1);
         let length = u64::try_from(2 * each).expect("a usize fits 64 bits");
         let replicas = GROUPS.map(|(group, is_partition)| {
-            let story = Story::draw(group, is_partition, length, &mut rng);
-            let steps = draw(&story, each, &mut rng);
-            (Arc::new(story), steps)
+            let reference = ReferenceLog::draw(group, is_partition, length, &mut rng);
+            let steps = draw(&reference, each, &mut rng);
+            (Arc::new(reference), steps)
         });
         Self { replicas: replicas.into() }
     }
@@ -187,9 +190,15 @@ impl Workload {
         journals: &Journals,
         writes: &Arc<AtomicU64>,
     ) {
-        let replicas = self.replicas.iter().zip(journals).map(|((story, steps), journal)| {
-            let disk = (engine.clone(), writer.clone());
-            tokio::spawn(drive(disk, story.clone(), steps.clone(), journal.clone(), writes.clone()))
+        let replicas = self.replicas.iter().zip(journals).map(|((reference, steps), journal)| {
+            tokio::spawn(drive(
+                engine.clone(),
+                writer.clone(),
+                reference.clone(),
+                steps.clone(),
+                journal.clone(),
+                writes.clone(),
+            ))
         });
         let replicas: Vec<_> = replicas.collect();
         for replica in replicas {
@@ -203,11 +212,11 @@ impl Workload {
     }
 
     /// Runs all replicas on a simulated disk until they finish or the disk fails.
-    fn run_on(&self, disk: &MemoryEngine) -> Vec<Vec<Fact>> {
+    fn run_on(&self, disk: &MemoryEngine) -> Vec<Vec<JournalEntry>> {
         self.run_on_store(Arc::new(disk.clone()))
     }
 
-    fn run_on_store(&self, engine: Arc<dyn Engine>) -> Vec<Vec<Fact>> {
+    fn run_on_store(&self, engine: Arc<dyn Engine>) -> Vec<Vec<JournalEntry>> {
         let journals = self.journals();
         on_one_thread(async {
             let writer = LogWriter::on_task(engine.clone(), SyncDelay::fixed(Duration::ZERO));
@@ -220,17 +229,17 @@ impl Workload {
     async fn check(
         &self,
         engine: Arc<dyn Engine>,
-        facts: &[Vec<Fact>],
+        records: &[Vec<JournalEntry>],
         writes: u64,
     ) -> Result<(), String> {
-        for ((story, _), facts) in self.replicas.iter().zip(facts) {
-            check(&engine, story, facts, writes).await?;
+        for ((reference, _), records) in self.replicas.iter().zip(records) {
+            check(&engine, reference, records, writes).await?;
         }
         Ok(())
     }
 
-    fn check_on(&self, disk: &MemoryEngine, facts: &[Vec<Fact>]) -> Result<(), String> {
-        on_one_thread(self.check(Arc::new(disk.clone()), facts, u64::MAX))
+    fn check_on(&self, disk: &MemoryEngine, records: &[Vec<JournalEntry>]) -> Result<(), String> {
+        on_one_thread(self.check(Arc::new(disk.clone()), records, u64::MAX))
     }
 }
 
@@ -242,15 +251,15 @@ fn on_one_thread<T>(run: impl Future<Output = T>) -> T {
 
 fn cut_everywhere(workload: &Workload, seed: u64, report: &mut Report) {
     let whole = MemoryEngine::new();
-    let facts = workload.run_on(&whole);
-    if let Err(what) = workload.check_on(&whole, &facts) {
+    let records = workload.run_on(&whole);
+    if let Err(what) = workload.check_on(&whole, &records) {
         report.violated(format!("seed {seed}, without a cut: {what}"));
         return;
     }
-    let unfinished = facts
+    let unfinished = records
         .iter()
         .zip(&workload.replicas)
-        .find(|(facts, replica)| facts.len() != replica.1.len());
+        .find(|(records, replica)| records.len() != replica.1.len());
     if unfinished.is_some() {
         report.violated(format!("seed {seed}: a replica stopped on a sound disk"));
     }
@@ -260,8 +269,8 @@ fn cut_everywhere(workload: &Workload, seed: u64, report: &mut Report) {
         report.steps += 1;
         let disk = MemoryEngine::new();
         disk.die_at_step(step);
-        let facts = workload.run_on(&disk);
-        cut_at(workload, (&disk, &facts), rng.usize(..), &mut |mode, outcome| {
+        let records = workload.run_on(&disk);
+        cut_at(workload, &disk, &records, rng.usize(..), &mut |mode, outcome| {
             *report.cuts.entry(mode).or_default() += 1;
             match outcome {
                 Ok(Reopened::Refused) => report.refused += 1,
@@ -285,9 +294,10 @@ enum Reopened {
 /// Applies each kind of power cut to a copy of the failed disk, and checks the recovery.
 fn cut_at(
     workload: &Workload,
-    (disk, facts): (&MemoryEngine, &[Vec<Fact>]),
+    disk: &MemoryEngine,
+    records: &[Vec<JournalEntry>],
     drawn: usize,
-    tell: &mut dyn FnMut(&'static str, Result<Reopened, String>),
+    on_result: &mut dyn FnMut(&'static str, Result<Reopened, String>),
 ) {
     let pending = disk.pending_batches();
     let mut modes = vec![("nothing un-synced kept", 0), ("all kept but the last write", pending)];
@@ -298,26 +308,26 @@ fn cut_at(
         let disk = disk.duplicate();
         let lost = disk.cut(PowerCut { keep_batches, tear: Tear::Dropped });
         let lost = u64::try_from(lost).expect("a usize fits 64 bits");
-        let checked = workload.check_on(&disk, facts);
-        tell(mode, checked.map(|()| Reopened::Whole { lost }));
+        let checked = workload.check_on(&disk, records);
+        on_result(mode, checked.map(|()| Reopened::Whole { lost }));
     }
     let ends = disk.pending_in_logs();
     if ends.older > 0 && ends.newer > 0 {
         let disk = disk.duplicate();
         let lost = disk.cut_logs(LogEnds { older: drawn % ends.older, ..ends });
         let lost = u64::try_from(lost).expect("a usize fits 64 bits");
-        let checked = workload.check_on(&disk, facts);
-        tell(OLDER_END_LOST, checked.map(|()| Reopened::Whole { lost }));
+        let checked = workload.check_on(&disk, records);
+        on_result(OLDER_END_LOST, checked.map(|()| Reopened::Whole { lost }));
     }
     if pending > 1 {
         let disk = disk.duplicate();
         disk.cut(PowerCut { keep_batches: drawn % (pending - 1), tear: Tear::Hole });
-        let outcome = match workload.check_on(&disk, facts) {
+        let outcome = match workload.check_on(&disk, records) {
             Err(what) if what.contains("count this disk as lost") => Ok(Reopened::Refused),
             Err(what) => Err(format!("it is not refused for what it is: {what}")),
             Ok(()) => Err("a store with a hole in its log was opened".to_owned()),
         };
-        tell("a later write kept and not an earlier one", outcome);
+        on_result("a later write kept and not an earlier one", outcome);
     }
 }
 
@@ -352,11 +362,11 @@ impl Control {
     fn search(self, args: &Args) -> Option<String> {
         let operations = args.operations.min(CONTROL_OPERATIONS);
         let mut seeds = (0..CONTROL_SEEDS).map(|number| args.seed.wrapping_add(number));
-        seeds.find_map(|seed| self.find_out(&Workload::draw(seed, operations)))
+        seeds.find_map(|seed| self.detect(&Workload::draw(seed, operations)))
     }
 
     /// The first violation over all cuts.
-    fn find_out(self, workload: &Workload) -> Option<String> {
+    fn detect(self, workload: &Workload) -> Option<String> {
         let whole = MemoryEngine::new();
         workload.run_on(&whole);
         (0..whole.counts().steps).find_map(|step| {
@@ -365,9 +375,9 @@ impl Control {
             if matches!(self, Self::AnswersBeforeItSyncs) {
                 disk.lose_next_syncs(u64::MAX);
             }
-            let facts = workload.run_on(&disk);
+            let records = workload.run_on(&disk);
             disk.cut(PowerCut { keep_batches: 0, tear: self.tear() });
-            let found = workload.check_on(&disk, &facts).err();
+            let found = workload.check_on(&disk, &records).err();
             found.map(|what| format!("at step {step}: {what}"))
         })
     }
@@ -390,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hole_is_found_out_where_the_first_five_workloads_hide_it() {
+    fn a_hole_is_detected_even_if_the_first_five_workloads_hide_it() {
         let args = Args { seed: 3_267_996_155_000, ..Args::default() };
         assert!(Control::HidesAHole.search(&args).is_some());
     }

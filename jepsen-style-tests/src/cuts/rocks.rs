@@ -9,16 +9,17 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use node::storage::log_writer::LogWriter;
 use node::storage::rocks::{RocksEngine, RocksOptions};
 use node::storage::{
     Durability, Engine, KeyRange, KeyValue, ScanLimit, Space, StorageError, WriteBatch,
 };
+use parking_lot::Mutex;
 
-use super::workload::{Fact, Journal};
+use super::workload::{Journal, JournalEntry};
 use super::{Journals, Report, Workload, on_one_thread};
 
 /// Processes killed in one workload.
@@ -38,7 +39,7 @@ struct Watched {
 #[derive(Default)]
 struct Seen {
     /// For each copy, the write count and the journals at that time.
-    copies: Vec<(u64, Vec<Vec<Fact>>)>,
+    copies: Vec<(u64, Vec<Vec<JournalEntry>>)>,
     /// The length of the write-ahead log after each write.
     log_lengths: Vec<u64>,
     failed: Option<io::Error>,
@@ -46,8 +47,8 @@ struct Seen {
 
 impl Watched {
     /// Runs on the writer's thread, so no write is in progress or being acknowledged.
-    fn look(&self, writes: u64) {
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+    fn inspect(&self, writes: u64) {
+        let mut seen = self.seen.lock();
         let length = newest_log(&self.directory).and_then(|log| Ok(fs::metadata(log)?.len()));
         match length {
             Ok(length) => seen.log_lengths.push(length),
@@ -55,10 +56,10 @@ impl Watched {
         }
         if self.copy_at.contains(&writes) {
             // Copy the journals BEFORE the directory, which may lack steps acknowledged later.
-            let facts = self.journals.iter().map(Journal::copy).collect();
+            let records = self.journals.iter().map(Journal::copy).collect();
             let copied = copy_directory(&self.directory, &self.images.join(writes.to_string()));
             match copied {
-                Ok(()) => seen.copies.push((writes, facts)),
+                Ok(()) => seen.copies.push((writes, records)),
                 Err(error) => seen.failed = Some(error),
             }
         }
@@ -90,7 +91,7 @@ impl Engine for Watched {
     fn write(&self, batch: WriteBatch, durability: Durability) -> Result<(), StorageError> {
         self.engine.write(batch, durability)?;
         let writes = self.writes.fetch_add(1, Ordering::SeqCst) + 1;
-        self.look(writes);
+        self.inspect(writes);
         Ok(())
     }
 
@@ -117,16 +118,16 @@ pub(super) fn cut(
     let copy_at: Vec<u64> = (0..KILLS).map(|_| rng.u64(1..spread)).collect();
     let run = match run_once(workload, root.path(), copy_at) {
         Ok(run) => run,
-        Err(Failed::Io(error)) => return Err(error),
-        Err(Failed::Storage(error)) => {
+        Err(RunError::Io(error)) => return Err(error),
+        Err(RunError::Storage(error)) => {
             report.violated(format!("seed {seed}, RocksDB: {error}"));
             return Ok(());
         }
     };
-    for (writes, facts) in &run.copies {
+    for (writes, records) in &run.copies {
         report.rocks_kills += 1;
         let image = root.path().join("images").join(writes.to_string());
-        if let Err(what) = check(workload, &image, facts, *writes) {
+        if let Err(what) = check(workload, &image, records, *writes) {
             report.violated(format!("seed {seed}, RocksDB killed after write {writes}: {what}"));
         }
     }
@@ -143,7 +144,7 @@ pub(super) fn cut(
         fs::remove_file(image.join("SYNCED"))?;
         let whole = run.log_lengths.iter().take_while(|end| **end <= length).count();
         let writes = u64::try_from(whole).expect("a usize fits 64 bits");
-        if let Err(what) = check(workload, &image, &run.facts, writes) {
+        if let Err(what) = check(workload, &image, &run.records, writes) {
             report.violated(format!("seed {seed}, RocksDB's log cut at byte {length}: {what}"));
         }
         fs::remove_dir_all(&image)?;
@@ -152,30 +153,31 @@ pub(super) fn cut(
 }
 
 struct Run {
-    copies: Vec<(u64, Vec<Vec<Fact>>)>,
+    copies: Vec<(u64, Vec<Vec<JournalEntry>>)>,
     log_lengths: Vec<u64>,
-    facts: Vec<Vec<Fact>>,
+    records: Vec<Vec<JournalEntry>>,
 }
 
-enum Failed {
+enum RunError {
     Io(io::Error),
     Storage(StorageError),
 }
 
-impl From<io::Error> for Failed {
+impl From<io::Error> for RunError {
     fn from(error: io::Error) -> Self {
         Self::Io(error)
     }
 }
 
-impl From<StorageError> for Failed {
+impl From<StorageError> for RunError {
     fn from(error: StorageError) -> Self {
         Self::Storage(error)
     }
 }
 
-fn run_once(workload: &Workload, root: &Path, copy_at: Vec<u64>) -> Result<Run, Failed> {
-    let (directory, images) = (root.join("live"), root.join("images"));
+fn run_once(workload: &Workload, root: &Path, copy_at: Vec<u64>) -> Result<Run, RunError> {
+    let directory = root.join("live");
+    let images = root.join("images");
     fs::create_dir_all(&images)?;
     let journals = workload.journals();
     let writes = Arc::new(AtomicU64::new(0));
@@ -192,23 +194,23 @@ fn run_once(workload: &Workload, root: &Path, copy_at: Vec<u64>) -> Result<Run, 
     on_one_thread(workload.run(watched.clone(), writer, &journals, &writes));
     // Copy while the store is open, because a clean shutdown would change the files.
     copy_directory(&directory, &root.join("last"))?;
-    let seen = std::mem::take(&mut *watched.seen.lock().unwrap_or_else(PoisonError::into_inner));
+    let seen = std::mem::take(&mut *watched.seen.lock());
     if let Some(error) = seen.failed {
         return Err(error.into());
     }
-    let facts = journals.iter().map(Journal::copy).collect();
-    Ok(Run { copies: seen.copies, log_lengths: seen.log_lengths, facts })
+    let records = journals.iter().map(Journal::copy).collect();
+    Ok(Run { copies: seen.copies, log_lengths: seen.log_lengths, records })
 }
 
 fn check(
     workload: &Workload,
     image: &Path,
-    facts: &[Vec<Fact>],
+    records: &[Vec<JournalEntry>],
     writes: u64,
 ) -> Result<(), String> {
     let engine = RocksEngine::open(image, RocksOptions::default());
     let engine: Arc<dyn Engine> = Arc::new(engine.map_err(|error| error.to_string())?);
-    on_one_thread(workload.check(engine, facts, writes))
+    on_one_thread(workload.check(engine, records, writes))
 }
 
 fn newest_log(directory: &Path) -> io::Result<PathBuf> {

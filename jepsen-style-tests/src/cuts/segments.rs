@@ -14,7 +14,7 @@ use node::storage::segments::simulated::{Kept, SegmentDisk};
 use node::storage::segments::{GcOutcome, SegmentOptions};
 use node_core::features::FeatureLevel;
 
-use super::workload::Fact;
+use super::workload::JournalEntry;
 use super::{Report, Workload, on_one_thread};
 
 /// A format of segments, and the cuts that it must survive.
@@ -65,12 +65,12 @@ fn cut_format(workload: &Workload, format: &Format, seed: u64, report: &mut Repo
             None => disk.files.die_at_step(step),
             Some(step) => disk.rows.die_at_step(step),
         }
-        let (facts, _) = run(workload, format, &disk);
+        let (records, _) = run(workload, format, &disk);
         for kept in format.cuts.iter().copied() {
             let mode = if format.tears() { TORN_BLOCKS } else { name(kept) };
             *report.cuts.entry(mode).or_default() += 1;
             if let Err(what) =
-                cut_and_check(workload, format, (disk.duplicate(), &facts), kept, &mut rng)
+                cut_and_check(workload, format, disk.duplicate(), &records, kept, &mut rng)
             {
                 report.violated(format!("seed {seed}, cut at step {step}, {mode}: {what}"));
             }
@@ -92,7 +92,11 @@ impl Format {
 }
 
 /// Enables segments, and runs the workload until it finishes or the disk fails.
-fn run(workload: &Workload, format: &Format, disk: &SegmentDisk) -> (Vec<Vec<Fact>>, GcOutcome) {
+fn run(
+    workload: &Workload,
+    format: &Format,
+    disk: &SegmentDisk,
+) -> (Vec<Vec<JournalEntry>>, GcOutcome) {
     let engine =
         Arc::new(disk.open(format.options).expect("an empty disk is opened without a write"));
     if engine.reach_level(format.level).is_err() {
@@ -104,7 +108,8 @@ fn run(workload: &Workload, format: &Format, disk: &SegmentDisk) -> (Vec<Vec<Fac
 fn cut_and_check(
     workload: &Workload,
     format: &Format,
-    (disk, facts): (SegmentDisk, &[Vec<Fact>]),
+    disk: SegmentDisk,
+    records: &[Vec<JournalEntry>],
     kept: Kept,
     rng: &mut fastrand::Rng,
 ) -> Result<(), String> {
@@ -115,7 +120,7 @@ fn cut_and_check(
         format.cut(&disk, kept, rng);
     }
     let engine = disk.open(format.options).map_err(|error| error.to_string())?;
-    on_one_thread(workload.check(Arc::new(engine), facts, u64::MAX))
+    on_one_thread(workload.check(Arc::new(engine), records, u64::MAX))
 }
 
 fn name(kept: Kept) -> &'static str {

@@ -1,15 +1,16 @@
 //! Generates the storage operations of a replica, runs them, and records their acknowledgements.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use node::harness::HarnessEntry;
 use node::storage::Engine;
 use node::storage::log_writer::LogWriter;
 use node_core::position::RaftPosition;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinHandle;
 
-use super::story::Story;
+use super::reference_log::ReferenceLog;
 
 /// The most concurrent appends.
 const IN_FLIGHT_MAX: usize = 3;
@@ -35,48 +36,49 @@ pub(super) enum Step {
 
 /// A step that was started. `acked` is the engine's write count when the step was acknowledged.
 #[derive(Debug, Clone)]
-pub(super) struct Fact {
+pub(super) struct JournalEntry {
     pub(super) step: Step,
     pub(super) acked: Option<u64>,
 }
 
 /// The steps of one replica, in order.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Journal(Arc<Mutex<Vec<Fact>>>);
+pub(super) struct Journal(Arc<Mutex<Vec<JournalEntry>>>);
 
 impl Journal {
-    pub(super) fn facts(&self) -> MutexGuard<'_, Vec<Fact>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn records(&self) -> MutexGuard<'_, Vec<JournalEntry>> {
+        self.0.lock()
     }
 
-    pub(super) fn copy(&self) -> Vec<Fact> {
-        self.facts().clone()
+    pub(super) fn copy(&self) -> Vec<JournalEntry> {
+        self.records().clone()
     }
 
     fn begin(&self, step: &Step) -> usize {
-        let mut facts = self.facts();
-        facts.push(Fact { step: step.clone(), acked: None });
-        facts.len() - 1
+        let mut records = self.records();
+        records.push(JournalEntry { step: step.clone(), acked: None });
+        records.len() - 1
     }
 
     fn ack(&self, number: usize, writes: u64) {
-        self.facts()[number].acked = Some(writes);
+        self.records()[number].acked = Some(writes);
     }
 }
 
 /// Generates about `count` random steps that follow the reference log.
-pub(super) fn draw(story: &Story, count: usize, rng: &mut fastrand::Rng) -> Vec<Step> {
-    let mut drawing = Drawing { story, steps: Vec::new(), next: 0, committed: None, stale: 0 };
-    drawing.steps.push(Step::Vote(1));
-    while drawing.steps.len() < count && drawing.next <= story.last_index() {
-        drawing.step(rng);
+pub(super) fn draw(reference: &ReferenceLog, count: usize, rng: &mut fastrand::Rng) -> Vec<Step> {
+    let mut generator =
+        StepGenerator { reference, steps: Vec::new(), next: 0, committed: None, stale: 0 };
+    generator.steps.push(Step::Vote(1));
+    while generator.steps.len() < count && generator.next <= reference.last_index() {
+        generator.step(rng);
     }
-    drawing.steps.push(Step::Await);
-    drawing.steps
+    generator.steps.push(Step::Await);
+    generator.steps
 }
 
-struct Drawing<'a> {
-    story: &'a Story,
+struct StepGenerator<'a> {
+    reference: &'a ReferenceLog,
     steps: Vec<Step>,
     /// The first index of the reference log that the replica lacks.
     next: u64,
@@ -85,7 +87,7 @@ struct Drawing<'a> {
     stale: u64,
 }
 
-impl Drawing<'_> {
+impl StepGenerator<'_> {
     fn step(&mut self, rng: &mut fastrand::Rng) {
         match rng.u8(0..20) {
             0..10 => self.append(rng),
@@ -100,7 +102,7 @@ impl Drawing<'_> {
     }
 
     fn at(&self, index: u64) -> Option<RaftPosition> {
-        self.story.entry(index).map(|entry| entry.at)
+        self.reference.entry(index).map(|entry| entry.at)
     }
 
     fn last(&self) -> Option<RaftPosition> {
@@ -129,7 +131,7 @@ impl Drawing<'_> {
             if !entries.is_empty() && self.begins_a_term() {
                 break;
             }
-            let Some(entry) = self.story.entry(self.next) else { break };
+            let Some(entry) = self.reference.entry(self.next) else { break };
             entries.push(entry.clone());
             self.next += 1;
         }
@@ -142,7 +144,7 @@ impl Drawing<'_> {
         }
         self.stale = rng.u64(1..=3);
         let entries = (self.next..self.next + self.stale)
-            .filter_map(|index| self.story.stale_entry(self.next, index));
+            .filter_map(|index| self.reference.stale_entry(self.next, index));
         self.steps.push(Step::Append(entries.collect()));
     }
 
@@ -159,7 +161,7 @@ impl Drawing<'_> {
     }
 
     fn install(&mut self, rng: &mut fastrand::Rng) {
-        let ahead = self.story.snapshots.range(self.next + 2..self.next + 20);
+        let ahead = self.reference.snapshots.range(self.next + 2..self.next + 20);
         let ahead: Vec<RaftPosition> = ahead.map(|(_, (at, _))| *at).collect();
         let Some(at) = rng.choice(&ahead) else { return };
         if self.last().is_none_or(|last| at.term > last.term) {
@@ -172,13 +174,14 @@ impl Drawing<'_> {
 
 /// Drives one replica through its steps until they end or its disk fails.
 pub(super) async fn drive(
-    (engine, writer): (Arc<dyn Engine>, LogWriter),
-    story: Arc<Story>,
+    engine: Arc<dyn Engine>,
+    writer: LogWriter,
+    reference: Arc<ReferenceLog>,
     steps: Vec<Step>,
     journal: Journal,
     writes: Arc<AtomicU64>,
 ) {
-    let opened = node::harness::open(engine, writer, story.group, story.kind()).await;
+    let opened = node::harness::open(engine, writer, reference.group, reference.kind()).await;
     let Ok(mut harness) = opened else { return };
     let mut in_flight: Vec<JoinHandle<bool>> = Vec::new();
     for step in steps {
@@ -188,7 +191,8 @@ pub(super) async fn drive(
             Step::Append(entries) => match harness.append(entries).await {
                 Err(error) => Err(error),
                 Ok(appended) => {
-                    let (journal, writes) = (journal.clone(), writes.clone());
+                    let journal = journal.clone();
+                    let writes = writes.clone();
                     in_flight.push(tokio::spawn(async move {
                         let durable = appended.is_durable().await;
                         if durable {
@@ -204,7 +208,7 @@ pub(super) async fn drive(
             Step::TruncateAfter(last) => harness.truncate_after(*last).await,
             Step::Snapshot => harness.snapshot_and_purge().await.map(drop),
             Step::Install(at) => {
-                let (_, data) = &story.snapshots[&at.index];
+                let (_, data) = &reference.snapshots[&at.index];
                 harness.install(*at, data.clone()).await
             }
         };

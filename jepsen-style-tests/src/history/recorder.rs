@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use super::{Answer, Call, Event, Failure, FaultResult, History, What};
-use crate::log_lines::LineNotes;
+use crate::log_lines::LogObserver;
 use crate::trace::Trace;
 
 /// Appends events to a history. Clones share the history.
@@ -13,23 +13,23 @@ pub struct Recorder {
     history: Rc<RefCell<History>>,
     operations: Rc<RefCell<u64>>,
     trace: Trace,
-    notes: LineNotes,
+    notes: LogObserver,
 }
 
 impl Recorder {
     /// An empty history; its events go into `trace` too.
     pub fn new(trace: Trace) -> Self {
-        Self::with_notes(trace, LineNotes::default())
+        Self::with_notes(trace, LogObserver::default())
     }
 
     /// Like [`Self::new`], but also records a `Started` event whenever `notes` sees a node open a
     /// replica. A reopened or moved replica may return a lower end offset than before.
-    pub fn with_notes(trace: Trace, notes: LineNotes) -> Self {
+    pub fn with_notes(trace: Trace, notes: LogObserver) -> Self {
         Self { history: Rc::default(), operations: Rc::default(), trace, notes }
     }
 
     /// The information extracted from log lines.
-    pub fn notes(&self) -> &LineNotes {
+    pub fn notes(&self) -> &LogObserver {
         &self.notes
     }
 

@@ -12,12 +12,12 @@ use kafka_protocol::protocol::{Request, StrBytes};
 use node::env::{Network, Socket};
 use tokio::time::{sleep, timeout};
 
-use super::Failure;
+use super::KafkaError;
 
 /// `socket.connection.setup.timeout.ms`, shortened like all timeouts of this client.
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 /// `retry.backoff.ms`.
-pub(super) const AGAIN_AFTER: Duration = Duration::from_millis(100);
+pub(super) const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 /// A partition's leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,10 +36,10 @@ pub struct Brokers {
     /// `client.id`.
     pub client: String,
     /// `request.timeout.ms`.
-    pub patience: Duration,
+    pub request_timeout: Duration,
     bootstrap: Vec<String>,
     /// Round-robin index of the broker for the next metadata request.
-    asked_next: usize,
+    next_broker: usize,
     addresses: BTreeMap<i32, String>,
     connections: BTreeMap<String, Connection<Socket>>,
     /// The only topic that this client uses.
@@ -55,16 +55,17 @@ impl Brokers {
     /// Starts with only the `bootstrap` addresses ("host:port").
     pub fn new(
         network: Arc<dyn Network>,
-        (client, bootstrap): (&str, Vec<String>),
+        client: &str,
+        bootstrap: Vec<String>,
         topic: &str,
-        patience: Duration,
+        request_timeout: Duration,
     ) -> Self {
         Self {
             network,
             client: client.to_owned(),
-            patience,
+            request_timeout,
             // Spread clients over the brokers.
-            asked_next: client.bytes().map(usize::from).sum(),
+            next_broker: client.bytes().map(usize::from).sum(),
             bootstrap,
             addresses: BTreeMap::new(),
             connections: BTreeMap::new(),
@@ -90,36 +91,37 @@ impl Brokers {
 
     /// Refreshes the metadata if it is stale. Returns whether it is now current.
     pub async fn refresh(&mut self) -> bool {
-        if self.is_stale && self.ask().await.is_err() {
-            sleep(AGAIN_AFTER).await;
+        if self.is_stale && self.request_metadata().await.is_err() {
+            sleep(RETRY_BACKOFF).await;
         }
         !self.is_stale
     }
 
-    async fn ask(&mut self) -> Result<(), Failure> {
-        let address = self.anybody();
+    async fn request_metadata(&mut self) -> Result<(), KafkaError> {
+        let address = self.any_broker();
         // Rotate, because an isolated broker may return an old leader for a long time.
-        self.ask_another();
+        self.rotate_broker();
         let topic = MetadataRequestTopic::default().with_name(Some(self.topic.clone()));
         let request = MetadataRequest::default()
             .with_topics(Some(vec![topic]))
             .with_allow_auto_topic_creation(false);
-        let answer = self.call(&address, 12, &request).await?;
-        self.learn(answer)
+        let response = self.call(&address, 12, &request).await?;
+        self.update(response)
     }
 
     /// The address of a known broker, or of a bootstrap server if none is known.
-    pub(super) fn anybody(&self) -> String {
-        let known: Vec<&String> = match self.addresses.is_empty() {
-            true => self.bootstrap.iter().collect(),
-            false => self.addresses.values().collect(),
+    pub(super) fn any_broker(&self) -> String {
+        let known: Vec<&String> = if self.addresses.is_empty() {
+            self.bootstrap.iter().collect()
+        } else {
+            self.addresses.values().collect()
         };
-        known[self.asked_next % known.len()].clone()
+        known[self.next_broker % known.len()].clone()
     }
 
     /// Selects the next broker for metadata requests.
-    pub(super) fn ask_another(&mut self) {
-        self.asked_next = self.asked_next.wrapping_add(1);
+    pub(super) fn rotate_broker(&mut self) {
+        self.next_broker = self.next_broker.wrapping_add(1);
     }
 
     /// Sets the leaders' addresses as a metadata response would.
@@ -132,16 +134,17 @@ impl Brokers {
         self.is_stale = false;
     }
 
-    fn learn(&mut self, answer: MetadataResponse) -> Result<(), Failure> {
-        if !answer.brokers.is_empty() {
-            let addresses = answer.brokers.iter();
-            let addresses = addresses.map(|it| (it.node_id.0, format!("{}:{}", it.host, it.port)));
+    fn update(&mut self, response: MetadataResponse) -> Result<(), KafkaError> {
+        if !response.brokers.is_empty() {
+            let addresses = response.brokers.iter();
+            let addresses = addresses
+                .map(|broker| (broker.node_id.0, format!("{}:{}", broker.host, broker.port)));
             self.addresses = addresses.collect();
         }
-        let nothing = Failure::Refused(ResponseError::UnknownTopicOrPartition);
-        let topic = answer.topics.into_iter().next().ok_or(nothing)?;
+        let nothing = KafkaError::Refused(ResponseError::UnknownTopicOrPartition);
+        let topic = response.topics.into_iter().next().ok_or(nothing)?;
         if let Some(error) = topic.error_code.err() {
-            return Err(Failure::Refused(error));
+            return Err(KafkaError::Refused(error));
         }
         self.topic_id = topic.topic_id;
         let mut lacks_leader = false;
@@ -170,9 +173,9 @@ impl Brokers {
         address: &str,
         version: i16,
         request: &R,
-    ) -> Result<R::Response, Failure> {
-        let patience = self.patience;
-        self.call_within(address, version, request, patience).await
+    ) -> Result<R::Response, KafkaError> {
+        let request_timeout = self.request_timeout;
+        self.call_within(address, version, request, request_timeout).await
     }
 
     pub(super) async fn call_within<R: Request>(
@@ -181,22 +184,22 @@ impl Brokers {
         version: i16,
         request: &R,
         within: Duration,
-    ) -> Result<R::Response, Failure> {
+    ) -> Result<R::Response, KafkaError> {
         let mut connection = self.take(address).await?;
-        let answer = call(&mut connection, version, request, within).await?;
+        let response = call(&mut connection, version, request, within).await?;
         self.put_back(address, connection);
-        Ok(answer)
+        Ok(response)
     }
 
     /// Takes or opens a connection, so that the caller can use several brokers concurrently.
-    pub(super) async fn take(&mut self, address: &str) -> Result<Connection<Socket>, Failure> {
+    pub(super) async fn take(&mut self, address: &str) -> Result<Connection<Socket>, KafkaError> {
         if let Some(connection) = self.connections.remove(address) {
             return Ok(connection);
         }
         match timeout(CONNECT_WITHIN, self.network.connect(address.to_owned())).await {
             Ok(Ok(socket)) => Ok(Connection::new(socket, self.client.clone())),
-            Ok(Err(error)) => Err(Failure::NoAnswer(error.to_string())),
-            Err(_) => Err(Failure::NoAnswer("no connection in time".to_owned())),
+            Ok(Err(error)) => Err(KafkaError::NoAnswer(error.to_string())),
+            Err(_) => Err(KafkaError::NoAnswer("no connection in time".to_owned())),
         }
     }
 
@@ -211,16 +214,16 @@ pub(super) async fn call<R: Request>(
     version: i16,
     request: &R,
     within: Duration,
-) -> Result<R::Response, Failure> {
+) -> Result<R::Response, KafkaError> {
     match timeout(within, connection.call(version, request)).await {
-        Ok(answer) => answer.map_err(|error| no_answer(&error)),
-        Err(_) => Err(Failure::NoAnswer("not in time".to_owned())),
+        Ok(response) => response.map_err(|error| no_answer(&error)),
+        Err(_) => Err(KafkaError::NoAnswer("not in time".to_owned())),
     }
 }
 
-pub(super) fn no_answer(error: &CallError) -> Failure {
+pub(super) fn no_answer(error: &CallError) -> KafkaError {
     match error {
-        CallError::Io(_) => Failure::NoAnswer(error.to_string()),
+        CallError::Io(_) => KafkaError::NoAnswer(error.to_string()),
         // No fault can make a node send a malformed response.
         CallError::WrongAnswer(_) => panic!("{error}"),
     }

@@ -22,8 +22,8 @@ use kafka_protocol::messages::{
 };
 use tokio::time::sleep;
 
-use super::Failure;
-use super::brokers::{AGAIN_AFTER, Brokers, Leader, call};
+use super::KafkaError;
+use super::brokers::{Brokers, Leader, RETRY_BACKOFF, call};
 
 /// `max.partition.fetch.bytes`, small so that many fetches end before the log does.
 const PARTITION_BYTES_MAX: i32 = 16 << 10;
@@ -91,9 +91,10 @@ impl Consumer {
     }
 
     /// Replaces the assignment with these (partition, next offset) pairs.
-    pub fn assign(&mut self, places: impl IntoIterator<Item = (i32, u64)>) {
-        let place = |next| Position { next, epoch: -1, valid_in: -1 };
-        self.positions = places.into_iter().map(|(number, next)| (number, place(next))).collect();
+    pub fn assign(&mut self, starts: impl IntoIterator<Item = (i32, u64)>) {
+        let position_at = |next| Position { next, epoch: -1, valid_in: -1 };
+        self.positions =
+            starts.into_iter().map(|(number, next)| (number, position_at(next))).collect();
         self.ready.clear();
     }
 
@@ -114,12 +115,12 @@ impl Consumer {
 
     /// Returns the next records of any partition, waiting up to `wait` for new ones. Fails only on
     /// corrupt records; the next poll retries after any other error.
-    pub async fn poll(&mut self, wait: Duration) -> Result<Polled, Failure> {
+    pub async fn poll(&mut self, wait: Duration) -> Result<Polled, KafkaError> {
         if self.ready.is_empty() {
             if !self.brokers.refresh().await {
                 tracing::debug!(client = self.brokers.client, "some partition has no leader");
             }
-            self.make_sure().await;
+            self.validate_positions().await;
             self.fetch(wait).await?;
         }
         let Some((polled, epoch)) = self.ready.pop_front() else { return Ok(Polled::Nothing) };
@@ -133,7 +134,7 @@ impl Consumer {
     }
 
     /// Validates the positions in partitions whose leader has changed.
-    async fn make_sure(&mut self) {
+    async fn validate_positions(&mut self) {
         let numbers: Vec<i32> = self.positions.keys().copied().collect();
         for number in numbers {
             let (Some(leader), Some(position)) =
@@ -156,7 +157,8 @@ impl Consumer {
                 },
             };
             if next < position.next {
-                let (was, client) = (position.next, &self.brokers.client);
+                let was = position.next;
+                let client = &self.brokers.client;
                 tracing::debug!(client, number, was, next, "a leader does not have what was read");
             }
             self.positions.insert(number, Position { next, valid_in: leader.epoch, ..position });
@@ -168,80 +170,83 @@ impl Consumer {
         partition: i32,
         leader: &Leader,
         epoch: i32,
-    ) -> Result<u64, Failure> {
-        let asked = OffsetForLeaderPartition::default()
+    ) -> Result<u64, KafkaError> {
+        let requested = OffsetForLeaderPartition::default()
             .with_partition(partition)
             .with_current_leader_epoch(leader.epoch)
             .with_leader_epoch(epoch);
         let topic = OffsetForLeaderTopic::default()
             .with_topic(self.brokers.topic.clone())
-            .with_partitions(vec![asked]);
+            .with_partitions(vec![requested]);
         let request = OffsetForLeaderEpochRequest::default()
             .with_replica_id(BrokerId(-1))
             .with_topics(vec![topic]);
-        let answer = self.brokers.call(&leader.address, 4, &request).await?;
-        let end = &answer.topics[0].partitions[0];
+        let response = self.brokers.call(&leader.address, 4, &request).await?;
+        let end = &response.topics[0].partitions[0];
         match end.error_code.err() {
-            Some(error) => Err(Failure::Refused(error)),
+            Some(error) => Err(KafkaError::Refused(error)),
             // A negative offset means an unknown epoch: restart from offset 0.
             None => Ok(u64::try_from(end.end_offset).unwrap_or(0)),
         }
     }
 
     /// Fetches from all leaders concurrently.
-    async fn fetch(&mut self, wait: Duration) -> Result<(), Failure> {
+    async fn fetch(&mut self, wait: Duration) -> Result<(), KafkaError> {
         let mut wanted: BTreeMap<String, Vec<(i32, u64, Leader)>> = BTreeMap::new();
         for (number, position) in &self.positions {
             if let Some(leader) = self.brokers.leader(*number)
                 && leader.epoch == position.valid_in
             {
-                let asked = (*number, position.next, leader.clone());
-                wanted.entry(leader.address).or_default().push(asked);
+                let requested = (*number, position.next, leader.clone());
+                wanted.entry(leader.address).or_default().push(requested);
             }
         }
         if wanted.is_empty() {
-            sleep(wait.min(AGAIN_AFTER)).await;
+            sleep(wait.min(RETRY_BACKOFF)).await;
             return Ok(());
         }
-        let (version, patience) = (self.version, self.brokers.patience + wait);
+        let version = self.version;
+        let request_timeout = self.brokers.request_timeout + wait;
         let mut calls = Vec::with_capacity(wanted.len());
-        for (address, asked) in wanted {
+        for (address, requested) in wanted {
             match self.brokers.take(&address).await {
-                Ok(connection) => calls.push((address, asked, connection)),
+                Ok(connection) => calls.push((address, requested, connection)),
                 Err(_) => self.brokers.is_stale = true,
             }
         }
-        let (topic, id) = (&self.brokers.topic, self.brokers.topic_id);
-        let answers = join_all(calls.into_iter().map(async |(address, asked, mut connection)| {
-            let request = request((version, topic, id), &asked, wait);
-            let answer = call(&mut connection, version, &request, patience).await;
-            (address, asked, answer.map(|answer| (answer, connection)))
-        }));
-        for (address, asked, answer) in answers.await {
-            let Ok((mut answer, connection)) = answer else {
+        let topic = &self.brokers.topic;
+        let id = self.brokers.topic_id;
+        let responses =
+            join_all(calls.into_iter().map(async |(address, requested, mut connection)| {
+                let request = request(version, topic, id, &requested, wait);
+                let response = call(&mut connection, version, &request, request_timeout).await;
+                (address, requested, response.map(|response| (response, connection)))
+            }));
+        for (address, requested, response) in responses.await {
+            let Ok((mut response, connection)) = response else {
                 self.brokers.is_stale = true;
                 continue;
             };
             self.brokers.put_back(&address, connection);
-            let Some(topic) = answer.responses.pop() else { continue };
-            for (data, (number, from, leader)) in topic.partitions.into_iter().zip(asked) {
+            let Some(topic) = response.responses.pop() else { continue };
+            for (data, (number, from, leader)) in topic.partitions.into_iter().zip(requested) {
                 assert_eq!(data.partition_index, number, "partitions come as they were asked for");
-                self.take_in(data, from, &leader).await?;
+                self.buffer_fetched(data, from, &leader).await?;
             }
         }
         if self.brokers.is_stale {
             // Back off, because a broker may keep rejecting requests immediately.
-            sleep(AGAIN_AFTER).await;
+            sleep(RETRY_BACKOFF).await;
         }
         Ok(())
     }
 
-    async fn take_in(
+    async fn buffer_fetched(
         &mut self,
         data: PartitionData,
         from: u64,
         leader: &Leader,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), KafkaError> {
         let partition = data.partition_index;
         match fetched(data, from, leader.node) {
             Ok(Fetched { values, .. }) if values.is_empty() => {}
@@ -249,7 +254,7 @@ impl Consumer {
                 let records = Polled::Records { partition, base_offset: from, values };
                 self.ready.push_back((records, epoch));
             }
-            Err(Failure::Refused(ResponseError::OffsetOutOfRange)) => {
+            Err(KafkaError::Refused(ResponseError::OffsetOutOfRange)) => {
                 let start = self.brokers.list_offset(partition, EARLIEST).await;
                 let Ok(start) = start else { return Ok(()) };
                 self.seek(partition, start);
@@ -259,7 +264,7 @@ impl Consumer {
                     tracing::debug!(partition, from, start, "a leader has no such offset");
                 }
             }
-            Err(damaged @ Failure::Damaged(_)) => return Err(damaged),
+            Err(damaged @ KafkaError::Damaged(_)) => return Err(damaged),
             Err(_) => self.brokers.is_stale = true,
         }
         Ok(())
@@ -268,32 +273,33 @@ impl Consumer {
 
 impl Brokers {
     /// Gets a partition's end offset from its leader.
-    pub async fn latest(&mut self, partition: i32) -> Result<u64, Failure> {
+    pub async fn latest(&mut self, partition: i32) -> Result<u64, KafkaError> {
         self.list_offset(partition, LATEST).await
     }
 
     /// Gets a partition's log start offset from its leader.
-    pub async fn earliest(&mut self, partition: i32) -> Result<u64, Failure> {
+    pub async fn earliest(&mut self, partition: i32) -> Result<u64, KafkaError> {
         self.list_offset(partition, EARLIEST).await
     }
 
-    async fn list_offset(&mut self, partition: i32, timestamp: i64) -> Result<u64, Failure> {
+    async fn list_offset(&mut self, partition: i32, timestamp: i64) -> Result<u64, KafkaError> {
         self.refresh().await;
         let leader = self.leader_or_stale(partition)?;
-        let asked = ListOffsetsPartition::default()
+        let requested = ListOffsetsPartition::default()
             .with_partition_index(partition)
             .with_current_leader_epoch(leader.epoch)
             .with_timestamp(timestamp);
-        let topic =
-            ListOffsetsTopic::default().with_name(self.topic.clone()).with_partitions(vec![asked]);
+        let topic = ListOffsetsTopic::default()
+            .with_name(self.topic.clone())
+            .with_partitions(vec![requested]);
         let request =
             ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![topic]);
-        let answer = self.call(&leader.address, 7, &request).await;
-        let answer = answer.inspect_err(|_| self.is_stale = true)?;
-        let found = &answer.topics[0].partitions[0];
+        let response = self.call(&leader.address, 7, &request).await;
+        let response = response.inspect_err(|_| self.is_stale = true)?;
+        let found = &response.topics[0].partitions[0];
         if let Some(error) = found.error_code.err() {
             self.is_stale = true;
-            return Err(Failure::Refused(error));
+            return Err(KafkaError::Refused(error));
         }
         Ok(u64::try_from(found.offset).expect("every partition has a beginning and an end"))
     }
@@ -302,31 +308,35 @@ impl Brokers {
     pub async fn read(
         &mut self,
         version: i16,
-        (partition, from): (i32, u64),
-    ) -> Result<Fetched, Failure> {
+        partition: i32,
+        from: u64,
+    ) -> Result<Fetched, KafkaError> {
         let leader = self.leader_or_stale(partition)?;
-        let (address, node) = (leader.address.clone(), leader.node);
-        let asked = [(partition, from, leader)];
-        let request = request((version, &self.topic, self.topic_id), &asked, Duration::ZERO);
-        let answer = self.call(&address, version, &request).await;
-        let mut answer = answer.inspect_err(|_| self.is_stale = true)?;
-        let data = answer.responses.remove(0).partitions.remove(0);
+        let address = leader.address.clone();
+        let node = leader.node;
+        let requested = [(partition, from, leader)];
+        let request = request(version, &self.topic, self.topic_id, &requested, Duration::ZERO);
+        let response = self.call(&address, version, &request).await;
+        let mut response = response.inspect_err(|_| self.is_stale = true)?;
+        let data = response.responses.remove(0).partitions.remove(0);
         fetched(data, from, node).inspect_err(|_| self.is_stale = true)
     }
 
-    fn leader_or_stale(&mut self, partition: i32) -> Result<Leader, Failure> {
+    fn leader_or_stale(&mut self, partition: i32) -> Result<Leader, KafkaError> {
         let leader = self.leader(partition);
         self.is_stale |= leader.is_none();
-        leader.ok_or(Failure::Refused(ResponseError::LeaderNotAvailable))
+        leader.ok_or(KafkaError::Refused(ResponseError::LeaderNotAvailable))
     }
 }
 
 fn request(
-    (version, name, id): (i16, &TopicName, uuid::Uuid),
-    asked: &[(i32, u64, Leader)],
+    version: i16,
+    name: &TopicName,
+    id: uuid::Uuid,
+    requested: &[(i32, u64, Leader)],
     wait: Duration,
 ) -> FetchRequest {
-    let partitions = asked.iter().map(|(number, from, leader)| {
+    let partitions = requested.iter().map(|(number, from, leader)| {
         FetchPartition::default()
             .with_partition(*number)
             .with_current_leader_epoch(leader.epoch)
@@ -334,10 +344,8 @@ fn request(
             .with_partition_max_bytes(PARTITION_BYTES_MAX)
     });
     let topic = FetchTopic::default().with_partitions(partitions.collect());
-    let topic = match version >= BY_ID {
-        true => topic.with_topic_id(id),
-        false => topic.with_topic(name.clone()),
-    };
+    let topic =
+        if version >= BY_ID { topic.with_topic_id(id) } else { topic.with_topic(name.clone()) };
     FetchRequest::default()
         .with_max_wait_ms(i32::try_from(wait.as_millis()).unwrap_or(i32::MAX))
         .with_min_bytes(1)
@@ -345,20 +353,20 @@ fn request(
 }
 
 /// Decodes and validates one partition of a fetch response.
-fn fetched(data: PartitionData, from: u64, node: u64) -> Result<Fetched, Failure> {
+fn fetched(data: PartitionData, from: u64, node: u64) -> Result<Fetched, KafkaError> {
     if let Some(error) = data.error_code.err() {
-        return Err(Failure::Refused(error));
+        return Err(KafkaError::Refused(error));
     }
-    let damaged = |what: &dyn std::fmt::Display| Failure::Damaged(what.to_string());
-    let high_watermark = u64::try_from(data.high_watermark).map_err(|it| damaged(&it))?;
+    let damaged = |what: &dyn std::fmt::Display| KafkaError::Damaged(what.to_string());
+    let high_watermark = u64::try_from(data.high_watermark).map_err(|error| damaged(&error))?;
     let mut fetched = Fetched { node, values: Vec::new(), high_watermark, epoch: -1 };
     let mut next = from;
     for batch in quipu_batch::split(data.records.unwrap_or_default()) {
-        let batch = batch.map_err(|it| damaged(&it))?;
-        let records = quipu_batch::records(batch).map_err(|it| damaged(&it))?;
+        let batch = batch.map_err(|error| damaged(&error))?;
+        let records = quipu_batch::records(batch).map_err(|error| damaged(&error))?;
         fetched.epoch = records.header().partition_leader_epoch;
         for record in records {
-            let record = record.map_err(|it| damaged(&it))?;
+            let record = record.map_err(|error| damaged(&error))?;
             // The first batch may begin before the requested offset.
             if record.offset < from {
                 continue;

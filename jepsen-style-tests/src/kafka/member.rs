@@ -23,15 +23,15 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::{Decodable as _, Encodable as _, Request, StrBytes};
 use tokio::time::{Instant, sleep};
 
-use super::Failure;
-use super::brokers::{AGAIN_AFTER, Brokers};
+use super::KafkaError;
+use super::brokers::{Brokers, RETRY_BACKOFF};
 
 const PROTOCOL: &str = "range";
 const CONSUMERS: &str = "consumer";
 /// Heartbeats per session timeout.
 const HEARTBEATS: u32 = 4;
 /// How long to wait for a JoinGroup response beyond the rebalance timeout.
-const MEETS_LATER: Duration = Duration::from_secs(5);
+const JOIN_GRACE: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone)]
 pub struct MemberConfig {
@@ -55,7 +55,7 @@ pub struct Identity {
 
 /// An offset to commit.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Committing {
+pub struct OffsetToCommit {
     pub partition: i32,
     /// The next to be consumed.
     pub offset: u64,
@@ -65,11 +65,11 @@ pub struct Committing {
 
 /// A member's state in its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum MemberState {
     /// The member has its assignment.
-    Settled,
+    Stable,
     /// The member must rejoin, and may commit first.
-    Rebalances,
+    Rebalancing,
     /// The member's partitions may have been reassigned.
     Lost,
 }
@@ -81,16 +81,19 @@ pub struct Member {
     /// Empty until the coordinator assigns a member id.
     id: StrBytes,
     generation: i32,
-    heard_at: Instant,
-    standing: Standing,
+    last_heartbeat: Instant,
+    state: MemberState,
 }
 
 impl Member {
     /// Creates a member that has not joined yet.
     pub fn new(config: MemberConfig) -> Self {
-        let (coordinator, id, generation) = (None, StrBytes::new(), -1);
-        let (heard_at, standing) = (Instant::now(), Standing::Lost);
-        Self { config, coordinator, id, generation, heard_at, standing }
+        let coordinator = None;
+        let id = StrBytes::new();
+        let generation = -1;
+        let last_heartbeat = Instant::now();
+        let state = MemberState::Lost;
+        Self { config, coordinator, id, generation, last_heartbeat, state }
     }
 
     /// The member's identity, if it is in the group.
@@ -103,8 +106,8 @@ impl Member {
     }
 
     /// The state as of the coordinator's last response.
-    pub fn standing(&self) -> Standing {
-        self.standing
+    pub fn state(&self) -> MemberState {
+        self.state
     }
 
     fn group(&self) -> GroupId {
@@ -116,26 +119,26 @@ impl Member {
     }
 
     /// Joins the group and returns the assigned partitions. The caller may retry after an error.
-    pub async fn join(&mut self, brokers: &mut Brokers) -> Result<Vec<i32>, Failure> {
+    pub async fn join(&mut self, brokers: &mut Brokers) -> Result<Vec<i32>, KafkaError> {
         let shared = self.join_once(brokers).await;
         if let Err(failure) = &shared {
-            self.note(failure);
-            sleep(AGAIN_AFTER).await;
+            self.on_error(failure);
+            sleep(RETRY_BACKOFF).await;
         }
         shared
     }
 
-    async fn join_once(&mut self, brokers: &mut Brokers) -> Result<Vec<i32>, Failure> {
+    async fn join_once(&mut self, brokers: &mut Brokers) -> Result<Vec<i32>, KafkaError> {
         brokers.refresh().await;
         if brokers.partitions().is_empty() {
             // Without metadata, this member would assign nothing if it became the group leader.
-            return Err(Failure::Refused(ResponseError::LeaderNotAvailable));
+            return Err(KafkaError::Refused(ResponseError::LeaderNotAvailable));
         }
         let topics = vec![brokers.topic.0.clone()];
         let subscription = ConsumerProtocolSubscription::default().with_topics(topics);
         let protocol = JoinGroupRequestProtocol::default()
             .with_name(StrBytes::from_static_str(PROTOCOL))
-            .with_metadata(written(|bytes| subscription.encode(bytes, 0)));
+            .with_metadata(encode_versioned(|bytes| subscription.encode(bytes, 0)));
         let ms = |time: Duration| i32::try_from(time.as_millis()).unwrap_or(i32::MAX);
         let request = JoinGroupRequest::default()
             .with_group_id(self.group())
@@ -144,19 +147,20 @@ impl Member {
             .with_group_instance_id(self.instance())
             .with_protocol_type(StrBytes::from_static_str(CONSUMERS))
             .with_protocols(vec![protocol]);
-        let within = self.config.rebalance + MEETS_LATER;
+        let within = self.config.rebalance + JOIN_GRACE;
         let joined = loop {
             let request = request.clone().with_member_id(self.id.clone());
-            let joined = self.ask(brokers, 9, &request, within).await?;
+            let joined = self.call_coordinator(brokers, 9, &request, within).await?;
             match joined.error_code.err() {
                 None => break joined,
                 Some(ResponseError::MemberIdRequired) => self.id = joined.member_id,
-                Some(error) => return Err(Failure::Refused(error)),
+                Some(error) => return Err(KafkaError::Refused(error)),
             }
         };
-        let shares = match joined.leader == joined.member_id && !joined.skip_assignment {
-            true => shares(&joined, brokers),
-            false => Vec::new(),
+        let assignments = if joined.leader == joined.member_id && !joined.skip_assignment {
+            assignments(&joined, brokers)
+        } else {
+            Vec::new()
         };
         let request = SyncGroupRequest::default()
             .with_group_id(self.group())
@@ -165,13 +169,13 @@ impl Member {
             .with_group_instance_id(self.instance())
             .with_protocol_type(joined.protocol_type)
             .with_protocol_name(joined.protocol_name)
-            .with_assignments(shares);
+            .with_assignments(assignments);
         (self.id, self.generation) = (joined.member_id, joined.generation_id);
-        let synced = self.ask(brokers, 5, &request, within).await?;
+        let synced = self.call_coordinator(brokers, 5, &request, within).await?;
         if let Some(error) = synced.error_code.err() {
-            return Err(Failure::Refused(error));
+            return Err(KafkaError::Refused(error));
         }
-        (self.standing, self.heard_at) = (Standing::Settled, Instant::now());
+        (self.state, self.last_heartbeat) = (MemberState::Stable, Instant::now());
         let mut assignment = synced.assignment;
         if assignment.is_empty() {
             return Ok(Vec::new());
@@ -183,35 +187,35 @@ impl Member {
     }
 
     /// Sends a request to the coordinator, finding it first if necessary.
-    async fn ask<R: Request>(
+    async fn call_coordinator<R: Request>(
         &mut self,
         brokers: &mut Brokers,
         version: i16,
         request: &R,
         within: Duration,
-    ) -> Result<R::Response, Failure> {
+    ) -> Result<R::Response, KafkaError> {
         let address = match self.coordinator.clone() {
             Some(address) => address,
             None => coordinator(brokers, &self.config.group).await?,
         };
-        let answer = brokers.call_within(&address, version, request, within).await;
-        self.coordinator = answer.is_ok().then_some(address);
-        answer
+        let response = brokers.call_within(&address, version, request, within).await;
+        self.coordinator = response.is_ok().then_some(address);
+        response
     }
 
     /// Updates the state after an error, as a real client does.
-    fn note(&mut self, failure: &Failure) {
+    fn on_error(&mut self, failure: &KafkaError) {
         match failure {
-            Failure::NoAnswer(_) | Failure::Damaged(_) => self.coordinator = None,
-            Failure::Refused(error) => match error {
-                ResponseError::RebalanceInProgress => self.standing = Standing::Rebalances,
+            KafkaError::NoAnswer(_) | KafkaError::Damaged(_) => self.coordinator = None,
+            KafkaError::Refused(error) => match error {
+                ResponseError::RebalanceInProgress => self.state = MemberState::Rebalancing,
                 ResponseError::UnknownMemberId | ResponseError::FencedInstanceId => {
                     (self.id, self.generation) = (StrBytes::new(), -1);
-                    self.standing = Standing::Lost;
+                    self.state = MemberState::Lost;
                 }
                 ResponseError::IllegalGeneration => {
                     self.generation = -1;
-                    self.standing = Standing::Lost;
+                    self.state = MemberState::Lost;
                 }
                 _ => self.coordinator = None,
             },
@@ -219,26 +223,26 @@ impl Member {
     }
 
     /// Sends a heartbeat if one is due, and returns the member's state.
-    pub async fn hear(&mut self, brokers: &mut Brokers) -> Standing {
-        if self.standing != Standing::Settled
-            || self.heard_at.elapsed() < self.config.session / HEARTBEATS
+    pub async fn heartbeat(&mut self, brokers: &mut Brokers) -> MemberState {
+        if self.state != MemberState::Stable
+            || self.last_heartbeat.elapsed() < self.config.session / HEARTBEATS
         {
-            return self.standing;
+            return self.state;
         }
         let request = HeartbeatRequest::default()
             .with_group_id(self.group())
             .with_generation_id(self.generation)
             .with_member_id(self.id.clone())
             .with_group_instance_id(self.instance());
-        let patience = brokers.patience;
-        match self.ask(brokers, 4, &request, patience).await {
-            Ok(heard) => match heard.error_code.err() {
-                None => self.heard_at = Instant::now(),
-                Some(error) => self.note(&Failure::Refused(error)),
+        let request_timeout = brokers.request_timeout;
+        match self.call_coordinator(brokers, 4, &request, request_timeout).await {
+            Ok(response) => match response.error_code.err() {
+                None => self.last_heartbeat = Instant::now(),
+                Some(error) => self.on_error(&KafkaError::Refused(error)),
             },
-            Err(failure) => self.note(&failure),
+            Err(failure) => self.on_error(&failure),
         }
-        self.standing
+        self.state
     }
 
     /// Leaves the group. If the request is lost, the session times out.
@@ -248,8 +252,8 @@ impl Member {
             .with_group_instance_id(self.instance());
         let request =
             LeaveGroupRequest::default().with_group_id(self.group()).with_members(vec![member]);
-        let patience = brokers.patience;
-        drop(self.ask(brokers, 5, &request, patience).await);
+        let request_timeout = brokers.request_timeout;
+        drop(self.call_coordinator(brokers, 5, &request, request_timeout).await);
     }
 
     /// Commits with the current identity. Returns each partition's error, and fails if there is no
@@ -257,18 +261,18 @@ impl Member {
     pub async fn commit(
         &mut self,
         brokers: &mut Brokers,
-        offsets: &[Committing],
-    ) -> Result<Vec<Option<ResponseError>>, Failure> {
-        let by = self.identity().ok_or(Failure::Refused(ResponseError::UnknownMemberId))?;
+        offsets: &[OffsetToCommit],
+    ) -> Result<Vec<Option<ResponseError>>, KafkaError> {
+        let by = self.identity().ok_or(KafkaError::Refused(ResponseError::UnknownMemberId))?;
         let request = commit_request(&self.config.group, &by, brokers, offsets);
-        let patience = brokers.patience;
-        let answer = self.ask(brokers, 8, &request, patience).await;
-        let told = answer.inspect_err(|failure| self.note(failure))?;
-        let told = errors(told.topics);
-        if let Some(error) = told.iter().flatten().next() {
-            self.note(&Failure::Refused(*error));
+        let request_timeout = brokers.request_timeout;
+        let response = self.call_coordinator(brokers, 8, &request, request_timeout).await;
+        let results = response.inspect_err(|failure| self.on_error(failure))?;
+        let results = errors(results.topics);
+        if let Some(error) = results.iter().flatten().next() {
+            self.on_error(&KafkaError::Refused(*error));
         }
-        Ok(told)
+        Ok(results)
     }
 
     /// Fetches the committed offset and its metadata for these partitions.
@@ -276,21 +280,21 @@ impl Member {
         &mut self,
         brokers: &mut Brokers,
         partitions: &[i32],
-    ) -> Result<BTreeMap<i32, Option<(u64, String)>>, Failure> {
+    ) -> Result<BTreeMap<i32, Option<(u64, String)>>, KafkaError> {
         let topic = OffsetFetchRequestTopic::default()
             .with_name(brokers.topic.clone())
             .with_partition_indexes(partitions.to_vec());
         let request = OffsetFetchRequest::default()
             .with_group_id(self.group())
             .with_topics(Some(vec![topic]));
-        let patience = brokers.patience;
-        let answer = self.ask(brokers, 7, &request, patience).await;
-        let answer = answer.inspect_err(|failure| self.note(failure))?;
-        if let Some(error) = answer.error_code.err() {
-            self.note(&Failure::Refused(error));
-            return Err(Failure::Refused(error));
+        let request_timeout = brokers.request_timeout;
+        let response = self.call_coordinator(brokers, 7, &request, request_timeout).await;
+        let response = response.inspect_err(|failure| self.on_error(failure))?;
+        if let Some(error) = response.error_code.err() {
+            self.on_error(&KafkaError::Refused(error));
+            return Err(KafkaError::Refused(error));
         }
-        let found = answer.topics.into_iter().flat_map(|topic| topic.partitions).map(|found| {
+        let found = response.topics.into_iter().flat_map(|topic| topic.partitions).map(|found| {
             let offset = u64::try_from(found.committed_offset).ok();
             let text = found.metadata.unwrap_or_default().to_string();
             (found.partition_index, offset.map(|offset| (offset, text)))
@@ -316,25 +320,25 @@ pub async fn commit_as(
     brokers: &mut Brokers,
     group: &str,
     by: &Identity,
-    offsets: &[Committing],
-) -> Result<Vec<Option<ResponseError>>, Failure> {
+    offsets: &[OffsetToCommit],
+) -> Result<Vec<Option<ResponseError>>, KafkaError> {
     let address = coordinator(brokers, group).await?;
     let request = commit_request(group, by, brokers, offsets);
-    let told = brokers.call(&address, 8, &request).await?;
-    Ok(errors(told.topics))
+    let results = brokers.call(&address, 8, &request).await?;
+    Ok(errors(results.topics))
 }
 
 fn commit_request(
     group: &str,
     by: &Identity,
     brokers: &Brokers,
-    offsets: &[Committing],
+    offsets: &[OffsetToCommit],
 ) -> OffsetCommitRequest {
-    let partitions = offsets.iter().map(|it| {
+    let partitions = offsets.iter().map(|commit| {
         OffsetCommitRequestPartition::default()
-            .with_partition_index(it.partition)
-            .with_committed_offset(i64::try_from(it.offset).expect("offsets have 63 bits"))
-            .with_committed_metadata(Some(it.metadata.clone().into()))
+            .with_partition_index(commit.partition)
+            .with_committed_offset(i64::try_from(commit.offset).expect("offsets have 63 bits"))
+            .with_committed_metadata(Some(commit.metadata.clone().into()))
     });
     let topic = OffsetCommitRequestTopic::default()
         .with_name(brokers.topic.clone())
@@ -351,52 +355,56 @@ fn errors(
     topics: Vec<kafka_protocol::messages::offset_commit_response::OffsetCommitResponseTopic>,
 ) -> Vec<Option<ResponseError>> {
     let partitions = topics.into_iter().flat_map(|topic| topic.partitions);
-    partitions.map(|told| told.error_code.err()).collect()
+    partitions.map(|results| results.error_code.err()).collect()
 }
 
 /// Finds the "host:port" of the group's coordinator.
-async fn coordinator(brokers: &mut Brokers, group: &str) -> Result<String, Failure> {
+async fn coordinator(brokers: &mut Brokers, group: &str) -> Result<String, KafkaError> {
     let key = StrBytes::from_string(group.to_owned());
     let request = FindCoordinatorRequest::default().with_coordinator_keys(vec![key]);
-    let address = brokers.anybody();
+    let address = brokers.any_broker();
     let found = brokers.call(&address, 4, &request).await;
-    let found = found.inspect_err(|_| brokers.ask_another())?;
+    let found = found.inspect_err(|_| brokers.rotate_broker())?;
     let found = &found.coordinators[0];
     match found.error_code.err() {
         Some(error) => {
-            brokers.ask_another();
-            Err(Failure::Refused(error))
+            brokers.rotate_broker();
+            Err(KafkaError::Refused(error))
         }
         None => Ok(format!("{}:{}", found.host, found.port)),
     }
 }
 
 /// Assigns ranges of consecutive partitions; the first members get the longer ranges.
-fn shares(joined: &JoinGroupResponse, brokers: &Brokers) -> Vec<SyncGroupRequestAssignment> {
-    let mut members: Vec<&StrBytes> = joined.members.iter().map(|it| &it.member_id).collect();
+fn assignments(joined: &JoinGroupResponse, brokers: &Brokers) -> Vec<SyncGroupRequestAssignment> {
+    let mut members: Vec<&StrBytes> =
+        joined.members.iter().map(|member| &member.member_id).collect();
     members.sort_unstable();
     let partitions = brokers.partitions();
-    let (each, more) = (partitions.len() / members.len(), partitions.len() % members.len());
+    let each = partitions.len() / members.len();
+    let more = partitions.len() % members.len();
     let mut rest = partitions.as_slice();
-    let mut shares = Vec::with_capacity(members.len());
-    for (place, member) in members.into_iter().enumerate() {
-        let (share, others) = rest.split_at(each + usize::from(place < more));
+    let mut assignments = Vec::with_capacity(members.len());
+    for (index, member) in members.into_iter().enumerate() {
+        let (share, others) = rest.split_at(each + usize::from(index < more));
         rest = others;
         let topic = TopicPartition::default()
             .with_topic(brokers.topic.clone())
             .with_partitions(share.to_vec());
         let share = ConsumerProtocolAssignment::default().with_assigned_partitions(vec![topic]);
-        shares.push(
+        assignments.push(
             SyncGroupRequestAssignment::default()
                 .with_member_id(member.clone())
-                .with_assignment(written(|bytes| share.encode(bytes, 0))),
+                .with_assignment(encode_versioned(|bytes| share.encode(bytes, 0))),
         );
     }
-    shares
+    assignments
 }
 
 /// Encodes a consumer protocol message, prefixed with its version, 0.
-fn written<E: std::fmt::Debug>(encode: impl FnOnce(&mut BytesMut) -> Result<(), E>) -> Bytes {
+fn encode_versioned<E: std::fmt::Debug>(
+    encode: impl FnOnce(&mut BytesMut) -> Result<(), E>,
+) -> Bytes {
     let mut bytes = BytesMut::zeroed(2);
     encode(&mut bytes).expect("version 0 has a place for it");
     bytes.freeze()

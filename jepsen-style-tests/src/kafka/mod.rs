@@ -1,16 +1,16 @@
 //! A simulated Kafka client for one topic, which follows the rules of the Java client.
 //!
 //! - `brokers`: cluster metadata and connections.
-//! - `line`: the idempotent producer's state for one partition.
+//! - `batch_queue`: the idempotent producer's state for one partition.
 //! - `producer`: sends the batches of all partitions, with pipelined requests.
 //! - `consumer`: positions, and their validation after a leader change.
 //! - `member`: a classic group member, with joins, heartbeats and commits.
 //!
 //! `workload/kafka` records the client's operations in the history.
 
+mod batch_queue;
 mod brokers;
 mod consumer;
-mod line;
 mod member;
 mod producer;
 
@@ -18,12 +18,14 @@ pub use kafka_protocol::error::ResponseError;
 
 pub use brokers::{Brokers, Leader};
 pub use consumer::{Consumer, Fetched, Polled};
-pub use member::{Committing, Identity, Member, MemberConfig, Standing, commit_as, is_definite};
-pub use producer::{Delivery, Ended, Parcel, Producer};
+pub use member::{
+    Identity, Member, MemberConfig, MemberState, OffsetToCommit, commit_as, is_definite,
+};
+pub use producer::{Delivery, Outcome, OutgoingBatch, Producer};
 
 /// The error of a Kafka request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Failure {
+pub enum KafkaError {
     /// No response arrived, so the request may have succeeded.
     #[error("no answer: {0}")]
     NoAnswer(String),
@@ -35,7 +37,7 @@ pub enum Failure {
     Damaged(String),
 }
 
-impl Failure {
+impl KafkaError {
     /// The error's code in the history.
     pub fn code(&self) -> String {
         match self {

@@ -15,8 +15,8 @@ use node::env::Socket;
 use quipu_batch::{BatchBuilder, Compression, ProducerIdentity, Record};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::brokers::{AGAIN_AFTER, Brokers, no_answer};
-use super::line::{Attempt, Line, Verdict};
+use super::batch_queue::{Attempt, BatchQueue, Verdict};
+use super::brokers::{Brokers, RETRY_BACKOFF, no_answer};
 
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// The timeout in Produce requests, which is independent of the client's own request timeout.
@@ -24,7 +24,7 @@ const APPEND_WITHIN_MS: i32 = 30_000;
 
 /// Records that are sent to a partition as one batch.
 #[derive(Debug, Clone)]
-pub struct Parcel {
+pub struct OutgoingBatch {
     /// The batch's operation number in the history.
     pub op: u64,
     pub payloads: Vec<Bytes>,
@@ -34,41 +34,41 @@ pub struct Parcel {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Delivery {
     pub op: u64,
-    pub ended: Ended,
+    pub ended: Outcome,
 }
 
 /// The outcome of a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Ended {
+pub enum Outcome {
     /// The batch was written at this offset; `None` if the broker no longer knows the offset.
     Appended(Option<u64>),
     /// The batch failed with an error that is not retriable.
     Refused {
         error: ResponseError,
         /// The batch may have been written nevertheless.
-        is_doubtful: bool,
+        outcome_unknown: bool,
     },
 }
 
 pub struct Producer {
     brokers: Brokers,
     id: u64,
-    lines: BTreeMap<i32, Line<Parcel>>,
-    wires: BTreeMap<String, Wire>,
+    queues: BTreeMap<i32, BatchQueue<OutgoingBatch>>,
+    pipelines: BTreeMap<String, Pipeline>,
     /// For each partition, when its retry backoff ends.
-    rests_until: BTreeMap<i32, Instant>,
+    backoff_until: BTreeMap<i32, Instant>,
 }
 
 /// A connection and its in-flight requests.
-struct Wire {
+struct Pipeline {
     connection: Connection<Socket>,
-    under_way: VecDeque<Request>,
+    in_flight: VecDeque<Request>,
 }
 
 struct Request {
     sent: Sent,
     /// When the request times out.
-    late_at: Instant,
+    deadline: Instant,
     /// By partition, the sequence of its batch.
     batches: BTreeMap<i32, u32>,
 }
@@ -80,30 +80,34 @@ impl Producer {
             let request = InitProducerIdRequest::default()
                 .with_transactional_id(None)
                 .with_transaction_timeout_ms(i32::MAX);
-            let address = brokers.anybody();
+            let address = brokers.any_broker();
             match brokers.call(&address, 4, &request).await {
-                Ok(answer) if answer.error_code == 0 => {
-                    let id = u64::try_from(answer.producer_id.0).ok()?;
-                    let (lines, wires) = (BTreeMap::new(), BTreeMap::new());
-                    let rests_until = BTreeMap::new();
-                    return Some(Self { brokers, id, lines, wires, rests_until });
+                Ok(response) if response.error_code == 0 => {
+                    let id = u64::try_from(response.producer_id.0).ok()?;
+                    let queues = BTreeMap::new();
+                    let pipelines = BTreeMap::new();
+                    let backoff_until = BTreeMap::new();
+                    return Some(Self { brokers, id, queues, pipelines, backoff_until });
                 }
-                _ => brokers.ask_another(),
+                _ => brokers.rotate_broker(),
             }
-            sleep(AGAIN_AFTER).await;
+            sleep(RETRY_BACKOFF).await;
         }
         None
     }
 
     /// Queues a batch for a partition.
-    pub fn push(&mut self, partition: i32, parcel: Parcel) {
-        let count = u32::try_from(parcel.payloads.len()).expect("a parcel is small");
-        self.lines.entry(partition).or_insert_with(|| Line::new(self.id)).push(count, parcel);
+    pub fn push(&mut self, partition: i32, outgoing: OutgoingBatch) {
+        let count = u32::try_from(outgoing.payloads.len()).expect("a parcel is small");
+        self.queues
+            .entry(partition)
+            .or_insert_with(|| BatchQueue::new(self.id))
+            .push(count, outgoing);
     }
 
     /// The number of incomplete batches.
     pub fn backlog(&self) -> usize {
-        self.lines.values().map(Line::len).sum()
+        self.queues.values().map(BatchQueue::len).sum()
     }
 
     /// Sends what is ready, then waits for one response, a timeout or `until`. Returns the
@@ -111,34 +115,41 @@ impl Producer {
     pub async fn turn(&mut self, until: Instant) -> Vec<Delivery> {
         self.brokers.refresh().await;
         self.send().await;
-        let late_at = self.wires.values().filter_map(|wire| wire.under_way.front());
-        let resting = self.rests_until.values().copied().filter(|it| *it > Instant::now());
-        let wake_at = late_at.map(|it| it.late_at).chain(resting).chain([until]).min();
-        let frames = self.wires.iter_mut().filter(|(_, wire)| !wire.under_way.is_empty());
+        let deadline = self.pipelines.values().filter_map(|pipeline| pipeline.in_flight.front());
+        let backing_off = self
+            .backoff_until
+            .values()
+            .copied()
+            .filter(|backoff_end| *backoff_end > Instant::now());
+        let wake_at =
+            deadline.map(|request| request.deadline).chain(backing_off).chain([until]).min();
+        let frames =
+            self.pipelines.iter_mut().filter(|(_, pipeline)| !pipeline.in_flight.is_empty());
         let frames: Vec<_> = frames
-            .map(|(address, wire)| {
-                wire.connection.frame().map(|frame| (address.clone(), frame)).boxed_local()
+            .map(|(address, pipeline)| {
+                pipeline.connection.frame().map(|frame| (address.clone(), frame)).boxed_local()
             })
             .collect();
         let arrived = async {
-            match frames.is_empty() {
-                true => std::future::pending().await,
-                false => select_all(frames).await.0,
+            if frames.is_empty() {
+                std::future::pending().await
+            } else {
+                select_all(frames).await.0
             }
         };
         let (address, frame) = tokio::select! {
             biased;
             arrived = arrived => arrived,
             () = sleep_until(wake_at.unwrap_or(until)) => {
-                self.hang_up_late();
+                self.disconnect_timed_out();
                 return Vec::new();
             }
         };
         match frame {
-            Ok(frame) => self.answered(&address, frame),
+            Ok(frame) => self.on_response(&address, frame),
             Err(error) => {
                 tracing::debug!(address, error = %no_answer(&error), "a connection has ended");
-                self.hang_up(&address);
+                self.disconnect(&address);
                 Vec::new()
             }
         }
@@ -147,7 +158,11 @@ impl Producer {
     /// Stops the producer. Returns the operations of the incomplete batches, whose outcome is
     /// unknown.
     pub fn give_up(self) -> Vec<u64> {
-        self.lines.into_values().flat_map(Line::into_rest).map(|parcel| parcel.op).collect()
+        self.queues
+            .into_values()
+            .flat_map(BatchQueue::into_rest)
+            .map(|outgoing| outgoing.op)
+            .collect()
     }
 
     /// Sends all batches that are ready, with at most one batch per partition in each request.
@@ -157,13 +172,13 @@ impl Producer {
         let now = Instant::now();
         loop {
             let mut requests: BTreeMap<String, BTreeMap<i32, (u32, Bytes)>> = BTreeMap::new();
-            for (partition, line) in &mut self.lines {
+            for (partition, queue) in &mut self.queues {
                 let Some(leader) = self.brokers.leader(*partition) else { continue };
-                if self.rests_until.get(partition).is_some_and(|until| *until > now) {
+                if self.backoff_until.get(partition).is_some_and(|until| *until > now) {
                     continue;
                 }
-                if let Some((identity, parcel)) = line.next() {
-                    let batch = (identity.sequence_first, batch(identity, parcel));
+                if let Some((identity, outgoing)) = queue.next() {
+                    let batch = (identity.sequence_first, batch(identity, outgoing));
                     requests.entry(leader.address).or_default().insert(*partition, batch);
                 }
             }
@@ -179,13 +194,13 @@ impl Producer {
     async fn send_to(&mut self, address: &str, batches: BTreeMap<i32, (u32, Bytes)>) {
         let sequences = batches.iter().map(|(partition, (sequence, _))| (*partition, *sequence));
         let sequences: BTreeMap<i32, u32> = sequences.collect();
-        if !self.wires.contains_key(address) {
+        if !self.pipelines.contains_key(address) {
             match self.brokers.take(address).await {
                 Ok(connection) => {
-                    let wire = Wire { connection, under_way: VecDeque::new() };
-                    self.wires.insert(address.to_owned(), wire);
+                    let pipeline = Pipeline { connection, in_flight: VecDeque::new() };
+                    self.pipelines.insert(address.to_owned(), pipeline);
                 }
-                Err(_) => return self.unanswered(sequences),
+                Err(_) => return self.on_no_response(sequences),
             }
         }
         let data = batches.into_iter().map(|(partition, (_, batch))| {
@@ -198,85 +213,92 @@ impl Producer {
             .with_acks(-1)
             .with_timeout_ms(APPEND_WITHIN_MS)
             .with_topic_data(vec![topic]);
-        let wire = self.wires.get_mut(address).expect("it was just made");
-        match wire.connection.send(9, &request).await {
+        let pipeline = self.pipelines.get_mut(address).expect("it was just made");
+        match pipeline.connection.send(9, &request).await {
             Ok(sent) => {
-                let late_at = Instant::now() + self.brokers.patience;
-                wire.under_way.push_back(Request { sent, late_at, batches: sequences });
+                let deadline = Instant::now() + self.brokers.request_timeout;
+                pipeline.in_flight.push_back(Request { sent, deadline, batches: sequences });
             }
             Err(_) => {
-                self.unanswered(sequences);
-                self.hang_up(address);
+                self.on_no_response(sequences);
+                self.disconnect(address);
             }
         }
     }
 
-    fn answered(&mut self, address: &str, frame: Bytes) -> Vec<Delivery> {
-        let wire = self.wires.get_mut(address).expect("its frame has come");
-        let request = wire.under_way.pop_front().expect("it was waited for");
-        let answer = decode::<ProduceRequest>(frame, request.sent);
-        let mut answer = answer.unwrap_or_else(|error| panic!("of a node: {error}"));
+    fn on_response(&mut self, address: &str, frame: Bytes) -> Vec<Delivery> {
+        let pipeline = self.pipelines.get_mut(address).expect("its frame has come");
+        let request = pipeline.in_flight.pop_front().expect("it was waited for");
+        let response = decode::<ProduceRequest>(frame, request.sent);
+        let mut response = response.unwrap_or_else(|error| panic!("of a node: {error}"));
         let mut deliveries = Vec::new();
-        for told in answer.responses.remove(0).partition_responses {
-            let sequence = request.batches[&told.index];
-            deliveries.extend(self.told(sequence, &told));
+        for result in response.responses.remove(0).partition_responses {
+            let sequence = request.batches[&result.index];
+            deliveries.extend(self.on_partition_response(sequence, &result));
         }
         deliveries
     }
 
-    fn told(&mut self, sequence: u32, told: &PartitionProduceResponse) -> Option<Delivery> {
-        let attempt = match told.error_code.err() {
-            None => Attempt::Appended(told.base_offset),
-            Some(error) => Attempt::Refused(error, told.log_start_offset),
+    fn on_partition_response(
+        &mut self,
+        sequence: u32,
+        result: &PartitionProduceResponse,
+    ) -> Option<Delivery> {
+        let attempt = match result.error_code.err() {
+            None => Attempt::Appended(result.base_offset),
+            Some(error) => Attempt::Refused(error, result.log_start_offset),
         };
         if let Attempt::Refused(error, _) = attempt {
-            tracing::debug!(partition = told.index, sequence, ?error, "a batch was refused");
+            tracing::debug!(partition = result.index, sequence, ?error, "a batch was refused");
         }
-        match self.lines.get_mut(&told.index)?.ended(sequence, attempt)? {
-            Verdict::Appended(parcel, offset) => {
+        match self.queues.get_mut(&result.index)?.ended(sequence, attempt)? {
+            Verdict::Appended(outgoing, offset) => {
                 let offset = offset.and_then(|offset| u64::try_from(offset).ok());
-                Some(Delivery { op: parcel.op, ended: Ended::Appended(offset) })
+                Some(Delivery { op: outgoing.op, ended: Outcome::Appended(offset) })
             }
-            Verdict::Failed { what, error, is_doubtful } => {
-                Some(Delivery { op: what.op, ended: Ended::Refused { error, is_doubtful } })
+            Verdict::Failed { what, error, outcome_unknown } => {
+                Some(Delivery { op: what.op, ended: Outcome::Refused { error, outcome_unknown } })
             }
-            Verdict::Again => {
+            Verdict::Retry => {
                 self.brokers.is_stale = true;
-                self.rests_until.insert(told.index, Instant::now() + AGAIN_AFTER);
+                self.backoff_until.insert(result.index, Instant::now() + RETRY_BACKOFF);
                 None
             }
         }
     }
 
-    fn unanswered(&mut self, batches: BTreeMap<i32, u32>) {
+    fn on_no_response(&mut self, batches: BTreeMap<i32, u32>) {
         self.brokers.is_stale = true;
-        let until = Instant::now() + AGAIN_AFTER;
+        let until = Instant::now() + RETRY_BACKOFF;
         for (partition, sequence) in batches {
-            if let Some(line) = self.lines.get_mut(&partition) {
-                line.ended(sequence, Attempt::NoAnswer);
+            if let Some(queue) = self.queues.get_mut(&partition) {
+                queue.ended(sequence, Attempt::NoAnswer);
             }
-            self.rests_until.insert(partition, until);
+            self.backoff_until.insert(partition, until);
         }
     }
 
     /// Closes the connections whose oldest request has timed out.
-    fn hang_up_late(&mut self) {
+    fn disconnect_timed_out(&mut self) {
         let now = Instant::now();
-        let is_late = |wire: &Wire| wire.under_way.front().is_some_and(|it| it.late_at <= now);
-        let late = self.wires.iter().filter(|(_, wire)| is_late(wire));
+        let is_late = |pipeline: &Pipeline| {
+            pipeline.in_flight.front().is_some_and(|request| request.deadline <= now)
+        };
+        let late = self.pipelines.iter().filter(|(_, pipeline)| is_late(pipeline));
         let late: BTreeSet<String> = late.map(|(address, _)| address.clone()).collect();
-        late.iter().for_each(|address| self.hang_up(address));
+        late.iter().for_each(|address| self.disconnect(address));
     }
 
-    fn hang_up(&mut self, address: &str) {
-        let requests = self.wires.remove(address).map(|wire| wire.under_way).unwrap_or_default();
-        requests.into_iter().for_each(|request| self.unanswered(request.batches));
+    fn disconnect(&mut self, address: &str) {
+        let requests =
+            self.pipelines.remove(address).map(|pipeline| pipeline.in_flight).unwrap_or_default();
+        requests.into_iter().for_each(|request| self.on_no_response(request.batches));
     }
 }
 
-fn batch(identity: ProducerIdentity, parcel: &Parcel) -> Bytes {
+fn batch(identity: ProducerIdentity, outgoing: &OutgoingBatch) -> Bytes {
     let mut builder = BatchBuilder::new(Compression::None, BATCH_BYTES_MAX);
-    for payload in &parcel.payloads {
+    for payload in &outgoing.payloads {
         let record = Record { value: Some(payload.clone()), ..Record::default() };
         builder.push(&record).expect("a parcel is small");
     }
@@ -311,14 +333,15 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_turn_ends_though_two_leaders_can_not_be_reached() {
         let network: Arc<dyn Network> = Arc::new(Silent);
-        let bootstrap = ("a test", vec!["silent:1".to_owned()]);
-        let mut brokers = Brokers::new(network, bootstrap, "orders", Duration::from_secs(5));
+        let bootstrap = vec!["silent:1".to_owned()];
+        let mut brokers =
+            Brokers::new(network, "a test", bootstrap, "orders", Duration::from_secs(5));
         brokers.know_leaders([(0, "silent:1"), (1, "silent:2")]);
-        let (lines, wires, rests_until) = Default::default();
-        let mut producer = Producer { brokers, id: 7, lines, wires, rests_until };
+        let (queues, pipelines, backoff_until) = Default::default();
+        let mut producer = Producer { brokers, id: 7, queues, pipelines, backoff_until };
         for partition in [0, 1] {
-            let parcel = Parcel { op: 1, payloads: vec![Bytes::from_static(b"paid")] };
-            producer.push(partition, parcel);
+            let outgoing = OutgoingBatch { op: 1, payloads: vec![Bytes::from_static(b"paid")] };
+            producer.push(partition, outgoing);
         }
         let begun = Instant::now();
         let turn = timeout(Duration::from_secs(60), producer.turn(begun)).await;

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 /// A follower must apply everything within this time after the last append.
 const WITHIN: Duration = Duration::from_secs(60);
 
-const AGAIN_AFTER: Duration = Duration::from_millis(50);
+const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Compares every partition on every node; no client may be appending. Returns the sum of the end
 /// offsets, and the differences. Fails if an end offset is unavailable.
@@ -17,7 +17,8 @@ pub(super) async fn compare(
     nodes: &[u64],
     (topic, partitions): (&str, u32),
 ) -> anyhow::Result<(u64, Vec<String>)> {
-    let (mut ends, mut differences) = (0, Vec::new());
+    let mut ends = 0;
+    let mut differences = Vec::new();
     for partition in 0..partitions {
         let end = client.list_offsets(topic, partition, Position::Latest).await?.high_watermark;
         ends += end;
@@ -60,6 +61,6 @@ async fn hash_at(
         if Instant::now() >= deadline {
             return Err(why);
         }
-        sleep(AGAIN_AFTER).await;
+        sleep(RETRY_BACKOFF).await;
     }
 }

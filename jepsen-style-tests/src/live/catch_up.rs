@@ -15,11 +15,11 @@ use quipu_client::{Client, NewTopic, Position, Replica};
 use tokio::time::{Instant, sleep};
 
 use crate::live::agreement;
+use crate::live::bulk_load::{BulkLoad, LoadStats, Plan};
 use crate::live::cluster::LiveCluster;
-use crate::live::pump::{Done, Plan, Pump};
+use crate::live::final_reads::read_all;
+use crate::live::harness::{Harness, Report};
 use crate::live::saturate::producers_clients;
-use crate::live::stage::{Report, Stage};
-use crate::live::survey::read_all;
 
 const TOPIC: &str = "bulk";
 const PARTITION: u32 = 0;
@@ -67,20 +67,20 @@ pub(super) struct CatchUp {
 }
 
 /// A running catch-up test: a cluster with a topic under load.
-struct Scene<'a> {
+struct CatchUpTest<'a> {
     args: &'a CatchUp,
-    stage: &'a Stage,
+    harness: &'a Harness,
     cluster: LiveCluster,
     client: Client,
     clients: Vec<Client>,
-    done: Done,
+    stats: LoadStats,
     numbers: Arc<AtomicU64>,
     report: Report,
 }
 
 /// The metrics of one process of the node that catches up.
 #[derive(Debug, Clone, Copy, Default)]
-struct Life {
+struct ProcessMetrics {
     snapshots: f64,
     snapshot_bytes: f64,
     /// Bytes that this process wrote to its log.
@@ -90,18 +90,18 @@ struct Life {
 
 /// A node's end offsets during catch-up, and the metrics before and after the kill.
 #[derive(Debug)]
-struct Course {
+struct CatchUpProgress {
     start: u64,
     killed_end: u64,
     /// The applied end offset at the first response after the restart. Stored entries beyond it are
     /// applied again.
     resumed_end: u64,
     caught_up_end: u64,
-    first: Life,
-    second: Life,
+    first: ProcessMetrics,
+    second: ProcessMetrics,
 }
 
-impl Course {
+impl CatchUpProgress {
     fn memory_mb(&self) -> u64 {
         self.first.memory_max.max(self.second.memory_max) / 1_000_000
     }
@@ -119,13 +119,13 @@ impl CatchUp {
     }
 
     /// Allows for filling once, catching up twice and reading twice.
-    pub(super) fn bound(&self) -> Duration {
+    pub(super) fn time_limit(&self) -> Duration {
         Duration::from_secs(300) + 5 * self.within()
     }
 
-    pub(super) async fn run(&self, stage: &Stage) -> anyhow::Result<Report> {
-        let cluster = stage.cluster().await?;
-        let client = cluster.client(stage.client_config(1)).await?;
+    pub(super) async fn run(&self, harness: &Harness) -> anyhow::Result<Report> {
+        let cluster = harness.cluster().await?;
+        let client = cluster.client(harness.client_config(1)).await?;
         let configs = [
             ("retention.bytes".to_owned(), self.retained_bytes().to_string()),
             ("checkpoint.bytes".to_owned(), CHECKPOINT_BYTES.to_string()),
@@ -133,74 +133,74 @@ impl CatchUp {
         let topic =
             NewTopic { replication_factor: 3, configs: configs.into(), ..NewTopic::new(TOPIC, 1) };
         client.admin().create_topic(topic).await?;
-        let mut scene = Scene {
+        let mut test = CatchUpTest {
             args: self,
-            stage,
-            clients: producers_clients(stage, &cluster).await?,
+            harness,
+            clients: producers_clients(harness, &cluster).await?,
             cluster,
             client,
-            done: Done::default(),
+            stats: LoadStats::default(),
             numbers: Arc::new(AtomicU64::new(0)),
             report: Report::default(),
         };
-        scene.run().await?;
-        Ok(scene.report)
+        test.run().await?;
+        Ok(test.report)
     }
 }
 
-impl Scene<'_> {
+impl CatchUpTest<'_> {
     async fn run(&mut self) -> anyhow::Result<()> {
         let leader = self.leader().await?;
         let others: Vec<u64> = self.cluster.ids().into_iter().filter(|id| *id != leader).collect();
         let [away, broken] = others[..] else { bail!("three nodes are expected") };
-        self.stage.say(format_args!(
+        self.harness.print_line(format_args!(
             "node {leader} leads; node {away} will be away, node {broken} will lose its disk"
         ));
-        let pump = self.pump(0)?;
+        let bulk_load = self.bulk_load(0)?;
         self.fill(HEAD_BYTES, None).await?;
         let end = self.replica(away).await?.high_watermark;
         self.cluster.kill(&[away])?;
-        self.stage.say(format_args!("node {away} is killed; its end is {end}"));
+        self.harness.print_line(format_args!("node {away} is killed; its end is {end}"));
         self.fill(self.args.retained_bytes() + CHECKPOINT_BYTES, Some(end)).await?;
-        pump.stop().await?;
+        bulk_load.stop().await?;
 
-        let pump = self.pump(self.args.rate)?;
-        let mut told = Vec::new();
-        told.push(self.come_back(away, "was away").await?);
+        let bulk_load = self.bulk_load(self.args.rate)?;
+        let mut summaries = Vec::new();
+        summaries.push(self.come_back(away, "was away").await?);
         self.cluster.wait_healthy().await?;
         self.cluster.kill(&[broken])?;
         self.cluster.node(broken).lose_disk()?;
         self.cluster.set("replace-after-ms", "0");
-        told.push(self.come_back(broken, "lost its disk").await?);
-        pump.stop().await?;
+        summaries.push(self.come_back(broken, "lost its disk").await?);
+        bulk_load.stop().await?;
 
         let (ends, differences) =
             agreement::compare(&self.client, &self.cluster.ids(), (TOPIC, 1)).await?;
-        let acked = self.done.acked();
-        let (failed, reason) = self.done.failed();
+        let acked = self.stats.acked();
+        let (failed, reason) = self.stats.failed();
         for node in [away, broken] {
             let (start, values) = read_all(&self.client, node, (TOPIC, PARTITION)).await?;
-            self.stage.say(format_args!(
+            self.harness.print_line(format_args!(
                 "node {node} was read whole: {} records from offset {start} on",
                 values.len()
             ));
             let count = u64::try_from(values.len())?;
-            self.report.demand(start + count == ends, || {
+            self.report.require(start + count == ends, || {
                 format!("node {node} ends at {}, not at {ends}", start + count)
             });
         }
         let report = &mut self.report;
-        report.demand(failed == 0, || format!("{failed} records failed, the first: {reason:?}"));
-        report.demand(ends == acked, || format!("acked {acked}, and the end is {ends}"));
+        report.require(failed == 0, || format!("{failed} records failed, the first: {reason:?}"));
+        report.require(ends == acked, || format!("acked {acked}, and the end is {ends}"));
         let agree = if differences.is_empty() { "agree" } else { "disagree" };
         report.misses.extend(differences);
-        report.line = format!("verdict: acked {acked}, {}, replicas {agree}", told.join(", "));
+        report.line = format!("verdict: acked {acked}, {}, replicas {agree}", summaries.join(", "));
         report.violations = self.cluster.violations();
         report.errors_logged = self.cluster.errors_logged();
         Ok(())
     }
 
-    fn pump(&self, rate: u32) -> anyhow::Result<Pump> {
+    fn bulk_load(&self, rate: u32) -> anyhow::Result<BulkLoad> {
         let plan = Plan {
             topic: TOPIC,
             partitions: 1,
@@ -208,12 +208,16 @@ impl Scene<'_> {
             value_bytes: self.args.value_bytes,
             rate,
         };
-        Pump::start(&self.clients, &plan, &self.done, &self.numbers)
+        BulkLoad::start(&self.clients, &plan, &self.stats, &self.numbers)
     }
 
     async fn leader(&self) -> anyhow::Result<u64> {
         let topic = self.client.admin().describe_topic(TOPIC).await?;
-        topic.partitions.first().and_then(|it| it.leader).context("the partition has no leader")
+        topic
+            .partitions
+            .first()
+            .and_then(|partition| partition.leader)
+            .context("the partition has no leader")
     }
 
     async fn replica(&self, node: u64) -> anyhow::Result<Replica> {
@@ -224,7 +228,8 @@ impl Scene<'_> {
     async fn fill(&self, bytes: u64, end: Option<u64>) -> anyhow::Result<()> {
         let value_bytes = u64::try_from(self.args.value_bytes)?;
         let deadline = Instant::now() + self.args.within();
-        let (started, acked) = (Instant::now(), self.done.acked());
+        let started = Instant::now();
+        let acked = self.stats.acked();
         loop {
             let offsets = self.client.list_offsets(TOPIC, PARTITION, Position::Latest).await?;
             let retained = (offsets.high_watermark - offsets.log_start_offset) * value_bytes;
@@ -232,9 +237,9 @@ impl Scene<'_> {
                 && end.is_none_or(|end| offsets.log_start_offset > end)
             {
                 let millis = u64::try_from(started.elapsed().as_millis())?.max(1);
-                let rate = (self.done.acked() - acked) * value_bytes / 1_000 / millis;
+                let rate = (self.stats.acked() - acked) * value_bytes / 1_000 / millis;
                 let start = offsets.log_start_offset;
-                self.stage.say(format_args!(
+                self.harness.print_line(format_args!(
                     "{} MiB retained, the log starts at {start}; filled at {rate} MB/s",
                     retained / MIB
                 ));
@@ -243,7 +248,7 @@ impl Scene<'_> {
             if Instant::now() >= deadline {
                 bail!(
                     "not filled in time: {offsets:?}, {retained} bytes, {:?}",
-                    self.done.failed()
+                    self.stats.failed()
                 );
             }
             sleep(POLL).await;
@@ -253,15 +258,17 @@ impl Scene<'_> {
     /// Restarts a node, kills it halfway through its catch-up, and lets it finish.
     async fn come_back(&mut self, node: u64, why: &str) -> anyhow::Result<String> {
         let before = self.rate_over(BEFORE).await;
-        let (p50_before, p99_before) = self.done.latencies();
-        let (started, acked) = (Instant::now(), self.done.acked());
+        let (p50_before, p99_before) = self.stats.latencies();
+        let started = Instant::now();
+        let acked = self.stats.acked();
         self.cluster.start_node(node)?;
         let offsets = self.client.list_offsets(TOPIC, PARTITION, Position::Latest).await?;
-        let (start, end) = (offsets.log_start_offset, offsets.high_watermark);
+        let start = offsets.log_start_offset;
+        let end = offsets.high_watermark;
         let middle = start + (end - start) * KILL_AT_PERCENT / 100;
         let (killed_end, first) = self.wait_end(node, middle).await?;
         self.cluster.kill(&[node])?;
-        self.stage.say(format_args!(
+        self.harness.print_line(format_args!(
             "node {node}, which {why}: the log is {start}..{end}; killed at {killed_end} after \
              {} ms",
             started.elapsed().as_millis()
@@ -270,10 +277,10 @@ impl Scene<'_> {
         let resumed_end = self.first_end(node).await?;
         let (caught_up_end, second) = self.wait_caught_up(node).await?;
         let took = started.elapsed();
-        let during = rate(self.done.acked() - acked, took);
-        let (p50, p99) = self.done.latencies();
+        let during = rate(self.stats.acked() - acked, took);
+        let (p50, p99) = self.stats.latencies();
         let percent = during * 100 / before.max(1);
-        self.stage.say(format_args!(
+        self.harness.print_line(format_args!(
             "node {node} caught up with {} records in {} ms; appends {during}/s, {percent} % of \
              {before}/s before; p50/p99 {}/{} ms, before {}/{} ms",
             caught_up_end - start,
@@ -283,28 +290,30 @@ impl Scene<'_> {
             p50_before.as_millis(),
             p99_before.as_millis(),
         ));
-        let course = Course { start, killed_end, resumed_end, caught_up_end, first, second };
-        self.judge(node, &course, percent);
+        let progress =
+            CatchUpProgress { start, killed_end, resumed_end, caught_up_end, first, second };
+        self.judge(node, &progress, percent);
         Ok(format!(
             "node that {why}: {} snapshots, {} MB, leader at {percent} %",
             first.snapshots + second.snapshots,
-            course.memory_mb()
+            progress.memory_mb()
         ))
     }
 
-    fn judge(&mut self, node: u64, course: &Course, percent: u64) {
-        let Course { start, killed_end, resumed_end, caught_up_end, first, second } = course;
+    fn judge(&mut self, node: u64, progress: &CatchUpProgress, percent: u64) {
+        let CatchUpProgress { start, killed_end, resumed_end, caught_up_end, first, second } =
+            progress;
         let value_bytes = u64::try_from(self.args.value_bytes).unwrap_or(u64::MAX);
         let lacked = (caught_up_end - killed_end) * value_bytes;
         let had = (killed_end - start) * value_bytes;
-        self.stage.say(format_args!(
+        self.harness.print_line(format_args!(
             "node {node} resumed at {resumed_end} and wrote {} MiB of log; it lacked {} MiB and \
              had {} MiB",
             mebibytes(second.log_bytes),
             lacked / MIB,
             had / MIB,
         ));
-        self.stage.say(format_args!(
+        self.harness.print_line(format_args!(
             "node {node}: snapshots {} ({} bytes), after the kill {} ({} bytes); memory at most \
              {} and {} MB",
             first.snapshots,
@@ -314,43 +323,44 @@ impl Scene<'_> {
             first.memory_max / 1_000_000,
             second.memory_max / 1_000_000,
         ));
-        let Scene { report, args, .. } = self;
+        let CatchUpTest { report, args, .. } = self;
         let snapshots = first.snapshots + second.snapshots;
         let bytes = first.snapshot_bytes + second.snapshot_bytes;
-        report.demand(snapshots == 1.0, || format!("node {node} installed {snapshots} snapshots"));
-        report.demand(bytes < SNAPSHOT_BYTES_MAX, || format!("snapshots of {bytes} bytes"));
-        report.demand(second.snapshots == 0.0, || {
+        report.require(snapshots == 1.0, || format!("node {node} installed {snapshots} snapshots"));
+        report.require(bytes < SNAPSHOT_BYTES_MAX, || format!("snapshots of {bytes} bytes"));
+        report.require(second.snapshots == 0.0, || {
             format!("node {node} installed {} snapshots after it was killed", second.snapshots)
         });
         // Allow for batch headers and for entries in flight at the kill, but not for starting over.
         let expected = (lacked + lacked / 10 + had / 4) / MIB;
         let wrote = mebibytes(second.log_bytes);
-        report.demand(resumed_end > start && wrote <= expected, || {
+        report.require(resumed_end > start && wrote <= expected, || {
             format!(
                 "node {node} resumed at {resumed_end} and wrote {wrote} MiB, more than {expected}"
             )
         });
-        let memory = course.memory_mb();
-        report.demand(memory < args.memory_mb_max, || format!("node {node} used {memory} MB"));
-        report.demand(percent >= args.rate_percent_min, || {
+        let memory = progress.memory_mb();
+        report.require(memory < args.memory_mb_max, || format!("node {node} used {memory} MB"));
+        report.require(percent >= args.rate_percent_min, || {
             format!("the leader kept {percent} % of its append rate while node {node} caught up")
         });
     }
 
     async fn rate_over(&self, time: Duration) -> u64 {
-        let (from, acked) = (Instant::now(), self.done.acked());
+        let from = Instant::now();
+        let acked = self.stats.acked();
         sleep(time).await;
-        rate(self.done.acked() - acked, from.elapsed())
+        rate(self.stats.acked() - acked, from.elapsed())
     }
 
     /// Waits until the node's end offset reaches `offset`. Returns that end offset and its metrics.
-    async fn wait_end(&self, node: u64, offset: u64) -> anyhow::Result<(u64, Life)> {
+    async fn wait_end(&self, node: u64, offset: u64) -> anyhow::Result<(u64, ProcessMetrics)> {
         let deadline = Instant::now() + self.args.within();
         loop {
             if let Ok(replica) = self.replica(node).await
                 && replica.high_watermark >= offset
             {
-                return Ok((replica.high_watermark, self.life(node).await?));
+                return Ok((replica.high_watermark, self.process_metrics(node).await?));
             }
             anyhow::ensure!(Instant::now() < deadline, "node {node} did not come to {offset}");
             sleep(POLL).await;
@@ -369,24 +379,24 @@ impl Scene<'_> {
         }
     }
 
-    async fn wait_caught_up(&self, node: u64) -> anyhow::Result<(u64, Life)> {
+    async fn wait_caught_up(&self, node: u64) -> anyhow::Result<(u64, ProcessMetrics)> {
         let deadline = Instant::now() + self.args.within();
         loop {
             let offsets = self.client.list_offsets(TOPIC, PARTITION, Position::Latest).await?;
             let end = self.replica(node).await.map_or(0, |replica| replica.high_watermark);
             let lag = offsets.high_watermark.saturating_sub(end);
             if lag < CAUGHT_UP_LAG {
-                return Ok((end, self.life(node).await?));
+                return Ok((end, self.process_metrics(node).await?));
             }
             anyhow::ensure!(Instant::now() < deadline, "node {node} still lacks {lag} records");
             sleep(POLL).await;
         }
     }
 
-    async fn life(&self, node: u64) -> anyhow::Result<Life> {
+    async fn process_metrics(&self, node: u64) -> anyhow::Result<ProcessMetrics> {
         let metrics = self.cluster.metrics(node).await?;
         let pid = self.cluster.node(node).pid().context("the node is down")?;
-        Ok(Life {
+        Ok(ProcessMetrics {
             snapshots: metrics.get("quipu_snapshots_installed_total")?,
             snapshot_bytes: metrics.get("quipu_snapshots_installed_bytes_total")?,
             log_bytes: metrics.get("quipu_log_writer_bytes_total")?,

@@ -61,7 +61,7 @@ impl LiveCluster {
                 Err(error) => Err(error),
             };
             let Err(error) = formed else { return Ok(()) };
-            self.take_note_of_ends();
+            self.collect_exits();
             if let Some(stopped) = self.stopped.first() {
                 bail!("the cluster can't be formed: {stopped}");
             }
@@ -114,7 +114,7 @@ impl LiveCluster {
         ids: &[u64],
         meanwhile: impl FnOnce() -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        self.take_note_of_ends();
+        self.collect_exits();
         for id in ids.iter().filter(|id| self.node(**id).is_up()).copied().collect::<Vec<_>>() {
             self.node_mut(id).kill()?;
         }
@@ -136,7 +136,7 @@ impl LiveCluster {
                 Ok((_, reason)) => reason,
                 Err(error) => format!("{error:#}"),
             };
-            self.take_note_of_ends();
+            self.collect_exits();
             let log = || self.node(id).log_end();
             if !self.node(id).is_up() {
                 bail!("node {id} ended while starting; its log ends with:\n{}", log());
@@ -190,10 +190,11 @@ impl LiveCluster {
         Ok(all)
     }
 
-    fn take_note_of_ends(&mut self) {
+    fn collect_exits(&mut self) {
         for node in &mut self.nodes {
             if let Some(status) = node.ended() {
-                let (id, log) = (node.id, node.log_end());
+                let id = node.id;
+                let log = node.log_end();
                 self.stopped.push(format!("node {id}: {status}; its log ends with:\n{log}"));
             }
         }
@@ -201,7 +202,7 @@ impl LiveCluster {
 
     /// Unexpected exits, and panics in the logs.
     pub(super) fn violations(&mut self) -> Vec<Violation> {
-        self.take_note_of_ends();
+        self.collect_exits();
         let stopped = self.stopped.iter().cloned();
         let mut violations: Vec<Violation> =
             stopped.map(|reason| Violation::NodeStopped { reason }).collect();
@@ -221,17 +222,17 @@ impl LiveCluster {
         let mut kinds = std::collections::BTreeMap::new();
         for node in &self.nodes {
             for line in node.log().lines() {
-                if let Some((_, said)) = line.split_once(" ERROR ") {
+                if let Some((_, text)) = line.split_once(" ERROR ") {
                     // Group lines that differ only in their numbers.
-                    let kind: String = said.chars().filter(|c| !c.is_ascii_digit()).collect();
-                    let entry = kinds.entry(kind).or_insert((0_u64, node.id, said.to_owned()));
+                    let kind: String = text.chars().filter(|c| !c.is_ascii_digit()).collect();
+                    let entry = kinds.entry(kind).or_insert((0_u64, node.id, text.to_owned()));
                     entry.0 += 1;
                 }
             }
         }
         let lines = kinds.into_values();
         lines
-            .map(|(count, id, said)| format!("{count} × ERROR, first on node {id}: {said}"))
+            .map(|(count, id, text)| format!("{count} × ERROR, first on node {id}: {text}"))
             .collect()
     }
 }

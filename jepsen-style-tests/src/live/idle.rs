@@ -8,12 +8,12 @@ use quipu_client::{AppendOptions, AppendRecord, NewTopic};
 use tokio::time::{Instant, sleep};
 
 use crate::live::cluster::LiveCluster;
-use crate::live::stage::{Report, Stage};
+use crate::live::harness::{Harness, Report};
 
 const TOPIC: &str = "idle";
 
 /// All groups must quiesce within this time after the last append.
-const PARKED_WITHIN: Duration = Duration::from_secs(60);
+const QUIESCED_WITHIN: Duration = Duration::from_secs(60);
 
 const POLL: Duration = Duration::from_millis(500);
 
@@ -33,17 +33,17 @@ pub(super) struct Idle {
 
 impl Idle {
     /// The measurement, plus time to create the partitions and let them quiesce.
-    pub(super) fn bound(&self) -> Duration {
+    pub(super) fn time_limit(&self) -> Duration {
         Duration::from_secs(300 + self.seconds)
     }
 
-    pub(super) async fn run(&self, stage: &Stage) -> anyhow::Result<Report> {
-        let mut cluster = stage.cluster().await?;
-        let client = cluster.client(stage.client_config(1)).await?;
+    pub(super) async fn run(&self, harness: &Harness) -> anyhow::Result<Report> {
+        let mut cluster = harness.cluster().await?;
+        let client = cluster.client(harness.client_config(1)).await?;
         let created_at = Instant::now();
         let topic = NewTopic { replication_factor: 3, ..NewTopic::new(TOPIC, self.partitions) };
         client.admin().create_topic(topic).await?;
-        stage.say(format_args!(
+        harness.print_line(format_args!(
             "{} partitions created in {} ms",
             self.partitions,
             created_at.elapsed().as_millis()
@@ -54,7 +54,7 @@ impl Idle {
             client.append(TOPIC, partition, records, AppendOptions::default()).await?;
         }
         drop(client);
-        let parked = self.wait_parked(stage, &cluster).await?;
+        let quiesced = self.wait_quiesced(harness, &cluster).await?;
 
         let before = cpu_times(&cluster)?;
         let started = Instant::now();
@@ -66,7 +66,7 @@ impl Idle {
             let percent = (*after - *before).as_secs_f64() / seconds * 100.0;
             percent_all += percent;
             let used = usage(cluster.node(*node).pid().unwrap_or(0))?;
-            stage.say(format_args!(
+            harness.print_line(format_args!(
                 "node {node}: {percent:.1} % of a core, {} MB resident, {} MB at most",
                 used.resident_bytes / 1_000_000,
                 used.resident_bytes_max / 1_000_000,
@@ -80,16 +80,20 @@ impl Idle {
         let violations = cluster.violations();
         let errors_logged = cluster.errors_logged();
         let mut report = Report { line, violations, errors_logged, ..Report::default() };
-        report.demand(percent_all < self.percent_max, || {
+        report.require(percent_all < self.percent_max, || {
             format!("{percent_all:.1} % of a core is not below {} %", self.percent_max)
         });
-        report.demand(parked, || "not every group was parked in time".to_owned());
+        report.require(quiesced, || "not every group was parked in time".to_owned());
         Ok(report)
     }
 
     /// Waits until all groups are quiesced. Returns false on timeout.
-    async fn wait_parked(&self, stage: &Stage, cluster: &LiveCluster) -> anyhow::Result<bool> {
-        let deadline = Instant::now() + PARKED_WITHIN;
+    async fn wait_quiesced(
+        &self,
+        harness: &Harness,
+        cluster: &LiveCluster,
+    ) -> anyhow::Result<bool> {
+        let deadline = Instant::now() + QUIESCED_WITHIN;
         let started = Instant::now();
         loop {
             let mut counts = Vec::new();
@@ -98,15 +102,15 @@ impl Idle {
                 counts.push((node, metrics.get("quipu_groups_parked")?, hosted));
             }
             // Each node counts only the quiesced groups that it leads.
-            let parked: f64 = counts.iter().map(|(_, parked, _)| parked).sum();
-            let all = counts.iter().all(|(_, _, hosted)| parked >= *hosted);
+            let quiesced: f64 = counts.iter().map(|(_, quiesced, _)| quiesced).sum();
+            let all = counts.iter().all(|(_, _, hosted)| quiesced >= *hosted);
             if all || Instant::now() >= deadline {
-                for (node, parked, hosted) in counts {
-                    stage.say(format_args!(
-                        "node {node}: leads {parked} parked groups, of {hosted} groups hosted"
+                for (node, quiesced, hosted) in counts {
+                    harness.print_line(format_args!(
+                        "node {node}: leads {quiesced} parked groups, of {hosted} groups hosted"
                     ));
                 }
-                stage.say(format_args!("waited {} ms", started.elapsed().as_millis()));
+                harness.print_line(format_args!("waited {} ms", started.elapsed().as_millis()));
                 return Ok(all);
             }
             sleep(POLL).await;

@@ -46,12 +46,13 @@ pub(super) fn judge(history: &History) -> Judgement {
     let mut counts = Counts { replicas_agree: true, ..Counts::default() };
     for (number, partition) in &observations.partitions {
         counts.add_appends(partition);
-        counts.add_surveys(partition);
+        counts.add_final_reads(partition);
         if checkers::replicas_agree::check(*number, partition).is_err() {
             counts.replicas_agree = false;
         }
     }
-    let reordered = |it: &&Violation| matches!(it, Violation::AppendsReordered { .. });
+    let reordered =
+        |violation: &&Violation| matches!(violation, Violation::AppendsReordered { .. });
     counts.reordered = violations.iter().filter(reordered).count();
     Judgement { counts, violations }
 }
@@ -68,26 +69,30 @@ impl Counts {
         }
     }
 
-    fn add_surveys(&mut self, partition: &PartitionObservations) {
-        let surveys = &partition.surveys;
-        self.read += surveys.iter().map(|survey| survey.values.len()).min().unwrap_or(0);
-        let compared = surveys.iter().filter(|survey| survey.chain_hash.is_some()).count();
-        self.replicas_agree &= compared > 0 && compared == surveys.len();
-        let (mut lost, mut duplicated) = (0, 0);
-        for survey in surveys {
+    fn add_final_reads(&mut self, partition: &PartitionObservations) {
+        let final_reads = &partition.final_reads;
+        self.read +=
+            final_reads.iter().map(|final_read| final_read.values.len()).min().unwrap_or(0);
+        let compared =
+            final_reads.iter().filter(|final_read| final_read.chain_hash.is_some()).count();
+        self.replicas_agree &= compared > 0 && compared == final_reads.len();
+        let mut lost = 0;
+        let mut duplicated = 0;
+        for final_read in final_reads {
             let mut times: BTreeMap<u64, usize> = BTreeMap::new();
-            for value in &survey.values {
+            for value in &final_read.values {
                 *times.entry(*value).or_default() += 1;
             }
             let more = times.values().map(|times| times - 1).sum::<usize>();
             duplicated = duplicated.max(more);
-            let place = |offset: u64| {
-                let index = usize::try_from(offset.checked_sub(survey.start)?).ok()?;
-                survey.values.get(index)
+            let value_at = |offset: u64| {
+                let index = usize::try_from(offset.checked_sub(final_read.start)?).ok()?;
+                final_read.values.get(index)
             };
             let offsets = partition.appends.iter().flat_map(|append| append.offsets());
-            let kept = offsets.filter(|(offset, _)| *offset >= survey.start);
-            lost = lost.max(kept.filter(|(offset, value)| place(*offset) != Some(value)).count());
+            let kept = offsets.filter(|(offset, _)| *offset >= final_read.start);
+            lost =
+                lost.max(kept.filter(|(offset, value)| value_at(*offset) != Some(value)).count());
         }
         self.lost += lost;
         self.duplicated += duplicated;
@@ -95,7 +100,8 @@ impl Counts {
 
     /// Formats the verdict line. `failover` is the longest outage that the faults caused.
     pub(super) fn line(&self, failover: Option<Duration>) -> String {
-        let failover = failover.map_or("none".to_owned(), |it| format!("{} ms", it.as_millis()));
+        let failover =
+            failover.map_or("none".to_owned(), |pause| format!("{} ms", pause.as_millis()));
         format!("verdict: {self}, failover {failover}, {}", self.agreement())
     }
 
@@ -130,14 +136,14 @@ mod tests {
     }
 
     fn surveyed(op: u64, node: u64, values: &[u64], hash: Option<&str>) -> [What; 2] {
-        let call = Call::FinalLog { partition: 0, node };
+        let call = Call::Survey { partition: 0, node };
         let chain_hash = hash.map(str::to_owned);
         let answer = Answer::Log { start: 0, values: values.to_vec(), chain_hash };
         [What::Invoke { op, call }, What::Ok { op, answer }]
     }
 
     #[test]
-    fn a_run_that_kept_everything_says_so() {
+    fn a_clean_run_has_a_clean_verdict_line() {
         let mut parts = Vec::from(acked(1, 10, 0));
         parts.extend(acked(2, 11, 1));
         for node in 1..=3 {
@@ -164,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_does_not_tell_its_hash_does_not_agree() {
+    fn a_missing_chain_hash_counts_as_disagreement() {
         let mut parts = Vec::from(acked(1, 10, 0));
         parts.extend(surveyed(2, 1, &[10], None));
         assert!(!judge(&history(parts)).counts.replicas_agree);

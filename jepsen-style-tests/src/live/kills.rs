@@ -14,12 +14,12 @@ use tokio::time::{Instant, sleep};
 use crate::history::{FaultResult, History, What};
 use crate::live::NODES;
 use crate::live::cluster::LiveCluster;
+use crate::live::final_reads::read_final_logs;
+use crate::live::harness::{Harness, Report};
 use crate::live::judge::judge;
 use crate::live::load::{Acks, Load, Plan};
 use crate::live::loop_disks::LoopDisks;
 use crate::live::recorder::Recorder;
-use crate::live::stage::{Report, Stage};
-use crate::live::survey::survey;
 use crate::violation::Violation;
 
 const TOPIC: &str = "kills";
@@ -88,8 +88,8 @@ struct Measured {
 }
 
 /// A running kill test: a cluster under load.
-pub(super) struct Scene<'a> {
-    stage: &'a Stage,
+pub(super) struct KillTest<'a> {
+    harness: &'a Harness,
     cluster: LiveCluster,
     /// If set, each kill is also a power cut. Invariant: declared after `cluster`, so that the
     /// nodes are dropped first.
@@ -103,43 +103,43 @@ pub(super) struct Scene<'a> {
 
 impl KillAll {
     /// Allows a fixed time for each round, plus setup and the final reads.
-    pub(super) fn bound(&self) -> Duration {
+    pub(super) fn time_limit(&self) -> Duration {
         Duration::from_secs(240) + Duration::from_secs(30) * self.rounds
     }
 
-    pub(super) async fn run(&self, stage: &Stage) -> anyhow::Result<Report> {
-        let scene = Scene::set(stage, &self.appends, stage.dir()).await?;
-        scene.kill_all_repeatedly(self.rounds, &self.appends).await
+    pub(super) async fn run(&self, harness: &Harness) -> anyhow::Result<Report> {
+        let test = KillTest::start(harness, &self.appends, harness.dir()).await?;
+        test.kill_all_repeatedly(self.rounds, &self.appends).await
     }
 }
 
 impl KillTurns {
     /// Twice the requested duration, plus time for setup and the final reads.
-    pub(super) fn bound(&self) -> Duration {
+    pub(super) fn time_limit(&self) -> Duration {
         Duration::from_secs(300 + 2 * self.seconds)
     }
 
-    pub(super) async fn run(&self, stage: &Stage) -> anyhow::Result<Report> {
-        let mut scene = Scene::set(stage, &self.appends, stage.dir()).await?;
+    pub(super) async fn run(&self, harness: &Harness) -> anyhow::Result<Report> {
+        let mut test = KillTest::start(harness, &self.appends, harness.dir()).await?;
         let until = Instant::now() + Duration::from_secs(self.seconds);
         for node in (1..=NODES).cycle() {
-            if Instant::now() >= until || !scene.kill_one(node).await? {
+            if Instant::now() >= until || !test.kill_one(node).await? {
                 break;
             }
         }
-        scene.end(&self.appends).await
+        test.end(&self.appends).await
     }
 }
 
-impl<'a> Scene<'a> {
+impl<'a> KillTest<'a> {
     /// A cluster whose data directories in `dir` are on `disks`.
     pub(super) async fn on_disks(
-        stage: &'a Stage,
+        harness: &'a Harness,
         appends: &Appends,
         dir: &Path,
         disks: LoopDisks,
     ) -> anyhow::Result<Self> {
-        Ok(Self { disks: Some(disks), ..Self::set(stage, appends, dir).await? })
+        Ok(Self { disks: Some(disks), ..Self::start(harness, appends, dir).await? })
     }
 
     /// Kills all nodes `rounds` times, then checks the history.
@@ -169,15 +169,15 @@ impl<'a> Scene<'a> {
         self.end(appends).await
     }
 
-    async fn set(stage: &'a Stage, appends: &Appends, dir: &Path) -> anyhow::Result<Self> {
-        let cluster = stage.cluster_in(dir).await?;
-        let client = cluster.client(stage.client_config(1)).await?;
+    async fn start(harness: &'a Harness, appends: &Appends, dir: &Path) -> anyhow::Result<Self> {
+        let cluster = harness.cluster_in(dir).await?;
+        let client = cluster.client(harness.client_config(1)).await?;
         let topic = NewTopic { replication_factor: 3, ..NewTopic::new(TOPIC, PARTITIONS) };
         client.admin().create_topic(topic).await?;
-        let recorder = stage.recorder()?;
+        let recorder = harness.recorder()?;
         let mut clients = Vec::new();
         for producer in 0..PRODUCERS {
-            clients.push(cluster.client(stage.client_config(10 + u64::from(producer))).await?);
+            clients.push(cluster.client(harness.client_config(10 + u64::from(producer))).await?);
         }
         let plan = Plan {
             topic: TOPIC,
@@ -188,11 +188,12 @@ impl<'a> Scene<'a> {
             value_bytes: appends.value_bytes,
         };
         let load = Load::start(&clients, &plan, &recorder)?;
-        let rng = stage.rng(2);
+        let rng = harness.rng(2);
         let measured = Measured::default();
-        let mut scene = Self { stage, cluster, disks: None, client, recorder, load, rng, measured };
-        scene.serves_since(Instant::now()).await;
-        Ok(scene)
+        let mut test =
+            Self { harness, cluster, disks: None, client, recorder, load, rng, measured };
+        test.serves_since(Instant::now()).await;
+        Ok(test)
     }
 
     /// Waits until every partition has acknowledged an append at or after `since`. Returns the
@@ -249,7 +250,7 @@ impl<'a> Scene<'a> {
         let Some((first, all)) = self.serves_since(restarted_at).await else { return Ok(false) };
         self.measured.first_ack.push(first - restarted_at);
         self.measured.pause.push(all - killed_at);
-        self.stage.say(format_args!(
+        self.harness.print_line(format_args!(
             "round {round}: killed all{}, {acked} acked before; after the restart ready in {} ms, \
              first ack in {} ms, all partitions in {} ms",
             if again { " twice" } else { "" },
@@ -264,8 +265,9 @@ impl<'a> Scene<'a> {
     async fn kill_one(&mut self, node: u64) -> anyhow::Result<bool> {
         self.stay_up().await;
         let topic = self.client.admin().describe_topic(TOPIC).await?;
-        let led = topic.partitions.iter().filter(|it| it.leader == Some(node));
-        let led: Vec<(u32, u64)> = led.map(|it| (it.partition, it.leader_epoch)).collect();
+        let led = topic.partitions.iter().filter(|partition| partition.leader == Some(node));
+        let led: Vec<(u32, u64)> =
+            led.map(|partition| (partition.partition, partition.leader_epoch)).collect();
         let killed_at = Instant::now();
         self.kill(&[node], &format!("node {node}, which led {} partitions", led.len())).await?;
         let Some(pause) = self.taken_over(killed_at, &led).await else { return Ok(false) };
@@ -279,7 +281,7 @@ impl<'a> Scene<'a> {
         let ready = restarted_at.elapsed();
         self.recorder.fault("kill", FaultResult::Removed, format!("node {node}"));
         let Some((_, all)) = self.serves_since(restarted_at).await else { return Ok(false) };
-        self.stage.say(format_args!(
+        self.harness.print_line(format_args!(
             "killed node {node}, which led {} partitions: taken over in {} ms; ready again in \
              {} ms, all partitions serve after {} ms",
             led.len(),
@@ -332,7 +334,7 @@ impl<'a> Scene<'a> {
     /// Stops the load, reads every node's log, and checks the history.
     async fn end(mut self, appends: &Appends) -> anyhow::Result<Report> {
         for violation in &self.measured.violations {
-            self.stage.say(format_args!("{violation}"));
+            self.harness.print_line(format_args!("{violation}"));
         }
         // Read all nodes, even after a failed round.
         for id in self.cluster.ids() {
@@ -342,17 +344,18 @@ impl<'a> Scene<'a> {
             }
         }
         self.load.stop().await?;
-        self.stage.say("the load has ended; every node is read");
+        self.harness.print_line("the load has ended; every node is read");
         let topic = (TOPIC, PARTITIONS);
         let mut violations = self.measured.violations;
-        violations.extend(survey(&self.cluster, &self.client, topic, &self.recorder).await);
+        violations
+            .extend(read_final_logs(&self.cluster, &self.client, topic, &self.recorder).await);
         violations.extend(self.cluster.violations());
         let history = self.recorder.finish()?;
         let judgement = judge(&history);
         violations.extend(judgement.violations);
         let counts = &judgement.counts;
         let rate = per_second(self.measured.acked_up, self.measured.up);
-        self.stage.say(format_args!(
+        self.harness.print_line(format_args!(
             "{rate} records/s acknowledged while up ({} s), {} unknown, {} refused",
             self.measured.up.as_secs(),
             counts.unknown,
@@ -360,17 +363,19 @@ impl<'a> Scene<'a> {
         ));
         let first_ack = spread(&mut self.measured.first_ack);
         let pause = spread(&mut self.measured.pause);
-        self.stage.say(format_args!("from a restart of all nodes to the first ack: {first_ack}"));
-        self.stage.say(format_args!("from a kill to acks in every partition hit: {pause}"));
+        self.harness
+            .print_line(format_args!("from a restart of all nodes to the first ack: {first_ack}"));
+        self.harness
+            .print_line(format_args!("from a kill to acks in every partition hit: {pause}"));
         let line = counts.line(self.measured.pause.last().copied());
         let errors_logged = self.cluster.errors_logged();
         let mut report = Report { line, violations, history, errors_logged, ..Report::default() };
         // The rate on loop devices is not meaningful.
-        report.demand(self.disks.is_some() || rate >= u64::from(appends.rate), || {
+        report.require(self.disks.is_some() || rate >= u64::from(appends.rate), || {
             format!("{rate} records/s were reached while up, not {}", appends.rate)
         });
         let agree = judgement.counts.replicas_agree;
-        report.demand(agree, || "not every replica told the same chain hash".to_owned());
+        report.require(agree, || "not every replica told the same chain hash".to_owned());
         // Every outage is far shorter than the delivery timeout, so no append may fail.
         let given_up = failures(&report.history);
         report.misses.extend(given_up);
@@ -390,10 +395,10 @@ fn failures(history: &History) -> Vec<String> {
         let entry = reasons.entry((outcome, &error.code)).or_insert((0, &error.message));
         entry.0 += 1;
     }
-    let told = reasons.into_iter().map(|((outcome, code), (count, message))| {
+    let lines = reasons.into_iter().map(|((outcome, code), (count, message))| {
         format!("{count} operations {outcome}, {code}, such as: {message}")
     });
-    told.collect()
+    lines.collect()
 }
 
 fn per_second(count: usize, time: Duration) -> u64 {

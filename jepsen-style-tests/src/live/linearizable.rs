@@ -22,10 +22,10 @@ use tokio::time::{Instant, sleep};
 
 use crate::history::{Answer, Call, FaultResult, History};
 use crate::live::cluster::LiveCluster;
+use crate::live::final_reads::read_final_logs;
+use crate::live::harness::{Harness, Report};
 use crate::live::judge::{Counts, judge};
 use crate::live::recorder::{Recorder, failure, read_failure};
-use crate::live::stage::{Report, Stage};
-use crate::live::survey::survey;
 use crate::live::{pause, payload};
 use crate::violation::Violation;
 
@@ -84,41 +84,42 @@ struct Worker {
 
 impl Linearizable {
     /// A round takes milliseconds, and a leader move at most seconds.
-    pub(super) fn bound(&self) -> Duration {
+    pub(super) fn time_limit(&self) -> Duration {
         let work = Duration::from_millis(50 * self.rounds) + Duration::from_secs(2 * self.moves);
         let pauses = Duration::from_secs(30) * self.pause.unwrap_or(0);
         Duration::from_secs(180) + work + pauses
     }
 
-    pub(super) async fn run(&self, stage: &Stage) -> anyhow::Result<Report> {
-        let cluster = stage.cluster().await?;
-        let client = cluster.client(config(stage)).await?;
+    pub(super) async fn run(&self, harness: &Harness) -> anyhow::Result<Report> {
+        let cluster = harness.cluster().await?;
+        let client = cluster.client(config(harness)).await?;
         let topic = NewTopic { replication_factor: 3, ..NewTopic::new(TOPIC, PARTITIONS) };
         client.admin().create_topic(topic).await?;
-        let recorder = stage.recorder()?;
+        let recorder = harness.recorder()?;
         let numbers = Arc::new(AtomicU64::new(1));
         let shared = Shared { client, recorder, nodes: cluster.ids(), numbers };
         match self.pause {
-            Some(times) => pause::run(stage, cluster, shared, times).await,
-            None => self.run_moves(stage, cluster, shared).await,
+            Some(times) => pause::run(harness, cluster, shared, times).await,
+            None => self.run_moves(harness, cluster, shared).await,
         }
     }
 
     async fn run_moves(
         &self,
-        stage: &Stage,
+        harness: &Harness,
         mut cluster: LiveCluster,
         shared: Shared,
     ) -> anyhow::Result<Report> {
         let before = bytes_served(&cluster).await?;
         let started = Instant::now();
-        let (begun, done) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
+        let begun = Arc::new(AtomicU64::new(0));
+        let done = Arc::new(AtomicU64::new(0));
         let mut workers = JoinSet::new();
         for index in 0..WORKERS {
             let worker = Worker {
                 process: format!("worker-{index}"),
                 shared: shared.clone(),
-                rng: stage.rng(100 + u64::from(index)),
+                rng: harness.rng(100 + u64::from(index)),
                 begun: Arc::clone(&begun),
                 done: Arc::clone(&done),
                 rounds: self.rounds,
@@ -127,7 +128,7 @@ impl Linearizable {
             };
             workers.spawn(worker.run());
         }
-        let moved = self.move_leaders(stage, &shared, &done);
+        let moved = self.move_leaders(harness, &shared, &done);
         let workers = async {
             while let Some(ended) = workers.join_next().await {
                 ended.context("a worker panicked")??;
@@ -137,31 +138,32 @@ impl Linearizable {
         let (moves, ()) = tokio::try_join!(moved, workers)?;
         let rounds = done.load(Ordering::Relaxed);
         let seconds = started.elapsed().as_secs_f64();
-        stage.say(format_args!("{rounds} rounds with {moves} moves in {seconds:.1} s"));
+        harness.print_line(format_args!("{rounds} rounds with {moves} moves in {seconds:.1} s"));
         let after = bytes_served(&cluster).await?;
         let served = Served::between(&before, &after);
         let mut violations =
-            survey(&cluster, &shared.client, (TOPIC, PARTITIONS), &shared.recorder).await;
+            read_final_logs(&cluster, &shared.client, (TOPIC, PARTITIONS), &shared.recorder).await;
         violations.extend(cluster.violations());
         let errors_logged = cluster.errors_logged();
         let history = shared.recorder.finish()?;
-        let mut report = conclude(stage, history, violations);
+        let mut report = conclude(harness, history, violations);
         report.errors_logged = errors_logged;
-        served.hold_against(stage, &mut report);
-        report.demand(rounds >= self.rounds, || format!("{rounds} rounds were done"));
-        report.demand(moves >= self.moves, || format!("leadership moved {moves} times"));
+        served.compare_with_history(harness, &mut report);
+        report.require(rounds >= self.rounds, || format!("{rounds} rounds were done"));
+        report.require(moves >= self.moves, || format!("leadership moved {moves} times"));
         Ok(report)
     }
 
     /// Transfers leaderships, spread evenly over the rounds. Returns how many succeeded.
     async fn move_leaders(
         &self,
-        stage: &Stage,
+        harness: &Harness,
         shared: &Shared,
         done: &AtomicU64,
     ) -> anyhow::Result<u64> {
-        let mut rng = stage.rng(3);
-        let (mut arrived, mut refused) = (0_u64, 0_u64);
+        let mut rng = harness.rng(3);
+        let mut arrived = 0_u64;
+        let mut refused = 0_u64;
         let mut reasons = BTreeSet::new();
         // Allow a bounded number of retries: a transfer may be rejected or lose to an election.
         for attempt in 1..=self.moves * 3 {
@@ -181,24 +183,25 @@ impl Linearizable {
             }
             if attempt % 50 == 0 {
                 let done = done.load(Ordering::Relaxed);
-                stage.say(format_args!("{done} rounds, {arrived} moves, {refused} refused"));
+                harness
+                    .print_line(format_args!("{done} rounds, {arrived} moves, {refused} refused"));
             }
         }
         for reason in reasons.iter().take(5) {
-            stage.say(format_args!("a move was refused: {reason}"));
+            harness.print_line(format_args!("a move was refused: {reason}"));
         }
         Ok(arrived)
     }
 }
 
 /// A short timeout, because a read can't fail over from the node that it targets.
-fn config(stage: &Stage) -> ClientConfig {
-    ClientConfig { request_timeout: Duration::from_secs(5), ..stage.client_config(1) }
+fn config(harness: &Harness) -> ClientConfig {
+    ClientConfig { request_timeout: Duration::from_secs(5), ..harness.client_config(1) }
 }
 
 async fn bytes_served(cluster: &LiveCluster) -> anyhow::Result<Vec<(u64, f64)>> {
     let metrics = cluster.metrics_of_all().await?;
-    let bytes = metrics.into_iter().map(|(node, it)| Ok((node, it.get(BYTES_SERVED)?)));
+    let bytes = metrics.into_iter().map(|(node, metrics)| Ok((node, metrics.get(BYTES_SERVED)?)));
     bytes.collect()
 }
 
@@ -207,7 +210,7 @@ async fn move_one(shared: &Shared, rng: &mut fastrand::Rng) -> anyhow::Result<()
     let admin = shared.client.admin();
     let partition = rng.u32(..PARTITIONS);
     let topic = admin.describe_topic(TOPIC).await?;
-    let found = topic.partitions.iter().find(|it| it.partition == partition);
+    let found = topic.partitions.iter().find(|info| info.partition == partition);
     let found = found.context("the topic lacks a partition")?;
     let others: Vec<u64> =
         shared.nodes.iter().filter(|node| found.leader != Some(**node)).copied().collect();
@@ -218,8 +221,8 @@ async fn move_one(shared: &Shared, rng: &mut fastrand::Rng) -> anyhow::Result<()
     shared.recorder.fault("move-leader", result, detail);
     moved?;
     let described = admin.at_node(to_node).describe_topic(TOPIC).await?;
-    let found = described.partitions.iter().find(|it| it.partition == partition);
-    match found.and_then(|it| it.leader) {
+    let found = described.partitions.iter().find(|info| info.partition == partition);
+    match found.and_then(|info| info.leader) {
         Some(leader) if leader == to_node => Ok(()),
         leader => bail!("moved, and then the leader is {leader:?}"),
     }
@@ -312,7 +315,11 @@ impl Shared {
             ..FetchOptions::default()
         };
         match self.client.fetch(TOPIC, partition, offset, options).await.and_then(|fetched| {
-            if fetched.served_by == node { records(offset, fetched) } else { Err(astray(fetched)) }
+            if fetched.served_by == node {
+                records(offset, fetched)
+            } else {
+                Err(wrong_node(fetched))
+            }
         }) {
             Ok(answer) => {
                 self.recorder.ok(process, op, answer);
@@ -348,20 +355,27 @@ fn records(offset: u64, fetched: Fetched) -> Result<Answer, ReadError> {
     Ok(Answer::Records { values, end: fetched.high_watermark })
 }
 
-fn astray(fetched: Fetched) -> ReadError {
+fn wrong_node(fetched: Fetched) -> ReadError {
     let reason = format!("node {} answered, which was not asked", fetched.served_by);
     ReadError::Corrupt { offset: fetched.next_offset, reason }
 }
 
 /// Checks a history of appends and reads, and prints the operation counts.
-pub(super) fn conclude(stage: &Stage, history: History, mut violations: Vec<Violation>) -> Report {
+pub(super) fn conclude(
+    harness: &Harness,
+    history: History,
+    mut violations: Vec<Violation>,
+) -> Report {
     let judgement = judge(&history);
     violations.extend(judgement.violations);
     let counts: &Counts = &judgement.counts;
     for (what, count) in history.counts() {
-        stage.say(format_args!("{what}: {count}"));
+        harness.print_line(format_args!("{what}: {count}"));
     }
-    let stale = violations.iter().filter(|it| matches!(it, Violation::StaleRead { .. })).count();
+    let stale = violations
+        .iter()
+        .filter(|violation| matches!(violation, Violation::StaleRead { .. }))
+        .count();
     let reads = history.counts().get("read ok").copied().unwrap_or(0);
     let line = format!(
         "verdict: {counts}, {reads} linearizable reads, stale {stale}, replicas {}",
@@ -369,7 +383,7 @@ pub(super) fn conclude(stage: &Stage, history: History, mut violations: Vec<Viol
     );
     let agree = counts.replicas_agree;
     let mut report = Report { line, violations, history, ..Report::default() };
-    report.demand(agree, || "not every replica told the same chain hash".to_owned());
+    report.require(agree, || "not every replica told the same chain hash".to_owned());
     report
 }
 
@@ -383,17 +397,17 @@ impl Served {
     }
 
     /// Requires each node to have served at least the bytes that the history attributes to it.
-    fn hold_against(&self, stage: &Stage, report: &mut Report) {
+    fn compare_with_history(&self, harness: &Harness, report: &mut Report) {
         let values = values_read(&report.history);
         for (node, served) in &self.0 {
             let read = values.get(node).copied().unwrap_or(0);
             let expected = read * VALUE_BYTES;
-            stage.say(format_args!(
+            harness.print_line(format_args!(
                 "node {node} served {served} bytes to linearizable reads by its metrics; {read} \
                  records of {VALUE_BYTES} bytes were read from it"
             ));
             let expected = u32::try_from(expected).map_or(f64::MAX, f64::from);
-            report.demand(*served >= expected, || {
+            report.require(*served >= expected, || {
                 format!("node {node} counts {served} bytes served, and {expected} were read")
             });
         }
@@ -402,15 +416,15 @@ impl Served {
 
 /// How many records were read from each node.
 fn values_read(history: &History) -> BTreeMap<u64, usize> {
-    let mut asked = BTreeMap::new();
+    let mut invoked = BTreeMap::new();
     let mut read: BTreeMap<u64, usize> = BTreeMap::new();
     for event in &history.events {
         match &event.what {
             crate::history::What::Invoke { op, call: Call::Read { node, .. } } => {
-                asked.insert(*op, *node);
+                invoked.insert(*op, *node);
             }
             crate::history::What::Ok { op, answer: Answer::Records { values, .. } } => {
-                if let Some(node) = asked.get(op) {
+                if let Some(node) = invoked.get(op) {
                     *read.entry(*node).or_default() += values.len();
                 }
             }

@@ -4,12 +4,13 @@
 //! slower test. The number of records in flight is bounded; records that are due while the bound is
 //! reached are skipped, not sent later.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context as _;
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use parking_lot::{Mutex, MutexGuard};
 use quipu_client::{
     Client, Compression, Delivery, ProduceError, ProduceRecord, Producer, ProducerConfig,
     RecordMetadata,
@@ -88,19 +89,20 @@ impl Acks {
     /// The number of acknowledgements in `from..to`.
     pub(super) fn count_between(&self, from: Instant, to: Instant) -> usize {
         let all = self.all();
-        let place = |moment| all.partition_point(|ack| ack.at < moment);
-        place(to).saturating_sub(place(from))
+        let index_at = |moment| all.partition_point(|ack| ack.at < moment);
+        index_at(to).saturating_sub(index_at(from))
     }
 
     fn add(&self, metadata: &RecordMetadata) {
-        let (partition, leader_epoch) = (metadata.partition, metadata.leader_epoch);
+        let partition = metadata.partition;
+        let leader_epoch = metadata.leader_epoch;
         let mut all = self.all();
         // Read the clock under the lock, to keep the list sorted by time.
         all.push(Ack { at: Instant::now(), partition, leader_epoch });
     }
 
     fn all(&self) -> MutexGuard<'_, Vec<Ack>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
@@ -121,7 +123,7 @@ impl Load {
                 compression: Compression::None,
                 ..ProducerConfig::default()
             };
-            let at_work = AtWork {
+            let task = ProducerTask {
                 process: format!("producer-{index}"),
                 producer: client.producer(config).context("a producer")?,
                 plan: plan.clone(),
@@ -131,7 +133,7 @@ impl Load {
                 numbers: Arc::clone(&numbers),
                 stopped: stopped.clone(),
             };
-            producers.spawn(at_work.run());
+            producers.spawn(task.run());
         }
         Ok(Self { acks, stop, producers })
     }
@@ -150,7 +152,7 @@ impl Load {
     }
 }
 
-struct AtWork {
+struct ProducerTask {
     process: String,
     producer: Producer,
     plan: Plan,
@@ -164,7 +166,7 @@ struct AtWork {
 
 type Ending = (u64, Result<RecordMetadata, ProduceError>);
 
-impl AtWork {
+impl ProducerTask {
     async fn run(self) {
         let mut waiting = FuturesUnordered::new();
         let mut tick = interval(TICK);
@@ -173,7 +175,7 @@ impl AtWork {
         let mut sent = 0_u64;
         while !*self.stopped.borrow() {
             tokio::select! {
-                Some(ending) = waiting.next(), if !waiting.is_empty() => self.take_down(ending),
+                Some(ending) = waiting.next(), if !waiting.is_empty() => self.record_result(ending),
                 _ = tick.tick() => {
                     let due = due(paced_from.elapsed(), self.rate);
                     while sent < due {
@@ -190,7 +192,7 @@ impl AtWork {
         }
         self.producer.flush().await;
         while let Some(ending) = waiting.next().await {
-            self.take_down(ending);
+            self.record_result(ending);
         }
     }
 
@@ -207,7 +209,7 @@ impl AtWork {
         (op, self.producer.send(record).await)
     }
 
-    fn take_down(&self, (op, result): Ending) {
+    fn record_result(&self, (op, result): Ending) {
         match result {
             Ok(metadata) => {
                 let base_offset = metadata.offset;
@@ -252,9 +254,9 @@ mod tests {
             tokio::time::advance(Duration::from_millis(10)).await;
         }
         let later = start + Duration::from_millis(10);
-        let first: Vec<u32> = acks.first_since(later, 3).iter().map(|it| it.partition).collect();
+        let first: Vec<u32> = acks.first_since(later, 3).iter().map(|ack| ack.partition).collect();
         assert_eq!(first, [0, 1]);
-        assert_eq!(acks.first_above(0, 1).map(|it| it.leader_epoch), Some(2));
+        assert_eq!(acks.first_above(0, 1).map(|ack| ack.leader_epoch), Some(2));
         assert_eq!(acks.count_between(start, later), 1);
         assert!(acks.first_above(1, 1).is_none());
     }

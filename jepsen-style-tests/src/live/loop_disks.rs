@@ -125,7 +125,8 @@ impl LoopDisks {
     /// Stops all file systems without writing what they have in memory.
     pub(super) fn shut_down(&self) -> anyhow::Result<()> {
         for disk in &self.0 {
-            let (root, flags) = (disk.open_root()?, SHUTDOWN_NOLOGFLUSH);
+            let root = disk.open_root()?;
+            let flags = SHUTDOWN_NOLOGFLUSH;
             // SAFETY: `root` is open, and the request reads one u32 from the pointer.
             let result =
                 unsafe { libc::ioctl(root.as_raw_fd(), FS_IOC_SHUTDOWN, &raw const flags) };
@@ -145,13 +146,16 @@ impl LoopDisk {
         run("mount", &[&"-o", &"loop", &self.image, &self.mount_point])?;
         self.mounted.push(self.mount_point.clone());
         let Some(overlay) = &self.overlay else { return Ok(()) };
-        let [lower, upper, work] = ["lower", "upper", "work"].map(|it| self.mount_point.join(it));
+        let [lower, upper, work] =
+            ["lower", "upper", "work"].map(|name| self.mount_point.join(name));
         // A volatile overlay leaves a marker there that prevents the next mount.
         if work.exists() {
             fs::remove_dir_all(&work)?;
         }
         [&lower, &upper, &work, overlay].into_iter().try_for_each(fs::create_dir_all)?;
-        let (lower, upper, work) = (lower.display(), upper.display(), work.display());
+        let lower = lower.display();
+        let upper = upper.display();
+        let work = work.display();
         let options = format!("volatile,lowerdir={lower},upperdir={upper},workdir={work}");
         run("mount", &[&"-t", &"overlay", &"-o", &options, &"overlay", overlay])?;
         self.mounted.push(overlay.clone());
@@ -187,8 +191,8 @@ fn run(program: &str, arguments: &[&dyn AsRef<OsStr>]) -> anyhow::Result<()> {
     let mut command = Command::new(program);
     let output =
         command.args(arguments).output().with_context(|| format!("can't run {program}"))?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{command:?} failed: {}", said.trim());
+    let text = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{command:?} failed: {}", text.trim());
     Ok(())
 }
 

@@ -1,28 +1,29 @@
-//! Real `quipud` processes on this machine under kill -9, SIGSTOP and power cuts: what the
-//! simulator can't show, because it replaces the disk, the clock and the kernel.
+//! Fault tests on real `quipud` processes: SIGKILL, SIGSTOP and power cuts. They cover what the
+//! simulator replaces: the disk, the clock and the kernel.
 //!
-//! Each check starts a fresh cluster on loopback, does its worst for a bounded time, and ends with
-//! a verdict line and an exit code: 0 kept, 1 broken or not in time, 2 wrong arguments, 3 the
-//! check itself could not be carried out. Nothing is judged by what the check counted on the way:
-//! clients record what they asked and were answered, and the simulator's checkers judge that
-//! history, together with what every node serves at the end. Numbers come from the nodes' metrics
-//! and from /proc.
+//! Each check starts a new cluster on loopback, injects faults for a bounded time, and ends with a
+//! verdict line and an exit code: 0 passed, 1 failed or timed out, 2 wrong arguments, 3 the check
+//! could not run. Clients record a history, which the simulator's checkers verify together with
+//! every node's final log. Measurements come from the nodes' metrics and from /proc.
 //!
-//! The seed decides what is done and when; what the machine makes of it is never the same twice.
+//! The seed determines the actions and their timing, but real runs are not reproducible.
 //!
-//! | file | what |
+//! | file | purpose |
 //! |---|---|
-//! | `node`, `cluster` | processes: start, kill, stop, wait |
+//! | `node`, `cluster` | start, kill, pause and await processes |
 //! | `loop_disks` | file systems that can lose power |
-//! | `recorder`, `load`, `payload`, `survey` | the history: how it comes about |
-//! | `pump`, `agreement` | appends in bulk, counted and compared |
-//! | `judge`, `promptness`, `stage` | the verdict and how it is told |
-//! | `kills`, `power_cuts` | the checks that end nodes under appends |
+//! | `recorder`, `load`, `payload`, `final_reads` | produce the history |
+//! | `bulk_load`, `agreement` | bulk appends, and the comparison of replicas |
+//! | `judge`, `timeliness`, `harness` | compute and print the verdict |
+//! | `kills`, `power_cuts` | the checks that kill nodes under load |
 //! | `linearizable`, `pause`, `catch_up`, `saturate`, `idle`, `upgrade` | the other checks |
 
 mod agreement;
+mod bulk_load;
 mod catch_up;
 mod cluster;
+mod final_reads;
+mod harness;
 mod idle;
 mod judge;
 mod kills;
@@ -33,12 +34,9 @@ mod node;
 mod pause;
 mod payload;
 mod power_cuts;
-mod promptness;
-mod pump;
 mod recorder;
 mod saturate;
-mod stage;
-mod survey;
+mod timeliness;
 mod upgrade;
 
 use std::path::PathBuf;
@@ -49,13 +47,13 @@ use clap::{Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
-use crate::live::stage::{Report, Stage};
+use crate::live::harness::{Harness, Report};
 
 /// Nodes of every cluster here.
 const NODES: u64 = 3;
 
 const EXIT_BROKEN: u8 = 1;
-const EXIT_NOT_CARRIED_OUT: u8 = 3;
+const EXIT_COULD_NOT_RUN: u8 = 3;
 
 /// Fault tests on real processes.
 #[derive(Debug, Parser)]
@@ -103,29 +101,29 @@ enum Check {
 
 impl Check {
     /// The time after which the check fails as too slow.
-    fn bound(&self) -> Duration {
+    fn time_limit(&self) -> Duration {
         match self {
-            Self::KillAll(check) => check.bound(),
-            Self::KillTurns(check) => check.bound(),
-            Self::PowerCuts(check) => check.bound(),
-            Self::Linearizable(check) => check.bound(),
-            Self::CatchUp(check) => check.bound(),
-            Self::Saturate(check) => check.bound(),
-            Self::Idle(check) => check.bound(),
-            Self::Upgrade(check) => check.bound(),
+            Self::KillAll(check) => check.time_limit(),
+            Self::KillTurns(check) => check.time_limit(),
+            Self::PowerCuts(check) => check.time_limit(),
+            Self::Linearizable(check) => check.time_limit(),
+            Self::CatchUp(check) => check.time_limit(),
+            Self::Saturate(check) => check.time_limit(),
+            Self::Idle(check) => check.time_limit(),
+            Self::Upgrade(check) => check.time_limit(),
         }
     }
 
-    async fn run(&self, stage: &Stage) -> anyhow::Result<Report> {
+    async fn run(&self, harness: &Harness) -> anyhow::Result<Report> {
         match self {
-            Self::KillAll(check) => check.run(stage).await,
-            Self::KillTurns(check) => check.run(stage).await,
-            Self::PowerCuts(check) => check.run(stage).await,
-            Self::Linearizable(check) => check.run(stage).await,
-            Self::CatchUp(check) => check.run(stage).await,
-            Self::Saturate(check) => check.run(stage).await,
-            Self::Idle(check) => check.run(stage).await,
-            Self::Upgrade(check) => check.run(stage).await,
+            Self::KillAll(check) => check.run(harness).await,
+            Self::KillTurns(check) => check.run(harness).await,
+            Self::PowerCuts(check) => check.run(harness).await,
+            Self::Linearizable(check) => check.run(harness).await,
+            Self::CatchUp(check) => check.run(harness).await,
+            Self::Saturate(check) => check.run(harness).await,
+            Self::Idle(check) => check.run(harness).await,
+            Self::Upgrade(check) => check.run(harness).await,
         }
     }
 }
@@ -135,32 +133,32 @@ pub fn main(args: &LiveArgs) -> ExitCode {
     if let Check::PowerCuts(check) = &args.check
         && let Err(error) = loop_disks::enter_namespace(check.file_system)
     {
-        return stage::not_carried_out(&error);
+        return harness::could_not_run(&error);
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let runtime = match runtime {
         Ok(runtime) => runtime,
-        Err(error) => return stage::not_carried_out(&error.into()),
+        Err(error) => return harness::could_not_run(&error.into()),
     };
     // Dropping the runtime drops the remaining tasks, which kills their processes.
     runtime.block_on(run(args))
 }
 
 async fn run(args: &LiveArgs) -> ExitCode {
-    let stage = match Stage::new(args) {
-        Ok(stage) => stage,
-        Err(error) => return stage::not_carried_out(&error),
+    let harness = match Harness::new(args) {
+        Ok(harness) => harness,
+        Err(error) => return harness::could_not_run(&error),
     };
-    let bound = args.check.bound();
+    let time_limit = args.check.time_limit();
     let ended = tokio::select! {
-        ended = timeout(bound, args.check.run(&stage)) => ended,
+        ended = timeout(time_limit, args.check.run(&harness)) => ended,
         // Dropping the check kills its processes.
-        () = interrupted() => return stage.interrupted(),
+        () = interrupted() => return harness.interrupted(),
     };
     match ended {
-        Ok(Ok(report)) => stage.conclude(report, args.keep),
-        Ok(Err(error)) => stage.failed(&error),
-        Err(_) => stage.late(bound),
+        Ok(Ok(report)) => harness.conclude(report, args.keep),
+        Ok(Err(error)) => harness.failed(&error),
+        Err(_) => harness.late(time_limit),
     }
 }
 

@@ -16,9 +16,9 @@ use tokio::time::{Instant, sleep};
 
 use crate::history::FaultResult;
 use crate::live::cluster::LiveCluster;
+use crate::live::final_reads::read_final_logs;
+use crate::live::harness::{Harness, Report};
 use crate::live::linearizable::{Shared, TOPIC, conclude};
-use crate::live::stage::{Report, Stage};
-use crate::live::survey::survey;
 use crate::violation::Violation;
 
 /// Reads that queue in the stopped node's sockets, each on its own connection.
@@ -31,7 +31,7 @@ const APPENDS: u32 = 10;
 const READ_FOR: Duration = Duration::from_millis(500);
 
 /// Longer than any pause, so that no connection times out.
-const PATIENCE: Duration = Duration::from_secs(45);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// A stopped leader is replaced within this time.
 const ELECTED_WITHIN: Duration = Duration::from_secs(30);
@@ -39,7 +39,7 @@ const ELECTED_WITHIN: Duration = Duration::from_secs(30);
 /// How long the old leader stays stopped after a new one is elected.
 const STOPPED_MS: std::ops::Range<u64> = 0..1_500;
 
-const AGAIN_AFTER: Duration = Duration::from_millis(20);
+const RETRY_BACKOFF: Duration = Duration::from_millis(20);
 
 /// The partition and the leader of one pause.
 struct Pause {
@@ -49,20 +49,20 @@ struct Pause {
 
 /// Pauses a leader `times` times, and checks the history.
 pub(super) async fn run(
-    stage: &Stage,
+    harness: &Harness,
     mut cluster: LiveCluster,
     shared: Shared,
     times: u32,
 ) -> anyhow::Result<Report> {
-    let mut rng = stage.rng(4);
+    let mut rng = harness.rng(4);
     let mut readers = Vec::new();
     for reader in 0..READERS {
         // An unanswered keep-alive ping must not close the connection.
         let config = ClientConfig {
-            keep_alive: PATIENCE,
-            request_timeout: PATIENCE,
-            retry_timeout: PATIENCE,
-            ..stage.client_config(200 + reader)
+            keep_alive: REQUEST_TIMEOUT,
+            request_timeout: REQUEST_TIMEOUT,
+            retry_timeout: REQUEST_TIMEOUT,
+            ..harness.client_config(200 + reader)
         };
         let client = cluster.client(config).await?;
         readers.push(Shared { client, ..shared.clone() });
@@ -71,32 +71,34 @@ pub(super) async fn run(
     let mut reads = BTreeMap::new();
     for round in 1..=times {
         let pause = choose(&shared, &mut rng).await?;
-        let Some(told) = pause.carry_out(&cluster, &shared, &readers, &mut rng).await? else {
+        let Some(result) = pause.carry_out(&cluster, &shared, &readers, &mut rng).await? else {
             let what = format!("node {} was stopped, and nobody took its place", pause.node);
             violations.push(Violation::NotServing { what });
             break;
         };
-        stage.say(format_args!("pause {round}: {}", told.text));
-        for (answered, count) in [(true, told.answered), (false, told.refused)] {
+        harness.print_line(format_args!("pause {round}: {}", result.text));
+        for (answered, count) in [(true, result.answered), (false, result.refused)] {
             *reads.entry(answered).or_insert(0) += count;
         }
         cluster.wait_healthy().await?;
     }
-    let (answered, refused) = (reads.get(&true).unwrap_or(&0), reads.get(&false).unwrap_or(&0));
-    stage.say(format_args!("reads on old leaders: {answered} answered, {refused} refused"));
-    let found = survey(&cluster, &shared.client, (TOPIC, 4), &shared.recorder).await;
+    let answered = reads.get(&true).unwrap_or(&0);
+    let refused = reads.get(&false).unwrap_or(&0);
+    harness
+        .print_line(format_args!("reads on old leaders: {answered} answered, {refused} refused"));
+    let found = read_final_logs(&cluster, &shared.client, (TOPIC, 4), &shared.recorder).await;
     violations.extend(found);
     violations.extend(cluster.violations());
     let history = shared.recorder.finish()?;
     let errors_logged = cluster.errors_logged();
-    let mut report = conclude(stage, history, violations);
+    let mut report = conclude(harness, history, violations);
     report.errors_logged = errors_logged;
-    report.demand(answered + refused > 0, || "no read reached an old leader".to_owned());
+    report.require(answered + refused > 0, || "no read reached an old leader".to_owned());
     Ok(report)
 }
 
 /// The result of one pause.
-struct Told {
+struct PauseResult {
     text: String,
     answered: usize,
     refused: usize,
@@ -117,7 +119,7 @@ impl Pause {
         shared: &Shared,
         readers: &[Shared],
         rng: &mut fastrand::Rng,
-    ) -> anyhow::Result<Option<Told>> {
+    ) -> anyhow::Result<Option<PauseResult>> {
         let Self { partition, node } = *self;
         let before = shared.append("appender", partition, None).await;
         let offset = before.ok().flatten().context("a healthy partition takes appends")?;
@@ -164,14 +166,15 @@ impl Pause {
             elected.as_millis(),
             stopped_at.elapsed().saturating_sub(READ_FOR).as_millis(),
         );
-        Ok(Some(Told { text, answered, refused }))
+        Ok(Some(PauseResult { text, answered, refused }))
     }
 
     /// Appends until a new leader has acknowledged [`APPENDS`] records. Returns its term and the
     /// last offset.
     async fn append_elsewhere(&self, shared: &Shared) -> anyhow::Result<Option<(u64, u64)>> {
         let deadline = Instant::now() + ELECTED_WITHIN;
-        let (mut acked, mut last) = (0, None);
+        let mut acked = 0;
+        let mut last = None;
         while acked < APPENDS {
             match shared.append("appender", self.partition, None).await {
                 Ok(offset) => {
@@ -179,7 +182,7 @@ impl Pause {
                     last = offset.or(last);
                 }
                 Err(_) if Instant::now() >= deadline => return Ok(None),
-                Err(_) => sleep(AGAIN_AFTER).await,
+                Err(_) => sleep(RETRY_BACKOFF).await,
             }
         }
         let epoch = leader_epoch(&shared.client, self.partition, self.node).await?;
@@ -190,7 +193,7 @@ impl Pause {
 /// The term of the leader, which must not be the stopped node.
 async fn leader_epoch(client: &Client, partition: u32, stopped: u64) -> anyhow::Result<u64> {
     let topic = client.admin().describe_topic(TOPIC).await?;
-    let found = topic.partitions.iter().find(|it| it.partition == partition);
+    let found = topic.partitions.iter().find(|info| info.partition == partition);
     let found = found.context("the topic lacks a partition")?;
     anyhow::ensure!(found.leader != Some(stopped), "a stopped node acknowledged appends");
     Ok(found.leader_epoch)

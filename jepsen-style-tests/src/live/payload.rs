@@ -35,14 +35,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_tells_its_number() {
+    fn a_value_decodes_to_its_number() {
         for bytes in [0, 16, 17, 100, 1024] {
             assert_eq!(number(Some(&value(7, bytes))), Some(7), "{bytes} bytes");
         }
     }
 
     #[test]
-    fn a_value_that_was_cut_or_changed_tells_nothing() {
+    fn a_truncated_or_changed_value_does_not_decode() {
         let sent = value(7, 100);
         let mut changed = sent.to_vec();
         changed[99] ^= 1;

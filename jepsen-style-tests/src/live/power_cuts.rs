@@ -9,9 +9,9 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::Args;
 
-use crate::live::kills::{Appends, Scene};
+use crate::live::harness::{Harness, Report};
+use crate::live::kills::{Appends, KillTest};
 use crate::live::loop_disks::{FileSystem, LoopDisks, Syncs};
-use crate::live::stage::{Report, Stage};
 use crate::violation::Violation;
 
 /// Cuts the power of all nodes at once.
@@ -29,29 +29,29 @@ pub(super) struct PowerCuts {
 
 impl PowerCuts {
     /// The limit of a kill test, plus time for the negative control.
-    pub(super) fn bound(&self) -> Duration {
+    pub(super) fn time_limit(&self) -> Duration {
         Duration::from_secs(360) + Duration::from_secs(30) * self.rounds
     }
 
-    pub(super) async fn run(&self, stage: &Stage) -> anyhow::Result<Report> {
-        let disks = LoopDisks::create(stage.dir(), self.file_system, Syncs::Performed)?;
-        let control = self.control(stage).await.context("the control without syncs")?;
+    pub(super) async fn run(&self, harness: &Harness) -> anyhow::Result<Report> {
+        let disks = LoopDisks::create(harness.dir(), self.file_system, Syncs::Performed)?;
+        let control = self.control(harness).await.context("the control without syncs")?;
         let is_loss = |violation: &Violation| matches!(violation, Violation::Lost { .. });
         let has_lost = control.violations.iter().any(is_loss);
         let found = control.line.trim_start_matches("verdict: ");
-        stage.say(format_args!("control without syncs, which must lose records: {found}"));
+        harness.print_line(format_args!("control without syncs, which must lose records: {found}"));
 
-        stage.say(format_args!("power cuts on {}", self.file_system.name()));
-        let scene = Scene::on_disks(stage, &self.appends, stage.dir(), disks).await?;
-        let mut report = scene.kill_all_repeatedly(self.rounds, &self.appends).await?;
-        report.demand(has_lost, || "the control without syncs lost no record".to_owned());
+        harness.print_line(format_args!("power cuts on {}", self.file_system.name()));
+        let test = KillTest::on_disks(harness, &self.appends, harness.dir(), disks).await?;
+        let mut report = test.kill_all_repeatedly(self.rounds, &self.appends).await?;
+        report.require(has_lost, || "the control without syncs lost no record".to_owned());
         Ok(report)
     }
 
-    async fn control(&self, stage: &Stage) -> anyhow::Result<Report> {
-        let dir = stage.dir().join("control");
+    async fn control(&self, harness: &Harness) -> anyhow::Result<Report> {
+        let dir = harness.dir().join("control");
         let disks = LoopDisks::create(&dir, self.file_system, Syncs::Ignored)?;
-        let scene = Scene::on_disks(stage, &self.appends, &dir, disks).await?;
-        scene.cut_once_after_load(&self.appends).await
+        let test = KillTest::on_disks(harness, &self.appends, &dir, disks).await?;
+        test.cut_once_after_load(&self.appends).await
     }
 }

@@ -8,8 +8,9 @@
 use std::fs::File;
 use std::io::{self, BufWriter, Write as _};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use quipu_client::{Code, Outcome, ReadError};
 use tokio::time::Instant;
 
@@ -85,7 +86,7 @@ impl Recorder {
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 }
 
@@ -122,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_file_holds_what_was_taken_down() {
+    fn the_file_holds_the_recorded_events() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("history.jsonl");
         let recorder = Recorder::to_file(&path).unwrap();
@@ -135,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_told_from_an_honest_refusal() {
+    fn corruption_has_its_own_error_code() {
         let gap = ReadError::Gap { expected: 1, found: 3 };
         assert_eq!(read_failure(&gap).code, "Gap");
         let outside =

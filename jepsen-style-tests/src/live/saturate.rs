@@ -12,9 +12,9 @@ use quipu_client::{Client, NewTopic};
 use tokio::time::{Instant, sleep};
 
 use crate::live::agreement;
+use crate::live::bulk_load::{BulkLoad, LoadStats, Plan};
 use crate::live::cluster::LiveCluster;
-use crate::live::pump::{Done, Plan, Pump};
-use crate::live::stage::{Report, Stage};
+use crate::live::harness::{Harness, Report};
 
 const TOPIC: &str = "saturate";
 const PRODUCERS: u32 = 4;
@@ -23,11 +23,11 @@ const PRODUCERS: u32 = 4;
 const RETAINED_BYTES: u64 = 64 << 20;
 
 /// The interval between progress lines.
-const TELL_EVERY: Duration = Duration::from_secs(10);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Leadership is stable once it has not changed for this long.
 const SETTLED_AFTER: Duration = Duration::from_secs(3);
-const SETTLING_LOOKS_MAX: u32 = 20;
+const SETTLING_CHECKS_MAX: u32 = 20;
 
 /// The counters that must not increase.
 const COUNTERS: [&str; 2] = ["quipu_raft_leader_changes_total", "quipu_raft_elections_total"];
@@ -57,13 +57,13 @@ struct Reign {
 
 impl Saturate {
     /// The requested duration, plus time for setup and the final comparison.
-    pub(super) fn bound(&self) -> Duration {
+    pub(super) fn time_limit(&self) -> Duration {
         Duration::from_secs(400 + self.seconds)
     }
 
-    pub(super) async fn run(&self, stage: &Stage) -> anyhow::Result<Report> {
-        let mut cluster = stage.cluster().await?;
-        let client = cluster.client(stage.client_config(1)).await?;
+    pub(super) async fn run(&self, harness: &Harness) -> anyhow::Result<Report> {
+        let mut cluster = harness.cluster().await?;
+        let client = cluster.client(harness.client_config(1)).await?;
         let configs = [("retention.bytes".to_owned(), RETAINED_BYTES.to_string())];
         let topic = NewTopic {
             replication_factor: 3,
@@ -74,7 +74,7 @@ impl Saturate {
         cluster.wait_healthy().await?;
         let before = Reign::settled(&cluster, &client).await?;
 
-        let clients = producers_clients(stage, &cluster).await?;
+        let clients = producers_clients(harness, &cluster).await?;
         let plan = Plan {
             topic: TOPIC,
             partitions: self.partitions,
@@ -82,18 +82,18 @@ impl Saturate {
             value_bytes: self.value_bytes,
             rate: 0,
         };
-        let done = Done::default();
-        let pump = Pump::start(&clients, &plan, &done, &Arc::new(AtomicU64::new(0)))?;
+        let stats = LoadStats::default();
+        let bulk_load = BulkLoad::start(&clients, &plan, &stats, &Arc::new(AtomicU64::new(0)))?;
         let started = Instant::now();
-        self.watch(stage, &cluster, &pump.done, started).await?;
+        self.watch(harness, &cluster, &bulk_load.stats, started).await?;
         let seconds = started.elapsed().as_secs_f64();
         let after = Reign::of(&cluster, &client).await?;
-        pump.stop().await?;
+        bulk_load.stop().await?;
 
         let (ends, differences) =
             agreement::compare(&client, &cluster.ids(), (TOPIC, self.partitions)).await?;
-        let acked = done.acked();
-        let (failed, reason) = done.failed();
+        let acked = stats.acked();
+        let (failed, reason) = stats.failed();
         let (changes, elections) = after.changes_since(&before);
         let terms = after.leaders.iter().zip(&before.leaders).filter(|(a, b)| a != b).count();
         let megabytes_per_s = acked.saturating_mul(u64::try_from(self.value_bytes)?)
@@ -108,11 +108,11 @@ impl Saturate {
         let violations = cluster.violations();
         let errors_logged = cluster.errors_logged();
         let mut report = Report { line, violations, errors_logged, ..Report::default() };
-        report.demand(changes == 0.0, || format!("leaders changed {changes} times"));
-        report.demand(elections == 0.0, || format!("{elections} elections were called"));
-        report.demand(terms == 0, || format!("{terms} partitions have another leader or term"));
-        report.demand(failed == 0, || format!("{failed} records failed, the first: {reason:?}"));
-        report.demand(ends == acked, || format!("acked {acked}, and the ends add up to {ends}"));
+        report.require(changes == 0.0, || format!("leaders changed {changes} times"));
+        report.require(elections == 0.0, || format!("{elections} elections were called"));
+        report.require(terms == 0, || format!("{terms} partitions have another leader or term"));
+        report.require(failed == 0, || format!("{failed} records failed, the first: {reason:?}"));
+        report.require(ends == acked, || format!("acked {acked}, and the ends add up to {ends}"));
         report.misses.extend(differences);
         Ok(report)
     }
@@ -120,24 +120,24 @@ impl Saturate {
     /// Prints progress until the requested duration has passed.
     async fn watch(
         &self,
-        stage: &Stage,
+        harness: &Harness,
         cluster: &LiveCluster,
-        done: &Done,
+        stats: &LoadStats,
         started: Instant,
     ) -> anyhow::Result<()> {
         let until = started + Duration::from_secs(self.seconds);
         let mut acked = 0;
         while Instant::now() < until {
             let from = Instant::now();
-            sleep(TELL_EVERY.min(until - from)).await;
-            let now = done.acked();
+            sleep(PROGRESS_INTERVAL.min(until - from)).await;
+            let now = stats.acked();
             let millis = u64::try_from(from.elapsed().as_millis())?.max(1);
-            let (p50, p99) = done.latencies();
+            let (p50, p99) = stats.latencies();
             let counters = Reign::counters(cluster).await?;
             let sums: Vec<f64> = (0..COUNTERS.len())
                 .map(|index| counters.iter().map(|(_, values)| values[index]).sum())
                 .collect();
-            stage.say(format_args!(
+            harness.print_line(format_args!(
                 "{} records/s, p50 {} ms, p99 {} ms; leader changes and elections so far {sums:?}",
                 (now - acked) * 1_000 / millis,
                 p50.as_millis(),
@@ -151,12 +151,12 @@ impl Saturate {
 
 /// Connects one client per producer.
 pub(super) async fn producers_clients(
-    stage: &Stage,
+    harness: &Harness,
     cluster: &LiveCluster,
 ) -> anyhow::Result<Vec<Client>> {
     let mut clients = Vec::new();
     for producer in 0..PRODUCERS {
-        clients.push(cluster.client(stage.client_config(10 + u64::from(producer))).await?);
+        clients.push(cluster.client(harness.client_config(10 + u64::from(producer))).await?);
     }
     Ok(clients)
 }
@@ -165,21 +165,25 @@ impl Reign {
     /// Waits for a stable snapshot, because the leaders of new partitions are reported with a
     /// delay.
     async fn settled(cluster: &LiveCluster, client: &Client) -> anyhow::Result<Self> {
-        let mut reign = Self::of(cluster, client).await?;
-        for _ in 0..SETTLING_LOOKS_MAX {
+        let mut leadership = Self::of(cluster, client).await?;
+        for _ in 0..SETTLING_CHECKS_MAX {
             sleep(SETTLED_AFTER).await;
             let now = Self::of(cluster, client).await?;
-            if now == reign {
-                return Ok(reign);
+            if now == leadership {
+                return Ok(leadership);
             }
-            reign = now;
+            leadership = now;
         }
-        anyhow::bail!("leaders keep changing in an idle cluster: {reign:?}")
+        anyhow::bail!("leaders keep changing in an idle cluster: {leadership:?}")
     }
 
     async fn of(cluster: &LiveCluster, client: &Client) -> anyhow::Result<Self> {
         let topic = client.admin().describe_topic(TOPIC).await?;
-        let leaders = topic.partitions.iter().map(|it| (it.leader, it.leader_epoch)).collect();
+        let leaders = topic
+            .partitions
+            .iter()
+            .map(|partition| (partition.leader, partition.leader_epoch))
+            .collect();
         Ok(Self { leaders, counters: Self::counters(cluster).await? })
     }
 

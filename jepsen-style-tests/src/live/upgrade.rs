@@ -22,11 +22,11 @@ use node_core::features::SUPPORTED;
 use quipu_client::{Client, ClientConfig, NewTopic};
 
 use crate::live::NODES;
+use crate::live::final_reads::read_final_logs_of;
+use crate::live::harness::{Harness, Report};
 use crate::live::judge::judge;
 use crate::live::load::{Load, Plan};
-use crate::live::promptness::Promptness;
-use crate::live::stage::{Report, Stage};
-use crate::live::survey::survey_nodes;
+use crate::live::timeliness::Timeliness;
 
 const TOPIC: &str = "upgrade";
 const PARTITIONS: u32 = 6;
@@ -67,27 +67,27 @@ pub(super) struct Upgrade {
 
 /// Runs the `quipu` command on a local cluster. Dropping this value stops the nodes.
 struct Operator<'a> {
-    stage: &'a Stage,
+    harness: &'a Harness,
     quipu: PathBuf,
     dir: PathBuf,
 }
 
 impl Upgrade {
     /// Allows for nine node replacements, each bounded by the command's own timeout.
-    pub(super) fn bound(&self) -> Duration {
+    pub(super) fn time_limit(&self) -> Duration {
         Duration::from_secs(400 + 9 * self.soak + if self.kill { 600 } else { 0 })
     }
 
-    pub(super) async fn run(&self, stage: &Stage) -> anyhow::Result<Report> {
-        let new = stage.quipud().canonicalize().context("the node's binary")?;
+    pub(super) async fn run(&self, harness: &Harness) -> anyhow::Result<Report> {
+        let new = harness.quipud().canonicalize().context("the node's binary")?;
         let old = match &self.from {
             Some(old) => old.clone(),
-            None => acting_as(&new, &self.release, stage.dir())?,
+            None => acting_as(&new, &self.release, harness.dir())?,
         };
-        let operator = Operator::start(stage, &old).await?;
+        let operator = Operator::start(harness, &old).await?;
         let addresses = operator.addresses().await?;
         let config =
-            |purpose| ClientConfig { nodes: addresses.clone(), ..stage.client_config(purpose) };
+            |purpose| ClientConfig { nodes: addresses.clone(), ..harness.client_config(purpose) };
         let client = Client::connect(config(1)).await?;
         let topic = NewTopic { replication_factor: 3, ..NewTopic::new(TOPIC, PARTITIONS) };
         client.admin().create_topic(topic).await?;
@@ -95,7 +95,7 @@ impl Upgrade {
         for producer in 0..PRODUCERS {
             clients.push(Client::connect(config(10 + u64::from(producer))).await?);
         }
-        let recorder = stage.recorder()?;
+        let recorder = harness.recorder()?;
         let plan = Plan {
             topic: TOPIC,
             partitions: PARTITIONS,
@@ -106,47 +106,50 @@ impl Upgrade {
         let mut load = Load::start(&clients, &plan, &recorder)?;
         tokio::time::sleep(AROUND).await;
         let mut misses = Vec::new();
-        let moved = self.there_and_back_and_there(&operator, &old, &new, &mut misses).await;
+        let moved = self.upgrade_rollback_upgrade(&operator, &old, &new, &mut misses).await;
         tokio::time::sleep(AROUND).await;
         load.stop().await?;
         moved?;
         let nodes: Vec<u64> = (1..=NODES).collect();
-        let mut violations = survey_nodes(&nodes, &client, (TOPIC, PARTITIONS), &recorder).await;
+        let mut violations =
+            read_final_logs_of(&nodes, &client, (TOPIC, PARTITIONS), &recorder).await;
         let history = recorder.finish()?;
-        let promptness = Promptness::of(&history, Duration::from_secs(self.within));
+        let timeliness = Timeliness::of(&history, Duration::from_secs(self.within));
         let judgement = judge(&history);
         violations.extend(judgement.violations);
         let line = format!(
             "{}, failed {} of {} ({} s), longest stall {} ms",
             judgement.counts.line(None),
-            promptness.late,
-            promptness.asked,
+            timeliness.late,
+            timeliness.invoked,
             self.within,
-            promptness.stall.as_millis()
+            timeliness.stall.as_millis()
         );
         let mut report = Report { line, violations, misses, history, ..Report::default() };
-        let (late, agree) = (promptness.late, judgement.counts.replicas_agree);
-        report.demand(late == 0 || self.kill, || {
+        let late = timeliness.late;
+        let agree = judgement.counts.replicas_agree;
+        report.require(late == 0 || self.kill, || {
             format!("{late} appends were not done within {} s", self.within)
         });
-        report.demand(agree, || "the replicas do not agree".to_owned());
-        report.demand(judgement.counts.acked > 0, || "nothing was appended".to_owned());
+        report.require(agree, || "the replicas do not agree".to_owned());
+        report.require(judgement.counts.acked > 0, || "nothing was appended".to_owned());
         Ok(report)
     }
 
-    async fn there_and_back_and_there(
+    async fn upgrade_rollback_upgrade(
         &self,
         operator: &Operator<'_>,
         old: &Path,
         new: &Path,
         misses: &mut Vec<String>,
     ) -> anyhow::Result<()> {
-        let first = operator.stage.rng(2).u64(1..NODES);
-        operator.stage.say(format_args!(
+        let first = operator.harness.rng(2).u64(1..NODES);
+        operator.harness.print_line(format_args!(
             "plan: {first} of {NODES} nodes forward, a pause, rollback, all forward, finalize{}",
             if self.kill { "; a node is killed at every step" } else { "" }
         ));
-        let (old, new) = (old.display().to_string(), new.display().to_string());
+        let old = old.display().to_string();
+        let new = new.display().to_string();
         let soak = self.soak.to_string();
         operator.quipu(&["upgrade", "plan", "--to", &new]).await?;
         let run = ["upgrade", "run", "--soak", &soak, "--to", &new, "--from", &old];
@@ -175,22 +178,24 @@ impl Upgrade {
 
     /// Runs a command to completion, with kills and retries if `--kill` is set.
     async fn order(&self, operator: &Operator<'_>, arguments: &[&str]) -> anyhow::Result<()> {
-        match self.kill {
-            true => kills::through(operator, arguments).await,
-            false => operator.quipu(arguments).await.map(drop),
+        if self.kill {
+            kills::through(operator, arguments).await
+        } else {
+            operator.quipu(arguments).await.map(drop)
         }
     }
 }
 
 impl<'a> Operator<'a> {
-    async fn start(stage: &'a Stage, quipud: &Path) -> anyhow::Result<Self> {
+    async fn start(harness: &'a Harness, quipud: &Path) -> anyhow::Result<Self> {
         let beside = std::env::current_exe().context("this binary")?;
         let quipu = beside.with_file_name("quipu");
         if !quipu.is_file() {
             bail!("there is no {}; build it with `cargo build -p quipu`", quipu.display());
         }
-        let operator = Self { stage, quipu, dir: stage.dir().join("cluster") };
-        let (count, quipud) = (NODES.to_string(), quipud.display().to_string());
+        let operator = Self { harness, quipu, dir: harness.dir().join("cluster") };
+        let count = NODES.to_string();
+        let quipud = quipud.display().to_string();
         let mut rng = fastrand::Rng::new();
         let mut last = None;
         for _ in 0..BASE_PORTS_TRIED_MAX {
@@ -198,7 +203,7 @@ impl<'a> Operator<'a> {
             let up = ["cluster", "up", "-n", &count, "--base-port", &port, "--quipud", &quipud];
             match operator.quipu(&up).await {
                 Ok(_) => {
-                    stage.formed();
+                    harness.formed();
                     return Ok(operator);
                 }
                 // The command reports occupied ports before it starts any node.
@@ -210,9 +215,9 @@ impl<'a> Operator<'a> {
 
     /// "host:port" of each node.
     async fn addresses(&self) -> anyhow::Result<Vec<String>> {
-        let said = self.quipu(&["cluster", "status", "-o", "json"]).await?;
+        let text = self.quipu(&["cluster", "status", "-o", "json"]).await?;
         let mut addresses = Vec::new();
-        for line in said.lines() {
+        for line in text.lines() {
             let node: serde_json::Value = serde_json::from_str(line)?;
             let address = node["address"].as_str().context("a node without an address")?;
             addresses.push(address.to_owned());
@@ -223,18 +228,19 @@ impl<'a> Operator<'a> {
     /// Runs `quipu`, and returns its standard output.
     async fn quipu(&self, arguments: &[&str]) -> anyhow::Result<String> {
         let shown = arguments.join(" ");
-        self.stage.say(format_args!("$ quipu {shown}"));
+        self.harness.print_line(format_args!("$ quipu {shown}"));
         let mut command = tokio::process::Command::new(&self.quipu);
         command.args(arguments).arg("--dir").arg(&self.dir).stdin(Stdio::null());
         let output = command.env_remove("QUIPU_NODES").kill_on_drop(true).output().await?;
-        let said = String::from_utf8_lossy(&output.stdout).into_owned();
+        let text = String::from_utf8_lossy(&output.stdout).into_owned();
         let errors = String::from_utf8_lossy(&output.stderr);
-        for line in said.lines().chain(errors.lines()) {
-            self.stage.say(format_args!("  {line}"));
+        for line in text.lines().chain(errors.lines()) {
+            self.harness.print_line(format_args!("  {line}"));
         }
-        match output.status.success() {
-            true => Ok(said),
-            false => bail!("quipu {shown}: {}: {}", output.status, errors.trim()),
+        if output.status.success() {
+            Ok(text)
+        } else {
+            bail!("quipu {shown}: {}: {}", output.status, errors.trim())
         }
     }
 }

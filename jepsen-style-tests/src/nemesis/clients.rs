@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::context::{FaultContext, Injection};
 use super::kinds::Kind;
-use super::scene::{Scene, Struck};
 use crate::plan::Draw;
 
 /// A client crashes in the middle of its work and restarts.
@@ -27,10 +27,10 @@ impl Kind for ClientCrash {
         Self { number: draw.rng.u32(..) }
     }
 
-    fn strike(&self, scene: &mut Scene<'_>) -> Struck {
-        match scene.clients.kill(self.number) {
-            Some(process) => Struck::Installed(process),
-            None => Struck::Skipped("nobody can die"),
+    fn inject(&self, ctx: &mut FaultContext<'_>) -> Injection {
+        match ctx.clients.kill(self.number) {
+            Some(process) => Injection::Installed(process),
+            None => Injection::Skipped("nobody can die"),
         }
     }
 }
@@ -43,13 +43,13 @@ impl Kind for Overload {
         Self { lasts_ms: draw.log_uniform(200, 3_000) }
     }
 
-    fn strike(&self, scene: &mut Scene<'_>) -> Struck {
-        let clients = scene.clients.clone();
-        clients.begin_rush();
-        scene.undo_after(self.lasts_ms, move |_world| {
-            clients.end_rush();
+    fn inject(&self, ctx: &mut FaultContext<'_>) -> Injection {
+        let clients = ctx.clients.clone();
+        clients.begin_overload();
+        ctx.undo_after(self.lasts_ms, move |_world| {
+            clients.end_overload();
             "the usual load".to_owned()
         });
-        Struck::Installed(format!("for {} ms", self.lasts_ms))
+        Injection::Installed(format!("for {} ms", self.lasts_ms))
     }
 }

@@ -5,8 +5,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::context::{FaultContext, Injection};
 use super::kinds::Kind;
-use super::scene::{Scene, Struck};
 use crate::plan::Draw;
 
 /// A wall clock jumps, and later jumps back.
@@ -36,14 +36,15 @@ impl Kind for Step {
         Self { node: draw.label(), by_ms, lasts_ms: draw.log_uniform(200, 20_000) }
     }
 
-    fn strike(&self, scene: &mut Scene<'_>) -> Struck {
-        let (node, by_ms) = (self.node, self.by_ms);
-        scene.world.clock(node).step(by_ms);
-        scene.undo_after(self.lasts_ms, move |world| {
+    fn inject(&self, ctx: &mut FaultContext<'_>) -> Injection {
+        let node = self.node;
+        let by_ms = self.by_ms;
+        ctx.world.clock(node).step(by_ms);
+        ctx.undo_after(self.lasts_ms, move |world| {
             world.clock(node).step(-by_ms);
             format!("node {node} back by {by_ms} ms")
         });
-        Struck::Installed(format!("node {node} by {by_ms} ms"))
+        Injection::Installed(format!("node {node} by {by_ms} ms"))
     }
 }
 
@@ -57,13 +58,14 @@ impl Kind for Drift {
         Self { node: draw.label(), ppm, lasts_ms: draw.log_uniform(1_000, 60_000) }
     }
 
-    fn strike(&self, scene: &mut Scene<'_>) -> Struck {
-        let (node, ppm) = (self.node, self.ppm);
-        scene.world.clock(node).drift(ppm);
-        scene.undo_after(self.lasts_ms, move |world| {
+    fn inject(&self, ctx: &mut FaultContext<'_>) -> Injection {
+        let node = self.node;
+        let ppm = self.ppm;
+        ctx.world.clock(node).drift(ppm);
+        ctx.undo_after(self.lasts_ms, move |world| {
             world.clock(node).drift(-ppm);
             format!("node {node} runs as before")
         });
-        Struck::Installed(format!("node {node} by {ppm} millionths"))
+        Injection::Installed(format!("node {node} by {ppm} millionths"))
     }
 }

@@ -4,9 +4,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::context::{AdminCommand, FaultContext, Injection};
 use super::kinds::Kind;
 use super::membership::pick;
-use super::scene::{Order, Scene, Struck};
 use crate::plan::Draw;
 
 /// An operator repeats a command.
@@ -43,18 +43,18 @@ impl Kind for RepeatedCommand {
         Self { command }
     }
 
-    fn strike(&self, scene: &mut Scene<'_>) -> Struck {
-        Struck::Ordered(match self.command {
+    fn inject(&self, ctx: &mut FaultContext<'_>) -> Injection {
+        Injection::Ordered(match self.command {
             Command::Init { choice } => {
-                let addresses = scene.world.founders();
-                let has_cluster = !scene.world.intact_founders().is_empty();
+                let addresses = ctx.world.founders();
+                let has_cluster = !ctx.world.intact_founders().is_empty();
                 let Some(at) = pick(&addresses, choice).filter(|_| has_cluster).cloned() else {
-                    return Struck::Skipped("no founder has its first disk");
+                    return Injection::Skipped("no founder has its first disk");
                 };
-                Order::InitCluster { at, addresses }
+                AdminCommand::InitCluster { at, addresses }
             }
-            Command::CreateTopic => Order::CreateTopic,
-            Command::Last => Order::Again,
+            Command::CreateTopic => AdminCommand::CreateTopic,
+            Command::Last => AdminCommand::Again,
         })
     }
 }

@@ -11,8 +11,8 @@ use node::storage::{Engine, keys};
 use node_core::ids::GroupId;
 use serde::{Deserialize, Serialize};
 
+use super::context::{FaultContext, FaultCounts, Injection};
 use super::kinds::Kind;
-use super::scene::{FaultCounts, Scene, Struck};
 use super::target::Target;
 use crate::atlas::Atlas;
 use crate::plan::Draw;
@@ -90,34 +90,34 @@ impl Kind for DamagedEntries {
         }
     }
 
-    fn strike(&self, scene: &mut Scene<'_>) -> Struck {
-        let label = match self.target.find(scene) {
+    fn inject(&self, ctx: &mut FaultContext<'_>) -> Injection {
+        let label = match self.target.find(ctx) {
             Ok(label) => label,
-            Err(reason) => return Struck::Skipped(reason),
+            Err(reason) => return Injection::Skipped(reason),
         };
-        if scene.world.nodes().iter().any(NodeHost::was_lost) {
-            return Struck::Skipped("a disk was lost, and what it had is not all there again");
+        if ctx.world.nodes().iter().any(NodeHost::was_lost) {
+            return Injection::Skipped("a disk was lost, and what it had is not all there again");
         }
-        let mut atlas = survey(scene.world.nodes());
-        atlas.count_out(scene.stay_dead);
+        let mut atlas = scan(ctx.world.nodes());
+        atlas.set_stay_dead(ctx.stay_dead);
         let mut targets = atlas.targets(label);
         if targets.len() < 2 {
-            return Struck::Skipped("it holds nothing that may be damaged");
+            return Injection::Skipped("it holds nothing that may be damaged");
         }
-        scene.world.kill(label);
-        let disk = scene.world.host(label).store().clone();
+        ctx.world.kill(label);
+        let disk = ctx.world.host(label).store().clone();
         let mut rng = fastrand::Rng::with_seed(self.choice);
         rng.shuffle(&mut targets);
-        let mut harmed = Vec::new();
-        for place in targets.iter().take(self.entries) {
-            let key = keys::log_entry(place.0, place.1);
-            let other = targets.iter().rev().find(|it| *it != place);
+        let mut corrupted = Vec::new();
+        for entry_id in targets.iter().take(self.entries) {
+            let key = keys::log_entry(entry_id.0, entry_id.1);
+            let other = targets.iter().rev().find(|other| *other != entry_id);
             let done = match (self.harm, other) {
                 (HarmPlan::FlipBit(bit), _) => disk.damage(&key, Damage::FlipBit { bit }),
                 (HarmPlan::Truncate(len), _) => disk.damage(&key, Damage::Truncate { len }),
-                (HarmPlan::Misdirect, Some(other)) if !harmed.contains(&other) => {
-                    harmed.push(other);
-                    atlas.harm(label, *other);
+                (HarmPlan::Misdirect, Some(other)) if !corrupted.contains(&other) => {
+                    corrupted.push(other);
+                    atlas.mark_corrupt(label, *other);
                     disk.misdirect(&keys::log_entry(other.0, other.1), &key)
                 }
                 (HarmPlan::Unreadable | HarmPlan::Misdirect, _) => {
@@ -125,15 +125,15 @@ impl Kind for DamagedEntries {
                 }
             };
             if done {
-                atlas.harm(label, *place);
-                harmed.push(place);
+                atlas.mark_corrupt(label, *entry_id);
+                corrupted.push(entry_id);
             }
         }
-        scene.undo_after(self.down_ms, move |world| {
+        ctx.undo_after(self.down_ms, move |world| {
             world.restart(label);
             format!("node {label} starts again on a damaged disk")
         });
-        Struck::Installed(format!("node {label}: {:?} of entries {harmed:?}", self.harm))
+        Injection::Installed(format!("node {label}: {:?} of entries {corrupted:?}", self.harm))
     }
 }
 
@@ -146,30 +146,30 @@ impl Kind for LostDisk {
         Self { target: Target::draw(draw), down_ms: draw.log_uniform(50, 10_000) }
     }
 
-    fn strike(&self, scene: &mut Scene<'_>) -> Struck {
-        let label = match self.target.find(scene) {
+    fn inject(&self, ctx: &mut FaultContext<'_>) -> Injection {
+        let label = match self.target.find(ctx) {
             Ok(label) => label,
-            Err(reason) => return Struck::Skipped(reason),
+            Err(reason) => return Injection::Skipped(reason),
         };
-        let hosts = scene.world.nodes();
+        let hosts = ctx.world.nodes();
         // A committed entry may be on only two of three disks, so at most one may be lost.
         if hosts.iter().any(|host| host.was_lost()) {
-            return Struck::Skipped("a disk was lost before");
+            return Injection::Skipped("a disk was lost before");
         }
         if hosts.iter().any(|host| !host.disk().harmed_keys().is_empty()) {
-            return Struck::Skipped("another disk is damaged");
+            return Injection::Skipped("another disk is damaged");
         }
-        scene.world.lose_disk(label);
-        scene.undo_after(self.down_ms, move |world| {
+        ctx.world.lose_disk(label);
+        ctx.undo_after(self.down_ms, move |world| {
             world.restart(label);
             format!("node {label} starts again with nothing")
         });
-        Struck::Installed(format!("node {label}"))
+        Injection::Installed(format!("node {label}"))
     }
 }
 
-fn survey(nodes: &[NodeHost]) -> Atlas {
-    let mut atlas = Atlas::survey(nodes.iter().map(|host| (host.label(), host.disk())));
+fn scan(nodes: &[NodeHost]) -> Atlas {
+    let mut atlas = Atlas::scan(nodes.iter().map(|host| (host.label(), host.disk())));
     atlas.keep_voters(&voters(nodes));
     atlas
 }
@@ -210,17 +210,17 @@ impl Kind for FullDisk {
         Self { target: Target::draw(draw), lasts_ms: draw.log_uniform(500, 8_000) }
     }
 
-    fn strike(&self, scene: &mut Scene<'_>) -> Struck {
-        let label = match self.target.find(scene) {
+    fn inject(&self, ctx: &mut FaultContext<'_>) -> Injection {
+        let label = match self.target.find(ctx) {
             Ok(label) => label,
-            Err(reason) => return Struck::Skipped(reason),
+            Err(reason) => return Injection::Skipped(reason),
         };
-        set_capacity(scene.world.nodes(), label, Some(LEFT_BYTES));
-        scene.undo_after(self.lasts_ms, move |world| {
+        set_capacity(ctx.world.nodes(), label, Some(LEFT_BYTES));
+        ctx.undo_after(self.lasts_ms, move |world| {
             set_capacity(world.nodes(), label, None);
             format!("node {label} has space again")
         });
-        Struck::Installed(format!("node {label}"))
+        Injection::Installed(format!("node {label}"))
     }
 }
 
@@ -244,17 +244,17 @@ impl Kind for SlowDisk {
         }
     }
 
-    fn strike(&self, scene: &mut Scene<'_>) -> Struck {
-        let label = match self.target.find(scene) {
+    fn inject(&self, ctx: &mut FaultContext<'_>) -> Injection {
+        let label = match self.target.find(ctx) {
             Ok(label) => label,
-            Err(reason) => return Struck::Skipped(reason),
+            Err(reason) => return Injection::Skipped(reason),
         };
-        set_sync_delay(scene.world.nodes(), label, self.sync_ms);
-        scene.undo_after(self.lasts_ms, move |world| {
+        set_sync_delay(ctx.world.nodes(), label, self.sync_ms);
+        ctx.undo_after(self.lasts_ms, move |world| {
             set_sync_delay(world.nodes(), label, 0);
             format!("node {label} syncs as before")
         });
-        Struck::Installed(format!("node {label}: a sync takes {} ms more", self.sync_ms))
+        Injection::Installed(format!("node {label}: a sync takes {} ms more", self.sync_ms))
     }
 }
 
@@ -268,7 +268,7 @@ fn set_sync_delay(nodes: &[NodeHost], label: u64, ms: u64) {
 pub fn count_effects(counts: &mut FaultCounts, nodes: &[NodeHost]) {
     for kind in [FaultKind::WriteError, FaultKind::SyncError, FaultKind::Full] {
         let all = nodes.iter().filter_map(|host| host.disk().effects().get(&kind).copied());
-        counts.count(&format!("{}: answered", kind.name()), all.map(|it| it.met).sum());
+        counts.count(&format!("{}: answered", kind.name()), all.map(|effects| effects.met).sum());
     }
     let kinds =
         [FaultKind::BitRot, FaultKind::CutShort, FaultKind::Misdirected, FaultKind::Unreadable];
@@ -277,10 +277,10 @@ pub fn count_effects(counts: &mut FaultCounts, nodes: &[NodeHost]) {
         let all: Vec<Effects> = all.filter_map(|effects| effects.get(&kind).copied()).collect();
         let sum = |of: fn(&Effects) -> u64| all.iter().map(of).sum::<u64>();
         let name = kind.name();
-        counts.count(&format!("{name}: injected"), sum(|it| it.injected));
-        counts.count(&format!("{name}: read"), sum(|it| it.met));
-        counts.count(&format!("{name}: seen by its reader"), sum(|it| it.detected));
-        counts.count(&format!("{name}: repaired"), sum(|it| it.repaired));
-        counts.count(&format!("{name}: written over"), sum(|it| it.written_over));
+        counts.count(&format!("{name}: injected"), sum(|effects| effects.injected));
+        counts.count(&format!("{name}: read"), sum(|effects| effects.met));
+        counts.count(&format!("{name}: seen by its reader"), sum(|effects| effects.detected));
+        counts.count(&format!("{name}: repaired"), sum(|effects| effects.repaired));
+        counts.count(&format!("{name}: written over"), sum(|effects| effects.written_over));
     }
 }

@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::context::{AdminCommand, FaultContext, Injection};
 use super::kinds::Kind;
 use super::membership::pick;
-use super::scene::{Order, Scene, Struck};
 use crate::plan::Draw;
 
 /// Nodes crash and run on empty directories for a while, shorter than `replace-after-ms`.
@@ -41,27 +41,28 @@ impl Kind for EmptyDirectory {
         }
     }
 
-    fn strike(&self, scene: &mut Scene<'_>) -> Struck {
-        let mut struck = Vec::new();
+    fn inject(&self, ctx: &mut FaultContext<'_>) -> Injection {
+        let mut affected = Vec::new();
         for (label, lasts_ms) in self.nodes.iter().copied() {
-            let is_up = scene.world.nodes().iter().any(|it| it.label() == label && it.is_up());
-            if !is_up || scene.world.intact_founders().iter().all(|it| *it == label) {
+            let is_up = ctx.world.nodes().iter().any(|host| host.label() == label && host.is_up());
+            if !is_up || ctx.world.intact_founders().iter().all(|founder| *founder == label) {
                 continue;
             }
-            scene.world.start_empty(label, self.joins);
-            scene.undo_after(lasts_ms, move |world| {
+            ctx.world.start_empty(label, self.joins);
+            ctx.undo_after(lasts_ms, move |world| {
                 world.mount_volume(label);
                 format!("node {label} starts again with its volume")
             });
-            struck.push(label);
+            affected.push(label);
         }
-        let Some(asked) = pick(&struck, self.choice) else {
-            return Struck::Skipped("the nodes are down, or the last founders with a volume");
+        let Some(init_target) = pick(&affected, self.choice) else {
+            return Injection::Skipped("the nodes are down, or the last founders with a volume");
         };
         if let Some(after_ms) = self.init_after_ms {
-            let (at, addresses) = (scene.world.host(*asked).address(), scene.world.founders());
-            scene.order_after(after_ms, Order::InitCluster { at, addresses });
+            let at = ctx.world.host(*init_target).address();
+            let addresses = ctx.world.founders();
+            ctx.order_after(after_ms, AdminCommand::InitCluster { at, addresses });
         }
-        Struck::Installed(format!("nodes {struck:?} start on empty directories"))
+        Injection::Installed(format!("nodes {affected:?} start on empty directories"))
     }
 }

@@ -10,8 +10,8 @@ use node::storage::Engine as _;
 use node::storage::memory::{FaultKind, MemoryEngine, MemoryFault};
 use serde::{Deserialize, Serialize};
 
+use super::context::{FaultContext, Injection};
 use super::kinds::Kind;
-use super::scene::{Scene, Struck};
 use super::target::Target;
 use crate::plan::Draw;
 use crate::world::World;
@@ -58,29 +58,29 @@ impl Kind for FailingDisk {
         Self { target, trouble, lasts_ms: draw.log_uniform(200, 10_000), retry_ms }
     }
 
-    fn strike(&self, scene: &mut Scene<'_>) -> Struck {
-        let label = match self.target.find(scene) {
+    fn inject(&self, ctx: &mut FaultContext<'_>) -> Injection {
+        let label = match self.target.find(ctx) {
             Ok(label) => label,
-            Err(reason) => return Struck::Skipped(reason),
+            Err(reason) => return Injection::Skipped(reason),
         };
-        if scene.world.host(label).disk_fails() {
-            return Struck::Skipped("its disk fails already");
+        if ctx.world.host(label).disk_fails() {
+            return Injection::Skipped("its disk fails already");
         }
-        scene.world.set_disk_fails(label, true);
-        self.trouble.befall(scene.world.host(label).disk());
+        ctx.world.set_disk_fails(label, true);
+        self.trouble.inject_into(ctx.world.host(label).disk());
         let trouble = self.trouble;
         if let Some(retry_ms) = self.retry_ms {
             for at_ms in (1..).map(|time| time * retry_ms).take_while(|at| *at < self.lasts_ms) {
-                scene.undo_after(at_ms, move |world| start_again(world, label, Some(trouble)));
+                ctx.undo_after(at_ms, move |world| start_again(world, label, Some(trouble)));
             }
         }
-        let before = refusals(scene.world.host(label).disk());
-        scene.undo_after(self.lasts_ms, move |world| {
+        let before = failed_operations(ctx.world.host(label).disk());
+        ctx.undo_after(self.lasts_ms, move |world| {
             let disk = world.host(label).disk();
             disk.forget_faults();
             disk.set_capacity(Some(u64::MAX));
             // A node that just got a disk error may not have exited yet.
-            if refusals(disk) > before && world.host(label).is_up() {
+            if failed_operations(disk) > before && world.host(label).is_up() {
                 world.kill(label);
                 world.set_disk_fails(label, false);
                 world.restart(label);
@@ -90,12 +90,12 @@ impl Kind for FailingDisk {
             start_again(world, label, None)
         });
         let lasts = Duration::from_millis(self.lasts_ms);
-        Struck::Installed(format!("node {label}: {trouble:?} for {lasts:?}"))
+        Injection::Installed(format!("node {label}: {trouble:?} for {lasts:?}"))
     }
 }
 
 impl DiskFault {
-    fn befall(self, disk: &MemoryEngine) {
+    fn inject_into(self, disk: &MemoryEngine) {
         match self {
             Self::Write => disk.fail_next_write(MemoryFault::Io),
             Self::Sync => disk.fail_next_sync(MemoryFault::Io),
@@ -108,7 +108,7 @@ impl DiskFault {
 }
 
 /// The number of operations that the disk has failed.
-fn refusals(disk: &MemoryEngine) -> u64 {
+fn failed_operations(disk: &MemoryEngine) -> u64 {
     let kinds = [FaultKind::WriteError, FaultKind::SyncError, FaultKind::Full];
     let effects = disk.effects();
     kinds.iter().filter_map(|kind| effects.get(kind)).map(|seen| seen.met).sum()
@@ -116,11 +116,11 @@ fn refusals(disk: &MemoryEngine) -> u64 {
 
 /// Restarts a node that exited because of its disk.
 fn start_again(world: &mut World, label: u64, trouble: Option<DiskFault>) -> String {
-    if !world.host(label).has_fallen() {
+    if !world.host(label).exited_on_disk_error() {
         return format!("node {label} has not ended");
     }
     if let Some(trouble @ (DiskFault::Write | DiskFault::Sync)) = trouble {
-        trouble.befall(world.host(label).disk());
+        trouble.inject_into(world.host(label).disk());
     }
     world.restart(label);
     format!("node {label} starts again")

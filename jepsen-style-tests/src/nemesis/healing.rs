@@ -15,10 +15,11 @@ use crate::world::NodeHost;
 
 /// Whether every group that has a majority without `dead` also has a majority of intact replicas.
 pub(super) fn can_do_without(dead: &BTreeSet<u64>, nodes: &[NodeHost]) -> bool {
-    let mut atlas = Atlas::survey(nodes.iter().map(|host| (host.label(), host.disk())));
-    atlas.count_out(dead);
+    let mut atlas = Atlas::scan(nodes.iter().map(|host| (host.label(), host.disk())));
+    atlas.set_stay_dead(dead);
     let live: Vec<LiveReplica> = nodes.iter().flat_map(NodeHost::live).collect();
-    let (mut with_the_dead, mut whole) = (BTreeSet::new(), BTreeSet::new());
+    let mut with_the_dead = BTreeSet::new();
+    let mut whole = BTreeSet::new();
     for host in nodes.iter().filter(|host| !host.is_away()) {
         for held in probe::replicas(host.disk()).unwrap_or_default() {
             if dead.contains(&host.label()) {

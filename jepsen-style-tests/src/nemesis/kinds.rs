@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::scene::{Scene, Struck};
+use super::context::{FaultContext, Injection};
 use super::{
     clients, clocks, commands, disk, empty_directory, failing_disk, leaders, links, membership,
     names, partition, pause, power, retention, storm, upgrade,
@@ -27,8 +27,8 @@ pub trait Kind: Sized {
     /// Draws one such fault.
     fn draw(draw: &mut Draw<'_>) -> Self;
 
-    /// Injects the fault, and schedules its healing with `scene`.
-    fn strike(&self, scene: &mut Scene<'_>) -> Struck;
+    /// Injects the fault, and schedules its healing with `ctx`.
+    fn inject(&self, ctx: &mut FaultContext<'_>) -> Injection;
 }
 
 /// A fault and its injection time.
@@ -79,9 +79,9 @@ macro_rules! kinds {
                 }
             }
 
-            pub(super) fn strike(&self, scene: &mut Scene<'_>) -> Struck {
+            pub(super) fn inject(&self, ctx: &mut FaultContext<'_>) -> Injection {
                 match self {
-                    $(Self::$variant(plan) => plan.strike(scene),)+
+                    $(Self::$variant(plan) => plan.inject(ctx),)+
                 }
             }
         }

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::context::{AdminCommand, FaultContext, Injection};
 use super::kinds::Kind;
-use super::scene::{Order, Scene, Struck};
 use crate::plan::Draw;
 
 /// An operator moves a leader.
@@ -22,10 +22,10 @@ impl Kind for MoveLeader {
         Self { partition: draw.partition(), to: draw.label() }
     }
 
-    fn strike(&self, scene: &mut Scene<'_>) -> Struck {
-        if scene.leaders.leader(self.partition) == Some(self.to) {
-            return Struck::Skipped("it leads already");
+    fn inject(&self, ctx: &mut FaultContext<'_>) -> Injection {
+        if ctx.leaders.leader(self.partition) == Some(self.to) {
+            return Injection::Skipped("it leads already");
         }
-        Struck::Ordered(Order::MoveLeader { partition: self.partition, to: self.to })
+        Injection::Ordered(AdminCommand::MoveLeader { partition: self.partition, to: self.to })
     }
 }

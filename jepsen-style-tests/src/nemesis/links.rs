@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::context::{FaultContext, Injection};
 use super::kinds::Kind;
-use super::scene::{Scene, Struck};
 use crate::plan::Draw;
 use crate::world::{Barrier, Loss, World};
 
@@ -35,31 +35,33 @@ impl Kind for Flapping {
 
     fn draw(draw: &mut Draw<'_>) -> Self {
         let between = draw_ends(draw);
-        let (broken_ms, whole_ms) = (draw.log_uniform(50, 1_500), draw.log_uniform(50, 1_500));
+        let broken_ms = draw.log_uniform(50, 1_500);
+        let whole_ms = draw.log_uniform(50, 1_500);
         Self { between, broken_ms, whole_ms, times: draw.rng.u32(2..=8) }
     }
 
-    fn strike(&self, scene: &mut Scene<'_>) -> Struck {
+    fn inject(&self, ctx: &mut FaultContext<'_>) -> Injection {
         let (one, other) = self.between;
         let period_ms = self.broken_ms + self.whole_ms;
         for round in 0..u64::from(self.times) {
-            let (from, to) = (scene.world.names(&[one].into()), scene.world.names(&[other].into()));
+            let from = ctx.world.names(&[one].into());
+            let to = ctx.world.names(&[other].into());
             let barrier = Barrier { from, to, one_way: false, loss: Loss::Never };
-            let handle = scene.world.reserve(barrier);
+            let handle = ctx.world.reserve(barrier);
             if round == 0 {
-                scene.world.raise_reserved(handle);
+                ctx.world.raise_reserved(handle);
             } else {
-                scene.undo_after(round * period_ms, move |world: &mut World| {
+                ctx.undo_after(round * period_ms, move |world: &mut World| {
                     world.raise_reserved(handle);
                     format!("the link of nodes {one} and {other} breaks again")
                 });
             }
-            scene.undo_after(round * period_ms + self.broken_ms, move |world| {
+            ctx.undo_after(round * period_ms + self.broken_ms, move |world| {
                 world.lower(handle);
                 format!("the link of nodes {one} and {other} is whole")
             });
         }
-        Struck::Installed(format!("nodes {one} and {other}, {} times", self.times))
+        Injection::Installed(format!("nodes {one} and {other}, {} times", self.times))
     }
 }
 
@@ -73,14 +75,14 @@ impl Kind for Slow {
         Self { between, latency_max_ms, lasts_ms: draw.log_uniform(500, 15_000) }
     }
 
-    fn strike(&self, scene: &mut Scene<'_>) -> Struck {
+    fn inject(&self, ctx: &mut FaultContext<'_>) -> Injection {
         let (one, other) = self.between;
-        scene.world.set_latency_max(one, other, Some(self.latency_max_ms));
-        scene.undo_after(self.lasts_ms, move |world| {
+        ctx.world.set_latency_max(one, other, Some(self.latency_max_ms));
+        ctx.undo_after(self.lasts_ms, move |world| {
             world.set_latency_max(one, other, None);
             format!("nodes {one} and {other} as fast as before")
         });
-        Struck::Installed(format!("nodes {one} and {other}: up to {} ms", self.latency_max_ms))
+        Injection::Installed(format!("nodes {one} and {other}: up to {} ms", self.latency_max_ms))
     }
 }
 

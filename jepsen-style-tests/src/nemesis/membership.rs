@@ -7,8 +7,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::context::{AdminCommand, FaultContext, Injection};
 use super::kinds::Kind;
-use super::scene::{Order, Scene, Struck};
 use super::target::Target;
 use crate::plan::Draw;
 use crate::world::NodeHost;
@@ -23,10 +23,7 @@ pub struct Membership {
 #[serde(rename_all = "snake_case")]
 pub enum Change {
     /// Drains a node of its leaderships for a while.
-    Drain {
-        who: Target,
-        lasts_ms: u64,
-    },
+    Drain { who: Target, lasts_ms: u64 },
     /// Removes a node after moving its replicas.
     Remove {
         who: Target,
@@ -72,55 +69,55 @@ impl Kind for Membership {
         Self { change }
     }
 
-    fn strike(&self, scene: &mut Scene<'_>) -> Struck {
+    fn inject(&self, ctx: &mut FaultContext<'_>) -> Injection {
         match &self.change {
             Change::Drain { who, lasts_ms } => {
-                let node = match find(*who, scene) {
+                let node = match find(*who, ctx) {
                     Ok(node) => node,
-                    Err(reason) => return Struck::Skipped(reason),
+                    Err(reason) => return Injection::Skipped(reason),
                 };
-                scene.order_after(*lasts_ms, Order::Resume { node });
-                Struck::Ordered(Order::Drain { node })
+                ctx.order_after(*lasts_ms, AdminCommand::Resume { node });
+                Injection::Ordered(AdminCommand::Drain { node })
             }
             Change::Remove { who, cancel_after_ms } => {
-                let node = match find(*who, scene) {
+                let node = match find(*who, ctx) {
                     Ok(node) => node,
-                    Err(reason) => return Struck::Skipped(reason),
+                    Err(reason) => return Injection::Skipped(reason),
                 };
                 if let Some(ms) = cancel_after_ms {
-                    scene.order_after(*ms, Order::CancelRemoval { node });
+                    ctx.order_after(*ms, AdminCommand::CancelRemoval { node });
                 }
-                Struck::Ordered(Order::Remove { node })
+                Injection::Ordered(AdminCommand::Remove { node })
             }
             Change::Join { choice } => {
-                let away = scene.world.nodes().iter().filter(|host| host.is_away());
+                let away = ctx.world.nodes().iter().filter(|host| host.is_away());
                 let away: Vec<u64> = away.map(NodeHost::label).collect();
                 let Some(label) = pick(&away, *choice).copied() else {
-                    return Struck::Skipped("no node is away");
+                    return Injection::Skipped("no node is away");
                 };
-                scene.world.take_in(label);
-                Struck::Installed(format!("node {label} starts with an empty disk and joins"))
+                ctx.world.take_in(label);
+                Injection::Installed(format!("node {label} starts with an empty disk and joins"))
             }
-            Change::Move { partition, choice } => {
-                Struck::Ordered(Order::MoveReplica { partition: *partition, choice: *choice })
+            Change::Move { partition, choice } => Injection::Ordered(AdminCommand::MoveReplica {
+                partition: *partition,
+                choice: *choice,
+            }),
+            Change::Rebalance { choice } => {
+                Injection::Ordered(AdminCommand::Rebalance { choice: *choice })
             }
-            Change::Rebalance { choice } => Struck::Ordered(Order::Rebalance { choice: *choice }),
         }
     }
 }
 
 /// Resolves the target to a cluster member. It may be down, because operators also remove dead
 /// nodes.
-fn find(who: Target, scene: &Scene<'_>) -> Result<u64, &'static str> {
+fn find(who: Target, ctx: &FaultContext<'_>) -> Result<u64, &'static str> {
     let label = match who {
-        Target::LeaderOf(partition) => scene.leaders.leader(partition),
+        Target::LeaderOf(partition) => ctx.leaders.leader(partition),
         Target::Node(label) => Some(label),
     };
     let label = label.ok_or("no leader is known")?;
-    match scene.world.host(label).is_away() {
-        true => Err("the node is away"),
-        false => Ok(label),
-    }
+    if ctx.world.host(label).is_away() { Err("the node is away") } else { Ok(label) }
 }
 
 /// The element at `choice` modulo the length; `None` if the slice is empty.

@@ -4,7 +4,7 @@
 //! injected and what it caused, because a run whose faults had no effect proves nothing.
 //!
 //! - `kinds`: the registry of fault kinds, and their trait.
-//! - `scene`: the context in which a fault is injected.
+//! - `context`: the context in which a fault is injected.
 //! - `target`: selects the node for a fault.
 //! - `healing`: decides which nodes may stay down after the faults.
 //! - The other files each have one family of faults.
@@ -12,6 +12,7 @@
 mod clients;
 mod clocks;
 mod commands;
+mod context;
 mod disk;
 mod empty_directory;
 mod failing_disk;
@@ -25,7 +26,6 @@ mod partition;
 mod pause;
 mod power;
 mod retention;
-mod scene;
 mod storm;
 mod target;
 mod upgrade;
@@ -38,64 +38,68 @@ use crate::plan::Plan;
 use crate::workload::Controls;
 use crate::world::World;
 
+pub use context::{
+    AdminCommand, AdminQueue, CommandOutcome, FaultContext, FaultCounts, Injection, LeaderCache,
+    add_all,
+};
 pub use disk::count_effects as count_disk_effects;
 pub use kinds::{Fault, FaultPlan, KINDS, Kind, KindEntry};
 pub use membership::pick;
 pub use power::Cut;
-pub use scene::{Carried, FaultCounts, LeaderBoard, Order, Orders, Scene, Struck, add_all};
 pub use target::Target;
-pub use upgrade::story as upgrade_story;
+pub use upgrade::scenario as upgrade_scenario;
 
 /// Injects and heals the faults of a run.
 pub struct Nemesis {
-    to_come: scene::ToCome,
+    pending: context::PendingFaults,
     /// The nodes that stay down after the faults end.
     stay_dead: BTreeSet<u64>,
-    in_force: scene::InForce,
-    reach: Reach,
+    active: context::ActiveFaults,
+    handles: ClientHandles,
     recorder: Recorder,
     counts: FaultCounts,
 }
 
 /// The nemesis's handles to the clients. Clones share their state.
 #[derive(Clone, Default)]
-pub struct Reach {
+pub struct ClientHandles {
     /// The latest known leaders.
-    pub leaders: LeaderBoard,
+    pub leaders: LeaderCache,
     /// Commands for the admin client.
-    pub orders: Orders,
+    pub orders: AdminQueue,
     /// Controls for client faults.
     pub clients: Controls,
 }
 
 impl Nemesis {
     /// Schedules the plan's faults, relative to the simulated time `from`.
-    pub fn new(plan: &Plan, from: Duration, reach: Reach, recorder: Recorder) -> Self {
-        let mut to_come = scene::ToCome::default();
+    pub fn new(plan: &Plan, from: Duration, handles: ClientHandles, recorder: Recorder) -> Self {
+        let mut pending = context::PendingFaults::default();
         for FaultPlan { at_ms, fault } in &plan.faults {
-            to_come.add(from + Duration::from_millis(*at_ms), fault.clone());
+            pending.add(from + Duration::from_millis(*at_ms), fault.clone());
         }
         let stay_dead = plan.stay_dead.clone();
-        let (in_force, counts) = (scene::InForce::default(), FaultCounts::default());
-        Self { to_come, stay_dead, in_force, reach, recorder, counts }
+        let active = context::ActiveFaults::default();
+        let counts = FaultCounts::default();
+        Self { pending, stay_dead, active, handles, recorder, counts }
     }
 
     /// Heals and injects the faults that are due. Called after every simulation step.
     pub fn act(&mut self, world: &mut World) {
         let now = world.now();
-        self.take_back(world, Some(now));
-        self.look_at_orders();
-        while let Some(fault) = self.to_come.due(now) {
-            self.strike(world, &fault);
+        self.heal_due(world, Some(now));
+        self.collect_command_outcomes();
+        while let Some(fault) = self.pending.due(now) {
+            self.inject(world, &fault);
         }
     }
 
     /// Heals all faults and cancels the pending ones. Then cuts the power of the nodes in
     /// `stay_dead`, provided that the groups can do without them.
     pub fn heal(&mut self, world: &mut World) {
-        self.to_come.clear();
-        self.take_back(world, None);
-        self.look_at_orders();
+        self.pending.clear();
+        self.heal_due(world, None);
+        self.collect_command_outcomes();
         for host in world.nodes().iter().filter(|host| !host.is_away()) {
             assert!(host.is_up(), "whoever stops a node plans its return");
         }
@@ -114,45 +118,47 @@ impl Nemesis {
         &self.counts
     }
 
-    fn strike(&mut self, world: &mut World, fault: &Fault) {
+    fn inject(&mut self, world: &mut World, fault: &Fault) {
         let name = fault.name();
-        let mut scene = Scene {
+        let mut ctx = FaultContext {
             world,
-            leaders: &self.reach.leaders,
-            orders: &self.reach.orders,
-            clients: &self.reach.clients,
+            leaders: &self.handles.leaders,
+            orders: &self.handles.orders,
+            clients: &self.handles.clients,
             stay_dead: &self.stay_dead,
             counts: &mut self.counts,
             name,
-            in_force: &mut self.in_force,
-            to_come: &mut self.to_come,
+            active: &mut self.active,
+            pending: &mut self.pending,
         };
-        match fault.strike(&mut scene) {
-            Struck::Installed(detail) => self.count(name, Carried::Out, detail),
-            Struck::Skipped(reason) => self.count(name, Carried::Refused, reason.to_owned()),
-            Struck::Ordered(order) => self.reach.orders.give(name, order),
+        match fault.inject(&mut ctx) {
+            Injection::Installed(detail) => self.count(name, CommandOutcome::Done, detail),
+            Injection::Skipped(reason) => {
+                self.count(name, CommandOutcome::Refused, reason.to_owned())
+            }
+            Injection::Ordered(order) => self.handles.orders.give(name, order),
         }
     }
 
-    fn count(&mut self, name: &'static str, carried: Carried, detail: String) {
-        let (counter, result) = match carried {
-            Carried::Out => (&mut self.counts.installed, FaultResult::Installed),
-            Carried::Refused => (&mut self.counts.skipped, FaultResult::Skipped),
-            Carried::Unknown => (&mut self.counts.indeterminate, FaultResult::Installed),
+    fn count(&mut self, name: &'static str, outcome: CommandOutcome, detail: String) {
+        let (counter, result) = match outcome {
+            CommandOutcome::Done => (&mut self.counts.installed, FaultResult::Installed),
+            CommandOutcome::Refused => (&mut self.counts.skipped, FaultResult::Skipped),
+            CommandOutcome::Unknown => (&mut self.counts.indeterminate, FaultResult::Installed),
         };
         *counter.entry(name.to_owned()).or_default() += 1;
         self.recorder.fault(name, result, detail);
     }
 
-    fn look_at_orders(&mut self) {
-        for (name, carried, detail) in self.reach.orders.take_done() {
-            upgrade::count_order(&mut self.counts, carried, &detail);
-            self.count(name, carried, detail);
+    fn collect_command_outcomes(&mut self) {
+        for (name, outcome, detail) in self.handles.orders.take_done() {
+            upgrade::count_order(&mut self.counts, outcome, &detail);
+            self.count(name, outcome, detail);
         }
     }
 
-    fn take_back(&mut self, world: &mut World, now: Option<Duration>) {
-        for (name, undo) in self.in_force.due(now) {
+    fn heal_due(&mut self, world: &mut World, now: Option<Duration>) {
+        for (name, undo) in self.active.due(now) {
             let detail = undo(world);
             self.recorder.fault(name, FaultResult::Removed, detail);
         }

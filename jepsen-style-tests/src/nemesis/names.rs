@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::context::{FaultContext, Injection};
 use super::kinds::Kind;
 use super::power::restart_after;
-use super::scene::{Scene, Struck};
 use super::target::Target;
 use crate::plan::Draw;
 
@@ -32,21 +32,21 @@ impl Kind for StaleName {
         }
     }
 
-    fn strike(&self, scene: &mut Scene<'_>) -> Struck {
-        let (label, other) = match self.target.find(scene) {
+    fn inject(&self, ctx: &mut FaultContext<'_>) -> Injection {
+        let (label, other) = match self.target.find(ctx) {
             Ok(label) => (label, self.other),
-            Err(reason) => return Struck::Skipped(reason),
+            Err(reason) => return Injection::Skipped(reason),
         };
-        if other == label || scene.world.nodes().iter().all(|host| host.label() != other) {
-            return Struck::Skipped("no other node was drawn");
+        if other == label || ctx.world.nodes().iter().all(|host| host.label() != other) {
+            return Injection::Skipped("no other node was drawn");
         }
-        scene.world.kill(label);
-        restart_after(scene, label, self.down_ms);
-        scene.world.resolve(label, other);
-        scene.undo_after(self.lasts_ms, move |world| {
+        ctx.world.kill(label);
+        restart_after(ctx, label, self.down_ms);
+        ctx.world.resolve(label, other);
+        ctx.undo_after(self.lasts_ms, move |world| {
             world.resolve(label, label);
             format!("the name of node {label} is right again")
         });
-        Struck::Installed(format!("the name of node {label} leads to node {other}"))
+        Injection::Installed(format!("the name of node {label} leads to node {other}"))
     }
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::context::{FaultContext, Injection};
 use super::kinds::Kind;
-use super::scene::{Scene, Struck};
 use super::target::Target;
 use crate::plan::Draw;
 use crate::world::{Barrier, Loss};
@@ -43,23 +43,24 @@ impl Kind for IsolateLeader {
     const PAUSE_MS: (u64, u64) = (3_000, 30_000);
 
     fn draw(draw: &mut Draw<'_>) -> Self {
-        let (partition, clients_too) = (draw.partition(), draw.rng.bool());
+        let partition = draw.partition();
+        let clients_too = draw.rng.bool();
         Self { partition, clients_too, loss: draw_loss(draw), lasts_ms: draw_lasts(draw) }
     }
 
-    fn strike(&self, scene: &mut Scene<'_>) -> Struck {
-        let leader = match Target::LeaderOf(self.partition).find(scene) {
+    fn inject(&self, ctx: &mut FaultContext<'_>) -> Injection {
+        let leader = match Target::LeaderOf(self.partition).find(ctx) {
             Ok(leader) => leader,
-            Err(reason) => return Struck::Skipped(reason),
+            Err(reason) => return Injection::Skipped(reason),
         };
-        let alone = scene.world.names(&[leader].into());
-        let mut others = scene.world.node_names();
+        let alone = ctx.world.names(&[leader].into());
+        let mut others = ctx.world.node_names();
         if self.clients_too {
-            others.extend(scene.world.client_names());
+            others.extend(ctx.world.client_names());
         }
-        raise(scene, Barrier { from: alone, to: others, one_way: false, loss: self.loss }, self);
+        raise(ctx, Barrier { from: alone, to: others, one_way: false, loss: self.loss }, self);
         let clients = if self.clients_too { " and clients" } else { "" };
-        Struck::Installed(format!("node {leader} from its peers{clients}: {:?}", self.loss))
+        Injection::Installed(format!("node {leader} from its peers{clients}: {:?}", self.loss))
     }
 }
 
@@ -75,11 +76,11 @@ impl Kind for Split {
         Self { part, loss: draw_loss(draw), lasts_ms: draw_lasts(draw) }
     }
 
-    fn strike(&self, scene: &mut Scene<'_>) -> Struck {
-        let from = scene.world.names(&self.part);
-        let to = scene.world.node_names().difference(&from).cloned().collect();
-        raise(scene, Barrier { from, to, one_way: false, loss: self.loss }, self);
-        Struck::Installed(format!("nodes {:?} from the others: {:?}", self.part, self.loss))
+    fn inject(&self, ctx: &mut FaultContext<'_>) -> Injection {
+        let from = ctx.world.names(&self.part);
+        let to = ctx.world.node_names().difference(&from).cloned().collect();
+        raise(ctx, Barrier { from, to, one_way: false, loss: self.loss }, self);
+        Injection::Installed(format!("nodes {:?} from the others: {:?}", self.part, self.loss))
     }
 }
 
@@ -88,20 +89,22 @@ impl Kind for OneWay {
     const PAUSE_MS: (u64, u64) = (3_000, 30_000);
 
     fn draw(draw: &mut Draw<'_>) -> Self {
-        let (target, deaf) = (Target::draw(draw), draw.rng.bool());
+        let target = Target::draw(draw);
+        let deaf = draw.rng.bool();
         Self { target, deaf, lasts_ms: draw_lasts(draw) }
     }
 
-    fn strike(&self, scene: &mut Scene<'_>) -> Struck {
-        let label = match self.target.find(scene) {
+    fn inject(&self, ctx: &mut FaultContext<'_>) -> Injection {
+        let label = match self.target.find(ctx) {
             Ok(label) => label,
-            Err(reason) => return Struck::Skipped(reason),
+            Err(reason) => return Injection::Skipped(reason),
         };
-        let (one, others) = (scene.world.names(&[label].into()), scene.world.node_names());
+        let one = ctx.world.names(&[label].into());
+        let others = ctx.world.node_names();
         let (from, to) = if self.deaf { (others, one) } else { (one, others) };
-        raise(scene, Barrier { from, to, one_way: true, loss: Loss::Never }, self);
+        raise(ctx, Barrier { from, to, one_way: true, loss: Loss::Never }, self);
         let how = if self.deaf { "hears no other node" } else { "is not heard by other nodes" };
-        Struck::Installed(format!("node {label} {how}"))
+        Injection::Installed(format!("node {label} {how}"))
     }
 }
 
@@ -128,9 +131,9 @@ impl Lasting for OneWay {
     }
 }
 
-fn raise(scene: &mut Scene<'_>, barrier: Barrier, fault: &impl Lasting) {
-    let barrier = scene.world.raise(barrier);
-    scene.undo_after(fault.lasts_ms(), move |world| {
+fn raise(ctx: &mut FaultContext<'_>, barrier: Barrier, fault: &impl Lasting) {
+    let barrier = ctx.world.raise(barrier);
+    ctx.undo_after(fault.lasts_ms(), move |world| {
         world.lower(barrier);
         "they can talk again".to_owned()
     });

@@ -7,8 +7,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::context::{FaultContext, Injection};
 use super::kinds::Kind;
-use super::scene::{Scene, Struck};
 use super::target::Target;
 use crate::plan::Draw;
 
@@ -27,16 +27,16 @@ impl Kind for Pause {
         Self { target: Target::draw(draw), lasts_ms: draw.log_uniform(100, 12_000) }
     }
 
-    fn strike(&self, scene: &mut Scene<'_>) -> Struck {
-        let label = match self.target.find(scene) {
+    fn inject(&self, ctx: &mut FaultContext<'_>) -> Injection {
+        let label = match self.target.find(ctx) {
             Ok(label) => label,
-            Err(reason) => return Struck::Skipped(reason),
+            Err(reason) => return Injection::Skipped(reason),
         };
-        let paused = scene.world.pause(label, self.lasts_ms);
-        scene.undo_after(self.lasts_ms, move |world| {
+        let paused = ctx.world.pause(label, self.lasts_ms);
+        ctx.undo_after(self.lasts_ms, move |world| {
             world.resume(paused);
             format!("node {label} goes on")
         });
-        Struck::Installed(format!("node {label} for {} ms", self.lasts_ms))
+        Injection::Installed(format!("node {label} for {} ms", self.lasts_ms))
     }
 }

@@ -5,8 +5,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::context::{FaultContext, Injection};
 use super::kinds::Kind;
-use super::scene::{Scene, Struck};
 use super::target::Target;
 use crate::plan::Draw;
 
@@ -68,18 +68,19 @@ impl Kind for PowerCutOne {
     const PAUSE_MS: (u64, u64) = (3_000, 30_000);
 
     fn draw(draw: &mut Draw<'_>) -> Self {
-        let (target, cut) = (Target::draw(draw), Cut::draw(draw));
+        let target = Target::draw(draw);
+        let cut = Cut::draw(draw);
         Self { target, cut, down_ms: draw.log_uniform(50, 10_000) }
     }
 
-    fn strike(&self, scene: &mut Scene<'_>) -> Struck {
-        let label = match self.target.find(scene) {
+    fn inject(&self, ctx: &mut FaultContext<'_>) -> Injection {
+        let label = match self.target.find(ctx) {
             Ok(label) => label,
-            Err(reason) => return Struck::Skipped(reason),
+            Err(reason) => return Injection::Skipped(reason),
         };
-        let lost = cut(scene, label, self.cut, self.down_ms);
+        let lost = cut(ctx, label, self.cut, self.down_ms);
         let silent = if self.cut.silent { ", silently" } else { "" };
-        Struck::Installed(format!("node {label}{silent}: {lost} writes lost"))
+        Injection::Installed(format!("node {label}{silent}: {lost} writes lost"))
     }
 }
 
@@ -93,17 +94,17 @@ impl Kind for PowerCutAll {
         Self { cuts, down_ms }
     }
 
-    fn strike(&self, scene: &mut Scene<'_>) -> Struck {
-        let hosts = scene.world.nodes().iter();
+    fn inject(&self, ctx: &mut FaultContext<'_>) -> Injection {
+        let hosts = ctx.world.nodes().iter();
         let up: Vec<u64> = hosts.filter(|host| host.is_up()).map(|host| host.label()).collect();
         let mut losses = Vec::new();
         for ((label, planned), down_ms) in up.iter().zip(&self.cuts).zip(&self.down_ms) {
-            losses.push(cut(scene, *label, *planned, *down_ms));
+            losses.push(cut(ctx, *label, *planned, *down_ms));
         }
         let lossy = losses.iter().filter(|lost| **lost > 0).count();
-        let majority = 2 * lossy > scene.world.nodes().len();
-        scene.count(LOSSY_MAJORITY, u64::from(majority));
-        Struck::Installed(format!("nodes {up:?}: {losses:?} writes lost"))
+        let majority = 2 * lossy > ctx.world.nodes().len();
+        ctx.count(LOSSY_MAJORITY, u64::from(majority));
+        Injection::Installed(format!("nodes {up:?}: {losses:?} writes lost"))
     }
 }
 
@@ -115,37 +116,37 @@ impl Kind for Crash {
         Self { target: Target::draw(draw), down_ms: draw.log_uniform(50, 10_000) }
     }
 
-    fn strike(&self, scene: &mut Scene<'_>) -> Struck {
-        let label = match self.target.find(scene) {
+    fn inject(&self, ctx: &mut FaultContext<'_>) -> Injection {
+        let label = match self.target.find(ctx) {
             Ok(label) => label,
-            Err(reason) => return Struck::Skipped(reason),
+            Err(reason) => return Injection::Skipped(reason),
         };
-        count_in_flight(scene, label);
-        scene.world.kill(label);
-        restart_after(scene, label, self.down_ms);
-        Struck::Installed(format!("node {label}"))
+        count_in_flight(ctx, label);
+        ctx.world.kill(label);
+        restart_after(ctx, label, self.down_ms);
+        Injection::Installed(format!("node {label}"))
     }
 }
 
-fn cut(scene: &mut Scene<'_>, label: u64, cut: Cut, down_ms: u64) -> usize {
-    count_in_flight(scene, label);
-    let lost = scene.world.cut_power(label, cut);
-    restart_after(scene, label, down_ms);
-    scene.count(LOSSY, u64::from(lost > 0));
-    scene.count(WRITES_LOST, u64::try_from(lost).expect("a usize fits"));
+fn cut(ctx: &mut FaultContext<'_>, label: u64, cut: Cut, down_ms: u64) -> usize {
+    count_in_flight(ctx, label);
+    let lost = ctx.world.cut_power(label, cut);
+    restart_after(ctx, label, down_ms);
+    ctx.count(LOSSY, u64::from(lost > 0));
+    ctx.count(WRITES_LOST, u64::try_from(lost).expect("a usize fits"));
     lost
 }
 
-fn count_in_flight(scene: &mut Scene<'_>, label: u64) {
-    let host = scene.world.host(label);
+fn count_in_flight(ctx: &mut FaultContext<'_>, label: u64) {
+    let host = ctx.world.host(label);
     let under_way = host.proposals_in_flight();
     let joint = host.live().iter().any(|replica| replica.leads && replica.voters.len() > 1);
-    scene.count(IN_FLIGHT, u64::from(under_way > 0));
-    scene.count(IN_JOINT, u64::from(joint));
+    ctx.count(IN_FLIGHT, u64::from(under_way > 0));
+    ctx.count(IN_JOINT, u64::from(joint));
 }
 
-pub(super) fn restart_after(scene: &mut Scene<'_>, label: u64, down_ms: u64) {
-    scene.undo_after(down_ms, move |world| {
+pub(super) fn restart_after(ctx: &mut FaultContext<'_>, label: u64, down_ms: u64) {
+    ctx.undo_after(down_ms, move |world| {
         world.restart(label);
         format!("node {label} starts again")
     });

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::context::{AdminCommand, FaultContext, Injection};
 use super::kinds::Kind;
-use super::scene::{Order, Scene, Struck};
 use crate::plan::Draw;
 
 /// Sets the main topic's `retention.bytes`, until the next such fault.
@@ -25,7 +25,7 @@ impl Kind for Retention {
         Self { bytes }
     }
 
-    fn strike(&self, _scene: &mut Scene<'_>) -> Struck {
-        Struck::Ordered(Order::Retention { bytes: self.bytes })
+    fn inject(&self, _ctx: &mut FaultContext<'_>) -> Injection {
+        Injection::Ordered(AdminCommand::Retention { bytes: self.bytes })
     }
 }

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::context::{FaultContext, Injection};
 use super::kinds::Kind;
-use super::scene::{Scene, Struck};
 use crate::plan::Draw;
 use crate::workload::Storm;
 
@@ -24,16 +24,16 @@ impl Kind for RetryStorm {
         Self { storm, lasts_ms: draw.log_uniform(200, 2_500) }
     }
 
-    fn strike(&self, scene: &mut Scene<'_>) -> Struck {
-        if scene.clients.storm().is_some() {
-            return Struck::Skipped("there is a storm already");
+    fn inject(&self, ctx: &mut FaultContext<'_>) -> Injection {
+        if ctx.clients.storm().is_some() {
+            return Injection::Skipped("there is a storm already");
         }
-        let clients = scene.clients.clone();
+        let clients = ctx.clients.clone();
         clients.set_storm(Some(self.storm));
-        scene.undo_after(self.lasts_ms, move |_world| {
+        ctx.undo_after(self.lasts_ms, move |_world| {
             clients.set_storm(None);
             "the storm is over".to_owned()
         });
-        Struck::Installed(format!("for {} ms: {:?}", self.lasts_ms, self.storm))
+        Injection::Installed(format!("for {} ms: {:?}", self.lasts_ms, self.storm))
     }
 }

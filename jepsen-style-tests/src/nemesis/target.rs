@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::scene::Scene;
+use super::context::FaultContext;
 use crate::plan::Draw;
 
 /// A node, as a plan names it.
@@ -27,13 +27,13 @@ impl Target {
     }
 
     /// Resolves the target to a running node. The error is the reason to skip the fault.
-    pub fn find(self, scene: &Scene<'_>) -> Result<u64, &'static str> {
+    pub fn find(self, ctx: &FaultContext<'_>) -> Result<u64, &'static str> {
         let label = match self {
-            Self::LeaderOf(partition) => scene.leaders.leader(partition),
+            Self::LeaderOf(partition) => ctx.leaders.leader(partition),
             Self::Node(label) => Some(label),
         };
         let label = label.ok_or("no leader is known")?;
-        let host = scene.world.nodes().iter().find(|host| host.label() == label);
+        let host = ctx.world.nodes().iter().find(|host| host.label() == label);
         match host {
             Some(host) if host.is_up() => Ok(label),
             Some(_) => Err("the node is down already"),

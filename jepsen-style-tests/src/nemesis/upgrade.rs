@@ -7,10 +7,10 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::context::{AdminCommand, CommandOutcome, FaultContext, FaultCounts, Injection};
 use super::kinds::{Fault, FaultPlan, Kind};
 use super::membership::pick;
 use super::power::{Crash, Cut, PowerCutOne, restart_after};
-use super::scene::{Carried, FaultCounts, Order, Scene, Struck};
 use super::target::Target;
 use crate::plan::{Draw, Side};
 use crate::world::{NodeHost, World};
@@ -79,33 +79,37 @@ impl Kind for Upgrade {
         Self::of(to, count, finalizes, draw)
     }
 
-    fn strike(&self, scene: &mut Scene<'_>) -> Struck {
-        let Some(level) = scene.world.newer_level() else {
-            return Struck::Skipped("all nodes are of one release");
+    fn inject(&self, ctx: &mut FaultContext<'_>) -> Injection {
+        let Some(level) = ctx.world.newer_level() else {
+            return Injection::Skipped("all nodes are of one release");
         };
         let others = |host: &&NodeHost| {
-            !host.is_away() && scene.world.release_of(host.label()) != Some(self.to)
+            !host.is_away() && ctx.world.release_of(host.label()) != Some(self.to)
         };
         let others: Vec<u64> =
-            scene.world.nodes().iter().filter(others).map(NodeHost::label).collect();
+            ctx.world.nodes().iter().filter(others).map(NodeHost::label).collect();
         let next = self.exchanges.split_first();
         let Some((exchange, rest, label)) = next
             .and_then(|(exchange, rest)| Some((exchange, rest, *pick(&others, exchange.choice)?)))
         else {
-            return match self.finalizes {
-                true => finalize(scene, level),
-                false => Struck::Skipped("all nodes are of that release"),
+            return if self.finalizes {
+                finalize(ctx, level)
+            } else {
+                Injection::Skipped("all nodes are of that release")
             };
         };
         if !rest.is_empty() || self.finalizes {
             let rest = Self { exchanges: rest.to_vec(), ..self.clone() };
-            scene.strike_after(exchange.next_ms, Fault::Upgrade(rest));
+            ctx.inject_after(exchange.next_ms, Fault::Upgrade(rest));
         }
-        if self.to == Side::Older && !scene.world.has_finalized_newer() {
-            scene.count(ROLLED_BACK, 1);
+        if self.to == Side::Older && !ctx.world.has_finalized_newer() {
+            ctx.count(ROLLED_BACK, 1);
         }
-        let how = exchange.carry_out(scene, label, self.to);
-        Struck::Installed(format!("node {label} is exchanged for the {:?} release: {how}", self.to))
+        let how = exchange.carry_out(ctx, label, self.to);
+        Injection::Installed(format!(
+            "node {label} is exchanged for the {:?} release: {how}",
+            self.to
+        ))
     }
 }
 
@@ -115,16 +119,16 @@ impl Upgrade {
     }
 }
 
-fn finalize(scene: &mut Scene<'_>, level: u32) -> Struck {
+fn finalize(ctx: &mut FaultContext<'_>, level: u32) -> Injection {
     for after_ms in FINALIZE_AGAIN_MS {
-        scene.order_after(after_ms, Order::FinalizeLevel { level });
+        ctx.order_after(after_ms, AdminCommand::FinalizeLevel { level });
     }
-    Struck::Ordered(Order::FinalizeLevel { level })
+    Injection::Ordered(AdminCommand::FinalizeLevel { level })
 }
 
 /// The upgrade scenario of every mixed-version run: try to finalize too early, upgrade all nodes
 /// and finalize, then start an older node.
-pub fn story(until_ms: u64, draw: &mut Draw<'_>) -> Vec<FaultPlan> {
+pub fn scenario(until_ms: u64, draw: &mut Draw<'_>) -> Vec<FaultPlan> {
     let mut at = |from: u64, to: u64| draw.rng.u64(until_ms * from / 100..=until_ms * to / 100);
     let [early_ms, upgrade_ms, late_ms] = [at(2, 30), at(10, 60), at(75, 95)];
     let early = Upgrade::of(Side::Newer, 0, true, draw);
@@ -135,8 +139,9 @@ pub fn story(until_ms: u64, draw: &mut Draw<'_>) -> Vec<FaultPlan> {
 }
 
 /// Counts a finalization that was rejected because of an older node.
-pub(super) fn count_order(counts: &mut FaultCounts, carried: Carried, detail: &str) {
-    let refused = carried == Carried::Refused && detail.contains("does not speak feature level");
+pub(super) fn count_order(counts: &mut FaultCounts, outcome: CommandOutcome, detail: &str) {
+    let refused =
+        outcome == CommandOutcome::Refused && detail.contains("does not speak feature level");
     if refused {
         counts.count(TOO_EARLY, 1);
     }
@@ -159,24 +164,24 @@ impl Exchange {
         Self { choice: draw.rng.u64(..), stop, down_ms, mishap, next_ms }
     }
 
-    fn carry_out(&self, scene: &mut Scene<'_>, label: u64, to: Side) -> String {
-        scene.world.choose_release(label, to);
-        if !scene.world.host(label).is_up() {
+    fn carry_out(&self, ctx: &mut FaultContext<'_>, label: u64, to: Side) -> String {
+        ctx.world.choose_release(label, to);
+        if !ctx.world.host(label).is_up() {
             return "it was down".to_owned();
         }
         match self.stop {
             Stop::Told => {
-                scene.world.tell_to_stop(label);
-                let run = scene.world.host(label).run();
-                scene.undo_after(self.down_ms, move |world| start_again(world, label, run));
+                ctx.world.request_shutdown(label);
+                let run = ctx.world.host(label).run();
+                ctx.undo_after(self.down_ms, move |world| start_again(world, label, run));
             }
             Stop::Crash => {
-                scene.world.kill(label);
-                restart_after(scene, label, self.down_ms);
+                ctx.world.kill(label);
+                restart_after(ctx, label, self.down_ms);
             }
             Stop::PowerCut(cut) => {
-                scene.world.cut_power(label, cut);
-                restart_after(scene, label, self.down_ms);
+                ctx.world.cut_power(label, cut);
+                restart_after(ctx, label, self.down_ms);
             }
         }
         if let Some(Mishap { after_ms, cut, down_ms }) = self.mishap {
@@ -185,7 +190,7 @@ impl Exchange {
                 Some(cut) => Fault::PowerCut(PowerCutOne { target, cut, down_ms }),
                 None => Fault::Crash(Crash { target, down_ms }),
             };
-            scene.strike_after(after_ms, fault);
+            ctx.inject_after(after_ms, fault);
         }
         format!("{:?}", self.stop)
     }
@@ -194,16 +199,17 @@ impl Exchange {
 /// Restarts a node that got a shutdown request in its `run`th run, killing it if necessary.
 fn start_again(world: &mut World, label: u64, run: u64) -> String {
     let host = world.host(label);
-    let rests = host.rests();
-    if host.run() != run || !host.is_up() && !rests {
+    let is_shut_down = host.is_shut_down();
+    if host.run() != run || !host.is_up() && !is_shut_down {
         return format!("node {label} was stopped by something else meanwhile");
     }
-    if !rests {
+    if !is_shut_down {
         world.kill(label);
     }
     world.restart(label);
-    match rests {
-        true => format!("node {label} starts again"),
-        false => format!("node {label} had not ended yet; it is killed and starts again"),
+    if is_shut_down {
+        format!("node {label} starts again")
+    } else {
+        format!("node {label} had not ended yet; it is killed and starts again")
     }
 }

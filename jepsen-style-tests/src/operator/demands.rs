@@ -13,7 +13,7 @@ use crate::workload::{TOPIC, groups, value_of};
 use crate::world::hex;
 
 /// The backoff between retries.
-pub(super) const AGAIN_AFTER: Duration = Duration::from_millis(100);
+pub(super) const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 impl Operator {
     /// Requires a partition to accept an append.
@@ -53,7 +53,7 @@ impl Operator {
                     }
                 }
             }
-            sleep(AGAIN_AFTER).await;
+            sleep(RETRY_BACKOFF).await;
         }
     }
 
@@ -80,7 +80,7 @@ impl Operator {
                 }
                 Err(error) => {
                     self.worker.failed(op, error.code(), error.outcome(), &error);
-                    sleep(AGAIN_AFTER).await;
+                    sleep(RETRY_BACKOFF).await;
                     continue;
                 }
             };
@@ -90,15 +90,15 @@ impl Operator {
     }
 
     /// Reads a node's whole log and chain hash into the history.
-    pub(super) async fn survey(
+    pub(super) async fn read_final_log(
         &self,
         client: &Client,
         node: u64,
         partition: u32,
     ) -> Result<(), Violation> {
         let what = format!("the log of partition {partition} from node {node}");
-        let op = self.worker.invoke(Call::FinalLog { partition, node });
-        let read = demand(&what, SERVES_WITHIN, async || {
+        let op = self.worker.invoke(Call::Survey { partition, node });
+        let read = require(&what, SERVES_WITHIN, async || {
             match read_all(client, node, partition).await {
                 // Retrying does not help against corruption.
                 Err(error @ (ReadError::Corrupt { .. } | ReadError::Gap { .. })) => Ok(Err(error)),
@@ -114,7 +114,7 @@ impl Operator {
             }
         };
         let end = start + u64::try_from(values.len()).expect("a usize fits");
-        let replica = demand(&what, SERVES_WITHIN, async || {
+        let replica = require(&what, SERVES_WITHIN, async || {
             client.admin().describe_replica(node, TOPIC, partition, Some(end)).await
         });
         let replica = replica.await?;
@@ -125,7 +125,7 @@ impl Operator {
     }
 
     /// Requires every group's offsets to be fetched.
-    pub(super) async fn look_at_groups(
+    pub(super) async fn fetch_group_offsets(
         &self,
         client: &Client,
         partitions: u32,
@@ -133,11 +133,12 @@ impl Operator {
         for group in &self.groups {
             for partition in 0..partitions {
                 let what = format!("the offset of group {group} in partition {partition}");
-                demand(&what, SERVES_WITHIN, async || {
+                require(&what, SERVES_WITHIN, async || {
                     let group = group.clone();
-                    match groups::fetch_once(&self.worker, client, group, partition).await {
-                        true => Ok(()),
-                        false => Err("it is in the history why not"),
+                    if groups::fetch_once(&self.worker, client, group, partition).await {
+                        Ok(())
+                    } else {
+                        Err("it is in the history why not")
                     }
                 })
                 .await?;
@@ -163,7 +164,8 @@ async fn read_all(
         Err(ReadError::OffsetOutOfRange { log_start_offset, .. }) => log_start_offset,
         Err(error) => return Err(error),
     };
-    let (mut values, mut offset) = (Vec::new(), start);
+    let mut values = Vec::new();
+    let mut offset = start;
     loop {
         let fetched = client.fetch(TOPIC, partition, offset, options.clone()).await?;
         values.extend(fetched.records.iter().map(|record| value_of(record.value.as_ref())));
@@ -175,7 +177,7 @@ async fn read_all(
 }
 
 /// Retries `attempt` until it succeeds. Returns a violation after `within`.
-pub(super) async fn demand<T, E: Display>(
+pub(super) async fn require<T, E: Display>(
     what: &str,
     within: Duration,
     mut attempt: impl AsyncFnMut() -> Result<T, E>,
@@ -190,6 +192,6 @@ pub(super) async fn demand<T, E: Display>(
                 return Err(Violation::NotServing { what });
             }
         }
-        sleep(AGAIN_AFTER).await;
+        sleep(RETRY_BACKOFF).await;
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quipu_client::{AdminError, Client, Partition, Standing};
 
-use super::demands::demand;
+use super::demands::require;
 use super::{Operator, SERVES_WITHIN};
 use crate::plan::Plan;
 use crate::violation::Violation;
@@ -19,30 +19,29 @@ const SETTLES_WITHIN: Duration = Duration::from_secs(60);
 
 impl Operator {
     /// Requires every node that does not support the finalized feature level to have exited.
-    pub(super) async fn demand_spoken(&self) -> Result<(), Violation> {
-        demand("the end of all nodes of too old a release", SERVES_WITHIN, async || {
+    pub(super) async fn require_old_nodes_gone(&self) -> Result<(), Violation> {
+        require("the end of all nodes of too old a release", SERVES_WITHIN, async || {
             let too_old = self.running.too_old();
-            match too_old.is_empty() {
-                true => Ok(()),
-                false => Err(format!("nodes {too_old:?} run")),
-            }
+            if too_old.is_empty() { Ok(()) } else { Err(format!("nodes {too_old:?} run")) }
         })
         .await
     }
 
     /// Requires that no move or removal is in progress, that the members are exactly the running
     /// nodes, and that each partition has all its replicas. Also records the final placement.
-    pub(super) async fn demand_settled(
+    pub(super) async fn require_settled(
         &self,
         client: &Client,
         plan: &Plan,
     ) -> Result<(), Violation> {
-        demand("the end of all changes of members", SETTLES_WITHIN, async || {
-            self.look_for_changes(client).await
+        require("the end of all changes of members", SETTLES_WITHIN, async || {
+            self.check_no_changes_pending(client).await
         })
         .await?;
-        demand("the last placement", SETTLES_WITHIN, async || self.look_everywhere(client).await)
-            .await?;
+        require("the last placement", SETTLES_WITHIN, async || {
+            self.refresh_placement(client).await
+        })
+        .await?;
         for partition in 0..plan.topic.partitions {
             let replicas = self.leaders.replicas(partition);
             let nodes: BTreeSet<u64> = replicas.iter().copied().collect();
@@ -58,11 +57,12 @@ impl Operator {
         Ok(())
     }
 
-    async fn look_for_changes(&self, client: &Client) -> Result<(), String> {
-        let said = |error: AdminError| error.to_string();
+    async fn check_no_changes_pending(&self, client: &Client) -> Result<(), String> {
+        let to_text = |error: AdminError| error.to_string();
         let running = self.running.labels();
-        for asked in &running {
-            let nodes = client.admin().at_node(*asked).describe_nodes(&[]).await.map_err(said)?;
+        for node_id in &running {
+            let nodes =
+                client.admin().at_node(*node_id).describe_nodes(&[]).await.map_err(to_text)?;
             let leaving = nodes.iter().filter(|node| node.standing == Standing::Removing);
             let leaving: Vec<(u64, &[String])> =
                 leaving.map(|node| (node.node_id, &*node.waits)).collect();
@@ -76,20 +76,20 @@ impl Operator {
                 ));
             }
         }
-        match client.admin().plan_rebalance(0).await.map_err(said)?.under_way {
+        match client.admin().plan_rebalance(0).await.map_err(to_text)?.under_way {
             0 => Ok(()),
             moving => Err(format!("{moving} groups have replicas on their way")),
         }
     }
 
     /// Gets the placement from every node, and records it if all agree.
-    async fn look_everywhere(&self, client: &Client) -> Result<(), String> {
-        let mut told = Vec::new();
-        for asked in self.running.labels() {
-            let topic = client.admin().at_node(asked).describe_topic(TOPIC).await;
-            told.push((asked, topic.map_err(|error| error.to_string())?.partitions));
+    async fn refresh_placement(&self, client: &Client) -> Result<(), String> {
+        let mut reports = Vec::new();
+        for node_id in self.running.labels() {
+            let topic = client.admin().at_node(node_id).describe_topic(TOPIC).await;
+            reports.push((node_id, topic.map_err(|error| error.to_string())?.partitions));
         }
-        for partition in agreed(&told)? {
+        for partition in agreed(&reports)? {
             let Partition { partition, leader, replicas, .. } = partition.clone();
             self.leaders.set(partition, leader, replicas);
         }
@@ -98,11 +98,13 @@ impl Operator {
 }
 
 /// Returns the partitions if all nodes report the same replicas.
-fn agreed(told: &[(u64, Vec<Partition>)]) -> Result<&[Partition], String> {
-    let (first, partitions) = told.first().ok_or("no node runs")?;
-    let replicas = |of: &[Partition]| of.iter().map(|it| it.replicas.clone()).collect::<Vec<_>>();
+fn agreed(reports: &[(u64, Vec<Partition>)]) -> Result<&[Partition], String> {
+    let (first, partitions) = reports.first().ok_or("no node runs")?;
+    let replicas = |of: &[Partition]| {
+        of.iter().map(|partition| partition.replicas.clone()).collect::<Vec<_>>()
+    };
     let expected = replicas(partitions);
-    match told.iter().find(|(_, told)| replicas(told) != expected) {
+    match reports.iter().find(|(_, reports)| replicas(reports) != expected) {
         None => Ok(partitions),
         Some((other, _)) => Err(format!("nodes {first} and {other} know different placements")),
     }

@@ -30,7 +30,8 @@ impl Draw<'_> {
 /// See [`Draw::log_uniform`]. `min` is at least 1.
 pub(super) fn log_uniform(rng: &mut fastrand::Rng, min: u64, max: u64) -> u64 {
     // Use integers, so that every machine draws the same: first a power of two, then a value.
-    let (low, high) = (min.max(1).ilog2(), max.max(1).ilog2());
+    let low = min.max(1).ilog2();
+    let high = max.max(1).ilog2();
     let doubling = rng.u32(low..=high);
     let least = (1_u64 << doubling).max(min);
     let most = (1_u64 << doubling).saturating_mul(2).saturating_sub(1).min(max);
@@ -45,8 +46,8 @@ mod tests {
     fn small_and_great_numbers_are_drawn_as_often() {
         let mut rng = fastrand::Rng::with_seed(1);
         let drawn: Vec<u64> = (0..1_000).map(|_| log_uniform(&mut rng, 10, 10_000)).collect();
-        assert!(drawn.iter().all(|it| (10..=10_000).contains(it)));
-        let small = drawn.iter().filter(|it| **it < 316).count();
+        assert!(drawn.iter().all(|number| (10..=10_000).contains(number)));
+        let small = drawn.iter().filter(|number| **number < 316).count();
         assert!((350..=650).contains(&small), "{small}");
     }
 

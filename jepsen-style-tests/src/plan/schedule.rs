@@ -17,20 +17,20 @@ pub enum FaultChoice {
 
 /// No fault kind has this name.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct UnknownFault(pub String);
+pub struct UnknownFaultError(pub String);
 
-impl std::fmt::Display for UnknownFault {
+impl std::fmt::Display for UnknownFaultError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let known: Vec<&str> = KINDS.iter().map(|kind| kind.name).collect();
         write!(f, "no fault is called {:?}; there are all, none, {}", self.0, known.join(", "))
     }
 }
 
-impl std::error::Error for UnknownFault {}
+impl std::error::Error for UnknownFaultError {}
 
 impl FaultChoice {
     /// Parses `all`, `none`, or a comma-separated list of kinds.
-    pub fn parse(text: &str) -> Result<Self, UnknownFault> {
+    pub fn parse(text: &str) -> Result<Self, UnknownFaultError> {
         match text {
             "all" => return Ok(Self::Swarm),
             "none" => return Ok(Self::Only(Vec::new())),
@@ -38,7 +38,7 @@ impl FaultChoice {
         }
         let find = |name: &str| {
             let kind = KINDS.iter().find(|kind| kind.name == name);
-            kind.map(|kind| kind.name).ok_or_else(|| UnknownFault(name.to_owned()))
+            kind.map(|kind| kind.name).ok_or_else(|| UnknownFaultError(name.to_owned()))
         };
         Ok(Self::Only(text.split(',').map(find).collect::<Result<_, _>>()?))
     }
@@ -88,10 +88,10 @@ mod tests {
     }
 
     #[test]
-    fn a_list_of_kinds_is_kept_to() {
+    fn only_the_listed_kinds_are_drawn() {
         let choice = FaultChoice::parse("pause,crash").expect("both exist");
         let faults = drawn(&choice);
-        assert!(faults.iter().all(|it| ["pause", "crash"].contains(&it.fault.name())));
+        assert!(faults.iter().all(|planned| ["pause", "crash"].contains(&planned.fault.name())));
         assert!(faults.len() > 2, "{}", faults.len());
         assert_eq!(drawn(&FaultChoice::parse("none").expect("a word")), []);
     }
@@ -105,6 +105,6 @@ mod tests {
 
     #[test]
     fn faults_come_in_the_order_of_time() {
-        assert!(drawn(&FaultChoice::Swarm).is_sorted_by_key(|it| it.at_ms));
+        assert!(drawn(&FaultChoice::Swarm).is_sorted_by_key(|planned| planned.at_ms));
     }
 }

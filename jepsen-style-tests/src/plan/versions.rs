@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_newer_release_speaks_a_level_that_the_older_one_does_not() {
+    fn a_newer_release_supports_a_level_that_the_older_one_does_not() {
         for pair in [Pair::LastAndThis, Pair::ThisAndNext] {
             let versions = Versions { pair, starts: BTreeMap::new(), snapshot_after: 1 };
             let [older, newer] = [Side::Older, Side::Newer].map(|side| versions.release(side));

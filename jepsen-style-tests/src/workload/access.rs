@@ -13,49 +13,54 @@ use quipu_client::{Client, ClientConfig, ConnectOptions};
 use tokio::time::{Instant, sleep};
 
 use super::Worker;
-use crate::operator::Complaints;
+use crate::operator::ViolationSink;
 use crate::violation::Violation;
 
-const OUT_WITHIN: Duration = Duration::from_secs(5);
+const REVOKED_WITHIN: Duration = Duration::from_secs(5);
 const WATCHED_FOR: Duration = Duration::from_secs(7);
-const AGAIN_AFTER: Duration = Duration::from_millis(250);
+const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 
 /// The results that the access clients share.
 #[derive(Clone, Default)]
-pub struct Guests {
+pub struct AccessWorkload {
     /// Successful calls before the revocation deadline.
     pub served: Rc<Cell<u64>>,
     /// Failed calls after the deadline.
     pub kept_out: Rc<Cell<u64>>,
     /// Successful calls after the deadline are reported here.
-    pub complaints: Complaints,
+    pub violation_sink: ViolationSink,
 }
 
-impl Guests {
+impl AccessWorkload {
     /// Creates and revokes one user after another, until the faults end.
-    pub async fn come_and_go(self, mut worker: Worker) {
-        let Some(access) = worker.client().await.map(|it| it.access()) else { return };
+    pub async fn churn(self, mut worker: Worker) {
+        let Some(access) = worker.client().await.map(|client| client.access()) else { return };
         while worker.is_working() {
             worker.pause(500).await;
-            let Some((login, revocation)) = invite(&access, &mut worker).await else { continue };
-            let (stay, revoked) =
-                (Duration::from_millis(worker.rng.u64(300..5_000)), Cell::new(None));
+            let Some((login, revocation)) = create_user(&access, &mut worker).await else {
+                continue;
+            };
+            let stay = Duration::from_millis(worker.rng.u64(300..5_000));
+            let revoked = Cell::new(None);
             let revoke = async {
                 sleep(stay).await;
                 while worker.is_working() && revoked.get().is_none() {
                     revoked
                         .set(access.change(revocation.clone()).await.ok().map(|()| Instant::now()));
-                    sleep(AGAIN_AFTER).await;
+                    sleep(RETRY_BACKOFF).await;
                 }
             };
-            let visits =
-                worker.config.nodes.iter().map(|node| self.visit(&worker, node, &login, &revoked));
-            futures::join!(revoke, join_all(visits));
+            let callers = worker
+                .config
+                .nodes
+                .iter()
+                .map(|node| self.keep_calling(&worker, node, &login, &revoked));
+            futures::join!(revoke, join_all(callers));
         }
     }
 
     /// Keeps sending one node a request that it can serve without its peers.
-    async fn visit(
+    async fn keep_calling(
         &self,
         worker: &Worker,
         node: &str,
@@ -66,12 +71,15 @@ impl Guests {
         let is_after = |time| revoked.get().is_some_and(|at| at.elapsed() >= time);
         let mut client = None;
         while worker.is_working() && !is_after(WATCHED_FOR) {
-            sleep(AGAIN_AFTER).await;
+            sleep(RETRY_BACKOFF).await;
             let Some(client) = &client else {
                 client = Client::connect_with(config.clone(), login.clone()).await.ok();
                 continue;
             };
-            match (is_after(OUT_WITHIN), client.admin().at_address(node).inspect().await.is_ok()) {
+            match (
+                is_after(REVOKED_WITHIN),
+                client.admin().at_address(node).inspect().await.is_ok(),
+            ) {
                 (false, is_served) => self.served.update(|count| count + u64::from(is_served)),
                 (true, false) => self.kept_out.update(|count| count + 1),
                 (true, true) => {
@@ -80,9 +88,9 @@ impl Guests {
                         worker.process
                     );
                     return self
-                        .complaints
+                        .violation_sink
                         .borrow_mut()
-                        .push(Violation::Told { kind: "revoked-served", what });
+                        .push(Violation::Other { kind: "revoked-served", what });
                 }
             }
         }
@@ -90,11 +98,12 @@ impl Guests {
 }
 
 /// Creates a user. Returns its credentials, and a random change that revokes its access.
-async fn invite(access: &Access, worker: &mut Worker) -> Option<(ConnectOptions, Changes)> {
-    let (name, way) = (format!("guest-{:016x}", worker.rng.u64(..)), worker.rng.u8(..5));
+async fn create_user(access: &Access, worker: &mut Worker) -> Option<(ConnectOptions, Changes)> {
+    let name = format!("guest-{:016x}", worker.rng.u64(..));
+    let way = worker.rng.u8(..5);
     let user = |password: &str| vec![NewUser { name: name.clone(), password: password.into() }];
-    let (rules, password) =
-        (vec![allow(&name, "describe", "cluster")], if way < 2 { "the first one" } else { "" });
+    let rules = vec![allow(&name, "describe", "cluster")];
+    let password = if way < 2 { "the first one" } else { "" };
     let none = Changes::default;
     access
         .change(Changes { set_users: user(password), add_rules: rules.clone(), ..none() })

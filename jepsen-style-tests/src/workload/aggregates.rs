@@ -25,7 +25,7 @@ const PARTITIONS: u32 = 2;
 /// Longest pause between two calls, in milliseconds.
 const PAUSE_MS_MAX: u64 = 60;
 /// The backoff between retries.
-const AGAIN_AFTER: Duration = Duration::from_millis(200);
+const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 
 /// Updates aggregates until the faults end, then reads each one to its end.
 pub async fn change(mut worker: Worker) {
@@ -64,7 +64,7 @@ async fn create(worker: &Worker, client: &Client) -> bool {
             Ok(_) | Err(AdminError::TopicExists { .. }) => return true,
             // The cluster has nodes of an older release.
             Err(error) if error.code() == Code::Server(ErrorCode::NotSupported) => return false,
-            Err(_) => sleep(AGAIN_AFTER).await,
+            Err(_) => sleep(RETRY_BACKOFF).await,
         }
     }
     false
@@ -78,10 +78,7 @@ fn name_of(key: u32) -> String {
 async fn append(worker: &mut Worker, client: &Client, key: u32, version: u64) -> u64 {
     let count = worker.rng.usize(1..=4);
     // Half of the appends are idempotent, so they can be retried after an unknown outcome.
-    let identity = match worker.rng.bool() {
-        true => client.new_producer().await.ok(),
-        false => None,
-    };
+    let identity = if worker.rng.bool() { client.new_producer().await.ok() } else { None };
     let partition = client.partition_of_key(NAME, name_of(key).as_bytes()).await;
     let Ok(partition) = partition else { return version };
     let values = worker.take_values(count);
@@ -124,7 +121,8 @@ async fn read(worker: &Worker, client: &Client, key: u32, after_version: u64) ->
     match client.read_key(NAME, name_of(key), options).await {
         Ok(page) => {
             let records = page.records.iter();
-            let values = records.map(|it| value_of(it.record.value.as_ref())).collect();
+            let values =
+                records.map(|versioned| value_of(versioned.record.value.as_ref())).collect();
             worker.ok(op, Answer::Records { values, end: page.version });
             Some(page.records.last().map_or(after_version, |last| last.version))
         }

@@ -27,12 +27,13 @@ pub async fn follow(mut worker: Worker) {
     for partition in 0..worker.partitions {
         nexts.insert(partition, 0);
     }
-    let places = nexts.keys().map(|it| (TOPIC.to_owned(), *it, StartAt::Offset(0))).collect();
-    if consumer.assign(places).await.is_err() {
+    let starts =
+        nexts.keys().map(|partition| (TOPIC.to_owned(), *partition, StartAt::Offset(0))).collect();
+    if consumer.assign(starts).await.is_err() {
         return;
     }
     for (partition, offset) in &nexts {
-        took(&worker, *partition, *offset);
+        record_seek(&worker, *partition, *offset);
     }
     while worker.is_working() {
         if worker.rng.u8(0..100) == 0 {
@@ -46,7 +47,7 @@ pub async fn follow(mut worker: Worker) {
 }
 
 /// Records a seek in the history.
-fn took(worker: &Worker, partition: u32, offset: u64) {
+fn record_seek(worker: &Worker, partition: u32, offset: u64) {
     let consumer = worker.process.clone();
     let op = worker.invoke(Call::Seek { consumer, partition, offset });
     worker.ok(op, Answer::Done);
@@ -60,7 +61,7 @@ async fn seek(
     offset: u64,
 ) {
     if consumer.seek(TOPIC, partition, StartAt::Offset(offset)).await.is_ok() {
-        took(worker, partition, offset);
+        record_seek(worker, partition, offset);
         nexts.insert(partition, offset);
     }
 }
@@ -70,7 +71,8 @@ async fn poll(worker: &Worker, consumer: &mut Consumer, nexts: &mut BTreeMap<u32
     match timeout(POLL_FOR, consumer.next_batch()).await {
         Ok(Some(Ok(records))) => {
             let Some(first) = records.first() else { return };
-            let (partition, base_offset) = (first.partition, first.offset);
+            let partition = first.partition;
+            let base_offset = first.offset;
             let values: Vec<u64> =
                 records.iter().map(|record| value_of(record.value.as_ref())).collect();
             let count = u64::try_from(values.len()).expect("a usize fits");

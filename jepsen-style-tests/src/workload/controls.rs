@@ -8,17 +8,17 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 /// A killable client's name and kill signal.
-type Mortal = (String, Rc<Notify>);
+type Killable = (String, Rc<Notify>);
 
 /// The state that the nemesis shares with the clients. Clones share it.
 #[derive(Clone, Default)]
 pub struct Controls {
     /// The number of active overload faults.
-    rushes: Rc<Cell<u32>>,
+    overloads: Rc<Cell<u32>>,
     storm: Rc<Cell<Option<Storm>>>,
     /// Batches that were retried in storms.
     retries: Rc<Cell<u64>>,
-    mortals: Rc<RefCell<Vec<Mortal>>>,
+    killable: Rc<RefCell<Vec<Killable>>>,
 }
 
 /// The parameters of a retry storm.
@@ -51,26 +51,26 @@ impl Controls {
     }
 
     /// Makes the clients send more.
-    pub fn begin_rush(&self) {
-        self.rushes.set(self.rushes.get() + 1);
+    pub fn begin_overload(&self) {
+        self.overloads.set(self.overloads.get() + 1);
     }
 
     /// Ends one overload; the load stays high while others are active.
-    pub fn end_rush(&self) {
-        self.rushes.set(self.rushes.get().saturating_sub(1));
+    pub fn end_overload(&self) {
+        self.overloads.set(self.overloads.get().saturating_sub(1));
     }
 
     /// Whether clients shall send more than usual.
-    pub fn is_rush(&self) -> bool {
-        self.rushes.get() > 0
+    pub fn is_overloaded(&self) -> bool {
+        self.overloads.get() > 0
     }
 
     /// Kills the client at `number` modulo the number of killable clients. Returns its name.
     pub fn kill(&self, number: u32) -> Option<String> {
-        let mortals = self.mortals.borrow();
-        let count = u32::try_from(mortals.len()).ok().filter(|count| *count > 0)?;
+        let killable = self.killable.borrow();
+        let count = u32::try_from(killable.len()).ok().filter(|count| *count > 0)?;
         let index = usize::try_from(number % count).ok()?;
-        let (name, killed) = &mortals[index];
+        let (name, killed) = &killable[index];
         killed.notify_one();
         Some(name.clone())
     }
@@ -86,7 +86,7 @@ impl Controls {
         Life: Future<Output = ()> + 'static,
     {
         let killed = Rc::new(Notify::new());
-        self.mortals.borrow_mut().push((name.to_owned(), killed.clone()));
+        self.killable.borrow_mut().push((name.to_owned(), killed.clone()));
         async move {
             for number in 0.. {
                 tokio::select! {

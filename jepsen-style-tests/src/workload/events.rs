@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
 use super::Worker;
-use crate::checkers::events_are_found::{Claim, FILTER, Ledger, Question, STORY_EVENTS};
+use crate::checkers::events_are_found::{FILTER, Ledger, Query, QueryResult, TRACE_EVENTS};
 
 /// The event topic.
 pub const TOPIC: &str = "stories";
@@ -27,7 +27,7 @@ pub const PARTITIONS: u32 = 2;
 pub const GROUP: &str = "filtering";
 
 /// The backoff between retries.
-const AGAIN_AFTER: Duration = Duration::from_millis(200);
+const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 
 /// The event topic's settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,7 +40,7 @@ pub struct EventsPlan {
 
 /// The state that all event clients share.
 #[derive(Clone)]
-pub struct Stories {
+pub struct EventWorkload {
     pub plan: EventsPlan,
     /// The clients' observations.
     pub ledger: Rc<RefCell<Ledger>>,
@@ -48,7 +48,7 @@ pub struct Stories {
     pub next: Rc<Cell<u64>>,
 }
 
-impl Stories {
+impl EventWorkload {
     pub fn new(plan: EventsPlan) -> Self {
         Self { plan, ledger: Rc::default(), next: Rc::default() }
     }
@@ -73,36 +73,45 @@ impl Stories {
                 deliveries.push((number, producer.send(event(number)).await));
             }
             for (number, delivery) in deliveries {
-                let place = delivery.await.ok().and_then(|it| Some((it.partition, it.offset?)));
-                self.ledger.borrow_mut().sightings.extend(place.map(|it| (it.0, it.1, number)));
+                let written_at = delivery
+                    .await
+                    .ok()
+                    .and_then(|metadata| Some((metadata.partition, metadata.offset?)));
+                self.ledger
+                    .borrow_mut()
+                    .observed_events
+                    .extend(written_at.map(|(partition, offset)| (partition, offset, number)));
             }
         }
     }
 
     /// Searches and filters at any replica until the faults are over.
-    pub async fn ask(self, mut worker: Worker) {
+    pub async fn search(self, mut worker: Worker) {
         let Some(client) = self.client(&mut worker).await else { return };
         while worker.is_working() {
             worker.pause(100).await;
             let Ok(topic) = client.admin().describe_topic(TOPIC).await else { continue };
             let Some(of) = worker.rng.choice(topic.partitions) else { continue };
-            let (node, next) = (worker.rng.choice(of.replicas), self.next.get());
+            let node = worker.rng.choice(of.replicas);
+            let next = self.next.get();
             let level = [ReadLevel::Linearizable, ReadLevel::Committed][worker.rng.usize(..2)];
-            let (offset, max_wait) = (worker.rng.u64(..=next / 2), AGAIN_AFTER);
-            let question = Question::Around(worker.rng.u64(..=next));
-            let options = match worker.rng.bool() {
-                true => FindOptions { node, level, offset, ..FindOptions::default() },
-                false => FindOptions { node, level, max_wait, ..FindOptions::default() },
+            let offset = worker.rng.u64(..=next / 2);
+            let max_wait = RETRY_BACKOFF;
+            let query = Query::Around(worker.rng.u64(..=next));
+            let options = if worker.rng.bool() {
+                FindOptions { node, level, offset, ..FindOptions::default() }
+            } else {
+                FindOptions { node, level, max_wait, ..FindOptions::default() }
             };
             let max_bytes = worker.rng.u32(1..2_000);
-            let asked = async {
-                self.find(&client, of.partition, question, &options).await?;
+            let requests = async {
+                self.find(&client, of.partition, query, &options).await?;
                 let options = FetchOptions { node, level, max_bytes, ..FetchOptions::default() };
                 client.fetch_where((TOPIC, of.partition), offset, FILTER, options).await
             };
-            if let Ok(Ok(fetched)) = timeout(Duration::from_secs(1), asked).await {
-                let covered = (of.partition, offset..fetched.next_offset);
-                self.claim(node, covered, Question::Filter, &fetched.records);
+            if let Ok(Ok(fetched)) = timeout(Duration::from_secs(1), requests).await {
+                let covered = offset..fetched.next_offset;
+                self.record_result(node, of.partition, covered, Query::Filter, &fetched.records);
             }
         }
     }
@@ -129,7 +138,7 @@ impl Stories {
             Ok::<(), ()>(())
         };
         if member.process(2, sleep(Duration::from_secs(1)), handle).await.is_err() {
-            sleep(AGAIN_AFTER).await;
+            sleep(RETRY_BACKOFF).await;
         }
     }
 
@@ -138,33 +147,40 @@ impl Stories {
         &self,
         client: &Client,
         partition: u32,
-        question: Question,
+        query: Query,
         options: &FindOptions,
     ) -> Result<Found, ReadError> {
         let id = |number: u64| number.to_string().into();
-        let sought = match question {
-            Question::Around(it) => {
-                vec![Sought::Cause(id(it)), Sought::Story(id(it / STORY_EVENTS))]
+        let sought = match query {
+            Query::Around(center) => {
+                vec![Sought::Cause(id(center)), Sought::Story(id(center / TRACE_EVENTS))]
             }
-            Question::Ids(ref all) => all.clone().map(id).map(Sought::Id).collect(),
-            Question::Filter => unreachable!("an index does not filter"),
+            Query::Ids(ref all) => all.clone().map(id).map(Sought::Id).collect(),
+            Query::Filter => unreachable!("an index does not filter"),
         };
         let found = client.find(&TopicPartition::new(TOPIC, partition), &sought, options).await?;
         let offsets = options.offset.max(found.log_start_offset)..found.next_offset;
-        self.claim(options.node, (partition, offsets), question, &found.records);
+        self.record_result(options.node, partition, offsets, query, &found.records);
         Ok(found)
     }
 
-    fn claim(
+    fn record_result(
         &self,
         node: Option<u64>,
-        (partition, offsets): (u32, Range<u64>),
-        question: Question,
+        partition: u32,
+        offsets: Range<u64>,
+        query: Query,
         records: &[ConsumedRecord],
     ) {
         let by = format!("node {}", node.unwrap_or(0));
         let events = records.iter().map(|record| (record.offset, number_of(record))).collect();
-        self.ledger.borrow_mut().claims.push(Claim { by, partition, offsets, question, events });
+        self.ledger.borrow_mut().results.push(QueryResult {
+            by,
+            partition,
+            offsets,
+            query,
+            events,
+        });
     }
 
     /// Connects and creates the topic. With older nodes that succeeds only after the upgrade.
@@ -179,7 +195,7 @@ impl Stories {
         while worker.is_working() {
             match client.admin().create_topic(topic.clone()).await {
                 Ok(_) | Err(AdminError::TopicExists { .. }) => return Some(client),
-                Err(_) => sleep(AGAIN_AFTER).await,
+                Err(_) => sleep(RETRY_BACKOFF).await,
             }
         }
         None
@@ -199,18 +215,18 @@ pub fn member(client: &Client) -> GroupConsumer {
 /// An event's number; `u64::MAX` if the record differs from what was sent.
 pub fn number_of(record: &ConsumedRecord) -> u64 {
     let number = record.envelope().id.and_then(|id| str::from_utf8(id).ok()?.parse().ok());
-    let is_it = |number: &u64| {
+    let is_intact = |number: &u64| {
         let ProduceRecord { key, value, headers, .. } = event(*number);
         (&key, &value, &headers) == (&record.key, &record.value, &record.headers)
     };
-    number.filter(is_it).unwrap_or(u64::MAX)
+    number.filter(is_intact).unwrap_or(u64::MAX)
 }
 
 fn event(number: u64) -> ProduceRecord {
     let event = NewEvent::new("/sim", &format!("t{}", number % 3))
         .id(number.to_string())
         .header(names::CAUSE, (number / 2).to_string())
-        .header(names::CORRELATION, (number / STORY_EVENTS).to_string())
+        .header(names::CORRELATION, (number / TRACE_EVENTS).to_string())
         .json(format!(r#"{{"n":{number}}}"#));
     match number % 7 {
         0 => event.to(TOPIC),

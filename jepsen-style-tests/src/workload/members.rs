@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{Phase, TOPIC, Worker, groups, value_of};
 use crate::history::{Answer, Call};
-use crate::operator::Complaints;
+use crate::operator::ViolationSink;
 use crate::violation::Violation;
 
 /// The timeout of one poll.
@@ -29,11 +29,11 @@ const POLLS_MAX: u64 = 120;
 /// reads.
 const CONSUMED_WITHIN: Duration = Duration::from_secs(90);
 /// How often the last member compares its positions with the end offsets.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How an incarnation of a member ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Death {
+enum Exit {
     /// The member commits and leaves.
     Leaves,
     /// The member disappears without leaving.
@@ -43,13 +43,13 @@ enum Death {
 }
 
 /// A commit that a member prepared and may send later.
-struct InHand {
+struct PreparedCommit {
     /// The member id and generation at that time.
     by: (String, i64),
     offsets: Vec<GroupOffset>,
 }
 
-impl InHand {
+impl PreparedCommit {
     fn of(consumer: &GroupConsumer) -> Option<Self> {
         let offsets = consumer.uncommitted();
         let by = consumer.member().filter(|_| !offsets.is_empty())?;
@@ -73,7 +73,7 @@ async fn live(worker: &mut Worker, client: &Client, group: &str, name: String) {
     let Ok(mut consumer) = client.group_consumer(config(worker, group)) else { return };
     let polls = worker.rng.u64(1..=POLLS_MAX);
     // A prepared commit that is sent much later, if at all.
-    let mut late: Option<InHand> = None;
+    let mut late: Option<PreparedCommit> = None;
     for _ in 0..polls {
         if !worker.is_working() {
             break;
@@ -87,31 +87,31 @@ async fn live(worker: &mut Worker, client: &Client, group: &str, name: String) {
         }
         let is_old = late.as_ref().is_some_and(|late| Some(&late.by) != consumer.member().as_ref());
         match worker.rng.u8(0..16) {
-            0..=3 if late.is_none() => late = InHand::of(&consumer),
+            0..=3 if late.is_none() => late = PreparedCommit::of(&consumer),
             // Prefer a commit from an old generation, when other members may own its partitions.
             4..=6 if is_old => commit_late(worker, client, group, late.take()).await,
             7 => commit_late(worker, client, group, late.take()).await,
             _ => {}
         }
     }
-    let death = match worker.rng.u8(0..6) {
-        _ if !worker.is_working() => Death::Leaves,
-        0..=2 => Death::Leaves,
-        3 => Death::Crashes,
-        _ => Death::Zombie,
+    let exit = match worker.rng.u8(0..6) {
+        _ if !worker.is_working() => Exit::Leaves,
+        0..=2 => Exit::Leaves,
+        3 => Exit::Crashes,
+        _ => Exit::Zombie,
     };
-    match death {
-        Death::Leaves => {
+    match exit {
+        Exit::Leaves => {
             commit(worker, &mut consumer, group).await;
             consumer.leave().await;
         }
-        Death::Crashes => drop(consumer),
-        Death::Zombie => {
-            let in_hand = InHand::of(&consumer);
+        Exit::Crashes => drop(consumer),
+        Exit::Zombie => {
+            let uncommitted_offsets = PreparedCommit::of(&consumer);
             drop(consumer);
             // The session may or may not expire during this pause.
             worker.pause(12_000).await;
-            commit_late(worker, client, group, in_hand).await;
+            commit_late(worker, client, group, uncommitted_offsets).await;
         }
     }
 }
@@ -141,7 +141,8 @@ async fn poll(worker: &Worker, consumer: &mut GroupConsumer, group: &str, member
     match timeout(POLL_FOR, consumer.next_batch()).await {
         Ok(Ok(records)) => {
             let Some(first) = records.first() else { return true };
-            let (partition, base_offset) = (first.partition, first.offset);
+            let partition = first.partition;
+            let base_offset = first.offset;
             let values = records.iter().map(|record| value_of(record.value.as_ref())).collect();
             worker.ok(op, Answer::Polled { partition, base_offset, values });
             true
@@ -179,8 +180,8 @@ async fn commit(worker: &Worker, consumer: &mut GroupConsumer, group: &str) {
 /// Sends a prepared commit with the identity that the member had at the time. An offset below the
 /// group's would be rejected as a regression regardless of the sender, so it is raised to the
 /// committed offset. That skips no record, and still only the owner may commit it.
-async fn commit_late(worker: &Worker, client: &Client, group: &str, late: Option<InHand>) {
-    let Some(InHand { by: (member, generation), offsets }) = late else { return };
+async fn commit_late(worker: &Worker, client: &Client, group: &str, late: Option<PreparedCommit>) {
+    let Some(PreparedCommit { by: (member, generation), offsets }) = late else { return };
     for mut offset in offsets {
         let known = groups::committed(worker, client, group.to_owned(), offset.partition).await;
         offset.offset = offset.offset.max(known.ok().flatten().unwrap_or(0));
@@ -218,28 +219,28 @@ fn call(group: &str, (member, generation): (&str, i64), offset: &GroupOffset) ->
 
 /// Consumes the remaining records as the group's only member, once the appends have stopped and all
 /// nodes are back.
-pub async fn finish(mut worker: Worker, group: String, complaints: Complaints) {
+pub async fn finish(mut worker: Worker, group: String, violation_sink: ViolationSink) {
     // This can't fail, because the sender lives as long as the world.
     let _ = worker.phase.wait_for(|phase| *phase == Phase::Ending).await;
     let name = worker.process.clone();
     let Ok(client) = timeout(CONSUMED_WITHIN, connected(&worker)).await else {
         let what = format!("nobody could connect to consume what is left for group {group}");
-        complaints.borrow_mut().push(Violation::NotServing { what });
+        violation_sink.borrow_mut().push(Violation::NotServing { what });
         return;
     };
     let mut consumer = match client.group_consumer(config(&mut worker, &group)) {
         Ok(consumer) => consumer,
         Err(error) => {
             let what = format!("no member of group {group}: {error}");
-            complaints.borrow_mut().push(Violation::NotServing { what });
+            violation_sink.borrow_mut().push(Violation::NotServing { what });
             return;
         }
     };
     let deadline = Instant::now() + CONSUMED_WITHIN;
-    let mut look_at = Instant::now();
+    let mut next_check = Instant::now();
     while Instant::now() < deadline {
-        if Instant::now() >= look_at {
-            look_at = Instant::now() + LOOK_EVERY;
+        if Instant::now() >= next_check {
+            next_check = Instant::now() + POLL_INTERVAL;
             if has_all(&worker, &client, &consumer).await {
                 commit(&worker, &mut consumer, &group).await;
                 consumer.leave().await;
@@ -248,7 +249,7 @@ pub async fn finish(mut worker: Worker, group: String, complaints: Complaints) {
         }
         // Retry errors until the deadline.
         if !poll(&worker, &mut consumer, &group, &name).await {
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
     let has = consumer.assignment().len();
@@ -258,7 +259,7 @@ pub async fn finish(mut worker: Worker, group: String, complaints: Complaints) {
         CONSUMED_WITHIN.as_secs(),
         worker.partitions
     );
-    complaints.borrow_mut().push(Violation::NotServing { what });
+    violation_sink.borrow_mut().push(Violation::NotServing { what });
 }
 
 async fn connected(worker: &Worker) -> Client {
@@ -266,7 +267,7 @@ async fn connected(worker: &Worker) -> Client {
         if let Ok(client) = Client::connect(worker.config.clone()).await {
             return client;
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -278,7 +279,7 @@ async fn has_all(worker: &Worker, client: &Client, consumer: &GroupConsumer) -> 
             Ok(ends) if position >= ends.high_watermark => {}
             Ok(_) => return false,
             Err(_) => {
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
                 return false;
             }
         }

@@ -37,7 +37,7 @@ pub use controls::{Controls, Storm};
 pub const TOPIC: &str = "events";
 
 /// The backoff between connection attempts.
-const CONNECT_AGAIN: Duration = Duration::from_millis(200);
+const CONNECT_BACKOFF: Duration = Duration::from_millis(200);
 /// A record's value begins with its number, padded to this many digits.
 const NUMBER_DIGITS: usize = 20;
 
@@ -68,13 +68,13 @@ pub struct Worker {
     /// The next record number, shared by all clients.
     pub values: Rc<Cell<u64>>,
     pub config: ClientConfig,
-    pub kafka: KafkaDoors,
+    pub kafka: KafkaEndpoints,
     pub controls: Controls,
 }
 
 /// How Kafka clients reach the nodes.
 #[derive(Clone)]
-pub struct KafkaDoors {
+pub struct KafkaEndpoints {
     /// The network as a client sees it.
     pub network: Arc<dyn Network>,
     /// `bootstrap.servers`.
@@ -83,7 +83,7 @@ pub struct KafkaDoors {
 
 /// A partition, as the client addresses it and as the history numbers it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Place {
+pub struct Destination {
     pub topic: String,
     /// The partition's number in its topic.
     pub partition: u32,
@@ -99,7 +99,7 @@ impl Worker {
         while self.is_working() {
             match Client::connect(self.config.clone()).await {
                 Ok(client) => return Some(client),
-                Err(_) => sleep(CONNECT_AGAIN).await,
+                Err(_) => sleep(CONNECT_BACKOFF).await,
             }
         }
         None
@@ -112,7 +112,7 @@ impl Worker {
 
     /// The context for the task's `life`th incarnation, with its own name and random seeds.
     #[must_use]
-    pub fn reborn(&self, life: u32) -> Self {
+    pub fn incarnation(&self, life: u32) -> Self {
         let mut other = self.clone();
         if life > 0 {
             other.process = format!("{}.{life}", self.process);
@@ -130,7 +130,7 @@ impl Worker {
     }
 
     fn draw_pause(&mut self, ms_max: u64) -> Duration {
-        let ms_max = if self.controls.is_rush() { (ms_max / 20).max(1) } else { ms_max };
+        let ms_max = if self.controls.is_overloaded() { (ms_max / 20).max(1) } else { ms_max };
         Duration::from_millis(self.rng.u64(0..=ms_max))
     }
 
@@ -141,9 +141,9 @@ impl Worker {
     }
 
     /// Like [`Self::partition`], with the topic's name.
-    pub fn place(&mut self) -> Place {
+    pub fn destination(&mut self) -> Destination {
         let partition = self.partition();
-        Place { topic: TOPIC.to_owned(), partition, number: partition }
+        Destination { topic: TOPIC.to_owned(), partition, number: partition }
     }
 
     /// Allocates `count` unique record numbers.
@@ -188,15 +188,15 @@ pub fn value_of(payload: Option<&Bytes>) -> u64 {
 
 /// Waits for a set of client tasks to finish.
 #[derive(Clone)]
-pub struct Attendance(watch::Sender<usize>);
+pub struct WaitGroup(watch::Sender<usize>);
 
-impl Attendance {
+impl WaitGroup {
     pub fn new() -> Self {
         Self(watch::Sender::new(0))
     }
 
     /// Wraps a task, which counts as running from now until it finishes.
-    pub fn attend<T>(&self, task: T) -> impl Future<Output = ()> + use<T>
+    pub fn track<T>(&self, task: T) -> impl Future<Output = ()> + use<T>
     where
         T: Future<Output = ()> + 'static,
     {
@@ -209,13 +209,13 @@ impl Attendance {
     }
 
     /// Waits until all tasks have finished.
-    pub async fn all_gone(&self) {
+    pub async fn wait(&self) {
         // This can't fail, because `self` owns the sender.
         let _ = self.0.subscribe().wait_for(|count| *count == 0).await;
     }
 }
 
-impl Default for Attendance {
+impl Default for WaitGroup {
     fn default() -> Self {
         Self::new()
     }

@@ -6,78 +6,86 @@ use quipu_client::{AdminError, Client, NewTopic, Outcome, PlannedChange};
 use tokio::time::{sleep, timeout};
 
 use super::{TOPIC, Worker};
-use crate::nemesis::{Carried, Order, Orders, pick};
+use crate::nemesis::{AdminCommand, AdminQueue, CommandOutcome, pick};
 
 /// How often the client polls for commands.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The operator interrupts `cluster init` after this long, so that other orders are not held up.
 const INIT_WITHIN: Duration = Duration::from_secs(1);
 
 /// Executes commands until the faults end.
-pub async fn carry_out(mut worker: Worker, orders: Orders) {
+pub async fn carry_out(mut worker: Worker, orders: AdminQueue) {
     let Some(client) = worker.client().await else { return };
-    let mut last = Order::Again;
+    let mut last = AdminCommand::Again;
     while worker.is_working() {
         match orders.take() {
             Some((kind, order)) => {
-                if order != Order::Again {
+                if order != AdminCommand::Again {
                     last = order;
                 }
-                let (carried, detail) = carry(&client, &last).await;
-                orders.done(kind, carried, detail);
+                let (outcome, detail) = execute(&client, &last).await;
+                orders.done(kind, outcome, detail);
             }
-            None => sleep(LOOK_EVERY).await,
+            None => sleep(POLL_INTERVAL).await,
         }
     }
 }
 
-async fn carry(client: &Client, order: &Order) -> (Carried, String) {
+async fn execute(client: &Client, order: &AdminCommand) -> (CommandOutcome, String) {
     let done = match order {
-        Order::Again => return (Carried::Refused, "no command was given yet".to_owned()),
-        Order::InitCluster { at, addresses } => {
+        AdminCommand::Again => {
+            return (CommandOutcome::Refused, "no command was given yet".to_owned());
+        }
+        AdminCommand::InitCluster { at, addresses } => {
             let admin = client.admin().at_address(at);
             match timeout(INIT_WITHIN, admin.init_cluster(addresses)).await {
                 Ok(done) => done.map(drop),
-                Err(_) => return (Carried::Unknown, format!("{order:?}: interrupted")),
+                Err(_) => return (CommandOutcome::Unknown, format!("{order:?}: interrupted")),
             }
         }
-        Order::CreateTopic => client.admin().create_topic(NewTopic::new(TOPIC, 1)).await.map(drop),
-        Order::MoveLeader { partition, to } => {
+        AdminCommand::CreateTopic => {
+            client.admin().create_topic(NewTopic::new(TOPIC, 1)).await.map(drop)
+        }
+        AdminCommand::MoveLeader { partition, to } => {
             client.admin().move_leader(TOPIC, *partition, *to).await.map(drop)
         }
-        Order::Retention { bytes } => {
+        AdminCommand::Retention { bytes } => {
             let setting = ("retention.bytes".to_owned(), bytes.to_string());
             client.admin().alter_topic(TOPIC, [setting]).await.map(drop)
         }
-        Order::FinalizeLevel { level } => {
+        AdminCommand::FinalizeLevel { level } => {
             client.admin().finalize_level(Some(*level)).await.map(drop)
         }
-        Order::Drain { node } => client.admin().drain_node(*node).await.map(drop),
-        Order::Resume { node } => client.admin().resume_node(*node).await.map(drop),
-        Order::Remove { node } => client.admin().remove_node(*node, false).await.map(drop),
-        Order::CancelRemoval { node } => client.admin().cancel_removal(*node).await.map(drop),
-        Order::MoveReplica { partition, choice } => {
+        AdminCommand::Drain { node } => client.admin().drain_node(*node).await.map(drop),
+        AdminCommand::Resume { node } => client.admin().resume_node(*node).await.map(drop),
+        AdminCommand::Remove { node } => client.admin().remove_node(*node, false).await.map(drop),
+        AdminCommand::CancelRemoval { node } => {
+            client.admin().cancel_removal(*node).await.map(drop)
+        }
+        AdminCommand::MoveReplica { partition, choice } => {
             match planned_move(client, *partition, *choice).await {
                 Ok(Some(change)) => client.admin().place_replicas(&change).await,
-                Ok(None) => return (Carried::Refused, format!("{order:?}: nowhere to move it")),
+                Ok(None) => {
+                    return (CommandOutcome::Refused, format!("{order:?}: nowhere to move it"));
+                }
                 Err(error) => Err(error),
             }
         }
-        Order::Rebalance { choice } => {
+        AdminCommand::Rebalance { choice } => {
             let plan = client.admin().plan_rebalance(0).await;
             match plan.as_ref().map(|plan| pick(&plan.changes, *choice)) {
                 Ok(Some(change)) => client.admin().place_replicas(change).await,
-                Ok(None) => return (Carried::Refused, format!("{order:?}: it is even")),
+                Ok(None) => return (CommandOutcome::Refused, format!("{order:?}: it is even")),
                 Err(error) => Err(error.clone()),
             }
         }
     };
     match done {
-        Ok(()) => (Carried::Out, format!("{order:?}")),
+        Ok(()) => (CommandOutcome::Done, format!("{order:?}")),
         Err(error) if error.outcome() == Outcome::Definite => {
-            (Carried::Refused, format!("{order:?}: {error}"))
+            (CommandOutcome::Refused, format!("{order:?}: {error}"))
         }
-        Err(error) => (Carried::Unknown, format!("{order:?}: {error}")),
+        Err(error) => (CommandOutcome::Unknown, format!("{order:?}: {error}")),
     }
 }
 
@@ -89,7 +97,7 @@ async fn planned_move(
 ) -> Result<Option<PlannedChange>, AdminError> {
     let topic = client.admin().describe_topic(TOPIC).await?;
     let cluster = client.admin().describe_cluster().await?;
-    let Some(placed) = topic.partitions.into_iter().find(|it| it.partition == partition) else {
+    let Some(placed) = topic.partitions.into_iter().find(|info| info.partition == partition) else {
         return Ok(None);
     };
     let labels = cluster.nodes.iter().map(|node| node.node_id);

@@ -11,8 +11,8 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use quipu_client::{Client, ProduceRecord, ProducerConfig, ProducerIdentity};
 
-use super::send::{Parcel, Sent};
-use super::{Place, TOPIC, Worker, kafka};
+use super::send::{PreparedAppend, Sent};
+use super::{Destination, TOPIC, Worker, kafka};
 use crate::history::{Answer, Call};
 use crate::plan::{ProducerPlan, ProducerStyle};
 
@@ -21,7 +21,7 @@ const REPEATS_MAX: u32 = 3;
 /// The number of old batches that a zombie keeps for resending.
 const OLD_BATCHES_MAX: usize = 8;
 /// The factor by which batches grow during an overload.
-const RUSH_FACTOR: u64 = 8;
+const OVERLOAD_FACTOR: u64 = 8;
 
 /// Runs the planned producer until the faults end.
 pub async fn run(worker: Worker, plan: ProducerPlan) {
@@ -37,49 +37,51 @@ pub async fn run(worker: Worker, plan: ProducerPlan) {
 
 /// How many records the next batch or burst has.
 pub(super) fn count(worker: &mut Worker, plan: ProducerPlan) -> u64 {
-    let most = if worker.controls.is_rush() { plan.records * RUSH_FACTOR } else { plan.records };
+    let most =
+        if worker.controls.is_overloaded() { plan.records * OVERLOAD_FACTOR } else { plan.records };
     worker.rng.u64(1..=most)
 }
 
 /// A producer identity and its next sequence in each partition.
 #[derive(Debug, Clone)]
-struct Numbers {
+struct Sequences {
     identity: ProducerIdentity,
     next: BTreeMap<u32, u32>,
 }
 
-impl Numbers {
+impl Sequences {
     fn new(identity: ProducerIdentity) -> Self {
         Self { identity, next: BTreeMap::new() }
     }
 
-    fn stamp(&self, parcel: &mut Parcel) {
-        let sequence_first = self.next.get(&parcel.place.partition).copied().unwrap_or(0);
-        parcel.identity = Some(ProducerIdentity { sequence_first, ..self.identity });
+    fn stamp(&self, append: &mut PreparedAppend) {
+        let sequence_first = self.next.get(&append.destination.partition).copied().unwrap_or(0);
+        append.identity = Some(ProducerIdentity { sequence_first, ..self.identity });
     }
 
-    fn used(&mut self, parcel: &Parcel) {
-        let count = u32::try_from(parcel.values.len()).expect("a batch is small");
-        *self.next.entry(parcel.place.partition).or_default() += count;
+    fn used(&mut self, append: &PreparedAppend) {
+        let count = u32::try_from(append.values.len()).expect("a batch is small");
+        *self.next.entry(append.destination.partition).or_default() += count;
     }
 }
 
 async fn one_shot(mut worker: Worker, plan: ProducerPlan) {
     let Some(client) = worker.client().await else { return };
-    let mut numbers: Option<Numbers> = None;
+    let mut sequences: Option<Sequences> = None;
     while worker.is_working() {
         worker.pause(plan.pause_ms).await;
-        let Some(known) = &mut numbers else {
+        let Some(known) = &mut sequences else {
             // Getting a producer id has no observable effect, so it is not recorded.
-            numbers = client.new_producer().await.ok().map(Numbers::new);
+            sequences = client.new_producer().await.ok().map(Sequences::new);
             continue;
         };
-        let (place, count) = (worker.place(), count(&mut worker, plan));
-        let mut parcel = Parcel::new(&mut worker, place, count);
-        known.stamp(&mut parcel);
-        match parcel.send(&worker, &client).await {
-            Sent::At(_) => known.used(&parcel),
-            Sent::Refused | Sent::Conflict(_) | Sent::Unknown => numbers = None,
+        let destination = worker.destination();
+        let count = count(&mut worker, plan);
+        let mut append = PreparedAppend::new(&mut worker, destination, count);
+        known.stamp(&mut append);
+        match append.send(&worker, &client).await {
+            Sent::At(_) => known.used(&append),
+            Sent::Refused | Sent::Conflict(_) | Sent::Unknown => sequences = None,
         }
     }
 }
@@ -88,8 +90,9 @@ async fn plain(mut worker: Worker, plan: ProducerPlan) {
     let Some(client) = worker.client().await else { return };
     while worker.is_working() {
         worker.pause(plan.pause_ms).await;
-        let (place, count) = (worker.place(), count(&mut worker, plan));
-        Parcel::new(&mut worker, place, count).send(&worker, &client).await;
+        let destination = worker.destination();
+        let count = count(&mut worker, plan);
+        PreparedAppend::new(&mut worker, destination, count).send(&worker, &client).await;
     }
 }
 
@@ -98,11 +101,12 @@ async fn conditional(mut worker: Worker, plan: ProducerPlan) {
     let mut ends: BTreeMap<u32, u64> = BTreeMap::new();
     while worker.is_working() {
         worker.pause(plan.pause_ms).await;
-        let (place, count) = (worker.place(), count(&mut worker, plan));
-        let end = ends.entry(place.partition).or_default();
-        let mut parcel = Parcel::new(&mut worker, place, count);
-        parcel.expects = Some(*end);
-        match parcel.send(&worker, &client).await {
+        let destination = worker.destination();
+        let count = count(&mut worker, plan);
+        let end = ends.entry(destination.partition).or_default();
+        let mut append = PreparedAppend::new(&mut worker, destination, count);
+        append.expects = Some(*end);
+        match append.send(&worker, &client).await {
             Sent::At(Some(base)) => *end = base + count,
             Sent::Conflict(actual) => *end = actual,
             // The next conflict will return the end offset.
@@ -115,12 +119,12 @@ async fn conditional(mut worker: Worker, plan: ProducerPlan) {
 /// epoch takes over, and the old session sends one more batch.
 async fn zombie(mut worker: Worker, plan: ProducerPlan) {
     let Some(client) = worker.client().await else { return };
-    let mut numbers: Option<Numbers> = None;
-    let mut old: Vec<Parcel> = Vec::new();
+    let mut sequences: Option<Sequences> = None;
+    let mut old: Vec<PreparedAppend> = Vec::new();
     while worker.is_working() {
         worker.pause(plan.pause_ms).await;
-        let Some(known) = &mut numbers else {
-            numbers = client.new_producer().await.ok().map(Numbers::new);
+        let Some(known) = &mut sequences else {
+            sequences = client.new_producer().await.ok().map(Sequences::new);
             old.clear();
             continue;
         };
@@ -131,35 +135,40 @@ async fn zombie(mut worker: Worker, plan: ProducerPlan) {
         }
         if worker.rng.u8(0..30) == 0 {
             let known = known.clone();
-            numbers = take_over(&mut worker, &client, known).await;
+            sequences = take_over(&mut worker, &client, known).await;
             old.clear();
             continue;
         }
-        let (place, count) = (worker.place(), count(&mut worker, plan));
-        let mut parcel = Parcel::new(&mut worker, place, count);
-        known.stamp(&mut parcel);
-        match send_again_and_again(&mut worker, &client, &parcel).await {
+        let destination = worker.destination();
+        let count = count(&mut worker, plan);
+        let mut append = PreparedAppend::new(&mut worker, destination, count);
+        known.stamp(&mut append);
+        match send_again_and_again(&mut worker, &client, &append).await {
             Sent::At(_) => {
-                known.used(&parcel);
-                remember(&mut old, parcel);
+                known.used(&append);
+                remember(&mut old, append);
             }
-            Sent::Refused | Sent::Conflict(_) | Sent::Unknown => numbers = None,
+            Sent::Refused | Sent::Conflict(_) | Sent::Unknown => sequences = None,
         }
     }
 }
 
-fn remember(old: &mut Vec<Parcel>, parcel: Parcel) {
+fn remember(old: &mut Vec<PreparedAppend>, append: PreparedAppend) {
     if old.len() == OLD_BATCHES_MAX {
         old.remove(0);
     }
-    old.push(parcel);
+    old.push(append);
 }
 
 /// Sends a batch several times, and returns the most informative result.
-async fn send_again_and_again(worker: &mut Worker, client: &Client, parcel: &Parcel) -> Sent {
-    let mut best = parcel.send(worker, client).await;
+async fn send_again_and_again(
+    worker: &mut Worker,
+    client: &Client,
+    append: &PreparedAppend,
+) -> Sent {
+    let mut best = append.send(worker, client).await;
     for _ in 0..worker.rng.u32(0..=REPEATS_MAX) {
-        let sent = parcel.send(worker, client).await;
+        let sent = append.send(worker, client).await;
         if !matches!(best, Sent::At(_)) && best != Sent::Unknown || matches!(sent, Sent::At(_)) {
             best = sent;
         }
@@ -169,15 +178,19 @@ async fn send_again_and_again(worker: &mut Worker, client: &Client, parcel: &Par
 
 /// Appends with the next epoch, then with the old one. Returns the new session if its append was
 /// acknowledged.
-async fn take_over(worker: &mut Worker, client: &Client, mut older: Numbers) -> Option<Numbers> {
+async fn take_over(
+    worker: &mut Worker,
+    client: &Client,
+    mut older: Sequences,
+) -> Option<Sequences> {
     let epoch = older.identity.epoch.checked_add(1)?;
-    let mut newer = Numbers::new(ProducerIdentity { epoch, ..older.identity });
-    let place = worker.place();
-    let mut first = Parcel::new(worker, place.clone(), 1);
+    let mut newer = Sequences::new(ProducerIdentity { epoch, ..older.identity });
+    let destination = worker.destination();
+    let mut first = PreparedAppend::new(worker, destination.clone(), 1);
     newer.stamp(&mut first);
     let sent = first.send(worker, client).await;
     newer.used(&first);
-    let mut late = Parcel::new(worker, place, 1);
+    let mut late = PreparedAppend::new(worker, destination, 1);
     older.stamp(&mut late);
     older.used(&late);
     late.send(worker, client).await;
@@ -194,7 +207,7 @@ async fn pipelined(mut worker: Worker, plan: ProducerPlan) {
     while worker.is_working() {
         worker.pause(plan.pause_ms).await;
         let count = usize::try_from(count(&mut worker, plan)).unwrap_or(1);
-        let Place { partition, .. } = worker.place();
+        let Destination { partition, .. } = worker.destination();
         for value in worker.take_values(count) {
             let record = ProduceRecord {
                 partition: Some(partition),

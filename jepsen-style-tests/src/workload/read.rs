@@ -5,45 +5,46 @@ use std::time::Duration;
 
 use quipu_client::{Client, FetchOptions, Position, ReadError, ReadLevel};
 
-use super::{Place, Worker, value_of};
+use super::{Destination, Worker, value_of};
 use crate::history::{Answer, Call, Level};
-use crate::nemesis::LeaderBoard;
+use crate::nemesis::LeaderCache;
 
 /// Longest pause between two reads, in milliseconds.
 const PAUSE_MS_MAX: u64 = 100;
 /// A short timeout, so that an unreachable node does not block reads from the others.
-const PATIENCE: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Small, so that a read often ends before the log does.
 const READ_BYTES_MAX: u32 = 16 << 10;
 
 /// Reads from random replicas until the faults end.
-pub async fn everywhere(mut worker: Worker, board: LeaderBoard) {
-    worker.config.request_timeout = PATIENCE;
-    worker.config.retry_timeout = PATIENCE;
+pub async fn everywhere(mut worker: Worker, board: LeaderCache) {
+    worker.config.request_timeout = REQUEST_TIMEOUT;
+    worker.config.retry_timeout = REQUEST_TIMEOUT;
     let Some(client) = worker.client().await else { return };
     let mut ends: BTreeMap<(u32, u64), u64> = BTreeMap::new();
     while worker.is_working() {
         worker.pause(PAUSE_MS_MAX).await;
-        let place = worker.place();
-        let Some(node) = worker.rng.choice(board.replicas(place.partition)) else { continue };
+        let destination = worker.destination();
+        let Some(node) = worker.rng.choice(board.replicas(destination.partition)) else { continue };
         if worker.rng.u8(0..16) == 0 {
-            list_offsets(&worker, &client, &place).await;
+            list_offsets(&worker, &client, &destination).await;
             continue;
         }
-        let end = ends.entry((place.partition, node)).or_default();
+        let end = ends.entry((destination.partition, node)).or_default();
         let again = worker.rng.u8(0..8) == 0;
         let from = if again { worker.rng.u64(end.saturating_sub(200)..=*end) } else { *end };
         let level = draw_level(&mut worker);
-        let next = read(&worker, &client, (&place, node), (from, level)).await;
+        let next = read(&worker, &client, &destination, node, from, level).await;
         *end = next.unwrap_or(0).max(*end);
     }
 }
 
-async fn list_offsets(worker: &Worker, client: &Client, place: &Place) {
-    let op = worker.invoke(Call::ListOffsets { partition: place.number });
-    match client.list_offsets(&place.topic, place.partition, Position::Latest).await {
+async fn list_offsets(worker: &Worker, client: &Client, destination: &Destination) {
+    let op = worker.invoke(Call::ListOffsets { partition: destination.number });
+    match client.list_offsets(&destination.topic, destination.partition, Position::Latest).await {
         Ok(found) => {
-            let (log_start, end) = (found.log_start_offset, found.high_watermark);
+            let log_start = found.log_start_offset;
+            let end = found.high_watermark;
             worker.ok(op, Answer::Offsets { log_start, end });
         }
         Err(error) => worker.failed(op, error.code(), error.outcome(), &error),
@@ -54,8 +55,10 @@ async fn list_offsets(worker: &Worker, client: &Client, place: &Place) {
 async fn read(
     worker: &Worker,
     client: &Client,
-    (place, node): (&Place, u64),
-    (from, level): (u64, ReadLevel),
+    destination: &Destination,
+    node: u64,
+    from: u64,
+    level: ReadLevel,
 ) -> Option<u64> {
     let options = FetchOptions {
         level,
@@ -63,8 +66,8 @@ async fn read(
         node: Some(node),
         ..FetchOptions::default()
     };
-    let op = worker.invoke(call(place.number, node, from, level));
-    match client.fetch(&place.topic, place.partition, from, options).await {
+    let op = worker.invoke(call(destination.number, node, from, level));
+    match client.fetch(&destination.topic, destination.partition, from, options).await {
         Ok(fetched) => {
             let records = fetched.records.iter();
             let values = records.map(|record| value_of(record.value.as_ref())).collect();

@@ -2,13 +2,13 @@
 
 use quipu_client::{AppendError, AppendOptions, AppendRecord, Client, Outcome, ProducerIdentity};
 
-use super::{Place, Worker};
+use super::{Destination, Worker};
 use crate::history::{Answer, Call, ProducerStamp};
 
 /// An append that can be sent, possibly more than once.
 #[derive(Debug, Clone)]
-pub(super) struct Parcel {
-    pub place: Place,
+pub(super) struct PreparedAppend {
+    pub destination: Destination,
     pub values: Vec<u64>,
     pub records: Vec<AppendRecord>,
     pub identity: Option<ProducerIdentity>,
@@ -27,12 +27,12 @@ pub(super) enum Sent {
     Unknown,
 }
 
-impl Parcel {
+impl PreparedAppend {
     /// An append of `count` new records.
-    pub(super) fn new(worker: &mut Worker, place: Place, count: u64) -> Self {
+    pub(super) fn new(worker: &mut Worker, destination: Destination, count: u64) -> Self {
         let values = worker.take_values(usize::try_from(count).unwrap_or(1));
         let records = values.iter().map(|value| AppendRecord::new(worker.payload(*value)));
-        Self { place, records: records.collect(), values, identity: None, expects: None }
+        Self { destination, records: records.collect(), values, identity: None, expects: None }
     }
 
     /// Sends the append, and records the attempt in the history.
@@ -43,7 +43,8 @@ impl Parcel {
             identity: self.identity,
             ..AppendOptions::default()
         };
-        let (topic, partition) = (&self.place.topic, self.place.partition);
+        let topic = &self.destination.topic;
+        let partition = self.destination.partition;
         match client.append(topic, partition, self.records.clone(), options).await {
             Ok(appended) => {
                 worker.ok(op, Answer::Appended { base_offset: appended.base_offset });
@@ -64,7 +65,8 @@ impl Parcel {
     }
 
     fn call(&self) -> Call {
-        let (partition, values) = (self.place.number, self.values.clone());
+        let partition = self.destination.number;
+        let values = self.values.clone();
         if self.identity.is_none() && self.expects.is_none() {
             return Call::Append { partition, values };
         }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use quipu_client::{AdminError, Client, FetchOptions, NewTopic, ReadError};
 use tokio::time::sleep;
 
-use super::send::Parcel;
-use super::{Place, Worker, value_of};
+use super::send::PreparedAppend;
+use super::{Destination, Worker, value_of};
 use crate::history::{Answer, Call};
 
 /// The reused topic name.
@@ -18,10 +18,10 @@ const PARTITIONS: u32 = 2;
 /// Longest pause between two calls, in milliseconds.
 const PAUSE_MS_MAX: u64 = 80;
 /// The backoff between retries.
-const AGAIN_AFTER: Duration = Duration::from_millis(200);
+const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 
 /// Creates, uses and deletes the topic until the faults end.
-pub async fn come_and_go(mut worker: Worker) {
+pub async fn churn(mut worker: Worker) {
     let Some(client) = worker.client().await else { return };
     for round in 0.. {
         if !create(&worker, &client).await {
@@ -34,12 +34,13 @@ pub async fn come_and_go(mut worker: Worker) {
             }
             worker.pause(PAUSE_MS_MAX).await;
             let partition = worker.rng.u32(..PARTITIONS);
-            let place = Place { topic: NAME.to_owned(), partition, number: first + partition };
+            let destination =
+                Destination { topic: NAME.to_owned(), partition, number: first + partition };
             if worker.rng.bool() {
                 let count = worker.rng.u64(1..=10);
-                Parcel::new(&mut worker, place, count).send(&worker, &client).await;
+                PreparedAppend::new(&mut worker, destination, count).send(&worker, &client).await;
             } else {
-                read(&worker, &client, &place).await;
+                read(&worker, &client, &destination).await;
             }
         }
         if !delete(&worker, &client).await {
@@ -52,7 +53,8 @@ pub async fn come_and_go(mut worker: Worker) {
 /// an earlier attempt with an unknown outcome.
 async fn create(worker: &Worker, client: &Client) -> bool {
     while worker.is_working() {
-        let (topic, partitions) = (NAME.to_owned(), PARTITIONS);
+        let topic = NAME.to_owned();
+        let partitions = PARTITIONS;
         let op = worker.invoke(Call::CreateTopic { topic, partitions });
         match client.admin().create_topic(NewTopic::new(NAME, PARTITIONS)).await {
             Ok(_) => {
@@ -66,7 +68,7 @@ async fn create(worker: &Worker, client: &Client) -> bool {
                 }
             }
         }
-        sleep(AGAIN_AFTER).await;
+        sleep(RETRY_BACKOFF).await;
     }
     false
 }
@@ -87,16 +89,17 @@ async fn delete(worker: &Worker, client: &Client) -> bool {
                 }
             }
         }
-        sleep(AGAIN_AFTER).await;
+        sleep(RETRY_BACKOFF).await;
     }
     false
 }
 
-async fn read(worker: &Worker, client: &Client, place: &Place) {
-    let (partition, from) = (place.number, 0);
+async fn read(worker: &Worker, client: &Client, destination: &Destination) {
+    let partition = destination.number;
+    let from = 0;
     // Node 0 stands for the leader, whose id no checker needs.
     let op = worker.invoke(Call::Read { partition, node: 0, from });
-    match client.fetch(NAME, place.partition, from, FetchOptions::default()).await {
+    match client.fetch(NAME, destination.partition, from, FetchOptions::default()).await {
         Ok(fetched) => {
             let records = fetched.records.iter();
             let values = records.map(|record| value_of(record.value.as_ref())).collect();

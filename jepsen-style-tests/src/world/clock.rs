@@ -1,10 +1,11 @@
 //! The wall clocks of simulated hosts: simulated time plus an offset and a drift, which faults
 //! change.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use node::env::Clock;
+use parking_lot::{Mutex, MutexGuard};
 
 /// The start of every simulation, in November 2026.
 const EPOCH: Duration = Duration::from_secs(1_795_000_000);
@@ -28,14 +29,14 @@ struct Inner {
     /// teardown.
     last_ms: u64,
     /// The time shown while the clock is frozen.
-    stands_at: Option<u64>,
+    frozen_at: Option<u64>,
 }
 
 impl SimulatedClock {
     pub(super) fn new(offset_ms: i64, drift_ppm: i64) -> Self {
         let begin_ms = millis(EPOCH);
         let inner =
-            Inner { offset_ms, drift_ppm, since_ms: begin_ms, last_ms: begin_ms, stands_at: None };
+            Inner { offset_ms, drift_ppm, since_ms: begin_ms, last_ms: begin_ms, frozen_at: None };
         Self(Arc::new(Mutex::new(inner)))
     }
 
@@ -53,18 +54,18 @@ impl SimulatedClock {
     }
 
     /// Freezes the clock, or resumes it as if it had never stopped.
-    pub(super) fn stand(&self, stands: bool) {
+    pub(super) fn set_frozen(&self, frozen: bool) {
         let mut inner = self.inner();
-        inner.stands_at = stands.then(|| inner.tells());
+        inner.frozen_at = frozen.then(|| inner.current_ms());
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
 impl Inner {
-    fn tells(&self) -> u64 {
+    fn current_ms(&self) -> u64 {
         let since = i64::try_from(self.last_ms.saturating_sub(self.since_ms)).unwrap_or(i64::MAX);
         let drifted = since.saturating_mul(self.drift_ppm) / 1_000_000;
         self.last_ms.saturating_add_signed(self.offset_ms.saturating_add(drifted))
@@ -77,7 +78,7 @@ impl Clock for SimulatedClock {
         if let Some(now) = turmoil::since_epoch() {
             inner.last_ms = millis(now);
         }
-        inner.stands_at.unwrap_or_else(|| inner.tells())
+        inner.frozen_at.unwrap_or_else(|| inner.current_ms())
     }
 }
 

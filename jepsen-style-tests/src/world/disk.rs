@@ -8,7 +8,7 @@
 //! Until the feature level of segments is finalized, the model alone is the store. It stands for
 //! RocksDB with two write-ahead log files.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,6 +20,7 @@ use node::storage::{
     Durability, Engine, KeyRange, KeyValue, ScanLimit, Space, StorageError, WriteBatch, keys,
 };
 use node_core::features::FeatureLevel;
+use parking_lot::{Mutex, MutexGuard};
 
 const OPTIONS: SegmentOptions =
     SegmentOptions { gc_mode: GcMode::EveryWrites(61), ..SegmentOptions::simulated(64 << 10) };
@@ -120,15 +121,15 @@ impl HostDisk {
     pub(crate) fn effects(&self) -> [(&'static str, u64); 4] {
         let count = |of: fn(&Real) -> u64| self.real().as_ref().map_or(0, of);
         [
-            ("segments: files used again", count(|it| it.disk.files.reused())),
-            ("segments: entries moved", count(|it| it.moved + it.store.tended().moved)),
-            ("segments: blocks torn", count(|it| it.blocks_torn)),
-            ("segments: recoveries equal to the model", count(|it| it.recoveries)),
+            ("segments: files used again", count(|real| real.disk.files.reused())),
+            ("segments: entries moved", count(|real| real.moved + real.store.tended().moved)),
+            ("segments: blocks torn", count(|real| real.blocks_torn)),
+            ("segments: recoveries equal to the model", count(|real| real.recoveries)),
         ]
     }
 
     fn real(&self) -> MutexGuard<'_, Option<Real>> {
-        self.real.lock().unwrap_or_else(PoisonError::into_inner)
+        self.real.lock()
     }
 
     fn read<T>(&self, read: impl Fn(&dyn Engine) -> T) -> T {
@@ -162,11 +163,12 @@ impl Real {
     }
 
     fn assert_equals(&self, model: &MemoryEngine) {
-        let harmed = model.harmed_keys();
-        let (mut expected, mut found) = (0, 0);
+        let corrupted = model.harmed_keys();
+        let mut expected = 0;
+        let mut found = 0;
         model.for_each_row(|space, key, value| {
             expected += 1;
-            if !harmed.contains(&(space, key.clone())) {
+            if !corrupted.contains(&(space, key.clone())) {
                 let stored = self.store.get(space, key);
                 assert_eq!(stored, Ok(Some(value.clone())), "{space:?} {key:02x?} after a crash");
             }

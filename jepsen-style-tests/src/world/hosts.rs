@@ -27,8 +27,8 @@ use super::clock::SimulatedClock;
 use super::disk::HostDisk;
 use super::links::BarrierId;
 use super::net::SimulatedNetwork;
-use crate::checkers::levels_are_kept::is_refusal;
-use crate::checkers::raft_safety::NodeLook;
+use crate::checkers::levels_are_kept::is_too_old_error;
+use crate::checkers::raft_safety::NodeProbe;
 use crate::history::Recorder;
 use crate::nemesis::Cut;
 use crate::plan::NodePlan;
@@ -58,15 +58,15 @@ pub struct NodeHost {
     lost: bool,
     /// The node is not a member: it is a spare that never started, or it was removed.
     away: bool,
-    ends: Ends,
+    exits: ExitFlags,
     /// The node is down because it exited after a disk failure.
-    fallen: bool,
+    exited_on_disk_error: bool,
     /// The node is down after a graceful shutdown.
-    rests: bool,
-    falls: u64,
-    /// How often the node joined the running cluster; `goings` counts its removals.
-    comings: u64,
-    goings: u64,
+    is_shut_down: bool,
+    disk_exits: u64,
+    /// How often the node joined the running cluster; `removal_count` counts its removals.
+    join_count: u64,
+    removal_count: u64,
     /// The node was started to join, and is not a member yet.
     joins: bool,
     /// After a silent power cut, the barrier that keeps connection resets from reaching peers.
@@ -77,7 +77,8 @@ impl NodeHost {
     /// Adds a host to the simulation; its node starts with the next step.
     pub(super) fn start(
         sim: &mut Sim<'static>,
-        (plan, disk): (&NodePlan, HostDisk),
+        plan: &NodePlan,
+        disk: HostDisk,
         (release, table_logs, step): (Release, TableLogs, Security),
         trace: &Trace,
         recorder: &Recorder,
@@ -94,10 +95,13 @@ impl NodeHost {
         let config = Rc::new(RefCell::new(config));
         let starts_with = config.clone();
         let metrics: Rc<RefCell<Vec<Metrics>>> = Rc::default();
-        let (label, kept, recorder) = (plan.label, metrics.clone(), recorder.clone());
+        let label = plan.label;
+        let kept = metrics.clone();
+        let recorder = recorder.clone();
         let running: Rc<RefCell<Weak<Node>>> = Rc::default();
-        let ends = Ends::default();
-        let (seat, kept_ends) = (running.clone(), ends.clone());
+        let exits = ExitFlags::default();
+        let node_slot = running.clone();
+        let task_exits = exits.clone();
         let empty_start: Rc<Cell<Option<EmptyStart>>> = Rc::default();
         let instead = empty_start.clone();
         sim.host(name.as_str(), move || {
@@ -110,7 +114,8 @@ impl NodeHost {
                 starts_with.borrow().clone(),
                 env.clone(),
                 counted,
-                (seat.clone(), kept_ends.clone()),
+                node_slot.clone(),
+                task_exits.clone(),
             );
             let recorder = recorder.clone();
             // Record inside the task, because simulated time is not available outside.
@@ -133,12 +138,12 @@ impl NodeHost {
             up: true,
             lost: false,
             away: false,
-            ends,
-            fallen: false,
-            rests: false,
-            falls: 0,
-            comings: 0,
-            goings: 0,
+            exits,
+            exited_on_disk_error: false,
+            is_shut_down: false,
+            disk_exits: 0,
+            join_count: 0,
+            removal_count: 0,
             joins: false,
             silence: None,
         }
@@ -181,53 +186,53 @@ impl NodeHost {
 
     /// Whether a disk failure is being injected.
     pub fn disk_fails(&self) -> bool {
-        self.ends.disk_fails.get()
+        self.exits.disk_fails.get()
     }
 
     pub(super) fn set_disk_fails(&self, fails: bool) {
-        self.ends.disk_fails.set(fails);
+        self.exits.disk_fails.set(fails);
     }
 
     /// Whether the node exited after a disk failure and has not restarted.
-    pub fn has_fallen(&self) -> bool {
-        self.fallen
+    pub fn exited_on_disk_error(&self) -> bool {
+        self.exited_on_disk_error
     }
 
     /// How often the node exited after a disk failure.
-    pub fn falls(&self) -> u64 {
-        self.falls
+    pub fn disk_exits(&self) -> u64 {
+        self.disk_exits
     }
 
     /// Stops the host if its node has exited after a disk failure.
-    pub(super) fn pick_up(&mut self, sim: &mut Sim<'static>) {
-        if self.ends.falls.take() && self.up {
+    pub(super) fn reap_after_disk_error(&mut self, sim: &mut Sim<'static>) {
+        if self.exits.disk_exits.take() && self.up {
             self.kill(sim);
-            self.fallen = true;
-            self.falls += 1;
+            self.exited_on_disk_error = true;
+            self.disk_exits += 1;
         }
     }
 
     /// Starts a graceful shutdown, as SIGTERM does: the node transfers its leaderships first.
-    pub(super) fn tell_to_stop(&self) {
-        self.ends.told.notify_one();
+    pub(super) fn request_shutdown(&self) {
+        self.exits.shutdown.notify_one();
     }
 
     /// Stops the host if its node has completed a graceful shutdown.
-    pub(super) fn lay_down(&mut self, sim: &mut Sim<'static>) {
-        if self.ends.stopped.take() && self.up {
+    pub(super) fn reap_after_shutdown(&mut self, sim: &mut Sim<'static>) {
+        if self.exits.stopped.take() && self.up {
             self.kill(sim);
-            self.rests = true;
+            self.is_shut_down = true;
         }
     }
 
     /// Whether the node shut down gracefully and has not restarted.
-    pub fn rests(&self) -> bool {
-        self.rests
+    pub fn is_shut_down(&self) -> bool {
+        self.is_shut_down
     }
 
     /// Takes the node's error, if it exited because its release is too old.
-    pub(super) fn take_refusal(&self) -> Option<String> {
-        self.ends.refused.take().filter(|_| self.up)
+    pub(super) fn take_too_old_error(&self) -> Option<String> {
+        self.exits.refused.take().filter(|_| self.up)
     }
 
     /// Sets the release for the node's next start.
@@ -236,13 +241,13 @@ impl NodeHost {
     }
 
     /// How often the node joined the running cluster.
-    pub fn comings(&self) -> u64 {
-        self.comings
+    pub fn join_count(&self) -> u64 {
+        self.join_count
     }
 
     /// How often the node was removed from the cluster and exited.
-    pub fn goings(&self) -> u64 {
-        self.goings
+    pub fn removal_count(&self) -> u64 {
+        self.removal_count
     }
 
     /// The model of the disk, which checkers inspect and faults are injected into.
@@ -276,9 +281,9 @@ impl NodeHost {
     }
 
     /// The node's current state, for the Raft safety checks.
-    pub(super) fn look(&self) -> NodeLook<'_> {
+    pub(super) fn observe(&self) -> NodeProbe<'_> {
         let live = self.live();
-        NodeLook { node: self.label, run: self.run(), live, disk: self.disk() }
+        NodeProbe { node: self.label, run: self.run(), live, disk: self.disk() }
     }
 
     /// The node's proposals that are not committed yet.
@@ -314,24 +319,24 @@ impl NodeHost {
     }
 
     /// Keeps a spare node stopped until it joins.
-    pub(super) fn stay_away(&mut self, sim: &mut Sim<'static>) {
+    pub(super) fn keep_as_spare(&mut self, sim: &mut Sim<'static>) {
         self.stop(sim);
         self.away = true;
     }
 
     /// Stops the host if its node was removed from the cluster, and returns whether it was.
-    pub(super) fn see_off(&mut self, sim: &mut Sim<'static>) -> bool {
-        let left = self.ends.left.take() && self.up;
-        if left {
+    pub(super) fn reap_after_removal(&mut self, sim: &mut Sim<'static>) -> bool {
+        let removed = self.exits.removed.take() && self.up;
+        if removed {
             self.kill(sim);
             self.away = true;
-            self.goings += 1;
+            self.removal_count += 1;
         }
-        left
+        removed
     }
 
     /// Starts a spare or removed node with an empty disk. It joins through nodes `1..=nodes`.
-    pub(super) fn come(&mut self, sim: &mut Sim<'static>, nodes: u64) {
+    pub(super) fn join_cluster(&mut self, sim: &mut Sim<'static>, nodes: u64) {
         assert!(self.away, "only a node that is away can come");
         self.disk.wipe();
         self.joins_at(nodes);
@@ -343,7 +348,7 @@ impl NodeHost {
     pub(super) fn note_joined(&mut self) {
         if self.joins && !self.live().is_empty() {
             self.joins = false;
-            self.comings += 1;
+            self.join_count += 1;
         }
     }
 
@@ -362,9 +367,9 @@ impl NodeHost {
     pub(super) fn restart(&mut self, sim: &mut Sim<'static>) {
         assert!(!self.up, "only a node that is down can be started");
         // Discard a shutdown request that was meant for the previous run.
-        let _told = self.ends.told.notified().now_or_never();
+        let _stale_request = self.exits.shutdown.notified().now_or_never();
         sim.bounce(self.name.as_str());
-        (self.up, self.fallen, self.rests) = (true, false, false);
+        (self.up, self.exited_on_disk_error, self.is_shut_down) = (true, false, false);
     }
 
     /// A hash of all keys and values on the disk.
@@ -408,30 +413,30 @@ fn config(label: u64, name: &str) -> NodeConfig {
 
 /// Signals the node exits that do not fail the run. Clones share the flags.
 #[derive(Clone, Default)]
-struct Ends {
+struct ExitFlags {
     /// An exit after a disk failure is allowed.
     disk_fails: Rc<Cell<bool>>,
     /// The node exited after a disk failure.
-    falls: Rc<Cell<bool>>,
+    disk_exits: Rc<Cell<bool>>,
     /// The node was removed from the cluster.
-    left: Rc<Cell<bool>>,
+    removed: Rc<Cell<bool>>,
     /// The error of a node whose release is too old for the cluster.
     refused: Rc<RefCell<Option<String>>>,
     /// Requests a graceful shutdown; `stopped` is set when it is complete.
-    told: Rc<Notify>,
+    shutdown: Rc<Notify>,
     stopped: Rc<Cell<bool>>,
 }
 
-impl Ends {
+impl ExitFlags {
     /// Flags an allowed exit and waits for `World` to stop the host. Any other exit is an error.
-    async fn meet(&self, label: u64, was_removed: bool, reason: String) -> turmoil::Result {
-        if is_refusal(&reason) {
+    async fn on_exit(&self, label: u64, was_removed: bool, reason: String) -> turmoil::Result {
+        if is_too_old_error(&reason) {
             self.refused.replace(Some(reason));
             return std::future::pending().await;
         }
         let end = match (was_removed, self.disk_fails.get()) {
-            (true, _) => &self.left,
-            (false, true) => &self.falls,
+            (true, _) => &self.removed,
+            (false, true) => &self.disk_exits,
             (false, false) => return Err(format!("node {label}: {reason}").into()),
         };
         tracing::info!(label, reason, "the node has ended as it may; its host ends it");
@@ -446,7 +451,8 @@ async fn run(
     config: NodeConfig,
     env: Env,
     metrics: Metrics,
-    (seat, ends): (Rc<RefCell<Weak<Node>>>, Ends),
+    node_slot: Rc<RefCell<Weak<Node>>>,
+    exits: ExitFlags,
 ) -> turmoil::Result {
     let label = config.node_id;
     tracing::info!(label, clock_ms = env.clock.now_ms(), "the host starts its node");
@@ -454,17 +460,17 @@ async fn run(
     let started = Node::start(config, env, metrics, readiness).await;
     let node = match started {
         Ok(node) => Rc::new(node),
-        Err(error) => return ends.meet(label, false, error.to_string()).await,
+        Err(error) => return exits.on_exit(label, false, error.to_string()).await,
     };
-    seat.replace(Rc::downgrade(&node));
+    node_slot.replace(Rc::downgrade(&node));
     let reason = tokio::select! {
         biased;
         reason = node.failed() => reason,
-        () = ends.told.notified() => {
+        () = exits.shutdown.notified() => {
             node.stop().await;
-            ends.stopped.set(true);
+            exits.stopped.set(true);
             return std::future::pending().await;
         }
     };
-    ends.meet(label, node.was_removed(), reason).await
+    exits.on_exit(label, node.was_removed(), reason).await
 }

@@ -77,43 +77,46 @@ impl Links {
     pub(super) fn raise(&mut self, sim: &Sim<'_>, id: BarrierId) {
         if let Some((_, is_up)) = self.barriers.get_mut(&id) {
             *is_up = true;
-            self.follow(sim);
+            self.apply_barriers(sim);
         }
     }
 
     /// Removes a barrier permanently.
     pub(super) fn lower(&mut self, sim: &Sim<'_>, id: BarrierId) {
         self.barriers.remove(&id);
-        self.follow(sim);
+        self.apply_barriers(sim);
     }
 
     /// Updates turmoil's links to match the active barriers.
-    fn follow(&mut self, sim: &Sim<'_>) {
+    fn apply_barriers(&mut self, sim: &Sim<'_>) {
         let mut next = BTreeMap::new();
         for a in &self.hosts {
             for b in self.hosts.range::<String, _>(a.clone()..).filter(|b| *b != a) {
                 let pair = (a.clone(), b.clone());
-                let (was, wished) =
-                    (self.current.get(&pair).copied().unwrap_or_default(), self.wished(a, b));
-                if was != wished {
-                    change(sim, (a, b), was, wished);
+                let was = self.current.get(&pair).copied().unwrap_or_default();
+                let desired = self.desired(a, b);
+                if was != desired {
+                    change(sim, (a, b), was, desired);
                 }
-                if wished != State::Whole {
-                    next.insert(pair, wished);
+                if desired != State::Whole {
+                    next.insert(pair, desired);
                 }
             }
         }
         self.current = next;
     }
 
-    fn wished(&self, a: &str, b: &str) -> State {
-        let (mut held, mut cut_a, mut cut_b) = (false, false, false);
+    fn desired(&self, a: &str, b: &str) -> State {
+        let mut held = false;
+        let mut cut_a = false;
+        let mut cut_b = false;
         for (barrier, _) in self.barriers.values().filter(|(_, is_up)| *is_up) {
             let blocks = |from: &str, to: &str| {
                 barrier.from.contains(from) && barrier.to.contains(to)
                     || !barrier.one_way && barrier.from.contains(to) && barrier.to.contains(from)
             };
-            let (of_a, of_b) = (blocks(a, b), blocks(b, a));
+            let of_a = blocks(a, b);
+            let of_b = blocks(b, a);
             if barrier.loss == Loss::Late && !barrier.one_way {
                 held |= of_a || of_b;
             } else {
@@ -130,14 +133,14 @@ impl Links {
     }
 }
 
-fn change(sim: &Sim<'_>, (a, b): (&str, &str), was: State, wished: State) {
+fn change(sim: &Sim<'_>, (a, b): (&str, &str), was: State, desired: State) {
     // Repair the link first, which delivers the held messages.
     match was {
         State::Whole => {}
         State::Held => sim.release(a, b),
         State::Cut(..) => sim.repair(a, b),
     }
-    match wished {
+    match desired {
         State::Whole => {}
         State::Held => sim.hold(a, b),
         State::Cut(true, true) => sim.partition(a, b),
@@ -169,15 +172,15 @@ mod tests {
     #[test]
     fn a_barrier_is_between_its_two_sides_only() {
         let links = links_with(&[barrier(&["n1"], &["n2", "n3"], false, Loss::Late)]);
-        assert_eq!(links.wished("n1", "n2"), State::Held);
-        assert_eq!(links.wished("c1", "n1"), State::Whole);
-        assert_eq!(links.wished("n2", "n3"), State::Whole);
+        assert_eq!(links.desired("n1", "n2"), State::Held);
+        assert_eq!(links.desired("c1", "n1"), State::Whole);
+        assert_eq!(links.desired("n2", "n3"), State::Whole);
     }
 
     #[test]
     fn one_way_the_other_way_is_open() {
         let links = links_with(&[barrier(&["n2"], &["n1"], true, Loss::Late)]);
-        assert_eq!(links.wished("n1", "n2"), State::Cut(false, true));
+        assert_eq!(links.desired("n1", "n2"), State::Cut(false, true));
     }
 
     #[test]
@@ -186,13 +189,13 @@ mod tests {
             barrier(&["n1"], &["n2"], false, Loss::Late),
             barrier(&["n1"], &["n2"], true, Loss::Never),
         ]);
-        assert_eq!(links.wished("n1", "n2"), State::Cut(true, true));
+        assert_eq!(links.desired("n1", "n2"), State::Cut(true, true));
     }
 
     #[test]
     fn a_barrier_that_is_not_up_does_nothing() {
         let mut links = Links::default();
         links.reserve(barrier(&["n1"], &["n2"], false, Loss::Never));
-        assert_eq!(links.wished("n1", "n2"), State::Whole);
+        assert_eq!(links.desired("n1", "n2"), State::Whole);
     }
 }

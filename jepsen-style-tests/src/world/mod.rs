@@ -32,12 +32,12 @@ use turmoil::Sim;
 use crate::checkers::metadata_agrees::MetadataWatch;
 use crate::checkers::raft_safety::RaftWatch;
 use crate::history::Recorder;
-use crate::log_lines::LineNotes;
+use crate::log_lines::LogObserver;
 use crate::nemesis::Cut;
 use crate::plan::Plan;
 use crate::trace::Trace;
 use crate::violation::Violation;
-use crate::workload::KafkaDoors;
+use crate::workload::KafkaEndpoints;
 pub use clock::SimulatedClock;
 pub use hosts::NodeHost;
 use links::Links;
@@ -47,7 +47,7 @@ pub(crate) use net::hex;
 /// The most TCP segments in flight on a connection.
 const TCP_SEGMENTS: usize = 65_536;
 /// The interval between checks of the nodes' internal invariants.
-const LOOKS_EVERY: Duration = Duration::from_millis(20);
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// Longer than any run, because the run loop enforces its own limit.
 const FOR_EVER: Duration = Duration::from_secs(1_000_000);
 
@@ -64,19 +64,19 @@ pub struct World {
     metadata: MetadataWatch,
     /// Set in a mixed-version run.
     mixed: Option<versions::Mixed>,
-    looks_next: Duration,
-    census: Census,
-    notes: LineNotes,
+    next_check: Duration,
+    running_nodes: RunningNodes,
+    notes: LogObserver,
 }
 
 /// The ids of the running members, as of the last invariant check. Clones share the sets.
 #[derive(Clone, Default)]
-pub struct Census {
+pub struct RunningNodes {
     running: Rc<RefCell<BTreeSet<u64>>>,
     too_old: Rc<RefCell<BTreeSet<u64>>>,
 }
 
-impl Census {
+impl RunningNodes {
     pub fn labels(&self) -> BTreeSet<u64> {
         self.running.borrow().clone()
     }
@@ -98,7 +98,7 @@ impl World {
     /// Builds a plan's world at time zero, and seeds all randomness on this thread.
     pub fn new(plan: &Plan, trace: Trace, recorder: &Recorder) -> Self {
         panics::remember();
-        process_clock::show(Duration::ZERO);
+        process_clock::set(Duration::ZERO);
         node::env::seed_this_thread(plan.seed);
         let mut sim = turmoil::Builder::new()
             .rng_seed(plan.seed)
@@ -120,26 +120,16 @@ impl World {
         };
         let new_disk = || disk::HostDisk::new(plan.without_segments);
         for node in &plan.nodes {
-            let host = NodeHost::start(
-                &mut sim,
-                (node, new_disk()),
-                identity(node.label),
-                &trace,
-                recorder,
-            );
+            let host =
+                NodeHost::start(&mut sim, node, new_disk(), identity(node.label), &trace, recorder);
             links.add(host.name());
             nodes.push(host);
         }
         for node in &plan.spares {
-            let mut host = NodeHost::start(
-                &mut sim,
-                (node, new_disk()),
-                identity(node.label),
-                &trace,
-                recorder,
-            );
+            let mut host =
+                NodeHost::start(&mut sim, node, new_disk(), identity(node.label), &trace, recorder);
             links.add(host.name());
-            host.stay_away(&mut sim);
+            host.keep_as_spare(&mut sim);
             nodes.push(host);
         }
         let latency_max = Duration::from_millis(plan.latency_max_ms);
@@ -154,8 +144,8 @@ impl World {
             raft: RaftWatch::default(),
             metadata: MetadataWatch::default(),
             mixed,
-            looks_next: Duration::ZERO,
-            census: Census::default(),
+            next_check: Duration::ZERO,
+            running_nodes: RunningNodes::default(),
             notes: recorder.notes().clone(),
         }
     }
@@ -186,9 +176,12 @@ impl World {
     }
 
     /// The network and the addresses for Kafka clients.
-    pub fn kafka_doors(&self) -> KafkaDoors {
+    pub fn kafka_endpoints(&self) -> KafkaEndpoints {
         let network = Arc::new(net::SimulatedNetwork::new(self.trace.clone()));
-        KafkaDoors { network, addresses: self.nodes.iter().map(NodeHost::kafka_address).collect() }
+        KafkaEndpoints {
+            network,
+            addresses: self.nodes.iter().map(NodeHost::kafka_address).collect(),
+        }
     }
 
     /// "host:port" of the nodes that form the cluster. Others join it.
@@ -209,16 +202,16 @@ impl World {
         let sim = &mut self.sim;
         let stepped = catch_unwind(AssertUnwindSafe(|| sim.step()));
         self.trace.set_outside_now(self.sim.elapsed());
-        process_clock::show(self.sim.elapsed());
+        process_clock::set(self.sim.elapsed());
         match stepped {
             Ok(Ok(ended)) => {
                 for host in &mut self.nodes {
-                    host.see_off(&mut self.sim);
-                    host.pick_up(&mut self.sim);
-                    host.lay_down(&mut self.sim);
+                    host.reap_after_removal(&mut self.sim);
+                    host.reap_after_disk_error(&mut self.sim);
+                    host.reap_after_shutdown(&mut self.sim);
                 }
                 self.follow_levels()?;
-                self.look().map(|()| ended)
+                self.observe().map(|()| ended)
             }
             Ok(Err(error)) => Err(Violation::NodeStopped { reason: error.to_string() }),
             Err(_) => Err(Violation::Panicked { what: panics::first() }),
@@ -226,37 +219,38 @@ impl World {
     }
 
     /// Checks Raft safety and metadata agreement, if the next check is due.
-    fn look(&mut self) -> Result<(), Violation> {
-        if self.sim.elapsed() < self.looks_next {
+    fn observe(&mut self) -> Result<(), Violation> {
+        if self.sim.elapsed() < self.next_check {
             return Ok(());
         }
-        self.looks_next = self.sim.elapsed() + LOOKS_EVERY;
-        self.take_census();
+        self.next_check = self.sim.elapsed() + CHECK_INTERVAL;
+        self.update_running_nodes();
         self.count_batches();
         for host in &self.nodes {
             if let Some(metadata) = host.metadata() {
-                self.metadata.look(host.label(), &metadata)?;
+                self.metadata.observe(host.label(), &metadata)?;
             }
         }
-        let mut looks: Vec<_> = self.nodes.iter().map(NodeHost::look).collect();
-        looks.extend(self.nodes.iter().filter_map(NodeHost::look_at_empty));
-        self.raft.look(&looks).map_err(Violation::Raft)
+        let mut probes: Vec<_> = self.nodes.iter().map(NodeHost::observe).collect();
+        probes.extend(self.nodes.iter().filter_map(NodeHost::probe_empty_directory));
+        self.raft.observe(&probes).map_err(Violation::Raft)
     }
 
-    fn take_census(&mut self) {
+    fn update_running_nodes(&mut self) {
         for host in &mut self.nodes {
             host.note_joined();
         }
         let running = self.nodes.iter().filter(|host| host.is_up() && !host.is_away());
         let running: BTreeSet<u64> = running.map(NodeHost::label).collect();
-        let too_old = |label: &&u64| self.mixed.as_ref().is_some_and(|it| it.is_too_old(**label));
-        self.census.too_old.replace(running.iter().filter(too_old).copied().collect());
-        self.census.running.replace(running);
+        let too_old =
+            |label: &&u64| self.mixed.as_ref().is_some_and(|mixed| mixed.is_too_old(**label));
+        self.running_nodes.too_old.replace(running.iter().filter(too_old).copied().collect());
+        self.running_nodes.running.replace(running);
     }
 
     /// Disables the periodic invariant checks for the rest of the run.
-    pub fn look_away(&mut self) {
-        self.looks_next = Duration::MAX;
+    pub fn disable_checks(&mut self) {
+        self.next_check = Duration::MAX;
     }
 
     /// Simulated time since the beginning.
@@ -314,11 +308,12 @@ impl World {
 
     /// Starts a spare or removed node with an empty disk, so that it joins.
     pub fn take_in(&mut self, label: u64) {
-        let (index, nodes) = (self.index(label), self.labels_end());
+        let index = self.index(label);
+        let nodes = self.labels_end();
         self.raft.disk_lost(label);
         self.metadata.restarted(label);
-        self.dress(index);
-        self.nodes[index].come(&mut self.sim, nodes);
+        self.assign_release(index);
+        self.nodes[index].join_cluster(&mut self.sim, nodes);
     }
 
     /// Sets whether a node's disk is failing, in which case it may log errors and exit.
@@ -329,8 +324,8 @@ impl World {
     }
 
     /// A handle to the set of running members, which the world keeps up to date.
-    pub fn census(&self) -> Census {
-        self.census.clone()
+    pub fn running_nodes(&self) -> RunningNodes {
+        self.running_nodes.clone()
     }
 
     /// The highest node id.
@@ -345,14 +340,14 @@ impl World {
             self.lower(silence);
         }
         self.metadata.restarted(label);
-        self.dress(index);
+        self.assign_release(index);
         self.nodes[index].restart(&mut self.sim);
     }
 
     /// Starts a graceful shutdown, which transfers leaderships first. The caller must schedule the
     /// restart.
-    pub fn tell_to_stop(&self, label: u64) {
-        self.host(label).tell_to_stop();
+    pub fn request_shutdown(&self, label: u64) {
+        self.host(label).request_shutdown();
     }
 
     /// Pauses a node; `lasts_ms` is the delay of its syncs.
@@ -361,7 +356,7 @@ impl World {
         let to = self.node_names().union(&self.clients).cloned().collect();
         let barrier = self.raise(Barrier { from, to, one_way: false, loss: Loss::Late });
         let host = self.host_mut(label);
-        host.clock().stand(true);
+        host.clock().set_frozen(true);
         host.disk().set_sync_delay(Duration::from_millis(lasts_ms));
         Paused { label, barrier }
     }
@@ -369,7 +364,7 @@ impl World {
     /// Resumes a paused node.
     pub fn resume(&mut self, paused: Paused) {
         let host = self.host_mut(paused.label);
-        host.clock().stand(false);
+        host.clock().set_frozen(false);
         host.disk().set_sync_delay(Duration::ZERO);
         self.lower(paused.barrier);
     }

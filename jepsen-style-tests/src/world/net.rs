@@ -98,7 +98,8 @@ struct TracedStream {
 
 impl TracedStream {
     fn new(stream: TcpStream, trace: &Trace) -> io::Result<Self> {
-        let (local, peer) = (stream.local_addr()?, stream.peer_addr()?);
+        let local = stream.local_addr()?;
+        let peer = stream.peer_addr()?;
         trace.record("connected", format_args!("{local} {peer}"));
         Ok(Self { stream, trace: trace.clone(), local, peer })
     }
@@ -113,11 +114,13 @@ impl AsyncRead for TracedStream {
         let filled = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(cx, buffer);
         if let Poll::Ready(read) = &read {
-            let (local, peer) = (self.local, self.peer);
+            let local = self.local;
+            let peer = self.peer;
             let arrived = &buffer.filled()[filled..];
             match read {
                 Ok(()) => {
-                    let (bytes, hash) = (arrived.len(), xxh3_64(arrived));
+                    let bytes = arrived.len();
+                    let hash = xxh3_64(arrived);
                     let what = format_args!("{peer} to {local}: {bytes} bytes {hash:016x}");
                     self.trace.record("arrived", what);
                 }

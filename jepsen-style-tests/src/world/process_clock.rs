@@ -12,16 +12,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The simulated clock in nanoseconds; 0 selects the real clock.
-static SHOWS: AtomicU64 = AtomicU64::new(0);
+static NOW_NANOS: AtomicU64 = AtomicU64::new(0);
 /// The clock's starting value, large enough that subtracting a duration does not underflow.
 const BEGINS: Duration = Duration::from_secs(1_000_000);
 
 type ClockGettime = unsafe extern "C" fn(libc::clockid_t, *mut libc::timespec) -> c_int;
 
 /// Sets the process's clock to this much simulated time.
-pub(super) fn show(elapsed: Duration) {
-    let shows = u64::try_from((BEGINS + elapsed).as_nanos()).unwrap_or(u64::MAX);
-    SHOWS.store(shows, Ordering::Relaxed);
+pub(super) fn set(elapsed: Duration) {
+    let now = u64::try_from((BEGINS + elapsed).as_nanos()).unwrap_or(u64::MAX);
+    NOW_NANOS.store(now, Ordering::Relaxed);
 }
 
 fn real() -> Option<ClockGettime> {
@@ -41,15 +41,15 @@ fn real() -> Option<ClockGettime> {
 /// `time` must be valid for writing a `timespec`.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> c_int {
-    let shows = Duration::from_nanos(SHOWS.load(Ordering::Relaxed));
-    if shows.is_zero() {
+    let now = Duration::from_nanos(NOW_NANOS.load(Ordering::Relaxed));
+    if now.is_zero() {
         // SAFETY: the caller meets the real function's requirements.
         return real().map_or(-1, |real| unsafe { real(clock, time) });
     }
     // SAFETY: the caller guarantees that `time` is valid for writes.
     unsafe {
-        (*time).tv_sec = libc::time_t::try_from(shows.as_secs()).unwrap_or(libc::time_t::MAX);
-        (*time).tv_nsec = shows.subsec_nanos().into();
+        (*time).tv_sec = libc::time_t::try_from(now.as_secs()).unwrap_or(libc::time_t::MAX);
+        (*time).tv_nsec = now.subsec_nanos().into();
     }
     0
 }

@@ -18,7 +18,7 @@ use crate::violation::Violation;
 pub(super) struct Mixed {
     versions: Versions,
     /// By node id.
-    turns: BTreeMap<u64, Turn>,
+    cycles: BTreeMap<u64, ReleaseCycle>,
     levels: LevelWatch,
     /// Older nodes that were rightly rejected.
     refused: u64,
@@ -30,7 +30,7 @@ pub(super) struct Mixed {
 
 /// A node's position in its cycle of releases.
 #[derive(Default)]
-struct Turn {
+struct ReleaseCycle {
     starts: usize,
     /// The release set by an upgrade, which overrides the cycle.
     chosen: Option<Side>,
@@ -41,7 +41,7 @@ impl Mixed {
     pub(super) fn new(versions: &Versions) -> Self {
         Self {
             versions: versions.clone(),
-            turns: BTreeMap::new(),
+            cycles: BTreeMap::new(),
             levels: LevelWatch::default(),
             refused: 0,
             batches: 0,
@@ -51,12 +51,12 @@ impl Mixed {
 
     /// Selects the release for a node's next start.
     pub(super) fn next(&mut self, label: u64) -> Release {
-        let turn = self.turns.entry(label).or_default();
+        let cycle = self.cycles.entry(label).or_default();
         let drawn = self.versions.starts.get(&label).filter(|sides| !sides.is_empty());
-        let drawn = drawn.map_or(Side::Newer, |sides| sides[turn.starts % sides.len()]);
-        let side = turn.chosen.unwrap_or(drawn);
-        turn.starts += 1;
-        turn.side = Some(side);
+        let drawn = drawn.map_or(Side::Newer, |sides| sides[cycle.starts % sides.len()]);
+        let side = cycle.chosen.unwrap_or(drawn);
+        cycle.starts += 1;
+        cycle.side = Some(side);
         self.versions.release(side)
     }
 
@@ -69,30 +69,31 @@ impl Mixed {
     }
 
     fn side(&self, label: u64) -> Option<Side> {
-        let turn = self.turns.get(&label)?;
-        turn.chosen.or(turn.side)
+        let cycle = self.cycles.get(&label)?;
+        cycle.chosen.or(cycle.side)
     }
 
     /// Whether the node's release does not support the finalized level.
     pub(super) fn is_too_old(&self, label: u64) -> bool {
-        let side = self.turns.get(&label).and_then(|turn| turn.side);
+        let side = self.cycles.get(&label).and_then(|cycle| cycle.side);
         side.is_some_and(|side| !self.levels.admits(&self.versions.release(side)))
     }
 
-    fn look(&mut self, nodes: &[NodeHost]) -> Result<(), Violation> {
+    fn observe(&mut self, nodes: &[NodeHost]) -> Result<(), Violation> {
         for host in nodes {
             if let Some(metadata) = host.metadata() {
-                self.levels.look(host.label(), &metadata).map_err(Violation::Level)?;
+                self.levels.observe(host.label(), &metadata).map_err(Violation::Level)?;
             }
         }
         Ok(())
     }
 
     fn count_batches(&mut self, nodes: &[NodeHost]) {
-        let batches = nodes.iter().map(|host| host.counted(|it| it.append.batches.get())).sum();
+        let batches =
+            nodes.iter().map(|host| host.counted(|metrics| metrics.append.batches.get())).sum();
         let running = nodes.iter().filter(|host| host.is_up() && !host.is_away());
-        let sides = running.filter_map(|host| self.turns.get(&host.label())?.side);
-        let (older, newer): (Vec<Side>, Vec<Side>) = sides.partition(|it| *it == Side::Older);
+        let sides = running.filter_map(|host| self.cycles.get(&host.label())?.side);
+        let (older, newer): (Vec<Side>, Vec<Side>) = sides.partition(|side| *side == Side::Older);
         if !older.is_empty() && !newer.is_empty() {
             self.batches_mixed += batches - self.batches;
         }
@@ -116,7 +117,7 @@ impl World {
     /// Sets the release for all later starts of the node.
     pub fn choose_release(&mut self, label: u64, side: Side) {
         if let Some(mixed) = &mut self.mixed {
-            mixed.turns.entry(label).or_default().chosen = Some(side);
+            mixed.cycles.entry(label).or_default().chosen = Some(side);
         }
     }
 
@@ -135,7 +136,7 @@ impl World {
     }
 
     /// Configures a node's release before it starts.
-    pub(super) fn dress(&mut self, index: usize) {
+    pub(super) fn assign_release(&mut self, index: usize) {
         if let Some(mixed) = &mut self.mixed {
             let host = &self.nodes[index];
             host.set_release(mixed.next(host.label()));
@@ -145,11 +146,11 @@ impl World {
     /// Tracks the finalized level, and checks and restarts the nodes that exited because of it.
     pub(super) fn follow_levels(&mut self) -> Result<(), Violation> {
         if let Some(mixed) = &mut self.mixed {
-            mixed.look(&self.nodes)?;
+            mixed.observe(&self.nodes)?;
             self.notes.set_finalized(mixed.levels.finalized());
         }
         for index in 0..self.nodes.len() {
-            let Some(reason) = self.nodes[index].take_refusal() else { continue };
+            let Some(reason) = self.nodes[index].take_too_old_error() else { continue };
             let label = self.nodes[index].label();
             let Some(mixed) = &mut self.mixed else {
                 return Err(Violation::NodeStopped { reason: format!("node {label}: {reason}") });

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use clap::{Args, Parser, Subcommand};
-use jepsen_style_tests::plan::{FaultChoice, Plan, Wishes, Workload};
+use jepsen_style_tests::plan::{FaultChoice, Plan, PlanOptions, Workload};
 use jepsen_style_tests::report::read_plan;
 use jepsen_style_tests::sweep::{ONE_RUN, Sweep};
 
@@ -194,8 +194,9 @@ impl SeedArgs {
     }
 
     pub(super) fn sweep(&self) -> anyhow::Result<Sweep> {
-        let (until, faults) = (duration(&self.until)?, FaultChoice::parse(&self.faults)?);
-        let wishes = |seed| Wishes {
+        let until = duration(&self.until)?;
+        let faults = FaultChoice::parse(&self.faults)?;
+        let options = |seed| PlanOptions {
             seed,
             until,
             nodes: self.nodes,
@@ -205,7 +206,7 @@ impl SeedArgs {
             without_segments: self.without_segments,
         };
         Ok(Sweep {
-            plans: (self.seed..=self.last_seed()?).map(|seed| Plan::draw(&wishes(seed))).collect(),
+            plans: (self.seed..=self.last_seed()?).map(|seed| Plan::draw(&options(seed))).collect(),
             folder: self.out.clone(),
             jobs: jobs(self.jobs).get(),
             trace_text: self.trace,
@@ -235,7 +236,8 @@ impl PlanArgs {
     }
 
     pub(super) fn sweep(&self, plan: Plan) -> Sweep {
-        let (plans, folder) = (vec![plan], self.out.clone());
+        let plans = vec![plan];
+        let folder = self.out.clone();
         Sweep { plans, folder, jobs: 1, trace_text: self.trace, planted: None, to_the_end: false }
     }
 }

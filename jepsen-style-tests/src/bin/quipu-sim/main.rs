@@ -23,7 +23,7 @@ use jepsen_style_tests::run::{RunOptions, run};
 use jepsen_style_tests::shrink::shrink;
 use jepsen_style_tests::summary::Summary;
 use jepsen_style_tests::sweep::Sweep;
-use jepsen_style_tests::zoo::{self, SPECIMENS, Specimen, Visit};
+use jepsen_style_tests::zoo::{self, BugSearch, PLANTED_BUGS, PlantedBug};
 use tokio::time::Instant;
 
 use self::args::{
@@ -195,9 +195,9 @@ fn check_determinism(args: &SeedArgs) -> anyhow::Result<bool> {
             Runs::Same => {
                 println!("seed {seed}: same, {} events, {}", one.trace_events, one.trace_hash);
             }
-            Runs::Different(place) => {
+            Runs::Different(location) => {
                 all_same = false;
-                println!("seed {seed}: DIFFERENT, first here:\n{place}");
+                println!("seed {seed}: DIFFERENT, first here:\n{location}");
                 let reproduce = args.reproduce(seed).replace("sim run", "sim check-determinism");
                 println!("REPRODUCE WITH: {reproduce}");
             }
@@ -213,22 +213,23 @@ fn check_determinism(args: &SeedArgs) -> anyhow::Result<bool> {
 fn zoo(task: &ZooTask) -> anyhow::Result<bool> {
     match task {
         ZooTask::List => println!("{}", zoo::list()),
-        ZooTask::Run(args) => return visit_zoo(args),
+        ZooTask::Run(args) => return search_for_bugs(args),
     }
     Ok(true)
 }
 
-fn visit_zoo(args: &ZooArgs) -> anyhow::Result<bool> {
+fn search_for_bugs(args: &ZooArgs) -> anyhow::Result<bool> {
     if !node::version::BUG_ZOO {
         bail!("this build has no planted bugs; use `make zoo`");
     }
-    let named =
-        |it: &Specimen| args.bugs.is_empty() || args.bugs.iter().any(|a| a == it.bug.name());
-    let known = |name: &&String| SPECIMENS.iter().any(|it| it.bug.name() == **name);
+    let named = |planted: &PlantedBug| {
+        args.bugs.is_empty() || args.bugs.iter().any(|a| a == planted.bug.name())
+    };
+    let known = |name: &&String| PLANTED_BUGS.iter().any(|planted| planted.bug.name() == **name);
     if let Some(unknown) = args.bugs.iter().find(|name| !known(name)) {
         bail!("no bug is called {unknown:?}; `quipu-sim zoo list` tells which there are");
     }
-    let visit = Visit {
+    let search = BugSearch {
         seed: args.seed,
         runs: args.runs,
         until: duration(&args.until)?,
@@ -236,8 +237,9 @@ fn visit_zoo(args: &ZooArgs) -> anyhow::Result<bool> {
         jobs: jobs(args.jobs),
         folder: args.out.join("zoo"),
     };
-    let chosen = SPECIMENS.iter().filter(|it| named(it) && (it.quick || !args.quick));
-    visit.run(chosen, args.clean_runs)
+    let chosen =
+        PLANTED_BUGS.iter().filter(|planted| named(planted) && (planted.quick || !args.quick));
+    search.run(chosen, args.clean_runs)
 }
 
 fn check_checkers(args: &CheckersArgs) -> anyhow::Result<bool> {

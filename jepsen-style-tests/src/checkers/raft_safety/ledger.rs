@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::probe::{Checkpoint, LogId};
+use super::probe::{EntryDigest, LogId};
 use super::violation::RaftViolation;
 
 /// An entry that some disk has held.
@@ -18,8 +18,8 @@ struct Written {
 #[derive(Debug, Clone, Copy)]
 struct Committed {
     id: LogId,
-    told_in_term: u64,
-    told_by: u64,
+    reported_in_term: u64,
+    reported_by: u64,
 }
 
 /// Written entries by (index, term), and committed entries by index.
@@ -31,20 +31,20 @@ pub(super) struct Ledger {
 
 impl Ledger {
     /// Records that a disk holds an entry after `before`, and checks log matching.
-    pub(super) fn take_in(
+    pub(super) fn record_entry(
         &mut self,
         group: u32,
         replica: u64,
         before: Option<LogId>,
-        checkpoint: Checkpoint,
+        digest: EntryDigest,
     ) -> Result<(), RaftViolation> {
-        let new = Written { hash: checkpoint.hash, before, replica };
-        let known = self.written.entry((checkpoint.id.index, checkpoint.id.term)).or_insert(new);
+        let new = Written { hash: digest.hash, before, replica };
+        let known = self.written.entry((digest.id.index, digest.id.term)).or_insert(new);
         known.before = known.before.or(before);
         let other_before = before.is_some() && known.before != before;
-        if known.hash != checkpoint.hash || other_before {
+        if known.hash != digest.hash || other_before {
             let replicas = [known.replica, replica];
-            return Err(RaftViolation::LogsDiffer { group, id: checkpoint.id, replicas });
+            return Err(RaftViolation::LogsDiffer { group, id: digest.id, replicas });
         }
         Ok(())
     }
@@ -54,32 +54,34 @@ impl Ledger {
     pub(super) fn committed<'a>(
         &mut self,
         group: u32,
-        (told_by, told_in_term): (u64, u64),
+        reported_by: u64,
+        reported_in_term: u64,
         committed: LogId,
-        mut logs: impl Iterator<Item = &'a BTreeMap<u64, Checkpoint>>,
+        mut logs: impl Iterator<Item = &'a BTreeMap<u64, EntryDigest>>,
     ) -> Result<(), RaftViolation> {
         let changed = |known: &Committed, other: LogId| RaftViolation::CommittedChanged {
             group,
             committed: known.id,
             other,
-            replicas: [known.told_by, told_by],
+            replicas: [known.reported_by, reported_by],
         };
         if let Some(known) = self.committed.get(&committed.index) {
             return if known.id == committed { Ok(()) } else { Err(changed(known, committed)) };
         }
-        self.committed.insert(committed.index, Committed { id: committed, told_in_term, told_by });
-        let holds = |log: &&BTreeMap<u64, Checkpoint>| {
-            log.get(&committed.index).is_some_and(|checkpoint| checkpoint.id == committed)
+        self.committed
+            .insert(committed.index, Committed { id: committed, reported_in_term, reported_by });
+        let holds = |log: &&BTreeMap<u64, EntryDigest>| {
+            log.get(&committed.index).is_some_and(|digest| digest.id == committed)
         };
         let Some(log) = logs.find(holds) else { return Ok(()) };
-        for (index, checkpoint) in log.range(..committed.index).rev() {
+        for (index, digest) in log.range(..committed.index).rev() {
             match self.committed.get(index) {
                 // The earlier entries were checked when this one was recorded.
-                Some(known) if known.id == checkpoint.id => break,
-                Some(known) => return Err(changed(known, checkpoint.id)),
+                Some(known) if known.id == digest.id => break,
+                Some(known) => return Err(changed(known, digest.id)),
                 None => {
-                    let id = checkpoint.id;
-                    self.committed.insert(*index, Committed { id, told_in_term, told_by });
+                    let id = digest.id;
+                    self.committed.insert(*index, Committed { id, reported_in_term, reported_by });
                 }
             }
         }
@@ -92,18 +94,19 @@ impl Ledger {
     pub(super) fn still_holds(
         &self,
         group: u32,
-        (replica, disk_is_behind): (u64, bool),
-        log: &BTreeMap<u64, Checkpoint>,
+        replica: u64,
+        disk_is_behind: bool,
+        log: &BTreeMap<u64, EntryDigest>,
         end: u64,
     ) -> Result<(), RaftViolation> {
-        let Some((index, checkpoint)) = log.range(..=end).next_back() else { return Ok(()) };
+        let Some((index, digest)) = log.range(..=end).next_back() else { return Ok(()) };
         match self.committed.get(index) {
-            Some(known) if disk_is_behind && checkpoint.id.term < known.id.term => Ok(()),
-            Some(known) if known.id != checkpoint.id => Err(RaftViolation::CommittedChanged {
+            Some(known) if disk_is_behind && digest.id.term < known.id.term => Ok(()),
+            Some(known) if known.id != digest.id => Err(RaftViolation::CommittedChanged {
                 group,
                 committed: known.id,
-                other: checkpoint.id,
-                replicas: [known.told_by, replica],
+                other: digest.id,
+                replicas: [known.reported_by, replica],
             }),
             _ => Ok(()),
         }
@@ -114,15 +117,15 @@ impl Ledger {
         &self,
         group: u32,
         replica: u64,
-        log: &BTreeMap<u64, Checkpoint>,
+        log: &BTreeMap<u64, EntryDigest>,
         end: u64,
     ) -> Result<(), RaftViolation> {
-        let is_committed = |(index, checkpoint): &(&u64, &Checkpoint)| {
-            self.committed.get(index).is_some_and(|known| known.id == checkpoint.id)
+        let is_committed = |(index, digest): &(&u64, &EntryDigest)| {
+            self.committed.get(index).is_some_and(|known| known.id == digest.id)
         };
         match log.range(end..).find(is_committed) {
-            Some((_, checkpoint)) => {
-                Err(RaftViolation::CommittedCutOff { group, replica, committed: checkpoint.id })
+            Some((_, digest)) => {
+                Err(RaftViolation::CommittedCutOff { group, replica, committed: digest.id })
             }
             None => Ok(()),
         }
@@ -137,7 +140,7 @@ impl Ledger {
         last_index: Option<u64>,
     ) -> Result<(), RaftViolation> {
         let end = last_index.map_or(0, |last| last + 1);
-        let earlier = self.committed.range(end..).find(|(_, it)| it.told_in_term < term);
+        let earlier = self.committed.range(end..).find(|(_, known)| known.reported_in_term < term);
         match earlier {
             Some((_, known)) => {
                 let committed = known.id;

@@ -17,12 +17,12 @@ pub struct RaftProbe {
     pub vote_damaged: bool,
     /// The first index that is not purged. Purged entries were committed.
     pub log_start: u64,
-    /// The index at which `checkpoint_list` begins. Earlier entries are unchanged since the
-    /// previous probe; later ones are replaced by `checkpoint_list`.
-    pub checkpoint_list_start: u64,
-    /// Consecutive entries, as returned by [`super::CheckpointList`].
-    pub checkpoint_list: Vec<Checkpoint>,
-    /// The index after the last entry. Entries between the end of `checkpoint_list` and this index
+    /// The index at which `entries` begins. Earlier entries are unchanged since the
+    /// previous probe; later ones are replaced by `entries`.
+    pub entries_start: u64,
+    /// Consecutive entries, as returned by [`super::LogTracker`].
+    pub entries: Vec<EntryDigest>,
+    /// The index after the last entry. Entries between the end of `entries` and this index
     /// are unreadable.
     pub log_end: u64,
 }
@@ -102,7 +102,7 @@ impl Vote {
 
 /// An entry's id, and a hash of its stored bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Checkpoint {
+pub struct EntryDigest {
     pub id: LogId,
     pub hash: u64,
 }
@@ -120,11 +120,11 @@ impl Voters {
     /// Whether a majority of each set agrees. Only the first set counts if `index` is `None` or
     /// precedes the membership entry.
     pub fn has_majority(&self, index: Option<u64>, agrees: impl Fn(u64) -> bool) -> bool {
-        let asked = match index {
+        let set_count = match index {
             Some(index) if index >= self.since => self.sets.len(),
             _ => 1,
         };
-        self.sets.iter().take(asked).all(|set| {
+        self.sets.iter().take(set_count).all(|set| {
             let agreeing = set.iter().filter(|voter| agrees(**voter)).count();
             agreeing * 2 > set.len() || set.is_empty()
         })

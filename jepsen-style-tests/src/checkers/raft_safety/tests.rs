@@ -11,17 +11,17 @@ fn id(term: u64, index: u64) -> LogId {
 }
 
 /// Probes of three replicas, which a test modifies.
-struct Told {
+struct Fixture {
     safety: RaftSafety,
     probes: Vec<RaftProbe>,
 }
 
-impl Told {
+impl Fixture {
     /// Replica 1 leads in term 1; its first two entries are on all disks and committed.
     fn new() -> Self {
         let vote = Vote { term: 1, replica: 1, committed: true };
-        let checkpoint_list: Vec<Checkpoint> =
-            (0..2).map(|index| Checkpoint { id: id(1, index), hash: 10 + index }).collect();
+        let entries: Vec<EntryDigest> =
+            (0..2).map(|index| EntryDigest { id: id(1, index), hash: 10 + index }).collect();
         let voters = Voters { sets: vec![BTreeSet::from([1, 2, 3])], since: 0 };
         let probe = |replica| RaftProbe {
             replica,
@@ -37,14 +37,15 @@ impl Told {
             }),
             vote: Some(vote),
             log_start: 0,
-            checkpoint_list_start: 0,
-            checkpoint_list: checkpoint_list.clone(),
+            entries_start: 0,
+            entries: entries.clone(),
             log_end: 2,
             vote_damaged: false,
         };
-        let mut told = Self { safety: RaftSafety::default(), probes: (1..=3).map(probe).collect() };
-        assert_eq!(told.look(), Ok(()));
-        told
+        let mut fixture =
+            Self { safety: RaftSafety::default(), probes: (1..=3).map(probe).collect() };
+        assert_eq!(fixture.observe(), Ok(()));
+        fixture
     }
 
     fn probe(&mut self, replica: usize) -> &mut RaftProbe {
@@ -58,9 +59,9 @@ impl Told {
     /// Writes an entry to a replica's log and disk.
     fn write(&mut self, replica: usize, id: LogId, hash: u64) {
         let probe = self.probe(replica);
-        probe.checkpoint_list.retain(|checkpoint| checkpoint.id.index < id.index);
-        probe.checkpoint_list_start = probe.checkpoint_list_start.min(id.index);
-        probe.checkpoint_list.push(Checkpoint { id, hash });
+        probe.entries.retain(|digest| digest.id.index < id.index);
+        probe.entries_start = probe.entries_start.min(id.index);
+        probe.entries.push(EntryDigest { id, hash });
         probe.log_end = id.index + 1;
         self.live(replica).last_index = Some(id.index);
     }
@@ -77,19 +78,18 @@ impl Told {
         self.live(leader).term = term;
     }
 
-    fn look(&mut self) -> Result<(), RaftViolation> {
-        let looked = self.safety.observe(GROUP, &self.probes);
+    fn observe(&mut self) -> Result<(), RaftViolation> {
+        let result = self.safety.observe(GROUP, &self.probes);
         for probe in &mut self.probes {
-            probe.checkpoint_list_start =
-                probe.checkpoint_list.last().map_or(0, |last| last.id.index + 1);
-            probe.checkpoint_list_start = probe.checkpoint_list_start.max(probe.log_start);
-            probe.checkpoint_list.clear();
+            probe.entries_start = probe.entries.last().map_or(0, |last| last.id.index + 1);
+            probe.entries_start = probe.entries_start.max(probe.log_start);
+            probe.entries.clear();
         }
-        looked
+        result
     }
 
     fn kind(&mut self) -> &'static str {
-        let found = self.look().expect_err("a violation");
+        let found = self.observe().expect_err("a violation");
         assert!(!found.to_string().is_empty());
         found.kind()
     }
@@ -97,107 +97,107 @@ impl Told {
 
 #[test]
 fn a_leader_that_is_followed_by_another_in_a_later_term_is_in_order() {
-    let mut told = Told::new();
-    told.elect(2, 2, &[2, 3]);
-    assert_eq!(told.look(), Ok(()));
+    let mut fixture = Fixture::new();
+    fixture.elect(2, 2, &[2, 3]);
+    assert_eq!(fixture.observe(), Ok(()));
     // The isolated old leader appends an entry that is never committed.
-    told.write(1, id(1, 2), 99);
+    fixture.write(1, id(1, 2), 99);
     for replica in [2, 3] {
-        told.write(replica, id(2, 2), 12);
-        told.live(replica).committed = Some(id(2, 2));
+        fixture.write(replica, id(2, 2), 12);
+        fixture.live(replica).committed = Some(id(2, 2));
     }
-    assert_eq!(told.look(), Ok(()));
+    assert_eq!(fixture.observe(), Ok(()));
     // The old leader learns of the new term, and its suffix is replaced.
-    told.probe(1).vote = Some(Vote { term: 2, replica: 2, committed: true });
-    told.live(1).role = RaftRole::Other;
-    told.live(1).term = 2;
-    told.write(1, id(2, 2), 12);
-    told.live(1).committed = Some(id(2, 2));
-    assert_eq!(told.look(), Ok(()));
+    fixture.probe(1).vote = Some(Vote { term: 2, replica: 2, committed: true });
+    fixture.live(1).role = RaftRole::Other;
+    fixture.live(1).term = 2;
+    fixture.write(1, id(2, 2), 12);
+    fixture.live(1).committed = Some(id(2, 2));
+    assert_eq!(fixture.observe(), Ok(()));
 }
 
 #[test]
 fn two_leaders_of_one_term_are_a_violation() {
-    let mut told = Told::new();
-    told.live(2).role = RaftRole::Leader;
-    assert_eq!(told.kind(), "two-leaders");
+    let mut fixture = Fixture::new();
+    fixture.live(2).role = RaftRole::Leader;
+    assert_eq!(fixture.kind(), "two-leaders");
 }
 
 #[test]
 fn a_leader_whose_votes_are_not_on_disk_is_a_violation() {
-    let mut told = Told::new();
-    told.elect(2, 2, &[2]);
-    assert_eq!(told.kind(), "elected-without-majority");
-    let mut told = Told::new();
-    told.elect(2, 2, &[2, 3]);
-    assert_eq!(told.look(), Ok(()));
+    let mut fixture = Fixture::new();
+    fixture.elect(2, 2, &[2]);
+    assert_eq!(fixture.kind(), "elected-without-majority");
+    let mut fixture = Fixture::new();
+    fixture.elect(2, 2, &[2, 3]);
+    assert_eq!(fixture.observe(), Ok(()));
 }
 
 #[test]
 fn a_vote_that_goes_back_or_changes_within_a_term_is_a_violation() {
     let other = |term, replica| Some(Vote { term, replica, committed: true });
     for vote in [None, other(0, 3), other(1, 3)] {
-        let mut told = Told::new();
-        told.probe(2).vote = vote;
-        assert_eq!(told.kind(), "vote-fell");
+        let mut fixture = Fixture::new();
+        fixture.probe(2).vote = vote;
+        assert_eq!(fixture.kind(), "vote-fell");
     }
-    let mut told = Told::new();
-    told.probe(2).vote = other(2, 3);
-    assert_eq!(told.look(), Ok(()));
+    let mut fixture = Fixture::new();
+    fixture.probe(2).vote = other(2, 3);
+    assert_eq!(fixture.observe(), Ok(()));
 }
 
 #[test]
-fn a_candidate_that_lost_follows_who_won_and_votes_for_nobody_else() {
+fn a_losing_candidate_may_change_its_vote_only_to_the_winner() {
     let vote = |replica, committed| Some(Vote { term: 2, replica, committed });
     for (next, allowed) in [(vote(3, true), true), (vote(3, false), false)] {
-        let mut told = Told::new();
-        told.probe(2).vote = vote(2, false);
-        assert_eq!(told.look(), Ok(()));
-        told.probe(2).vote = next;
-        assert_eq!(told.look().is_ok(), allowed);
+        let mut fixture = Fixture::new();
+        fixture.probe(2).vote = vote(2, false);
+        assert_eq!(fixture.observe(), Ok(()));
+        fixture.probe(2).vote = next;
+        assert_eq!(fixture.observe().is_ok(), allowed);
     }
 }
 
 #[test]
 fn what_a_running_replica_knows_never_goes_back_and_a_restart_may_forget_it() {
-    let mut told = Told::new();
-    told.live(3).committed = Some(id(1, 0));
-    assert_eq!(told.kind(), "raft-went-back");
-    let mut told = Told::new();
-    told.live(3).committed = None;
-    told.live(3).run = 2;
-    assert_eq!(told.look(), Ok(()));
+    let mut fixture = Fixture::new();
+    fixture.live(3).committed = Some(id(1, 0));
+    assert_eq!(fixture.kind(), "raft-went-back");
+    let mut fixture = Fixture::new();
+    fixture.live(3).committed = None;
+    fixture.live(3).run = 2;
+    assert_eq!(fixture.observe(), Ok(()));
 }
 
 #[test]
 fn two_entries_of_one_index_and_term_are_a_violation() {
-    let mut told = Told::new();
-    told.write(1, id(1, 2), 12);
-    told.write(2, id(1, 2), 13);
-    assert_eq!(told.kind(), "logs-differ");
+    let mut fixture = Fixture::new();
+    fixture.write(1, id(1, 2), 12);
+    fixture.write(2, id(1, 2), 13);
+    assert_eq!(fixture.kind(), "logs-differ");
 }
 
 #[test]
 fn one_entry_behind_two_different_ones_is_a_violation() {
-    let mut told = Told::new();
-    told.write(1, id(1, 2), 12);
-    told.write(1, id(3, 3), 13);
-    told.write(2, id(2, 2), 22);
-    told.write(2, id(3, 3), 13);
+    let mut fixture = Fixture::new();
+    fixture.write(1, id(1, 2), 12);
+    fixture.write(1, id(3, 3), 13);
+    fixture.write(2, id(2, 2), 22);
+    fixture.write(2, id(3, 3), 13);
     // Both probes must contain both entries.
-    told.probes[0].checkpoint_list =
-        vec![Checkpoint { id: id(1, 2), hash: 12 }, Checkpoint { id: id(3, 3), hash: 13 }];
-    told.probes[1].checkpoint_list =
-        vec![Checkpoint { id: id(2, 2), hash: 22 }, Checkpoint { id: id(3, 3), hash: 13 }];
-    assert_eq!(told.kind(), "logs-differ");
+    fixture.probes[0].entries =
+        vec![EntryDigest { id: id(1, 2), hash: 12 }, EntryDigest { id: id(3, 3), hash: 13 }];
+    fixture.probes[1].entries =
+        vec![EntryDigest { id: id(2, 2), hash: 22 }, EntryDigest { id: id(3, 3), hash: 13 }];
+    assert_eq!(fixture.kind(), "logs-differ");
 }
 
 #[test]
 fn a_commit_that_is_on_the_disk_of_the_leader_alone_is_a_violation() {
-    let mut told = Told::new();
-    told.write(1, id(1, 2), 12);
-    told.live(1).committed = Some(id(1, 2));
-    let found = told.look().expect_err("a violation");
+    let mut fixture = Fixture::new();
+    fixture.write(1, id(1, 2), 12);
+    fixture.live(1).committed = Some(id(1, 2));
+    let found = fixture.observe().expect_err("a violation");
     let expected = RaftViolation::CommitNotDurable {
         group: GROUP,
         leader: 1,
@@ -205,151 +205,152 @@ fn a_commit_that_is_on_the_disk_of_the_leader_alone_is_a_violation() {
         missing: vec![2, 3],
     };
     assert_eq!(found, expected);
-    let mut told = Told::new();
-    told.write(1, id(1, 2), 12);
-    told.write(3, id(1, 2), 12);
-    told.live(1).committed = Some(id(1, 2));
-    assert_eq!(told.look(), Ok(()));
+    let mut fixture = Fixture::new();
+    fixture.write(1, id(1, 2), 12);
+    fixture.write(3, id(1, 2), 12);
+    fixture.live(1).committed = Some(id(1, 2));
+    assert_eq!(fixture.observe(), Ok(()));
 }
 
 #[test]
 fn the_disk_of_the_leader_counts_like_any_other() {
-    let mut told = Told::new();
+    let mut fixture = Fixture::new();
     for replica in [2, 3] {
-        told.write(replica, id(1, 2), 12);
+        fixture.write(replica, id(1, 2), 12);
     }
-    told.live(1).last_index = Some(2);
-    told.live(1).committed = Some(id(1, 2));
-    assert_eq!(told.look(), Ok(()));
+    fixture.live(1).last_index = Some(2);
+    fixture.live(1).committed = Some(id(1, 2));
+    assert_eq!(fixture.observe(), Ok(()));
 }
 
 #[test]
-fn while_members_change_a_majority_of_both_sets_is_asked() {
+fn a_joint_configuration_needs_a_majority_of_both_sets() {
     for (holders, holds) in [(&[1, 2][..], false), (&[1, 2, 3][..], true)] {
-        let mut told = Told::new();
+        let mut fixture = Fixture::new();
         let sets = vec![BTreeSet::from([1, 2]), BTreeSet::from([3])];
-        told.live(1).voters = Voters { sets, since: 2 };
+        fixture.live(1).voters = Voters { sets, since: 2 };
         for replica in holders {
-            told.write(*replica, id(1, 2), 12);
+            fixture.write(*replica, id(1, 2), 12);
         }
-        told.live(1).committed = Some(id(1, 2));
-        assert_eq!(told.look().is_ok(), holds);
+        fixture.live(1).committed = Some(id(1, 2));
+        assert_eq!(fixture.observe().is_ok(), holds);
     }
 }
 
 #[test]
 fn two_committed_entries_at_one_index_are_a_violation() {
-    let mut told = Told::new();
-    told.elect(2, 2, &[2, 3]);
+    let mut fixture = Fixture::new();
+    fixture.elect(2, 2, &[2, 3]);
     for replica in [2, 3] {
-        told.write(replica, id(2, 2), 12);
-        told.live(replica).committed = Some(id(2, 2));
+        fixture.write(replica, id(2, 2), 12);
+        fixture.live(replica).committed = Some(id(2, 2));
     }
-    assert_eq!(told.look(), Ok(()));
-    told.write(1, id(1, 2), 99);
-    told.live(1).committed = Some(id(1, 2));
-    assert_eq!(told.kind(), "committed-changed");
+    assert_eq!(fixture.observe(), Ok(()));
+    fixture.write(1, id(1, 2), 99);
+    fixture.live(1).committed = Some(id(1, 2));
+    assert_eq!(fixture.kind(), "committed-changed");
 }
 
 #[test]
 fn a_disk_may_lag_behind_what_its_replica_knows_to_be_committed_only_while_it_has_writes_to_do() {
-    let mut told = Told::new();
-    told.elect(2, 2, &[2, 3]);
-    told.write(1, id(1, 2), 99);
+    let mut fixture = Fixture::new();
+    fixture.elect(2, 2, &[2, 3]);
+    fixture.write(1, id(1, 2), 99);
     for replica in [2, 3] {
-        told.write(replica, id(2, 2), 12);
+        fixture.write(replica, id(2, 2), 12);
     }
     for replica in [1, 2, 3] {
-        told.live(replica).committed = Some(id(2, 2));
+        fixture.live(replica).committed = Some(id(2, 2));
     }
-    told.live(1).disk_is_behind = true;
-    assert_eq!(told.look(), Ok(()));
+    fixture.live(1).disk_is_behind = true;
+    assert_eq!(fixture.observe(), Ok(()));
     // Everything is written and synced, and the overruled entry is still there.
-    told.live(1).disk_is_behind = false;
-    assert_eq!(told.kind(), "committed-changed");
+    fixture.live(1).disk_is_behind = false;
+    assert_eq!(fixture.kind(), "committed-changed");
 }
 
 #[test]
 fn a_committed_entry_that_is_overwritten_is_a_violation() {
-    let mut told = Told::new();
-    told.elect(2, 2, &[2, 3]);
-    told.write(3, id(2, 1), 77);
-    assert_eq!(told.kind(), "committed-changed");
+    let mut fixture = Fixture::new();
+    fixture.elect(2, 2, &[2, 3]);
+    fixture.write(3, id(2, 1), 77);
+    assert_eq!(fixture.kind(), "committed-changed");
 }
 
 #[test]
 fn a_log_that_ends_before_a_committed_entry_that_it_had_is_a_violation() {
-    let mut told = Told::new();
-    told.write(3, id(1, 2), 12);
-    assert_eq!(told.look(), Ok(()));
-    let cut = |told: &mut Told, end: u64| {
-        let probe = told.probe(3);
-        (probe.checkpoint_list_start, probe.log_end) = (end, end);
-        probe.checkpoint_list.clear();
+    let mut fixture = Fixture::new();
+    fixture.write(3, id(1, 2), 12);
+    assert_eq!(fixture.observe(), Ok(()));
+    let cut = |fixture: &mut Fixture, end: u64| {
+        let probe = fixture.probe(3);
+        (probe.entries_start, probe.log_end) = (end, end);
+        probe.entries.clear();
     };
     // The last entry is not known to be committed, so it may be truncated.
-    cut(&mut told, 2);
-    assert_eq!(told.look(), Ok(()));
-    cut(&mut told, 1);
-    assert_eq!(told.kind(), "committed-cut-off");
+    cut(&mut fixture, 2);
+    assert_eq!(fixture.observe(), Ok(()));
+    cut(&mut fixture, 1);
+    assert_eq!(fixture.kind(), "committed-cut-off");
 }
 
 #[test]
 fn a_leader_that_lacks_what_was_committed_before_its_term_is_a_violation() {
-    let mut told = Told::new();
+    let mut fixture = Fixture::new();
     for replica in [1, 2] {
-        told.write(replica, id(1, 2), 12);
-        told.live(replica).committed = Some(id(1, 2));
+        fixture.write(replica, id(1, 2), 12);
+        fixture.live(replica).committed = Some(id(1, 2));
     }
-    assert_eq!(told.look(), Ok(()));
-    told.elect(3, 2, &[2, 3]);
-    let found = told.look().expect_err("a violation");
-    let (leader, committed) = (3, id(1, 2));
+    assert_eq!(fixture.observe(), Ok(()));
+    fixture.elect(3, 2, &[2, 3]);
+    let found = fixture.observe().expect_err("a violation");
+    let leader = 3;
+    let committed = id(1, 2);
     let expected = RaftViolation::LeaderIncomplete { group: GROUP, leader, term: 2, committed };
     assert_eq!(found, expected);
 }
 
 #[test]
-fn a_disk_that_was_lost_on_purpose_is_not_held_to_what_it_had() {
-    let mut told = Told::new();
-    told.safety.disk_lost(3);
-    told.probes.pop();
-    told.write(1, id(1, 2), 12);
-    told.live(1).committed = Some(id(1, 2));
+fn a_wiped_disk_raises_no_alarm() {
+    let mut fixture = Fixture::new();
+    fixture.safety.disk_lost(3);
+    fixture.probes.pop();
+    fixture.write(1, id(1, 2), 12);
+    fixture.live(1).committed = Some(id(1, 2));
     // The lost disk may have held the entry.
-    assert_eq!(told.look(), Ok(()));
+    assert_eq!(fixture.observe(), Ok(()));
 }
 
 #[test]
 fn a_replica_that_was_deleted_since_may_have_voted_and_held_what_was_committed() {
-    let mut told = Told::new();
-    told.elect(2, 2, &[2]);
-    told.write(2, id(2, 2), 12);
-    told.live(2).committed = Some(id(2, 2));
+    let mut fixture = Fixture::new();
+    fixture.elect(2, 2, &[2]);
+    fixture.write(2, id(2, 2), 12);
+    fixture.live(2).committed = Some(id(2, 2));
     // Replica 3 voted and acknowledged, and was deleted before the next probe.
-    told.probes.pop();
-    assert_eq!(told.look(), Ok(()));
+    fixture.probes.pop();
+    assert_eq!(fixture.observe(), Ok(()));
 }
 
 #[test]
-fn a_purged_entry_was_committed_and_is_not_looked_for() {
-    let mut told = Told::new();
-    told.write(1, id(1, 2), 12);
-    told.write(2, id(1, 2), 12);
-    assert_eq!(told.look(), Ok(()));
-    told.probe(2).log_start = 3;
-    told.live(1).committed = Some(id(1, 2));
-    assert_eq!(told.look(), Ok(()));
+fn a_purged_entry_counts_as_durable() {
+    let mut fixture = Fixture::new();
+    fixture.write(1, id(1, 2), 12);
+    fixture.write(2, id(1, 2), 12);
+    assert_eq!(fixture.observe(), Ok(()));
+    fixture.probe(2).log_start = 3;
+    fixture.live(1).committed = Some(id(1, 2));
+    assert_eq!(fixture.observe(), Ok(()));
 }
 
 #[test]
-fn what_is_on_a_disk_and_can_not_be_read_raises_no_alarm() {
-    let mut told = Told::new();
-    told.write(1, id(1, 2), 12);
-    told.write(2, id(1, 2), 12);
-    told.probe(2).checkpoint_list.clear();
-    told.live(1).committed = Some(id(1, 2));
-    told.probe(3).vote = None;
-    told.probe(3).vote_damaged = true;
-    assert_eq!(told.look(), Ok(()));
+fn unreadable_data_raises_no_alarm() {
+    let mut fixture = Fixture::new();
+    fixture.write(1, id(1, 2), 12);
+    fixture.write(2, id(1, 2), 12);
+    fixture.probe(2).entries.clear();
+    fixture.live(1).committed = Some(id(1, 2));
+    fixture.probe(3).vote = None;
+    fixture.probe(3).vote_damaged = true;
+    assert_eq!(fixture.observe(), Ok(()));
 }

@@ -8,26 +8,11 @@ use super::probe::{LogId, Vote};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RaftViolation {
     /// Two replicas lead in one term.
-    TwoLeaders {
-        group: u32,
-        term: u64,
-        leaders: [u64; 2],
-    },
+    TwoLeaders { group: u32, term: u64, leaders: [u64; 2] },
     /// A replica leads without votes of a majority on disk.
-    ElectedWithoutMajority {
-        group: u32,
-        leader: u64,
-        term: u64,
-    },
+    ElectedWithoutMajority { group: u32, leader: u64, term: u64 },
     /// A persisted vote regressed, or changed to another candidate in the same term.
-    VoteFell {
-        group: u32,
-        replica: u64,
-        /// What the disk held.
-        before: Vote,
-        /// What it holds now.
-        now: Option<Vote>,
-    },
+    VoteFell { group: u32, replica: u64, before: Vote, now: Option<Vote> },
     /// A replica's term or commit index decreased without a restart.
     WentBack {
         group: u32,
@@ -38,11 +23,7 @@ pub enum RaftViolation {
         committed: [Option<LogId>; 2],
     },
     /// Two disks differ in the entry with one index and term, or in its predecessor.
-    LogsDiffer {
-        group: u32,
-        id: LogId,
-        replicas: [u64; 2],
-    },
+    LogsDiffer { group: u32, id: LogId, replicas: [u64; 2] },
     /// A leader reports an entry committed that is not on the disks of a majority.
     CommitNotDurable {
         group: u32,
@@ -60,18 +41,9 @@ pub enum RaftViolation {
         replicas: [u64; 2],
     },
     /// A replica's log ends before a committed entry that it had.
-    CommittedCutOff {
-        group: u32,
-        replica: u64,
-        committed: LogId,
-    },
+    CommittedCutOff { group: u32, replica: u64, committed: LogId },
     /// A leader lacks an entry that was committed in an earlier term.
-    LeaderIncomplete {
-        group: u32,
-        leader: u64,
-        term: u64,
-        committed: LogId,
-    },
+    LeaderIncomplete { group: u32, leader: u64, term: u64, committed: LogId },
 }
 
 impl RaftViolation {

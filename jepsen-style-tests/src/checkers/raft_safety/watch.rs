@@ -10,12 +10,12 @@ use node::storage::memory::MemoryEngine;
 use node::storage::{Engine, StorageError};
 
 use super::{
-    Checkpoint, CheckpointList, LiveReplica, LogId, RaftProbe, RaftRole, RaftSafety, RaftViolation,
+    EntryDigest, LiveReplica, LogId, LogTracker, RaftProbe, RaftRole, RaftSafety, RaftViolation,
     Vote, Voters,
 };
 
 /// One node at one moment.
-pub struct NodeLook<'a> {
+pub struct NodeProbe<'a> {
     pub node: u64,
     /// How many times the node has started.
     pub run: u64,
@@ -29,12 +29,12 @@ pub struct NodeLook<'a> {
 pub struct RaftWatch {
     safety: RaftSafety,
     /// By node, group and replica.
-    ladders: BTreeMap<(u64, u32, u64), CheckpointList>,
+    log_trackers: BTreeMap<(u64, u32, u64), LogTracker>,
 }
 
 impl RaftWatch {
     /// Probes all nodes, and returns the first violation.
-    pub fn look(&mut self, nodes: &[NodeLook<'_>]) -> Result<(), RaftViolation> {
+    pub fn observe(&mut self, nodes: &[NodeProbe<'_>]) -> Result<(), RaftViolation> {
         let mut groups: BTreeMap<u32, Vec<RaftProbe>> = BTreeMap::new();
         for node in nodes {
             // A disk with a corrupt replica list is skipped.
@@ -48,22 +48,23 @@ impl RaftWatch {
 
     /// Forgets a node's replicas after the nemesis has wiped or rolled back its disk.
     pub fn disk_lost(&mut self, node: u64) {
-        self.ladders.retain(|(of, ..), _| *of != node);
+        self.log_trackers.retain(|(of, ..), _| *of != node);
         self.safety.disk_lost(node);
     }
 
     fn probe(
         &mut self,
-        node: &NodeLook<'_>,
+        node: &NodeProbe<'_>,
         groups: &mut BTreeMap<u32, Vec<RaftProbe>>,
     ) -> Result<(), StorageError> {
         let disk = node.disk.durable();
         for held in probe::replicas(&disk)? {
-            let (group, replica) = (held.group, held.replica);
-            let checkpoint_list = self.ladders.entry((node.node, group, replica)).or_default();
-            let (checkpoint_list_start, checkpoint_list) = checkpoint_list
-                .follow((held.log_start, held.log_end), |index| checkpoint(&disk, group, index));
-            let open = node.live.iter().find(|it| (it.group, it.replica) == (group, replica));
+            let group = held.group;
+            let replica = held.replica;
+            let entries = self.log_trackers.entry((node.node, group, replica)).or_default();
+            let (entries_start, entries) =
+                entries.follow((held.log_start, held.log_end), |index| digest(&disk, group, index));
+            let open = node.live.iter().find(|open| (open.group, open.replica) == (group, replica));
             let vote_damaged = held.vote.is_err();
             let vote = held.vote.ok().flatten().map(|vote| Vote {
                 term: vote.term,
@@ -77,8 +78,8 @@ impl RaftWatch {
                 vote,
                 vote_damaged,
                 log_start: held.log_start,
-                checkpoint_list_start,
-                checkpoint_list,
+                entries_start,
+                entries,
                 log_end: held.log_end,
             });
         }
@@ -86,9 +87,9 @@ impl RaftWatch {
     }
 }
 
-fn checkpoint(disk: &dyn Engine, group: u32, index: u64) -> Option<Checkpoint> {
+fn digest(disk: &dyn Engine, group: u32, index: u64) -> Option<EntryDigest> {
     let entry = probe::entry(disk, group, index).ok()??;
-    Some(Checkpoint { id: LogId { term: entry.term, index }, hash: entry.hash })
+    Some(EntryDigest { id: LogId { term: entry.term, index }, hash: entry.hash })
 }
 
 fn live(open: &probe::LiveReplica, run: u64) -> LiveReplica {

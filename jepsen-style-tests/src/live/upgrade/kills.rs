@@ -50,7 +50,7 @@ pub(super) async fn all_while_finalizing(operator: &Operator<'_>) -> anyhow::Res
         }
         let kill = async |node: u64| operator.quipu(&["cluster", "kill", &node.to_string()]).await;
         futures::future::try_join_all((1..=NODES).map(kill)).await?;
-        raise(operator, 1).await
+        restart(operator, 1).await
     };
     let (ordered, killed) = tokio::join!(order(operator, &["upgrade", "finalize"]), killing);
     killed.and(ordered)
@@ -69,7 +69,7 @@ async fn order(operator: &Operator<'_>, arguments: &[&str]) -> anyhow::Result<()
 }
 
 async fn kill_at_each_step(operator: &Operator<'_>, is_over: &AtomicBool) -> anyhow::Result<()> {
-    let mut rng = operator.stage.rng(3);
+    let mut rng = operator.harness.rng(3);
     let mut steps = Value::Null;
     while !is_over.load(Ordering::Relaxed) {
         sleep(POLL).await;
@@ -80,19 +80,20 @@ async fn kill_at_each_step(operator: &Operator<'_>, is_over: &AtomicBool) -> any
         steps = progress["nodes"].clone();
         sleep(Duration::from_millis(rng.u64(..KILL_WITHIN_MS))).await;
         // Half of the time, kill the node that is being replaced, if there is one.
-        let changing = steps.as_array().into_iter().flatten().find(|it| it["state"] == "changing");
+        let changing =
+            steps.as_array().into_iter().flatten().find(|node| node["state"] == "changing");
         let changing = changing.and_then(|node| node["node_id"].as_u64()).filter(|_| rng.bool());
         let victim = changing.unwrap_or_else(|| rng.u64(1..=NODES));
         // The kill fails if the upgrade has already stopped the node.
         if operator.quipu(&["cluster", "kill", &victim.to_string()]).await.is_ok() {
-            raise(operator, victim).await?;
+            restart(operator, victim).await?;
         }
     }
     Ok(())
 }
 
 /// Starts the stopped nodes with the binary that `victim` should now run.
-async fn raise(operator: &Operator<'_>, victim: u64) -> anyhow::Result<()> {
+async fn restart(operator: &Operator<'_>, victim: u64) -> anyhow::Result<()> {
     let deadline = Instant::now() + DONE_WITHIN;
     loop {
         let progress = progress(&operator.dir).context("an upgrade was begun")?;
@@ -115,7 +116,7 @@ fn progress(cluster: &Path) -> Option<Value> {
 
 /// The binary that a node runs or is being switched to.
 fn binary_of(progress: &Value, node_id: u64) -> Option<&str> {
-    let node = progress["nodes"].as_array()?.iter().find(|it| it["node_id"] == node_id)?;
+    let node = progress["nodes"].as_array()?.iter().find(|node| node["node_id"] == node_id)?;
     let is_new = match node["state"].as_str()? {
         "changing" => progress["direction"] == "forward",
         state => state == "new",

@@ -17,24 +17,25 @@ pub async fn follow(mut worker: Worker) {
     let brokers = worker.brokers().await;
     let mut consumer = Consumer::new(brokers, worker.fetch_version());
     consumer.assign((0..worker.partitions).map(|partition| (wire(partition), 0)));
-    (0..worker.partitions).for_each(|partition| worker.took(partition, 0));
+    (0..worker.partitions).for_each(|partition| worker.record_seek(partition, 0));
     while worker.is_working() {
         if worker.rng.u8(0..100) == 0 {
             let partition = worker.partition();
             let next = consumer.position(wire(partition)).unwrap_or(0);
             let offset = next.saturating_sub(worker.rng.u64(0..=100));
             consumer.seek(wire(partition), offset);
-            worker.took(partition, offset);
+            worker.record_seek(partition, offset);
         }
         let op = worker.invoke(Call::Poll { consumer: worker.process.clone() });
         match consumer.poll(WAIT).await {
             Ok(Polled::Records { partition, base_offset, values: records }) => {
-                let (partition, values) = (number(partition), values(&records));
+                let partition = number(partition);
+                let values = values(&records);
                 worker.ok(op, Answer::Polled { partition, base_offset, values });
             }
             Ok(Polled::Skipped { partition, offset }) => {
                 worker.ok(op, Answer::Done);
-                worker.took(number(partition), offset);
+                worker.record_seek(number(partition), offset);
             }
             Ok(Polled::Nothing) => worker.ok(op, Answer::Done),
             Err(failure) => worker.refused(op, false, &failure),

@@ -15,10 +15,10 @@ use super::consume::WAIT;
 use super::{TOPIC, Worker, number, values, wire};
 use crate::history::{Answer, Call, VersionedOffset};
 use crate::kafka::{
-    Brokers, Committing, Consumer, Failure, Identity, Member, MemberConfig, Polled, ResponseError,
-    Standing, commit_as, is_definite,
+    Brokers, Consumer, Identity, KafkaError, Member, MemberConfig, MemberState, OffsetToCommit,
+    Polled, ResponseError, commit_as, is_definite,
 };
-use crate::operator::Complaints;
+use crate::operator::ViolationSink;
 use crate::violation::Violation;
 use crate::workload::Phase;
 
@@ -33,12 +33,12 @@ const CONSUMED_WITHIN: Duration = Duration::from_secs(90);
 /// Progress extends the deadline by this much, because small fetches are slow after an overload.
 const READS_ON_WITHIN: Duration = Duration::from_secs(5);
 /// How often the last member compares its positions with the end offsets.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The longest pause between two offset fetches.
-const LOOK_PAUSE_MS_MAX: u64 = 120;
+const FETCH_PAUSE_MS_MAX: u64 = 120;
 
 /// One incarnation of a member, with its consumer.
-struct Seat {
+struct MemberSession {
     group: String,
     /// A name that is unique in the history.
     life: String,
@@ -47,11 +47,11 @@ struct Seat {
     /// Assigned partitions whose start offset is not known yet.
     unplaced: Vec<i32>,
     /// For each partition with uncommitted records, the next offset.
-    in_hand: BTreeMap<i32, u64>,
+    uncommitted_offsets: BTreeMap<i32, u64>,
 }
 
 /// A commit that a member prepared and may send later.
-type Late = (Identity, BTreeMap<i32, u64>);
+type PreparedCommit = (Identity, BTreeMap<i32, u64>);
 
 /// Runs one incarnation of a member after another, until the faults end.
 pub async fn consume(mut worker: Worker, group: String) {
@@ -60,44 +60,45 @@ pub async fn consume(mut worker: Worker, group: String) {
     while worker.is_working() {
         life += 1;
         let name = format!("{}-life-{life}", worker.process);
-        live(Seat::new(&mut worker, &group, name).await, &mut worker, &mut brokers).await;
+        live(MemberSession::new(&mut worker, &group, name).await, &mut worker, &mut brokers).await;
         worker.pause(2_000).await;
     }
 }
 
-async fn live(mut seat: Seat, worker: &mut Worker, others: &mut Brokers) {
+async fn live(mut session: MemberSession, worker: &mut Worker, others: &mut Brokers) {
     // A prepared commit that is sent much later, if at all.
-    let mut late: Option<Late> = None;
+    let mut late: Option<PreparedCommit> = None;
     for _ in 0..worker.rng.u64(1..=POLLS_MAX) {
         if !worker.is_working() {
             break;
         }
-        seat.step(worker).await;
+        session.step(worker).await;
         worker.pause(WORK_MS_MAX).await;
         if worker.rng.u8(0..4) == 0 {
-            seat.commit(worker).await;
+            session.commit(worker).await;
         }
         match worker.rng.u8(0..16) {
-            0..=3 if late.is_none() => late = seat.late(),
-            4 => commit_late(worker, others, &seat.group, late.take()).await,
+            0..=3 if late.is_none() => late = session.late(),
+            4 => commit_late(worker, others, &session.group, late.take()).await,
             _ => {}
         }
     }
     match worker.rng.u8(0..6) {
-        0..=2 => seat.leave(worker).await,
-        3 if worker.is_working() => drop(seat),
+        0..=2 => session.leave(worker).await,
+        3 if worker.is_working() => drop(session),
         _ if worker.is_working() => {
-            let (group, in_hand) = (seat.group.clone(), seat.late());
-            drop(seat);
+            let group = session.group.clone();
+            let uncommitted_offsets = session.late();
+            drop(session);
             // The session may or may not expire during this pause.
             worker.pause(12_000).await;
-            commit_late(worker, others, &group, in_hand).await;
+            commit_late(worker, others, &group, uncommitted_offsets).await;
         }
-        _ => seat.leave(worker).await,
+        _ => session.leave(worker).await,
     }
 }
 
-impl Seat {
+impl MemberSession {
     async fn new(worker: &mut Worker, group: &str, life: String) -> Self {
         let config = MemberConfig {
             group: group.to_owned(),
@@ -112,25 +113,25 @@ impl Seat {
             member: Member::new(config),
             consumer: Consumer::new(brokers, worker.fetch_version()),
             unplaced: Vec::new(),
-            in_hand: BTreeMap::new(),
+            uncommitted_offsets: BTreeMap::new(),
         }
     }
 
     /// Does the next step: joins the group, finds the start offsets, or polls.
     async fn step(&mut self, worker: &Worker) {
-        match self.member.hear(&mut self.consumer.brokers).await {
-            Standing::Settled if self.unplaced.is_empty() => self.poll(worker).await,
-            Standing::Settled => self.find_places(worker).await,
-            Standing::Rebalances => {
+        match self.member.heartbeat(&mut self.consumer.brokers).await {
+            MemberState::Stable if self.unplaced.is_empty() => self.poll(worker).await,
+            MemberState::Stable => self.seek_to_committed(worker).await,
+            MemberState::Rebalancing => {
                 self.commit(worker).await;
                 self.join().await;
             }
-            Standing::Lost => self.join().await,
+            MemberState::Lost => self.join().await,
         }
     }
 
     async fn join(&mut self) {
-        self.in_hand.clear();
+        self.uncommitted_offsets.clear();
         self.consumer.assign([]);
         self.unplaced.clear();
         if let Ok(share) = self.member.join(&mut self.consumer.brokers).await {
@@ -139,12 +140,13 @@ impl Seat {
     }
 
     /// Seeks to the committed offsets, or to the log start if there is none.
-    async fn find_places(&mut self, worker: &Worker) {
-        let ask = |partition: &i32| {
-            let (group, partition) = (self.group.clone(), number(*partition));
+    async fn seek_to_committed(&mut self, worker: &Worker) {
+        let invoke_fetch = |partition: &i32| {
+            let group = self.group.clone();
+            let partition = number(*partition);
             worker.invoke(Call::FetchCommitted { group, partition })
         };
-        let ops: Vec<u64> = self.unplaced.iter().map(ask).collect();
+        let ops: Vec<u64> = self.unplaced.iter().map(invoke_fetch).collect();
         let brokers = &mut self.consumer.brokers;
         let found = match self.member.committed(brokers, &self.unplaced).await {
             Ok(found) => found,
@@ -155,13 +157,13 @@ impl Seat {
         };
         for (op, partition) in ops.into_iter().zip(std::mem::take(&mut self.unplaced)) {
             let found = found.get(&partition).cloned().flatten();
-            let place = found.as_ref().map(|(offset, _)| *offset);
+            let start = found.as_ref().map(|(offset, _)| *offset);
             worker.ok(op, Answer::GroupVersion { found: found.map(versioned) });
-            let place = match place {
+            let start = match start {
                 Some(offset) => Some(offset),
                 None => self.consumer.brokers.earliest(partition).await.ok(),
             };
-            match place {
+            match start {
                 Some(offset) => self.consumer.seek(partition, offset),
                 None => self.unplaced.push(partition),
             }
@@ -169,13 +171,14 @@ impl Seat {
     }
 
     async fn poll(&mut self, worker: &Worker) {
-        let (group, member) = (self.group.clone(), self.life.clone());
+        let group = self.group.clone();
+        let member = self.life.clone();
         let op = worker.invoke(Call::GroupPoll { group, member });
         match self.consumer.poll(WAIT).await {
             Ok(Polled::Records { partition, base_offset, values: records }) => {
                 let values = values(&records);
                 let count = u64::try_from(values.len()).expect("a usize fits");
-                self.in_hand.insert(partition, base_offset + count);
+                self.uncommitted_offsets.insert(partition, base_offset + count);
                 let partition = number(partition);
                 worker.ok(op, Answer::Polled { partition, base_offset, values });
             }
@@ -186,17 +189,20 @@ impl Seat {
 
     /// Commits all consumed offsets, recording one operation per partition.
     async fn commit(&mut self, worker: &Worker) {
-        let Some(by) = self.member.identity().filter(|_| !self.in_hand.is_empty()) else { return };
-        let (ops, offsets) = invoke(worker, &self.group, &by, &self.in_hand);
-        let told = self.member.commit(&mut self.consumer.brokers, &offsets).await;
-        if answer(worker, ops, told) {
-            self.in_hand.clear();
+        let Some(by) = self.member.identity().filter(|_| !self.uncommitted_offsets.is_empty())
+        else {
+            return;
+        };
+        let (ops, offsets) = invoke(worker, &self.group, &by, &self.uncommitted_offsets);
+        let results = self.member.commit(&mut self.consumer.brokers, &offsets).await;
+        if answer(worker, ops, results) {
+            self.uncommitted_offsets.clear();
         }
     }
 
-    fn late(&self) -> Option<Late> {
-        let by = self.member.identity().filter(|_| !self.in_hand.is_empty())?;
-        Some((by, self.in_hand.clone()))
+    fn late(&self) -> Option<PreparedCommit> {
+        let by = self.member.identity().filter(|_| !self.uncommitted_offsets.is_empty())?;
+        Some((by, self.uncommitted_offsets.clone()))
     }
 
     async fn leave(mut self, worker: &Worker) {
@@ -218,9 +224,14 @@ impl Seat {
 }
 
 /// Sends a prepared commit with the identity that the member had at the time.
-async fn commit_late(worker: &Worker, brokers: &mut Brokers, group: &str, late: Option<Late>) {
-    let Some((by, in_hand)) = late else { return };
-    let (ops, offsets) = invoke(worker, group, &by, &in_hand);
+async fn commit_late(
+    worker: &Worker,
+    brokers: &mut Brokers,
+    group: &str,
+    late: Option<PreparedCommit>,
+) {
+    let Some((by, uncommitted_offsets)) = late else { return };
+    let (ops, offsets) = invoke(worker, group, &by, &uncommitted_offsets);
     answer(worker, ops, commit_as(brokers, group, &by, &offsets).await);
 }
 
@@ -229,7 +240,7 @@ fn invoke(
     group: &str,
     by: &Identity,
     offsets: &BTreeMap<i32, u64>,
-) -> (Vec<u64>, Vec<Committing>) {
+) -> (Vec<u64>, Vec<OffsetToCommit>) {
     let committing = offsets.iter().map(|(partition, offset)| {
         // Record numbers are unique in the history, so they also serve as versions.
         let version = worker.take_values(1)[0];
@@ -242,7 +253,7 @@ fn invoke(
             version: Some(version),
         });
         let metadata = version.to_string();
-        (op, Committing { partition: *partition, offset: *offset, metadata })
+        (op, OffsetToCommit { partition: *partition, offset: *offset, metadata })
     });
     committing.unzip()
 }
@@ -251,22 +262,22 @@ fn invoke(
 fn answer(
     worker: &Worker,
     ops: Vec<u64>,
-    told: Result<Vec<Option<ResponseError>>, Failure>,
+    results: Result<Vec<Option<ResponseError>>, KafkaError>,
 ) -> bool {
-    let told = match told {
-        Ok(told) => told,
+    let results = match results {
+        Ok(results) => results,
         Err(failure) => {
             ops.iter().for_each(|op| worker.refused(*op, true, &failure));
             return false;
         }
     };
     let mut all = true;
-    for (op, error) in ops.into_iter().zip(told) {
+    for (op, error) in ops.into_iter().zip(results) {
         match error {
             None => worker.ok(op, Answer::Committed),
             Some(error) => {
                 all = false;
-                worker.refused(op, !is_definite(error), &Failure::Refused(error));
+                worker.refused(op, !is_definite(error), &KafkaError::Refused(error));
             }
         }
     }
@@ -278,17 +289,19 @@ fn versioned((offset, text): (u64, String)) -> VersionedOffset {
 }
 
 /// Fetches the offsets of these groups with the native client library.
-pub async fn look(mut worker: Worker, groups: Vec<String>) {
+pub async fn fetch_offsets(mut worker: Worker, groups: Vec<String>) {
     let Some(client) = worker.client().await else { return };
     while worker.is_working() {
-        worker.pause(LOOK_PAUSE_MS_MAX).await;
+        worker.pause(FETCH_PAUSE_MS_MAX).await;
         let group = worker.rng.choice(&groups).expect("there is a group").clone();
         let partition = worker.partition();
         let op = worker.invoke(Call::FetchCommitted { group: group.clone(), partition });
         match client.groups().fetch(&group, &[TopicPartition::new(TOPIC, partition)]).await {
             Ok(offsets) => {
                 let found = offsets.into_iter().next();
-                let found = found.map(|it| versioned((it.offset, it.metadata.unwrap_or_default())));
+                let found = found.map(|committed| {
+                    versioned((committed.offset, committed.metadata.unwrap_or_default()))
+                });
                 worker.ok(op, Answer::GroupVersion { found });
             }
             Err(error) => worker.failed(op, error.code(), error.outcome(), &error),
@@ -298,22 +311,24 @@ pub async fn look(mut worker: Worker, groups: Vec<String>) {
 
 /// Consumes the remaining records as the group's only member, once the appends have stopped and all
 /// nodes are back.
-pub async fn finish(mut worker: Worker, group: String, complaints: Complaints) {
+pub async fn finish(mut worker: Worker, group: String, violation_sink: ViolationSink) {
     // This can't fail, because the sender lives as long as the world.
     let _ = worker.phase.wait_for(|phase| *phase == Phase::Ending).await;
     let name = worker.process.clone();
-    let mut seat = Seat::new(&mut worker, &group, name).await;
-    let (mut deadline, mut furthest) = (Instant::now() + CONSUMED_WITHIN, 0);
-    let mut look_at = Instant::now();
+    let mut session = MemberSession::new(&mut worker, &group, name).await;
+    let mut deadline = Instant::now() + CONSUMED_WITHIN;
+    let mut furthest = 0;
+    let mut next_check = Instant::now();
     while Instant::now() < deadline {
-        if Instant::now() >= look_at {
-            look_at = Instant::now() + LOOK_EVERY;
-            if seat.has_all(worker.partitions).await {
-                return seat.leave(&worker).await;
+        if Instant::now() >= next_check {
+            next_check = Instant::now() + POLL_INTERVAL;
+            if session.has_all(worker.partitions).await {
+                return session.leave(&worker).await;
             }
         }
-        seat.step(&worker).await;
-        let reached = (0..worker.partitions).filter_map(|it| seat.consumer.position(wire(it)));
+        session.step(&worker).await;
+        let reached = (0..worker.partitions)
+            .filter_map(|partition| session.consumer.position(wire(partition)));
         let reached: u64 = reached.sum();
         if reached > furthest {
             (deadline, furthest) = (deadline.max(Instant::now() + READS_ON_WITHIN), reached);
@@ -323,5 +338,5 @@ pub async fn finish(mut worker: Worker, group: String, complaints: Complaints) {
         "group {group} of Kafka clients had not consumed everything {} s after all nodes were back",
         CONSUMED_WITHIN.as_secs()
     );
-    complaints.borrow_mut().push(Violation::NotServing { what });
+    violation_sink.borrow_mut().push(Violation::NotServing { what });
 }

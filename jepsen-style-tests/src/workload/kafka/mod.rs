@@ -17,11 +17,11 @@ pub mod read;
 use std::time::Duration;
 
 use super::{Phase, TOPIC, Worker, value_of};
-use crate::history::{Answer, Call, Failure as Told};
-use crate::kafka::{Brokers, Failure};
+use crate::history::{Answer, Call, Failure};
+use crate::kafka::{Brokers, KafkaError};
 
 /// `request.timeout.ms`.
-const PATIENCE: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The Fetch versions in use: the last with topic names, and one with topic ids.
 const FETCH_VERSIONS: [i16; 2] = [12, 13];
 
@@ -30,8 +30,8 @@ impl Worker {
     async fn brokers(&mut self) -> Brokers {
         // This can't fail, because the sender lives as long as the world.
         let _ = self.phase.wait_for(|phase| *phase > Phase::Forming).await;
-        let client = (self.process.as_str(), self.kafka.addresses.clone());
-        Brokers::new(self.kafka.network.clone(), client, TOPIC, PATIENCE)
+        let bootstrap = self.kafka.addresses.clone();
+        Brokers::new(self.kafka.network.clone(), &self.process, bootstrap, TOPIC, REQUEST_TIMEOUT)
     }
 
     fn fetch_version(&mut self) -> i16 {
@@ -39,13 +39,13 @@ impl Worker {
     }
 
     /// Records the failure of a Kafka operation.
-    fn refused(&self, op: u64, unknown: bool, failure: &Failure) {
-        let told = Told { code: failure.code(), message: failure.to_string() };
-        self.recorder.failed(&self.process, op, unknown, told);
+    fn refused(&self, op: u64, unknown: bool, failure: &KafkaError) {
+        let error = Failure { code: failure.code(), message: failure.to_string() };
+        self.recorder.failed(&self.process, op, unknown, error);
     }
 
     /// Records a seek in the history.
-    fn took(&self, partition: u32, offset: u64) {
+    fn record_seek(&self, partition: u32, offset: u64) {
         let consumer = self.process.clone();
         let op = self.invoke(Call::Seek { consumer, partition, offset });
         self.ok(op, Answer::Done);

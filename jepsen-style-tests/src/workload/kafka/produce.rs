@@ -5,10 +5,10 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use super::super::produce::count;
-use super::super::{Place, Worker};
+use super::super::{Destination, Worker};
 use super::wire;
 use crate::history::{Answer, Call};
-use crate::kafka::{Delivery, Ended, Failure, Parcel, Producer};
+use crate::kafka::{Delivery, KafkaError, Outcome, OutgoingBatch, Producer};
 use crate::plan::ProducerPlan;
 
 /// `buffer.memory`, in batches.
@@ -26,12 +26,12 @@ pub async fn run(mut worker: Worker, plan: ProducerPlan) {
         let next_at = Instant::now() + worker.draw_pause(plan.pause_ms);
         work(&worker, &mut producer, next_at).await;
         if producer.backlog() < BACKLOG_MAX {
-            let Place { partition, .. } = worker.place();
+            let Destination { partition, .. } = worker.destination();
             let count = usize::try_from(count(&mut worker, plan)).unwrap_or(1);
             let values = worker.take_values(count);
             let payloads = values.iter().map(|value| worker.payload(*value)).collect();
             let op = worker.invoke(Call::Append { partition, values });
-            producer.push(wire(partition), Parcel { op, payloads });
+            producer.push(wire(partition), OutgoingBatch { op, payloads });
         }
     }
     let deadline = Instant::now() + DELIVERED_WITHIN;
@@ -40,7 +40,7 @@ pub async fn run(mut worker: Worker, plan: ProducerPlan) {
     }
     for op in producer.give_up() {
         let why = "not delivered before the producer ended";
-        worker.refused(op, true, &Failure::NoAnswer(why.to_owned()));
+        worker.refused(op, true, &KafkaError::NoAnswer(why.to_owned()));
     }
 }
 
@@ -56,9 +56,9 @@ async fn work(worker: &Worker, producer: &mut Producer, until: Instant) {
 fn deliver(worker: &Worker, deliveries: Vec<Delivery>) {
     for Delivery { op, ended } in deliveries {
         match ended {
-            Ended::Appended(base_offset) => worker.ok(op, Answer::Appended { base_offset }),
-            Ended::Refused { error, is_doubtful } => {
-                worker.refused(op, is_doubtful, &Failure::Refused(error));
+            Outcome::Appended(base_offset) => worker.ok(op, Answer::Appended { base_offset }),
+            Outcome::Refused { error, outcome_unknown } => {
+                worker.refused(op, outcome_unknown, &KafkaError::Refused(error));
             }
         }
     }

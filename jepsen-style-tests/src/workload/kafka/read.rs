@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Worker, number, values, wire};
 use crate::history::{Answer, Call, Level};
-use crate::kafka::{Brokers, Failure};
+use crate::kafka::{Brokers, KafkaError};
 
 /// Longest pause between two reads, in milliseconds.
 const PAUSE_MS_MAX: u64 = 100;
@@ -25,7 +25,7 @@ pub async fn at_leaders(mut worker: Worker) {
         let end = ends.entry(partition).or_default();
         let again = worker.rng.u8(0..8) == 0;
         let from = if again { worker.rng.u64(end.saturating_sub(200)..=*end) } else { *end };
-        *end = read(&worker, &mut brokers, version, (partition, from)).await.unwrap_or(*end);
+        *end = read(&worker, &mut brokers, version, partition, from).await.unwrap_or(*end);
     }
 }
 
@@ -33,7 +33,7 @@ async fn list_offsets(worker: &Worker, brokers: &mut Brokers, partition: i32) {
     let op = worker.invoke(Call::ListOffsets { partition: number(partition) });
     let found = async {
         let log_start = brokers.earliest(partition).await?;
-        Ok::<_, Failure>(Answer::Offsets { log_start, end: brokers.latest(partition).await? })
+        Ok::<_, KafkaError>(Answer::Offsets { log_start, end: brokers.latest(partition).await? })
     };
     match found.await {
         Ok(answer) => worker.ok(op, answer),
@@ -46,15 +46,18 @@ async fn read(
     worker: &Worker,
     brokers: &mut Brokers,
     version: i16,
-    (partition, from): (i32, u64),
+    partition: i32,
+    from: u64,
 ) -> Option<u64> {
     let leader = brokers.leader(partition)?;
     // A deposed leader that has not noticed yet may lag.
-    let (node, level) = (leader.node, Level::Committed);
+    let node = leader.node;
+    let level = Level::Committed;
     let op = worker.invoke(Call::ReadAt { partition: number(partition), node, from, level });
-    match brokers.read(version, (partition, from)).await {
+    match brokers.read(version, partition, from).await {
         Ok(fetched) => {
-            let (values, end) = (values(&fetched.values), fetched.high_watermark);
+            let values = values(&fetched.values);
+            let end = fetched.high_watermark;
             let count = u64::try_from(values.len()).expect("a usize fits");
             worker.ok(op, Answer::RecordsAsOf { values, end, staleness_ms: None });
             Some(from + count)
@@ -63,10 +66,10 @@ async fn read(
             worker.refused(op, false, &failure);
             match failure {
                 // Retention may have deleted the offset.
-                Failure::Refused(_) => {
-                    brokers.earliest(partition).await.ok().map(|it| it.max(from))
+                KafkaError::Refused(_) => {
+                    brokers.earliest(partition).await.ok().map(|start| start.max(from))
                 }
-                Failure::NoAnswer(_) | Failure::Damaged(_) => None,
+                KafkaError::NoAnswer(_) | KafkaError::Damaged(_) => None,
             }
         }
     }

@@ -13,7 +13,7 @@ use node::metrics::Metrics;
 use tokio::sync::watch;
 
 use super::{FOUNDERS, NodeHost, address};
-use crate::checkers::raft_safety::NodeLook;
+use crate::checkers::raft_safety::NodeProbe;
 use crate::world::World;
 use crate::world::disk::HostDisk;
 use crate::world::versions::Mixed;
@@ -43,9 +43,9 @@ impl EmptyStart {
 
 impl NodeHost {
     /// The Raft state in the empty directory, if the node runs on one.
-    pub(in crate::world) fn look_at_empty(&self) -> Option<NodeLook<'_>> {
+    pub(in crate::world) fn probe_empty_directory(&self) -> Option<NodeProbe<'_>> {
         let disk = self.empty.as_ref()?.model();
-        Some(NodeLook { node: self.label + LABEL_OFFSET, run: self.run(), live: Vec::new(), disk })
+        Some(NodeProbe { node: self.label + LABEL_OFFSET, run: self.run(), live: Vec::new(), disk })
     }
 }
 
@@ -53,7 +53,7 @@ impl World {
     /// The ids of the founders that still have their original disk mounted.
     pub fn intact_founders(&self) -> Vec<u64> {
         let intact = self.nodes.iter().filter(|host| {
-            let is_first = !host.lost && !host.away && !host.joins && host.comings == 0;
+            let is_first = !host.lost && !host.away && !host.joins && host.join_count == 0;
             host.label <= FOUNDERS && is_first && host.empty.is_none()
         });
         intact.map(NodeHost::label).collect()

@@ -13,7 +13,7 @@ use crate::world::World;
 
 /// The leader and replicas of each partition of the main topic, as the operator last saw them.
 #[derive(Debug, Clone, Default)]
-pub struct LeaderBoard(Rc<RefCell<BTreeMap<u32, Holders>>>);
+pub struct LeaderCache(Rc<RefCell<BTreeMap<u32, Holders>>>);
 
 #[derive(Debug, Default)]
 struct Holders {
@@ -23,28 +23,17 @@ struct Holders {
 
 /// A command that the admin client executes for the nemesis. `node` is a node id.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Order {
+pub enum AdminCommand {
     /// Transfer the leadership of a partition of the main topic to node `to`.
-    MoveLeader {
-        partition: u32,
-        to: u64,
-    },
+    MoveLeader { partition: u32, to: u64 },
     /// Drain a node of its leaderships.
-    Drain {
-        node: u64,
-    },
+    Drain { node: u64 },
     /// Let a drained node lead again.
-    Resume {
-        node: u64,
-    },
+    Resume { node: u64 },
     /// Remove a node from the cluster.
-    Remove {
-        node: u64,
-    },
+    Remove { node: u64 },
     /// Cancel a node's removal.
-    CancelRemoval {
-        node: u64,
-    },
+    CancelRemoval { node: u64 },
     /// Move a replica of a partition of the main topic.
     MoveReplica {
         partition: u32,
@@ -57,13 +46,9 @@ pub enum Order {
         choice: u64,
     },
     /// Finalize a feature level.
-    FinalizeLevel {
-        level: u32,
-    },
+    FinalizeLevel { level: u32 },
     /// Set `retention.bytes` of the main topic; -1 means no limit.
-    Retention {
-        bytes: i64,
-    },
+    Retention { bytes: i64 },
     /// Repeat `cluster init`.
     InitCluster {
         /// The "host:port" of the node that gets the request.
@@ -79,18 +64,18 @@ pub enum Order {
 
 /// Pending admin commands, and the outcomes of finished ones. Clones share the queue.
 #[derive(Debug, Clone, Default)]
-pub struct Orders(Rc<RefCell<OrderBook>>);
+pub struct AdminQueue(Rc<RefCell<AdminQueueState>>);
 
 #[derive(Debug, Default)]
-struct OrderBook {
-    open: VecDeque<(&'static str, Order)>,
-    done: Vec<(&'static str, Carried, String)>,
+struct AdminQueueState {
+    open: VecDeque<(&'static str, AdminCommand)>,
+    done: Vec<(&'static str, CommandOutcome, String)>,
 }
 
 /// The outcome of an admin command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Carried {
-    Out,
+pub enum CommandOutcome {
+    Done,
     Refused,
     Unknown,
 }
@@ -111,13 +96,13 @@ pub struct FaultCounts {
 }
 
 /// The result of an attempt to inject a fault.
-pub enum Struck {
+pub enum Injection {
     /// The fault was injected; the text describes it.
     Installed(String),
     /// The fault had no valid target, for this reason.
     Skipped(&'static str),
     /// The admin client must execute the fault; it is counted when the outcome is known.
-    Ordered(Order),
+    Ordered(AdminCommand),
 }
 
 /// Heals a fault, and returns a description.
@@ -125,48 +110,49 @@ pub(super) type Undo = Box<dyn FnOnce(&mut World) -> String>;
 
 /// Faults that are not injected yet, sorted by simulated time.
 #[derive(Default)]
-pub(super) struct ToCome(Vec<(Duration, Fault)>);
+pub(super) struct PendingFaults(Vec<(Duration, Fault)>);
 
 /// Active faults, with the time at which each is healed.
 #[derive(Default)]
-pub(super) struct InForce(Vec<(Duration, &'static str, Undo)>);
+pub(super) struct ActiveFaults(Vec<(Duration, &'static str, Undo)>);
 
 /// Everything that a fault can access when it is injected.
-pub struct Scene<'a> {
+pub struct FaultContext<'a> {
     pub world: &'a mut World,
     /// The latest known leaders.
-    pub leaders: &'a LeaderBoard,
+    pub leaders: &'a LeaderCache,
     /// Commands for the admin client.
-    pub orders: &'a Orders,
+    pub orders: &'a AdminQueue,
     /// Controls for client faults.
     pub clients: &'a Controls,
     /// The nodes that stay down after the faults end.
     pub stay_dead: &'a BTreeSet<u64>,
     pub counts: &'a mut FaultCounts,
     pub(super) name: &'static str,
-    pub(super) in_force: &'a mut InForce,
-    pub(super) to_come: &'a mut ToCome,
+    pub(super) active: &'a mut ActiveFaults,
+    pub(super) pending: &'a mut PendingFaults,
 }
 
-impl Scene<'_> {
+impl FaultContext<'_> {
     /// Runs `undo` after `ms`, or when all faults are healed if that is sooner.
     pub fn undo_after(&mut self, ms: u64, undo: impl FnOnce(&mut World) -> String + 'static) {
         let at = self.world.now() + Duration::from_millis(ms);
-        self.in_force.0.push((at, self.name, Box::new(undo)));
+        self.active.0.push((at, self.name, Box::new(undo)));
     }
 
     /// Injects a follow-up fault after `ms`, unless all faults are healed by then.
-    pub fn strike_after(&mut self, ms: u64, fault: Fault) {
-        self.to_come.add(self.world.now() + Duration::from_millis(ms), fault);
+    pub fn inject_after(&mut self, ms: u64, fault: Fault) {
+        self.pending.add(self.world.now() + Duration::from_millis(ms), fault);
     }
 
     /// Queues an admin command after `ms`. Its outcome counts as a fault of the current kind.
-    pub fn order_after(&mut self, ms: u64, order: Order) {
-        let (orders, name) = (self.orders.clone(), self.name);
+    pub fn order_after(&mut self, ms: u64, order: AdminCommand) {
+        let orders = self.orders.clone();
+        let name = self.name;
         self.undo_after(ms, move |_world| {
-            let told = format!("{order:?}");
+            let description = format!("{order:?}");
             orders.give(name, order);
-            told
+            description
         });
     }
 
@@ -200,11 +186,11 @@ pub fn add_all(sum: &mut BTreeMap<String, u64>, other: &BTreeMap<String, u64>) {
     }
 }
 
-impl ToCome {
+impl PendingFaults {
     pub(super) fn add(&mut self, at: Duration, fault: Fault) {
         // Insert after the faults with the same time.
-        let place = self.0.partition_point(|(other, _)| *other <= at);
-        self.0.insert(place, (at, fault));
+        let index = self.0.partition_point(|(other, _)| *other <= at);
+        self.0.insert(index, (at, fault));
     }
 
     /// Removes and returns the first fault that is due.
@@ -218,7 +204,7 @@ impl ToCome {
     }
 }
 
-impl InForce {
+impl ActiveFaults {
     /// Removes the faults that are due for healing (all if `now` is `None`), in injection order.
     pub(super) fn due(&mut self, now: Option<Duration>) -> Vec<(&'static str, Undo)> {
         let (due, later) =
@@ -229,7 +215,7 @@ impl InForce {
     }
 }
 
-impl LeaderBoard {
+impl LeaderCache {
     /// Updates a partition's leader and replicas.
     pub fn set(&self, partition: u32, leader: Option<u64>, replicas: Vec<u64>) {
         self.0.borrow_mut().insert(partition, Holders { leader, replicas });
@@ -247,22 +233,22 @@ impl LeaderBoard {
     }
 }
 
-impl Orders {
-    pub(super) fn give(&self, kind: &'static str, order: Order) {
+impl AdminQueue {
+    pub(super) fn give(&self, kind: &'static str, order: AdminCommand) {
         self.0.borrow_mut().open.push_back((kind, order));
     }
 
     /// Takes the next command, with the name of its fault kind.
-    pub fn take(&self) -> Option<(&'static str, Order)> {
+    pub fn take(&self) -> Option<(&'static str, AdminCommand)> {
         self.0.borrow_mut().open.pop_front()
     }
 
     /// Reports a command's outcome.
-    pub fn done(&self, kind: &'static str, carried: Carried, detail: String) {
-        self.0.borrow_mut().done.push((kind, carried, detail));
+    pub fn done(&self, kind: &'static str, outcome: CommandOutcome, detail: String) {
+        self.0.borrow_mut().done.push((kind, outcome, detail));
     }
 
-    pub(super) fn take_done(&self) -> Vec<(&'static str, Carried, String)> {
+    pub(super) fn take_done(&self) -> Vec<(&'static str, CommandOutcome, String)> {
         std::mem::take(&mut self.0.borrow_mut().done)
     }
 }

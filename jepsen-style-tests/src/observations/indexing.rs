@@ -5,9 +5,9 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use super::{
-    Append, AppendOutcome, Attempt, BatchSurvey, Commit, CommittedFetch, Conflict, ConsumerStep,
-    Course, Delivery, FailedRead, FinalLog, GroupObservations, LaggingRead, MemberCommit, Moment,
-    Observations, PartitionObservations, Read,
+    Append, AppendOutcome, Attempt, BatchListing, Commit, CommittedFetch, Conflict, ConsumerStep,
+    Delivery, FailedRead, FinalLog, GroupObservations, LaggingRead, MemberCommit, Moment,
+    Observations, PartitionObservations, Read, Timeline,
 };
 use crate::history::{Answer, Call, Event, Failure, History, Level, ProducerStamp, What};
 
@@ -37,9 +37,9 @@ impl Observations {
         for operation in operations(&history.events) {
             observations.add(&operation, &mut sent);
         }
-        let course = Arc::new(course(&history.events));
+        let timeline = Arc::new(timeline(&history.events));
         for partition in observations.partitions.values_mut() {
-            partition.course = course.clone();
+            partition.timeline = timeline.clone();
         }
         observations
     }
@@ -68,8 +68,8 @@ impl Observations {
             Call::Read { partition, .. }
             | Call::ListOffsets { partition }
             | Call::ReadAt { partition, .. } => self.partition(*partition).add_read(operation),
-            Call::FinalLog { partition, .. } | Call::SurveyBatches { partition, .. } => {
-                self.partition(*partition).add_survey(operation);
+            Call::Survey { partition, .. } | Call::SurveyBatches { partition, .. } => {
+                self.partition(*partition).add_final_read(operation);
             }
             Call::Seek { consumer, partition, offset } => {
                 if let Ending::Ok(..) = operation.ending {
@@ -92,9 +92,9 @@ impl Observations {
                     invoked: operation.invoked,
                     returned,
                 };
-                let place = (group.clone(), *partition);
-                self.member_commits.entry(place.clone()).or_default().push(commit);
-                self.groups.entry(place).or_default().add(operation);
+                let key = (group.clone(), *partition);
+                self.member_commits.entry(key.clone()).or_default().push(commit);
+                self.groups.entry(key).or_default().add(operation);
             }
             Call::Commit { group, partition, .. }
             | Call::CommitVersion { group, partition, .. }
@@ -119,10 +119,12 @@ impl Observations {
         else {
             return;
         };
-        let (op, base_offset, record_count) = (operation.op, *base_offset, length(values.len()));
+        let op = operation.op;
+        let base_offset = *base_offset;
+        let record_count = length(values.len());
         let step = ConsumerStep::Poll { op, base_offset, record_count };
         self.consumer(consumer, *partition).push(step);
-        let read = given(operation, base_offset, values, returned);
+        let read = poll_as_read(operation, base_offset, values, returned);
         self.partition(*partition).lagging_reads.push(read);
     }
 
@@ -134,16 +136,18 @@ impl Observations {
         else {
             return;
         };
-        let (op, base_offset, record_count) = (operation.op, *base_offset, length(values.len()));
-        let given_out = self.deliveries.entry((group.to_owned(), *partition)).or_default();
-        given_out.push(Delivery { op, base_offset, record_count });
-        let read = given(operation, base_offset, values, returned);
+        let op = operation.op;
+        let base_offset = *base_offset;
+        let record_count = length(values.len());
+        let delivered = self.deliveries.entry((group.to_owned(), *partition)).or_default();
+        delivered.push(Delivery { op, base_offset, record_count });
+        let read = poll_as_read(operation, base_offset, values, returned);
         self.partition(*partition).lagging_reads.push(read);
     }
 }
 
 /// Represents a poll's records as a read that may lag.
-fn given(
+fn poll_as_read(
     operation: &Operation<'_>,
     base_offset: u64,
     values: &[u64],
@@ -167,7 +171,8 @@ impl PartitionObservations {
         let outcome = operation.append_outcome();
         if let (Some(expected), Some((end, returned))) = (expects, operation.conflict()) {
             self.conflicts.push(Conflict { op, expected, end });
-            let (values, node) = (Vec::new(), None);
+            let values = Vec::new();
+            let node = None;
             self.reads.push(Read { op, node, from: end, values, end, invoked, returned });
         }
         self.appends.push(Append { op, values: values.to_vec(), expects, invoked, outcome });
@@ -206,11 +211,15 @@ impl PartitionObservations {
         };
         match (operation.call, answer) {
             (Call::Read { node, from, .. }, Answer::Records { values, end }) => {
-                let (node, from, values) = (Some(*node), *from, values.clone());
+                let node = Some(*node);
+                let from = *from;
+                let values = values.clone();
                 self.reads.push(Read { op, node, from, values, end: *end, invoked, returned });
             }
             (Call::ListOffsets { .. }, Answer::Offsets { end, .. }) => {
-                let (node, from, values) = (None, *end, Vec::new());
+                let node = None;
+                let from = *end;
+                let values = Vec::new();
                 self.reads.push(Read { op, node, from, values, end: *end, invoked, returned });
             }
             (
@@ -236,16 +245,18 @@ impl PartitionObservations {
         }
     }
 
-    fn add_survey(&mut self, operation: &Operation<'_>) {
+    fn add_final_read(&mut self, operation: &Operation<'_>) {
         let Operation { op, call, invoked, ending } = *operation;
         match (call, ending) {
             (
-                Call::FinalLog { node, .. },
+                Call::Survey { node, .. },
                 Ending::Ok(Answer::Log { start, values, chain_hash }, returned),
             ) => {
-                let (values, chain_hash) = (values.clone(), chain_hash.clone());
-                let (node, start) = (*node, *start);
-                self.surveys.push(FinalLog {
+                let values = values.clone();
+                let chain_hash = chain_hash.clone();
+                let node = *node;
+                let start = *start;
+                self.final_reads.push(FinalLog {
                     op,
                     node,
                     start,
@@ -256,8 +267,9 @@ impl PartitionObservations {
                 });
             }
             (Call::SurveyBatches { node, .. }, Ending::Ok(Answer::Batches { batches }, _)) => {
-                let (node, batches) = (*node, batches.clone());
-                self.batch_surveys.push(BatchSurvey { op, node, batches });
+                let node = *node;
+                let batches = batches.clone();
+                self.batch_listings.push(BatchListing { op, node, batches });
             }
             (_, Ending::Fail(error)) => {
                 self.failed_reads.push(FailedRead { op, error: error.clone() });
@@ -279,13 +291,16 @@ impl GroupObservations {
                     Ending::Ok(Answer::GroupOffset { offset }, returned) => {
                         (*offset, None, returned)
                     }
-                    Ending::Ok(Answer::GroupVersion { found }, returned) => {
-                        (found.map(|it| it.offset), found.map(|it| it.version), returned)
-                    }
+                    Ending::Ok(Answer::GroupVersion { found }, returned) => (
+                        found.map(|found| found.offset),
+                        found.map(|found| found.version),
+                        returned,
+                    ),
                     Ending::Ok(..) | Ending::Fail(_) | Ending::Unknown => return,
                 };
-                let refusal = false;
-                let fetch = CommittedFetch { op, offset, version, refusal, invoked, returned };
+                let is_rejected_commit = false;
+                let fetch =
+                    CommittedFetch { op, offset, version, is_rejected_commit, invoked, returned };
                 self.fetches.push(fetch);
                 return;
             }
@@ -297,8 +312,17 @@ impl GroupObservations {
         };
         if let Ending::Ok(Answer::Regression { committed }, returned) = ending {
             refused = true;
-            let (offset, version, refusal) = (Some(*committed), None, true);
-            self.fetches.push(CommittedFetch { op, offset, version, refusal, invoked, returned });
+            let offset = Some(*committed);
+            let version = None;
+            let is_rejected_commit = true;
+            self.fetches.push(CommittedFetch {
+                op,
+                offset,
+                version,
+                is_rejected_commit,
+                invoked,
+                returned,
+            });
         }
         self.commits.push(Commit { op, offset, invoked, returned, refused, version, reset });
     }
@@ -364,8 +388,8 @@ fn operations(events: &[Event]) -> Vec<Operation<'_>> {
                 continue;
             }
         };
-        if let Some(place) = place_of(&operations, op)
-            && let Some(operation) = operations.get_mut(place)
+        if let Some(index) = index_of(&operations, op)
+            && let Some(operation) = operations.get_mut(index)
         {
             operation.ending = ending;
         }
@@ -374,7 +398,7 @@ fn operations(events: &[Event]) -> Vec<Operation<'_>> {
 }
 
 /// Numbers are mostly consecutive, so this tries a direct index before the binary search.
-fn place_of(operations: &[Operation<'_>], op: u64) -> Option<usize> {
+fn index_of(operations: &[Operation<'_>], op: u64) -> Option<usize> {
     let guess = usize::try_from(op.checked_sub(operations.first()?.op)?).ok()?;
     if operations.get(guess).is_some_and(|operation| operation.op == op) {
         return Some(guess);
@@ -382,15 +406,15 @@ fn place_of(operations: &[Operation<'_>], op: u64) -> Option<usize> {
     operations.binary_search_by_key(&op, |operation| operation.op).ok()
 }
 
-fn course(events: &[Event]) -> Course {
-    let mut course = Course::default();
-    course.times_us.extend(events.iter().map(|event| event.at_us));
+fn timeline(events: &[Event]) -> Timeline {
+    let mut timeline = Timeline::default();
+    timeline.times_us.extend(events.iter().map(|event| event.at_us));
     for (moment, event) in events.iter().enumerate() {
         if let What::Started { node } = event.what {
-            course.starts.entry(node).or_default().push(moment);
+            timeline.starts.entry(node).or_default().push(moment);
         }
     }
-    course
+    timeline
 }
 
 fn length(count: usize) -> u64 {

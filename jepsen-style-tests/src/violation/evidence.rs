@@ -27,7 +27,7 @@ impl Violation {
             Self::NeverDelivered { .. } => "never-delivered",
             Self::BatchesDiffer { .. } => "batches-differ",
             Self::MetadataDiffer { .. } => "metadata-differ",
-            Self::Told { kind, .. } => kind,
+            Self::Other { kind, .. } => kind,
             Self::Level(violation) => violation.kind(),
             Self::Raft(violation) => violation.kind(),
             Self::AppendsReordered { .. } => "reordered",
@@ -49,13 +49,13 @@ impl Violation {
     /// The operations that on their own violate the guarantee.
     pub fn operations(&self) -> Vec<u64> {
         match self {
-            Self::Lost { append, survey, .. } => vec![*append, *survey],
+            Self::Lost { append, final_read, .. } => vec![*append, *final_read],
             Self::ProducerRefused { append, .. } | Self::ConditionHeld { append, .. } => {
                 vec![*append]
             }
-            Self::SeenThenGone { read, survey, .. } => vec![*read, *survey],
+            Self::SeenThenGone { read, final_read, .. } => vec![*read, *final_read],
             Self::TwoValuesAtOffset { seen, .. } => distinct(seen.map(|seen| seen.operation)),
-            Self::ValueAtTwoOffsets { seen, .. } | Self::RetryMoved { told: seen, .. } => {
+            Self::ValueAtTwoOffsets { seen, .. } | Self::RetryMoved { reported: seen, .. } => {
                 distinct(seen.map(|seen| seen.operation))
             }
             Self::OffsetMissing { shown_by, .. } => vec![*shown_by],
@@ -89,12 +89,12 @@ impl Violation {
             Self::GroupOffsetDisorder { operations, .. } => operations.clone(),
             Self::TwoOwners { commits, .. } => distinct(*commits),
             Self::NeverDelivered { append, .. } => vec![*append],
-            Self::ReplicasDiffer { surveys, .. } | Self::BatchesDiffer { surveys, .. } => {
-                surveys.to_vec()
+            Self::ReplicasDiffer { final_reads, .. } | Self::BatchesDiffer { final_reads, .. } => {
+                final_reads.to_vec()
             }
             Self::MetadataDiffer { .. }
             | Self::Level(_)
-            | Self::Told { .. }
+            | Self::Other { .. }
             | Self::Raft(_)
             | Self::NotServing { .. }
             | Self::NodeStopped { .. }

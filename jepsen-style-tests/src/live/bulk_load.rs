@@ -3,12 +3,13 @@
 //! Records are only counted, because recording gigabytes of history would measure the harness.
 //! Readers verify each record by its payload.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context as _;
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use parking_lot::Mutex;
 use quipu_client::{Client, Delivery, ProduceRecord, Producer, ProducerConfig};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -42,7 +43,7 @@ pub(super) struct Plan {
 
 /// Counters and latency samples. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Done {
+pub(super) struct LoadStats {
     /// Records acknowledged.
     pub(super) acked: Arc<AtomicU64>,
     /// Records that failed; the first reason is kept.
@@ -53,22 +54,22 @@ pub(super) struct Done {
 
 /// Running producers. Dropping this value stops them.
 #[derive(Debug)]
-pub(super) struct Pump {
-    pub(super) done: Done,
+pub(super) struct BulkLoad {
+    pub(super) stats: LoadStats,
     stop: watch::Sender<bool>,
     producers: JoinSet<()>,
 }
 
-struct AtWork {
+struct ProducerTask {
     producer: Producer,
     plan: Plan,
     rate: u32,
-    done: Done,
+    stats: LoadStats,
     numbers: Arc<AtomicU64>,
     stopped: watch::Receiver<bool>,
 }
 
-impl Done {
+impl LoadStats {
     /// Records acknowledged so far.
     pub(super) fn acked(&self) -> u64 {
         self.acked.load(Ordering::Relaxed)
@@ -76,13 +77,13 @@ impl Done {
 
     /// The number of failed records, and the first error.
     pub(super) fn failed(&self) -> (u64, Option<String>) {
-        let reason = self.reason.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let reason = self.reason.lock().clone();
         (self.failed.load(Ordering::Relaxed), reason)
     }
 
     /// Median and 99th percentile of what was sampled since the last call.
     pub(super) fn latencies(&self) -> (Duration, Duration) {
-        let mut latencies = self.latencies.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut latencies = self.latencies.lock();
         let mut sampled = std::mem::take(&mut *latencies);
         sampled.sort_unstable();
         let at = |percent: usize| sampled.get(sampled.len() * percent / 100).copied();
@@ -92,24 +93,24 @@ impl Done {
     fn add(&self, number: u64, took: Duration) {
         self.acked.fetch_add(1, Ordering::Relaxed);
         if number.is_multiple_of(SAMPLE_ONE_IN) {
-            self.latencies.lock().unwrap_or_else(PoisonError::into_inner).push(took);
+            self.latencies.lock().push(took);
         }
     }
 
     fn add_failure(&self, reason: impl ToString) {
         self.failed.fetch_add(1, Ordering::Relaxed);
-        let mut first = self.reason.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut first = self.reason.lock();
         first.get_or_insert_with(|| reason.to_string());
     }
 }
 
-impl Pump {
-    /// Starts the producers. `done` and `numbers` continue from their current values. Fails if the
+impl BulkLoad {
+    /// Starts the producers. `stats` and `numbers` continue from their current values. Fails if the
     /// producers' configuration is invalid.
     pub(super) fn start(
         clients: &[Client],
         plan: &Plan,
-        done: &Done,
+        stats: &LoadStats,
         numbers: &Arc<AtomicU64>,
     ) -> anyhow::Result<Self> {
         let (stop, stopped) = watch::channel(false);
@@ -121,17 +122,17 @@ impl Pump {
                 buffer_bytes: BUFFER_BYTES,
                 ..ProducerConfig::default()
             };
-            let at_work = AtWork {
+            let task = ProducerTask {
                 producer: client.producer(config).context("a producer")?,
                 plan: plan.clone(),
                 rate: plan.rate.div_ceil(plan.producers),
-                done: done.clone(),
+                stats: stats.clone(),
                 numbers: Arc::clone(numbers),
                 stopped: stopped.clone(),
             };
-            producers.spawn(at_work.run());
+            producers.spawn(task.run());
         }
-        Ok(Self { done: done.clone(), stop, producers })
+        Ok(Self { stats: stats.clone(), stop, producers })
     }
 
     /// Stops sending, and waits until every record is complete. Fails if a producer panicked or the
@@ -148,12 +149,13 @@ impl Pump {
     }
 }
 
-impl AtWork {
+impl ProducerTask {
     async fn run(self) {
         let mut waiting = FuturesUnordered::new();
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        let (paced_from, mut sent) = (Instant::now(), 0_u64);
+        let paced_from = Instant::now();
+        let mut sent = 0_u64;
         while !*self.stopped.borrow() {
             let due = match self.rate {
                 // The producer's backpressure sets the pace.
@@ -205,8 +207,8 @@ impl AtWork {
 
     fn take(&self, (number, sent_at, result): Ended) {
         match result {
-            Ok(_) => self.done.add(number, sent_at.elapsed()),
-            Err(error) => self.done.add_failure(error),
+            Ok(_) => self.stats.add(number, sent_at.elapsed()),
+            Err(error) => self.stats.add_failure(error),
         }
     }
 }

@@ -19,7 +19,7 @@ use crate::history::History;
 use crate::live::cluster::LiveCluster;
 use crate::live::node::Program;
 use crate::live::recorder::Recorder;
-use crate::live::{EXIT_BROKEN, EXIT_NOT_CARRIED_OUT, LiveArgs, NODES};
+use crate::live::{EXIT_BROKEN, EXIT_COULD_NOT_RUN, LiveArgs, NODES};
 use crate::violation::Violation;
 
 /// Where a build from the root of the repository leaves `quipud`. The simulator's own profile
@@ -27,11 +27,11 @@ use crate::violation::Violation;
 const BUILDS: [&str; 2] = ["target/release/quipud", "target/debug/quipud"];
 
 /// The most violations printed in full; the rest are counted.
-const TOLD_MAX: usize = 20;
+const PRINTED_MAX: usize = 20;
 
 /// The environment in which a check runs.
 #[derive(Debug)]
-pub(super) struct Stage {
+pub(super) struct Harness {
     /// Determines the check's random choices.
     pub(super) seed: u64,
     program: Program,
@@ -57,7 +57,7 @@ pub(super) struct Report {
 
 impl Report {
     /// Adds a miss unless `holds`.
-    pub(super) fn demand(&mut self, holds: bool, miss: impl FnOnce() -> String) {
+    pub(super) fn require(&mut self, holds: bool, miss: impl FnOnce() -> String) {
         if !holds {
             self.misses.push(miss());
         }
@@ -68,7 +68,7 @@ impl Report {
     }
 }
 
-impl Stage {
+impl Harness {
     /// Creates the directory, and finds the binary under test.
     pub(super) fn new(args: &LiveArgs) -> anyhow::Result<Self> {
         let seed = args.seed.unwrap_or_else(|| u64::from(fastrand::u32(..)));
@@ -80,11 +80,18 @@ impl Stage {
         let folder = folder.with_context(|| format!("no folder in {}", below.display()))?;
         let settings = args.set.clone();
         let program = Program { quipud, settings };
-        let (started, formed) = (Instant::now(), AtomicBool::new(false));
-        let stage = Self { seed, program, folder, started, formed };
-        stage.say(format_args!("seed {seed}, node binary {}", stage.program.quipud.display()));
-        stage.say(format_args!("data, logs and history: {}", stage.folder.path().display()));
-        Ok(stage)
+        let started = Instant::now();
+        let formed = AtomicBool::new(false);
+        let harness = Self { seed, program, folder, started, formed };
+        harness.print_line(format_args!(
+            "seed {seed}, node binary {}",
+            harness.program.quipud.display()
+        ));
+        harness.print_line(format_args!(
+            "data, logs and history: {}",
+            harness.folder.path().display()
+        ));
+        Ok(harness)
     }
 
     pub(super) fn dir(&self) -> &Path {
@@ -115,7 +122,7 @@ impl Stage {
     pub(super) async fn cluster_in(&self, dir: &Path) -> anyhow::Result<LiveCluster> {
         let cluster = LiveCluster::start(self.program.clone(), dir, NODES).await?;
         self.formed();
-        self.say(format_args!("{NODES} nodes: {}", cluster.addresses().join(", ")));
+        self.print_line(format_args!("{NODES} nodes: {}", cluster.addresses().join(", ")));
         Ok(cluster)
     }
 
@@ -132,7 +139,7 @@ impl Stage {
     }
 
     /// Prints a line, prefixed with the seconds since the start.
-    pub(super) fn say(&self, what: impl std::fmt::Display) {
+    pub(super) fn print_line(&self, what: impl std::fmt::Display) {
         let seconds = self.started.elapsed().as_secs_f64();
         print(format_args!("[{seconds:7.2}] {what}"));
     }
@@ -140,17 +147,17 @@ impl Stage {
     /// Prints the report, and returns the exit code.
     pub(super) fn conclude(self, report: Report, keep: bool) -> ExitCode {
         for error in &report.errors_logged {
-            self.say(format_args!("logged: {error}"));
+            self.print_line(format_args!("logged: {error}"));
         }
-        for violation in report.violations.iter().take(TOLD_MAX) {
+        for violation in report.violations.iter().take(PRINTED_MAX) {
             print(format_args!("VIOLATION {violation}"));
             for line in report.history.about(&violation.operations()) {
                 print(format_args!("    {line}"));
             }
         }
-        let untold = report.violations.len().saturating_sub(TOLD_MAX);
-        if untold > 0 {
-            print(format_args!("and {untold} more violations"));
+        let omitted = report.violations.len().saturating_sub(PRINTED_MAX);
+        if omitted > 0 {
+            print(format_args!("and {omitted} more violations"));
         }
         for miss in &report.misses {
             print(format_args!("MISSED {miss}"));
@@ -163,16 +170,16 @@ impl Stage {
             }
             return ExitCode::SUCCESS;
         }
-        self.tell_how_to_reproduce();
+        self.print_reproduce_command();
         self.keep();
         ExitCode::from(EXIT_BROKEN)
     }
 
     /// Reports that the check exceeded its time limit, which counts as a failure of the cluster.
-    pub(super) fn late(self, bound: Duration) -> ExitCode {
-        let seconds = bound.as_secs();
+    pub(super) fn late(self, time_limit: Duration) -> ExitCode {
+        let seconds = time_limit.as_secs();
         print(format_args!("verdict: none, the check was not over after {seconds} s"));
-        self.tell_how_to_reproduce();
+        self.print_reproduce_command();
         self.keep();
         ExitCode::from(EXIT_BROKEN)
     }
@@ -181,8 +188,8 @@ impl Stage {
     /// cluster: a request failed, or a node did not restart.
     pub(super) fn failed(self, error: &anyhow::Error) -> ExitCode {
         let formed = self.formed.load(Ordering::Relaxed);
-        let code = not_carried_out(error);
-        self.tell_how_to_reproduce();
+        let code = could_not_run(error);
+        self.print_reproduce_command();
         self.keep();
         if formed { ExitCode::from(EXIT_BROKEN) } else { code }
     }
@@ -193,10 +200,10 @@ impl Stage {
             "interrupted; the nodes are killed and {} deleted",
             self.dir().display()
         ));
-        ExitCode::from(EXIT_NOT_CARRIED_OUT)
+        ExitCode::from(EXIT_COULD_NOT_RUN)
     }
 
-    fn tell_how_to_reproduce(&self) {
+    fn print_reproduce_command(&self) {
         let mut words: Vec<String> = std::env::args().collect();
         if !words.iter().any(|word| word.starts_with("--seed")) {
             words.extend(["--seed".to_owned(), self.seed.to_string()]);
@@ -210,9 +217,9 @@ impl Stage {
 }
 
 /// Prints why a check could not run.
-pub(super) fn not_carried_out(error: &anyhow::Error) -> ExitCode {
+pub(super) fn could_not_run(error: &anyhow::Error) -> ExitCode {
     print(format_args!("verdict: none, {error:#}"));
-    ExitCode::from(EXIT_NOT_CARRIED_OUT)
+    ExitCode::from(EXIT_COULD_NOT_RUN)
 }
 
 /// All output goes through here. A closed stdout is ignored; the exit code has the result.

@@ -12,14 +12,14 @@ use anyhow::Context as _;
 use comfy_table::{Table, presets};
 use tokio::time::Instant;
 
-use super::{CUTS, Habitat, SPECIMENS, Specimen, check_of};
-use crate::plan::{FaultChoice, Plan, Wishes, Workload};
+use super::{CUTS, Exposure, PLANTED_BUGS, PlantedBug, check_of};
+use crate::plan::{FaultChoice, Plan, PlanOptions, Workload};
 use crate::report::Report;
 use crate::sweep::Sweep;
 
 /// The options of a search for planted bugs.
 #[derive(Debug, Clone)]
-pub struct Visit {
+pub struct BugSearch {
     /// The first seed for each bug.
     pub seed: u64,
     /// Seeds for each bug, at most.
@@ -37,7 +37,7 @@ pub struct Visit {
 /// The result of the search for one bug.
 #[derive(Debug, Clone)]
 struct Verdict {
-    specimen: &'static Specimen,
+    planted_bug: &'static PlantedBug,
     /// The checker that caught the bug, the seed, and the violation's message.
     caught: Option<(&'static str, u64, String)>,
     /// The number of runs.
@@ -48,19 +48,20 @@ struct Verdict {
     took: Duration,
 }
 
-impl Visit {
+impl BugSearch {
     /// Searches for each bug, then runs seeds without a bug, and prints the results. Returns
     /// whether every bug was caught and there was no false alarm. Fails if a run can't start or
     /// leaves no report.
     pub fn run(
         &self,
-        chosen: impl Iterator<Item = &'static Specimen>,
+        chosen: impl Iterator<Item = &'static PlantedBug>,
         clean_runs: u64,
     ) -> anyhow::Result<bool> {
         let mut verdicts = Vec::new();
-        for specimen in chosen {
-            let verdict = self.look_for(specimen)?;
-            let (name, runs) = (specimen.bug.name(), verdict.runs);
+        for planted_bug in chosen {
+            let verdict = self.search_for(planted_bug)?;
+            let name = planted_bug.bug.name();
+            let runs = verdict.runs;
             match &verdict.caught {
                 Some((check, seed, what)) => {
                     println!("{name}: caught by {check}, seed {seed}, {runs} runs\n  {what}");
@@ -77,28 +78,32 @@ impl Visit {
             let clean = Self { runs, ..self.clone() };
             clean.without_a_bug(workload, |report| {
                 alarms += u64::from(!report.violations.is_empty());
-                report.violations.iter().for_each(|it| println!("without a bug: {}", it.what));
+                report
+                    .violations
+                    .iter()
+                    .for_each(|finding| println!("without a bug: {}", finding.what));
                 true
             })?;
         }
         println!("\n{}", table(&verdicts));
-        let caught = verdicts.iter().filter(|it| it.caught.is_some()).count();
+        let caught = verdicts.iter().filter(|verdict| verdict.caught.is_some()).count();
         println!("caught: {caught} of {}", verdicts.len());
         println!("without a bug: {alarms} alarms in {clean_runs} runs");
         Ok(caught == verdicts.len() && alarms == 0)
     }
 
-    fn look_for(&self, specimen: &'static Specimen) -> anyhow::Result<Verdict> {
+    fn search_for(&self, planted_bug: &'static PlantedBug) -> anyhow::Result<Verdict> {
         let started = Instant::now();
-        let (caught, others) = (None, BTreeSet::new());
-        let mut verdict = Verdict { specimen, caught, runs: 0, others, took: Duration::ZERO };
-        match specimen.habitat {
-            Habitat::Seeds(faults) => self.run_seeds(faults, Workload::Mixed, &mut verdict)?,
-            Habitat::Groups(faults) => self.run_seeds(faults, Workload::Groups, &mut verdict)?,
-            Habitat::Kafka(faults) => self.run_seeds(faults, Workload::Kafka, &mut verdict)?,
-            Habitat::Events(faults) => self.run_seeds(faults, Workload::Events, &mut verdict)?,
-            Habitat::Access(faults) => self.run_seeds(faults, Workload::Access, &mut verdict)?,
-            Habitat::Cuts => cut(&mut verdict)?,
+        let caught = None;
+        let others = BTreeSet::new();
+        let mut verdict = Verdict { planted_bug, caught, runs: 0, others, took: Duration::ZERO };
+        match planted_bug.exposure {
+            Exposure::Seeds(faults) => self.run_seeds(faults, Workload::Mixed, &mut verdict)?,
+            Exposure::Groups(faults) => self.run_seeds(faults, Workload::Groups, &mut verdict)?,
+            Exposure::Kafka(faults) => self.run_seeds(faults, Workload::Kafka, &mut verdict)?,
+            Exposure::Events(faults) => self.run_seeds(faults, Workload::Events, &mut verdict)?,
+            Exposure::Access(faults) => self.run_seeds(faults, Workload::Access, &mut verdict)?,
+            Exposure::Cuts => cut(&mut verdict)?,
         }
         verdict.took = started.elapsed();
         Ok(verdict)
@@ -110,11 +115,11 @@ impl Visit {
         workload: Workload,
         verdict: &mut Verdict,
     ) -> anyhow::Result<()> {
-        let bug = verdict.specimen.bug.name();
+        let bug = verdict.planted_bug.bug.name();
         let faults = self.faults.as_deref().unwrap_or(faults);
         let planted = Some(bug.to_owned());
         // The Raft checks fire first, so continue past them if another checker must catch the bug.
-        let to_the_end = !verdict.specimen.checks.contains(&"raft_safety");
+        let to_the_end = !verdict.planted_bug.checks.contains(&"raft_safety");
         let sweep = self.sweep(faults, workload, planted, self.folder.join(bug))?;
         let sweep = Sweep { to_the_end, ..sweep };
         sweep.run(|report| {
@@ -140,8 +145,9 @@ impl Visit {
         folder: PathBuf,
     ) -> anyhow::Result<Sweep> {
         let faults = FaultChoice::parse(faults)?;
-        let (until, faults) = (self.until, &faults);
-        let wishes = |seed| Wishes {
+        let until = self.until;
+        let faults = &faults;
+        let options = |seed| PlanOptions {
             seed,
             until,
             nodes: None,
@@ -152,7 +158,7 @@ impl Visit {
         };
         let seeds = self.seed..self.seed.saturating_add(self.runs);
         Ok(Sweep {
-            plans: seeds.map(|seed| Plan::draw(&wishes(seed))).collect(),
+            plans: seeds.map(|seed| Plan::draw(&options(seed))).collect(),
             folder,
             jobs: self.jobs.get(),
             trace_text: false,
@@ -167,7 +173,7 @@ impl Verdict {
         self.runs += 1;
         for found in &report.violations {
             let Some(check) = check_of(&found.kind) else { continue };
-            if !self.specimen.checks.contains(&check) {
+            if !self.planted_bug.checks.contains(&check) {
                 self.others.insert(check);
             } else if self.caught.is_none() {
                 self.caught = Some((check, report.seed, found.what.clone()));
@@ -180,7 +186,7 @@ impl Verdict {
 fn cut(verdict: &mut Verdict) -> anyhow::Result<()> {
     let output = Command::new(std::env::current_exe()?)
         .args(["cuts", "--rocks-cuts", "0", "--workloads", "4"])
-        .env("QUIPU_ZOO", verdict.specimen.bug.name())
+        .env("QUIPU_ZOO", verdict.planted_bug.bug.name())
         .stdin(Stdio::null())
         .output()
         .context("can't start a process for the cuts")?;
@@ -197,30 +203,30 @@ fn table(verdicts: &[Verdict]) -> String {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING);
     table.set_header(["bug", "breaks", "caught by", "seed", "runs", "seconds", "faults"]);
-    for it in verdicts {
-        let (check, seed) = match &it.caught {
+    for verdict in verdicts {
+        let (check, seed) = match &verdict.caught {
             Some((check, seed, _)) => ((*check).to_owned(), seed.to_string()),
-            None if it.others.is_empty() => ("NOT CAUGHT".to_owned(), String::new()),
+            None if verdict.others.is_empty() => ("NOT CAUGHT".to_owned(), String::new()),
             None => {
-                let others: Vec<&str> = it.others.iter().copied().collect();
+                let others: Vec<&str> = verdict.others.iter().copied().collect();
                 (format!("NOT CAUGHT, but {}", others.join(", ")), String::new())
             }
         };
-        let faults = match it.specimen.habitat {
-            Habitat::Seeds(faults) => faults.to_owned(),
-            Habitat::Groups(faults) => format!("{faults}; groups"),
-            Habitat::Kafka(faults) => format!("{faults}; Kafka clients"),
-            Habitat::Events(faults) => format!("{faults}; events"),
-            Habitat::Access(faults) => format!("{faults}; users"),
-            Habitat::Cuts => "every write and sync of one node".to_owned(),
+        let faults = match verdict.planted_bug.exposure {
+            Exposure::Seeds(faults) => faults.to_owned(),
+            Exposure::Groups(faults) => format!("{faults}; groups"),
+            Exposure::Kafka(faults) => format!("{faults}; Kafka clients"),
+            Exposure::Events(faults) => format!("{faults}; events"),
+            Exposure::Access(faults) => format!("{faults}; users"),
+            Exposure::Cuts => "every write and sync of one node".to_owned(),
         };
         table.add_row([
-            it.specimen.bug.name().to_owned(),
-            it.specimen.breaks.to_owned(),
+            verdict.planted_bug.bug.name().to_owned(),
+            verdict.planted_bug.breaks.to_owned(),
             check,
             seed,
-            it.runs.to_string(),
-            format!("{:.0}", it.took.as_secs_f64()),
+            verdict.runs.to_string(),
+            format!("{:.0}", verdict.took.as_secs_f64()),
             faults,
         ]);
     }
@@ -232,13 +238,13 @@ pub fn list() -> String {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING);
     table.set_header(["bug", "what is wrong", "breaks", "must be caught by"]);
-    for it in SPECIMENS {
-        let quick = if it.quick { " (quick)" } else { "" };
+    for planted in PLANTED_BUGS {
+        let quick = if planted.quick { " (quick)" } else { "" };
         table.add_row([
-            format!("{}{quick}", it.bug.name()),
-            it.bug.what().to_owned(),
-            it.breaks.to_owned(),
-            it.checks.join(" or "),
+            format!("{}{quick}", planted.bug.name()),
+            planted.bug.what().to_owned(),
+            planted.breaks.to_owned(),
+            planted.checks.join(" or "),
         ]);
     }
     table.to_string()

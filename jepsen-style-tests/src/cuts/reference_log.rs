@@ -15,11 +15,11 @@ use node_core::time::EntryTime;
 use quipu_batch::{BatchBuilder, Compression, ProducerIdentity, Record};
 
 /// A checkpoint every few entries, so that a short log has several.
-const CHECKPOINT_LIST: CheckpointLimits = CheckpointLimits { bytes: 600, ms: u64::MAX };
+const CHECKPOINT_LIMITS: CheckpointLimits = CheckpointLimits { bytes: 600, ms: u64::MAX };
 
 /// One group's reference log.
 #[derive(Debug, Clone)]
-pub(super) struct Story {
+pub(super) struct ReferenceLog {
     pub(super) group: GroupId,
     is_partition: bool,
     /// By index, from 0.
@@ -36,7 +36,7 @@ pub(super) struct Expected {
     pub(super) checkpoints: BTreeMap<u64, Bytes>,
 }
 
-impl Story {
+impl ReferenceLog {
     /// Draws a log of `length` entries.
     pub(super) fn draw(
         group: GroupId,
@@ -44,11 +44,12 @@ impl Story {
         length: u64,
         rng: &mut fastrand::Rng,
     ) -> Self {
-        let mut story =
+        let mut reference =
             Self { group, is_partition, entries: Vec::new(), snapshots: BTreeMap::new() };
-        let mut state = PartitionState::new(CHECKPOINT_LIST);
+        let mut state = PartitionState::new(CHECKPOINT_LIMITS);
         let mut table = GroupTable::default();
-        let (mut term, mut sequence) = (1, 0);
+        let mut term = 1;
+        let mut sequence = 0;
         for index in 0..length {
             let new_term = index > 0 && rng.u8(0..6) == 0;
             term += u64::from(new_term);
@@ -62,20 +63,20 @@ impl Story {
             let entry = HarnessEntry { at, command };
             if is_partition {
                 apply(&mut state, &entry, |position, checkpoint| {
-                    story.snapshots.insert(position.index, (position, checkpoint));
+                    reference.snapshots.insert(position.index, (position, checkpoint));
                 });
             } else {
                 apply_to_table(&mut table, &entry);
-                story.snapshots.insert(index, (at, table.encode_snapshot()));
+                reference.snapshots.insert(index, (at, table.encode_snapshot()));
             }
-            story.entries.push(entry);
+            reference.entries.push(entry);
         }
-        story
+        reference
     }
 
     pub(super) fn kind(&self) -> HarnessKind {
         if self.is_partition {
-            HarnessKind::Partition(CHECKPOINT_LIST)
+            HarnessKind::Partition(CHECKPOINT_LIMITS)
         } else {
             HarnessKind::Coordinator
         }
@@ -98,9 +99,10 @@ impl Story {
     pub(super) fn stale_entry(&self, first: u64, index: u64) -> Option<HarnessEntry> {
         let term = self.entry(first.checked_sub(1)?)?.at.term;
         let at = RaftPosition { term, index };
-        let command = match self.is_partition {
-            true => append_of(index, &format!("overruled {index}"), None),
-            false => table_command(index),
+        let command = if self.is_partition {
+            append_of(index, &format!("overruled {index}"), None)
+        } else {
+            table_command(index)
         };
         Some(HarnessEntry { at, command })
     }
@@ -109,9 +111,10 @@ impl Story {
     /// including `applied`.
     pub(super) fn expected(&self, applied: Option<u64>, began: Option<u64>) -> Option<Expected> {
         let Some(applied) = applied else {
-            let state = match self.is_partition {
-                true => PartitionState::new(CHECKPOINT_LIST).checkpoint(),
-                false => GroupTable::default().encode_snapshot(),
+            let state = if self.is_partition {
+                PartitionState::new(CHECKPOINT_LIMITS).checkpoint()
+            } else {
+                GroupTable::default().encode_snapshot()
             };
             return Some(Expected { state, checkpoints: BTreeMap::new() });
         };
@@ -121,7 +124,7 @@ impl Story {
         let mut checkpoints = BTreeMap::new();
         let state = if self.is_partition {
             let mut state = match begins {
-                None => PartitionState::new(CHECKPOINT_LIST),
+                None => PartitionState::new(CHECKPOINT_LIMITS),
                 Some((at, state_bytes)) => {
                     checkpoints.insert(at.index, state_bytes.clone());
                     PartitionState::from_checkpoint(state_bytes.clone()).ok()?

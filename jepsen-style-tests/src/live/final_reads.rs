@@ -17,24 +17,24 @@ use crate::violation::Violation;
 /// Each replica must be readable to its end within this time after the last fault.
 const WITHIN: Duration = Duration::from_secs(60);
 
-const AGAIN_AFTER: Duration = Duration::from_millis(100);
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 const FETCH_BYTES: u32 = 4 << 20;
 
 const PROCESS: &str = "survey";
 
 /// Reads every partition from every node, and records the logs in the history.
-pub(super) async fn survey(
+pub(super) async fn read_final_logs(
     cluster: &LiveCluster,
     client: &Client,
     topic: (&str, u32),
     recorder: &Recorder,
 ) -> Vec<Violation> {
-    survey_nodes(&cluster.ids(), client, topic, recorder).await
+    read_final_logs_of(&cluster.ids(), client, topic, recorder).await
 }
 
 /// Does the final reads of nodes that are not children of this process.
-pub(super) async fn survey_nodes(
+pub(super) async fn read_final_logs_of(
     nodes: &[u64],
     client: &Client,
     (topic, partitions): (&str, u32),
@@ -43,8 +43,8 @@ pub(super) async fn survey_nodes(
     let mut violations = Vec::new();
     for partition in 0..partitions {
         for node in nodes.iter().copied() {
-            let op = recorder.invoke(PROCESS, Call::FinalLog { partition, node });
-            match survey_one(client, node, (topic, partition)).await {
+            let op = recorder.invoke(PROCESS, Call::Survey { partition, node });
+            match read_final_log(client, node, (topic, partition)).await {
                 Ok(log) => recorder.ok(PROCESS, op, log),
                 Err(error) => {
                     let what =
@@ -59,7 +59,7 @@ pub(super) async fn survey_nodes(
     violations
 }
 
-async fn survey_one(
+async fn read_final_log(
     client: &Client,
     node: u64,
     (topic, partition): (&str, u32),
@@ -71,7 +71,7 @@ async fn survey_one(
             // Retrying does not help against corruption.
             Err(error @ (ReadError::Corrupt { .. } | ReadError::Gap { .. })) => return Err(error),
             Err(error) if Instant::now() >= deadline => return Err(error),
-            Err(_) => sleep(AGAIN_AFTER).await,
+            Err(_) => sleep(RETRY_BACKOFF).await,
         }
     };
     let end = start + u64::try_from(values.len()).expect("a usize fits");
@@ -79,7 +79,7 @@ async fn survey_one(
     let chain_hash = loop {
         match admin.describe_replica(node, topic, partition, Some(end)).await {
             Ok(replica) => break replica.chain_hash.filter(|_| replica.chain_hash_offset == end),
-            Err(_) if Instant::now() < deadline => sleep(AGAIN_AFTER).await,
+            Err(_) if Instant::now() < deadline => sleep(RETRY_BACKOFF).await,
             // The verdict counts a missing hash as a disagreement.
             Err(_) => break None,
         }
@@ -105,7 +105,8 @@ pub(super) async fn read_all(
         Err(ReadError::OffsetOutOfRange { log_start_offset, .. }) => log_start_offset,
         Err(error) => return Err(error),
     };
-    let (mut values, mut offset) = (Vec::new(), start);
+    let mut values = Vec::new();
+    let mut offset = start;
     loop {
         let fetched = client.fetch(topic, partition, offset, options.clone()).await?;
         for record in &fetched.records {

@@ -7,30 +7,31 @@ use crate::history::{Call, History, What};
 
 /// Timeliness statistics of the appends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct Promptness {
+pub(super) struct Timeliness {
     /// Appends that were invoked.
-    pub(super) asked: usize,
+    pub(super) invoked: usize,
     /// Appends that were not acknowledged within the deadline.
     pub(super) late: usize,
     /// The longest time between two acknowledgements of one partition.
     pub(super) stall: Duration,
 }
 
-impl Promptness {
-    pub(super) fn of(history: &History, deadline: Duration) -> Promptness {
+impl Timeliness {
+    pub(super) fn of(history: &History, deadline: Duration) -> Timeliness {
         let deadline_us = u64::try_from(deadline.as_micros()).unwrap_or(u64::MAX);
         let mut waiting: BTreeMap<u64, (u32, u64)> = BTreeMap::new();
         let mut last: BTreeMap<u32, u64> = BTreeMap::new();
-        let (mut found, mut stall_us) = (Promptness::default(), 0);
+        let mut found = Timeliness::default();
+        let mut stall_us = 0;
         for event in &history.events {
             match &event.what {
                 What::Invoke { op, call: Call::Append { partition, .. } } => {
-                    found.asked += 1;
+                    found.invoked += 1;
                     waiting.insert(*op, (*partition, event.at_us));
                 }
                 What::Ok { op, .. } => {
-                    let Some((partition, asked_us)) = waiting.remove(op) else { continue };
-                    found.late += usize::from(event.at_us.saturating_sub(asked_us) > deadline_us);
+                    let Some((partition, invoked_us)) = waiting.remove(op) else { continue };
+                    found.late += usize::from(event.at_us.saturating_sub(invoked_us) > deadline_us);
                     let before = last.insert(partition, event.at_us).unwrap_or(event.at_us);
                     stall_us = event.at_us.saturating_sub(before).max(stall_us);
                 }
@@ -53,7 +54,7 @@ mod tests {
         Event { at_us: at_ms * 1_000, process: "p".to_owned(), what }
     }
 
-    fn asked(op: u64, partition: u32) -> What {
+    fn invoked(op: u64, partition: u32) -> What {
         What::Invoke { op, call: Call::Append { partition, values: vec![op] } }
     }
 
@@ -64,18 +65,18 @@ mod tests {
     #[test]
     fn late_and_unanswered_appends_are_counted_and_the_longest_stall_is_of_one_partition() {
         let events = vec![
-            at(0, asked(1, 0)),
-            at(0, asked(2, 1)),
+            at(0, invoked(1, 0)),
+            at(0, invoked(2, 1)),
             at(10, acked(1)),
             at(20, acked(2)),
-            at(30, asked(3, 0)),
-            at(40, asked(4, 1)),
+            at(30, invoked(3, 0)),
+            at(40, invoked(4, 1)),
             at(50, acked(4)),
             at(2_100, acked(3)),
-            at(2_200, asked(5, 0)),
+            at(2_200, invoked(5, 0)),
         ];
-        let found = Promptness::of(&History { events }, Duration::from_secs(2));
+        let found = Timeliness::of(&History { events }, Duration::from_secs(2));
         let stall = Duration::from_millis(2_090);
-        assert_eq!(found, Promptness { asked: 5, late: 2, stall });
+        assert_eq!(found, Timeliness { invoked: 5, late: 2, stall });
     }
 }

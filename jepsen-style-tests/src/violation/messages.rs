@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use super::{Place, Violation};
+use super::{LogPosition, Violation};
 
-impl fmt::Display for Place {
+impl fmt::Display for LogPosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "partition {}, offset {}", self.partition, self.offset)
     }
@@ -13,19 +13,19 @@ impl fmt::Display for Place {
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Lost { place, value, append, node, .. } => write!(
+            Self::Lost { position, value, append, node, .. } => write!(
                 f,
-                "lost: record {value} was acknowledged at {place} (operation {append}), and the \
+                "lost: record {value} was acknowledged at {position} (operation {append}), and the \
                  log that node {node} serves at the end does not have it there"
             ),
-            Self::SeenThenGone { place, value, read, node, .. } => write!(
+            Self::SeenThenGone { position, value, read, node, .. } => write!(
                 f,
-                "unread: record {value} was read at {place} (operation {read}), and the log that \
-                 node {node} serves at the end does not have it there"
+                "unread: record {value} was read at {position} (operation {read}), and the log \
+                 that node {node} serves at the end does not have it there"
             ),
-            Self::TwoValuesAtOffset { place, seen: [a, b] } => write!(
+            Self::TwoValuesAtOffset { position, seen: [a, b] } => write!(
                 f,
-                "inconsistent: {place} holds record {} for operation {} and record {} for \
+                "inconsistent: {position} holds record {} for operation {} and record {} for \
                  operation {}",
                 a.value, a.operation, b.value, b.operation
             ),
@@ -35,9 +35,9 @@ impl fmt::Display for Violation {
                  (operation {}) and at offset {} (operation {})",
                 a.offset, a.operation, b.offset, b.operation
             ),
-            Self::OffsetMissing { place, shown_by } => write!(
+            Self::OffsetMissing { position, shown_by } => write!(
                 f,
-                "hole: no append can stand at {place}, and operation {shown_by} shows that the \
+                "hole: no append can stand at {position}, and operation {shown_by} shows that the \
                  log goes on behind it"
             ),
             Self::BatchesOverlap { partition, appends: [a, b], .. } => write!(
@@ -73,7 +73,7 @@ impl Violation {
                 "condition held: in partition {partition}, append {append} expected the end \
                  {end}, and was refused because the end was {end}"
             ),
-            Self::RetryMoved { partition, told: [a, b] } => write!(
+            Self::RetryMoved { partition, reported: [a, b] } => write!(
                 f,
                 "retry moved: in partition {partition}, one batch of a producer stands at offset \
                  {} for operation {} and at offset {} for operation {}",
@@ -125,20 +125,22 @@ impl Violation {
                  older than {staleness_ms} ms, and append {append}, which ends at {needed}, had \
                  been acknowledged longer ago than that"
             ),
-            Self::PollJumped { consumer, place, found, poll, .. } if *found < place.offset => {
+            Self::PollJumped { consumer, position, found, poll, .. }
+                if *found < position.offset =>
+            {
                 write!(
                     f,
-                    "poll went back: consumer {consumer} was at {place} and was given offset \
+                    "poll went back: consumer {consumer} was at {position} and was given offset \
                      {found} again (operation {poll})"
                 )
             }
-            Self::PollJumped { consumer, place, found, poll, .. } => write!(
+            Self::PollJumped { consumer, position, found, poll, .. } => write!(
                 f,
-                "poll skipped: consumer {consumer} was at {place} and was given offset {found} \
+                "poll skipped: consumer {consumer} was at {position} and was given offset {found} \
                  next (operation {poll})"
             ),
-            Self::PhantomRead { place, value, read, why, .. } => {
-                write!(f, "phantom: read {read} returned record {value} at {place}, {why}")
+            Self::PhantomRead { position, value, read, why, .. } => {
+                write!(f, "phantom: read {read} returned record {value} at {position}, {why}")
             }
             Self::DamagedRead { read, reason } => write!(f, "damaged: read {read}: {reason}"),
             other => other.fmt_groups(f),
@@ -176,9 +178,9 @@ impl Violation {
                 "two owners: group {group}, partition {partition}: commit {b} of one member was \
                  accepted after commit {a} of another one, in no later generation"
             ),
-            Self::NeverDelivered { group, place, value, append } => write!(
+            Self::NeverDelivered { group, position, value, append } => write!(
                 f,
-                "never delivered: record {value} was acknowledged at {place} (operation \
+                "never delivered: record {value} was acknowledged at {position} (operation \
                  {append}), and no member of group {group} was given it"
             ),
             other => other.fmt_cluster(f),
@@ -188,24 +190,24 @@ impl Violation {
     /// Formats violations of replicas and nodes.
     fn fmt_cluster(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::ReplicasDiffer { place, nodes: [a, b], surveys } => write!(
+            Self::ReplicasDiffer { position, nodes: [a, b], final_reads } => write!(
                 f,
-                "replicas differ: nodes {a} and {b} have different chain hashes below {place} \
+                "replicas differ: nodes {a} and {b} have different chain hashes below {position} \
                  (operations {} and {})",
-                surveys[0], surveys[1]
+                final_reads[0], final_reads[1]
             ),
-            Self::BatchesDiffer { place, nodes: [a, b], surveys } => write!(
+            Self::BatchesDiffer { position, nodes: [a, b], final_reads } => write!(
                 f,
-                "batches differ: nodes {a} and {b} hold different bytes at {place} (operations {} \
-                 and {})",
-                surveys[0], surveys[1]
+                "batches differ: nodes {a} and {b} hold different bytes at {position} (operations \
+                 {} and {})",
+                final_reads[0], final_reads[1]
             ),
             Self::MetadataDiffer { index, nodes: [a, b] } => write!(
                 f,
                 "metadata differ: nodes {a} and {b} have applied the log up to index {index} and \
                  made different metadata of it"
             ),
-            Self::Told { what, .. } => f.write_str(what),
+            Self::Other { what, .. } => f.write_str(what),
             Self::Level(violation) => fmt::Display::fmt(violation, f),
             Self::Raft(violation) => fmt::Display::fmt(violation, f),
             Self::NotServing { what } => {

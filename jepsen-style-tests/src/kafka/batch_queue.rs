@@ -13,11 +13,11 @@ use kafka_protocol::error::ResponseError;
 use quipu_batch::{ProducerIdentity, sequence_add};
 
 /// `max.in.flight.requests.per.connection`: the highest value that preserves ordering.
-const UNDER_WAY_MAX: usize = 5;
+const IN_FLIGHT_MAX: usize = 5;
 
 /// The incomplete batches, in sequence order.
 #[derive(Debug)]
-pub(super) struct Line<T> {
+pub(super) struct BatchQueue<T> {
     producer: u64,
     epoch: u16,
     sequence_next: u32,
@@ -32,15 +32,15 @@ struct Batch<T> {
     count: u32,
     state: State,
     /// An earlier attempt has an unknown outcome.
-    is_doubtful: bool,
+    outcome_unknown: bool,
     what: T,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
     Waiting,
-    UnderWay,
-    Again,
+    InFlight,
+    Retry,
 }
 
 /// How one attempt ended.
@@ -57,25 +57,26 @@ pub(super) enum Attempt {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict<T> {
     Appended(T, Option<i64>),
-    /// `is_doubtful`: an earlier attempt may have been written.
+    /// `outcome_unknown`: an earlier attempt may have been written.
     Failed {
         what: T,
         error: ResponseError,
-        is_doubtful: bool,
+        outcome_unknown: bool,
     },
     /// The batch will be retried.
-    Again,
+    Retry,
 }
 
-impl<T> Line<T> {
+impl<T> BatchQueue<T> {
     pub(super) fn new(producer: u64) -> Self {
         let batches = VecDeque::new();
         Self { producer, epoch: 0, sequence_next: 0, batches, wants_epoch: false }
     }
 
     pub(super) fn push(&mut self, count: u32, what: T) {
-        let (sequence, state) = (self.sequence_next, State::Waiting);
-        self.batches.push_back(Batch { sequence, count, state, is_doubtful: false, what });
+        let sequence = self.sequence_next;
+        let state = State::Waiting;
+        self.batches.push_back(Batch { sequence, count, state, outcome_unknown: false, what });
         self.sequence_next = sequence_add(sequence, count);
     }
 
@@ -85,24 +86,26 @@ impl<T> Line<T> {
 
     /// Returns the next batch that may be sent, and marks it as in flight.
     pub(super) fn next(&mut self) -> Option<(ProducerIdentity, &T)> {
-        let under_way = self.batches.iter().filter(|it| it.state == State::UnderWay).count();
-        if self.wants_epoch && under_way == 0 {
-            self.number_anew();
+        let in_flight = self.batches.iter().filter(|batch| batch.state == State::InFlight).count();
+        if self.wants_epoch && in_flight == 0 {
+            self.bump_epoch();
         }
-        let is_again = |batch: &Batch<T>| batch.state == State::Again;
-        let place = match self.batches.iter().any(is_again) {
-            _ if self.wants_epoch || under_way >= UNDER_WAY_MAX => None,
-            true => self.batches.front().is_some_and(is_again).then_some(0),
-            false => self.batches.iter().position(|it| it.state == State::Waiting),
+        let needs_retry = |batch: &Batch<T>| batch.state == State::Retry;
+        let index = if self.wants_epoch || in_flight >= IN_FLIGHT_MAX {
+            None
+        } else if self.batches.iter().any(needs_retry) {
+            self.batches.front().is_some_and(needs_retry).then_some(0)
+        } else {
+            self.batches.iter().position(|batch| batch.state == State::Waiting)
         };
-        let batch = self.batches.get_mut(place?)?;
-        batch.state = State::UnderWay;
+        let batch = self.batches.get_mut(index?)?;
+        batch.state = State::InFlight;
         let sequence_first = batch.sequence;
         let identity = ProducerIdentity { id: self.producer, epoch: self.epoch, sequence_first };
         Some((identity, &batch.what))
     }
 
-    fn number_anew(&mut self) {
+    fn bump_epoch(&mut self) {
         self.wants_epoch = false;
         self.epoch += 1;
         self.sequence_next = 0;
@@ -114,40 +117,40 @@ impl<T> Line<T> {
 
     /// Handles the result of an attempt to send the batch with this sequence.
     pub(super) fn ended(&mut self, sequence: u32, attempt: Attempt) -> Option<Verdict<T>> {
-        let place = self.batches.iter().position(|it| it.sequence == sequence)?;
-        let batch = &mut self.batches[place];
-        batch.state = State::Again;
+        let index = self.batches.iter().position(|batch| batch.sequence == sequence)?;
+        let batch = &mut self.batches[index];
+        batch.state = State::Retry;
         let (error, log_start) = match attempt {
-            Attempt::Appended(offset) => return self.appended(place, Some(offset)),
+            Attempt::Appended(offset) => return self.appended(index, Some(offset)),
             // The batch was written so long ago that the broker no longer knows its offset.
             Attempt::Refused(ResponseError::DuplicateSequenceNumber, _) => {
-                return self.appended(place, None);
+                return self.appended(index, None);
             }
             Attempt::NoAnswer => {
-                batch.is_doubtful = true;
-                return Some(Verdict::Again);
+                batch.outcome_unknown = true;
+                return Some(Verdict::Retry);
             }
             Attempt::Refused(error, log_start) => (error, log_start),
         };
         match error {
-            ResponseError::OutOfOrderSequenceNumber => self.wants_epoch |= place == 0,
+            ResponseError::OutOfOrderSequenceNumber => self.wants_epoch |= index == 0,
             // Without a log start offset in the response, just retry.
             ResponseError::UnknownProducerId => self.wants_epoch |= log_start >= 0,
             // A leader that was deposed during the append also returns these errors.
-            error if error.is_retriable() => batch.is_doubtful = true,
+            error if error.is_retriable() => batch.outcome_unknown = true,
             error => {
-                let Batch { what, is_doubtful, .. } = self.batches.remove(place)?;
-                let is_doubtful = is_doubtful || error == ResponseError::UnknownServerError;
+                let Batch { what, outcome_unknown, .. } = self.batches.remove(index)?;
+                let outcome_unknown = outcome_unknown || error == ResponseError::UnknownServerError;
                 // The dropped batch leaves a gap in the sequences.
                 self.wants_epoch = true;
-                return Some(Verdict::Failed { what, error, is_doubtful });
+                return Some(Verdict::Failed { what, error, outcome_unknown });
             }
         }
-        Some(Verdict::Again)
+        Some(Verdict::Retry)
     }
 
-    fn appended(&mut self, place: usize, offset: Option<i64>) -> Option<Verdict<T>> {
-        Some(Verdict::Appended(self.batches.remove(place)?.what, offset))
+    fn appended(&mut self, index: usize, offset: Option<i64>) -> Option<Verdict<T>> {
+        Some(Verdict::Appended(self.batches.remove(index)?.what, offset))
     }
 
     /// The incomplete batches.
@@ -161,14 +164,16 @@ mod tests {
     use super::*;
 
     /// A queue of `count` batches with one record each.
-    fn line(count: u32) -> Line<u32> {
-        let mut line = Line::new(7);
-        (0..count).for_each(|what| line.push(1, what));
-        line
+    fn queue(count: u32) -> BatchQueue<u32> {
+        let mut queue = BatchQueue::new(7);
+        (0..count).for_each(|what| queue.push(1, what));
+        queue
     }
 
-    fn sent(line: &mut Line<u32>) -> Vec<(u16, u32, u32)> {
-        let next = || line.next().map(|(it, what)| (it.epoch, it.sequence_first, *what));
+    fn sent(queue: &mut BatchQueue<u32>) -> Vec<(u16, u32, u32)> {
+        let next = || {
+            queue.next().map(|(identity, what)| (identity.epoch, identity.sequence_first, *what))
+        };
         std::iter::from_fn(next).collect()
     }
 
@@ -177,52 +182,52 @@ mod tests {
     }
 
     #[test]
-    fn five_batches_are_under_way_and_failed_ones_go_one_by_one() {
-        let mut line = line(7);
-        assert_eq!(sent(&mut line), [(0, 0, 0), (0, 1, 1), (0, 2, 2), (0, 3, 3), (0, 4, 4)]);
-        line.ended(0, refused(ResponseError::NotLeaderOrFollower));
+    fn five_batches_are_in_flight_and_retries_go_one_by_one() {
+        let mut queue = queue(7);
+        assert_eq!(sent(&mut queue), [(0, 0, 0), (0, 1, 1), (0, 2, 2), (0, 3, 3), (0, 4, 4)]);
+        queue.ended(0, refused(ResponseError::NotLeaderOrFollower));
         for sequence in 1..5 {
-            line.ended(sequence, refused(ResponseError::OutOfOrderSequenceNumber));
+            queue.ended(sequence, refused(ResponseError::OutOfOrderSequenceNumber));
         }
         for sequence in 0..5 {
-            assert_eq!(sent(&mut line)[0], (0, sequence, sequence));
+            assert_eq!(sent(&mut queue)[0], (0, sequence, sequence));
             let offset = i64::from(sequence);
-            let ended = line.ended(sequence, Attempt::Appended(offset));
+            let ended = queue.ended(sequence, Attempt::Appended(offset));
             assert_eq!(ended, Some(Verdict::Appended(sequence, Some(offset))));
         }
-        assert_eq!(line.len(), 2);
+        assert_eq!(queue.len(), 2);
     }
 
     #[test]
     fn a_duplicate_is_a_success() {
-        let mut line = line(1);
-        assert_eq!(sent(&mut line), [(0, 0, 0)]);
-        assert_eq!(line.ended(0, Attempt::NoAnswer), Some(Verdict::Again));
-        assert_eq!(sent(&mut line), [(0, 0, 0)]);
-        let ended = line.ended(0, refused(ResponseError::DuplicateSequenceNumber));
+        let mut queue = queue(1);
+        assert_eq!(sent(&mut queue), [(0, 0, 0)]);
+        assert_eq!(queue.ended(0, Attempt::NoAnswer), Some(Verdict::Retry));
+        assert_eq!(sent(&mut queue), [(0, 0, 0)]);
+        let ended = queue.ended(0, refused(ResponseError::DuplicateSequenceNumber));
         assert_eq!(ended, Some(Verdict::Appended(0, None)));
     }
 
     #[test]
-    fn the_oldest_batch_told_to_be_out_of_order_is_written_with_the_next_epoch() {
-        let mut line = line(3);
-        assert_eq!(sent(&mut line).len(), 3);
-        line.ended(0, refused(ResponseError::OutOfOrderSequenceNumber));
-        assert_eq!(sent(&mut line), [], "two are under way");
-        line.ended(1, Attempt::NoAnswer);
-        line.ended(2, Attempt::NoAnswer);
-        assert_eq!(sent(&mut line), [(1, 0, 0), (1, 1, 1), (1, 2, 2)]);
+    fn a_sequence_error_for_the_oldest_batch_bumps_the_epoch() {
+        let mut queue = queue(3);
+        assert_eq!(sent(&mut queue).len(), 3);
+        queue.ended(0, refused(ResponseError::OutOfOrderSequenceNumber));
+        assert_eq!(sent(&mut queue), [], "two are under way");
+        queue.ended(1, Attempt::NoAnswer);
+        queue.ended(2, Attempt::NoAnswer);
+        assert_eq!(sent(&mut queue), [(1, 0, 0), (1, 1, 1), (1, 2, 2)]);
     }
 
     #[test]
-    fn what_can_not_be_repeated_fails_and_leaves_no_gap() {
-        let mut line = line(2);
-        assert_eq!(sent(&mut line).len(), 2);
+    fn a_fatal_error_fails_the_batch_and_leaves_no_sequence_gap() {
+        let mut queue = queue(2);
+        assert_eq!(sent(&mut queue).len(), 2);
         let error = ResponseError::MessageTooLarge;
-        let failed = Verdict::Failed { what: 0, error, is_doubtful: false };
-        assert_eq!(line.ended(0, refused(error)), Some(failed));
-        line.ended(1, refused(ResponseError::OutOfOrderSequenceNumber));
-        assert_eq!(sent(&mut line), [(1, 0, 1)]);
-        assert_eq!(line.into_rest().collect::<Vec<_>>(), [1]);
+        let failed = Verdict::Failed { what: 0, error, outcome_unknown: false };
+        assert_eq!(queue.ended(0, refused(error)), Some(failed));
+        queue.ended(1, refused(ResponseError::OutOfOrderSequenceNumber));
+        assert_eq!(sent(&mut queue), [(1, 0, 1)]);
+        assert_eq!(queue.into_rest().collect::<Vec<_>>(), [1]);
     }
 }

@@ -13,12 +13,12 @@ use crate::violation::Violation;
 
 /// Builds a history of partition 0 and group "g". Methods that invoke an operation return its
 /// number.
-pub(crate) struct Story {
+pub(crate) struct Scenario {
     recorder: Recorder,
     trace: Trace,
 }
 
-impl Story {
+impl Scenario {
     pub(crate) fn new() -> Self {
         let trace = Trace::new();
         trace.set_outside_now(Duration::ZERO);
@@ -99,12 +99,18 @@ impl Story {
         self.invoke(Call::ReadAt { partition: 0, node, from, level })
     }
 
-    pub(crate) fn records_as_of(&self, op: u64, values: &[u64], end: u64, told_ms: Option<u64>) {
+    pub(crate) fn records_as_of(
+        &self,
+        op: u64,
+        values: &[u64],
+        end: u64,
+        reported_ms: Option<u64>,
+    ) {
         let values = values.to_vec();
-        self.ok(op, Answer::RecordsAsOf { values, end, staleness_ms: told_ms });
+        self.ok(op, Answer::RecordsAsOf { values, end, staleness_ms: reported_ms });
     }
 
-    pub(crate) fn has_read_at(&self, node: u64, from: u64, values: &[u64], end: u64) -> u64 {
+    pub(crate) fn completed_read_at(&self, node: u64, from: u64, values: &[u64], end: u64) -> u64 {
         let op = self.read_at(node, from, Level::Committed);
         self.records_as_of(op, values, end, None);
         op
@@ -118,7 +124,7 @@ impl Story {
     }
 
     /// Records a completed seek.
-    pub(crate) fn sought(&self, consumer: &str, offset: u64) -> u64 {
+    pub(crate) fn seeked(&self, consumer: &str, offset: u64) -> u64 {
         let op = self.invoke(Call::Seek { consumer: consumer.to_owned(), partition: 0, offset });
         self.ok(op, Answer::Done);
         op
@@ -132,8 +138,8 @@ impl Story {
     }
 
     /// Records a node's final log.
-    pub(crate) fn survey(&self, node: u64, values: &[u64], chain_hash: &str) -> u64 {
-        let op = self.invoke(Call::FinalLog { partition: 0, node });
+    pub(crate) fn final_read(&self, node: u64, values: &[u64], chain_hash: &str) -> u64 {
+        let op = self.invoke(Call::Survey { partition: 0, node });
         let chain_hash = Some(chain_hash.to_owned());
         self.ok(op, Answer::Log { start: 0, values: values.to_vec(), chain_hash });
         op
@@ -192,14 +198,14 @@ impl Story {
         op
     }
 
-    pub(crate) fn has_read(&self, from: u64, values: &[u64], end: u64) -> u64 {
+    pub(crate) fn completed_read(&self, from: u64, values: &[u64], end: u64) -> u64 {
         let op = self.read(from);
         self.records(op, values, end);
         op
     }
 
     /// Runs one checker. Also asserts that the operations named by a violation reproduce it alone.
-    pub(crate) fn judge(
+    pub(crate) fn run_check(
         &self,
         check: impl Fn(&Case<'_>) -> Result<(), Violation>,
     ) -> Result<(), Violation> {
