@@ -31,7 +31,7 @@ impl Atlas {
     pub fn scan<'a>(disks: impl IntoIterator<Item = (u64, &'a MemoryEngine)>) -> Self {
         let mut atlas = Self::default();
         for (node, disk) in disks {
-            let corrupted = disk.harmed_keys();
+            let corrupted = disk.damaged_keys();
             disk.for_each_row(|space, key, value| match space {
                 Space::Log => {
                     let Some((group, index)) = keys::parse_log_entry(key) else { return };

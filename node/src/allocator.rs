@@ -108,7 +108,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn freed_memory_is_not_kept_during_heavy_reads_and_a_while_after() {
-        let reserved = node::metrics::Now::default();
+        let reserved = node::metrics::GaugeMetric::default();
         let (sender, delays) = std::sync::mpsc::channel();
         let gauge = reserved.clone();
         tokio::spawn(adapt_purge_delay(

@@ -83,7 +83,7 @@ fn main() -> ExitCode {
     let runtime = match runtime.enable_all().thread_keep_alive(limits::IDLE_THREAD_KEPT).build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            telemetry::last_words(&format!("cannot start the runtime: {error}"));
+            telemetry::log_fatal(&format!("cannot start the runtime: {error}"));
             return ExitCode::FAILURE;
         }
     };
@@ -148,17 +148,17 @@ fn exit_code(exit_reason: anyhow::Result<ExitReason>) -> u8 {
             tracing::info!("stopped");
             return 0;
         }
-        Ok(ExitReason::StopTimedOut) => telemetry::last_words(&format!(
+        Ok(ExitReason::StopTimedOut) => telemetry::log_fatal(&format!(
             "not stopped after {} s, so the process exits; the next start recovers the rest",
             limits::STOP_WITHIN.as_secs()
         )),
         Ok(ExitReason::Interrupted) => {
-            telemetry::last_words("second signal: the process exits at once")
+            telemetry::log_fatal("second signal: the process exits at once")
         }
         Ok(ExitReason::Failed(reason)) => {
-            telemetry::last_words(&format!("the node failed: {reason}"))
+            telemetry::log_fatal(&format!("the node failed: {reason}"))
         }
-        Err(error) => telemetry::last_words(&format!("cannot start: {error:#}")),
+        Err(error) => telemetry::log_fatal(&format!("cannot start: {error:#}")),
     }
     EXIT_FAILURE
 }

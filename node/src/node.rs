@@ -20,8 +20,8 @@ use node_runtime::http::Readiness;
 use node_runtime::limits;
 use node_runtime::metrics::Metrics;
 use node_service::RequestContext;
-use node_service::acceptor::{Acceptor, PeerNetwork, Protocol, Refused};
-use node_service::access::upkeep;
+use node_service::acceptor::{Acceptor, PeerNetwork, Protocol, RejectionCallback};
+use node_service::access::background;
 use node_storage::identity::{ExpectedIdentity, IdentityError, NodeIdentity};
 use node_storage::log_writer::{LogWriter, SyncDelay};
 use node_storage::rocks::{RocksEngine, RocksOptions};
@@ -176,7 +176,7 @@ impl Node {
             }
             // A node of an earlier release reports the removal while the Raft groups still need
             // this node's vote, so keep voting for a while.
-            tokio::time::sleep(limits::REMOVED_VOTES_ON).await;
+            tokio::time::sleep(limits::REMOVED_EXIT_DELAY).await;
             let reason = "this node was removed from the cluster; its data directory can be \
                           deleted, and with an empty one it can join again";
             fatal.send_replace(Some(reason.to_owned()));
@@ -206,7 +206,7 @@ impl Node {
     pub async fn stop(&self) {
         self.readiness.send_replace(Readiness::NotReady("it is stopping".into()));
         if let Some(member) = self.bootstrap.member() {
-            upkeep::finish(&self.ctx).await;
+            background::finish(&self.ctx).await;
             member.hand_over(Instant::now() + limits::STOP_WITHIN / 2).await;
         }
         self.shut_down().await;
@@ -244,8 +244,8 @@ impl Node {
 fn serve(ctx: &Arc<RequestContext>, grpc: Vec<Listener>, kafka: Vec<Listener>) {
     let stop = ctx.node_ctx.stop.clone();
     let audit_ctx = ctx.clone();
-    let refused: Refused =
-        Arc::new(move |connection, reason| audit_ctx.turned_away(connection, reason));
+    let refused: RejectionCallback =
+        Arc::new(move |connection, reason| audit_ctx.record_rejected_connection(connection, reason));
     if !kafka.is_empty() {
         let guard = |listener| ctx.acceptor.guard(listener, Protocol::Other, refused.clone());
         node_kafka::serve(kafka.into_iter().map(guard).collect(), ctx.clone());
@@ -254,7 +254,7 @@ fn serve(ctx: &Arc<RequestContext>, grpc: Vec<Listener>, kafka: Vec<Listener>) {
         let listener = ctx.acceptor.guard(listener, Protocol::Grpc, refused.clone());
         node_grpc::serve(listener, ctx.on_listener(index), &ctx.bootstrap, stop.clone());
     }
-    spawn_until(stop, Box::pin(upkeep::run(ctx.clone())));
+    spawn_until(stop, Box::pin(background::run(ctx.clone())));
 }
 
 async fn listen(env: &Env, configs: Vec<ListenerConfig>) -> Result<Vec<Listener>, StartError> {

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use node::storage::Engine as _;
-use node::storage::segments::simulated::{Kept, SegmentDisk};
+use node::storage::segments::simulated::{KeptSectors, SegmentDisk};
 use node::storage::segments::{GcOutcome, SegmentOptions};
 use node_core::features::FeatureLevel;
 
@@ -21,20 +21,20 @@ use super::{Report, Workload, on_one_thread};
 struct Format {
     level: FeatureLevel,
     options: SegmentOptions,
-    cuts: &'static [Kept],
+    cuts: &'static [KeptSectors],
 }
 
 const FORMATS: [Format; 2] = [
     Format {
         level: FeatureLevel::SEGMENTS,
         options: SegmentOptions::simulated(4 << 10),
-        cuts: &Kept::ALL,
+        cuts: &KeptSectors::ALL,
     },
     Format {
         level: FeatureLevel::DOUBLEWRITE,
         // The doublewrite slots take the first 16 KiB.
         options: SegmentOptions::simulated(26 << 10),
-        cuts: &[Kept::All, Kept::Some(50)],
+        cuts: &[KeptSectors::All, KeptSectors::Some(50)],
     },
 ];
 
@@ -83,7 +83,7 @@ impl Format {
         self.level >= FeatureLevel::DOUBLEWRITE
     }
 
-    fn cut(&self, disk: &SegmentDisk, kept: Kept, rng: &mut fastrand::Rng) {
+    fn cut(&self, disk: &SegmentDisk, kept: KeptSectors, rng: &mut fastrand::Rng) {
         if self.tears() {
             disk.files.tear_blocks(rng.u64(..));
         }
@@ -102,7 +102,7 @@ fn run(
     if engine.reach_level(format.level).is_err() {
         return (workload.replicas.iter().map(|_| Vec::new()).collect(), GcOutcome::default());
     }
-    (workload.run_on_store(engine.clone()), engine.tended())
+    (workload.run_on_store(engine.clone()), engine.gc_outcome())
 }
 
 fn cut_and_check(
@@ -110,7 +110,7 @@ fn cut_and_check(
     format: &Format,
     disk: SegmentDisk,
     records: &[Vec<JournalEntry>],
-    kept: Kept,
+    kept: KeptSectors,
     rng: &mut fastrand::Rng,
 ) -> Result<(), String> {
     format.cut(&disk, kept, rng);
@@ -123,13 +123,13 @@ fn cut_and_check(
     on_one_thread(workload.check(Arc::new(engine), records, u64::MAX))
 }
 
-fn name(kept: Kept) -> &'static str {
+fn name(kept: KeptSectors) -> &'static str {
     match kept {
-        Kept::Nothing => "segments, no un-synced sector kept",
-        Kept::All => "segments, all sectors kept",
-        Kept::FirstPart => "segments, the first sectors kept",
-        Kept::LastPart => "segments, the last sectors kept",
-        Kept::AllButOne => "segments, all sectors kept but one",
-        Kept::Some(_) => "segments, any sectors kept",
+        KeptSectors::Nothing => "segments, no un-synced sector kept",
+        KeptSectors::All => "segments, all sectors kept",
+        KeptSectors::FirstPart => "segments, the first sectors kept",
+        KeptSectors::LastPart => "segments, the last sectors kept",
+        KeptSectors::AllButOne => "segments, all sectors kept but one",
+        KeptSectors::Some(_) => "segments, any sectors kept",
     }
 }

@@ -156,7 +156,7 @@ impl Kind for LostDisk {
         if hosts.iter().any(|host| host.was_lost()) {
             return Injection::Skipped("a disk was lost before");
         }
-        if hosts.iter().any(|host| !host.disk().harmed_keys().is_empty()) {
+        if hosts.iter().any(|host| !host.disk().damaged_keys().is_empty()) {
             return Injection::Skipped("another disk is damaged");
         }
         ctx.world.lose_disk(label);

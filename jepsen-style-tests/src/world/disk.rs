@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use node::env::Disk;
 use node::storage::memory::{Damage, LogEnds, MemoryEngine, MemoryFault};
-use node::storage::segments::simulated::{Kept, SegmentDisk};
+use node::storage::segments::simulated::{KeptSectors, SegmentDisk};
 use node::storage::segments::{GcMode, SegmentEngine, SegmentOptions};
 use node::storage::{
     Durability, Engine, KeyRange, KeyValue, ScanLimit, Space, StorageError, WriteBatch, keys,
@@ -71,7 +71,7 @@ impl HostDisk {
             if real.has_doublewrite && real.rng().bool() {
                 real.blocks_torn += real.disk.files.tear_blocks(real.disk.files.steps() + 1);
             }
-            real.disk.cut(Kept::Some(keep_percent), &mut real.rng());
+            real.disk.cut(KeptSectors::Some(keep_percent), &mut real.rng());
             real.recover(&self.model)
         });
         let pending = self.model.pending_in_logs();
@@ -122,7 +122,7 @@ impl HostDisk {
         let count = |of: fn(&Real) -> u64| self.real().as_ref().map_or(0, of);
         [
             ("segments: files used again", count(|real| real.disk.files.reused())),
-            ("segments: entries moved", count(|real| real.moved + real.store.tended().moved)),
+            ("segments: entries moved", count(|real| real.moved + real.store.gc_outcome().moved)),
             ("segments: blocks torn", count(|real| real.blocks_torn)),
             ("segments: recoveries equal to the model", count(|real| real.recoveries)),
         ]
@@ -150,7 +150,7 @@ impl Real {
 
     /// Reopens the store after a crash. Returns the number of lost writes.
     fn recover(&mut self, model: &MemoryEngine) -> usize {
-        self.moved += self.store.tended().moved;
+        self.moved += self.store.gc_outcome().moved;
         self.disk.files.fail_next_write(None);
         self.disk.files.fail_next_sync(None);
         self.store = self.disk.open(OPTIONS).expect("no crash keeps a store from opening");
@@ -163,7 +163,7 @@ impl Real {
     }
 
     fn assert_equals(&self, model: &MemoryEngine) {
-        let corrupted = model.harmed_keys();
+        let corrupted = model.damaged_keys();
         let mut expected = 0;
         let mut found = 0;
         model.for_each_row(|space, key, value| {
@@ -269,7 +269,7 @@ impl Engine for HostDisk {
             store,
             unsynced: Vec::new(),
             failure: None,
-            was_damaged: !self.model.harmed_keys().is_empty(),
+            was_damaged: !self.model.damaged_keys().is_empty(),
             has_doublewrite,
             blocks_torn: 0,
             moved: 0,

@@ -36,7 +36,7 @@ pub enum Role {
     /// The id of the event that caused it.
     Cause,
     /// The event's correlation id or trace id.
-    Story,
+    Correlation,
 }
 
 /// An index entry: 38 bits of a value's hash, 2 of its role, and 24 of the event's offset relative
@@ -81,8 +81,8 @@ impl Role {
         let all = [
             (Role::Id, envelope.id),
             (Role::Cause, envelope.cause),
-            (Role::Story, envelope.correlation),
-            (Role::Story, envelope.trace()),
+            (Role::Correlation, envelope.correlation),
+            (Role::Correlation, envelope.trace()),
         ];
         all.into_iter().filter_map(|(role, value)| Some((role, value?)))
     }
@@ -98,7 +98,7 @@ impl Posting {
         let role = match role {
             Role::Id => 0,
             Role::Cause => 1,
-            Role::Story => 2,
+            Role::Correlation => 2,
         };
         let hash = xxh3_64(value) >> (OFFSET_BITS + ROLE_BITS);
         Posting((hash << ROLE_BITS | role) << OFFSET_BITS)
@@ -107,14 +107,14 @@ impl Posting {
     /// This posting at another relative offset, which must be less than [`RUN_OFFSETS_MAX`].
     #[must_use]
     #[inline]
-    pub fn at(self, place: u64) -> Posting {
-        Posting(self.0 - self.place() + place % RUN_OFFSETS_MAX)
+    pub fn at(self, relative_offset: u64) -> Posting {
+        Posting(self.0 - self.relative_offset() + relative_offset % RUN_OFFSETS_MAX)
     }
 
     /// The event's offset relative to the start of its run.
     #[must_use]
     #[inline]
-    pub fn place(self) -> u64 {
+    pub fn relative_offset(self) -> u64 {
         self.0 % RUN_OFFSETS_MAX
     }
 }
@@ -160,9 +160,9 @@ impl Catalog {
         let mut later = 0_u64;
         let mut chosen = None;
         let fits = |(_, run): &(_, &Run)| last.offsets.end - run.offsets.start <= RUN_OFFSETS_MAX;
-        for (place, run) in self.runs.iter().enumerate().rev().take_while(fits) {
+        for (relative_offset, run) in self.runs.iter().enumerate().rev().take_while(fits) {
             if later > 0 && run.postings <= later / 2 {
-                chosen = Some(&self.runs[place..]);
+                chosen = Some(&self.runs[relative_offset..]);
             }
             later = later.saturating_add(run.postings);
         }

@@ -12,7 +12,7 @@
 use std::fmt;
 
 use crate::codec::{DecodeError, Reader, Writer};
-use crate::ids::{InvalidName, NodeVersion};
+use crate::ids::{InvalidNameError, NodeVersion};
 
 /// The levels that this build reads and writes.
 pub const SUPPORTED: FeatureRange = FeatureRange { min: FeatureLevel(1), max: FeatureLevel(5) };
@@ -171,7 +171,7 @@ impl NodeVersion {
     /// # Errors
     ///
     /// If the result is not a valid version string.
-    pub fn announced(build: &str, levels: FeatureRange) -> Result<NodeVersion, InvalidName> {
+    pub fn announced(build: &str, levels: FeatureRange) -> Result<NodeVersion, InvalidNameError> {
         if levels == FeatureRange::FIRST {
             return NodeVersion::new(build);
         }

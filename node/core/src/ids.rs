@@ -132,7 +132,7 @@ impl GroupId {
 
 /// Why a name is invalid. In each variant, `what` is the kind of name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum InvalidName {
+pub enum InvalidNameError {
     /// The name is empty or too long.
     #[error("a {what} has 1 to {limit_bytes} bytes, this one has {length_bytes}")]
     Length { what: &'static str, length_bytes: usize, limit_bytes: usize },
@@ -155,17 +155,17 @@ pub struct TopicName(String);
 
 impl TopicName {
     /// Validates the text against the type's rules.
-    pub fn new(name: impl Into<String>) -> Result<TopicName, InvalidName> {
+    pub fn new(name: impl Into<String>) -> Result<TopicName, InvalidNameError> {
         let name = name.into();
         let what = "topic name";
         check_length(what, &name, TOPIC_NAME_BYTES_MAX)?;
         let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
         if let Some(character) = name.chars().find(|&c| !allowed(c)) {
             let allowed = "letters, digits, '.', '_' and '-'";
-            return Err(InvalidName::Character { what, character, allowed });
+            return Err(InvalidNameError::Character { what, character, allowed });
         }
         if name == "." || name == ".." {
-            return Err(InvalidName::Dots { what });
+            return Err(InvalidNameError::Dots { what });
         }
         Ok(TopicName(name))
     }
@@ -177,13 +177,13 @@ pub struct GroupName(String);
 
 impl GroupName {
     /// Validates the text against the type's rules.
-    pub fn new(name: impl Into<String>) -> Result<GroupName, InvalidName> {
+    pub fn new(name: impl Into<String>) -> Result<GroupName, InvalidNameError> {
         let name = name.into();
         let what = "group name";
         check_length(what, &name, GROUP_NAME_BYTES_MAX)?;
         if let Some(character) = name.chars().find(|c| c.is_control()) {
             let allowed = "anything but control characters";
-            return Err(InvalidName::Character { what, character, allowed });
+            return Err(InvalidNameError::Character { what, character, allowed });
         }
         Ok(GroupName(name))
     }
@@ -197,7 +197,7 @@ macro_rules! group_member_name {
 
         impl $name {
             /// Validates the text against the type's rules.
-            pub fn new(name: impl Into<String>) -> Result<$name, InvalidName> {
+            pub fn new(name: impl Into<String>) -> Result<$name, InvalidNameError> {
                 let name = name.into();
                 check_length($what, &name, GROUP_MEMBER_NAME_BYTES_MAX)?;
                 check_no_blanks($what, &name)?;
@@ -225,7 +225,7 @@ pub struct NodeAddress(String);
 
 impl NodeAddress {
     /// Validates the text against the type's rules.
-    pub fn new(address: impl Into<String>) -> Result<NodeAddress, InvalidName> {
+    pub fn new(address: impl Into<String>) -> Result<NodeAddress, InvalidNameError> {
         let address = address.into();
         let what = "node address";
         check_length(what, &address, NODE_ADDRESS_BYTES_MAX)?;
@@ -240,7 +240,7 @@ pub struct NodeVersion(String);
 
 impl NodeVersion {
     /// Validates the text against the type's rules.
-    pub fn new(version: impl Into<String>) -> Result<NodeVersion, InvalidName> {
+    pub fn new(version: impl Into<String>) -> Result<NodeVersion, InvalidNameError> {
         let version = version.into();
         let what = "node version";
         check_length(what, &version, NODE_VERSION_BYTES_MAX)?;
@@ -255,7 +255,7 @@ pub struct RackName(String);
 
 impl RackName {
     /// Validates the text against the type's rules.
-    pub fn new(rack: impl Into<String>) -> Result<RackName, InvalidName> {
+    pub fn new(rack: impl Into<String>) -> Result<RackName, InvalidNameError> {
         let rack = rack.into();
         let what = "rack name";
         check_length(what, &rack, RACK_NAME_BYTES_MAX)?;
@@ -291,9 +291,9 @@ macro_rules! name_traits {
         }
 
         impl FromStr for $name {
-            type Err = InvalidName;
+            type Err = InvalidNameError;
 
-            fn from_str(name: &str) -> Result<$name, InvalidName> {
+            fn from_str(name: &str) -> Result<$name, InvalidNameError> {
                 $name::new(name)
             }
         }
@@ -320,20 +320,20 @@ name_traits!(NodeAddress, NODE_ADDRESS_BYTES_MAX);
 name_traits!(NodeVersion, NODE_VERSION_BYTES_MAX);
 name_traits!(RackName, RACK_NAME_BYTES_MAX);
 
-fn check_length(what: &'static str, name: &str, limit_bytes: usize) -> Result<(), InvalidName> {
+fn check_length(what: &'static str, name: &str, limit_bytes: usize) -> Result<(), InvalidNameError> {
     if (1..=limit_bytes).contains(&name.len()) {
         Ok(())
     } else {
-        Err(InvalidName::Length { what, length_bytes: name.len(), limit_bytes })
+        Err(InvalidNameError::Length { what, length_bytes: name.len(), limit_bytes })
     }
 }
 
-fn check_no_blanks(what: &'static str, text: &str) -> Result<(), InvalidName> {
+fn check_no_blanks(what: &'static str, text: &str) -> Result<(), InvalidNameError> {
     match text.chars().find(|c| c.is_control() || c.is_whitespace()) {
         None => Ok(()),
         Some(character) => {
             let allowed = "anything but blanks and control characters";
-            Err(InvalidName::Character { what, character, allowed })
+            Err(InvalidNameError::Character { what, character, allowed })
         }
     }
 }

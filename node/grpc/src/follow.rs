@@ -101,7 +101,7 @@ impl Follower {
         match self.level {
             Level::Linearizable | Level::Committed => (Level::Committed, limits::FETCH_WAIT_MAX),
             Level::Bounded(lag) => {
-                let often = lag.clamp(limits::FOLLOW_LOOK_MIN, limits::FETCH_WAIT_MAX);
+                let often = lag.clamp(limits::FOLLOW_RECHECK_INTERVAL_MIN, limits::FETCH_WAIT_MAX);
                 (self.level, often)
             }
         }

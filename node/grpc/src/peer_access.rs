@@ -10,7 +10,7 @@ use super::status::answer;
 use crate::status::IntoGrpc as _;
 use node_replica::member::Member;
 use node_service::RequestContext;
-use node_service::access::{findings, upkeep};
+use node_service::access::{findings, background};
 use node_service::error::ApiError;
 
 /// quipu.peer.v1.Warden.
@@ -23,7 +23,7 @@ impl Warden for PeerAccessService {
         request: Request<pb::ShareUsageRequest>,
     ) -> Result<Response<pb::ShareUsageResponse>, Status> {
         self.member(&request.get_ref().cluster_id)?;
-        upkeep::add_remote_usage(&self.0, &request.get_ref().usages);
+        background::add_remote_usage(&self.0, &request.get_ref().usages);
         Ok(Response::new(pb::ShareUsageResponse {}))
     }
 
@@ -32,7 +32,7 @@ impl Warden for PeerAccessService {
         request: Request<pb::StoreAuditRequest>,
     ) -> Result<Response<pb::StoreAuditResponse>, Status> {
         let pb::StoreAuditRequest { cluster_id, batch } = request.into_inner();
-        let stored = upkeep::append_audit(self.member(&cluster_id)?, batch).await;
+        let stored = background::append_audit(self.member(&cluster_id)?, batch).await;
         answer(stored.map(|()| pb::StoreAuditResponse {}))
     }
 

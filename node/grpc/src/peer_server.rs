@@ -17,7 +17,7 @@ use uuid::Uuid;
 use node_raft::peer::{LABEL_HELD, NOT_LEADER, PURGED, UNREADABLE, cluster_report};
 use node_raft::{RaftGroupError, ServeError};
 use node_replica::bootstrap::{BootstrapError, ClusterBootstrap};
-use node_replica::member::{Member, Replica, answer_of, asked_of};
+use node_replica::member::{Member, Replica, encode_positions, decode_position_queries};
 use node_runtime::env::in_place;
 use node_runtime::limits;
 
@@ -87,7 +87,7 @@ impl pb::peer_server::Peer for PeerServer {
     }
 
     async fn join(&self, request: Request<pb::JoinRequest>) -> Answer<pb::JoinResponse> {
-        let response = self.0.take_in(request.get_ref()).await;
+        let response = self.0.handle_join(request.get_ref()).await;
         Ok(Response::new(response.map_err(|failure| bootstrap_status(&failure))?))
     }
 
@@ -117,7 +117,7 @@ impl pb::peer_server::Peer for PeerServer {
         // Validate first: every replica would have to apply an undecodable command, and none could.
         MetadataCommand::decode(request.command.clone())
             .map_err(|malformed| Status::invalid_argument(malformed.to_string()))?;
-        let deadline = Instant::now() + limits::PROPOSAL_MAX;
+        let deadline = Instant::now() + limits::PROPOSAL_TIMEOUT;
         let outcome = member.propose_here(request.command, deadline).await;
         let outcome = outcome.map_err(|failure| serve_status(&ServeError::Raft(failure)))?;
         Ok(Response::new(pb::ProposeMetadataResponse { outcome: outcome.encode() }))
@@ -133,8 +133,8 @@ impl pb::peer_server::Peer for PeerServer {
             return Err(Status::invalid_argument("more partitions than a cluster has"));
         }
         let deadline = Instant::now() + limits::POSITIONS_WITHIN;
-        let measured = member.measure_here(&asked_of(request), deadline).await;
-        Ok(Response::new(answer_of(measured)))
+        let measured = member.measure_here(&decode_position_queries(request), deadline).await;
+        Ok(Response::new(encode_positions(measured)))
     }
 }
 
@@ -142,7 +142,7 @@ impl RaftServer {
     fn replica(&self, target: Option<&pb::Target>) -> Result<Arc<Replica>, Status> {
         let target = target.ok_or_else(|| Status::invalid_argument("a call without a target"))?;
         let member = member(&self.bootstrap, &target.cluster_id)?;
-        let replica = member.registry_ref().replica(GroupId(target.group));
+        let replica = member.registry().replica(GroupId(target.group));
         let replica = replica.ok_or_else(no_replica)?;
         if replica.raft().replica().0 == target.replica {
             Ok(replica)
@@ -219,12 +219,12 @@ impl pb::raft_server::Raft for RaftServer {
         let requests = request.into_inner().take_until(self.stop.clone().cancelled_owned());
         let responses = requests.map(move |request| {
             let request = request?;
-            let stands_by = |confirm: &pb::ConfirmLeaderRequest| {
+            let confirms_leader = |confirm: &pb::ConfirmLeaderRequest| {
                 let replica = server.replica(confirm.target.as_ref());
-                replica.is_ok_and(|replica| replica.raft().stands_by(confirm))
+                replica.is_ok_and(|replica| replica.raft().confirms_leader(confirm))
             };
-            let more = request.more.iter().map(stands_by).collect();
-            Ok(pb::ConfirmLeaderResponse { confirmed: stands_by(&request), more, takes_more: true })
+            let more = request.more.iter().map(confirms_leader).collect();
+            Ok(pb::ConfirmLeaderResponse { confirmed: confirms_leader(&request), more, takes_more: true })
         });
         Ok(Response::new(Box::pin(responses)))
     }
@@ -279,7 +279,7 @@ impl pb::raft_server::Raft for RaftServer {
         let target = target.ok_or_else(|| Status::invalid_argument("a call without a target"))?;
         let member = member(&self.bootstrap, &target.cluster_id)?;
         let group = GroupId(target.group);
-        let response = in_place(|| member.registry_ref().serve_entry(group, request));
+        let response = in_place(|| member.registry().serve_entry(group, request));
         let response = response.ok_or_else(no_replica)?;
         Ok(Response::new(response.map_err(|failure| serve_status(&failure))?))
     }

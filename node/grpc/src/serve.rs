@@ -43,7 +43,7 @@ pub fn serve(
         .initial_connection_window_size(limits::PEER_CONNECTION_WINDOW_BYTES)
         .max_frame_size(limits::FRAME_BYTES_MAX)
         .http2_keepalive_interval(Some(limits::KEEP_ALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(limits::KEEP_ALIVE_ANSWER_MAX))
+        .http2_keepalive_timeout(Some(limits::KEEP_ALIVE_TIMEOUT))
         .layer(crate::date_header::layer(clock))
         .layer(NodeCheck::new(ctx.node_ctx.me, has_cluster))
         .add_routes(routes);

@@ -46,7 +46,7 @@ pub(super) async fn serve(socket: Socket, ctx: Arc<RequestContext>) {
     let peer = Arc::new(Peer { host, fetches: Fetches::default() });
     let session = Session::new(ctx.clone(), socket.line.clone());
     let (reader, writer) = tokio::io::split(socket);
-    let (sender, responses) = mpsc::channel(limits::KAFKA_REQUESTS_UNDER_WAY_MAX);
+    let (sender, responses) = mpsc::channel(limits::KAFKA_REQUESTS_IN_FLIGHT_MAX);
     let stop = ctx.node_ctx.stop.clone();
     let reading = async {
         let ended = tokio::select! {
@@ -119,7 +119,7 @@ async fn acquire_permits(ctx: &RequestContext, size: usize) -> Vec<Permit> {
     loop {
         match (0..count).map(|_| ctx.calls.take()).collect() {
             Ok(permits) => return permits,
-            Err(_) => sleep(limits::KAFKA_ROOM_LOOK).await,
+            Err(_) => sleep(limits::KAFKA_PERMIT_POLL).await,
         }
     }
 }

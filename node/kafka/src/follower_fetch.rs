@@ -36,7 +36,7 @@ pub(super) async fn find(
     let partition = partition.map_err(|error| errors::of_read(&error))?;
     let leads = match partition.raft().summary().role {
         Role::Leader | Role::Stopped => true,
-        Role::Follower if !partition.misses_much() => false,
+        Role::Follower if !partition.is_far_behind() => false,
         Role::Follower | Role::Candidate | Role::Learner => {
             return Err(ResponseError::NotLeaderOrFollower);
         }

@@ -59,7 +59,7 @@ fn here(
 ) -> Vec<DescribeLogDirsPartition> {
     let partitions = (0..).zip(&topic.partitions).filter(|(number, _)| is_wanted(*number));
     let here = partitions.filter_map(|(number, group)| {
-        let partition = member.registry_ref().partition(*group)?;
+        let partition = member.registry().partition(*group)?;
         let described = DescribeLogDirsPartition::default().with_partition_index(number);
         Some(described.with_partition_size(signed(partition.view().bytes_kept)))
     });

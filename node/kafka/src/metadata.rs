@@ -89,7 +89,7 @@ pub(super) async fn answer(
         if !topics.iter().any(is_electing) || Instant::now() >= deadline {
             break (brokers, topics);
         }
-        tokio::time::sleep(limits::KAFKA_LEADERS_LOOK).await;
+        tokio::time::sleep(limits::KAFKA_LEADERS_POLL).await;
     };
     let is_requested = request.include_cluster_authorized_operations;
     response

@@ -148,7 +148,7 @@ async fn answer(ctx: &RequestContext, sent: Sent) -> PartitionProduceResponse {
             return response.with_base_offset(i64::try_from(base_offset).unwrap_or(i64::MAX));
         }
         // Some events were duplicates, and Kafka's response can't express non-contiguous offsets.
-        Ok(appended) if !appended.repeats.places.is_empty() => return response,
+        Ok(appended) if !appended.repeats.indexes.is_empty() => return response,
         // A retry of a batch so old that its offset is forgotten. Producers treat this error as
         // success.
         Ok(_) => ProduceError { error: ResponseError::DuplicateSequenceNumber, api_error: None },
@@ -169,7 +169,7 @@ async fn answer(ctx: &RequestContext, sent: Sent) -> PartitionProduceResponse {
 
 /// Lists the invalid records. Only the first gets the message, to keep the response small.
 fn record_errors(api_error: &ApiError) -> Vec<BatchIndexAndErrorMessage> {
-    let (Detail::InvalidRecords(places) | Detail::InvalidTimestamps(places)) = &api_error.detail
+    let (Detail::InvalidRecords(indexes) | Detail::InvalidTimestamps(indexes)) = &api_error.detail
     else {
         return Vec::new();
     };
@@ -179,7 +179,7 @@ fn record_errors(api_error: &ApiError) -> Vec<BatchIndexAndErrorMessage> {
             .with_batch_index(i32::try_from(*index).unwrap_or(i32::MAX))
             .with_batch_index_error_message(text.take())
     };
-    places.iter().map(error).collect()
+    indexes.iter().map(error).collect()
 }
 
 /// Returns the log start offset, or -1. An unknown producer uses it to tell whether retention

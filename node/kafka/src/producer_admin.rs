@@ -94,7 +94,7 @@ async fn producers(
         .and_then(|number| member.metadata().partition_group(topic, number));
     let group =
         group.ok_or(failure(ResponseError::UnknownTopicOrPartition, "no such partition"))?;
-    let partition = member.registry_ref().partition(group);
+    let partition = member.registry().partition(group);
     let partition =
         partition.ok_or(failure(ResponseError::NotLeaderOrFollower, "no replica here"))?;
     partition.producers(&*ctx.node_ctx.engine).await.map_err(|error| {

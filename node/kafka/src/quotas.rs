@@ -13,7 +13,7 @@ use kafka_protocol::messages::{
     describe_client_quotas_response as described,
 };
 use kafka_protocol::protocol::StrBytes;
-use node_core::access::{AccessChange, AccessChanges, Hidden, Holder, Quota};
+use node_core::access::{AccessChange, AccessChanges, SecretBytes, Holder, Quota};
 
 use super::errors::code_and_message;
 use node_service::access::tables;
@@ -82,7 +82,7 @@ pub(super) async fn alter(
             let before = quotas.get(&holder).or_else(|| metadata.access().quotas.get(&holder));
             let quota = changed(before.copied().unwrap_or_default(), &entry.ops)?;
             let changes = vec![AccessChange::SetQuota(holder.clone(), quota)];
-            AccessChanges { pepper: Hidden::default(), changes }
+            AccessChanges { pepper: SecretBytes::default(), changes }
                 .check()
                 .map_err(ApiError::invalid)?;
             quotas.insert(holder, quota);

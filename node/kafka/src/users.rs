@@ -14,7 +14,7 @@ use kafka_protocol::messages::{
     DescribeUserScramCredentialsRequest as DescribeRequest,
     DescribeUserScramCredentialsResponse as DescribeResponse,
 };
-use node_core::access::{Access, AccessChange, Hidden, Mechanism, Verifier};
+use node_core::access::{Access, AccessChange, SecretBytes, Mechanism, Verifier};
 use node_core::limits::ACCESS_CHANGES_MAX;
 
 use super::errors::code_and_message;
@@ -125,7 +125,7 @@ fn changes(ctx: &RequestContext, request: &AlterRequest) -> ApiResult<Vec<Access
         if new.salted_password.len() != hash_of(mechanism).output_bytes() {
             return Err(ApiError::invalid("a salted password does not fit its mechanism"));
         }
-        let keys = Hidden(hash_of(mechanism).keys(&new.salted_password).into());
+        let keys = SecretBytes(hash_of(mechanism).keys(&new.salted_password).into());
         let salt = new.salt.clone();
         let iterations = new.iterations.cast_unsigned();
         changes.push(AccessChange::AddUser(name.clone()));

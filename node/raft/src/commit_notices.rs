@@ -40,7 +40,7 @@ impl CommitNotices {
 
     /// Releases delayed notices and suspends the delay briefly, because a reader is waiting.
     pub(super) fn hurry(&self) {
-        let until = Instant::now() + limits::COMMIT_NOTICE_HURRY;
+        let until = Instant::now() + limits::COMMIT_NOTICE_EAGER_FOR;
         self.hurry_until.send_modify(|known| *known = until.max(*known));
     }
 
@@ -171,9 +171,9 @@ mod tests {
         assert_eq!(held.output.recv().await, Some((Duration::ZERO, 1)));
         held.input.send(request(2, false)).expect("open");
         assert_eq!(held.output.recv().await, Some((Duration::ZERO, 2)), "nor the next");
-        tokio::time::sleep(limits::COMMIT_NOTICE_HURRY).await;
+        tokio::time::sleep(limits::COMMIT_NOTICE_EAGER_FOR).await;
         held.input.send(request(3, false)).expect("open");
-        let at = limits::COMMIT_NOTICE_HURRY + limits::COMMIT_NOTICE_HELD;
+        let at = limits::COMMIT_NOTICE_EAGER_FOR + limits::COMMIT_NOTICE_HELD;
         assert_eq!(held.output.recv().await, Some((at, 3)));
     }
 

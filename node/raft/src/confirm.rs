@@ -134,7 +134,7 @@ fn is_majority(configs: &[BTreeSet<u64>], replicas: &BTreeSet<u64>) -> bool {
 impl RaftGroup {
     /// Whether this replica's vote names the leader and term of `request`, because it voted for
     /// that leader or follows it. A stopped replica never confirms.
-    pub fn stands_by(&self, request: &pb::ConfirmLeaderRequest) -> bool {
+    pub fn confirms_leader(&self, request: &pb::ConfirmLeaderRequest) -> bool {
         let vote = self.log().vote().filter(|_| self.summary().role != Role::Stopped);
         let is_same = |vote: Vote| {
             vote.leader_id.term == request.term && vote.leader_id.voted_for == request.leader

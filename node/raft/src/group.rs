@@ -80,7 +80,7 @@ pub struct GroupStatus {
     /// The group is in joint consensus: a membership change is in progress.
     pub joint: bool,
     /// The effective membership is committed.
-    pub members_settled: bool,
+    pub membership_committed: bool,
     /// On the leader: the last index each member is known to have.
     pub matched: BTreeMap<ReplicaId, Option<u64>>,
 }
@@ -277,7 +277,7 @@ impl RaftGroup {
         deadline: Instant,
     ) -> Result<(Applied, RaftPosition), RaftGroupError> {
         self.ensure_writable(deadline).await?;
-        match tokio::time::timeout_at(deadline, self.log.room()).await {
+        match tokio::time::timeout_at(deadline, self.log.wait_for_capacity()).await {
             Ok(ready) => ready.map_err(stopped)?,
             Err(_) => return Err(RaftGroupError::Busy),
         }
@@ -313,7 +313,7 @@ impl RaftGroup {
             if now >= deadline {
                 return Err(RaftGroupError::NoQuorum);
             }
-            let again = deadline.min(now + limits::QUORUM_ASKED_AGAIN);
+            let again = deadline.min(now + limits::QUORUM_RETRY);
             self.until(again, || self.has_fresh_quorum(&self.summary())).await;
         }
     }
@@ -424,7 +424,7 @@ impl RaftGroup {
             last_index: metrics.last_log_index,
             voters: membership.voter_ids().map(ReplicaId).collect(),
             joint: membership.get_joint_config().len() > 1,
-            members_settled: committed_members == metrics.membership_config.log_id(),
+            membership_committed: committed_members == metrics.membership_config.log_id(),
             members,
             matched,
         }

@@ -42,7 +42,7 @@ mod types;
 mod wire;
 
 pub use group::{GroupStatus, RaftGroup, RaftGroupError, RaftSummary, ReplicaAddr, Role};
-pub use log_store::{EntrySource, GroupLog, LogCommandBytes, Unrepaired};
+pub use log_store::{EntrySource, GroupLog, LogCommandBytes, UnrepairedError};
 pub use open::{GroupContext, OpenLog, RaftTiming, open_group, open_log};
 pub use serve::{ServeError, entry_for_repair, serve_stored_entry};
 pub use state_machine::{AppliedRows, StateMachine, StateSnapshot};

@@ -4,7 +4,7 @@
 //! queue; openraft is notified when it is synced. Votes, truncations and appends of all groups pass
 //! through that queue in the order in which they were decided, which Raft's safety depends on.
 //! Writes here never wait for queue capacity, because votes and heartbeats would stall behind them.
-//! Instead, callers wait before they pass entries to openraft ([`GroupLog::room`]).
+//! Instead, callers wait before they pass entries to openraft ([`GroupLog::wait_for_capacity`]).
 //!
 //! A closed log rejects all writes, even from tasks that are still running. So a write that is
 //! queued after the close, such as the deletion of the group, is the last one for this group.
@@ -39,7 +39,7 @@ use tokio::sync::oneshot;
 use super::tail::{NewestTerm, Tail, payload_bytes};
 use super::types::{Entry, LogId, Vote, term_of};
 use super::wire;
-use node_runtime::env::{DiskReader, elsewhere, in_place};
+use node_runtime::env::{WorkClass, run_blocking, in_place};
 use node_runtime::limits;
 use node_runtime::metrics::Metrics;
 use node_storage::entry::{self, StoredEntry};
@@ -77,13 +77,13 @@ struct WriteState {
     closed: bool,
     /// Whether damaged entries are fetched from other replicas. Otherwise reading them fails.
     repairs: bool,
-    unrepaired: Option<Unrepaired>,
+    unrepaired: Option<UnrepairedError>,
 }
 
 /// A damaged entry was needed, and no other replica could supply it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("entry {index} of {group} is damaged and no replica could give it")]
-pub struct Unrepaired {
+pub struct UnrepairedError {
     group: GroupId,
     pub index: u64,
 }
@@ -120,10 +120,10 @@ impl GroupLog {
         let log =
             Self { group, engine, writer, repair, keeps_committed, tail, write_state, metrics };
         let log = Arc::new(log);
-        let (vote, purged) = log.elsewhere(Self::read_rows).await?;
+        let (vote, purged) = log.run_blocking(Self::read_rows).await?;
         #[cfg(quipu_zoo)]
         log.cut_at_first_damage().await?;
-        let last = log.elsewhere(|log| end::last_index(&*log.engine, log.group)).await;
+        let last = log.run_blocking(|log| end::last_index(&*log.engine, log.group)).await;
         let last = match last.map_err(io::Error::other)? {
             Some(index) => Some(log.read_one(index).await?.log_id),
             None => purged,
@@ -139,9 +139,9 @@ impl GroupLog {
         Ok(log)
     }
 
-    async fn elsewhere<T: Send + 'static>(self: &Arc<Self>, read: fn(&Self) -> T) -> T {
+    async fn run_blocking<T: Send + 'static>(self: &Arc<Self>, read: fn(&Self) -> T) -> T {
         let log = self.clone();
-        elsewhere(DiskReader::Consensus, move || read(&log)).await
+        run_blocking(WorkClass::Consensus, move || read(&log)).await
     }
 
     /// Loads the log's metadata, and returns the vote and the purge point. It must run BEFORE the
@@ -170,12 +170,12 @@ impl GroupLog {
     /// Reads entries of `start..end`: at least one if there is one, then up to `bytes_max` of
     /// payload. Stops at a gap.
     pub async fn read(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
-        self.read_for(DiskReader::Consensus, start..end, bytes_max).await
+        self.read_for(WorkClass::Consensus, start..end, bytes_max).await
     }
 
     async fn read_for(
         &self,
-        reader: DiskReader,
+        reader: WorkClass,
         Range { start, end }: Range<u64>,
         bytes_max: usize,
     ) -> io::Result<Vec<Entry>> {
@@ -194,7 +194,7 @@ impl GroupLog {
         // A scan stops just below its limit. A second scan for the remainder would double the disk
         // waits of a follower that is catching up.
         let enough = match reader {
-            DiskReader::Consensus => bytes_max.div_ceil(2),
+            WorkClass::Consensus => bytes_max.div_ceil(2),
             _ => bytes_max,
         };
         while next < stored_end && bytes < enough {
@@ -213,7 +213,7 @@ impl GroupLog {
     /// Reads the commands of `indexes`, as [`read`](Self::read) does.
     pub async fn read_commands(
         &self,
-        reader: DiskReader,
+        reader: WorkClass,
         indexes: Range<u64>,
         bytes_max: usize,
     ) -> io::Result<Vec<LogCommandBytes>> {
@@ -249,7 +249,7 @@ impl GroupLog {
 
     async fn read_stored(
         &self,
-        reader: DiskReader,
+        reader: WorkClass,
         Range { start, end }: Range<u64>,
         bytes_max: usize,
     ) -> io::Result<Vec<Entry>> {
@@ -358,8 +358,8 @@ impl GroupLog {
     }
 
     /// Waits until the log writer's queue has capacity. Call it before passing entries to openraft.
-    pub async fn room(&self) -> Result<(), StorageError> {
-        self.writer.room().await
+    pub async fn wait_for_capacity(&self) -> Result<(), StorageError> {
+        self.writer.wait_for_capacity().await
     }
 
     /// Rejects all further writes. Writes that are already queued still complete.
@@ -377,7 +377,7 @@ impl GroupLog {
     }
 
     /// The damaged entry whose repair failed, unless a later repair has succeeded.
-    pub fn unrepaired(&self) -> Option<Unrepaired> {
+    pub fn unrepaired(&self) -> Option<UnrepairedError> {
         self.write_state().unrepaired
     }
 

@@ -23,7 +23,7 @@ use super::types::{
     Applied, Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, Types, log_id, term_of,
 };
 use super::wire;
-use node_runtime::env::{DiskReader, elsewhere};
+use node_runtime::env::{WorkClass, run_blocking};
 use node_runtime::limits;
 use node_storage::WriteBatch;
 
@@ -86,7 +86,7 @@ impl Machine {
     async fn read<T: Send + 'static>(&self, read: fn(&mut dyn StateMachine) -> T) -> T {
         let state = self.state.clone();
         let read = move || read(&mut **state.lock());
-        elsewhere(DiskReader::Consensus, read).await
+        run_blocking(WorkClass::Consensus, read).await
     }
 
     fn announce_applied(&self) {

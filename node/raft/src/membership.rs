@@ -46,7 +46,7 @@ impl RaftGroup {
 async fn change_with_timeout<T>(
     change: impl Future<Output = Result<T, RaftError<Types, ClientWriteError<Types>>>>,
 ) -> Result<(), RaftGroupError> {
-    match tokio::time::timeout(limits::PROPOSAL_MAX, change).await {
+    match tokio::time::timeout(limits::PROPOSAL_TIMEOUT, change).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))) => {
             Err(error_of(forward))

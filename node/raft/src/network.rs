@@ -260,7 +260,7 @@ impl RaftNetworkV2<Types> for Route {
         };
         let bytes = request.data.len();
         let link = self.link();
-        let sending = link.install_snapshot(request, limits::SNAPSHOT_ANSWER_MAX);
+        let sending = link.install_snapshot(request, limits::SNAPSHOT_TIMEOUT);
         let response = tokio::select! {
             biased;
             closed = cancel => return Err(StreamingError::Closed(closed)),

@@ -143,7 +143,7 @@ fn config(timing: RaftTiming, entries_kept: u64) -> Result<Arc<openraft::Config>
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: entries_kept,
         purge_batch_size: 1,
-        install_snapshot_timeout: ms(limits::SNAPSHOT_ANSWER_MAX),
+        install_snapshot_timeout: ms(limits::SNAPSHOT_TIMEOUT),
         // The liveness layer enables the timers with `RaftGroup::set_timers`.
         enable_tick: false,
         enable_pre_vote: Some(true),

@@ -65,7 +65,7 @@ pub struct DiskEntry {
     pub hash: u64,
 }
 
-pub fn look(raft: &RaftGroup) -> LiveReplica {
+pub fn live_replica(raft: &RaftGroup) -> LiveReplica {
     let metrics = raft.raft().metrics();
     let metrics = metrics.borrow_watched();
     let position = |id: LogId| RaftPosition { term: term_of(&id), index: id.index() };

@@ -28,7 +28,7 @@ pub(super) struct ReadRounds(Mutex<(Option<ReplicaAddr>, Arc<RoundQueue>)>);
 
 impl ReadRounds {
     /// Returns the result of a round that starts after this call. `fetch` is used only if this
-    /// caller creates the round, and times out after [`limits::READ_INDEX_MAX`].
+    /// caller creates the round, and times out after [`limits::READ_INDEX_TIMEOUT`].
     pub(super) async fn join<A>(
         &self,
         leader: Option<ReplicaAddr>,
@@ -78,7 +78,7 @@ impl RoundQueue {
             if let Some(next) = next.upgrade() {
                 next.lock().take();
             }
-            let result = tokio::time::timeout(limits::READ_INDEX_MAX, request).await;
+            let result = tokio::time::timeout(limits::READ_INDEX_TIMEOUT, request).await;
             result.unwrap_or(Err(RaftGroupError::NoQuorum))
         };
         // Run it as a task, or each of its steps would wake all waiting readers.

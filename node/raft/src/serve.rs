@@ -72,7 +72,7 @@ impl RaftGroup {
                 // Wait here and not in the Raft core, where votes and heartbeats would stall too.
                 // An error means that the disk has failed and the process is about to stop.
                 if !request.entries.is_empty()
-                    && let Err(error) = log.room().await
+                    && let Err(error) = log.wait_for_capacity().await
                 {
                     tracing::debug!(%error, "an append is taken in although nothing is written");
                 }

@@ -60,7 +60,7 @@ impl Linearizer {
         raft: &RaftGroup,
         deadline: Instant,
     ) -> Result<RaftPosition, RaftGroupError> {
-        let left = deadline.saturating_duration_since(Instant::now()).min(limits::READ_INDEX_MAX);
+        let left = deadline.saturating_duration_since(Instant::now()).min(limits::READ_INDEX_TIMEOUT);
         if raft.summary().role == Role::Leader {
             self.metrics.raft.read_index_given.inc();
             let pending = tokio::time::timeout(left, raft.read_index());
@@ -75,7 +75,7 @@ impl Linearizer {
         let target = RaftGroup::target(self.cluster_id, group, leader.replica);
         let fetch_index = || async move {
             let request = pb::ReadIndexRequest { target: Some(target) };
-            let response = link.read_index(request, limits::READ_INDEX_MAX).await;
+            let response = link.read_index(request, limits::READ_INDEX_TIMEOUT).await;
             let position = response.ok().and_then(|response| response.log_id).ok_or(not_leader)?;
             Ok(RaftPosition { term: position.term, index: position.index })
         };

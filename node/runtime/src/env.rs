@@ -4,7 +4,7 @@
 //! its own [`Env`] controls everything that happens. Monotonic time is `tokio::time`, which
 //! a simulation pauses and advances. Tasks are spawned on the current tokio runtime, which
 //! in a simulation is the simulated host's. Blocking work runs off the async workers
-//! ([`beside_tasks`], [`elsewhere`]), but inline in a simulation.
+//! ([`run_in_place`], [`run_blocking`]), but inline in a simulation.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -269,7 +269,7 @@ pub fn spawn(future: impl Future<Output = ()> + Send + 'static) {
 /// A class of blocking work. Each class has its own concurrency limit, so that, for example, many
 /// clients reading old records cannot delay replication.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DiskReader {
+pub enum WorkClass {
     /// Raft: entries for followers, opening replicas.
     Consensus,
     /// Disk reads for clients.
@@ -291,7 +291,7 @@ pub enum DiskReader {
     LargeBatch,
 }
 
-impl DiskReader {
+impl WorkClass {
     fn permits(self) -> &'static Semaphore {
         static CONSENSUS: Semaphore = Semaphore::const_new(limits::DISK_READS_MAX);
         static CLIENT: Semaphore = Semaphore::const_new(limits::DISK_READS_MAX);
@@ -315,8 +315,8 @@ impl DiskReader {
         }
     }
 
-    /// Runs `work` in the way that suits its class: [`beside_tasks`] for single requests,
-    /// and [`elsewhere`] for bursts and long work. All groups read at once for a recovered
+    /// Runs `work` in the way that suits its class: [`run_in_place`] for single requests,
+    /// and [`run_blocking`] for bursts and long work. All groups read at once for a recovered
     /// node, and an indexer reads for as long as it lags.
     pub async fn read<T: Send + 'static>(self, work: impl FnOnce() -> T + Send + 'static) -> T {
         match self {
@@ -324,9 +324,9 @@ impl DiskReader {
             | Self::ManyClients
             | Self::Index
             | Self::SmallBatch
-            | Self::LargeBatch => elsewhere(self, work).await,
+            | Self::LargeBatch => run_blocking(self, work).await,
             Self::Client | Self::Filter | Self::Password | Self::LargeRequest => {
-                beside_tasks(self, work).await
+                run_in_place(self, work).await
             }
         }
     }
@@ -338,7 +338,7 @@ impl DiskReader {
 ///
 /// The work stays on its thread, and other tasks move away if it takes long. Moving the work
 /// instead cost a quarter of the throughput of reading a log from the start on a busy machine.
-pub async fn beside_tasks<T>(reader: DiskReader, work: impl FnOnce() -> T) -> T {
+pub async fn run_in_place<T>(reader: WorkClass, work: impl FnOnce() -> T) -> T {
     if !has_threads() {
         return work();
     }
@@ -346,13 +346,13 @@ pub async fn beside_tasks<T>(reader: DiskReader, work: impl FnOnce() -> T) -> T 
     tokio::task::block_in_place(work)
 }
 
-/// Like [`beside_tasks`], but on tokio's blocking pool, for bursts and long-running work.
+/// Like [`run_in_place`], but on tokio's blocking pool, for bursts and long-running work.
 ///
 /// `block_in_place` hands the thread's tasks to another thread, which tokio starts if none is free,
 /// and each thread that runs tasks retains memory. Opening 1,000 partitions in place left 150
 /// threads and 130 MB behind.
-pub async fn elsewhere<T: Send + 'static>(
-    reader: DiskReader,
+pub async fn run_blocking<T: Send + 'static>(
+    reader: WorkClass,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> T {
     if !has_threads() {
@@ -368,7 +368,7 @@ pub async fn elsewhere<T: Send + 'static>(
     }
 }
 
-/// Like [`beside_tasks`] without a concurrency limit, for rare work.
+/// Like [`run_in_place`] without a concurrency limit, for rare work.
 pub fn in_place<T>(work: impl FnOnce() -> T) -> T {
     if has_threads() { tokio::task::block_in_place(work) } else { work() }
 }

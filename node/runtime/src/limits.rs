@@ -105,7 +105,7 @@ pub const METADATA_FRESH_WITHIN: Duration = Duration::from_millis(100);
 /// How often creating a topic checks whether its partitions have leaders.
 pub const LEADERS_POLL: Duration = Duration::from_millis(20);
 /// Minimum interval at which a bounded-staleness follow stream rechecks the replica's lag.
-pub const FOLLOW_LOOK_MIN: Duration = Duration::from_millis(100);
+pub const FOLLOW_RECHECK_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Partitions that one fetch of group offsets may name.
 pub const GROUP_PARTITIONS_PER_FETCH_MAX: usize = 10_000;
 /// Group names in one page of a listing.
@@ -192,31 +192,31 @@ pub const FRAME_BYTES_MAX: u32 = 64 << 10;
 /// Raft heartbeats queued for one batched call; further ones wait in their groups.
 pub const HEARTBEATS_QUEUED_MAX: usize = 1_024;
 /// Timeout of a batched call of Raft heartbeats.
-pub const HEARTBEATS_ANSWER_MAX: Duration = Duration::from_millis(1_000);
+pub const HEARTBEATS_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// A peer that does not acknowledge an append for this long counts as hung, and the stream is
 /// closed.
-pub const APPEND_ANSWER_MAX: Duration = Duration::from_secs(5);
+pub const PEER_APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes of one group's append stream that a follower has received but not acknowledged.
 pub const APPEND_STREAM_BYTES_MAX: usize = 8 << 20;
 /// Timeout for sending and installing a snapshot, which is then sent again.
-pub const SNAPSHOT_ANSWER_MAX: Duration = Duration::from_secs(60);
+pub const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for connecting to a peer.
-pub const CONNECT_MAX: Duration = Duration::from_millis(1_000);
+pub const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// After a failed connect, calls other than node heartbeats fail fast for this long. Heartbeats
 /// have the same interval, so a recovered node is noticed no later.
-pub const CONNECT_AGAIN: Duration = Duration::from_millis(100);
+pub const CONNECT_BACKOFF: Duration = Duration::from_millis(100);
 /// The same for calls that were queued behind the failed connect. Less than
 /// [`NODE_HEARTBEAT_RETRY`], so that one attempt never fails two consecutive heartbeats.
-pub const CONNECT_AGAIN_IN_LINE: Duration = Duration::from_millis(10);
+pub const CONNECT_BACKOFF_QUEUED: Duration = Duration::from_millis(10);
 /// Interval of HTTP/2 pings on an idle connection; generous, since busy processors delay them.
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout of a ping, after which the connection is closed.
-pub const KEEP_ALIVE_ANSWER_MAX: Duration = Duration::from_secs(5);
+pub const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a commit notification to followers waits for an entry that would carry the commit index
 /// anyway. Followers lag by this much when no entries arrive, unless clients read there.
 pub const COMMIT_NOTICE_HELD: Duration = Duration::from_millis(50);
 /// For this long after a follower requests a read index, it is notified of commits at once.
-pub const COMMIT_NOTICE_HURRY: Duration = Duration::from_secs(1);
+pub const COMMIT_NOTICE_EAGER_FOR: Duration = Duration::from_secs(1);
 /// Pause before a failed replication stream is opened again.
 pub const REPLICATION_BACKOFF: Duration = Duration::from_millis(100);
 
@@ -233,14 +233,14 @@ pub const KAFKA_REQUEST_ELEMENTS_MAX: usize = 200_000;
 /// The same for a request that writes to partitions, each of which needs a task of a few kilobytes.
 pub const KAFKA_REQUEST_WRITES_MAX: usize = 20_000;
 /// Requests in flight on one connection. Producers send five at once.
-pub const KAFKA_REQUESTS_UNDER_WAY_MAX: usize = 16;
+pub const KAFKA_REQUESTS_IN_FLIGHT_MAX: usize = 16;
 /// An idle connection is closed gracefully after this long. Java clients close theirs after nine
 /// minutes.
 pub const KAFKA_IDLE_MAX: Duration = Duration::from_secs(10 * 60);
 /// Timeout for receiving the rest of a request, and for sending a response.
 pub const KAFKA_TRANSFER_MAX: Duration = Duration::from_secs(60);
 /// The interval between two attempts to get a permit for a request.
-pub const KAFKA_ROOM_LOOK: Duration = Duration::from_millis(20);
+pub const KAFKA_PERMIT_POLL: Duration = Duration::from_millis(20);
 /// Fetches larger than this get no read-ahead. Most request 1 MiB.
 pub const KAFKA_AHEAD_BYTES_MAX: usize = 4 << 20;
 /// How long FindCoordinator waits for an election.
@@ -252,7 +252,7 @@ pub const KAFKA_GROUPS_ANSWER_BYTES_MAX: usize = 16 << 20;
 pub const KAFKA_LEADERS_WITHIN: Duration = Duration::from_secs(2);
 
 /// The interval between two checks of those elections.
-pub const KAFKA_LEADERS_LOOK: Duration = Duration::from_millis(20);
+pub const KAFKA_LEADERS_POLL: Duration = Duration::from_millis(20);
 /// Minimum timeout of an append. Clients that send less only mean that they won't wait.
 pub const KAFKA_APPEND_WITHIN_MIN: Duration = Duration::from_secs(1);
 
@@ -263,7 +263,7 @@ pub const KAFKA_APPEND_WITHIN_MIN: Duration = Duration::from_secs(1);
 /// timeout.
 pub const QUORUM_FRESH_MAX: Duration = Duration::from_millis(1_000);
 /// The retry interval of that confirmation.
-pub const QUORUM_ASKED_AGAIN: Duration = Duration::from_millis(10);
+pub const QUORUM_RETRY: Duration = Duration::from_millis(10);
 /// How often a node checks whether a leadership transfer has completed.
 pub const QUORUM_POLL: Duration = Duration::from_millis(5);
 
@@ -307,7 +307,7 @@ pub const SMALL_ENTRY_LINGER: Duration = Duration::from_millis(20);
 /// How often a leader with queued appends checks whether it still leads.
 pub const LEADERSHIP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout of a proposal that the node itself makes.
-pub const PROPOSAL_MAX: Duration = Duration::from_secs(5);
+pub const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 // Read index.
 
@@ -317,12 +317,12 @@ pub const CONFIRMATIONS_QUEUED_MAX: usize = 1_024;
 /// Confirmation requests in one message.
 pub const CONFIRMATIONS_AT_ONCE: usize = 64;
 /// A leader without a majority's confirmation after this long falls back to Raft heartbeats.
-pub const CONFIRMATION_MAX: Duration = Duration::from_millis(500);
+pub const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(500);
 /// After this long, ten times the usual latency, the leader hedges by contacting more replicas than
 /// a majority needs.
 pub const CONFIRMATION_HEDGE: Duration = Duration::from_millis(2);
 /// Timeout of one read index request, which is then retried.
-pub const READ_INDEX_MAX: Duration = Duration::from_millis(1_500);
+pub const READ_INDEX_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The pause before that retry while the leader is unknown.
 pub const READ_INDEX_RETRY: Duration = Duration::from_millis(20);
 
@@ -335,7 +335,7 @@ pub const NODE_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 pub const NODE_HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// The shorter interval after a refused connection: two refusals mark a node as dead.
 pub const NODE_HEARTBEAT_RETRY: Duration = Duration::from_millis(20);
-const _: () = assert!(CONNECT_AGAIN_IN_LINE.as_millis() < NODE_HEARTBEAT_RETRY.as_millis());
+const _: () = assert!(CONNECT_BACKOFF_QUEUED.as_millis() < NODE_HEARTBEAT_RETRY.as_millis());
 /// Commit index samples kept per group to compute a follower's lag: 3 s of node heartbeats.
 pub const LAG_SAMPLES_MAX: usize = 32;
 /// A greater lag is reported as unknown. A bounded read that would allow it uses the read index.
@@ -420,9 +420,9 @@ pub const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// minute.
 pub const SYNCS_REMEMBERED: usize = 60;
 /// Nodes named in one request to place replicas: more than any group has.
-pub const PLACES_MAX: usize = 64;
+pub const PLACEMENT_NODES_MAX: usize = 64;
 /// Group names in one response about a node; the rest are only counted.
-pub const NAMES_TOLD_MAX: usize = 10;
+pub const NAMES_LISTED_MAX: usize = 10;
 /// Producer ids that a node takes from the metadata at once.
 pub const PRODUCER_IDS_TAKEN: u32 = 1_000;
 /// How often a coordinator's leader checks for expired sessions and topic changes.
@@ -472,7 +472,7 @@ pub const JOIN_RETRY: Duration = Duration::from_millis(500);
 /// How long one readiness check waits for membership or fresh metadata.
 pub const READINESS_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a node keeps running, and voting, after it learns that it was removed.
-pub const REMOVED_VOTES_ON: Duration = Duration::from_secs(2);
+pub const REMOVED_EXIT_DELAY: Duration = Duration::from_secs(2);
 /// The pause between two readiness checks of a member.
 pub const READINESS_RETRY: Duration = Duration::from_millis(100);
 /// A starting node logs why it is not ready only after this long.

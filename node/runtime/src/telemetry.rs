@@ -42,7 +42,7 @@ pub fn install(config: &LogConfig) -> Result<(), TelemetryError> {
 
 /// Logs why the process exits. If the log filter hides errors, prints the reason to standard error
 /// instead.
-pub fn last_words(words: &str) {
+pub fn log_fatal(words: &str) {
     if tracing::enabled!(target: "quipud", tracing::Level::ERROR) {
         tracing::error!(target: "quipud", "{words}");
     } else {

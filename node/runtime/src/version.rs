@@ -1,7 +1,7 @@
 //! This build's version and the feature levels that it supports.
 
 use node_core::features::{FeatureLevel, FeatureRange, LEVELS, SUPPORTED};
-use node_core::ids::{InvalidName, NodeVersion};
+use node_core::ids::{InvalidNameError, NodeVersion};
 
 /// The crate's version, with a suffix in builds with planted bugs. Such a node loses data, so it
 /// must be recognizable.
@@ -56,7 +56,7 @@ impl Release {
     ///
     /// # Errors
     /// If the build's version is none that a cluster takes.
-    pub fn announced(&self) -> Result<NodeVersion, InvalidName> {
+    pub fn announced(&self) -> Result<NodeVersion, InvalidNameError> {
         NodeVersion::announced(&self.build, self.levels)
     }
 

@@ -91,12 +91,12 @@ pub async fn enqueue(
 }
 
 /// Like [`enqueue`], without authorization and quotas, for the node's own records.
-pub async fn take_in(
+pub async fn validate_and_enqueue(
     member: Arc<Member>,
     append: Append,
     arrived: Instant,
 ) -> Result<PendingAppend, ApiError> {
-    AppendRequest::new(Protocol::Native).take_in(member, append, arrived, None).await
+    AppendRequest::new(Protocol::Native).validate_and_enqueue(member, append, arrived, None).await
 }
 
 impl AppendRequest {
@@ -130,7 +130,7 @@ impl AppendRequest {
                 ctx.allow(Operation::Write, access::topic(&append.partition.topic))?;
             }
             let turn = tracked.as_ref().map(|tracked| tracked.arrival.turn);
-            self.take_in(member, append, Instant::now(), turn).await
+            self.validate_and_enqueue(member, append, Instant::now(), turn).await
         };
         match queued.await {
             Ok(appending) => Ok(PendingAppend { tracked, ..appending }),
@@ -141,7 +141,7 @@ impl AppendRequest {
         }
     }
 
-    async fn take_in(
+    async fn validate_and_enqueue(
         &self,
         member: Arc<Member>,
         append: Append,
@@ -253,7 +253,7 @@ impl PendingAppend {
     pub async fn answer(self) -> Result<Appended, ApiError> {
         let target = self.target;
         let response = match self.ticket.answer().await {
-            Ok(appended) => Ok(target.partition.place_of(appended).await),
+            Ok(appended) => Ok(target.partition.complete_duplicate(appended).await),
             Err(failure) => Err(target.map_error(failure)),
         };
         count(target.member.metrics(), &response, self.size, self.arrived);
@@ -326,7 +326,7 @@ fn count(metrics: &Metrics, response: &Result<Appended, ApiError>, size: Size, a
             metrics.duration.observe(arrived.elapsed());
         }
         Ok(appended) => {
-            let repeats = u32::try_from(appended.repeats.places.len()).unwrap_or(u32::MAX);
+            let repeats = u32::try_from(appended.repeats.indexes.len()).unwrap_or(u32::MAX);
             metrics.batches.inc();
             metrics.records.inc_by(size.records.saturating_sub(repeats).into());
             metrics.bytes.inc_by(u64::try_from(size.bytes).unwrap_or(u64::MAX));

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use quipu_cel::Filter;
 
 use super::error::ApiError;
-use node_runtime::env::{DiskReader, beside_tasks};
+use node_runtime::env::{WorkClass, run_in_place};
 use node_runtime::limits;
 
 /// Ordered by last use, the most recent first.
@@ -20,7 +20,7 @@ impl Filters {
         if let Some(filter) = self.get(text) {
             return Ok(filter);
         }
-        let filter = beside_tasks(DiskReader::Filter, || Filter::new(text)).await;
+        let filter = run_in_place(WorkClass::Filter, || Filter::new(text)).await;
         let filter =
             Arc::new(filter.map_err(|error| ApiError::invalid(format!("filter: {error}")))?);
         let mut all = self.0.lock();

@@ -6,16 +6,16 @@ use std::task::{Context, Poll};
 
 use futures::future::BoxFuture;
 
-use node_runtime::env::{DiskReader, beside_tasks};
+use node_runtime::env::{WorkClass, run_in_place};
 
-/// Awaits `future`. Once `is_large` holds, each of its polls runs [`beside_tasks`]; while it waits
+/// Awaits `future`. Once `is_large` holds, each of its polls runs [`run_in_place`]; while it waits
 /// it holds no thread.
 pub async fn off_runtime<T>(mut future: BoxFuture<'_, T>, is_large: impl Fn() -> bool) -> T {
     loop {
         let polled = if is_large() {
             let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
             let poll = || future.as_mut().poll(&mut Context::from_waker(&waker));
-            beside_tasks(DiskReader::LargeRequest, poll).await
+            run_in_place(WorkClass::LargeRequest, poll).await
         } else {
             futures::poll!(future.as_mut())
         };

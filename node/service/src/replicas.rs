@@ -189,7 +189,7 @@ pub async fn move_leader_anywhere(
     };
     let to_node = label(&member.metadata(), to);
     // The timeout is longer than the leader's own, so that its error arrives.
-    let moved = link.move_leader(group.0, to_node, limits::PROPOSAL_MAX).boxed().await;
+    let moved = link.move_leader(group.0, to_node, limits::PROPOSAL_TIMEOUT).boxed().await;
     moved.map_err(|error| ApiError::stale(error.reason()))
 }
 
@@ -199,7 +199,7 @@ pub fn nodes(metadata: &MetadataState, labels: &[u64]) -> Result<Vec<NodeUuid>, 
         let found = metadata.node_by_label(NodeLabel(*label)).map(|(node, _)| node);
         found.ok_or_else(|| ApiError::invalid(format!("nodes: there is no node {label}")))
     };
-    labels.iter().take(limits::PLACES_MAX).map(found).collect()
+    labels.iter().take(limits::PLACEMENT_NODES_MAX).map(found).collect()
 }
 
 /// A node's label; 0 if it is not known.

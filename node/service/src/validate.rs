@@ -154,7 +154,7 @@ impl Rules {
         let checks_partition = config.keys_indexed && self.partition_count > 1;
         let timestamps = self.timestamps();
         let note = |indexes: &mut Vec<u32>, index| {
-            if indexes.len() < limits::INVALID_RECORDS_TOLD_MAX {
+            if indexes.len() < limits::INVALID_RECORDS_LISTED_MAX {
                 indexes.push(index);
             }
         };

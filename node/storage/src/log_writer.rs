@@ -134,7 +134,7 @@ impl LogWriter {
     /// Queues a request without blocking. If the writer has stopped, `done` gets
     /// [`StorageError::Stopped`].
     ///
-    /// To keep the queue bounded, callers await [`LogWriter::room`] before they submit work that
+    /// To keep the queue bounded, callers await [`LogWriter::wait_for_capacity`] before they submit work that
     /// can wait. Votes and truncations are small and rare, and need not.
     pub fn submit(&self, request: WriteRequest) {
         let shared = &self.handle.shared;
@@ -153,7 +153,7 @@ impl LogWriter {
 
     /// Applies back-pressure: waits until the queue is below [`WRITER_QUEUE_BYTES_MAX`]. Fails if
     /// the writer has stopped.
-    pub async fn room(&self) -> Result<(), StorageError> {
+    pub async fn wait_for_capacity(&self) -> Result<(), StorageError> {
         let shared = &self.handle.shared;
         loop {
             let mut freed = std::pin::pin!(shared.freed.notified());

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::{ANY, Access, Hidden, Holder, Mechanism, Quota, Rule, TokenRecord, Verifier};
+use super::{ANY, Access, SecretBytes, Holder, Mechanism, Quota, Rule, TokenRecord, Verifier};
 use crate::limits::{ACCESS_CHANGES_MAX, ACCESS_NAME_BYTES_MAX, ACCESS_ROWS_MAX, SALT_BYTES_MAX};
 use crate::metadata::MetadataOutcome;
 
@@ -13,7 +13,7 @@ const ITERATIONS: std::ops::RangeInclusive<u32> = 4_096..=16_384;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AccessChanges {
     /// Becomes [`Access::pepper`] if there is none yet.
-    pub pepper: Hidden,
+    pub pepper: SecretBytes,
     /// Applied in this order.
     pub changes: Vec<AccessChange>,
 }

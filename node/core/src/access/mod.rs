@@ -40,7 +40,7 @@ pub struct Access {
     pub quotas: BTreeMap<Holder, Quota>,
     /// A random secret, set by the first change. Every node derives the same fake salt from it for
     /// an unknown user, and a client can't predict that salt.
-    pub pepper: Hidden,
+    pub pepper: SecretBytes,
 }
 
 /// A user's password verifiers. A user without any authenticates by token or certificate.
@@ -60,7 +60,7 @@ pub struct Verifier {
     /// The PBKDF2 iteration count.
     pub iterations: u32,
     /// The stored key, then the server key.
-    pub keys: Hidden,
+    pub keys: SecretBytes,
 }
 
 /// A bearer token, stored as a hash.
@@ -69,14 +69,14 @@ pub struct TokenRecord {
     /// The user that the token authenticates as.
     pub user: String,
     /// SHA-256 of the token's text.
-    pub hash: Hidden,
+    pub hash: SecretBytes,
     /// Expiry time, in milliseconds since 1970.
     pub ends_ms: u64,
 }
 
 /// Secret bytes, redacted in `Debug` output.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct Hidden(pub Bytes);
+pub struct SecretBytes(pub Bytes);
 
 /// The entity that a quota applies to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -149,7 +149,7 @@ impl Mechanism {
     }
 }
 
-impl fmt::Debug for Hidden {
+impl fmt::Debug for SecretBytes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("(secret)")
     }

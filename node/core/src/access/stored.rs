@@ -1,7 +1,7 @@
 //! The encoding of access changes; see docs/formats/access.md.
 
 use super::{
-    AccessChange, AccessChanges, Hidden, Mechanism, Operation, Pattern, ResourceKind, Rule,
+    AccessChange, AccessChanges, SecretBytes, Mechanism, Operation, Pattern, ResourceKind, Rule,
     TokenRecord, Verifier,
 };
 use crate::codec::{DecodeError, Reader, Writer};
@@ -124,6 +124,6 @@ fn name(reader: &mut Reader) -> Result<String, DecodeError> {
     reader.text(ACCESS_NAME_BYTES_MAX)
 }
 
-fn hidden(reader: &mut Reader) -> Result<Hidden, DecodeError> {
-    reader.bytes(HIDDEN_BYTES_MAX).map(Hidden)
+fn hidden(reader: &mut Reader) -> Result<SecretBytes, DecodeError> {
+    reader.bytes(HIDDEN_BYTES_MAX).map(SecretBytes)
 }

@@ -63,14 +63,14 @@ pub enum GroupCommand {
     ExpireOffsets(ExpireOffsets),
     /// Topics were created, deleted or given more partitions.
     TopicsChanged {
-        news: TopicUpdate,
+        topic_update: TopicUpdate,
         /// The leader's clock when it proposed the command.
         time: EntryTime,
     },
     /// Replaces `TopicsChanged` from [`FeatureLevel::TOPICS_GROW`] on. Also tracks topics for which
     /// a group has only offsets, so that such a group misses no record of a new partition.
     TopicsRead {
-        news: TopicUpdate,
+        topic_update: TopicUpdate,
         /// The leader's clock when it proposed the command.
         time: EntryTime,
     },
@@ -203,15 +203,15 @@ impl GroupCommand {
                 writer.u8(KIND_EXPIRE_OFFSETS);
                 expire.write(writer);
             }
-            GroupCommand::TopicsChanged { news, time } => {
+            GroupCommand::TopicsChanged { topic_update, time } => {
                 writer.u8(KIND_TOPICS_CHANGED);
                 writer.u64(time.0);
-                news.write(writer);
+                topic_update.write(writer);
             }
-            GroupCommand::TopicsRead { news, time } => {
+            GroupCommand::TopicsRead { topic_update, time } => {
                 writer.u8(KIND_TOPICS_READ);
                 writer.u64(time.0);
-                news.write(writer);
+                topic_update.write(writer);
             }
             GroupCommand::Classic(classic) => {
                 assert!(classic.is_valid(), "a command that breaks the limits: {classic:?}");
@@ -274,12 +274,12 @@ impl GroupCommand {
             KIND_EXPIRE => GroupCommand::Expire(ExpireMembers::read(reader)?),
             KIND_TOPICS_CHANGED => GroupCommand::TopicsChanged {
                 time: EntryTime(reader.u64()?),
-                news: TopicUpdate::read(reader)?,
+                topic_update: TopicUpdate::read(reader)?,
             },
             KIND_DELETE_OFFSETS => GroupCommand::DeleteOffsets(DeleteOffsets::read(reader)?),
             KIND_TOPICS_READ => GroupCommand::TopicsRead {
                 time: EntryTime(reader.u64()?),
-                news: TopicUpdate::read(reader)?,
+                topic_update: TopicUpdate::read(reader)?,
             },
             kind => match ClassicCommand::read(kind, reader)? {
                 Some(classic) => GroupCommand::Classic(classic),

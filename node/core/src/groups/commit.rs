@@ -60,7 +60,7 @@ impl KafkaFields {
 
 /// Why a commit is rejected before it is proposed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum InvalidCommit {
+pub enum InvalidCommitError {
     #[error("a commit has at most {COMMIT_OFFSETS_MAX} offsets, this one has {count}")]
     TooManyOffsets { count: usize },
     #[error("metadata of an offset has at most {OFFSET_METADATA_BYTES_MAX} bytes, not {bytes}")]
@@ -75,20 +75,20 @@ pub enum InvalidCommit {
 
 impl CommitOffsets {
     /// Checks the limits. Call this before proposing: the log's encoding and apply rely on them.
-    pub fn check(&self) -> Result<(), InvalidCommit> {
+    pub fn check(&self) -> Result<(), InvalidCommitError> {
         if self.offsets.len() > COMMIT_OFFSETS_MAX {
-            return Err(InvalidCommit::TooManyOffsets { count: self.offsets.len() });
+            return Err(InvalidCommitError::TooManyOffsets { count: self.offsets.len() });
         }
         let metadata_bytes =
             |commit: &OffsetCommit| commit.metadata.as_ref().map_or(0, String::len);
         match self.offsets.iter().map(metadata_bytes).max() {
             Some(bytes) if bytes > OFFSET_METADATA_BYTES_MAX => {
-                return Err(InvalidCommit::MetadataTooLong { bytes });
+                return Err(InvalidCommitError::MetadataTooLong { bytes });
             }
             _ => {}
         }
         let bytes = self.encoded_bytes();
-        if bytes > COMMIT_BYTES_MAX { Err(InvalidCommit::TooLarge { bytes }) } else { Ok(()) }
+        if bytes > COMMIT_BYTES_MAX { Err(InvalidCommitError::TooLarge { bytes }) } else { Ok(()) }
     }
 }
 

@@ -33,7 +33,7 @@ pub struct ConsumerGroup {
     pub(super) members: BTreeMap<Generation, GroupMember>,
     /// An index derived from `members`.
     pub(super) ids: BTreeMap<MemberId, Generation>,
-    pub(super) seats: BTreeMap<TopicName, Vec<PartitionAssignment>>,
+    pub(super) assignments: BTreeMap<TopicName, Vec<PartitionAssignment>>,
 }
 
 /// One member of a group.
@@ -129,8 +129,8 @@ impl ConsumerGroup {
 
     /// The target and owner of each partition, by topic and partition number.
     #[must_use]
-    pub fn seats(&self) -> &BTreeMap<TopicName, Vec<PartitionAssignment>> {
-        &self.seats
+    pub fn assignments(&self) -> &BTreeMap<TopicName, Vec<PartitionAssignment>> {
+        &self.assignments
     }
 
     /// `Range` if any member requests it, because that member may rely on co-partitioning.
@@ -147,7 +147,7 @@ impl ConsumerGroup {
     /// Whether every partition is owned by its target.
     #[must_use]
     pub fn is_settled(&self) -> bool {
-        self.seats.values().flatten().all(|assignment| assignment.kept().is_some())
+        self.assignments.values().flatten().all(|assignment| assignment.kept().is_some())
     }
 
     /// A member by its id, with the generation it joined in.
@@ -194,8 +194,8 @@ impl ConsumerGroup {
         &self,
     ) -> impl Iterator<Item = (&GroupMember, MemberPartitions)> {
         let mut all: BTreeMap<Generation, MemberPartitions> = BTreeMap::new();
-        for (topic, seats) in &self.seats {
-            for (number, assignment) in (0_u32..).zip(seats) {
+        for (topic, assignments) in &self.assignments {
+            for (number, assignment) in (0_u32..).zip(assignments) {
                 let add = |partitions: &mut TopicPartitions| {
                     partitions.entry(topic.clone()).or_default().insert(number);
                 };
@@ -217,9 +217,9 @@ impl ConsumerGroup {
 
     fn partitions(&self, wanted: impl Fn(&PartitionAssignment) -> bool) -> TopicPartitions {
         let mut found = TopicPartitions::new();
-        for (topic, seats) in &self.seats {
+        for (topic, assignments) in &self.assignments {
             let numbers: BTreeSet<u32> = (0..)
-                .zip(seats)
+                .zip(assignments)
                 .filter(|(_, assignment)| wanted(assignment))
                 .map(|(number, _)| number)
                 .collect();
@@ -234,7 +234,7 @@ impl ConsumerGroup {
     #[must_use]
     pub fn owner(&self, topic: &TopicName, partition: u32) -> Option<Ownership> {
         let index = usize::try_from(partition).ok()?;
-        self.seats.get(topic)?.get(index)?.owner
+        self.assignments.get(topic)?.get(index)?.owner
     }
 
     pub(super) fn subscribes(&self, topic: &TopicName) -> bool {
@@ -251,7 +251,7 @@ impl ConsumerGroup {
         if let Some(member) = self.members.remove(&joined) {
             self.ids.remove(&member.id);
         }
-        for assignment in self.seats.values_mut().flatten() {
+        for assignment in self.assignments.values_mut().flatten() {
             if assignment.owner.is_some_and(|owner| owner.member == joined) {
                 assignment.owner = None;
             }
@@ -264,7 +264,7 @@ impl ConsumerGroup {
     /// Replaces a member. The new one inherits the partitions that the old one was to keep. Those
     /// being revoked become free, because the old process has ended or can no longer commit.
     pub(super) fn replace(&mut self, old: Generation, joined: Generation, member: GroupMember) {
-        for assignment in self.seats.values_mut().flatten() {
+        for assignment in self.assignments.values_mut().flatten() {
             if let Some(ownership) = assignment.owner.filter(|owner| owner.member == old) {
                 let keeps = assignment.target == Some(ownership.member);
                 assignment.owner = keeps.then_some(Ownership::new(joined, joined));
@@ -279,9 +279,9 @@ impl ConsumerGroup {
 
     /// Whether `owned` shows that the member has released a revoked partition.
     pub(super) fn gave_up(&self, member: Generation, owned: &TopicPartitions) -> bool {
-        self.seats.iter().any(|(topic, seats)| {
+        self.assignments.iter().any(|(topic, assignments)| {
             let owned = owned.get(topic);
-            (0..).zip(seats).any(|(number, assignment): (u32, _)| {
+            (0..).zip(assignments).any(|(number, assignment): (u32, _)| {
                 assignment.is_given_up_by(member)
                     && !owned.is_some_and(|owned| owned.contains(&number))
             })
@@ -290,9 +290,9 @@ impl ConsumerGroup {
 
     /// Frees the member's revoked partitions that are not in `owned`.
     pub(super) fn release(&mut self, member: Generation, owned: &TopicPartitions) {
-        for (topic, seats) in &mut self.seats {
+        for (topic, assignments) in &mut self.assignments {
             let owned = owned.get(topic);
-            for (number, assignment) in (0_u32..).zip(seats) {
+            for (number, assignment) in (0_u32..).zip(assignments) {
                 if assignment.is_given_up_by(member)
                     && !owned.is_some_and(|owned| owned.contains(&number))
                 {
@@ -305,7 +305,7 @@ impl ConsumerGroup {
     /// Frees the partitions that a member got after `acked`, the last generation it received. The
     /// member does not know of them yet, and gets them again if it is still their target.
     pub(super) fn free_unacknowledged(&mut self, member: Generation, acked: Generation) {
-        for assignment in self.seats.values_mut().flatten() {
+        for assignment in self.assignments.values_mut().flatten() {
             if assignment.owner.is_some_and(|owner| owner.member == member && owner.since > acked) {
                 assignment.owner = None;
             }
@@ -314,7 +314,7 @@ impl ConsumerGroup {
 
     /// Drops a deleted topic's assignments at once, without waiting for their owners.
     pub(super) fn withdraw(&mut self, topic: &TopicName) {
-        self.seats.remove(topic);
+        self.assignments.remove(topic);
     }
 
     /// Recomputes the targets, moving as little as possible. `partitions` returns a topic's
@@ -326,9 +326,9 @@ impl ConsumerGroup {
             if current.contains_key(topic) {
                 continue;
             }
-            let seats = self.seats.entry(topic.clone()).or_default();
+            let assignments = self.assignments.entry(topic.clone()).or_default();
             let count = usize::try_from(count).expect("below TOPIC_PARTITIONS_MAX");
-            seats.resize(count.max(seats.len()), PartitionAssignment::default());
+            assignments.resize(count.max(assignments.len()), PartitionAssignment::default());
             let subscribes = |member: &Generation| {
                 let member = self.members.get(member);
                 member.is_some_and(|member| member.profile.topics.contains(topic))
@@ -338,12 +338,12 @@ impl ConsumerGroup {
                 let owner = || assignment.owner.map(|owner| owner.member).filter(subscribes);
                 assignment.target.filter(subscribes).or_else(owner)
             };
-            current.insert(topic.clone(), seats.iter().map(holder).collect());
+            current.insert(topic.clone(), assignments.iter().map(holder).collect());
         }
         let mut plan = self.plan(&current);
-        for (topic, seats) in &mut self.seats {
-            let targets = plan.remove(topic).unwrap_or_else(|| vec![None; seats.len()]);
-            for (assignment, target) in seats.iter_mut().zip(targets) {
+        for (topic, assignments) in &mut self.assignments {
+            let targets = plan.remove(topic).unwrap_or_else(|| vec![None; assignments.len()]);
+            for (assignment, target) in assignments.iter_mut().zip(targets) {
                 assignment.target = target;
             }
         }
@@ -370,7 +370,7 @@ impl ConsumerGroup {
     pub(super) fn settle(&mut self, generation: Generation, before: Option<&ConsumerGroup>) {
         let members = &self.members;
         let is_kafka = |member| members.get(&member).is_some_and(|member| member.kafka.is_some());
-        for assignment in self.seats.values_mut().flatten() {
+        for assignment in self.assignments.values_mut().flatten() {
             // A KIP-848 consumer that has just taken over owns nothing yet, so has nothing to
             // release.
             let is_new = |owner: &Ownership| owner.member == generation && is_kafka(owner.member);
@@ -387,16 +387,16 @@ impl ConsumerGroup {
                 owner.revoked_in = is_revoked.then(|| owner.revoked_in.unwrap_or(generation));
             }
         }
-        self.seats.retain(|_, seats| seats.iter().any(|assignment| assignment.owner.is_some()));
+        self.assignments.retain(|_, assignments| assignments.iter().any(|assignment| assignment.owner.is_some()));
         let mut changed: BTreeSet<Generation> = BTreeSet::new();
         let none = BTreeMap::new();
-        let before = before.map_or(&none, |before| &before.seats);
-        for topic in before.keys().chain(self.seats.keys()) {
+        let before = before.map_or(&none, |before| &before.assignments);
+        for topic in before.keys().chain(self.assignments.keys()) {
             let was = before.get(topic).map_or(&[][..], Vec::as_slice);
-            let is = self.seats.get(topic).map_or(&[][..], Vec::as_slice);
+            let is = self.assignments.get(topic).map_or(&[][..], Vec::as_slice);
             for index in 0..was.len().max(is.len()) {
-                let kept = |seats: &[PartitionAssignment]| {
-                    seats.get(index).and_then(PartitionAssignment::kept)
+                let kept = |assignments: &[PartitionAssignment]| {
+                    assignments.get(index).and_then(PartitionAssignment::kept)
                 };
                 let was = kept(was);
                 let is = kept(is);
@@ -417,10 +417,10 @@ impl ConsumerGroup {
     /// The size in the table's accounting, in bytes.
     pub(super) fn bytes(&self) -> usize {
         let members: usize = self.members.values().map(GroupMember::bytes).sum();
-        let topic_bytes = |(topic, seats): (&TopicName, &Vec<PartitionAssignment>)| {
-            TOPIC_BYTES + topic.as_str().len() + seats.len() * ASSIGNMENT_BYTES
+        let topic_bytes = |(topic, assignments): (&TopicName, &Vec<PartitionAssignment>)| {
+            TOPIC_BYTES + topic.as_str().len() + assignments.len() * ASSIGNMENT_BYTES
         };
-        members + self.seats.iter().map(topic_bytes).sum::<usize>()
+        members + self.assignments.iter().map(topic_bytes).sum::<usize>()
     }
 }
 

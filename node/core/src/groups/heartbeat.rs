@@ -54,7 +54,7 @@ pub struct TopicFact {
 
 /// Why a heartbeat is rejected before it is proposed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum InvalidHeartbeat {
+pub enum InvalidHeartbeatError {
     #[error("the subscription is empty; name at least one topic")]
     EmptySubscription,
     #[error("a subscription has at most {SUBSCRIPTION_TOPICS_MAX} topics, this one has {count}")]
@@ -83,30 +83,30 @@ pub enum InvalidHeartbeat {
 
 impl MemberProfile {
     /// Checks the limits. Call this before proposing: the log's encoding and apply rely on them.
-    pub fn check(&self) -> Result<(), InvalidHeartbeat> {
+    pub fn check(&self) -> Result<(), InvalidHeartbeatError> {
         if self.topics.is_empty() {
-            Err(InvalidHeartbeat::EmptySubscription)
+            Err(InvalidHeartbeatError::EmptySubscription)
         } else {
             self.check_limits()
         }
     }
 
     /// As `check`, but allows an empty subscription.
-    pub(super) fn check_limits(&self) -> Result<(), InvalidHeartbeat> {
+    pub(super) fn check_limits(&self) -> Result<(), InvalidHeartbeatError> {
         let count = self.topics.len();
         if count > SUBSCRIPTION_TOPICS_MAX {
-            return Err(InvalidHeartbeat::TooManyTopics { count });
+            return Err(InvalidHeartbeatError::TooManyTopics { count });
         }
         let bytes = self.client.len();
         if bytes > GROUP_MEMBER_NAME_BYTES_MAX {
-            return Err(InvalidHeartbeat::ClientTooLong { bytes });
+            return Err(InvalidHeartbeatError::ClientTooLong { bytes });
         }
         let time_outs = [
             ("session", self.session_ms, SESSION_MS),
             ("rebalance", self.rebalance_ms, REBALANCE_MS),
         ];
         match time_outs.into_iter().find(|(_, ms, limits)| !limits.contains(ms)) {
-            Some((which, ms, limits)) => Err(InvalidHeartbeat::TimeOut { which, ms, limits }),
+            Some((which, ms, limits)) => Err(InvalidHeartbeatError::TimeOut { which, ms, limits }),
             None => Ok(()),
         }
     }
@@ -141,7 +141,7 @@ impl MemberProfile {
 
 impl Heartbeat {
     /// Checks the limits. Call this before proposing: the log's encoding and apply rely on them.
-    pub fn check(&self) -> Result<(), InvalidHeartbeat> {
+    pub fn check(&self) -> Result<(), InvalidHeartbeatError> {
         self.profile.check()?;
         check_owned(&self.owned)
     }
@@ -175,11 +175,11 @@ impl Heartbeat {
 }
 
 /// Checks the limits on the partitions that a member claims to own.
-pub(super) fn check_owned(owned: &TopicPartitions) -> Result<(), InvalidHeartbeat> {
+pub(super) fn check_owned(owned: &TopicPartitions) -> Result<(), InvalidHeartbeatError> {
     let topics = owned.len();
     let partitions = owned.values().map(BTreeSet::len).sum();
     if topics > OWNED_TOPICS_MAX || partitions > GROUPS_MAX {
-        return Err(InvalidHeartbeat::OwnsTooMuch { topics, partitions });
+        return Err(InvalidHeartbeatError::OwnsTooMuch { topics, partitions });
     }
     Ok(())
 }

@@ -14,7 +14,7 @@ use super::assignor::Assignor;
 use super::consumer_group::{ConsumerGroup, GroupMember, MemberProfile, TopicPartitions};
 use super::heartbeat::{ascending, check_owned, read_owned, write_owned};
 use super::{
-    GroupOutcome, GroupTable, HeartbeatChange, HeartbeatResult, InvalidHeartbeat, TopicUpdate,
+    GroupOutcome, GroupTable, HeartbeatChange, HeartbeatResult, InvalidHeartbeatError, TopicUpdate,
 };
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::ids::{Generation, GroupName, MemberId, TopicName};
@@ -94,12 +94,12 @@ pub fn generation_of(epoch: i32, current: Generation) -> Generation {
 
 impl KafkaHeartbeat {
     /// Checks the limits. Call this before proposing: the log's encoding and apply rely on them.
-    pub fn check(&self) -> Result<(), InvalidHeartbeat> {
+    pub fn check(&self) -> Result<(), InvalidHeartbeatError> {
         self.profile.check_limits()?;
         self.owned.as_ref().map_or(Ok(()), check_owned)?;
         let bytes = self.host.len();
         if bytes > GROUP_MEMBER_NAME_BYTES_MAX {
-            return Err(InvalidHeartbeat::ClientTooLong { bytes });
+            return Err(InvalidHeartbeatError::ClientTooLong { bytes });
         }
         self.pattern.as_ref().map_or(Ok(()), TopicPattern::check)
     }
@@ -243,7 +243,7 @@ impl GroupTable {
         if member.away || has_changes || gave_up() {
             HeartbeatResult::Changes(HeartbeatChange::Update(joined))
         } else {
-            HeartbeatResult::AsBefore { joined, generation: current }
+            HeartbeatResult::Unchanged { joined, generation: current }
         }
     }
 
@@ -310,13 +310,13 @@ impl KafkaMember {
 }
 
 impl TopicPattern {
-    fn check(&self) -> Result<(), InvalidHeartbeat> {
+    fn check(&self) -> Result<(), InvalidHeartbeatError> {
         let bytes = self.text.len();
         let count = self.named.len();
         if bytes > TOPIC_PATTERN_BYTES_MAX {
-            Err(InvalidHeartbeat::PatternTooLong { bytes })
+            Err(InvalidHeartbeatError::PatternTooLong { bytes })
         } else if count > SUBSCRIPTION_TOPICS_MAX {
-            Err(InvalidHeartbeat::TooManyTopics { count })
+            Err(InvalidHeartbeatError::TooManyTopics { count })
         } else {
             Ok(())
         }

@@ -25,7 +25,7 @@ pub enum HeartbeatResult {
     /// The heartbeat is rejected.
     Refused(GroupOutcome),
     /// The heartbeat changes nothing, and needs no log entry.
-    AsBefore {
+    Unchanged {
         /// The generation the member joined in. Distinguishes it from earlier members with its id.
         joined: Generation,
         /// The member's current generation, for the response.
@@ -60,7 +60,7 @@ struct Draft {
 impl GroupTable {
     /// Determines the effect of a heartbeat, without changing anything.
     #[must_use]
-    pub fn hear(&self, heartbeat: &Heartbeat) -> HeartbeatResult {
+    pub fn check_heartbeat(&self, heartbeat: &Heartbeat) -> HeartbeatResult {
         let instance = heartbeat.profile.instance.as_ref();
         if self.classic(&heartbeat.group).is_some() {
             let members = self.member_count(&heartbeat.group);
@@ -105,7 +105,7 @@ impl GroupTable {
         if member.away || (is_current && (member.profile != heartbeat.profile || gave_up())) {
             return HeartbeatResult::Changes(HeartbeatChange::Update(joined));
         }
-        HeartbeatResult::AsBefore { joined, generation: current }
+        HeartbeatResult::Unchanged { joined, generation: current }
     }
 
     /// The error for a process that has just lost its membership. One that was replaced must be
@@ -138,7 +138,7 @@ impl GroupTable {
             joined_at: EntryTime::default(),
             away: false,
         };
-        let heartbeat_result = self.hear(heartbeat);
+        let heartbeat_result = self.check_heartbeat(heartbeat);
         self.apply_heartbeat_result(
             heartbeat_result,
             &heartbeat.group,
@@ -156,20 +156,20 @@ impl GroupTable {
         &mut self,
         heartbeat_result: HeartbeatResult,
         group: &GroupName,
-        news: &TopicUpdate,
+        topic_update: &TopicUpdate,
         newcomer: GroupMember,
         update: impl FnOnce(&mut ConsumerGroup, Generation, Generation),
     ) -> GroupOutcome {
         let change = match heartbeat_result {
             HeartbeatResult::Refused(outcome) => return outcome,
-            HeartbeatResult::AsBefore { generation, .. } => {
-                return GroupOutcome::Heard { generation };
+            HeartbeatResult::Unchanged { generation, .. } => {
+                return GroupOutcome::HeartbeatAccepted { generation };
             }
             HeartbeatResult::Changes(change) => change,
         };
         let mut draft = self.draft();
         let generation = draft.generation;
-        draft.learn(self, news);
+        draft.learn(self, topic_update);
         let id = newcomer.id.clone();
         let newcomer = GroupMember { generation, joined_at: self.time_last, ..newcomer };
         let consumer_group = draft.consumer_group(self, group);
@@ -185,7 +185,7 @@ impl GroupTable {
         let member =
             self.consumer_group(group).and_then(|consumer_group| consumer_group.member(&id));
         let (_, member) = member.expect("it joined or was there before");
-        GroupOutcome::Heard { generation: member.generation }
+        GroupOutcome::HeartbeatAccepted { generation: member.generation }
     }
 
     pub(super) fn leave(&mut self, leave: &LeaveGroup) -> GroupOutcome {
@@ -232,11 +232,11 @@ impl GroupTable {
     /// groups have only offsets.
     pub(super) fn topics_changed(
         &mut self,
-        news: &TopicUpdate,
+        topic_update: &TopicUpdate,
         with_offsets: bool,
     ) -> GroupOutcome {
         let mut draft = self.draft();
-        draft.learn(self, news);
+        draft.learn(self, topic_update);
         let groups = draft.consumer_groups.len();
         if let Err(refused) = self.install(draft) {
             return refused;
@@ -246,7 +246,7 @@ impl GroupTable {
         let consumer_groups = self.groups.values().map(|group| &group.consumer_group);
         let used = consumer_groups.flat_map(|consumer_group| {
             let members = consumer_group.members.values();
-            members.flat_map(|member| &member.profile.topics).chain(consumer_group.seats.keys())
+            members.flat_map(|member| &member.profile.topics).chain(consumer_group.assignments.keys())
         });
         let read = self.groups.values().filter(|_| with_offsets);
         let read = read.flat_map(Group::topics_with_offsets);
@@ -356,7 +356,7 @@ impl GroupTable {
     /// Handles a re-created topic: deletes the old offsets of the groups that it is assigned in.
     fn forget_recreated_topic(&mut self, topic: &TopicName) {
         for group in
-            self.groups.values_mut().filter(|group| group.consumer_group.seats.contains_key(topic))
+            self.groups.values_mut().filter(|group| group.consumer_group.assignments.contains_key(topic))
         {
             group.offsets.retain(|key, offset| {
                 let keep = key.0 != *topic;
@@ -376,10 +376,10 @@ impl Draft {
 
     /// Recomputes a group's target assignment.
     fn retarget(&mut self, table: &GroupTable, group: &GroupName) {
-        let news = &self.topics;
+        let topic_update = &self.topics;
         let partitions = |topic: &TopicName| {
             let known = || table.topics.get(topic).copied();
-            Some(news.get(topic).copied().unwrap_or_else(known)?.partitions)
+            Some(topic_update.get(topic).copied().unwrap_or_else(known)?.partitions)
         };
         if let Some(consumer_group) = self.consumer_groups.get_mut(group) {
             consumer_group.retarget(partitions);
@@ -387,12 +387,12 @@ impl Draft {
     }
 
     /// Stages a topic update, unless the table has newer metadata.
-    fn learn(&mut self, table: &GroupTable, news: &TopicUpdate) {
-        if news.metadata_index < table.metadata_index {
+    fn learn(&mut self, table: &GroupTable, topic_update: &TopicUpdate) {
+        if topic_update.metadata_index < table.metadata_index {
             return;
         }
-        self.metadata_index = news.metadata_index;
-        for (topic, fact) in &news.topics {
+        self.metadata_index = topic_update.metadata_index;
+        for (topic, fact) in &topic_update.topics {
             if table.topics.get(topic) != fact.as_ref() {
                 self.topics.insert(topic.clone(), *fact);
             }
@@ -414,7 +414,7 @@ impl Draft {
         }
         for (name, group) in &table.groups {
             let uses = |topic: &TopicName| {
-                group.consumer_group.seats.contains_key(topic)
+                group.consumer_group.assignments.contains_key(topic)
                     || group.consumer_group.subscribes(topic)
             };
             if !changed.iter().any(|(topic, _)| uses(topic)) {

@@ -42,14 +42,14 @@ pub use self::command::{
     CommitOffsets, Committer, ExpireMembers, GroupCommand, LeaveGroup, OffsetCommit,
 };
 use self::commit::offset_bytes;
-pub use self::commit::{GroupOffset, InvalidCommit, KafkaFields};
+pub use self::commit::{GroupOffset, InvalidCommitError, KafkaFields};
 pub use self::consumer_group::{
     ConsumerGroup, GroupMember, MemberPartitions, MemberProfile, Ownership, PartitionAssignment,
     TopicPartitions,
 };
 pub use self::deletion::{DeleteOffsets, MembersSeen};
 pub use self::expiry::{ExpireOffsets, GroupType};
-pub use self::heartbeat::{Heartbeat, InvalidHeartbeat, TopicFact, TopicUpdate};
+pub use self::heartbeat::{Heartbeat, InvalidHeartbeatError, TopicFact, TopicUpdate};
 use self::membership::topic_bytes;
 pub use self::membership::{HeartbeatChange, HeartbeatResult};
 pub use self::outcome::GroupOutcome;
@@ -133,8 +133,8 @@ impl GroupTable {
             GroupCommand::Leave(leave) => self.leave(leave),
             GroupCommand::Expire(expire) => self.expire(expire),
             GroupCommand::ExpireOffsets(expire) => self.expire_offsets(expire),
-            GroupCommand::TopicsChanged { news, .. } => self.topics_changed(news, false),
-            GroupCommand::TopicsRead { news, .. } => self.topics_changed(news, true),
+            GroupCommand::TopicsChanged { topic_update, .. } => self.topics_changed(topic_update, false),
+            GroupCommand::TopicsRead { topic_update, .. } => self.topics_changed(topic_update, true),
             GroupCommand::Classic(classic) => self.apply_classic(classic),
         }
     }

@@ -34,7 +34,7 @@ pub enum GroupOutcome {
         offsets: usize,
     },
     /// The heartbeat was accepted.
-    Heard {
+    HeartbeatAccepted {
         /// The member's current generation.
         generation: Generation,
     },

@@ -51,7 +51,7 @@ struct Revocation {
 impl Sessions {
     /// Renews the session of the member that joined in `joined`. An unknown member is ignored: the
     /// next scan starts its session.
-    pub fn heard(&mut self, group: &GroupName, joined: Generation, now_ms: u64) {
+    pub fn renew(&mut self, group: &GroupName, joined: Generation, now_ms: u64) {
         let awake_ms = self.time.pass(now_ms);
         let session = self.groups.get_mut(group).and_then(|members| members.get_mut(&joined));
         if let Some(session) = session {
@@ -88,7 +88,7 @@ impl Sessions {
     /// Scans all members if a scan [is due](Sessions::is_due). Returns, by group, those that
     /// exceeded their session timeout, or their rebalance timeout while releasing partitions. Every
     /// scan returns them again until they are removed.
-    pub fn look(
+    pub fn tick(
         &mut self,
         table: &GroupTable,
         now_ms: u64,
@@ -131,7 +131,7 @@ fn scan_group(
     awake_ms: u64,
 ) -> (Vec<(MemberId, Generation)>, u64) {
     let mut to_give_up: BTreeMap<Generation, usize> = BTreeMap::new();
-    for assignment in consumer_group.seats().values().flatten() {
+    for assignment in consumer_group.assignments().values().flatten() {
         if let Some(owner) =
             assignment.owner.filter(|owner| assignment.target != Some(owner.member))
         {

@@ -183,11 +183,11 @@ impl ConsumerGroup {
                 kafka.write(writer);
             }
         }
-        writer.count(self.seats.len());
-        for (topic, seats) in &self.seats {
+        writer.count(self.assignments.len());
+        for (topic, assignments) in &self.assignments {
             topic.write(writer);
-            writer.count(seats.len());
-            for assignment in seats {
+            writer.count(assignments.len());
+            for assignment in assignments {
                 writer.option(assignment.target, |writer, target| target.write(writer));
                 writer.option(assignment.owner, |writer, owner| {
                     owner.member.write(writer);
@@ -230,7 +230,7 @@ impl ConsumerGroup {
         for _ in 0..reader.count(GROUP_TABLE_ROWS_MAX, 4 + 1 + 4)? {
             let topic = TopicName::read(reader)?;
             let limit = usize::try_from(TOPIC_PARTITIONS_MAX).unwrap_or(usize::MAX);
-            let seats = reader.list(limit, 1 + 1, |reader| read_assignment(reader, version))?;
+            let assignments = reader.list(limit, 1 + 1, |reader| read_assignment(reader, version))?;
             let has_unknown_member = |assignment: &PartitionAssignment| {
                 let holders = [assignment.target, assignment.owner.map(|owner| owner.member)];
                 holders
@@ -238,8 +238,8 @@ impl ConsumerGroup {
                     .flatten()
                     .any(|holder| !consumer_group.members.contains_key(&holder))
             };
-            if seats.iter().any(has_unknown_member)
-                || consumer_group.seats.insert(topic, seats).is_some()
+            if assignments.iter().any(has_unknown_member)
+                || consumer_group.assignments.insert(topic, assignments).is_some()
             {
                 return Err(reader.invalid("a partition of nobody's, or a topic twice"));
             }

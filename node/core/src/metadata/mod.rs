@@ -37,7 +37,7 @@ pub use self::command::{Bootstrap, MetadataCommand, NodeSpec, RegisterNode};
 pub use self::listeners::MoreAddresses;
 pub use self::membership::{NodeState, PlaceGroup, PlacementError};
 pub use self::moves::Move;
-pub use self::outcome::{BootstrapProblem, MetadataOutcome};
+pub use self::outcome::{InvalidBootstrapError, MetadataOutcome};
 pub use self::rebalance::{Change, rebalance};
 pub use self::topic_commands::{AddPartitions, Assignment, Configure, ConfigureTopic, CreateTopic};
 use crate::access::{Access, AccessChanges};

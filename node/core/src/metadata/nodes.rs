@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::placement::{NodeLoad, Placement, replication_factor};
 use super::{
-    Bootstrap, BootstrapProblem, GroupKind, GroupRecord, MetadataOutcome, MetadataState,
+    Bootstrap, InvalidBootstrapError, GroupKind, GroupRecord, MetadataOutcome, MetadataState,
     MoreAddresses, NodeRecord, NodeSpec, NodeState, RegisterNode, Replica,
 };
 use crate::features::{FeatureLevel, FeatureRange};
@@ -229,29 +229,29 @@ impl MetadataState {
     }
 }
 
-fn check_bootstrap(bootstrap: &Bootstrap) -> Result<(), BootstrapProblem> {
+fn check_bootstrap(bootstrap: &Bootstrap) -> Result<(), InvalidBootstrapError> {
     if bootstrap.members.is_empty() {
-        return Err(BootstrapProblem::NoMembers);
+        return Err(InvalidBootstrapError::NoMembers);
     }
     if bootstrap.members.len() > NODES_MAX {
-        return Err(BootstrapProblem::TooManyMembers);
+        return Err(InvalidBootstrapError::TooManyMembers);
     }
     if !(1..=COORDINATORS_MAX).contains(&bootstrap.coordinators) {
-        return Err(BootstrapProblem::Coordinators);
+        return Err(InvalidBootstrapError::Coordinators);
     }
     let mut labels = BTreeSet::new();
     let mut nodes = BTreeSet::new();
     for member in &bootstrap.members {
         if !labels.insert(member.label) {
-            return Err(BootstrapProblem::LabelTwice { label: member.label });
+            return Err(InvalidBootstrapError::LabelTwice { label: member.label });
         }
         if !nodes.insert(member.uuid) {
-            return Err(BootstrapProblem::NodeTwice { node: member.uuid });
+            return Err(InvalidBootstrapError::NodeTwice { node: member.uuid });
         }
     }
     match founding_level(bootstrap) {
         Some(_) => Ok(()),
-        None => Err(BootstrapProblem::Levels),
+        None => Err(InvalidBootstrapError::Levels),
     }
 }
 

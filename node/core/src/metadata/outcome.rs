@@ -18,7 +18,7 @@ pub enum MetadataOutcome {
     /// A different cluster, with this id, already exists.
     AlreadyBootstrapped { cluster_id: ClusterId },
     /// The bootstrap command is invalid.
-    InvalidBootstrap { fault: BootstrapProblem },
+    InvalidBootstrap { fault: InvalidBootstrapError },
     /// There is no cluster yet, so only a bootstrap is accepted.
     NotBootstrapped,
     /// A new node was registered.
@@ -140,7 +140,7 @@ pub enum MetadataOutcome {
 
 /// Why a bootstrap command is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BootstrapProblem {
+pub enum InvalidBootstrapError {
     NoMembers,
     TooManyMembers,
     /// Two nodes have the same label.
@@ -292,7 +292,7 @@ impl MetadataOutcome {
         Ok(match kind {
             1 => MetadataOutcome::Bootstrapped,
             2 => MetadataOutcome::AlreadyBootstrapped { cluster_id: ClusterId::read(reader)? },
-            3 => MetadataOutcome::InvalidBootstrap { fault: BootstrapProblem::read(reader)? },
+            3 => MetadataOutcome::InvalidBootstrap { fault: InvalidBootstrapError::read(reader)? },
             4 => MetadataOutcome::NotBootstrapped,
             5 => MetadataOutcome::NodeAdded,
             6 => MetadataOutcome::NodeUpdated,
@@ -349,32 +349,32 @@ impl MetadataOutcome {
     }
 }
 
-impl BootstrapProblem {
+impl InvalidBootstrapError {
     fn write(self, writer: &mut Writer) {
         match self {
-            BootstrapProblem::NoMembers => writer.u8(1),
-            BootstrapProblem::TooManyMembers => writer.u8(2),
-            BootstrapProblem::LabelTwice { label } => {
+            InvalidBootstrapError::NoMembers => writer.u8(1),
+            InvalidBootstrapError::TooManyMembers => writer.u8(2),
+            InvalidBootstrapError::LabelTwice { label } => {
                 writer.u8(3);
                 label.write(writer);
             }
-            BootstrapProblem::NodeTwice { node } => {
+            InvalidBootstrapError::NodeTwice { node } => {
                 writer.u8(4);
                 node.write(writer);
             }
-            BootstrapProblem::Coordinators => writer.u8(5),
-            BootstrapProblem::Levels => writer.u8(6),
+            InvalidBootstrapError::Coordinators => writer.u8(5),
+            InvalidBootstrapError::Levels => writer.u8(6),
         }
     }
 
-    fn read(reader: &mut Reader) -> Result<BootstrapProblem, DecodeError> {
+    fn read(reader: &mut Reader) -> Result<InvalidBootstrapError, DecodeError> {
         Ok(match reader.u8()? {
-            1 => BootstrapProblem::NoMembers,
-            2 => BootstrapProblem::TooManyMembers,
-            3 => BootstrapProblem::LabelTwice { label: NodeLabel::read(reader)? },
-            4 => BootstrapProblem::NodeTwice { node: NodeUuid::read(reader)? },
-            5 => BootstrapProblem::Coordinators,
-            6 => BootstrapProblem::Levels,
+            1 => InvalidBootstrapError::NoMembers,
+            2 => InvalidBootstrapError::TooManyMembers,
+            3 => InvalidBootstrapError::LabelTwice { label: NodeLabel::read(reader)? },
+            4 => InvalidBootstrapError::NodeTwice { node: NodeUuid::read(reader)? },
+            5 => InvalidBootstrapError::Coordinators,
+            6 => InvalidBootstrapError::Levels,
             kind => return Err(reader.unknown_kind(kind)),
         })
     }

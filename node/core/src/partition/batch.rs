@@ -51,11 +51,11 @@ impl PartitionState {
             if let (Some(window), Some(ids)) = (&mut self.ids, &batch.ids) {
                 changes.id_rows.push(window.record(ids, &repeats, time));
             }
-            self.next_offset += u64::from(facts.record_count - to_u32(repeats.places.len()));
+            self.next_offset += u64::from(facts.record_count - to_u32(repeats.indexes.len()));
             self.chain_hash = self.chain_hash.after(base_offset, &batch.bytes);
             self.timestamp_max = self.timestamp_max.max(facts.timestamp_max);
         }
-        if repeats.places.is_empty() {
+        if repeats.indexes.is_empty() {
             BatchOutcome::Appended { base_offset }
         } else {
             BatchOutcome::Repeated(repeats)

@@ -38,7 +38,7 @@ pub struct Repeats {
     /// Each record's offset. For a duplicate, the offset of the original.
     pub offsets: Vec<u64>,
     /// The indexes of the duplicates within the batch, ascending from 0.
-    pub places: Vec<u32>,
+    pub indexes: Vec<u32>,
 }
 
 /// The new ids of one batch, which are stored and evicted together.
@@ -79,7 +79,7 @@ impl Repeats {
     /// Whether every record of the batch is a duplicate.
     #[must_use]
     pub fn are_all(&self) -> bool {
-        !self.places.is_empty() && self.places.len() == self.offsets.len()
+        !self.indexes.is_empty() && self.indexes.len() == self.offsets.len()
     }
 
     /// The first record's offset, if all offsets are consecutive.
@@ -91,7 +91,7 @@ impl Repeats {
 
     /// Filters `items`, which has one item per record, down to those of the new records.
     pub(super) fn new_of<'a, T>(&'a self, items: &'a [T]) -> impl Iterator<Item = &'a T> {
-        let is_new = |(index, _): &(u32, _)| self.places.binary_search(index).is_err();
+        let is_new = |(index, _): &(u32, _)| self.indexes.binary_search(index).is_err();
         (0..).zip(items).filter(is_new).map(|(_, item)| item)
     }
 }
@@ -161,7 +161,7 @@ impl IdWindow {
             if offset == next {
                 next += 1;
             } else {
-                repeats.places.push(index);
+                repeats.indexes.push(index);
             }
         }
         repeats

@@ -129,9 +129,9 @@ impl IndexRecord {
             writer.u32(batch.bytes);
         }
         if !self.left_out.is_empty() {
-            writer.list(&self.left_out, ENTRY_BATCHES_MAX, |writer, (batch, places)| {
+            writer.list(&self.left_out, ENTRY_BATCHES_MAX, |writer, (batch, indexes)| {
                 writer.u32(*batch);
-                writer.list(places, KEYED_RECORDS_MAX, |writer, index| writer.u32(*index));
+                writer.list(indexes, KEYED_RECORDS_MAX, |writer, index| writer.u32(*index));
             });
             writer.bool(!self.back_pointer.is_empty());
         }

@@ -127,7 +127,7 @@ impl PartitionState {
             let outcome = self.apply_batch(batch, time, &mut changes);
             if self.next_offset > offset {
                 if let BatchOutcome::Repeated(repeats) = &outcome {
-                    left_out.push((to_u32(outcomes.len()), repeats.places.clone()));
+                    left_out.push((to_u32(outcomes.len()), repeats.indexes.clone()));
                 }
                 indexed.push(IndexedBatch {
                     position_in_entry: to_u32(outcomes.len()),

@@ -137,7 +137,7 @@ pub struct CheckpointsAhead {
 
 impl CheckpointsAhead {
     /// Records the current checkpoints. Call this periodically.
-    pub fn look(&mut self, checkpoints: &[CheckpointSummary], now_ms: u64, at: Duration) {
+    pub fn tick(&mut self, checkpoints: &[CheckpointSummary], now_ms: u64, at: Duration) {
         let newest = checkpoints.last().map_or(0, |checkpoint| checkpoint.position.index);
         if self.newest.is_none_or(|(known, _)| known != newest) {
             self.newest = Some((newest, at));
@@ -309,8 +309,8 @@ mod tests {
             bytes_total: 350,
         };
         let mut ahead = CheckpointsAhead::default();
-        ahead.look(&checkpoints[..2], 120_000, secs(10));
-        ahead.look(&checkpoints, 180_000, secs(70));
+        ahead.tick(&checkpoints[..2], 120_000, secs(10));
+        ahead.tick(&checkpoints, 180_000, secs(70));
         let plan = |start, at| ahead.checkpoint_to_advance_to(log(start), by_ms(60_000), secs(at));
         assert_eq!(plan(0, 70), None, "exactly as long as the limit");
         assert_eq!(plan(0, 71), Some(20));
@@ -328,9 +328,9 @@ mod tests {
     fn checkpoints_that_are_gone_are_forgotten_and_those_that_the_clock_has_reached_never_noted() {
         let checkpoints = checkpoints();
         let mut ahead = CheckpointsAhead::default();
-        ahead.look(&checkpoints, 120_000, secs(1));
+        ahead.tick(&checkpoints, 120_000, secs(1));
         assert_eq!(ahead.had_since.keys().copied().collect::<Vec<_>>(), [30]);
-        ahead.look(&[], 0, secs(2));
+        ahead.tick(&[], 0, secs(2));
         assert!(ahead.had_since.is_empty());
     }
 
@@ -345,7 +345,7 @@ mod tests {
             log_start: 0,
         };
         let mut ahead = CheckpointsAhead::default();
-        ahead.look(&checkpoints(), 60_000, secs(1_000));
+        ahead.tick(&checkpoints(), 60_000, secs(1_000));
         let time = |clock, now_ms, at| ahead.time_for_checkpoint(clock, by_ms(1), now_ms, secs(at));
         assert_eq!(time(clock, 60_000, 1_199), None);
         let next = Some(EntryTime::from_ms(HOUR_MS + 100_000));

@@ -48,10 +48,10 @@ fn total(plan: &Plan) -> usize {
 /// Asserts that a plan is complete, uses only subscribers, and is balanced among equal
 /// subscriptions.
 fn check(members: &Members, plan: &Plan) {
-    for (topic, seats) in plan {
+    for (topic, assignments) in plan {
         let subscribers: Vec<_> =
             members.iter().filter(|(_, topics)| topics.contains(topic)).collect();
-        for holder in seats {
+        for holder in assignments {
             match holder {
                 None => assert!(subscribers.is_empty(), "{topic} has nobody's partitions"),
                 Some(holder) => assert!(members[holder].contains(topic), "{holder} of {topic}"),
@@ -141,15 +141,15 @@ proptest! {
 fn each_topic_is_spread_over_all_members() {
     let members = alike(3, 2);
     let plan = run(&members, &unowned(&[12, 12]));
-    for seats in plan.values() {
+    for assignments in plan.values() {
         for member in members.keys() {
-            assert_eq!(seats.iter().filter(|holder| **holder == Some(*member)).count(), 4);
+            assert_eq!(assignments.iter().filter(|holder| **holder == Some(*member)).count(), 4);
         }
     }
     // The new member also gets some partitions of each topic.
     let plan = run(&alike(4, 2), &plan);
-    for seats in plan.values() {
-        assert_eq!(seats.iter().filter(|holder| **holder == Some(Generation(4))).count(), 3);
+    for assignments in plan.values() {
+        assert_eq!(assignments.iter().filter(|holder| **holder == Some(Generation(4))).count(), 3);
     }
 }
 

@@ -7,7 +7,7 @@ use node_core::ids::{
     TopicId, TopicName,
 };
 use node_core::metadata::{
-    Bootstrap, BootstrapProblem, CreateTopic, MetadataCommand, MetadataOutcome, MetadataState,
+    Bootstrap, InvalidBootstrapError, CreateTopic, MetadataCommand, MetadataOutcome, MetadataState,
     MoreAddresses, NodeSpec, NodeState, PlaceGroup, RegisterNode,
 };
 use node_core::position::RaftPosition;
@@ -89,7 +89,7 @@ fn a_new_cluster_begins_with_what_its_members_have_in_common() {
         assert_eq!(state.level(), FeatureLevel(level));
     }
     let mut state = MetadataState::default();
-    let refused = MetadataOutcome::InvalidBootstrap { fault: BootstrapProblem::Levels };
+    let refused = MetadataOutcome::InvalidBootstrap { fault: InvalidBootstrapError::Levels };
     assert_eq!(bootstrap(&mut state, vec![node(1, 1, 1), node(2, 2, 2)]), refused);
     assert_eq!(state.cluster_id(), None);
 }

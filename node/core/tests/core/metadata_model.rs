@@ -7,7 +7,7 @@ use node_core::ids::{
     TopicName,
 };
 use node_core::metadata::{
-    Bootstrap, BootstrapProblem, CreateTopic, GroupKind, GroupRecord, MetadataCommand,
+    Bootstrap, InvalidBootstrapError, CreateTopic, GroupKind, GroupRecord, MetadataCommand,
     MetadataOutcome, MetadataState, NodeSpec, RegisterNode, Replica,
 };
 use node_core::position::RaftPosition;
@@ -126,15 +126,15 @@ fn a_bootstrap_of_nodes_that_do_not_fit_together_is_refused() {
         apply(&mut MetadataState::default(), &MetadataCommand::Bootstrap(bootstrap))
     };
     let refused = |fault| MetadataOutcome::InvalidBootstrap { fault };
-    assert_eq!(outcome(vec![], 4), refused(BootstrapProblem::NoMembers));
+    assert_eq!(outcome(vec![], 4), refused(InvalidBootstrapError::NoMembers));
     let label = NodeLabel(1);
     let twice = outcome(vec![node(1, 1), node(2, 1)], 4);
-    assert_eq!(twice, refused(BootstrapProblem::LabelTwice { label }));
+    assert_eq!(twice, refused(InvalidBootstrapError::LabelTwice { label }));
     let twice = outcome(vec![node(1, 1), node(1, 2)], 4);
-    assert_eq!(twice, refused(BootstrapProblem::NodeTwice { node: uuid(1) }));
-    assert_eq!(outcome(vec![node(1, 1)], 0), refused(BootstrapProblem::Coordinators));
+    assert_eq!(twice, refused(InvalidBootstrapError::NodeTwice { node: uuid(1) }));
+    assert_eq!(outcome(vec![node(1, 1)], 0), refused(InvalidBootstrapError::Coordinators));
     let many = (1..=257).map(|number| node(number, number)).collect();
-    assert_eq!(outcome(many, 4), refused(BootstrapProblem::TooManyMembers));
+    assert_eq!(outcome(many, 4), refused(InvalidBootstrapError::TooManyMembers));
 }
 
 #[test]

@@ -299,7 +299,7 @@ fn check_groups(
 fn check_local_replicas(member: &Member, metadata: &MetadataState, problems: &mut Vec<String>) {
     let placed = metadata.replicas_on(member.me());
     let works = |group: GroupId| {
-        let replica = member.registry_ref().replica(group);
+        let replica = member.registry().replica(group);
         replica.is_some_and(|replica| replica.raft().summary().role != Role::Stopped)
     };
     let broken = placed.filter(|(group, _, _)| !works(*group));

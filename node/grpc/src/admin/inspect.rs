@@ -20,7 +20,7 @@ pub(super) fn inspect(ctx: &RequestContext) -> Result<v1::InspectNodeResponse, A
     let mut closed = Vec::new();
     for (group, record, _) in metadata.replicas_on(member.me()) {
         let name = name_of(&metadata, group, record);
-        let Some(replica) = member.registry_ref().replica(group) else {
+        let Some(replica) = member.registry().replica(group) else {
             closed.push(name);
             continue;
         };

@@ -251,7 +251,7 @@ fn standing_name(phase: Phase) -> v1::Standing {
 }
 
 fn names(metadata: &MetadataState, groups: &[GroupId]) -> Vec<String> {
-    let groups = groups.iter().take(limits::NAMES_TOLD_MAX);
+    let groups = groups.iter().take(limits::NAMES_LISTED_MAX);
     let named = groups.filter_map(|group| {
         let record = metadata.groups().get(group)?;
         Some(name_of(metadata, *group, record))
@@ -267,7 +267,7 @@ fn waits(
     groups: &[GroupId],
 ) -> Vec<String> {
     let mut waits = Vec::new();
-    for group in groups.iter().take(limits::NAMES_TOLD_MAX) {
+    for group in groups.iter().take(limits::NAMES_LISTED_MAX) {
         let Some(record) = metadata.groups().get(group) else { continue };
         let name = name_of(metadata, *group, record);
         let label = |node| metadata.nodes().get(&node).map_or(0, |node| node.label.0);
@@ -304,6 +304,6 @@ fn waits(
             }
         }
     }
-    waits.truncate(limits::NAMES_TOLD_MAX);
+    waits.truncate(limits::NAMES_LISTED_MAX);
     waits
 }

@@ -27,7 +27,7 @@ pub(super) async fn describe(
     let name = names::partition(&request.topic, request.partition)?;
     let deadline = Instant::now() + limits::CALL_WITHIN;
     let (group, metadata) = group_of(&member, &name, deadline).await?;
-    let Some(partition) = member.registry_ref().partition(group) else {
+    let Some(partition) = member.registry().partition(group) else {
         return Err(not_here(&member, &metadata, group, &name));
     };
     let summary = partition.raft().summary();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use node_core::groups::classic::ClassicGroup;
 use node_core::groups::{Committer, ConsumerGroup, MemberProfile, TopicPartitions};
-use node_core::ids::{Generation, GroupId, InstanceId, InvalidName, MemberId};
+use node_core::ids::{Generation, GroupId, InstanceId, InvalidNameError, MemberId};
 use quipu_proto::v1;
 
 use super::{generation_out, ms_rounded_up, within};
@@ -116,7 +116,7 @@ fn member_id(id: &str) -> Result<MemberId, ApiError> {
     MemberId::new(id).map_err(invalid("member_id"))
 }
 
-fn invalid(field: &'static str) -> impl Fn(InvalidName) -> ApiError {
+fn invalid(field: &'static str) -> impl Fn(InvalidNameError) -> ApiError {
     move |error| ApiError::invalid(format!("{field}: {error}"))
 }
 

@@ -147,7 +147,7 @@ pub(super) fn appended(appended: Appended, window_bytes: Option<u64>) -> v1::App
         leader_epoch: appended.leader_epoch,
         entry_time_ms: appended.entry_time_ms,
         offsets: appended.repeats.offsets,
-        repeats: appended.repeats.places,
+        repeats: appended.repeats.indexes,
         window_bytes,
     }
 }

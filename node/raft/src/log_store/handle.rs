@@ -119,7 +119,7 @@ impl RaftLogStorage<Types> for LogStore {
         if !self.0.keeps_committed {
             return Ok(None);
         }
-        let bytes = self.0.elsewhere(|log| log.state(keys::committed(log.group))).await?;
+        let bytes = self.0.run_blocking(|log| log.state(keys::committed(log.group))).await?;
         let committed = bytes.map(|bytes| wire::log_id_from_bytes(&bytes)).transpose();
         // The commit index is written without a sync, so after a power cut it may exceed the log.
         let last = self.0.lock().last;

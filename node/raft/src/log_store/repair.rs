@@ -11,10 +11,10 @@ use std::io;
 use node_core::ids::GroupId;
 use node_core::partition::PartitionState;
 
-use super::{GroupLog, Queued, Unrepaired, invalid_data, newest_term, written};
+use super::{GroupLog, Queued, UnrepairedError, invalid_data, newest_term, written};
 use crate::types::Entry;
 use crate::wire;
-use node_runtime::env::{DiskReader, beside_tasks};
+use node_runtime::env::{WorkClass, run_in_place};
 use node_runtime::limits;
 use node_storage::entry::{self, StoredEntry};
 use node_storage::{Engine, Space, StorageError, WriteBatch, keys, row};
@@ -59,7 +59,7 @@ pub(crate) fn purged_end(engine: &dyn Engine, group: GroupId) -> u64 {
 impl GroupLog {
     pub(super) async fn read_or_repair(&self, index: u64) -> io::Result<Entry> {
         let get = || self.engine.get(Space::Log, &keys::log_entry(self.group, index));
-        match beside_tasks(DiskReader::Consensus, get).await {
+        match run_in_place(WorkClass::Consensus, get).await {
             Ok(Some(value)) => {
                 if let Ok(stored) = entry::decode(self.group, index, value) {
                     return wire::entry_from_stored(index, stored).map_err(invalid_data);
@@ -78,7 +78,7 @@ impl GroupLog {
         let may_repair = self.write_state().repairs;
         let fetched = if may_repair { self.fetch_from_others(index).await? } else { None };
         let Some(stored) = fetched else {
-            let unrepaired = Unrepaired { group: self.group, index };
+            let unrepaired = UnrepairedError { group: self.group, index };
             self.write_state().unrepaired = Some(unrepaired);
             return Err(invalid_data(unrepaired));
         };

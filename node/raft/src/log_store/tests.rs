@@ -357,7 +357,7 @@ async fn an_append_never_waits_for_the_disk_because_votes_would_wait_behind_it()
     };
     assert!(tokio::time::timeout(Duration::from_secs(60), appends).await.is_ok());
     // Back-pressure applies to the callers that submit entries instead.
-    assert!(tokio::time::timeout(Duration::from_millis(100), log.room()).await.is_err());
+    assert!(tokio::time::timeout(Duration::from_millis(100), log.wait_for_capacity()).await.is_err());
 }
 
 #[tokio::test]
@@ -366,6 +366,6 @@ async fn a_follower_that_lags_is_sent_what_one_scan_finds_and_a_client_all_that_
     stored.values_mut().for_each(|entry| entry.payload = vec![7; 3_000].into());
     let log = open(&disk_with(&stored, &[]), &[]).await.expect("opened");
     assert_eq!(log.read(0, 9, 10_000).await.expect("read").len(), 3);
-    let for_client = log.read_commands(DiskReader::Client, 0..9, 10_000).await;
+    let for_client = log.read_commands(WorkClass::Client, 0..9, 10_000).await;
     assert_eq!(for_client.expect("read").len(), 4);
 }

@@ -153,7 +153,7 @@ fn channel(
         .initial_stream_window_size(limits::PEER_STREAM_WINDOW_BYTES)
         .initial_connection_window_size(limits::PEER_CONNECTION_WINDOW_BYTES)
         .http2_keep_alive_interval(limits::KEEP_ALIVE_INTERVAL)
-        .keep_alive_timeout(limits::KEEP_ALIVE_ANSWER_MAX)
+        .keep_alive_timeout(limits::KEEP_ALIVE_TIMEOUT)
         .keep_alive_while_idle(true);
     let network = network.clone();
     let address = address.to_owned();
@@ -164,10 +164,10 @@ fn channel(
         let last_failure = last_failure.clone();
         async move {
             // Calls that were queued before the failure was known would otherwise each try in turn.
-            if let Some(error) = last_failure.within(limits::CONNECT_AGAIN_IN_LINE) {
+            if let Some(error) = last_failure.within(limits::CONNECT_BACKOFF_QUEUED) {
                 return Err(error);
             }
-            let connected = match timeout(limits::CONNECT_MAX, network.connect(address)).await {
+            let connected = match timeout(limits::CONNECT_TIMEOUT, network.connect(address)).await {
                 Ok(connected) => connected,
                 Err(_) => Err(io::Error::from(io::ErrorKind::TimedOut)),
             };

@@ -97,7 +97,7 @@ impl PeerLink {
 
     /// Returns the connection for a call, or fails fast if a connection attempt has just failed.
     fn channel(&self, kind: LaneKind) -> PeerResult<Connection> {
-        match self.last_failure.within(limits::CONNECT_AGAIN) {
+        match self.last_failure.within(limits::CONNECT_BACKOFF) {
             Some(error) => Err(PeerError::Unreachable {
                 address: self.address.clone(),
                 reason: error.to_string(),
@@ -145,7 +145,7 @@ impl PeerLink {
     }
 
     /// Opens a pipelined stream of appends. Responses arrive in order. The stream ends with an
-    /// error if a request gets no response within [`limits::APPEND_ANSWER_MAX`].
+    /// error if a request gets no response within [`limits::PEER_APPEND_TIMEOUT`].
     pub async fn append_entries(
         self: &Arc<Self>,
         requests: impl Stream<Item = pb::AppendEntriesRequest> + Send + 'static,
@@ -157,7 +157,7 @@ impl PeerLink {
         });
         let mut client = self.raft(LaneKind::Appends)?;
         let replies =
-            self.within(limits::APPEND_ANSWER_MAX, client.append_entries(requests)).await?;
+            self.within(limits::PEER_APPEND_TIMEOUT, client.append_entries(requests)).await?;
         let state = Some((replies, 0_u64));
         let link = self.clone();
         let replies = futures::stream::unfold(state, move |state| {
@@ -166,7 +166,7 @@ impl PeerLink {
             async move {
                 let (mut replies, received) = state?;
                 loop {
-                    return match timeout(limits::APPEND_ANSWER_MAX, replies.message()).await {
+                    return match timeout(limits::PEER_APPEND_TIMEOUT, replies.message()).await {
                         Ok(Ok(Some(reply))) => Some((Ok(reply), Some((replies, received + 1)))),
                         Ok(Ok(None)) => None,
                         Ok(Err(status)) => {
@@ -174,7 +174,7 @@ impl PeerLink {
                         }
                         Err(_) if sent.load(Ordering::Relaxed) > received => {
                             let address = link.address.clone();
-                            let after = limits::APPEND_ANSWER_MAX;
+                            let after = limits::PEER_APPEND_TIMEOUT;
                             Some((Err(PeerError::TimedOut { address, after }), None))
                         }
                         Err(_) => continue,
@@ -224,7 +224,7 @@ impl PeerLink {
         let request = pb::HeartbeatsRequest { heartbeats: requests };
         let result = match self.raft(LaneKind::Control) {
             Ok(mut client) => {
-                self.within(limits::HEARTBEATS_ANSWER_MAX, client.heartbeats(request)).await
+                self.within(limits::HEARTBEATS_TIMEOUT, client.heartbeats(request)).await
             }
             Err(error) => Err(error),
         };
@@ -259,7 +259,7 @@ impl PeerLink {
     /// Whether the remote replica confirms the leader in time.
     pub async fn confirm_leader(&self, request: pb::ConfirmLeaderRequest) -> bool {
         let client = || self.raft(LaneKind::Control).ok();
-        self.confirmations.confirm(request, limits::CONFIRMATION_MAX, client).await
+        self.confirmations.confirm(request, limits::CONFIRMATION_TIMEOUT, client).await
     }
 
     pub async fn vote(
@@ -436,7 +436,7 @@ mod tests {
         let (rounds, groups) = (20, 50);
         for _ in 0..rounds {
             let calls = (0..groups)
-                .map(|_| link.read_index(pb::ReadIndexRequest::default(), limits::READ_INDEX_MAX));
+                .map(|_| link.read_index(pb::ReadIndexRequest::default(), limits::READ_INDEX_TIMEOUT));
             for reply in join_all(calls).await {
                 assert!(matches!(reply, Err(PeerError::Unreachable { .. })), "{reply:?}");
             }

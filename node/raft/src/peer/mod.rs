@@ -73,7 +73,7 @@ impl Peers {
     }
 
     /// Sets the address that a node has just announced itself.
-    pub fn set_told(&self, uuid: NodeUuid, address: &str) {
+    pub fn set_announced(&self, uuid: NodeUuid, address: &str) {
         let mut known = self.known();
         let node = known.entry(uuid).or_insert_with(|| self.new_at(uuid, address));
         node.announced = true;

@@ -133,7 +133,7 @@ impl ClusterBootstrap {
             if member.awaits_first_metadata() {
                 // This node was admitted but never contacted since. Its address may have been
                 // wrong, so register it again.
-                let joined = link.join(self.join_request(hello.cluster_id), limits::PROPOSAL_MAX);
+                let joined = link.join(self.join_request(hello.cluster_id), limits::PROPOSAL_TIMEOUT);
                 if let Err(failure) = joined.await {
                     tracing::debug!(%failure, "the cluster was not told where this node is");
                 }
@@ -178,7 +178,7 @@ impl ClusterBootstrap {
             let reserved = BootstrapError::LabelReserved { label: self.node_ctx.label.0 };
             return Ok(JoinOutcome::LabelHeld(reserved.to_string()));
         }
-        let joined = link.join(self.join_request(hello.cluster_id), limits::PROPOSAL_MAX).await;
+        let joined = link.join(self.join_request(hello.cluster_id), limits::PROPOSAL_TIMEOUT).await;
         let response = match joined {
             Err(PeerError::Refused { code: LABEL_HELD, reason, .. }) => {
                 return Ok(JoinOutcome::LabelHeld(reason));
@@ -205,7 +205,7 @@ impl ClusterBootstrap {
     fn watch_peer(&self, node_uuid: &[u8], address: &str) {
         let node = uuid_of(node_uuid).map(NodeUuid).filter(|node| *node != self.node_ctx.me);
         if let (Some(node), Some(member)) = (node, self.member()) {
-            self.node_ctx.peers.set_told(node, address);
+            self.node_ctx.peers.set_announced(node, address);
             member.liveness().watch_node(node);
         }
     }
@@ -244,7 +244,7 @@ impl ClusterBootstrap {
 /// The admitting member's side.
 impl ClusterBootstrap {
     /// Admits a fresh node to the cluster. A node with the label of a dead node may replace it.
-    pub async fn take_in(
+    pub async fn handle_join(
         &self,
         request: &pb::JoinRequest,
     ) -> Result<pb::JoinResponse, BootstrapError> {
@@ -259,7 +259,7 @@ impl ClusterBootstrap {
         let label = joiner.node_id;
         let node = node_spec(uuid, label, &joiner.address, &request.version);
         let node = node.ok_or(BootstrapError::Malformed("address or version"))?;
-        let deadline = Instant::now() + limits::PROPOSAL_MAX;
+        let deadline = Instant::now() + limits::PROPOSAL_TIMEOUT;
         self.check_address(uuid, label, joiner.address.clone()).await?;
         let metadata = member.fresh_metadata(deadline - RESPONSE_MARGIN).await;
         let metadata = metadata

@@ -80,7 +80,7 @@ impl GroupActivity {
         }
     }
 
-    pub fn is_parked(&self) -> bool {
+    pub fn is_quiesced(&self) -> bool {
         self.quiesced.load(Ordering::Acquire)
     }
 

@@ -96,14 +96,14 @@ impl Liveness {
     ) {
         activity.set_leaderless(Leaderless::default());
         let Some(mut lead) = activity.raft().lead() else { return };
-        if !activity.is_parked() {
+        if !activity.is_quiesced() {
             activity.set_timers(true);
             if activity.idle_ms() >= limits::QUIESCE_AFTER_MS && self.may_quiesce(activity, summary)
             {
                 activity.quiesce();
             }
         }
-        if activity.is_parked() {
+        if activity.is_quiesced() {
             // A quiesced leader sends no Raft heartbeats, so it has no recent quorum to report.
             if !summary.sole_voter {
                 lead.quorum_age_ms = None;
@@ -131,7 +131,7 @@ impl Liveness {
             return false;
         }
         let status = activity.raft().status();
-        status.members_settled
+        status.membership_committed
             && !status.joint
             && status.all_caught_up()
             && status.members.values().all(|node| self.is_alive(*node))

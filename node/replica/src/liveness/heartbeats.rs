@@ -310,7 +310,7 @@ impl Liveness {
             silent && self.peers.get(node).is_some_and(|link| link.address() != request.address);
         if moved && request.address.parse::<Address>().is_ok() {
             tracing::info!(%node, address = request.address, "a node was silent, and has moved");
-            self.peers.set_told(node, &request.address);
+            self.peers.set_announced(node, &request.address);
         }
     }
 }

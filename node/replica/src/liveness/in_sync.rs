@@ -93,7 +93,7 @@ mod tests {
             voters: (1..=3).map(ReplicaId).collect(),
             members: (1..=4).map(|id| (ReplicaId(id), node(id))).collect(),
             joint: false,
-            members_settled: true,
+            membership_committed: true,
             matched: (1..).map(ReplicaId).zip(matched).collect(),
         }
     }

@@ -146,7 +146,7 @@ impl Member {
 
     /// Recreated topics whose old offsets this coordinator has yet to delete. Consumers must not
     /// resume from those offsets meanwhile.
-    pub fn made_again(&self, coordinator: GroupId) -> Vec<TopicName> {
+    pub fn recreated_topics(&self, coordinator: GroupId) -> Vec<TopicName> {
         let Some(replica) = self.registry.replica(coordinator) else { return Vec::new() };
         let metadata = self.metadata();
         // Tracking visits every topic, and one request can name many groups, so skip it if the
@@ -162,7 +162,7 @@ impl Member {
     /// consumer has committed for it are deleted too, and it consumes those records again.
     pub(super) async fn forget_deleted_topics(&self, replica: &Replica) {
         let Some(table) = replica.groups() else { return };
-        let deadline = Instant::now() + limits::PROPOSAL_MAX;
+        let deadline = Instant::now() + limits::PROPOSAL_TIMEOUT;
         for topic in self.recreated_in(replica) {
             let command = GroupCommand::ForgetTopic { topic }.encode();
             if let Err(failure) = replica.raft().execute(command, deadline).await {

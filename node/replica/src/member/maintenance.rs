@@ -6,14 +6,14 @@ use tokio::time::Instant;
 
 use super::Member;
 use node_raft::probe;
-use node_runtime::env::{DiskReader, elsewhere};
+use node_runtime::env::{WorkClass, run_blocking};
 use node_runtime::limits;
 use node_storage::LogWriterStats;
 
 impl Member {
     /// The Raft state of each open replica, for the simulator.
     pub fn probe(&self) -> Vec<probe::LiveReplica> {
-        self.registry.all().iter().map(|replica| probe::look(replica.raft())).collect()
+        self.registry.all().iter().map(|replica| probe::live_replica(replica.raft())).collect()
     }
 
     pub(super) async fn run_maintenance(self: Arc<Self>) {
@@ -31,7 +31,7 @@ impl Member {
     pub(super) async fn run_retention(self: Arc<Self>) {
         // Wait for fresh metadata: the manifest has each topic's settings as of the replica's
         // creation.
-        while self.fresh_metadata(Instant::now() + limits::READ_INDEX_MAX).await.is_err() {
+        while self.fresh_metadata(Instant::now() + limits::READ_INDEX_TIMEOUT).await.is_err() {
             tokio::time::sleep(limits::RETENTION_INTERVAL).await;
         }
         loop {
@@ -68,7 +68,7 @@ impl Member {
     /// Rejects appends while free space is below the reserve, which is kept for essential writes.
     async fn watch_disk(&self) {
         let engine = self.node_ctx.engine.clone();
-        match elsewhere(DiskReader::Consensus, move || engine.space_left()).await {
+        match run_blocking(WorkClass::Consensus, move || engine.space_left()).await {
             Ok(Some(bytes)) => {
                 self.liveness.set_disk_low(bytes < self.disk_reserve_bytes());
             }

@@ -43,7 +43,7 @@ pub use coordinators::{
 };
 pub use local_replica::{LocalReplica, ReplicaKind};
 pub use metadata::node_spec;
-pub use positions::{Measured, PositionAsked, answer_of, asked_of};
+pub use positions::{MeasuredPosition, PositionQuery, encode_positions, decode_position_queries};
 pub use registry::Registry;
 pub use replica::{OpenError, Replica};
 
@@ -271,7 +271,7 @@ impl Member {
         &self.node_ctx.config.release
     }
 
-    pub fn registry_ref(&self) -> &Registry {
+    pub fn registry(&self) -> &Registry {
         &self.registry
     }
 

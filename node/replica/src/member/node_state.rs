@@ -131,7 +131,7 @@ impl Member {
         if known.leaving().next().is_none() || !self.leads_metadata() {
             return;
         }
-        let deadline = Instant::now() + limits::READ_INDEX_MAX;
+        let deadline = Instant::now() + limits::READ_INDEX_TIMEOUT;
         let Ok(metadata) = self.fresh_metadata(deadline).await else { return };
         let slots = limits::MOVES_AT_ONCE.saturating_sub(metadata.moves_under_way());
         for next in metadata.next_moves(slots, |node| self.liveness.is_alive(node)) {
@@ -196,7 +196,7 @@ mod tests {
             voters: voters.iter().map(|id| ReplicaId(*id)).collect::<BTreeSet<_>>(),
             members: matched.iter().map(|(id, _)| (ReplicaId(*id), node(*id))).collect(),
             joint: false,
-            members_settled: true,
+            membership_committed: true,
             matched: matched
                 .iter()
                 .map(|(id, at)| (ReplicaId(*id), *at))

@@ -23,7 +23,7 @@ use super::local_replica::{LocalReplica, ReplicaKind};
 use super::registry::OpenTask;
 use super::replica::{OpenError, Replica};
 use node_raft::peer::{PeerError, UNREADABLE};
-use node_raft::{RaftGroup, Role, Unrepaired};
+use node_raft::{RaftGroup, Role, UnrepairedError};
 use node_runtime::limits;
 
 /// Limits how many replicas are opened concurrently.
@@ -206,7 +206,7 @@ impl Member {
             );
             return Replacement::NotYet;
         }
-        if let OpenError::Damaged(Unrepaired { index, .. }) = failure
+        if let OpenError::Damaged(UnrepairedError { index, .. }) = failure
             && self.leader_copy_is_unreadable(group, *index).await
         {
             log_still_closed(
@@ -218,7 +218,7 @@ impl Member {
             return Replacement::NotYet;
         }
         let command = MetadataCommand::ReplaceReplica { group, lost, node };
-        match self.propose(command, Instant::now() + limits::PROPOSAL_MAX).await {
+        match self.propose(command, Instant::now() + limits::PROPOSAL_TIMEOUT).await {
             Ok(MetadataOutcome::ReplicaReplaced { new }) => {
                 tracing::warn!(
                     %group, replica = %lost, %new, %failure,
@@ -251,7 +251,7 @@ impl Member {
         let Some(link) = self.node_ctx.peers.get(leader.node) else { return false };
         let target = RaftGroup::target(self.cluster_id.0, group, leader.replica);
         let request = pb::ReadIndexRequest { target: Some(target) };
-        link.read_index(request, limits::READ_INDEX_MAX).await.is_ok()
+        link.read_index(request, limits::READ_INDEX_TIMEOUT).await.is_ok()
     }
 
     /// Whether the leader cannot provide entry `index`, so that a new replica could not catch up.
@@ -261,7 +261,7 @@ impl Member {
         // Replica id 0 addresses whichever replica the node has.
         let target = RaftGroup::target(self.cluster_id.0, group, ReplicaId(0));
         let request = pb::ReadEntryRequest { target: Some(target), index, term: 0 };
-        match link.read_entry(request, limits::READ_INDEX_MAX).await {
+        match link.read_entry(request, limits::READ_INDEX_TIMEOUT).await {
             Ok(_) => false,
             Err(PeerError::Refused { code, .. }) => code == UNREADABLE,
             Err(PeerError::Unreachable { .. } | PeerError::TimedOut { .. }) => true,

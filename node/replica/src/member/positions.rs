@@ -17,7 +17,7 @@ use node_runtime::limits;
 
 /// A consumer's position in a partition.
 #[derive(Debug, Clone, Copy)]
-pub struct PositionAsked {
+pub struct PositionQuery {
     /// The partition's Raft group.
     pub group: GroupId,
     /// The next offset to consume; `None`: the log start.
@@ -26,7 +26,7 @@ pub struct PositionAsked {
 
 /// A partition's bounds, and the time lag of a position in it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Measured {
+pub struct MeasuredPosition {
     pub log_start: u64,
     pub high_watermark: u64,
     /// The age of the first record at or after the position; zero if there is none.
@@ -37,9 +37,9 @@ impl Member {
     /// Measures each position, in order. `None` if no replica responded by `deadline`.
     pub async fn measure(
         &self,
-        queries: &[PositionAsked],
+        queries: &[PositionQuery],
         deadline: Instant,
-    ) -> Vec<Option<Measured>> {
+    ) -> Vec<Option<MeasuredPosition>> {
         let mut measured = self.measure_here(queries, deadline).await;
         let mut remote: BTreeMap<NodeUuid, Vec<usize>> = BTreeMap::new();
         for (at, (query, found)) in queries.iter().zip(&measured).enumerate() {
@@ -49,7 +49,7 @@ impl Member {
             }
         }
         let calls = remote.into_iter().map(|(node, indices)| async move {
-            let wanted: Vec<PositionAsked> = indices.iter().map(|at| queries[*at]).collect();
+            let wanted: Vec<PositionQuery> = indices.iter().map(|at| queries[*at]).collect();
             (indices, self.measure_at(node, &wanted, deadline).await)
         });
         for (indices, responses) in futures::future::join_all(calls).await {
@@ -63,9 +63,9 @@ impl Member {
     /// Like [`Member::measure`], using local replicas only.
     pub async fn measure_here(
         &self,
-        queries: &[PositionAsked],
+        queries: &[PositionQuery],
         deadline: Instant,
-    ) -> Vec<Option<Measured>> {
+    ) -> Vec<Option<MeasuredPosition>> {
         let mut measured = Vec::with_capacity(queries.len());
         for chunk in queries.chunks(limits::POSITIONS_AT_ONCE) {
             let here = chunk.iter().map(|query| async {
@@ -80,10 +80,10 @@ impl Member {
     /// The index of the first query that is certainly beyond its partition's end, and that end.
     pub async fn beyond_end(
         &self,
-        queries: &[PositionAsked],
+        queries: &[PositionQuery],
         deadline: Instant,
-    ) -> Option<(usize, Measured)> {
-        let is_below = |query: &PositionAsked| {
+    ) -> Option<(usize, MeasuredPosition)> {
+        let is_below = |query: &PositionQuery| {
             let end = self
                 .registry
                 .partition(query.group)
@@ -92,7 +92,7 @@ impl Member {
         };
         // An offset within the local high watermark needs no linearizable read.
         let open: Vec<usize> = (0..queries.len()).filter(|at| !is_below(&queries[*at])).collect();
-        let wanted: Vec<PositionAsked> = open.iter().map(|at| queries[*at]).collect();
+        let wanted: Vec<PositionQuery> = open.iter().map(|at| queries[*at]).collect();
         let measured = self.measure(&wanted, deadline).boxed().await;
         open.into_iter().zip(measured).find_map(|(at, measured)| {
             let measured = measured?;
@@ -105,14 +105,14 @@ impl Member {
         partition: &Partition,
         offset: Option<u64>,
         deadline: Instant,
-    ) -> Option<Measured> {
+    ) -> Option<MeasuredPosition> {
         let end = partition.linearizable_view(deadline);
         let end = end.boxed().await.ok()?;
         let offset = offset.unwrap_or(0).max(end.log_start);
         let appended_at =
             if offset < end.high_watermark { partition.entry_time_at(offset).await } else { None };
         let waiting_ms = appended_at.map_or(0, |at| self.clock().now_ms().saturating_sub(at.ms()));
-        Some(Measured {
+        Some(MeasuredPosition {
             log_start: end.log_start,
             high_watermark: end.high_watermark,
             waiting: Duration::from_millis(waiting_ms),
@@ -131,9 +131,9 @@ impl Member {
     async fn measure_at(
         &self,
         node: NodeUuid,
-        queries: &[PositionAsked],
+        queries: &[PositionQuery],
         deadline: Instant,
-    ) -> Vec<Option<Measured>> {
+    ) -> Vec<Option<MeasuredPosition>> {
         let nothing = vec![None; queries.len()];
         let Some(link) = self.node_ctx.peers.get(node) else { return nothing };
         let positions = queries
@@ -157,8 +157,8 @@ impl Member {
     }
 }
 
-fn measured_of(response: &pb::PositionMeasured) -> Option<Measured> {
-    Some(Measured {
+fn measured_of(response: &pb::PositionMeasured) -> Option<MeasuredPosition> {
+    Some(MeasuredPosition {
         log_start: response.log_start_offset?,
         high_watermark: response.high_watermark?,
         waiting: Duration::from_millis(response.waiting_ms?),
@@ -166,18 +166,18 @@ fn measured_of(response: &pb::PositionMeasured) -> Option<Measured> {
 }
 
 /// Decodes the queries of a peer's request.
-pub fn asked_of(request: &pb::MeasurePositionsRequest) -> Vec<PositionAsked> {
+pub fn decode_position_queries(request: &pb::MeasurePositionsRequest) -> Vec<PositionQuery> {
     let positions = request.positions.iter();
     positions
-        .map(|query| PositionAsked { group: GroupId(query.group), offset: query.offset })
+        .map(|query| PositionQuery { group: GroupId(query.group), offset: query.offset })
         .collect()
 }
 
 /// Encodes the response to a peer.
-pub fn answer_of(measured: Vec<Option<Measured>>) -> pb::MeasurePositionsResponse {
-    let position = |measured: Option<Measured>| match measured {
+pub fn encode_positions(measured: Vec<Option<MeasuredPosition>>) -> pb::MeasurePositionsResponse {
+    let position = |measured: Option<MeasuredPosition>| match measured {
         None => pb::PositionMeasured::default(),
-        Some(Measured { log_start, high_watermark, waiting }) => pb::PositionMeasured {
+        Some(MeasuredPosition { log_start, high_watermark, waiting }) => pb::PositionMeasured {
             log_start_offset: Some(log_start),
             high_watermark: Some(high_watermark),
             waiting_ms: Some(u64::try_from(waiting.as_millis()).unwrap_or(u64::MAX)),

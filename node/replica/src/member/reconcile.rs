@@ -60,7 +60,7 @@ impl Member {
         self.register_if_changed(&metadata).await;
         // Fetched at most once a round, and only if something needs to change.
         let mut fresh = None;
-        let mut moving = !self.host_what_is_placed(&metadata, &mut fresh).await;
+        let mut moving = !self.open_assigned_replicas(&metadata, &mut fresh).await;
         self.delete_unassigned_replicas(&metadata).await;
         self.track_recreated(&metadata);
         self.drive_removals(&metadata).await;
@@ -217,7 +217,7 @@ impl Member {
     }
 
     pub(super) async fn propose_best_effort(&self, command: MetadataCommand) {
-        let deadline = Instant::now() + limits::PROPOSAL_MAX;
+        let deadline = Instant::now() + limits::PROPOSAL_TIMEOUT;
         if let Err(failure) = self.propose(command, deadline).await {
             tracing::debug!(%failure, "the metadata was not changed; the next round tries again");
         }
@@ -229,7 +229,7 @@ impl Member {
     /// Creating a group that the disk does not know requires linearizable metadata. With the stale
     /// metadata of a restarted node, a deleted replica could be recreated under its old id, without
     /// the vote and log that Raft relies on.
-    pub async fn host_what_is_placed(
+    pub async fn open_assigned_replicas(
         self: &Arc<Self>,
         known: &MetadataState,
         fresh: &mut Fresh,
@@ -268,7 +268,7 @@ impl Member {
     /// Reads the metadata linearizably, at most once a round.
     async fn fresh_once(&self, fresh: &mut Fresh) -> Option<Arc<MetadataState>> {
         if fresh.is_none() {
-            let deadline = Instant::now() + limits::READ_INDEX_MAX;
+            let deadline = Instant::now() + limits::READ_INDEX_TIMEOUT;
             *fresh = Some(self.fresh_metadata(deadline).await.ok());
         }
         fresh.clone().flatten()
@@ -355,7 +355,7 @@ enum Step {
 /// Returns `None` if there is nothing to do, or the next step must wait.
 fn next_step(me: ReplicaId, status: &GroupStatus, record: Option<&GroupRecord>) -> Option<Step> {
     let record = record.filter(|record| !record.is_deleted())?;
-    if !status.members_settled {
+    if !status.membership_committed {
         return None;
     }
     if let Some(missing) =

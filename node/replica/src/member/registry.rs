@@ -15,7 +15,7 @@ use super::local_replica::LocalReplica;
 use super::replica::{OpenError, Opener, Replica};
 use crate::partition::Partition;
 use node_raft::{ServeError, serve_stored_entry};
-use node_runtime::env::{DiskReader, elsewhere};
+use node_runtime::env::{WorkClass, run_blocking};
 use node_storage::log_writer::WriteRequest;
 use node_storage::{StorageError, WriteBatch, keys, leftovers, manifest};
 
@@ -208,7 +208,7 @@ impl Registry {
             }
             Ok::<_, OpenError>((recorded, batch))
         };
-        let (recorded, mut batch) = elsewhere(DiskReader::Consensus, read_manifest).await?;
+        let (recorded, mut batch) = run_blocking(WorkClass::Consensus, read_manifest).await?;
         if let Some(known) = &recorded {
             let known = LocalReplica::of_manifest(known)
                 .map_err(|error| record_error(local_replica.group, &error.to_string()))?;

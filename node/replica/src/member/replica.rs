@@ -14,9 +14,9 @@ use crate::liveness::{GroupActivity, Liveness};
 use crate::partition::{Partition, PartitionContext, PartitionMachine, PartitionParts};
 use crate::tables::{Shared, TableMachine, TableRules};
 use node_raft::{
-    GroupContext, GroupLog, OpenLog, RaftGroup, RaftGroupError, Unrepaired, open_group, open_log,
+    GroupContext, GroupLog, OpenLog, RaftGroup, RaftGroupError, UnrepairedError, open_group, open_log,
 };
-use node_runtime::env::{DiskReader, elsewhere};
+use node_runtime::env::{WorkClass, run_blocking};
 use node_storage::StorageError;
 
 /// Why a replica could not be opened.
@@ -32,7 +32,7 @@ pub enum OpenError {
     Record { group: GroupId, reason: String },
     /// The stored data is damaged, and no peer could provide a good copy.
     #[error(transparent)]
-    Damaged(#[from] Unrepaired),
+    Damaged(#[from] UnrepairedError),
     #[error("another replica of the group is known here, or none is wanted")]
     NotWanted,
 }
@@ -202,7 +202,7 @@ impl Opener {
         };
         let engine = self.groups.engine.clone();
         let open = move || PartitionMachine::open(group, engine, config.checkpoint_list);
-        let (machine, shared) = elsewhere(DiskReader::Consensus, open).await?;
+        let (machine, shared) = run_blocking(WorkClass::Consensus, open).await?;
         let raft = open_group(&self.groups, (group, local_replica.replica), log, Box::new(machine))
             .await?;
         let raft = Arc::new(raft);
@@ -248,7 +248,7 @@ impl Opener {
         let open = move || {
             TableMachine::<GroupTable>::open_with_rules(rules, group, engine, Box::new(published))
         };
-        let (machine, shared) = elsewhere(DiskReader::Consensus, open).await?;
+        let (machine, shared) = run_blocking(WorkClass::Consensus, open).await?;
         let id = (group, local_replica.replica);
         let raft = Arc::new(open_group(&self.groups, id, log, Box::new(machine)).await?);
         let closed = spawn_snapshotter(&raft, shared.clone());
@@ -283,7 +283,7 @@ impl Opener {
                 Box::new(published),
             )
         };
-        let (machine, shared) = elsewhere(DiskReader::Consensus, open).await?;
+        let (machine, shared) = run_blocking(WorkClass::Consensus, open).await?;
         let id = (group, local_replica.replica);
         let raft = Arc::new(open_group(&self.groups, id, log, Box::new(machine)).await?);
         let closed = spawn_snapshotter(&raft, shared);

@@ -205,7 +205,7 @@ impl Partition {
     }
 
     /// For a duplicate, fills in the leader epoch and time of the original append.
-    pub async fn place_of(&self, mut appended: Appended) -> Appended {
+    pub async fn complete_duplicate(&self, mut appended: Appended) -> Appended {
         if appended.duplicate
             && let Some(base_offset) = appended.base_offset
             && let Ok(Some(record)) = self.shared.index.at(base_offset).await
@@ -372,7 +372,7 @@ async fn wait_for_turn(waits_until: Option<Instant>, log: &GroupLog) {
     if let Some(until) = waits_until {
         tokio::time::sleep_until(until).await;
     }
-    drop(log.room().await);
+    drop(log.wait_for_capacity().await);
 }
 
 /// Stamps `time` on the batches that use LogAppendTime, and returns whether there were any.

@@ -99,7 +99,7 @@ impl Partition {
 
     /// Whether this follower lacks an entry that its leader committed more than
     /// [`limits::LAG_SAMPLES_MAX`] node heartbeats ago.
-    pub fn misses_much(&self) -> bool {
+    pub fn is_far_behind(&self) -> bool {
         let applied_end = *self.raft.applied_end().borrow();
         let liveness = &self.context.linearizer.liveness;
         let misses = liveness.commit_of(self.group()).is_some_and(|commit| commit >= applied_end);

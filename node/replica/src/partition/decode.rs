@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quipu_batch::{BatchError, BatchHeader, Compression, Records};
 use tokio::sync::oneshot;
 
-use node_runtime::env::{self, DiskReader, elsewhere};
+use node_runtime::env::{self, WorkClass, run_blocking};
 use node_runtime::limits;
 
 /// Verifies and decompresses one batch, and runs `work` on its records, all on another thread.
@@ -49,10 +49,10 @@ where
             Err(BatchError::DecompressedTooLarge { .. }) => Err(work),
             records => Ok(records.map(work)),
         };
-        match elsewhere(DiskReader::SmallBatch, attempt).await {
+        match run_blocking(WorkClass::SmallBatch, attempt).await {
             Ok(done) => return done,
             Err(not_run) => work = not_run,
         }
     }
-    elsewhere(DiskReader::LargeBatch, move || quipu_batch::records(batch).map(work)).await
+    run_blocking(WorkClass::LargeBatch, move || quipu_batch::records(batch).map(work)).await
 }

@@ -3,7 +3,7 @@
 //!
 //! Applying an entry queues its index record for the store without waiting, so records stay in
 //! memory at least until they are stored. Async callers check memory first, and read the store
-//! through [`DiskReader::read`].
+//! through [`WorkClass::read`].
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use node_core::partition::IndexRecord;
 use node_core::time_ranges::TimeRanges;
 use parking_lot::{Mutex, MutexGuard};
 
-use node_runtime::env::DiskReader;
+use node_runtime::env::WorkClass;
 use node_runtime::limits;
 use node_storage::{Engine, KeyRange, ScanLimit, Space, StorageError, keys, row};
 
@@ -86,7 +86,7 @@ impl OffsetIndex {
     /// `payload_bytes_max`. Empty if no record contains it.
     pub(crate) async fn run_from(
         self: &Arc<Self>,
-        reader: DiskReader,
+        reader: WorkClass,
         offset: u64,
         payload_bytes_max: usize,
     ) -> Result<Vec<Arc<IndexRecord>>, IndexError> {
@@ -99,7 +99,7 @@ impl OffsetIndex {
 
     /// The record that holds `offset`.
     pub async fn at(self: &Arc<Self>, offset: u64) -> Result<Option<Arc<IndexRecord>>, IndexError> {
-        Ok(self.run_from(DiskReader::Client, offset, 1).await?.into_iter().next())
+        Ok(self.run_from(WorkClass::Client, offset, 1).await?.into_iter().next())
     }
 
     /// The record that holds `offset`, if it is among those in memory.

@@ -14,7 +14,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{sleep, timeout};
 
 use node_runtime::limits;
-use node_runtime::metrics::{InFlight, Now};
+use node_runtime::metrics::{InFlight, GaugeMetric};
 
 /// One connection's access to the node's budget.
 #[derive(Debug, Clone)]
@@ -48,7 +48,7 @@ struct Budget {
     large: Pool,
     /// Bytes in use beyond the budget, by responses that grew when they were decompressed.
     debt: Mutex<usize>,
-    reserved: Now,
+    reserved: GaugeMetric,
 }
 
 #[derive(Debug)]
@@ -62,7 +62,7 @@ struct Waiter<'a>(&'a AtomicUsize);
 
 impl ReadMemory {
     /// Creates a node's budget. The gauge `reserved` reports the bytes of large responses.
-    pub fn new(reserved: Now) -> Self {
+    pub fn new(reserved: GaugeMetric) -> Self {
         let small = Pool::new(limits::READ_MEMORY_SMALL_BYTES);
         let large = Pool::new(limits::READ_MEMORY_BYTES);
         Self::of(Arc::new(Budget { small, large, debt: Mutex::new(0), reserved }))
@@ -241,7 +241,7 @@ impl Drop for Waiter<'_> {
 impl Reservation {
     /// A reservation on a private budget.
     pub fn unshared() -> Self {
-        ReadMemory::new(Now::default()).reservation(Duration::ZERO)
+        ReadMemory::new(GaugeMetric::default()).reservation(Duration::ZERO)
     }
 }
 
@@ -268,7 +268,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_large_read_is_not_overtaken_and_small_ones_do_not_queue() {
-        let node = ReadMemory::new(Now::default());
+        let node = ReadMemory::new(GaugeMetric::default());
         let mut first = holding(&node, READ_MEMORY_BYTES - 2 * MIB);
         assert_eq!(first.allowance(), MIB);
         let mut large = empty(&node);
@@ -284,7 +284,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_response_that_grew_delays_later_reads_and_nothing_leaks() {
-        let node = ReadMemory::new(Now::default());
+        let node = ReadMemory::new(GaugeMetric::default());
         let mut grown = holding(&node, 100);
         let other = holding(&node, 8 * MIB);
         grown.resize(2 * READ_MEMORY_BYTES);
@@ -299,7 +299,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_limit_of_large_responses_delays_only_its_own_connection() {
-        let node = ReadMemory::new(Now::default());
+        let node = ReadMemory::new(GaugeMetric::default());
         let greedy = node.for_connection();
         let mut all = Vec::from_iter((0..20).map(|_| greedy.reservation(READ_WAIT_MAX)));
         all.retain_mut(|reservation| reservation.try_add(MIB));

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Partition;
 use super::read::BatchReader;
-use node_runtime::env::{DiskReader, elsewhere};
+use node_runtime::env::{WorkClass, run_blocking};
 use node_runtime::limits;
 
 /// Whether a replica has found misplaced keys, and when it last logged one.
@@ -51,7 +51,7 @@ impl Partition {
     /// Scans the log of partition `number` of `count`, paced like the event indexer, until it finds
     /// a misplaced key or the topic gets a partitioner.
     pub(crate) async fn find_misplaced_keys(&self, number: u32, count: u32) {
-        let reader = BatchReader { disk: DiskReader::Index, ..self.reader.clone() };
+        let reader = BatchReader { disk: WorkClass::Index, ..self.reader.clone() };
         let mut views = self.shared.view.subscribe();
         let mut next = 0;
         while count > 1 && self.takes_misplaced_keys() && !self.has_misplaced_keys() {
@@ -67,7 +67,7 @@ impl Partition {
             let batches = run.unwrap_or_default().bytes;
             let is_misplaced = move |key: &[u8]| partition_of_key(key, count) != number;
             let (found, end) =
-                elsewhere(DiskReader::Index, move || scan(batches, next, is_misplaced)).await;
+                run_blocking(WorkClass::Index, move || scan(batches, next, is_misplaced)).await;
             self.misplaced.found.fetch_or(found, Ordering::Relaxed);
             // No progress means that retention has deleted the entry, or it is being repaired.
             let pause =

@@ -55,7 +55,7 @@ pub use trim::TrimError;
 use crate::linearize::Linearizer;
 use crate::liveness::GroupActivity;
 use node_raft::RaftGroup;
-use node_runtime::env::{Clock, DiskReader};
+use node_runtime::env::{Clock, WorkClass};
 use node_runtime::metrics::Metrics;
 
 /// The resources that all partitions of a node share.
@@ -98,7 +98,7 @@ impl Partition {
         let reader = BatchReader {
             log: raft.log().clone(),
             index: shared.index.clone(),
-            disk: DiskReader::Client,
+            disk: WorkClass::Client,
         };
         let appender =
             Appender::start(raft.clone(), shared.clone(), context.clone(), activity.clone());

@@ -5,7 +5,7 @@ use std::io;
 use node_core::partition::ProducerSummary;
 
 use super::Partition;
-use node_runtime::env::{DiskReader, beside_tasks};
+use node_runtime::env::{WorkClass, run_in_place};
 use node_storage::{Engine, WriteBatch, keys, row};
 
 impl Partition {
@@ -18,6 +18,6 @@ impl Partition {
             let rows = rows.map_err(io::Error::other)?.into_iter();
             rows.map(|row| ProducerSummary::decode(row).map_err(io::Error::other)).collect()
         };
-        beside_tasks(DiskReader::Client, read).await
+        run_in_place(WorkClass::Client, read).await
     }
 }

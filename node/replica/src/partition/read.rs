@@ -15,7 +15,7 @@ use super::index::{IndexError, OffsetIndex};
 use super::memory::{NoMemory, Reservation};
 use super::scan;
 use node_raft::{GroupLog, LogCommandBytes};
-use node_runtime::env::{DiskReader, beside_tasks};
+use node_runtime::env::{WorkClass, run_in_place};
 use node_runtime::limits;
 
 /// The memory that a read uses for each entry in addition to its payload.
@@ -75,7 +75,7 @@ struct Wanted {
 pub struct BatchReader {
     pub log: Arc<GroupLog>,
     pub index: Arc<OffsetIndex>,
-    pub disk: DiskReader,
+    pub disk: WorkClass,
 }
 
 impl BatchReadError {
@@ -97,7 +97,7 @@ impl Plan {
 impl BatchReader {
     /// A copy of this reader that uses the thread pool for many clients if `memory` is busy.
     pub(super) fn for_load(&self, memory: &Reservation) -> Self {
-        let disk = if memory.is_busy() { DiskReader::ManyClients } else { self.disk };
+        let disk = if memory.is_busy() { WorkClass::ManyClients } else { self.disk };
         Self { disk, ..self.clone() }
     }
 
@@ -200,7 +200,7 @@ impl BatchReader {
         }
         match plan.deduplicated {
             0 => assemble(&plan, &entries),
-            _ => scan::detached(DiskReader::LargeBatch, move || assemble(&plan, &entries)).await,
+            _ => scan::detached(WorkClass::LargeBatch, move || assemble(&plan, &entries)).await,
         }
     }
 
@@ -236,7 +236,7 @@ impl BatchReader {
             return first_where(&self.index, start, end, reached);
         }
         let search = || first_where(&self.index, start, end, reached);
-        beside_tasks(DiskReader::Client, search).await
+        run_in_place(WorkClass::Client, search).await
     }
 }
 

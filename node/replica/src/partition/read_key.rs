@@ -23,7 +23,7 @@ use super::machine::{PartitionShared, PartitionView};
 use super::memory::Reservation;
 use super::read::BatchReadError;
 use super::scan::{self, Visitor};
-use node_runtime::env::{DiskReader, beside_tasks};
+use node_runtime::env::{WorkClass, run_in_place};
 use node_runtime::limits;
 
 /// The parameters of a read by key.
@@ -118,7 +118,7 @@ impl Partition {
         let found = match wanted.find(&self.shared, Lookup::Memory) {
             Err(KeyReadError::Read(BatchReadError::Index(IndexError::NotInMemory))) => {
                 let find = || wanted.find(&self.shared, Lookup::Store);
-                beside_tasks(DiskReader::Client, find).await
+                run_in_place(WorkClass::Client, find).await
             }
             found => found,
         };

@@ -43,7 +43,7 @@ impl Partition {
         let now_ms = self.context.clock.now_ms();
         let ahead = {
             let mut ahead = self.ages.ahead.lock();
-            ahead.look(&view.checkpoints, now_ms, at);
+            ahead.tick(&view.checkpoints, now_ms, at);
             ahead.clone()
         };
         if self.raft.summary().role != Role::Leader {
@@ -79,7 +79,7 @@ impl Partition {
         let time = self.stamp(now_ms).max(checkpoint_time.unwrap_or_default());
         self.activity.touch();
         let command = LogCommand::AdvanceStart(AdvanceStart { time, checkpoint_index }).encode();
-        let deadline = Instant::now() + limits::PROPOSAL_MAX;
+        let deadline = Instant::now() + limits::PROPOSAL_TIMEOUT;
         if let Err(failure) = self.raft.execute(command, deadline).await {
             tracing::debug!(group = %self.group(), %failure, "the log start was not moved");
         }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quipu_batch::{BatchError, BatchHeader, DECOMPRESSED_BYTES_MAX, Records};
 use tokio_util::task::AbortOnDropHandle;
 
-use node_runtime::env::{DiskReader, elsewhere};
+use node_runtime::env::{WorkClass, run_blocking};
 use node_runtime::limits;
 
 /// Visits batches in order. It must keep no slice of their records.
@@ -31,19 +31,19 @@ struct Scan<V> {
 pub(super) async fn visit<V: Visitor>(batches: VecDeque<Bytes>, visitor: V) -> V {
     let mut scan = Scan { batches, visitor, is_large: false };
     while !scan.batches.is_empty() {
-        let threads = if scan.is_large { DiskReader::LargeBatch } else { DiskReader::SmallBatch };
+        let threads = if scan.is_large { WorkClass::LargeBatch } else { WorkClass::SmallBatch };
         scan = detached(threads, move || scan.step()).await;
     }
     scan.visitor
 }
 
-/// Like [`elsewhere`], but from a separate task: a read on a stream whose client does not
+/// Like [`run_blocking`], but from a separate task: a read on a stream whose client does not
 /// receive is not polled, and would hold its thread permit.
 pub(super) async fn detached<T: Send + 'static>(
-    threads: DiskReader,
+    threads: WorkClass,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> T {
-    match AbortOnDropHandle::new(tokio::spawn(elsewhere(threads, work))).await {
+    match AbortOnDropHandle::new(tokio::spawn(run_blocking(threads, work))).await {
         Ok(done) => done,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
         // The runtime is shutting down, and will drop this task too.

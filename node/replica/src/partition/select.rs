@@ -9,7 +9,7 @@ use super::barrier::ReadError;
 use super::fetch::{FetchQuery, Fetched};
 use super::memory::Reservation;
 use super::read::BatchReadError;
-use node_runtime::env::{DiskReader, beside_tasks};
+use node_runtime::env::{WorkClass, run_in_place};
 use node_runtime::limits;
 
 /// The bytes that a record, and each of its headers, add to a response beyond their contents.
@@ -98,7 +98,7 @@ impl Partition {
         let mut is_validated = fetched.is_validated;
         while !batches.is_empty() {
             // After some progress, return the partial result; the next read gets the error.
-            match beside_tasks(DiskReader::Filter, || scan.scan_batches(batches, is_validated))
+            match run_in_place(WorkClass::Filter, || scan.scan_batches(batches, is_validated))
                 .await
             {
                 Ok(true) => {}

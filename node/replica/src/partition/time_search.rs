@@ -21,7 +21,7 @@ use super::Partition;
 use super::memory::Reservation;
 use super::read::{BatchReadError, BatchReader};
 use super::scan::{self, Visitor};
-use node_runtime::env::DiskReader;
+use node_runtime::env::WorkClass;
 use node_runtime::limits;
 use node_storage::{WriteBatch, keys, row};
 
@@ -192,7 +192,7 @@ impl TimeSearch<'_> {
             return;
         }
         let index = self.reader.index.clone();
-        let stored = DiskReader::Client.read(move || index.read_time_ranges()).await;
+        let stored = WorkClass::Client.read(move || index.read_time_ranges()).await;
         let mut known = self.known();
         if !std::mem::replace(&mut known.is_loaded, true) {
             known.ranges = stored.unwrap_or_default();

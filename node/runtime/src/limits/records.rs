@@ -16,7 +16,7 @@ pub const REQUEST_INLINE_BYTES_MAX: usize = 256 << 10;
 /// sent again. Kafka's clients send requests of 1 MiB unless told otherwise.
 pub const REQUEST_PLAIN_BYTES_MAX: usize = 256 << 20;
 /// Invalid records that the error for a rejected batch lists.
-pub const INVALID_RECORDS_TOLD_MAX: usize = 10_000;
+pub const INVALID_RECORDS_LISTED_MAX: usize = 10_000;
 /// Uncompressed size of a batch with unique ids (8 MiB), unless its topic takes larger batches.
 pub const UNIQUE_PLAIN_BYTES_MAX: usize = 8 << 20;
 /// Minimum interval between two warnings about misplaced keys, for each partition.

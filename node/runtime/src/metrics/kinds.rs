@@ -20,7 +20,7 @@ pub type CounterMetric = Counter<u64, AtomicU64>;
 
 /// A gauge.
 #[derive(Debug, Clone, Default)]
-pub struct Now(Gauge<u64, AtomicU64>);
+pub struct GaugeMetric(Gauge<u64, AtomicU64>);
 
 /// A histogram of durations.
 #[derive(Debug, Clone)]
@@ -49,7 +49,7 @@ pub enum Level {
 /// A guard that adds to a gauge until it is dropped.
 #[derive(Debug)]
 pub struct InFlight {
-    of: Now,
+    of: GaugeMetric,
     amount: u64,
 }
 
@@ -63,7 +63,7 @@ struct LevelLabel {
     level: &'static str,
 }
 
-impl Now {
+impl GaugeMetric {
     pub fn set(&self, value: usize) {
         self.0.set(u64::try_from(value).unwrap_or(u64::MAX));
     }
@@ -123,12 +123,12 @@ impl Registrar<'_> {
         self.register(name, help, Some(Unit::Bytes), CounterMetric::default())
     }
 
-    pub(super) fn gauge(&mut self, name: &str, help: &str) -> Now {
-        Now(self.register(name, help, None, Gauge::default()))
+    pub(super) fn gauge(&mut self, name: &str, help: &str) -> GaugeMetric {
+        GaugeMetric(self.register(name, help, None, Gauge::default()))
     }
 
-    pub(super) fn gauge_with_unit(&mut self, name: &str, help: &str, unit: Unit) -> Now {
-        Now(self.register(name, help, Some(unit), Gauge::default()))
+    pub(super) fn gauge_with_unit(&mut self, name: &str, help: &str, unit: Unit) -> GaugeMetric {
+        GaugeMetric(self.register(name, help, Some(unit), Gauge::default()))
     }
 
     pub(super) fn seconds(&mut self, name: &str, help: &str) -> Seconds {
@@ -214,7 +214,7 @@ mod tests {
 
     #[test]
     fn a_gauge_goes_down_when_its_guard_is_dropped() {
-        let gauge = Now::default();
+        let gauge = GaugeMetric::default();
         let first = gauge.hold(5);
         let second = gauge.hold(7);
         assert_eq!(gauge.get(), 12);

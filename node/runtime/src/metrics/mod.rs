@@ -16,7 +16,7 @@ use std::sync::Arc;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Registry, Unit};
 
-pub use kinds::{ByCode, ByLevel, CounterMetric, InFlight, Level, Now, Seconds};
+pub use kinds::{ByCode, ByLevel, CounterMetric, InFlight, Level, GaugeMetric, Seconds};
 pub use process::Exposition;
 
 use crate::version;
@@ -36,11 +36,11 @@ pub struct Metrics {
     /// Commits of group offsets that were acknowledged.
     pub group_offset_commits: CounterMetric,
     /// Raft groups with a replica on this node.
-    pub groups_hosted: Now,
+    pub groups_hosted: GaugeMetric,
     /// Raft groups that this node leads.
-    pub groups_led: Now,
+    pub groups_led: GaugeMetric,
     /// Raft groups that this node leads and has quiesced.
-    pub groups_parked: Now,
+    pub groups_parked: GaugeMetric,
 }
 
 /// Client appends, counted on the partition's leader.
@@ -59,7 +59,7 @@ pub struct AppendMetrics {
     /// From a batch's arrival to its acknowledgement.
     pub duration: Seconds,
     /// Bytes of batches between arrival and response.
-    pub in_flight_bytes: Now,
+    pub in_flight_bytes: GaugeMetric,
 }
 
 /// Client reads, counted on the node that received the request.
@@ -72,9 +72,9 @@ pub struct FetchMetrics {
     /// Reads refused or failed.
     pub errors: ByCode,
     /// Fetches that wait for data.
-    pub waiting: Now,
+    pub waiting: GaugeMetric,
     /// Memory that large responses hold until they are written.
-    pub reserved_bytes: Now,
+    pub reserved_bytes: GaugeMetric,
 }
 
 /// Consensus, over all groups of this node.
@@ -89,7 +89,7 @@ pub struct RaftMetrics {
     /// Replica moves that this node started as the metadata leader.
     pub moves_begun: CounterMetric,
     /// Entries proposed here and not yet applied.
-    pub proposals_in_flight: Now,
+    pub proposals_in_flight: GaugeMetric,
     /// Read index requests that this node sent to leaders, for linearizable reads on followers.
     pub read_index_asked: CounterMetric,
     /// Read index requests that this node served as the leader, its own included.
@@ -120,7 +120,7 @@ pub struct PeerMetrics {
     /// Node heartbeats that failed or timed out.
     pub beats_missed: CounterMetric,
     /// Peers that count as alive.
-    pub alive: Now,
+    pub alive: GaugeMetric,
 }
 
 /// Corruption and repair of stored entries.
@@ -142,7 +142,7 @@ pub struct OpeningMetrics {
     /// Damaged replicas that were replaced by an empty one with a new id.
     pub replaced: CounterMetric,
     /// Replicas that are not open at the moment.
-    pub closed: Now,
+    pub closed: GaugeMetric,
 }
 
 impl Default for Metrics {

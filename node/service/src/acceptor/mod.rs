@@ -25,7 +25,7 @@ use node_runtime::env::{Certified, ConnectionInfo, Listener, Network, Socket};
 use node_runtime::limits;
 
 /// A callback that gets each rejected connection and the reason.
-pub type Refused = Arc<dyn Fn(&ConnectionInfo, &str) + Send + Sync>;
+pub type RejectionCallback = Arc<dyn Fn(&ConnectionInfo, &str) + Send + Sync>;
 
 /// Accepts connections on all ports of a node, and opens connections to other nodes for
 /// [`PeerNetwork`].
@@ -93,7 +93,7 @@ impl Acceptor {
         self: &Arc<Self>,
         listener: Listener,
         protocol: Protocol,
-        refused: Refused,
+        refused: RejectionCallback,
     ) -> Listener {
         let acceptor = self.clone();
         let admit = move |socket: io::Result<Socket>| {

@@ -68,7 +68,7 @@ impl RequestContext {
     }
 
     /// Records a rejected connection in the audit log.
-    pub fn turned_away(&self, connection: &ConnectionInfo, why: &str) {
+    pub fn record_rejected_connection(&self, connection: &ConnectionInfo, why: &str) {
         self.for_connection(connection, b"", false).record_limited("refusal", why, "denied");
     }
 

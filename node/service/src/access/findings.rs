@@ -8,7 +8,7 @@ use node_core::access::{AUDIT_ID, Access};
 use node_core::features::FeatureLevel;
 use quipu_proto::peer::v1 as pb;
 
-use super::{audit, upkeep};
+use super::{audit, background};
 use crate::{RequestContext, listeners};
 use node_replica::member::Member;
 use node_runtime::config::Security;
@@ -28,8 +28,8 @@ const NO_TLS: &str = "give that node a certificate that every node's tls-authori
 /// Collects the findings of all reachable nodes, each with the ids of the nodes that report it. As
 /// a side effect, each of these nodes refreshes its access tables.
 pub async fn of_all(ctx: &RequestContext, member: &Member) -> Vec<(pb::Concern, Vec<u64>)> {
-    let request = pb::InspectAccessRequest { cluster_id: upkeep::cluster_id(member) };
-    let links = upkeep::others(member);
+    let request = pb::InspectAccessRequest { cluster_id: background::cluster_id(member) };
+    let links = background::others(member);
     let others = join_all(links.iter().map(|link| link.inspect_access(request.clone())));
     let (own, others) = futures::join!(of_node(ctx, member), others);
     let mut responses = Vec::from_iter(others.into_iter().flatten().chain([own]));
@@ -48,7 +48,7 @@ pub async fn of_all(ctx: &RequestContext, member: &Member) -> Vec<(pb::Concern, 
 
 /// Refreshes this node's access tables, and returns its findings.
 pub async fn of_node(ctx: &RequestContext, member: &Member) -> pb::InspectAccessResponse {
-    futures::join!(upkeep::confirm(ctx, member), ctx.acceptor.probe(live_addresses(member)));
+    futures::join!(background::confirm(ctx, member), ctx.acceptor.probe(live_addresses(member)));
     let mut concerns = Vec::new();
     let mut add = |trouble: &str, what: &str, advice: &str| {
         let what = what.into();

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use node_core::access::{Access, Hidden, Mechanism, Verifier};
+use node_core::access::{Access, SecretBytes, Mechanism, Verifier};
 use node_core::limits::ACCESS_NAME_BYTES_MAX;
 use quipu_proto::v1::ErrorCode;
 use quipu_secure::scram::{Exchange, Hash, Stored};
@@ -14,7 +14,7 @@ use quipu_secure::{Certificate, Credentials, Secret, Token};
 use super::{Caller, Principal, Proof};
 use crate::RequestContext;
 use crate::error::ApiError;
-use node_runtime::env::{Certified, ConnectionInfo, DiskReader, beside_tasks, random_uuid};
+use node_runtime::env::{Certified, ConnectionInfo, WorkClass, run_in_place, random_uuid};
 use node_runtime::limits;
 
 /// The state of a SCRAM exchange between its two steps.
@@ -94,7 +94,7 @@ impl RequestContext {
                         let proof = |password: &Secret| proof_of(access, &user, password);
                         proof(&password).or_else(|| proof(&password.without_line_end()?))
                     };
-                    Some((user.clone(), beside_tasks(DiskReader::Password, check).await?))
+                    Some((user.clone(), run_in_place(WorkClass::Password, check).await?))
                 };
                 self.attempt(&user, "password", proved).await
             }
@@ -235,7 +235,7 @@ fn verifier_of(access: &Access, user: &str, mechanism: Mechanism) -> Verifier {
     let made_up = Verifier {
         salt: Hash::Sha256.sign(&access.pepper.0, name.as_bytes()).into(),
         iterations: limits::PASSWORD_ITERATIONS,
-        keys: Hidden(vec![0; 2 * hash_of(mechanism).output_bytes()].into()),
+        keys: SecretBytes(vec![0; 2 * hash_of(mechanism).output_bytes()].into()),
     };
     access
         .users

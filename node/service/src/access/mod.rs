@@ -4,7 +4,7 @@
 //! - `quotas` throttles callers, and `audit` writes the audit log.
 //! - `tables` reads and changes the access tables: users, tokens, rules (ACLs) and quotas.
 //! - `findings` reports security problems to the health check.
-//! - `upkeep` runs the background tasks.
+//! - `background` runs the background tasks.
 //!
 //! Invariant: a user's request is authorized only by tables that were confirmed as current less
 //! than [`limits::ACCESS_TRUSTED_FOR`] ago. So a revocation takes effect even on a partitioned
@@ -16,12 +16,12 @@ pub mod login;
 mod login_throttle;
 mod quotas;
 pub mod tables;
-pub mod upkeep;
+pub mod background;
 
 use std::fmt;
 use std::sync::Arc;
 
-use node_core::access::{Access, Hidden, ResourceKind};
+use node_core::access::{Access, SecretBytes, ResourceKind};
 pub use node_core::access::{Operation, Resource};
 use node_core::ids::{GroupName, TopicName};
 use node_core::metadata::MetadataState;
@@ -73,7 +73,7 @@ enum Principal {
 /// The credential of a login. The login is valid only while the tables still accept it.
 #[derive(Debug, Clone, PartialEq)]
 enum Proof {
-    Password(Hidden),
+    Password(SecretBytes),
     Token(u64),
     Certificate { ends_ms: u64 },
 }
@@ -139,7 +139,7 @@ impl RequestContext {
         if !is_needed || connection.is_of_node() {
             return Ok(());
         }
-        self.turned_away(connection, "a call between nodes without a node's certificate");
+        self.record_rejected_connection(connection, "a call between nodes without a node's certificate");
         Err(ApiError::new(ErrorCode::Unauthenticated, "this call needs the certificate of a node"))
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use node_core::access::{
-    AccessChange, AccessChanges, Hidden, Mechanism, Rule, TokenRecord, Verifier,
+    AccessChange, AccessChanges, SecretBytes, Mechanism, Rule, TokenRecord, Verifier,
 };
 use node_core::metadata::{MetadataCommand, MetadataOutcome, MetadataState};
 use quipu_secure::{Secret, Token};
@@ -16,7 +16,7 @@ use super::{Operation, Resource, findings, random_bytes};
 use crate::error::ApiError;
 use crate::topics::{Repeat, propose};
 use crate::{ApiResult, RequestContext, route};
-use node_runtime::env::{DiskReader, beside_tasks, random_u64};
+use node_runtime::env::{WorkClass, run_in_place, random_u64};
 use node_runtime::limits;
 
 /// Checks that the caller may see the access tables, and returns up-to-date metadata.
@@ -38,7 +38,7 @@ pub async fn change(
     let member = ctx.member()?;
     check_admin(ctx)?;
     let command =
-        AccessChanges { pepper: Hidden(random_bytes().to_vec().into()), changes: request? };
+        AccessChanges { pepper: SecretBytes(random_bytes().to_vec().into()), changes: request? };
     command.check().map_err(ApiError::invalid)?;
     check_subjects(ctx, &command.changes).await?;
     let what = Vec::from_iter(command.changes.iter().map(ToString::to_string)).join("; ");
@@ -70,11 +70,11 @@ pub async fn password(
         let hash = hash_of(mechanism);
         let iterations = limits::PASSWORD_ITERATIONS;
         let salt = random_bytes();
-        let keys = Hidden(hash.keys(&hash.salted(&password, &salt, iterations)).into());
+        let keys = SecretBytes(hash.keys(&hash.salted(&password, &salt, iterations)).into());
         let verifier = Verifier { salt: salt.to_vec().into(), iterations, keys };
         AccessChange::SetPassword(user.to_owned(), mechanism, Some(verifier))
     };
-    Ok(beside_tasks(DiskReader::Password, || Mechanism::ALL.map(set)).await)
+    Ok(run_in_place(WorkClass::Password, || Mechanism::ALL.map(set)).await)
 }
 
 /// Creates a token, and returns its id, stored record and secret. Also removes some expired tokens.
@@ -92,7 +92,7 @@ pub async fn create_token(
     let now_ms = ctx.node_ctx.clock.now_ms();
     let Token { id, hash } = Token::of(&text).expect("it was just made");
     let ends_ms = now_ms + u64::try_from(lifetime.as_millis()).expect("ten years fit");
-    let record = TokenRecord { user, hash: Hidden(hash.to_vec().into()), ends_ms };
+    let record = TokenRecord { user, hash: SecretBytes(hash.to_vec().into()), ends_ms };
     let metadata = ctx.member()?.metadata();
     let ended = metadata.access().tokens.iter().filter(|(_, token)| token.ends_ms < now_ms);
     let mut changes = Vec::from_iter(ended.take(10).map(|(id, _)| AccessChange::RemoveToken(*id)));

@@ -114,7 +114,7 @@ async fn send_to_coordinator(
         let (group, request) = parsed?;
         ctx.allow_reading(&group, [])?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
-        let reply = member.ask_classic(&group, request, deadline).boxed().await;
+        let reply = member.handle_classic_request(&group, request, deadline).boxed().await;
         reply.map_err(|failure| group_error(&member, &group, failure, deadline))
     };
     match ctx.unless_stopped(answered).await? {
@@ -137,7 +137,7 @@ pub async fn classic_heartbeat(
         let (group, caller) = request?;
         ctx.allow_reading(&group, [])?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
-        let result = member.hear_classic(&group, &caller, deadline).boxed().await;
+        let result = member.handle_classic_heartbeat(&group, &caller, deadline).boxed().await;
         result.map_err(|failure| group_error(&member, &group, failure, deadline))
     };
     ctx.unless_stopped(handled).await?.map_err(ClassicGroupError::JoinRound)
@@ -153,7 +153,7 @@ pub async fn describe_local(
         let group = request?;
         ctx.allow(Operation::Describe, access::group(&group))?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
-        let found = member.led_group(&group, deadline).boxed().await;
+        let found = member.leader_classic_group(&group, deadline).boxed().await;
         let found = found.map_err(|failure| group_error(&member, &group, failure, deadline))?;
         found.ok_or_else(|| ApiError::unknown_group(group.as_str()))
     };
@@ -162,7 +162,7 @@ pub async fn describe_local(
 
 /// Lists the groups whose coordinators this node leads.
 pub fn list_local(ctx: &RequestContext) -> Result<Vec<LeaderClassicGroup>, ApiError> {
-    let groups = ctx.member()?.led_groups();
+    let groups = ctx.member()?.leader_classic_groups();
     let is_visible = ctx.visibility_filter()?;
     Ok(groups.into_iter().filter(|group| is_visible(access::group(&group.name))).collect())
 }

@@ -49,7 +49,7 @@ pub(super) fn coordinator_error(
 ) -> ApiError {
     let what = format!("coordinator {coordinator}");
     match failure {
-        CoordinatorError::NotHere { .. } => match member.registry_ref().why_closed(coordinator) {
+        CoordinatorError::NotHere { .. } => match member.registry().why_closed(coordinator) {
             Some(why) => route::not_open(member, &what, coordinator, &why),
             None => ApiError::not_leader(&what, route::leader_address(member, coordinator, None)),
         },
@@ -121,7 +121,7 @@ pub(super) fn of_outcome(group: &GroupName, outcome: &GroupOutcome) -> ApiError 
         | GroupOutcome::OffsetsDeleted { .. }
         | GroupOutcome::MembersChanged
         | GroupOutcome::TopicForgotten { .. }
-        | GroupOutcome::Heard { .. }
+        | GroupOutcome::HeartbeatAccepted { .. }
         | GroupOutcome::Left
         | GroupOutcome::Expired { .. }
         | GroupOutcome::OffsetsExpired { .. }

@@ -40,14 +40,14 @@ pub async fn check_kafka_heartbeat(
         heartbeat.check().map_err(|error| ApiError::invalid(error.to_string()))?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
         if let Some(pattern) = heartbeat.pattern.as_ref().filter(|pattern| !pattern.is_empty()) {
-            let matched = member.topics_like(pattern);
+            let matched = member.topics_matching(pattern);
             matched.map_err(|error| ApiError::invalid(format!("pattern: {error}")))?;
         }
         let group = &heartbeat.group;
         let outcome = member.check_kafka_heartbeat(&heartbeat, deadline).boxed().await;
         let outcome = outcome.map_err(|failure| group_error(&member, group, failure, deadline))?;
-        let GroupOutcome::Heard { .. } = outcome else { return Err(of_outcome(group, &outcome)) };
-        let assignment = member.node_state(group, (&heartbeat.member, heartbeat.instance.as_ref()));
+        let GroupOutcome::HeartbeatAccepted { .. } = outcome else { return Err(of_outcome(group, &outcome)) };
+        let assignment = member.member_assignment(group, (&heartbeat.member, heartbeat.instance.as_ref()));
         let assignment =
             assignment.map_err(|failure| group_error(&member, group, failure, deadline))?;
         let mut assignment = assignment.map_err(|removed| of_outcome(group, &removed))?;

@@ -8,7 +8,7 @@ use node_core::ids::{GroupName, MemberId, TopicName};
 use tokio::time::Instant;
 
 use crate::error::ApiError;
-use node_replica::member::{Measured, Member, PositionAsked};
+use node_replica::member::{MeasuredPosition, Member, PositionQuery};
 use node_runtime::limits;
 
 /// A group's lag in one partition.
@@ -21,13 +21,13 @@ pub struct Lag {
     /// The member to which the partition is assigned.
     pub owner: Option<MemberId>,
     /// The partition's offsets. `None` if no node that knows them was reachable.
-    pub measured: Option<Measured>,
+    pub measured: Option<MeasuredPosition>,
 }
 
 impl Lag {
     /// The number of records left to consume, not counting those that were deleted.
     pub fn records(&self) -> Option<u64> {
-        let Measured { log_start, high_watermark, .. } = self.measured?;
+        let MeasuredPosition { log_start, high_watermark, .. } = self.measured?;
         let next = self.offset.unwrap_or(0).max(log_start);
         Some(high_watermark.saturating_sub(next))
     }
@@ -90,7 +90,7 @@ pub(super) async fn lags(member: &Member, PartitionStates(states): PartitionStat
     let mut rows = Vec::with_capacity(states.len());
     for ((topic, partition), state) in states {
         let Some(group) = metadata.partition_group(&topic, partition) else { continue };
-        queries.push(PositionAsked { group, offset: state.offset });
+        queries.push(PositionQuery { group, offset: state.offset });
         rows.push((topic, partition, state));
     }
     let deadline = Instant::now() + limits::POSITIONS_WITHIN;
@@ -114,10 +114,10 @@ pub(super) async fn within_ends(
     let metadata = member.metadata();
     let queries = commit.offsets.iter().filter_map(|wanted| {
         let group = metadata.partition_group(&wanted.topic, wanted.partition)?;
-        let query = PositionAsked { group, offset: Some(wanted.offset) };
+        let query = PositionQuery { group, offset: Some(wanted.offset) };
         Some((wanted, query))
     });
-    let (wanted, queries): (Vec<_>, Vec<PositionAsked>) = queries.unzip();
+    let (wanted, queries): (Vec<_>, Vec<PositionQuery>) = queries.unzip();
     let deadline = deadline.min(Instant::now() + limits::POSITIONS_WITHIN);
     let Some((at, measured)) = member.beyond_end(&queries, deadline).await else { return Ok(()) };
     let wanted = wanted[at];

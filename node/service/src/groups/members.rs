@@ -79,10 +79,10 @@ async fn handle_heartbeat(
     };
     heartbeat.check().map_err(|error| ApiError::invalid(error.to_string()))?;
     let wait = wait.min(session / 3).min(limits::GROUP_HEARTBEAT_WAIT_MAX);
-    let outcome = member.hear_member(heartbeat.clone(), deadline).boxed().await;
+    let outcome = member.handle_member_heartbeat(heartbeat.clone(), deadline).boxed().await;
     let outcome =
         outcome.map_err(|failure| group_error(member, &heartbeat.group, failure, deadline))?;
-    let GroupOutcome::Heard { .. } = outcome else {
+    let GroupOutcome::HeartbeatAccepted { .. } = outcome else {
         return Err(of_outcome(&heartbeat.group, &outcome));
     };
     let assignment = await_assignment(member, &heartbeat, Instant::now() + wait).await?;
@@ -113,7 +113,7 @@ async fn await_assignment(
         changes.mark_unchanged();
         // This also checks that this node still leads the coordinator.
         let assignment =
-            member.node_state(group, (id, profile.instance.as_ref())).map_err(failed)?;
+            member.member_assignment(group, (id, profile.instance.as_ref())).map_err(failed)?;
         let assignment = assignment.map_err(|removed| of_outcome(group, &removed))?;
         let is_new_generation = assignment.generation != heartbeat.generation;
         if is_new_generation

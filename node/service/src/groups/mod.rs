@@ -189,7 +189,7 @@ pub async fn fetch_offsets(
         ctx.allow(Operation::Describe, access::group(&group))?;
         // Recreated topics are read BEFORE the offsets: their old offsets may be purged at any
         // moment.
-        let made_again = member.made_again(coordinator_of(&member, &group)?);
+        let recreated_topics = member.recreated_topics(coordinator_of(&member, &group)?);
         let offsets = read_coordinator(&member, &group, |table| {
             offsets_of(table, &group, partitions.as_deref())
         })
@@ -197,7 +197,7 @@ pub async fn fetch_offsets(
         let mut offsets = offsets.unwrap_or_default();
         let is_visible = ctx.visibility_filter()?;
         offsets.retain(|offset| {
-            !made_again.contains(&offset.topic) && is_visible(access::topic(&offset.topic))
+            !recreated_topics.contains(&offset.topic) && is_visible(access::topic(&offset.topic))
         });
         Ok(offsets)
     };

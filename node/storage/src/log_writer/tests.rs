@@ -213,7 +213,7 @@ async fn a_failed_write_or_sync_stops_the_writer_for_good() {
             let writes = disk.counts().writes;
             let second = submit(&writer, batch("second", 10)).await.expect("answered");
             assert!(is_stopped(&second), "{second:?}");
-            assert!(is_stopped(&writer.room().await));
+            assert!(is_stopped(&writer.wait_for_capacity().await));
             assert_eq!(disk.counts().writes, writes, "nothing is tried on a disk that said no");
         }
     }
@@ -256,11 +256,11 @@ async fn a_panicking_engine_is_a_failed_write() {
 async fn callers_wait_for_capacity_while_the_queue_is_full() {
     let (disk, pass) = HeldDisk::new(false);
     let writer = on_thread(disk.clone());
-    assert_eq!(writer.room().await, Ok(()));
+    assert_eq!(writer.wait_for_capacity().await, Ok(()));
     let outcome = submit(&writer, batch("key", WRITER_QUEUE_BYTES_MAX));
     let waiting = tokio::spawn({
         let writer = writer.clone();
-        async move { writer.room().await }
+        async move { writer.wait_for_capacity().await }
     });
     disk.wait_for_write(1).await;
     tokio::task::yield_now().await;
@@ -288,7 +288,7 @@ async fn closing_finishes_what_was_submitted_and_lets_go_of_the_engine() {
         }
         assert_eq!(Arc::strong_count(&engine), 1);
         assert!(is_stopped(&submit(&late, batch("late", 10)).await.expect("answered")));
-        assert!(is_stopped(&late.room().await));
+        assert!(is_stopped(&late.wait_for_capacity().await));
         assert_eq!(late.failure(), None);
     }
 }

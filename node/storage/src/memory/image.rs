@@ -67,7 +67,7 @@ impl Image {
         self.corruptions.get(&(space, Bytes::copy_from_slice(key)))
     }
 
-    pub(super) fn harmed_keys(&self) -> BTreeSet<(Space, Bytes)> {
+    pub(super) fn damaged_keys(&self) -> BTreeSet<(Space, Bytes)> {
         self.corruptions.keys().cloned().collect()
     }
 

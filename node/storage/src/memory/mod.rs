@@ -268,8 +268,8 @@ impl MemoryEngine {
     }
 
     /// Keys whose value on the disk is damaged.
-    pub fn harmed_keys(&self) -> BTreeSet<(Space, Bytes)> {
-        self.disk().durable.harmed_keys()
+    pub fn damaged_keys(&self) -> BTreeSet<(Space, Bytes)> {
+        self.disk().durable.damaged_keys()
     }
 
     fn disk(&self) -> MutexGuard<'_, Disk> {

@@ -116,7 +116,7 @@ impl SegmentEngine {
     }
 
     /// What garbage collection has done since the store was opened.
-    pub fn tended(&self) -> GcOutcome {
+    pub fn gc_outcome(&self) -> GcOutcome {
         self.store.gc.lock().outcome
     }
 

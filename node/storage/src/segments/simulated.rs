@@ -7,7 +7,7 @@ mod files;
 
 use std::sync::Arc;
 
-pub use self::files::{Kept, MemoryFiles};
+pub use self::files::{KeptSectors, MemoryFiles};
 use super::rows::ValuePointer;
 use super::{GcMode, SegmentEngine, SegmentOptions, usize_of};
 use crate::memory::{Damage, MemoryEngine};
@@ -53,7 +53,7 @@ impl SegmentDisk {
     }
 
     /// Cuts the power.
-    pub fn cut(&self, kept: Kept, rng: &mut fastrand::Rng) {
+    pub fn cut(&self, kept: KeptSectors, rng: &mut fastrand::Rng) {
         self.end_process(rng);
         self.files.cut(kept, rng.u64(..));
     }

@@ -12,7 +12,7 @@ use std::ops::Range;
 use node_core::ids::GroupId;
 
 use super::rows::ValuePointer;
-use super::simulated::{Kept, SegmentDisk};
+use super::simulated::{KeptSectors, SegmentDisk};
 use super::*;
 use crate::keys;
 

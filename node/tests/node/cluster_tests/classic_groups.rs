@@ -75,7 +75,7 @@ impl Client {
 
     async fn heartbeat(&self, nodes: &[TestNode]) -> Result<(), JoinRoundError> {
         on_leader(nodes, async |member| {
-            member.hear_classic(&group(), &self.caller(), deadline_in(5)).await
+            member.handle_classic_heartbeat(&group(), &self.caller(), deadline_in(5)).await
         })
         .await
     }
@@ -119,7 +119,7 @@ async fn on_leader<T>(
 
 async fn send(nodes: &[TestNode], request: Request) -> Reply {
     on_leader(nodes, async |member| {
-        member.ask_classic(&group(), request.clone(), deadline_in(5)).await
+        member.handle_classic_request(&group(), request.clone(), deadline_in(5)).await
     })
     .await
 }
@@ -143,7 +143,7 @@ async fn members_of_a_classic_group_join_and_survive_a_coordinator_failover() {
 
     let coordinator = nodes[0].member().coordinator_of(&group()).expect("a cluster");
     let leads = |node: &TestNode| {
-        let replica = node.member().registry_ref().replica(coordinator);
+        let replica = node.member().registry().replica(coordinator);
         replica.is_some_and(|replica| replica.raft().summary().role == Role::Leader)
     };
     let leader_index = nodes.iter().position(leads).expect("one of them leads");
@@ -174,6 +174,6 @@ async fn below_its_feature_level_nobody_joins_a_classic_group() {
     let nodes = [node];
     form_cluster(&nodes).await;
     let leave = Request::Leave(vec![Leaver { member: None, instance: None }]);
-    let result = nodes[0].member().ask_classic(&group(), leave, deadline_in(5)).await;
+    let result = nodes[0].member().handle_classic_request(&group(), leave, deadline_in(5)).await;
     assert_eq!(result, Err(CoordinatorError::Level { needed: FeatureLevel::KAFKA }));
 }

@@ -6,7 +6,7 @@ use parking_lot::{Condvar, Mutex};
 
 use super::*;
 use node_replica::partition::{OffsetPosition, OffsetQuery, Reservation};
-use node_runtime::env::DiskReader;
+use node_runtime::env::WorkClass;
 use node_storage::{Durability, Engine, KeyRange, KeyValue, ScanLimit, WriteBatch};
 
 /// An in-memory engine whose reads block while `cold` is set.
@@ -164,7 +164,7 @@ async fn tasks_stay_on_their_thread_while_partitions_are_opened() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn tasks_stay_on_their_thread_while_an_index_or_raft_reads() {
-    for reader in [DiskReader::Index, DiskReader::Consensus] {
+    for reader in [WorkClass::Index, WorkClass::Consensus] {
         let thread = || std::thread::current().id();
         let task = tokio::spawn(async move { [thread(), reader.read(thread).await, thread()] });
         let [before, reading, after] = task.await.expect("no panic");

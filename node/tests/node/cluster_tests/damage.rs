@@ -67,7 +67,7 @@ async fn a_replica_that_cannot_be_trusted_stays_closed_alone_and_is_replaced_wit
     // The replica's data stays untouched until a majority proves that the group can do without it.
     until("a few attempts", async || (third.metrics.opening.failures.get() >= 4).then_some(()))
         .await;
-    let reason = third.member().registry_ref().why_closed(group).expect("it is closed");
+    let reason = third.member().registry().why_closed(group).expect("it is closed");
     assert!(reason.contains("attempt"), "{reason}");
     assert_eq!(third.metrics.opening.closed.get(), 1);
     assert_eq!((stored(&keys::vote(group)), entries_of(&engines[2], group)), (vote, entries));
@@ -108,7 +108,7 @@ async fn damaged_metadata_of_one_node_is_restored_from_the_others() {
     nodes.push(third);
 
     wait_for_replica(&nodes[2], "u", 0).await;
-    let replica = nodes[2].member().registry_ref().replica(metadata).expect("it is open");
+    let replica = nodes[2].member().registry().replica(metadata).expect("it is open");
     let record = nodes[2].member().metadata().groups()[&metadata].clone();
     assert!(record.replica(replica.raft().replica()).is_some());
     assert_eq!(nodes[2].metrics.opening.replaced.get(), 1);
@@ -129,7 +129,7 @@ async fn start_without_table_logs(
 }
 
 fn metadata_of(node: &TestNode) -> Arc<RaftGroup> {
-    let replica = node.member().registry_ref().replica(GroupId::METADATA);
+    let replica = node.member().registry().replica(GroupId::METADATA);
     replica.expect("it is open").raft().clone()
 }
 
@@ -219,12 +219,12 @@ async fn no_replica_waits_for_one_that_does_not_open() {
     let third = start_on(3, ports[2], simulated_disk(&engines[2]), &[]).await;
 
     // The intact replicas are open at once, long before any repair attempt times out.
-    assert!(third.member().registry_ref().replica(group).is_some());
-    assert!(third.member().registry_ref().replica(GroupId::METADATA).is_some());
+    assert!(third.member().registry().replica(group).is_some());
+    assert!(third.member().registry().replica(GroupId::METADATA).is_some());
     until("a second attempt", async || (third.metrics.opening.failures.get() >= 9).then_some(()))
         .await;
     for group in others {
-        assert!(third.member().registry_ref().why_closed(group).is_some());
+        assert!(third.member().registry().why_closed(group).is_some());
     }
 }
 
@@ -246,7 +246,7 @@ async fn two_replicas_that_can_only_be_repaired_by_each_other_both_open() {
     }
     until("every table", async || {
         let holds = |node: &TestNode| {
-            let replica = node.member().registry_ref().replica(coordinator)?;
+            let replica = node.member().registry().replica(coordinator)?;
             let committed = replica.groups()?.read().offset(&group, &topic("t"), 0)?.offset;
             (committed == 5).then_some(())
         };
@@ -269,7 +269,7 @@ async fn two_replicas_that_can_only_be_repaired_by_each_other_both_open() {
     let nodes = futures::future::join_all(starting).await;
 
     for node in &nodes {
-        until("it to open", async || node.member().registry_ref().replica(coordinator)).await;
+        until("it to open", async || node.member().registry().replica(coordinator)).await;
         assert_eq!(node.metrics.opening.replaced.get(), 0);
         assert!(node.metrics.repair.repaired.get() >= 1);
     }

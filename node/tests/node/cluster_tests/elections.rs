@@ -24,7 +24,7 @@ async fn a_new_group_elects_a_leader_if_its_first_candidate_dies_after_the_votes
         for node in &nodes[..2] {
             let group = wait_for_replica(node, "t", number).await.group();
             let member = node.member();
-            let replica = member.registry_ref().local_replica(group).expect("it is open");
+            let replica = member.registry().local_replica(group).expect("it is open");
             let (candidate, host) = &replica.founders[0];
             if host.uuid != dead.0 {
                 continue;

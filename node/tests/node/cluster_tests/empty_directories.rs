@@ -178,7 +178,7 @@ async fn an_empty_directory_waits_before_it_replaces_and_the_replaced_one_exits(
     })
     .await;
     let replica =
-        new.member().registry_ref().local_replica(GroupId::METADATA).map(|entry| entry.replica);
+        new.member().registry().local_replica(GroupId::METADATA).map(|entry| entry.replica);
     let new_uuid = new.member().me();
     stop(new).await;
     let replaced = hosts[2].start().await;

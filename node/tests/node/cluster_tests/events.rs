@@ -61,7 +61,7 @@ async fn an_index_is_rebuilt_when_pages_are_lost_and_shrinks_with_retention() {
     let all_are_found = async || {
         for correlation in 0..3 {
             let kept = partition.view().log_start..BATCHES * BATCH_EVENTS;
-            let found = offsets_of(&partition, Link::Story, correlation).await;
+            let found = offsets_of(&partition, Link::Correlation, correlation).await;
             assert!(found.into_iter().eq(kept.filter(|offset| offset % 3 == correlation)));
         }
     };

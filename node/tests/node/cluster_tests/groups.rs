@@ -242,7 +242,7 @@ async fn a_long_polling_heartbeat_returns_on_a_change_and_writes_no_entry() {
     let entries = || {
         let replica = |node: &TestNode| {
             let group = node_core::ids::GroupId(coordinator);
-            node.member().registry_ref().replica(group)?.raft().summary().last_index
+            node.member().registry().replica(group)?.raft().summary().last_index
         };
         nodes.iter().filter_map(replica).max()
     };

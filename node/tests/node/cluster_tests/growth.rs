@@ -28,7 +28,7 @@ async fn new_partitions_have_leaders_at_once_and_a_group_that_was_away_begins_at
         async |nodes: &[TestNode], what: &str, condition: fn(&GroupTable) -> bool| {
             until(what, async || {
                 let holds = |node: &TestNode| {
-                    let replica = node.member().registry_ref().replica(coordinator)?;
+                    let replica = node.member().registry().replica(coordinator)?;
                     Some(condition(&replica.groups()?.read()))
                 };
                 nodes.iter().all(|node| holds(node) == Some(true)).then_some(())

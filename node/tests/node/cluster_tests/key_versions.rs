@@ -5,7 +5,7 @@ use node_core::partition::{BatchKeys, ExpectedVersion, KeyHash};
 
 use super::*;
 use node_replica::partition::{AppendError, KeyQuery, ReadError};
-use node_service::append::{Append, take_in};
+use node_service::append::{Append, validate_and_enqueue};
 use node_service::names;
 
 /// A topic with indexed keys, whose retention is small enough to delete most of a test's records.
@@ -226,7 +226,7 @@ async fn a_replica_with_a_stale_partitioner_config_rejects_a_misplaced_key() {
             expect_versions: Vec::new(),
             within: Duration::from_secs(5),
         };
-        let taken = Box::pin(take_in(node.member(), append, Instant::now())).await;
+        let taken = Box::pin(validate_and_enqueue(node.member(), append, Instant::now())).await;
         let rejection = taken.err().expect("it is refused");
         (!rejection.retriable()).then_some(rejection)
     };

@@ -114,7 +114,7 @@ async fn wait_for_moves(node: &TestNode) {
 
 fn leads_anything(node: &TestNode) -> bool {
     let member = node.member();
-    let replicas = member.registry_ref().all();
+    let replicas = member.registry().all();
     replicas.iter().any(|replica| replica.raft().summary().role == Role::Leader)
 }
 

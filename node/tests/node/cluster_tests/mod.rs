@@ -159,8 +159,8 @@ async fn an_idle_group_quiesces_and_wakes_for_an_append() {
     let group = wait_for_replica(&nodes[0], "t", 0).await.group();
     let parked = |node: &TestNode| {
         // The third node may not have opened its replica yet.
-        let replica = node.member().registry_ref().replica(group);
-        replica.is_some_and(|replica| replica.activity().is_parked())
+        let replica = node.member().registry().replica(group);
+        replica.is_some_and(|replica| replica.activity().is_quiesced())
     };
     until("parking", async || nodes.iter().any(parked).then_some(())).await;
     let leading = leader(&nodes, "t", 0).await;

@@ -13,7 +13,7 @@ fn confirms_leader(node: &TestNode, leading: &TestNode, term: u64) -> bool {
     let replica = |node| partition_of(node, "t", 0);
     let leader = replica(leading).expect("it has led").raft().replica().0;
     let request = ConfirmLeaderRequest { target: None, term, leader, more: Vec::new() };
-    replica(node).is_some_and(|replica| replica.raft().stands_by(&request))
+    replica(node).is_some_and(|replica| replica.raft().confirms_leader(&request))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -63,7 +63,7 @@ async fn a_follower_that_does_not_answer_keeps_no_read_waiting() {
             fastest = fastest.min(started.elapsed());
         }
         // A slower result means that every read waited for a round of Raft heartbeats.
-        assert!(fastest < limits::CONFIRMATION_MAX, "{fastest:?}");
+        assert!(fastest < limits::CONFIRMATION_TIMEOUT, "{fastest:?}");
         faults.send_if_modified(|faults| faults.stalled.remove(&link));
     }
 }

@@ -40,7 +40,7 @@ async fn a_recreated_topic_does_not_inherit_committed_offsets() {
     let group: GroupName = "billing".parse().expect("a name");
     let coordinator = nodes[0].member().coordinator_of(&group).expect("a coordinator");
     let committed = |node: &TestNode| {
-        let replica = node.member().registry_ref().replica(coordinator)?;
+        let replica = node.member().registry().replica(coordinator)?;
         let offset = replica
             .groups()?
             .read()
@@ -85,11 +85,11 @@ async fn stale_metadata_does_not_recreate_a_deleted_replica() {
         MetadataCommand::DeleteTopic { name: topic("t"), id: before.topics()[&topic("t")].id };
     let outcome = nodes[0].member().propose(delete, deadline_in(10)).await;
     assert_eq!(outcome, Ok(MetadataOutcome::TopicDeleted));
-    until("its end", async || member.registry_ref().local_replica(group).is_none().then_some(()))
+    until("its end", async || member.registry().local_replica(group).is_none().then_some(()))
         .await;
 
-    assert!(member.host_what_is_placed(&before, &mut None).await, "the newest can be had");
-    assert_eq!(member.registry_ref().local_replica(group), None);
+    assert!(member.open_assigned_replicas(&before, &mut None).await, "the newest can be had");
+    assert_eq!(member.registry().local_replica(group), None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -154,16 +154,16 @@ impl Coordinator {
         self.take(effects);
     }
 
-    pub(crate) fn ask(&mut self, request: Request) -> Ticket {
+    pub(crate) fn handle_request(&mut self, request: Request) -> Ticket {
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
-        let effects = self.join_rounds.ask(&self.table, &group(), (ticket, request), self.now_ms);
+        let effects = self.join_rounds.handle_request(&self.table, &group(), (ticket, request), self.now_ms);
         self.take(effects);
         ticket
     }
 
     pub(crate) fn join(&mut self, join: Join) -> Ticket {
-        self.ask(Request::Join(join))
+        self.handle_request(Request::Join(join))
     }
 
     pub(crate) fn sync(&mut self, caller: Caller, assignments: &[(&str, &'static str)]) -> Ticket {
@@ -173,21 +173,21 @@ impl Coordinator {
         let assignments = assignments.iter().map(assignment).collect();
         let protocol_type = Some("consumer".to_owned());
         let protocol = None;
-        self.ask(Request::Sync(Sync { caller, protocol_type, protocol, assignments }))
+        self.handle_request(Request::Sync(Sync { caller, protocol_type, protocol, assignments }))
     }
 
-    pub(crate) fn hear(
+    pub(crate) fn heartbeat(
         &mut self,
         id: &str,
         generation: ClassicGeneration,
     ) -> Result<(), JoinRoundError> {
-        self.join_rounds.hear(&group(), &caller(id, generation), self.now_ms)
+        self.join_rounds.heartbeat(&group(), &caller(id, generation), self.now_ms)
     }
 
-    pub(crate) fn look(&mut self) {
+    pub(crate) fn tick(&mut self) {
         self.now_ms += TICK_MS;
         self.commit();
-        let effects = self.join_rounds.look(self.now_ms);
+        let effects = self.join_rounds.tick(self.now_ms);
         self.take(effects);
     }
 
@@ -196,9 +196,9 @@ impl Coordinator {
         let end_ms = self.now_ms + ms;
         while self.now_ms < end_ms {
             for (id, generation) in heartbeating {
-                let _told = self.hear(id, *generation);
+                let _told = self.heartbeat(id, *generation);
             }
-            self.look();
+            self.tick();
         }
     }
 
@@ -266,7 +266,7 @@ impl Coordinator {
             };
             let assignments = if is_leader { assignments.clone() } else { Vec::new() };
             let sync = Sync { assignments, ..sync_of(caller) };
-            syncs.push((self.ask(Request::Sync(sync)), response.member.to_string()));
+            syncs.push((self.handle_request(Request::Sync(sync)), response.member.to_string()));
         }
         for (ticket, id) in syncs {
             assert_eq!(self.assignment(ticket), id.as_bytes());

@@ -109,7 +109,7 @@ fn a_new_member_triggers_a_rebalance_and_late_members_are_removed() {
     let generation = coordinator.stable(&["a", "b", "c"]);
     let newcomer = coordinator.join(join("d", None));
     assert_eq!(coordinator.join_rounds.state(&group()), JoinRoundState::PreparingRebalance);
-    assert_eq!(coordinator.hear("a", generation), Err(JoinRoundError::Rebalancing));
+    assert_eq!(coordinator.heartbeat("a", generation), Err(JoinRoundError::Rebalancing));
     let a = coordinator.join(join("x", Some("a")));
     // `b` is busy: it sends heartbeats, but does not rejoin.
     coordinator.pass(rebalance_ms() - 500, &[("b", generation), ("c", generation)]);
@@ -120,7 +120,7 @@ fn a_new_member_triggers_a_rebalance_and_late_members_are_removed() {
     assert!(next > generation);
     assert_eq!(coordinator.joined(a).members.len(), 3);
     assert_eq!(coordinator.joined(c).generation, next);
-    assert_eq!(coordinator.hear("b", generation), Err(JoinRoundError::UnknownMember));
+    assert_eq!(coordinator.heartbeat("b", generation), Err(JoinRoundError::UnknownMember));
     let b = coordinator.join(join("x", Some("b")));
     assert_eq!(coordinator.error(b), JoinRoundError::UnknownMember);
 }
@@ -178,9 +178,9 @@ fn a_silent_member_is_removed_when_its_session_ends() {
     let mut coordinator = Coordinator::new();
     let generation = coordinator.stable(&["a", "b"]);
     coordinator.pass(session_ms() - 500, &[("a", generation)]);
-    assert_eq!(coordinator.hear("a", generation), Ok(()));
+    assert_eq!(coordinator.heartbeat("a", generation), Ok(()));
     coordinator.pass(1_000, &[("a", generation)]);
-    assert_eq!(coordinator.hear("a", generation), Err(JoinRoundError::Rebalancing));
+    assert_eq!(coordinator.heartbeat("a", generation), Err(JoinRoundError::Rebalancing));
     let a = coordinator.join(join("x", Some("a")));
     assert_eq!(coordinator.joined(a).members.len(), 1);
 }
@@ -201,7 +201,7 @@ fn commits_are_accepted_while_members_join_and_rejected_until_the_leader_has_ass
     assert_eq!((stored.offset, stored.metadata.as_deref()), (7, Some("a note")));
 
     let newcomer = coordinator.join(join("c", None));
-    assert_eq!(coordinator.hear("a", generation), Err(JoinRoundError::Rebalancing));
+    assert_eq!(coordinator.heartbeat("a", generation), Err(JoinRoundError::Rebalancing));
     assert_eq!(coordinator.commits(&a, 11), GroupOutcome::Committed, "it commits what it gives up");
     let ticket = coordinator.join(join("x", Some("a")));
     let _b = coordinator.join(join("x", Some("b")));
@@ -230,15 +230,15 @@ fn without_members_anybody_commits_and_with_them_nobody_else() {
     assert_eq!(coordinator.apply(&delete), GroupOutcome::NotEmpty { members: 1 });
     coordinator.commit_ms = 100;
     let ticket =
-        coordinator.ask(Request::Leave(vec![Leaver { member: Some(member("a")), instance: None }]));
+        coordinator.handle_request(Request::Leave(vec![Leaver { member: Some(member("a")), instance: None }]));
     assert_eq!(
         coordinator.reply(ticket),
         None,
         "it has left once the group is empty for everybody"
     );
-    coordinator.look();
+    coordinator.tick();
     assert_eq!(coordinator.reply(ticket), Some(Reply::Left(vec![Ok(())])));
-    assert_eq!(coordinator.hear("a", generation), Err(JoinRoundError::UnknownMember));
+    assert_eq!(coordinator.heartbeat("a", generation), Err(JoinRoundError::UnknownMember));
     assert!(coordinator.table.offsets(&group()).is_some(), "the offsets stay");
     assert_eq!(coordinator.apply(&from_outside), GroupOutcome::Committed);
     assert_eq!(coordinator.apply(&delete), GroupOutcome::Deleted);
@@ -270,7 +270,7 @@ fn after_a_failover_members_go_on_in_their_generation_with_full_sessions() {
     coordinator.fail_over();
     coordinator.pass(session_ms() - 1_000, &[]);
     assert_eq!(
-        (coordinator.hear("a", generation), coordinator.hear("b", generation)),
+        (coordinator.heartbeat("a", generation), coordinator.heartbeat("b", generation)),
         (Ok(()), Ok(()))
     );
     let ticket = coordinator.sync(caller("b", generation), &[]);
@@ -321,7 +321,7 @@ fn one_group_has_members_of_one_protocol_only() {
 
     // A native member joins before the first join round completes.
     let late = coordinator.join(join("a", None));
-    assert!(matches!(coordinator.apply(&own(0)), GroupOutcome::Heard { .. }));
+    assert!(matches!(coordinator.apply(&own(0)), GroupOutcome::HeartbeatAccepted { .. }));
     coordinator.pass(2_000, &[]);
     assert_eq!(coordinator.error(late), JoinRoundError::InconsistentProtocol);
     let ticket = coordinator.join(join("a", None));
@@ -379,14 +379,14 @@ fn what_the_log_could_not_take_is_refused_before_it_is_proposed() {
     let generation = coordinator.joined(ticket).generation;
     let mut sync = coordinator::sync_of(caller("a", generation));
     sync.assignments = vec![(member("a"), Bytes::from(vec![0; 9 << 20]))];
-    let ticket = coordinator.ask(Request::Sync(sync));
+    let ticket = coordinator.handle_request(Request::Sync(sync));
     assert_eq!(coordinator.error(ticket), JoinRoundError::TooLarge);
 
     let again = coordinator.join(join("x", Some("a")));
     let generation = coordinator.joined(again).generation;
     let mut sync = coordinator::sync_of(caller("a", generation));
     sync.assignments = vec![(member("a"), Bytes::from_static(b"0")); 2_000];
-    let ticket = coordinator.ask(Request::Sync(sync));
+    let ticket = coordinator.handle_request(Request::Sync(sync));
     assert_eq!(coordinator.assignment(ticket), "0", "a member that is named twice has one share");
 }
 
@@ -410,7 +410,7 @@ fn a_command_that_outlives_the_memory_of_its_join_round_is_followed() {
     let mut coordinator = forgotten_join_round();
     coordinator.pass(60_000, &[]);
     let generation = coordinator.table.classic(&group()).unwrap().generation;
-    assert_eq!(coordinator.hear("b", generation), Ok(()));
+    assert_eq!(coordinator.heartbeat("b", generation), Ok(()));
 }
 
 #[test]
@@ -424,6 +424,6 @@ fn a_join_round_that_another_one_has_overtaken_begins_again() {
     let generation = coordinator.table.classic(&group()).unwrap().generation;
     assert_eq!(coordinator.error(newcomer), JoinRoundError::Rebalancing);
     assert_eq!(coordinator.error(before), JoinRoundError::Rebalancing);
-    assert_eq!(coordinator.hear("b", generation), Ok(()));
-    assert_eq!(coordinator.hear("c", generation), Err(JoinRoundError::UnknownMember));
+    assert_eq!(coordinator.heartbeat("b", generation), Ok(()));
+    assert_eq!(coordinator.heartbeat("c", generation), Err(JoinRoundError::UnknownMember));
 }

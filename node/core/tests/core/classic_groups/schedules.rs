@@ -158,7 +158,7 @@ impl World {
             }
             ClientState::Works(heard_ms) if coordinator.now_ms >= heard_ms + HEARTBEAT_MS => {
                 let caller = process.caller();
-                match coordinator.join_rounds.hear(&group(), &caller, coordinator.now_ms) {
+                match coordinator.join_rounds.heartbeat(&group(), &caller, coordinator.now_ms) {
                     Ok(()) => process.state = ClientState::Works(coordinator.now_ms),
                     Err(error) => process.refused(error),
                 }
@@ -183,7 +183,7 @@ impl World {
                 if joined.leader == joined.member && !joined.skip_assignment {
                     sync.assignments = assignments_of(&joined);
                 }
-                process.state = ClientState::Syncs(coordinator.ask(Request::Sync(sync)));
+                process.state = ClientState::Syncs(coordinator.handle_request(Request::Sync(sync)));
             }
             Reply::Synced(synced) => {
                 let holder = process.instance.as_ref().unwrap_or(&process.name);
@@ -219,7 +219,7 @@ impl World {
                 process.state = ClientState::Ended;
                 if let Some(member) = process.id.take() {
                     let leaver = Leaver { member: Some(member), instance: None };
-                    let _answer_lost = self.coordinator.ask(Request::Leave(vec![leaver]));
+                    let _answer_lost = self.coordinator.handle_request(Request::Leave(vec![leaver]));
                 }
             }
             (4, Some(index)) => {
@@ -263,8 +263,8 @@ impl World {
         }
     }
 
-    fn look(&mut self) {
-        self.coordinator.look();
+    fn tick(&mut self) {
+        self.coordinator.tick();
         if let Some(group) = self.coordinator.table.classic(&group()) {
             assert!(group.generation >= self.last, "the generation fell");
             self.last = group.generation;
@@ -280,7 +280,7 @@ impl World {
                 for index in 0..self.processes.len() {
                     self.step(index, faults);
                 }
-                self.look();
+                self.tick();
             }
         }
         let alive = self.processes.iter().filter(|process| process.state != ClientState::Ended);

@@ -15,20 +15,20 @@ fn a_restart_with_an_instance_id_keeps_the_assignment_and_fences_the_old_process
     assert_eq!((joined.leader, joined.skip_assignment), (member("a2"), true));
     assert_eq!(joined.members.len(), 2);
     let new = Caller { instance: instance("pod-a"), ..caller("a2", generation) };
-    let ticket = coordinator.ask(Request::Sync(coordinator::sync_of(new.clone())));
+    let ticket = coordinator.handle_request(Request::Sync(coordinator::sync_of(new.clone())));
     assert_eq!(coordinator.assignment(ticket), "a");
-    assert_eq!(coordinator.hear("b", generation), Ok(()), "nobody else hears of it");
+    assert_eq!(coordinator.heartbeat("b", generation), Ok(()), "nobody else hears of it");
 
     let fenced = Err(JoinRoundError::InstanceFenced);
-    assert_eq!(coordinator.join_rounds.hear(&group(), &old, coordinator.now_ms), fenced);
+    assert_eq!(coordinator.join_rounds.heartbeat(&group(), &old, coordinator.now_ms), fenced);
     assert_eq!(coordinator.join_rounds.may_commit(&group(), &old), fenced);
     assert_eq!(coordinator.commits(&old, 5), GroupOutcome::InstanceFenced);
     assert_eq!(coordinator.commits(&new, 5), GroupOutcome::Committed);
     let late = coordinator.join(with_instance("pod-a", join("x", Some("a"))));
     assert_eq!(coordinator.error(late), JoinRoundError::InstanceFenced);
     coordinator.fail_over();
-    assert_eq!(coordinator.join_rounds.hear(&group(), &old, coordinator.now_ms), fenced);
-    assert_eq!(coordinator.join_rounds.hear(&group(), &new, coordinator.now_ms), Ok(()));
+    assert_eq!(coordinator.join_rounds.heartbeat(&group(), &old, coordinator.now_ms), fenced);
+    assert_eq!(coordinator.join_rounds.heartbeat(&group(), &new, coordinator.now_ms), Ok(()));
 }
 
 #[test]
@@ -79,8 +79,8 @@ fn an_operator_removes_a_member_by_its_instance_id_alone() {
         Leaver { member: None, instance: instance("pod-b") },
         Leaver { member: Some(member("b")), instance: instance("pod-c") },
     ];
-    let ticket = coordinator.ask(Request::Leave(leavers));
+    let ticket = coordinator.handle_request(Request::Leave(leavers));
     let unknown = || Err(JoinRoundError::UnknownMember);
     assert_eq!(coordinator.reply(ticket), Some(Reply::Left(vec![Ok(()), unknown(), unknown()])));
-    assert_eq!(coordinator.hear("b", generation), Err(JoinRoundError::Rebalancing));
+    assert_eq!(coordinator.heartbeat("b", generation), Err(JoinRoundError::Rebalancing));
 }

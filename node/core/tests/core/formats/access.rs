@@ -2,7 +2,7 @@
 
 use node_core::access::AccessChange::*;
 use node_core::access::{
-    AccessChange, AccessChanges, Hidden, Holder, Mechanism, Resource, Rule, TokenRecord, Verifier,
+    AccessChange, AccessChanges, SecretBytes, Holder, Mechanism, Resource, Rule, TokenRecord, Verifier,
 };
 
 use super::events::{before_and_at_level_4, is_golden};
@@ -19,7 +19,7 @@ fn rule(text: &str) -> Rule {
 
 fn command(changes: impl Into<Vec<AccessChange>>) -> MetadataCommand {
     MetadataCommand::ChangeAccess(AccessChanges {
-        pepper: Hidden("pepper".into()),
+        pepper: SecretBytes("pepper".into()),
         changes: changes.into(),
     })
 }
@@ -27,7 +27,7 @@ fn command(changes: impl Into<Vec<AccessChange>>) -> MetadataCommand {
 #[test]
 fn access_is_stored_only_from_its_level_on_and_changes_all_or_nothing() {
     let ann = || "ann".to_owned();
-    let keys = Hidden("MARK".into());
+    let keys = SecretBytes("MARK".into());
     let token = TokenRecord { user: ann(), hash: keys.clone(), ends_ms: 9 };
     let all = command([
         AddUser(ann()),

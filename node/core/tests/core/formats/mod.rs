@@ -30,7 +30,7 @@ use node_core::ids::{
     NodeUuid, NodeVersion, RackName, ReplicaId, TopicId, TopicName,
 };
 use node_core::metadata::{
-    AddPartitions, Bootstrap, BootstrapProblem, CreateTopic, MetadataCommand, MetadataOutcome,
+    AddPartitions, Bootstrap, InvalidBootstrapError, CreateTopic, MetadataCommand, MetadataOutcome,
     MetadataState, NodeSpec, NodeState, PlaceGroup, PlacementError, RegisterNode,
 };
 use node_core::partition::{
@@ -116,7 +116,7 @@ fn member() -> MemberId {
 }
 
 /// An update of the topic; `None` if it was deleted.
-fn news(fact: Option<TopicFact>) -> TopicUpdate {
+fn topic_update(fact: Option<TopicFact>) -> TopicUpdate {
     TopicUpdate { metadata_index: 7, topics: [(topic(), fact)].into() }
 }
 
@@ -134,7 +134,7 @@ fn heartbeat(generation: u64) -> Heartbeat {
         generation: Generation(generation),
         profile,
         owned: [(topic(), [0, 2].into())].into(),
-        topics: news(Some(TopicFact { id: topic_id(), partitions: 3 })),
+        topics: topic_update(Some(TopicFact { id: topic_id(), partitions: 3 })),
         time: TIME,
     }
 }
@@ -237,9 +237,9 @@ fn commands_of_group_members_have_their_golden_bytes() {
     let members = vec![(member(), Generation(3))];
     let expire = ExpireMembers { group, members, time: TIME };
     check_group_command("expire-members", &GroupCommand::Expire(expire));
-    let changed = GroupCommand::TopicsChanged { news: news(None), time: TIME };
+    let changed = GroupCommand::TopicsChanged { topic_update: topic_update(None), time: TIME };
     check_group_command("topics-changed", &changed);
-    let read = GroupCommand::TopicsRead { news: news(None), time: TIME };
+    let read = GroupCommand::TopicsRead { topic_update: topic_update(None), time: TIME };
     check_group_command("topics-read", &read);
 }
 
@@ -408,7 +408,7 @@ fn where_kafka_clients_are_served_has_its_golden_bytes() {
 fn metadata_outcomes_have_their_golden_bytes() {
     let producer_ids = MetadataOutcome::ProducerIds { first: 1, count: 1_000 };
     check_outcome("producer-ids", producer_ids);
-    let fault = BootstrapProblem::LabelTwice { label: NodeLabel(1) };
+    let fault = InvalidBootstrapError::LabelTwice { label: NodeLabel(1) };
     check_outcome("invalid-bootstrap", MetadataOutcome::InvalidBootstrap { fault });
     let new = ReplicaId(13);
     check_outcome("replica-replaced", MetadataOutcome::ReplicaReplaced { new });

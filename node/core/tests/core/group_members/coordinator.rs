@@ -96,7 +96,7 @@ impl Coordinator {
         self.topics.remove(&topic(name));
     }
 
-    pub(crate) fn news(&self, of: impl IntoIterator<Item = TopicName>) -> TopicUpdate {
+    pub(crate) fn topic_update(&self, of: impl IntoIterator<Item = TopicName>) -> TopicUpdate {
         let fact = |topic: TopicName| (topic.clone(), self.topics.get(&topic).copied());
         let topics = of.into_iter().map(fact).collect();
         TopicUpdate { metadata_index: self.metadata_index, topics }
@@ -110,8 +110,8 @@ impl Coordinator {
                 consumer_group.members().values().flat_map(|member| member.profile.topics.clone()),
             );
         }
-        let news = self.news(topics);
-        self.apply(GroupCommand::TopicsChanged { news, time: EntryTime::default() })
+        let topic_update = self.topic_update(topics);
+        self.apply(GroupCommand::TopicsChanged { topic_update, time: EntryTime::default() })
     }
 
     pub(crate) fn apply(&mut self, command: GroupCommand) -> GroupOutcome {
@@ -128,7 +128,7 @@ impl Coordinator {
         profile: MemberProfile,
         owned: TopicPartitions,
     ) -> Heartbeat {
-        let topics = self.news(profile.topics.iter().cloned());
+        let topics = self.topic_update(profile.topics.iter().cloned());
         let group = group();
         let member = member(id);
         let time = EntryTime::from_ms(self.entries);
@@ -140,17 +140,17 @@ impl Coordinator {
         &mut self,
         heartbeat: &Heartbeat,
     ) -> Result<Response, GroupOutcome> {
-        match self.table.hear(heartbeat) {
+        match self.table.check_heartbeat(heartbeat) {
             HeartbeatResult::Refused(outcome) => {
                 let before = self.table.clone();
                 assert_eq!(self.apply(GroupCommand::Heartbeat(heartbeat.clone())), outcome);
                 assert_eq!(self.table.consumer_group(&group()), before.consumer_group(&group()));
                 return Err(outcome);
             }
-            HeartbeatResult::AsBefore { .. } => {}
+            HeartbeatResult::Unchanged { .. } => {}
             HeartbeatResult::Changes(_) => {
                 let outcome = self.apply(GroupCommand::Heartbeat(heartbeat.clone()));
-                assert!(matches!(outcome, GroupOutcome::Heard { .. }), "{outcome:?}");
+                assert!(matches!(outcome, GroupOutcome::HeartbeatAccepted { .. }), "{outcome:?}");
             }
         }
         Ok(self.response(heartbeat.member.as_str()))
@@ -173,7 +173,7 @@ impl Coordinator {
             pattern: None,
             assignor: self.assignor,
             owned: request.owned.clone(),
-            topics: self.news(profile.topics.iter().cloned()),
+            topics: self.topic_update(profile.topics.iter().cloned()),
             time: EntryTime::from_ms(self.entries),
             profile,
         }
@@ -198,10 +198,10 @@ impl Coordinator {
         }
         match self.table.check_kafka_heartbeat(&heartbeat) {
             HeartbeatResult::Refused(outcome) => return Err(outcome),
-            HeartbeatResult::AsBefore { .. } => {}
+            HeartbeatResult::Unchanged { .. } => {}
             HeartbeatResult::Changes(_) => {
                 let outcome = self.apply(GroupCommand::KafkaHeartbeat(heartbeat));
-                assert!(matches!(outcome, GroupOutcome::Heard { .. }), "{outcome:?}");
+                assert!(matches!(outcome, GroupOutcome::HeartbeatAccepted { .. }), "{outcome:?}");
             }
         }
         Ok(self.response(&request.id))

@@ -12,8 +12,8 @@ fn update_read_topics(coordinator: &mut Coordinator) {
     let table = &coordinator.table;
     let known = table.topics_with_offsets().into_iter().chain(table.topics().keys());
     let known: Vec<TopicName> = known.cloned().collect();
-    let news = coordinator.news(known);
-    coordinator.apply(GroupCommand::TopicsRead { news, time: EntryTime::from_ms(9) });
+    let topic_update = coordinator.topic_update(known);
+    coordinator.apply(GroupCommand::TopicsRead { topic_update, time: EntryTime::from_ms(9) });
 }
 
 fn again(coordinator: &Coordinator) {

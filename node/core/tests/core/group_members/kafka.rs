@@ -154,9 +154,9 @@ fn targets(coordinator: &Coordinator) -> Vec<String> {
     let consumer_group = coordinator.consumer_group();
     let instance =
         |joined| consumer_group.members()[&joined].profile.instance.clone().unwrap().to_string();
-    let topics = consumer_group.seats().values();
+    let topics = consumer_group.assignments().values();
     topics
-        .map(|seats| seats.iter().map(|assignment| instance(assignment.target.unwrap())).collect())
+        .map(|assignments| assignments.iter().map(|assignment| instance(assignment.target.unwrap())).collect())
         .collect()
 }
 

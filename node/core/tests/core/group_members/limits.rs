@@ -25,7 +25,7 @@ fn a_join_that_exceeds_the_table_limit_changes_nothing() {
         send_heartbeat.group = GroupName::new(format!("group-{}", coordinator.entries)).unwrap();
         let before = coordinator.table.clone();
         let outcome = coordinator.apply(GroupCommand::Heartbeat(send_heartbeat.clone()));
-        if !matches!(outcome, GroupOutcome::Heard { .. }) {
+        if !matches!(outcome, GroupOutcome::HeartbeatAccepted { .. }) {
             assert!(coordinator.table.consumer_groups().eq(before.consumer_groups()));
             break outcome;
         }

@@ -301,7 +301,7 @@ fn each_member_gets_of_what_it_subscribes_to() {
     coordinator
         .send_heartbeat(&coordinator.heartbeat("b", generation, profile(&["later"]), none))
         .unwrap();
-    assert_eq!(coordinator.consumer_group().seats().keys().collect::<Vec<_>>(), [&topic("orders")]);
+    assert_eq!(coordinator.consumer_group().assignments().keys().collect::<Vec<_>>(), [&topic("orders")]);
 }
 
 #[test]
@@ -320,11 +320,11 @@ fn new_topics_and_partitions_are_found() {
 #[test]
 fn a_stale_topic_update_changes_nothing() {
     let mut coordinator = Coordinator::with_topics(&[]);
-    let old = coordinator.news([topic("orders")]);
+    let old = coordinator.topic_update([topic("orders")]);
     coordinator.make_topic("orders", 2);
     coordinator.join("a", profile(&["orders"]));
-    let news = GroupCommand::TopicsChanged { news: old, time: EntryTime::default() };
-    assert_eq!(coordinator.apply(news), GroupOutcome::TopicsLearned { groups: 0 });
+    let topic_update = GroupCommand::TopicsChanged { topic_update: old, time: EntryTime::default() };
+    assert_eq!(coordinator.apply(topic_update), GroupOutcome::TopicsLearned { groups: 0 });
     assert_eq!(coordinator.response("a").1, partitions("orders", &[0, 1]));
 }
 
@@ -427,8 +427,8 @@ fn a_heartbeat_without_changes_needs_no_entry() {
     let send_heartbeat = coordinator.heartbeat("a", generation, profile(&["orders"]), owned);
     let joined = coordinator.consumer_group().member(&member("a")).unwrap().0;
     assert_eq!(
-        coordinator.table.hear(&send_heartbeat),
-        HeartbeatResult::AsBefore { joined, generation }
+        coordinator.table.check_heartbeat(&send_heartbeat),
+        HeartbeatResult::Unchanged { joined, generation }
     );
     let entries = coordinator.entries;
     coordinator.send_heartbeat(&send_heartbeat).unwrap();

@@ -448,9 +448,9 @@ impl World {
                 .members()
                 .values()
                 .any(|member| member.profile.topics.contains(topic));
-            let seats = consumer_group.seats().get(topic).map_or(0, Vec::len);
+            let assignments = consumer_group.assignments().get(topic).map_or(0, Vec::len);
             let partitions = usize::try_from(fact.partitions).unwrap();
-            assert_eq!(seats, if wanted { partitions } else { 0 }, "{topic}");
+            assert_eq!(assignments, if wanted { partitions } else { 0 }, "{topic}");
         }
     }
 }

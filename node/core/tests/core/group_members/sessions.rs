@@ -12,8 +12,8 @@ fn a_silent_member_is_due_after_its_session_and_others_are_not() {
     let mut sessions = Sessions::default();
     let mut due_at = None;
     for now_ms in (50_000..65_000).step_by(500) {
-        sessions.heard(&group(), joined("a"), now_ms);
-        let due = sessions.look(&coordinator.table, now_ms);
+        sessions.renew(&group(), joined("a"), now_ms);
+        let due = sessions.tick(&coordinator.table, now_ms);
         if let Some(members) = due.get(&group()) {
             assert_eq!(members, &[(member("b"), joined("b"))]);
             due_at = due_at.or(Some(now_ms));
@@ -26,11 +26,11 @@ fn a_silent_member_is_due_after_its_session_and_others_are_not() {
 fn time_in_which_the_leader_stood_still_is_nobodys_silence() {
     let coordinator = two_members();
     let mut sessions = Sessions::default();
-    assert!(sessions.look(&coordinator.table, 0).is_empty());
-    assert!(sessions.look(&coordinator.table, 3_600_000).is_empty());
+    assert!(sessions.tick(&coordinator.table, 0).is_empty());
+    assert!(sessions.tick(&coordinator.table, 3_600_000).is_empty());
     let mut now_ms = 3_600_000;
     let mut looks = 0;
-    while sessions.look(&coordinator.table, now_ms).is_empty() {
+    while sessions.tick(&coordinator.table, now_ms).is_empty() {
         now_ms += 1_000;
         looks += 1;
     }
@@ -48,9 +48,9 @@ fn a_member_that_does_not_release_in_time_expires_despite_heartbeats() {
     let mut sessions = Sessions::default();
     let mut due_at = None;
     for now_ms in (0..70_000).step_by(1_000) {
-        sessions.heard(&group(), a, now_ms);
-        sessions.heard(&group(), b, now_ms);
-        if !sessions.look(&coordinator.table, now_ms).is_empty() {
+        sessions.renew(&group(), a, now_ms);
+        sessions.renew(&group(), b, now_ms);
+        if !sessions.tick(&coordinator.table, now_ms).is_empty() {
             due_at = due_at.or(Some(now_ms));
         }
     }
@@ -66,11 +66,11 @@ fn unchanged_members_are_scanned_only_when_a_session_could_end() {
         if now_ms % 3_000 == 0 {
             for id in ["a", "b"] {
                 let joined = coordinator.consumer_group().member(&member(id)).unwrap().0;
-                sessions.heard(&group(), joined, now_ms);
+                sessions.renew(&group(), joined, now_ms);
             }
         }
         scanned += u32::from(sessions.is_due(&coordinator.table, now_ms));
-        assert!(sessions.look(&coordinator.table, now_ms).is_empty());
+        assert!(sessions.tick(&coordinator.table, now_ms).is_empty());
     }
     assert_eq!(scanned, 7, "of 240 looks at sessions of 10 s");
     coordinator.join("c", profile(&["orders"]));

@@ -63,7 +63,7 @@ impl ClassicCoordinator {
         Self { join_rounds, waiting: BTreeMap::new(), ticket_last: 0 }
     }
 
-    fn ask(
+    fn handle_request(
         &mut self,
         table: &GroupTable,
         group: &GroupName,
@@ -74,7 +74,7 @@ impl ClassicCoordinator {
         let (sender, receiver) = oneshot::channel();
         let ticket = Ticket(self.ticket_last);
         self.waiting.insert(ticket, sender);
-        (self.join_rounds.ask(table, group, (ticket, request), now_ms), receiver)
+        (self.join_rounds.handle_request(table, group, (ticket, request), now_ms), receiver)
     }
 
     /// Sends the replies in `effects`, and returns the commands to propose.
@@ -124,7 +124,7 @@ impl GroupSessions {
 impl Member {
     /// Passes a request to a classic group's join round and waits for the reply, which may take
     /// until the round completes.
-    pub async fn ask_classic(
+    pub async fn handle_classic_request(
         &self,
         group: &GroupName,
         request: Request,
@@ -135,7 +135,7 @@ impl Member {
         let coordinator = replica.local_replica().group;
         let receiver = read(&replica, |table| {
             self.sessions.with_join_rounds(coordinator, term, table, |classic_state, now_ms| {
-                classic_state.ask(table, group, request, now_ms)
+                classic_state.handle_request(table, group, request, now_ms)
             })
         });
         let receiver = receiver.ok_or(CoordinatorError::NotHere { coordinator })?;
@@ -148,7 +148,7 @@ impl Member {
     }
 
     /// Handles the heartbeat of a classic group's member.
-    pub async fn hear_classic(
+    pub async fn handle_classic_heartbeat(
         &self,
         group: &GroupName,
         caller: &Caller,
@@ -161,7 +161,7 @@ impl Member {
             let coordinator = replica.local_replica().group;
             let response = read(&replica, |table| {
                 self.sessions.with_join_rounds(coordinator, term, table, |classic_state, now_ms| {
-                    (Effects::default(), classic_state.join_rounds.hear(group, caller, now_ms))
+                    (Effects::default(), classic_state.join_rounds.heartbeat(group, caller, now_ms))
                 })
             });
             result = response.ok_or(CoordinatorError::NotHere { coordinator })?;
@@ -206,7 +206,7 @@ impl Member {
     }
 
     /// Describes a group on the leader of its coordinator; `None` if there is no such group.
-    pub async fn led_group(
+    pub async fn leader_classic_group(
         &self,
         group: &GroupName,
         deadline: Instant,
@@ -218,7 +218,7 @@ impl Member {
     }
 
     /// All groups of the coordinators that this node leads.
-    pub fn led_groups(&self) -> Vec<LeaderClassicGroup> {
+    pub fn leader_classic_groups(&self) -> Vec<LeaderClassicGroup> {
         let mut found = Vec::new();
         for replica in self.registry.all().iter().filter(|replica| replica.groups().is_some()) {
             let summary = replica.raft().summary();
@@ -282,7 +282,7 @@ impl Member {
                 return;
             }
             replica.activity().touch();
-            let deadline = Instant::now() + limits::PROPOSAL_MAX;
+            let deadline = Instant::now() + limits::PROPOSAL_TIMEOUT;
             match replica.raft().execute(command.clone(), deadline).await {
                 Ok((Applied::Group(outcome), _)) => {
                     self.warn_if_full(coordinator, &group, &outcome);

@@ -8,7 +8,7 @@ use node_core::groups::assignor::Assignor;
 use node_core::groups::kafka::{KafkaHeartbeat, TopicPattern, generation_of};
 use node_core::groups::{
     Committer, ConsumerGroup, GroupCommand, GroupMember, GroupOutcome, GroupTable, GroupType,
-    InvalidHeartbeat, MemberProfile, TopicPartitions, TopicUpdate,
+    InvalidHeartbeatError, MemberProfile, TopicPartitions, TopicUpdate,
 };
 use node_core::ids::{Generation, GroupName, InstanceId, MemberId, TopicId, TopicName};
 use node_core::limits::{GROUPS_MAX, SESSION_MS, SUBSCRIPTION_TOPICS_MAX};
@@ -49,7 +49,7 @@ type Matched = (String, Arc<BTreeSet<TopicName>>);
 
 impl Member {
     /// The topics that match a Kafka client's pattern.
-    pub fn topics_like(&self, pattern: &str) -> Result<Arc<BTreeSet<TopicName>>, PatternError> {
+    pub fn topics_matching(&self, pattern: &str) -> Result<Arc<BTreeSet<TopicName>>, PatternError> {
         self.sessions.patterns.matched(&self.metadata(), pattern)
     }
 
@@ -66,7 +66,7 @@ impl Member {
         let pattern = request.pattern.clone().or_else(|| kept.flatten());
         let pattern = pattern.filter(|pattern| !pattern.is_empty());
         let matched = pattern.and_then(|text| {
-            let matched = self.topics_like(&text).ok()?;
+            let matched = self.topics_matching(&text).ok()?;
             Some((text, matched))
         });
         let time = EntryTime::from_ms(self.node_ctx.clock.now_ms());
@@ -120,7 +120,7 @@ impl Member {
             table.group_type(group).filter(|kind| *kind == GroupType::Consumer)?;
             let consumer_group = table.consumer_group(group).cloned().unwrap_or_default();
             let id = |topic: &TopicName| Some((topic.clone(), table.topics().get(topic)?.id));
-            let topic_ids = consumer_group.seats().keys().filter_map(id).collect();
+            let topic_ids = consumer_group.assignments().keys().filter_map(id).collect();
             Some(LeaderConsumerGroup { consumer_group, topic_ids })
         });
         found.ok_or(CoordinatorError::NotHere { coordinator })
@@ -130,16 +130,16 @@ impl Member {
 impl KafkaHeartbeatRequest {
     /// Checks the size limits of a log entry. A real client stays within them unless it subscribes
     /// to too many topics.
-    pub fn check(&self) -> Result<(), InvalidHeartbeat> {
+    pub fn check(&self) -> Result<(), InvalidHeartbeatError> {
         let count = self.topics.as_ref().map_or(0, BTreeSet::len);
         if count > SUBSCRIPTION_TOPICS_MAX {
-            return Err(InvalidHeartbeat::TooManyTopics { count });
+            return Err(InvalidHeartbeatError::TooManyTopics { count });
         }
         let topics = self.owned.as_ref().map_or(0, BTreeMap::len);
         let owned = self.owned.iter().flatten();
         let partitions = owned.map(|(_, partitions)| partitions.len()).sum();
         if topics > 2 * SUBSCRIPTION_TOPICS_MAX || partitions > GROUPS_MAX {
-            return Err(InvalidHeartbeat::OwnsTooMuch { topics, partitions });
+            return Err(InvalidHeartbeatError::OwnsTooMuch { topics, partitions });
         }
         Ok(())
     }
@@ -235,7 +235,7 @@ fn by_name(
     let shared = table
         .consumer_group(group)
         .into_iter()
-        .flat_map(|consumer_group| consumer_group.seats().keys());
+        .flat_map(|consumer_group| consumer_group.assignments().keys());
     let owned = shared.filter_map(|topic| {
         let partitions = owned.get(&table.topics().get(topic)?.id)?;
         (!partitions.is_empty()).then(|| (topic.clone(), partitions.clone()))

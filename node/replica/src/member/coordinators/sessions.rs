@@ -66,7 +66,7 @@ pub(super) struct LeaderTerm {
 /// propose.
 pub(super) enum HeartbeatDecision {
     Refused(GroupOutcome),
-    AsBefore { joined: Generation, generation: Generation },
+    Unchanged { joined: Generation, generation: Generation },
     Changes(Box<GroupCommand>),
 }
 
@@ -78,8 +78,8 @@ impl HeartbeatDecision {
     ) -> Self {
         match heartbeat_result {
             HeartbeatResult::Refused(outcome) => Self::Refused(outcome),
-            HeartbeatResult::AsBefore { joined, generation } => {
-                Self::AsBefore { joined, generation }
+            HeartbeatResult::Unchanged { joined, generation } => {
+                Self::Unchanged { joined, generation }
             }
             HeartbeatResult::Changes(_) => Self::Changes(Box::new(command())),
         }
@@ -163,13 +163,13 @@ impl LeaderTerm {
 impl Member {
     /// Handles a native member's heartbeat on the leader of its coordinator, and fills in its topic
     /// update from the metadata.
-    pub async fn hear_member(
+    pub async fn handle_member_heartbeat(
         &self,
         heartbeat: Heartbeat,
         deadline: Instant,
     ) -> Result<GroupOutcome, CoordinatorError> {
         let decide = |table: &GroupTable| {
-            HeartbeatDecision::of(table.hear(&heartbeat), || {
+            HeartbeatDecision::of(table.check_heartbeat(&heartbeat), || {
                 let topics = topic_update(&self.metadata(), &heartbeat.profile.topics);
                 GroupCommand::Heartbeat(Heartbeat { topics, ..heartbeat.clone() })
             })
@@ -195,8 +195,8 @@ impl Member {
         }
         let (joined, outcome) = match decision {
             HeartbeatDecision::Refused(outcome) => return Ok(outcome),
-            HeartbeatDecision::AsBefore { joined, generation } => {
-                (Some(joined), GroupOutcome::Heard { generation })
+            HeartbeatDecision::Unchanged { joined, generation } => {
+                (Some(joined), GroupOutcome::HeartbeatAccepted { generation })
             }
             HeartbeatDecision::Changes(command) => {
                 let outcome = self.execute_on(group, *command, deadline).await?;
@@ -206,7 +206,7 @@ impl Member {
         if let Some(joined) = joined {
             let now_ms = self.sessions.now_ms();
             self.sessions.with(replica.local_replica().group, term, |term_state| {
-                term_state.sessions.heard(group, joined, now_ms);
+                term_state.sessions.renew(group, joined, now_ms);
             });
         }
         Ok(outcome)
@@ -223,7 +223,7 @@ impl Member {
     }
 
     /// A member's assignment on the leader of its coordinator, or why it is not a member.
-    pub fn node_state(
+    pub fn member_assignment(
         &self,
         group: &GroupName,
         (member, instance): (&MemberId, Option<&InstanceId>),
@@ -355,7 +355,7 @@ impl Member {
                     coordinator,
                     term,
                     table,
-                    |classic_state, now_ms| (classic_state.join_rounds.look(now_ms), ()),
+                    |classic_state, now_ms| (classic_state.join_rounds.tick(now_ms), ()),
                 );
             }
         });
@@ -367,7 +367,7 @@ impl Member {
         let due = read(replica, |table| {
             let now_ms = self.sessions.now_ms();
             self.sessions
-                .with(coordinator, term, |term_state| term_state.sessions.look(table, now_ms))
+                .with(coordinator, term, |term_state| term_state.sessions.tick(table, now_ms))
         });
         let expired = due.into_iter().flatten().map(|(group, members)| {
             tracing::info!(%group, count = members.len(), "members of a group are expired");
@@ -378,12 +378,12 @@ impl Member {
         let keeps_offsets = self.metadata().level() >= FeatureLevel::TOPICS_GROW;
         let update = update.map(|update| {
             if keeps_offsets {
-                GroupCommand::TopicsRead { news: update, time }
+                GroupCommand::TopicsRead { topic_update: update, time }
             } else {
-                GroupCommand::TopicsChanged { news: update, time }
+                GroupCommand::TopicsChanged { topic_update: update, time }
             }
         });
-        let deadline = Instant::now() + limits::PROPOSAL_MAX;
+        let deadline = Instant::now() + limits::PROPOSAL_TIMEOUT;
         let commands = expired.chain(update).chain(self.due_expiry(replica, term, time));
         let commands: Vec<_> = commands.map(|command| command.encode()).collect();
         let proposals = commands.into_iter().map(|command| async {

@@ -16,7 +16,7 @@ use super::pages::{BoundedPage, IndexDamageError, IndexStore};
 use crate::partition::read::BatchReadError;
 use crate::partition::select::PickedRecords;
 use crate::partition::{Level, Partition, ReadError, Reservation};
-use node_runtime::env::{DiskReader, beside_tasks};
+use node_runtime::env::{WorkClass, run_in_place};
 use node_runtime::limits;
 
 /// A search for events by their ids and links.
@@ -110,7 +110,7 @@ impl Partition {
         let range = range.start..range.end.min(state.end);
         let mut found = Candidates { offsets: BTreeSet::new(), range };
         let search = || found.search(&index.store, &state, &wanted);
-        if let Err(lost) = beside_tasks(DiskReader::Client, search).await {
+        if let Err(lost) = run_in_place(WorkClass::Client, search).await {
             self.log_rebuild(&lost);
             // Request the rebuild while holding the lock, so that it cannot hit an index that was
             // already rebuilt.
@@ -134,7 +134,7 @@ impl Partition {
                 BatchReadError::Record { offset, reason: "the log does not have it" }.into()
             );
         }
-        beside_tasks(DiskReader::Filter, || search.take_from(query, offset, batch)).await
+        run_in_place(WorkClass::Filter, || search.take_from(query, offset, batch)).await
     }
 }
 
@@ -224,7 +224,7 @@ impl Candidates {
         let Some((first, last)) = self.bounds(run, wanted) else { return };
         let postings = &postings[postings.partition_point(|posting| *posting < first)..];
         for posting in postings.iter().take_while(|posting| **posting <= last) {
-            let offset = run.start + posting.place();
+            let offset = run.start + posting.relative_offset();
             if offset >= self.range.end {
                 break;
             }

@@ -16,7 +16,7 @@ use super::pages::{IndexDamageError, RunWriter};
 use super::{EventIndex, State};
 use crate::partition::read::{BatchReadError, BatchReader};
 use crate::partition::{Partition, PartitionView};
-use node_runtime::env::{DiskReader, elsewhere};
+use node_runtime::env::{WorkClass, run_blocking};
 use node_runtime::limits;
 use node_storage::{Space, WriteBatch, keys, row};
 
@@ -42,7 +42,7 @@ impl Partition {
     pub(crate) async fn index_events(&self) {
         let index = &self.shared.events;
         let store = index.store.clone();
-        let stored = elsewhere(DiskReader::Index, move || store.catalog()).await;
+        let stored = run_blocking(WorkClass::Index, move || store.catalog()).await;
         if !matches!(stored, Ok(Some(_))) {
             drop(self.config.subscribe().wait_for(|config| config.events.indexed).await);
         }
@@ -135,11 +135,11 @@ impl Indexer<'_> {
         if from >= view.high_watermark {
             return Ok(false);
         }
-        let reader = BatchReader { disk: DiskReader::Index, ..self.partition.reader.clone() };
+        let reader = BatchReader { disk: WorkClass::Index, ..self.partition.reader.clone() };
         let run = reader.read(from, view.high_watermark, limits::SCANNED_BYTES_AT_ONCE).await;
         let batches = run.unwrap_or_default().bytes;
         let (new, end, malformed) =
-            elsewhere(DiskReader::Index, move || postings_of(batches, start, from)).await;
+            run_blocking(WorkClass::Index, move || postings_of(batches, start, from)).await;
         if let Some(BatchReadError::Malformed { offset, reason }) = malformed {
             let topic = &self.partition.topic;
             let group = self.partition.group();
@@ -189,7 +189,7 @@ impl Indexer<'_> {
         let store = self.index.store.clone();
         let mut rows = WriteBatch::new();
         let step = move || (merge.step(&store, &mut rows), merge, rows);
-        let (merged, merge, rows) = elsewhere(DiskReader::Index, step).await;
+        let (merged, merge, rows) = run_blocking(WorkClass::Index, step).await;
         match merged.map_err(Interruption::IndexDamageError)? {
             None => {
                 self.merge = Some(merge);

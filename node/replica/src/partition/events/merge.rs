@@ -74,7 +74,7 @@ impl Source {
         self.next = read.next();
         let own_start = if zoo::is(Bug::MergeKeepsPlaces) { start } else { self.run.offsets.start };
         let moved =
-            |posting: Posting| Some(posting.at((own_start + posting.place()).checked_sub(start)?));
+            |posting: Posting| Some(posting.at((own_start + posting.relative_offset()).checked_sub(start)?));
         self.postings = read.page.postings.into_iter().filter_map(moved).collect();
         Ok(())
     }

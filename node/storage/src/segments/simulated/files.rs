@@ -24,7 +24,7 @@ const FAILED_WRITE_BYTES: usize = 24;
 
 /// Which of the un-synced sectors a power cut keeps, in the order in which they were written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kept {
+pub enum KeptSectors {
     Nothing,
     All,
     /// The sectors before a random one.
@@ -65,7 +65,7 @@ struct File {
     unreadable: Vec<Range<u64>>,
 }
 
-impl Kept {
+impl KeptSectors {
     /// One of each kind.
     pub const ALL: [Self; 6] = [
         Self::Nothing,
@@ -79,23 +79,23 @@ impl Kept {
 
 impl MemoryFiles {
     /// Cuts the power. `seed` decides which sectors, deletions and sync marker survive.
-    pub fn cut(&self, kept: Kept, seed: u64) {
+    pub fn cut(&self, kept: KeptSectors, seed: u64) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let folder = &mut *self.0.lock();
         folder.files.extend(folder.removed.drain(..).filter(|_| rng.bool()));
         for file in folder.files.values_mut() {
             let chosen = rng.usize(..file.dirty.len().max(1));
             file.write_back(|sector| match kept {
-                Kept::Nothing => false,
-                Kept::All => true,
-                Kept::FirstPart => sector < chosen,
-                Kept::LastPart => sector > chosen,
-                Kept::AllButOne => sector != chosen,
-                Kept::Some(percent) => rng.u8(..100) < percent,
+                KeptSectors::Nothing => false,
+                KeptSectors::All => true,
+                KeptSectors::FirstPart => sector < chosen,
+                KeptSectors::LastPart => sector > chosen,
+                KeptSectors::AllButOne => sector != chosen,
+                KeptSectors::Some(percent) => rng.u8(..100) < percent,
             });
             file.cached.clone_from(&file.durable);
         }
-        if kept != Kept::Nothing && rng.bool() {
+        if kept != KeptSectors::Nothing && rng.bool() {
             folder.durable_marker = folder.marker.clone();
         }
         folder.marker = folder.durable_marker.clone();

@@ -38,7 +38,7 @@ fn a_later_frame_proves_a_sync_where_the_marker_is_lost() {
         engine.write(entries(1, 0..5), Durability::Synced).unwrap();
         append(&engine, 2, 0..1);
         assert!(disk.damage(&key(1, 2), damage));
-        disk.files.cut(Kept::Nothing, 1);
+        disk.files.cut(KeptSectors::Nothing, 1);
         assert_eq!(disk.files.read_marker(), None);
         let engine = reopen(&disk).unwrap();
         assert!(is_damaged(&engine.get(Space::Log, &key(1, 2))));
@@ -73,7 +73,7 @@ fn frames_after_a_torn_frame_are_never_replayed() {
         for index in 1..4 {
             engine.stage(entries(1, index..index + 1)).unwrap();
         }
-        disk.files.cut(Kept::AllButOne, seed);
+        disk.files.cut(KeptSectors::AllButOne, seed);
         assert_eq!(inspect::inspect(&disk.files, FIRST).unwrap().damaged, 0);
         let engine = reopen(&disk).unwrap();
         let end = engine.last_frame().unwrap();
@@ -131,7 +131,7 @@ fn a_damaged_entry_keeps_its_segment_and_holds_up_no_other() {
     assert!(disk.damage(&key(1, 0), Damage::FlipBit { bit: 3 }));
     delete(&engine, keys::log(GroupId(2)));
     engine.collect_garbage().unwrap();
-    assert!(engine.tended().freed >= 12, "{:?}", engine.tended());
+    assert!(engine.gc_outcome().freed >= 12, "{:?}", engine.gc_outcome());
     assert!(is_damaged(&engine.get(Space::Log, &key(1, 0))));
     append(&engine, 1, 0..1);
     engine.store.gc.lock().review();

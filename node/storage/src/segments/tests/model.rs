@@ -148,7 +148,7 @@ fn crash_repeatedly(level: FeatureLevel, slots_bytes: u64) -> u64 {
                 _ => {}
             }
             let (mut states, went_well) = work(&engine, level, &mut ends, rng);
-            moved += engine.tended().moved;
+            moved += engine.gc_outcome().moved;
             let mut keeps_all = went_well && engine.last_frame().is_some();
             disk.end_process(rng);
             let mut opened = if rng.u8(..3) == 0 { disk.open(options).ok() } else { None };
@@ -158,7 +158,7 @@ fn crash_repeatedly(level: FeatureLevel, slots_bytes: u64) -> u64 {
                     if level >= FeatureLevel::DOUBLEWRITE {
                         torn += disk.files.tear_blocks(rng.u64(..));
                     }
-                    disk.cut(Kept::ALL[rng.usize(..Kept::ALL.len())], rng);
+                    disk.cut(KeptSectors::ALL[rng.usize(..KeptSectors::ALL.len())], rng);
                     if cuts_left > 0 && rng.bool() {
                         disk.die_within(6, rng);
                     }

@@ -137,7 +137,7 @@ fn reads_writes_and_rewriting_go_on_side_by_side() {
         is_over.store(true, Ordering::Relaxed);
         written.unwrap();
     });
-    assert!(engine.tended().moved > 0);
+    assert!(engine.gc_outcome().moved > 0);
     drop(engine);
     let (_, engine) = open(store.path(), options);
     assert_log(&engine, 1, ROUNDS - 100..ROUNDS);

@@ -27,7 +27,7 @@ fn one_partition_that_keeps_everything_among_a_thousand_keeps_no_waste() {
         let live = (999 + kept) * u64_of(ENTRY_BYTES);
         assert!(used <= live * 13 / 10 + 4 * SEGMENT_BYTES, "{used} bytes for {live}");
     }
-    assert!(disk.files.reused() > 0 && engine.tended().moved > 0);
+    assert!(disk.files.reused() > 0 && engine.gc_outcome().moved > 0);
     assert_log(&engine, 0, 0..kept);
     assert_log(&engine, 999, 5..6);
 }
@@ -40,7 +40,7 @@ fn a_log_that_only_loses_its_beginning_is_never_copied() {
         delete(&engine, keys::log_entries(GroupId(1), 0, end - 100));
         engine.collect_garbage().unwrap();
     }
-    assert_eq!(engine.tended().moved, 0);
+    assert_eq!(engine.gc_outcome().moved, 0);
     assert!(disk.files.reused() > 20);
 }
 

@@ -18,7 +18,7 @@ fn with_entries(level: FeatureLevel, count: u64) -> (SegmentDisk, SegmentEngine)
 /// Whether the store serves the first `count` entries after a cut that tears blocks.
 fn survives_tearing(disk: &SegmentDisk, count: u64, seed: u64) -> bool {
     disk.files.tear_blocks(seed);
-    disk.files.cut(Kept::Some(50), seed);
+    disk.files.cut(KeptSectors::Some(50), seed);
     let has = |engine: &SegmentEngine, index| {
         engine.get(Space::Log, &key(1, index)) == Ok(Some(entry(1, index)))
     };
@@ -59,7 +59,7 @@ fn a_last_block_that_is_nearly_full_is_copied_whole() {
         batch.put(Space::Log, key(1, 0), value.clone());
         engine.write(batch, Durability::Synced).unwrap();
         assert_eq!(disk.files.size(FIRST), Ok(FRAMES_START + used));
-        disk.files.cut(Kept::Nothing, 0);
+        disk.files.cut(KeptSectors::Nothing, 0);
         zero_block(&disk, FRAMES_START);
         assert_eq!(reopen(&disk).unwrap().get(Space::Log, &key(1, 0)), Ok(Some(value)));
     }
@@ -69,7 +69,7 @@ fn a_last_block_that_is_nearly_full_is_copied_whole() {
 fn no_bad_block_after_a_cut_drops_a_small_write_in_silence() {
     for count in 1..14 {
         let (whole, _engine) = with_entries(FeatureLevel::DOUBLEWRITE, count);
-        whole.files.cut(Kept::Nothing, 0);
+        whole.files.cut(KeptSectors::Nothing, 0);
         let blocks = whole.files.size(FIRST).unwrap().div_ceil(BLOCK_BYTES);
         for (block, is_unreadable) in (0..blocks).flat_map(|block| [(block, false), (block, true)])
         {
@@ -98,11 +98,11 @@ fn a_quiet_store_syncs_its_marker_so_damage_to_a_large_last_write_is_reported() 
         engine.write(entries(1, 0..30), Durability::Synced).unwrap();
         engine.collect_garbage().unwrap();
         let busy = disk.duplicate();
-        busy.files.cut(Kept::Nothing, 0);
+        busy.files.cut(KeptSectors::Nothing, 0);
         assert_eq!(busy.files.read_marker(), None, "a busy store syncs once for each write");
         engine.collect_garbage().unwrap();
         let damaged = pointer(&disk.rows, &key(1, 10)).unwrap().position;
-        disk.files.cut(Kept::Nothing, 0);
+        disk.files.cut(KeptSectors::Nothing, 0);
         zero_block(&disk, damaged / BLOCK_BYTES * BLOCK_BYTES);
         assert!(is_damaged(&reopen(&disk).unwrap().get(Space::Log, &key(1, 10))));
     }
@@ -114,7 +114,7 @@ fn an_unsynced_entry_of_zeros_in_an_unreadable_block_is_cut_off() {
     let mut batch = WriteBatch::new();
     batch.put(Space::Log, key(1, 1), vec![0; 20_000].into());
     engine.stage(batch).unwrap();
-    disk.files.cut(Kept::All, 0);
+    disk.files.cut(KeptSectors::All, 0);
     let start = FRAMES_START + BLOCK_BYTES;
     disk.files.make_unreadable(FIRST, start..start + BLOCK_BYTES);
     assert_log(&reopen(&disk).unwrap(), 1, 0..1);

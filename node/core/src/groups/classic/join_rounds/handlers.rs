@@ -65,7 +65,7 @@ impl JoinRound {
     }
 
     /// Handles a heartbeat: renews the member's session.
-    pub(super) fn hear(&mut self, caller: &Caller, now_ms: u64) -> Result<(), JoinRoundError> {
+    pub(super) fn heartbeat(&mut self, caller: &Caller, now_ms: u64) -> Result<(), JoinRoundError> {
         self.check_caller(caller)?;
         if let Some(state) = self.member_state_mut(&caller.member) {
             state.renew_session(now_ms);

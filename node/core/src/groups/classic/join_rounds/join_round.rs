@@ -182,7 +182,7 @@ impl JoinRound {
     }
 
     /// Processes the deadlines that have passed.
-    pub(super) fn look(&mut self, step: &mut Step<'_>) {
+    pub(super) fn tick(&mut self, step: &mut Step<'_>) {
         let now_ms = step.now_ms;
         if self.proposed.is_some() {
             return;

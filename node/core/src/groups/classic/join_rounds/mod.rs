@@ -98,7 +98,7 @@ impl JoinRounds {
     }
 
     /// Handles a request. The response comes in these or later effects, under its ticket.
-    pub fn ask(
+    pub fn handle_request(
         &mut self,
         table: &GroupTable,
         group: &GroupName,
@@ -127,7 +127,7 @@ impl JoinRounds {
     /// # Errors
     ///
     /// If the member is unknown or fenced, or must rejoin.
-    pub fn hear(
+    pub fn heartbeat(
         &mut self,
         group: &GroupName,
         caller: &Caller,
@@ -135,7 +135,7 @@ impl JoinRounds {
     ) -> Result<(), JoinRoundError> {
         let awake_ms = self.time.pass(now_ms);
         let join_round = self.groups.get_mut(group).ok_or(JoinRoundError::UnknownMember)?;
-        join_round.hear(caller, awake_ms)
+        join_round.heartbeat(caller, awake_ms)
     }
 
     /// Checks a committer against the in-memory state; apply makes the remaining checks.
@@ -165,14 +165,14 @@ impl JoinRounds {
     }
 
     /// Advances time: expires sessions, and ends join rounds that have timed out.
-    pub fn look(&mut self, now_ms: u64) -> Effects {
+    pub fn tick(&mut self, now_ms: u64) -> Effects {
         let mut effects = Effects::default();
         let awake_ms = self.time.pass(now_ms);
         let is_due = |(_, join_round): &(&GroupName, &JoinRound)| join_round.due_ms() <= awake_ms;
         let due: Vec<GroupName> =
             self.groups.iter().filter(is_due).map(|(name, _)| name.clone()).collect();
         for group in due {
-            self.run_step(&group, now_ms, &mut effects, JoinRound::look);
+            self.run_step(&group, now_ms, &mut effects, JoinRound::tick);
         }
         effects
     }

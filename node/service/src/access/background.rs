@@ -78,7 +78,7 @@ pub async fn append_audit(member: Arc<Member>, batch: Bytes) -> Result<(), ApiEr
         expect_versions: Vec::new(),
         within: limits::ACCESS_CALL_WITHIN,
     };
-    append::take_in(member, append, Instant::now()).await?.answer().await.map(drop)
+    append::validate_and_enqueue(member, append, Instant::now()).await?.answer().await.map(drop)
 }
 
 /// Returns the links to the other live nodes.
