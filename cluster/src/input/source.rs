@@ -1,23 +1,26 @@
-//! The bytes of an input as UTF-8: what editors and shells put around a text is taken off here.
+//! Detects the encoding of an input and streams it as UTF-8.
 //!
-//! A byte-order mark is no part of the text, and UTF-16 becomes UTF-8. Compressed input is refused
-//! with the command that unpacks it, BEFORE a line of it is appended. No more is read ahead than a
-//! line needs, so that a pipe that stays open gives each line as it comes.
+//! A byte-order mark (BOM) is stripped, and UTF-16 is converted. Compressed input is rejected, with
+//! the command that unpacks it, BEFORE any line is appended. Detection never waits for bytes after
+//! a line feed, so each line of an open pipe is available as soon as it arrives.
 
+use std::fmt;
+
+use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _};
 
-/// What is looked for at the beginning.
+/// The expected content of an input, which decides how its encoding is detected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reading {
-    /// Nothing: every byte counts.
+    /// Raw bytes: no detection and no conversion.
     Bytes,
-    /// Text of any kind.
+    /// Any text. UTF-16 needs a BOM.
     Text,
-    /// JSON, whose first character gives UTF-16 away.
+    /// JSON. Its first character is ASCII, so UTF-16 is recognized even without a BOM.
     Json,
 }
 
-/// How the first bytes of packed files look, and what unpacks them. None of them holds a line feed.
+/// Magic numbers of compressed files, with the command that unpacks each. None has a line feed.
 const PACKED: [(&[u8], &str); 6] = [
     (b"\x1f\x8b", "gzip -dc"),
     (b"\x28\xb5\x2f\xfd", "zstd -dc"),
@@ -30,27 +33,27 @@ const PACKED: [(&[u8], &str); 6] = [
 const MARK_UTF_8: &[u8] = b"\xef\xbb\xbf";
 const MARKS_UTF_32: [&[u8]; 2] = [b"\xff\xfe\0\0", b"\0\0\xfe\xff"];
 
-/// An input and how it is written.
+/// A buffered input that yields UTF-8, or raw bytes for [`Reading::Bytes`].
 #[derive(Debug)]
 pub(crate) struct Source<R> {
     input: R,
     reading: Reading,
     is_open: bool,
     utf16: Option<Utf16>,
-    /// Bytes that were read to find out, or decoded, and are given first.
+    /// Bytes that were read for detection, or decoded. They are returned before any more input.
     ready: Vec<u8>,
     ready_at: usize,
 }
 
-/// What the first bytes say.
+/// The result of detecting the encoding from the first bytes.
 #[derive(Debug, PartialEq, Eq)]
 enum Opening {
-    /// Too few to tell.
+    /// More bytes are needed.
     More,
-    /// UTF-8, or bytes without meaning, behind a mark of so many bytes.
+    /// UTF-8 or binary data, passed through after a BOM of this length.
     Plain(usize),
     Utf16 {
-        is_big_endian: bool,
+        encoding: &'static Encoding,
         mark_bytes: usize,
     },
     Refused(String),
@@ -62,10 +65,10 @@ impl<R: AsyncBufRead + Unpin> Source<R> {
         Source { input, reading, is_open, utf16: None, ready: Vec::new(), ready_at: 0 }
     }
 
-    /// The next bytes, at least one; none at the end. They stay until they are consumed.
+    /// Returns the next bytes without consuming them. The slice is empty only at the end.
     ///
     /// # Errors
-    /// Why they can't be had, for people.
+    /// A message for the user if the input can't be read or decoded.
     pub(crate) async fn available(&mut self) -> Result<&[u8], String> {
         if !self.is_open {
             self.open().await?;
@@ -83,7 +86,7 @@ impl<R: AsyncBufRead + Unpin> Source<R> {
         self.input.fill_buf().await.map_err(|error| format!("can't read: {error}"))
     }
 
-    /// So many of the available bytes are done with.
+    /// Consumes `count` of the bytes that [`Source::available`] returned.
     pub(crate) fn consume(&mut self, count: usize) {
         if self.ready_at < self.ready.len() {
             self.ready_at += count;
@@ -101,10 +104,10 @@ impl<R: AsyncBufRead + Unpin> Source<R> {
                     self.ready_at = mark_bytes;
                     return Ok(());
                 }
-                Opening::Utf16 { is_big_endian, mark_bytes } => {
-                    let rest = self.ready.split_off(mark_bytes);
-                    self.ready.clear();
-                    self.utf16 = Some(Utf16 { is_big_endian, rest });
+                Opening::Utf16 { encoding, mark_bytes } => {
+                    let head = std::mem::take(&mut self.ready);
+                    let utf16 = self.utf16.insert(Utf16::new(encoding));
+                    utf16.decode_into(&head[mark_bytes..], &mut self.ready, false)?;
                     return Ok(());
                 }
                 Opening::Refused(why) => return Err(why),
@@ -121,28 +124,23 @@ impl<R: AsyncBufRead + Unpin> Source<R> {
         }
     }
 
-    /// Makes bytes ready, unless there are some or the input has ended.
+    /// Decodes UTF-16 input until `ready` has unconsumed bytes or the input has ended.
     async fn decode(&mut self) -> Result<(), String> {
         let Some(utf16) = &mut self.utf16 else { return Ok(()) };
-        while self.ready_at >= self.ready.len() {
+        while self.ready_at >= self.ready.len() && !utf16.is_finished {
             self.ready.clear();
             self.ready_at = 0;
             let next =
                 self.input.fill_buf().await.map_err(|error| format!("can't read: {error}"))?;
-            if next.is_empty() && utf16.rest.len() < 2 {
-                let is_whole = utf16.rest.is_empty();
-                return if is_whole { Ok(()) } else { Err(NOT_UTF_16.to_owned()) };
-            }
-            let (count, is_end) = (next.len(), next.is_empty());
-            utf16.rest.extend_from_slice(next);
+            let count = next.len();
+            utf16.decode_into(next, &mut self.ready, count == 0)?;
             self.input.consume(count);
-            utf16.decode_into(&mut self.ready, is_end)?;
         }
         Ok(())
     }
 }
 
-/// Decides from the first bytes. Asks for more only while no line feed is among them.
+/// Detects the encoding from `head`. Requests more bytes only while `head` has no line feed.
 fn opening(head: &[u8], is_end: bool, reading: Reading) -> Opening {
     if let Some((_, unpack)) = PACKED.iter().find(|(magic, _)| head.starts_with(magic)) {
         return Opening::Refused(format!(
@@ -158,35 +156,35 @@ fn opening(head: &[u8], is_end: bool, reading: Reading) -> Opening {
     if !is_end && magics.into_iter().any(may_become) {
         return Opening::More;
     }
-    match head {
-        [0xef, 0xbb, 0xbf, ..] => Opening::Plain(3),
-        [0xff, 0xfe, ..] => Opening::Utf16 { is_big_endian: false, mark_bytes: 2 },
-        [0xfe, 0xff, ..] => Opening::Utf16 { is_big_endian: true, mark_bytes: 2 },
-        [0xfe] | [0xff] if !is_end => Opening::More,
-        _ => without_mark(head, is_end, reading),
+    match Encoding::for_bom(head) {
+        Some((encoding, mark_bytes)) if encoding == UTF_8 => Opening::Plain(mark_bytes),
+        Some((encoding, mark_bytes)) => Opening::Utf16 { encoding, mark_bytes },
+        None if !is_end && matches!(head, [0xfe | 0xff]) => Opening::More,
+        None => without_mark(head, is_end, reading),
     }
 }
 
-/// Text in UTF-16 of Western languages has a zero in every other byte.
+/// Detects UTF-16 without a BOM: in Latin scripts, every other byte is zero.
 fn without_mark(head: &[u8], is_end: bool, reading: Reading) -> Opening {
     let is_text = |byte: &u8| (b' '..=b'~').contains(byte) || *byte == b'\t' || *byte == b'\r';
     let wanted = if reading == Reading::Json { 2 } else { 4 };
     let of_order = |is_big_endian: bool| {
-        (0..).zip(head).take(wanted).all(|(index, byte)| match (index % 2 == 0) == is_big_endian {
-            true => *byte == 0,
-            false => is_text(byte),
+        (0..).zip(head).take(wanted).all(|(index, byte)| {
+            let is_high_byte = (index % 2 == 0) == is_big_endian;
+            if is_high_byte { *byte == 0 } else { is_text(byte) }
         })
     };
     let Some(is_big_endian) = [false, true].into_iter().find(|order| of_order(*order)) else {
         return Opening::Plain(0);
     };
+    let encoding = if is_big_endian { UTF_16BE } else { UTF_16LE };
     match (head.len() < wanted, reading) {
         (true, _) if is_end => Opening::Plain(0),
         (true, _) => Opening::More,
-        // No JSON has a zero byte, so there is nothing to guess.
-        (false, Reading::Json) => Opening::Utf16 { is_big_endian, mark_bytes: 0 },
+        // JSON in UTF-8 never contains a zero byte, so this is certain.
+        (false, Reading::Json) => Opening::Utf16 { encoding, mark_bytes: 0 },
         (false, _) => {
-            let name = if is_big_endian { "UTF-16BE" } else { "UTF-16LE" };
+            let name = encoding.name();
             Opening::Refused(format!(
                 "the input looks like UTF-16 without a byte-order mark; `iconv -f {name} -t UTF-8 \
                  FILE` makes it UTF-8, and -i raw appends the bytes as they are"
@@ -197,31 +195,38 @@ fn without_mark(head: &[u8], is_end: bool, reading: Reading) -> Opening {
 
 const NOT_UTF_16: &str = "the input began as UTF-16 and is not";
 
-/// Decodes UTF-16 as it comes, cut anywhere.
-#[derive(Debug)]
+/// A streaming UTF-16 decoder. Chunks may end within a code unit or a surrogate pair.
 struct Utf16 {
-    is_big_endian: bool,
-    /// Bytes that are not decoded yet.
-    rest: Vec<u8>,
+    decoder: Decoder,
+    /// The last chunk was decoded. `encoding_rs` panics if the decoder is used after that.
+    is_finished: bool,
 }
 
 impl Utf16 {
-    fn decode_into(&mut self, out: &mut Vec<u8>, is_end: bool) -> Result<(), String> {
-        let unit = |pair: &[u8; 2]| match self.is_big_endian {
-            true => u16::from_be_bytes(*pair),
-            false => u16::from_le_bytes(*pair),
-        };
-        let mut units: Vec<u16> = self.rest.as_chunks().0.iter().map(unit).collect();
-        // The first half of a pair waits for the second.
-        if !is_end && units.last().is_some_and(|last| (0xd800..0xdc00).contains(last)) {
-            units.pop();
+    fn new(encoding: &'static Encoding) -> Utf16 {
+        Utf16 { decoder: encoding.new_decoder_without_bom_handling(), is_finished: false }
+    }
+
+    /// Appends `chunk` to `out` as UTF-8. Malformed input is an error, and is never replaced.
+    fn decode_into(&mut self, chunk: &[u8], out: &mut Vec<u8>, is_end: bool) -> Result<(), String> {
+        let bytes_max = self.decoder.max_utf8_buffer_length_without_replacement(chunk.len());
+        let start = out.len();
+        out.resize(start + bytes_max.expect("a chunk is far smaller than usize::MAX"), 0);
+        let (result, _, written) =
+            self.decoder.decode_to_utf8_without_replacement(chunk, &mut out[start..], is_end);
+        out.truncate(start + written);
+        self.is_finished = is_end;
+        match result {
+            DecoderResult::InputEmpty => Ok(()),
+            DecoderResult::Malformed(..) => Err(NOT_UTF_16.to_owned()),
+            DecoderResult::OutputFull => unreachable!("the buffer has the worst-case size"),
         }
-        self.rest.drain(..units.len() * 2);
-        for decoded in char::decode_utf16(units) {
-            let decoded = decoded.map_err(|_| NOT_UTF_16.to_owned())?;
-            out.extend_from_slice(decoded.encode_utf8(&mut [0; 4]).as_bytes());
-        }
-        Ok(())
+    }
+}
+
+impl fmt::Debug for Utf16 {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Utf16").field(self.decoder.encoding()).finish()
     }
 }
 
@@ -241,7 +246,7 @@ mod tests {
                 if available.is_empty() {
                     break;
                 }
-                // Less than there is, as whoever looks for a line feed takes.
+                // Consume only a part, as a caller that stops at a line feed does.
                 let taken = available.len().div_ceil(2);
                 read.extend_from_slice(&available[..taken]);
                 source.consume(taken);
@@ -280,6 +285,13 @@ mod tests {
             let refused = read(&unmarked, Reading::Text).await.unwrap_err();
             assert!(refused.contains("iconv -f UTF-16"), "{refused}");
             assert!(read(&marked[..marked.len() - 1], Reading::Text).await.is_err());
+        }
+    }
+
+    #[tokio::test]
+    async fn an_unpaired_surrogate_is_an_error() {
+        for input in [&b"\xff\xfea\0\0\xd8"[..], b"\xff\xfe\0\xd8a\0", b"\xfe\xff\xdc\0"] {
+            assert_eq!(read(input, Reading::Text).await.unwrap_err(), NOT_UTF_16, "{input:?}");
         }
     }
 
