@@ -1,22 +1,22 @@
-//! Changes of the cluster that take a while: seeing one through.
+//! Drives long-running cluster changes: waits for a drain or removal, and rebalances.
 //!
-//! Nodes do by themselves what stands in the metadata. Evening out is done from here, step by step,
-//! each by a plan made anew: what joins, dies or is removed meanwhile is taken into account, and a
-//! command that is cut off is simply started again.
+//! The nodes carry out what the metadata prescribes. Rebalancing is driven from here in steps, each
+//! from a fresh plan. It therefore adapts to nodes that join, fail or are removed meanwhile, and an
+//! interrupted command can simply be run again.
 
 use std::time::Duration;
 
 use quipu_client::{Admin, NodeStatus, PlannedChange, RebalancePlan, Standing};
 use tokio::time::Instant;
 
-/// How often is looked how far it is.
+/// Interval between progress checks.
 const LOOK: Duration = Duration::from_millis(500);
 
-/// Groups of which replicas are moved at one time.
+/// Maximum number of Raft groups whose replicas move concurrently.
 const AT_ONCE: usize = 4;
 
-/// Waits until `done`, until the node is gone, or until the deadline. Answers the last status, and
-/// whether it is done. `tell` is shown each status before.
+/// Waits until `done` holds, the node is removed, or the deadline passes. Returns the last status
+/// and `false` on timeout. `on_progress` gets each intermediate status.
 pub(crate) async fn wait_for_node(
     admin: &Admin,
     begun: NodeStatus,
@@ -35,7 +35,7 @@ pub(crate) async fn wait_for_node(
         }
         tell(&last);
         tokio::time::sleep(LOOK).await;
-        // The asked node may be the one that goes, or be starting: the next answer tells.
+        // The node that serves the request may be leaving or starting, so retry after an error.
         let Ok(nodes) = admin.describe_nodes(&[]).await else { continue };
         match nodes.into_iter().find(|node| node.node_id == node_id) {
             Some(node) => last = node,
@@ -44,17 +44,18 @@ pub(crate) async fn wait_for_node(
     }
 }
 
-/// What was begun, and what is left.
+/// The moves that a rebalance started, and the work that remains.
 #[derive(Debug, Default)]
 pub(crate) struct Evened {
     pub(crate) replicas: u64,
     pub(crate) bytes: u64,
     pub(crate) leaders: u64,
-    /// `None`: the cluster is even.
+    /// The remaining plan, or `None` if the cluster is balanced.
     pub(crate) left: Option<RebalancePlan>,
 }
 
-/// Moves replicas and leaders until the cluster is even, or time is up. `tell` is shown each plan.
+/// Moves replicas and leaders until the cluster is balanced or the deadline passes. `on_progress`
+/// gets each plan.
 pub(crate) async fn even_out(
     admin: &Admin,
     replication: u32,
@@ -76,7 +77,7 @@ pub(crate) async fn even_out(
     }
 }
 
-/// The next few changes of a plan. What fails is in the next plan again.
+/// Starts the next few changes of a plan. Failed ones reappear in the next plan.
 async fn step(admin: &Admin, plan: &RebalancePlan, done: &mut Evened) {
     let room = AT_ONCE.saturating_sub(usize::try_from(plan.under_way).unwrap_or(AT_ONCE));
     let (orders, moves): (Vec<&PlannedChange>, Vec<&PlannedChange>) =

@@ -1,15 +1,15 @@
-//! CloudEvents 1.0: a JSON object becomes a record, and the record the object again.
+//! Converts between CloudEvents 1.0 JSON objects and records.
 //!
-//! Binary mode, as the Kafka binding has it: the value is the data as its type says, every
-//! attribute is a header `ce_NAME`, `datacontenttype` is the header `content-type`, and `time` is
-//! the record's timestamp. JSON is kept as it was written (numbers are not read and printed again),
-//! so that the object given back equals the one taken, up to the order of its keys.
+//! Records use the binary mode of the Kafka binding: the value is the data, each attribute is a
+//! header `ce_NAME`, `datacontenttype` is the header `content-type`, and `time` is also the
+//! record's timestamp. JSON values are kept verbatim (numbers are not reformatted), so a round trip
+//! preserves the object except for the order of its keys.
 //!
-//! Some things have no place in the binding and get a header of our own, set only where needed:
-//! which attributes were not strings (`quipu_ce_json`) or null (`quipu_ce_null`), and how the data
-//! stood in the object (`quipu_ce_data`).
+//! Quipu adds its own headers, only when needed, for what the binding can't express: attributes
+//! that were not strings (`quipu_ce_json`) or were null (`quipu_ce_null`), and the encoding of the
+//! data (`quipu_ce_data`).
 //!
-//! Records in structured mode, whose value is the whole event, are read too.
+//! Records in structured mode, whose value is the whole event, can be read too.
 
 use std::fmt;
 
@@ -26,12 +26,12 @@ use crate::rfc3339;
 
 const ATTRIBUTE_PREFIX: &str = "ce_";
 const CONTENT_TYPE: &str = "content-type";
-/// Names, separated by commas, of the attributes whose header holds JSON instead of text.
+/// Header with the comma-separated names of attributes whose values are JSON instead of text.
 const JSON_ATTRIBUTES: &str = "quipu_ce_json";
-/// Names, separated by commas, of the members that were null. To CloudEvents they are not there.
+/// Header with the comma-separated names of null members, which CloudEvents treats as absent.
 const NULL_MEMBERS: &str = "quipu_ce_null";
-/// `base64` where the event had `data_base64`; `text` where the value is the text of a string that
-/// would be taken for JSON.
+/// Header with the data's encoding: `base64` if the event had `data_base64`, or `text` if the value
+/// is a string's content that would be mistaken for JSON.
 const DATA_FORM: &str = "quipu_ce_data";
 const REQUIRED: [&str; 4] = ["specversion", "id", "source", "type"];
 
@@ -46,7 +46,7 @@ pub(crate) struct EventRecord {
     pub(crate) timestamp_ms: Option<i64>,
 }
 
-/// Why a line is not an event, or a record none.
+/// A JSON object or a record is not a valid CloudEvent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct EventError(String);
 
@@ -62,14 +62,14 @@ fn refused<T>(why: impl Into<String>) -> Result<T, EventError> {
     Err(EventError(why.into()))
 }
 
-/// Whether a header of this name says something of an event, so that no other may have the name.
+/// Whether this header name is reserved for the encoding of events.
 pub(crate) fn is_header_of_events(name: &[u8]) -> bool {
     [ATTRIBUTE_PREFIX, CONTENT_TYPE, JSON_ATTRIBUTES, NULL_MEMBERS, DATA_FORM].iter().any(|own| {
         name == own.as_bytes() || (own.ends_with('_') && name.starts_with(own.as_bytes()))
     })
 }
 
-/// Makes a record of one JSON object.
+/// Converts one CloudEvents JSON object to a record.
 pub(crate) fn record_of_line(line: &[u8]) -> Result<EventRecord, EventError> {
     let fields = JsonFields::read(line).map_err(EventError)?;
     check_required(&fields)?;
@@ -124,7 +124,7 @@ pub(crate) fn record_of_line(line: &[u8]) -> Result<EventRecord, EventError> {
     Ok(record)
 }
 
-/// Makes the JSON object of a record, without a line end.
+/// Converts a record to a CloudEvents JSON object on one line, without a line feed.
 pub(crate) fn line_of_record(
     headers: &[Header],
     value: Option<&[u8]>,
@@ -177,29 +177,29 @@ pub(crate) fn line_of_record(
     Ok(line)
 }
 
-/// What a content type says of the format of a whole event: `+json`, `+avro`, `-batch+json`. `None`
-/// where it is the type of the data.
+/// Returns the format suffix of a structured-mode content type: `+json`, `+avro`, `-batch+json`.
+/// Returns `None` for any other content type, which describes only the data.
 fn event_format(content_type: &str) -> Option<&str> {
     const EVENT: &str = "application/cloudevents";
     let media_type = content_type.split(';').next().unwrap_or_default().trim();
     let (start, format) = media_type.split_at_checked(EVENT.len())?;
     start.eq_ignore_ascii_case(EVENT).then_some(match format {
-        // What names no format is JSON, as everybody writes it.
+        // Without a suffix, assume JSON, as is common practice.
         "" => "+json",
         _ if format.eq_ignore_ascii_case("+json") => "+json",
         _ => format,
     })
 }
 
-/// Whether the value is the event that the headers tell of: they may be there in structured mode,
-/// too. The data of an event may itself be one, but has another id.
+/// Whether the value is the same event that the `ce_` headers describe, since structured mode may
+/// have those headers too. An event's data may itself be an event, but with another id.
 fn holds_event(value: Option<&[u8]>, id: Option<&str>, source: Option<&str>) -> bool {
     let Ok(fields) = JsonFields::read(value.unwrap_or_default()) else { return false };
     let text = |name| fields.get(name).and_then(|raw| text_of(name, raw).ok());
     text("id").as_deref() == id && text("source").as_deref() == source
 }
 
-/// The event that stands in the value of a record in structured mode.
+/// Extracts the event from the value of a structured-mode record.
 fn line_of_structured(format: &str, value: Option<&[u8]>) -> Result<String, EventError> {
     if format != "+json" {
         return refused(format!(
@@ -222,14 +222,14 @@ fn header_text(header: &Header) -> Result<(&str, &str), EventError> {
     }
 }
 
-/// The bytes that `data` stands for, and their form where `push_data` could not tell it.
+/// Returns the record value for `data`, and a [`DATA_FORM`] if `push_data` could not infer it.
 fn value_of_data(
     raw: &RawValue,
     content_type: Option<&str>,
 ) -> Result<(Bytes, Option<&'static str>), EventError> {
     let json = Bytes::copy_from_slice(raw.get().as_bytes());
     let is_string = json.first() == Some(&b'"');
-    let Some(content_type) = content_type.filter(|it| is_string && !is_json_type(it)) else {
+    let Some(content_type) = content_type.filter(|media_type| is_string && !is_json_type(media_type)) else {
         return Ok((json, None));
     };
     let text = text_of("data", raw)?;
@@ -238,8 +238,8 @@ fn value_of_data(
     Ok((Bytes::from(text), form))
 }
 
-/// `data` without a form of its own is JSON if it can be: so it was stored before texts were stored
-/// as they are.
+/// Appends the `data` or `data_base64` member. A value without a [`DATA_FORM`] is treated as JSON
+/// if it parses, which also covers records of release 0.2, where strings kept their quotes.
 fn push_data(line: &mut String, value: &[u8], form: &str, content_type: Option<&str>) {
     let text = str::from_utf8(value).ok().filter(|_| form != "base64");
     let Some(text) = text else {
@@ -249,14 +249,15 @@ fn push_data(line: &mut String, value: &[u8], form: &str, content_type: Option<&
         let json = String::from_utf8(one_line(value)).expect("it is a text without some blanks");
         push_field(line, "data", &json);
     } else if form != "text" && content_type.is_some_and(is_json_type) {
-        // Not what its type says. As a string it would become JSON that it is not.
+        // The content type claims JSON, but the value is not. Emitting a string would wrongly turn
+        // it into valid JSON.
         push_field(line, "data_base64", &json_string(&BASE64.encode(value)));
     } else {
         push_field(line, "data", &json_string(text));
     }
 }
 
-/// `json` as it is, unless it spans lines.
+/// Returns `json` unchanged, or minified if it spans several lines.
 fn one_line(json: &[u8]) -> Vec<u8> {
     if json.iter().any(|byte| matches!(byte, b'\n' | b'\r')) {
         return on_one_line(json);
@@ -285,16 +286,16 @@ fn is_null(raw: &RawValue) -> bool {
     raw.get() == "null"
 }
 
-/// `*/json` and `*/*+json`.
+/// Matches `*/json` and `*/*+json`.
 fn is_json_type(content_type: &str) -> bool {
     let media_type = content_type.split(';').next().unwrap_or_default().trim();
     let subtype = media_type.rsplit('/').next().unwrap_or_default().to_ascii_lowercase();
     subtype == "json" || subtype.ends_with("+json")
 }
 
-/// Texts are stored in UTF-8. One whose type declares another encoding would be misread.
+/// Rejects text whose declared charset would misread it, since text is stored as UTF-8.
 fn check_charset(content_type: &str, text: &str) -> Result<(), EventError> {
-    let parameters = content_type.split(';').skip(1).filter_map(|it| it.split_once('='));
+    let parameters = content_type.split(';').skip(1).filter_map(|parameter| parameter.split_once('='));
     let charset =
         parameters.into_iter().find(|(name, _)| name.trim().eq_ignore_ascii_case("charset"));
     let Some((_, charset)) = charset else { return Ok(()) };
@@ -309,7 +310,8 @@ fn check_charset(content_type: &str, text: &str) -> Result<(), EventError> {
     ))
 }
 
-/// What CloudEvents allows. A record's headers may have other names: they are read as they are.
+/// Checks an attribute name against the CloudEvents rules. Only input is checked: headers of stored
+/// records are printed whatever their names.
 fn check_name(name: &str) -> Result<(), EventError> {
     let is_name = name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
     if (is_name && !name.is_empty()) || name == "data_base64" {
@@ -322,7 +324,7 @@ fn check_name(name: &str) -> Result<(), EventError> {
     ))
 }
 
-/// The bytes of an attribute's header, and whether they are JSON (all but strings are).
+/// Returns an attribute's header value, and whether it is JSON (true for all but strings).
 fn attribute(name: &str, raw: &RawValue) -> Result<(Bytes, bool), EventError> {
     match raw.get().as_bytes().first() {
         Some(b'"') => Ok((Bytes::from(text_of(name, raw)?), false)),
@@ -509,7 +511,7 @@ mod tests {
             (r#","datacontenttype":"text/plain","data":"\"quoted\""}"#, "\"quoted\""),
             (r#","datacontenttype":"text/plain","data":""}"#, ""),
             (r#","datacontenttype":"application/cbor","data_base64":"AQI="}"#, "\u{1}\u{2}"),
-            // These are JSON, and a string among them keeps its quotes.
+            // These are stored as JSON, so a string keeps its quotes.
             (r#","data":"a"}"#, "\"a\""),
             (r#","datacontenttype":"application/json; charset=utf-8","data":"a"}"#, "\"a\""),
             (r#","datacontenttype":"application/vnd.x+json","data":"a"}"#, "\"a\""),
@@ -536,7 +538,7 @@ mod tests {
 
     #[test]
     fn what_0_2_stored_reads_as_before() {
-        // Texts stood in the value with their quotes, null attributes in headers of their own.
+        // Release 0.2 stored strings with their quotes, and null attributes as headers.
         let headers = [
             Header::new("ce_specversion", "1.0"),
             Header::new("ce_Odd-Name", "x"),

@@ -1,4 +1,4 @@
-//! How a command ends: its exit code, and the errors that have one of their own.
+//! Maps errors to exit codes and messages.
 
 use std::fmt;
 
@@ -11,23 +11,23 @@ use crate::output::PipeClosed;
 
 /// The operation or the verdict failed.
 const FAILED: u8 = 1;
-/// The command line makes no sense.
+/// The command line is invalid.
 pub(crate) const USAGE: u8 = 2;
-/// No node could be reached, or what was asked for may have happened.
+/// No node was reachable, or the outcome of the operation is unknown.
 const UNKNOWN: u8 = 3;
-/// By Ctrl-C or SIGTERM: as shells report a process that an interrupt ended.
+/// Ctrl-C or SIGTERM. Shells use the same code for a process ended by SIGINT.
 pub(crate) const INTERRUPTED: u8 = 130;
 
-/// An error that is no other's: the command line, an interrupt, or a failure told in full already.
+/// An error of the command itself, as opposed to one from the client library.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Failure {
-    /// The command line makes no sense in a way that clap can't see.
+    /// The command line is invalid in a way that clap can't detect.
     Usage(String),
     /// Ctrl-C or SIGTERM.
     Interrupted,
-    /// What went wrong is printed; only the exit code is left to say.
+    /// The error was already printed, so only the exit code remains.
     Reported,
-    /// As `Reported`, and what was asked for may have happened.
+    /// Like `Reported`, but the outcome of the operation is unknown.
     ReportedUnknown,
 }
 
@@ -43,7 +43,6 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// A usage error.
 pub(crate) fn usage<T>(what: impl Into<String>) -> anyhow::Result<T> {
     Err(Failure::Usage(what.into()).into())
 }
@@ -70,8 +69,7 @@ pub(crate) fn exit_code(error: &anyhow::Error) -> u8 {
     FAILED
 }
 
-/// Everything that an error says, each thing once: a cause that its effect has told already is left
-/// out.
+/// Joins the messages of an error chain, omitting a cause that the text so far already ends with.
 pub(crate) fn text(error: &anyhow::Error) -> String {
     let mut text = String::new();
     for cause in error.chain().map(ToString::to_string) {
@@ -84,12 +82,12 @@ pub(crate) fn text(error: &anyhow::Error) -> String {
     text
 }
 
-/// Whether the same may go well later, without a change.
+/// Whether the same request may succeed later.
 pub(crate) fn may_pass(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| facts(cause).is_some_and(|facts| facts.retriable))
 }
 
-/// Whether there is anything left to say about an error.
+/// Whether the error needs no message, because it was printed already or stdout was closed.
 pub(crate) fn is_told(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| {
         let failure = cause.downcast_ref::<Failure>();
@@ -98,7 +96,7 @@ pub(crate) fn is_told(error: &anyhow::Error) -> bool {
     })
 }
 
-/// What the client library says of an error of its own.
+/// The classification that all errors of the client library provide.
 struct Facts {
     code: Code,
     outcome: Outcome,

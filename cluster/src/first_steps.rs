@@ -1,5 +1,5 @@
-//! What a newcomer may type next: after `quipu` alone, after the demo, and after the first start of
-//! a local cluster. Each command works at the moment at which it is shown.
+//! Suggested commands for new users, shown after a bare `quipu`, the demo, and the first
+//! `cluster up`. Each command works at the moment it is shown.
 
 use crate::args::GlobalArgs;
 use crate::local::layout::{ClusterDir, DIR_DEFAULT};
@@ -13,7 +13,7 @@ pub(crate) const COMMANDS: &str = "  \
   echo placed | quipu append orders --key o-1   append a record
   quipu read orders                             read all records";
 
-/// What `quipu` prints if nothing follows it.
+/// Returns the text that `quipu` prints without arguments.
 pub(crate) fn overview() -> String {
     let steps = as_typed(COMMANDS);
     let program = program();
@@ -37,11 +37,11 @@ pub(crate) fn after_demo() -> String {
     )
 }
 
-/// What `cluster up` prints after it has formed a cluster of so many nodes.
+/// Returns the text that `cluster up` prints after it has bootstrapped a cluster.
 pub(crate) fn after_up(global: &GlobalArgs, nodes: usize) -> String {
     let dir = global.dir.as_ref().map(|dir| format!(" --dir {}", dir.display()));
     let quipu = format!("{}{}", program(), dir.unwrap_or_default());
-    // Fewer than three nodes have no majority without one.
+    // With fewer than three nodes, killing one loses the majority.
     let kill = match nodes {
         0..3 => String::new(),
         _ => format!("  {quipu} cluster kill 1       # then read again: nothing is lost\n"),
@@ -60,7 +60,8 @@ fn as_typed(commands: &str) -> String {
     commands.replace("quipu ", &format!("{} ", program()))
 }
 
-/// This program as it was typed, so that its commands work where it is not on the path.
+/// Returns this program's name as it was typed, so the suggestions work even if it is not on
+/// `$PATH`.
 fn program() -> String {
     let typed = std::env::args().next().filter(|typed| typed.contains('/'));
     typed.unwrap_or_else(|| "quipu".to_owned())
@@ -85,7 +86,7 @@ mod tests {
         let mut taken = 0;
         for text in [overview(), after_demo(), after_up(&global, 3)] {
             for line in text.lines().filter(|line| line.starts_with("  ")) {
-                // The comment of a line is behind several blanks.
+                // Several spaces separate a command from its description.
                 let command = line.trim_start().split("  ").next().unwrap();
                 let command = command.rsplit("| ").next().unwrap();
                 let cli = Cli::try_parse_from(command.split(' '));

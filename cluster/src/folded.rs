@@ -1,4 +1,4 @@
-//! The state of a key by a fold, as an aggregate of the client library, and how two states differ.
+//! Folds a key's events into a JSON state (an `Aggregate` of the client library), and diffs states.
 
 use std::sync::Arc;
 
@@ -12,19 +12,19 @@ use serde_json::Value;
 /// Events after which a load stores a snapshot.
 const SNAPSHOT_EVERY: u64 = 100;
 
-/// What some events add up to.
+/// The state that results from folding a sequence of events.
 #[derive(Clone)]
 pub(crate) struct Folded {
     fold: Arc<Fold>,
     pub(crate) json: Value,
-    /// Events that could not be merged.
+    /// Number of events skipped because they could not be merged.
     pub(crate) unused: u64,
 }
 
 /// One field that differs. A side that lacks it is `None`.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct Change<'a> {
-    /// The names that lead to it.
+    /// The field names from the root to this field.
     pub(crate) path: Vec<String>,
     pub(crate) from: Option<&'a Value>,
     pub(crate) to: Option<&'a Value>,
@@ -69,7 +69,7 @@ impl Aggregate for Folded {
 
 /// The fields that differ, by their paths. A list counts as one value.
 pub(crate) fn changes<'a>(from: &'a Value, to: &'a Value) -> Vec<Change<'a>> {
-    let state = |it: &'a Value| Some(it).filter(|it| !it.is_null());
+    let state = |value: &'a Value| Some(value).filter(|value| !value.is_null());
     let mut open = vec![Change { path: Vec::new(), from: state(from), to: state(to) }];
     let mut found = Vec::new();
     while let Some(change) = open.pop() {

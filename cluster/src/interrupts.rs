@@ -1,7 +1,7 @@
-//! Ctrl-C and its like, for commands that clean up behind themselves.
+//! Handles SIGINT, SIGTERM and SIGHUP for commands that need to clean up.
 //!
-//! The others end at once, as the system has it. These have a moment for it: a second signal ends
-//! them at once, too, and so does the end of that moment, whatever they wait for.
+//! Other commands keep the default handlers and exit immediately. These get a short grace period; a
+//! second signal or the end of that period exits the process, whatever it is waiting for.
 
 use std::time::Duration;
 
@@ -12,18 +12,18 @@ use tokio::time::sleep;
 
 use crate::failure::INTERRUPTED;
 
-/// Time to clean up, after which the process ends.
+/// The grace period, after which the process exits.
 const CLEAN_UP_WITHIN: Duration = Duration::from_millis(1_800);
 
-/// What may be waited for the cluster's answer while cleaning up.
+/// The part of the grace period that may be spent waiting for the cluster.
 pub(crate) const LAST_ANSWER_WITHIN: Duration = Duration::from_millis(1_200);
 const _: () = assert!(LAST_ANSWER_WITHIN.as_millis() < CLEAN_UP_WITHIN.as_millis());
 
-/// Tells of the first signal that ends a command from outside.
+/// Notifies a command of the first termination signal.
 pub(crate) struct Interrupts(watch::Receiver<bool>);
 
 impl Interrupts {
-    /// From now on, for the whole process.
+    /// Installs the signal handlers for the whole process.
     pub(crate) fn listen() -> anyhow::Result<Interrupts> {
         let listen = |kind| signal(kind).context("can't listen for signals");
         let mut signals = [
@@ -44,15 +44,15 @@ impl Interrupts {
         Ok(Interrupts(interrupts))
     }
 
-    /// Whether one has come.
+    /// Whether a signal has arrived.
     pub(crate) fn have_come(&self) -> bool {
         *self.0.borrow()
     }
 
-    /// Waits for the first of them; at once if it has come.
+    /// Waits for the first signal, or returns immediately if it has already arrived.
     pub(crate) async fn next(&mut self) {
         if self.0.wait_for(|heard| *heard).await.is_err() {
-            // Whoever listened is gone with the runtime.
+            // The signal task is gone, so the runtime is shutting down.
             std::future::pending::<()>().await;
         }
     }

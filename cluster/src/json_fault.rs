@@ -1,7 +1,7 @@
-//! What serde_json has to say of one line, without the line number it counts itself: the line's
-//! own number is told by whoever read it.
+//! Formats `serde_json` errors without their line number, which is relative to one record. The
+//! caller adds the line number within the input.
 
-/// Of a line, where it is wrong.
+/// Bytes of input quoted from the position of the error.
 const SHOWN_BYTES: usize = 16;
 
 /// The error's text, with the column but without the line.
@@ -13,10 +13,10 @@ pub(crate) fn text(error: &serde_json::Error) -> String {
     }
 }
 
-/// The same, and what stands there in `line`.
+/// Like [`text`], followed by an excerpt of `line` at the error.
 pub(crate) fn text_in(error: &serde_json::Error, line: &[u8]) -> String {
     let text = text(error);
-    // Of most faults the column is that of the byte that is wrong, counted from 1.
+    // For most errors, the column is the 1-based position of the offending byte.
     let from = error.column().saturating_sub(1).min(line.len());
     let until = line.len().min(from + SHOWN_BYTES);
     match String::from_utf8_lossy(&line[from..until]).trim() {

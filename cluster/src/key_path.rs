@@ -1,7 +1,7 @@
-//! A path to a value inside a JSON object, as `jq` writes it: `.subject`, `.data.items[0].id`.
+//! A `jq`-style path into a JSON object: `.subject`, `.data.items[0].id`.
 //!
-//! Used to take a record's key out of its line. A line that lacks the path is an error, not a
-//! record without a key: without its key it would land in any partition, out of order.
+//! Paths extract a record's key from its line. A missing path is an error, because a record without
+//! its key would go to an arbitrary partition and lose its order.
 
 use std::fmt;
 
@@ -20,7 +20,7 @@ enum Step {
     Element(usize),
 }
 
-/// Why a text is not a path, or a line has no key there.
+/// A path is malformed, or a line has no usable value at the path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct KeyPathError(String);
 
@@ -67,13 +67,12 @@ impl fmt::Display for KeyPath {
 }
 
 impl KeyPath {
-    /// The key that stands at this path of `line`: the text of a string, a number or boolean as
-    /// it is written.
+    /// Returns the key at this path in `line`: a string's content, or a number or boolean verbatim.
     pub(crate) fn key_of(&self, line: &[u8]) -> Result<Vec<u8>, KeyPathError> {
         self.text_of(line, "key")
     }
 
-    /// The same of anything else; `what` says what it is for.
+    /// Like [`KeyPath::key_of`] for any value; `what` names its purpose in error messages.
     pub(crate) fn text_of(&self, line: &[u8], what: &str) -> Result<Vec<u8>, KeyPathError> {
         let mut raw: &RawValue = serde_json::from_slice(line).map_err(|error| {
             KeyPathError(format!("not JSON: {}", json_fault::text_in(&error, line)))

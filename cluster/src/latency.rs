@@ -1,16 +1,16 @@
-//! How long something took, over many times: percentiles from a histogram of fixed size.
+//! Latency percentiles from a fixed-size HDR histogram.
 
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
-/// What is longer counts as this long: a delivery is given up long before.
+/// Longer latencies are clamped to this. Deliveries normally time out much earlier.
 const LATENCY_MAX: Duration = Duration::from_secs(600);
 
-/// Digits that a percentile is exact to.
+/// Precision of the percentiles.
 const SIGNIFICANT_DIGITS: u8 = 3;
 
-/// Durations in microseconds.
+/// A histogram of durations in microseconds.
 #[derive(Debug, Clone)]
 pub(crate) struct Latencies(Histogram<u64>);
 
@@ -29,34 +29,34 @@ impl Latencies {
         self.0.reset();
     }
 
-    /// How many there are.
     pub(crate) fn count(&self) -> u64 {
         self.0.len()
     }
 
-    /// Milliseconds below which the given part (0.99) lies, to a hundredth; 0 if there is none.
+    /// Returns the latency at quantile `part` (such as 0.99) in milliseconds with two decimals, or
+    /// 0 if empty.
     pub(crate) fn percentile_ms(&self, part: f64) -> f64 {
         milliseconds(self.0.value_at_quantile(part))
     }
 
-    /// The longest, in milliseconds; 0 if there is none.
+    /// Returns the maximum in milliseconds, or 0 if empty.
     pub(crate) fn max_ms(&self) -> f64 {
         milliseconds(self.0.max())
     }
 }
 
-/// To a hundredth.
+/// Converts microseconds to milliseconds with two decimals.
 fn milliseconds(us: u64) -> f64 {
     (f64::from(u32::try_from(us).unwrap_or(u32::MAX)) / 10.0).round() / 100.0
 }
 
-/// How many of `count` there were in each second, to a tenth.
+/// Returns the rate per second with one decimal.
 pub(crate) fn per_second(count: u64, elapsed: Duration) -> f64 {
     let seconds = elapsed.as_secs_f64().max(1e-6);
     (count as f64 / seconds * 10.0).round() / 10.0
 }
 
-/// Seconds, to a thousandth.
+/// Returns seconds with three decimals.
 pub(crate) fn seconds(elapsed: Duration) -> f64 {
     (elapsed.as_secs_f64() * 1_000.0).round() / 1_000.0
 }

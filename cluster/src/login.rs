@@ -1,4 +1,4 @@
-//! How a command logs in: from its options, to those of the client library.
+//! Converts the login flags and environment variables to the client library's `ConnectOptions`.
 
 use std::io::IsTerminal as _;
 use std::path::Path;
@@ -13,17 +13,18 @@ use crate::input::text_file;
 use crate::local::layout::{ClusterDir, DIR_DEFAULT};
 use crate::output::note;
 
-/// Where Debian, Red Hat and others keep the public authorities.
+/// The system CA bundles of Debian, Red Hat and others.
 const OF_THE_SYSTEM: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
-/// Without any login, the owner of a local cluster uses its nodes' certificate.
+/// Builds the TLS and login options. Without credentials, a secure local cluster is accessed with
+/// its node certificate.
 pub(crate) async fn options(global: &GlobalArgs) -> anyhow::Result<ConnectOptions> {
     let (login, secret) = (&global.login, secret(&global.login).await?);
     let dir = ClusterDir::new(global.dir.clone().unwrap_or_else(|| DIR_DEFAULT.into()));
     let local = dir.authority().filter(|_| global.nodes.is_empty());
     let has_login = secret.is_some() || login.tls_certificate.is_some();
-    let of_system = OF_THE_SYSTEM.into_iter().find(|it| has_login && Path::new(it).exists());
+    let of_system = OF_THE_SYSTEM.into_iter().find(|path| has_login && Path::new(path).exists());
     let mut options = match (&login.tls_authority, local, of_system) {
         (Some(file), ..) => ConnectOptions::default().tls(file),
         (_, Some(local), _) if has_login => ConnectOptions::default().tls(local.file()),
@@ -44,7 +45,8 @@ pub(crate) async fn options(global: &GlobalArgs) -> anyhow::Result<ConnectOption
     .client_id("quipu"))
 }
 
-/// The password where there is a user, else the token. It is read once: it may come from a pipe.
+/// Returns the password if a user is given, else the token. The result is cached, because its
+/// source may be a pipe that can be read only once.
 pub(crate) async fn secret(login: &LoginArgs) -> anyhow::Result<Option<Secret>> {
     static READ: OnceCell<Option<Secret>> = OnceCell::const_new();
     let read = async || match (&login.user, &login.password_file, &login.token_file) {
@@ -61,10 +63,10 @@ pub(crate) async fn secret(login: &LoginArgs) -> anyhow::Result<Option<Secret>> 
     READ.get_or_try_init(read).await.cloned()
 }
 
-/// A password for a user that is added.
+/// Reads a new user's password from a file, the environment or a prompt.
 pub(crate) async fn new_password(file: Option<&Path>) -> anyhow::Result<Secret> {
     if let Some(given) = given(file, "QUIPU_NEW_PASSWORD").await? {
-        // A file is read as a line, so the same secret in a variable must be too.
+        // A password file loses its line ending, so the variable must too for both to match.
         let line = given.without_line_end();
         if line.is_some() {
             note("the line end in QUIPU_NEW_PASSWORD is not part of the password");
@@ -81,7 +83,7 @@ pub(crate) async fn new_password(file: Option<&Path>) -> anyhow::Result<Secret> 
 
 async fn given(file: Option<&Path>, variable: &str) -> anyhow::Result<Option<Secret>> {
     let Some(file) = file else {
-        return Ok(std::env::var(variable).ok().filter(|it| !it.is_empty()).map(Secret::from));
+        return Ok(std::env::var(variable).ok().filter(|value| !value.is_empty()).map(Secret::from));
     };
     let text = text_file::read(file).await?;
     match Vec::from_iter(text.split(['\r', '\n']).filter(|line| !line.trim().is_empty()))[..] {

@@ -1,9 +1,9 @@
-//! The command `quipu`: local clusters, topics, append, read, groups, benchmarks and the demo.
+//! The `quipu` command: local clusters, topics, append, read, groups, benchmarks and the demo.
 //!
-//! `args` is the command line, `commands` what each command does with a cluster, `local` the
-//! processes of clusters on this machine, `output` what is printed, `demo` the run with a verdict,
-//! `bench` what is measured, `first_steps` what is shown to a newcomer.
-//! Everything that needs a cluster goes through the client library, as an application would.
+//! `args` defines the command line, and `commands` implements it. `local` manages node processes on
+//! this machine, `output` formats results, `demo` and `bench` are the commands of those names, and
+//! `first_steps` has hints for new users. All access to a cluster goes through the client library,
+//! as in any application.
 
 mod args;
 mod bench;
@@ -31,7 +31,7 @@ use std::process::ExitCode;
 
 use clap::Parser as _;
 
-/// docs/adr/0009-allocator.md
+/// See docs/adr/0009-allocator.md.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -50,7 +50,7 @@ fn main() -> ExitCode {
         }
     };
     let result = runtime.block_on(commands::run(cli));
-    // A read of stdin that nobody waits for any more must not hold the process.
+    // An abandoned blocking read of stdin must not keep the process alive.
     runtime.shutdown_background();
     match result {
         Ok(()) => ExitCode::SUCCESS,

@@ -1,8 +1,7 @@
-//! Where in a partition to begin or to end: `earliest`, `latest`, `17`, `-5`, `@TIME`.
+//! Parses positions in a partition: `earliest`, `latest`, `17`, `-5`, `@TIME`.
 //!
-//! One grammar for `read --from`, `read --to` and `group seek --to`. Parsing is pure: the present
-//! moment is an argument, so that `@-1h` can be tested. What a position means in a partition is
-//! asked of the cluster later.
+//! `read --from`, `read --to` and `group seek --to` share this grammar. The current time is an
+//! argument, so that `@-1h` can be tested. The cluster resolves a position to an offset later.
 
 use std::fmt;
 
@@ -10,7 +9,7 @@ use jiff::civil;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 
-/// What the help says about a position.
+/// The position syntax, for help texts and errors.
 pub(crate) const GRAMMAR: &str = "earliest, latest, an offset (17), -5 for 5 records before the \
     end, @TIME for the first record received from then on, or event@TIME for its timestamp; TIME \
     is RFC 3339, a date, milliseconds since 1970, or relative (-1h)";
@@ -18,16 +17,15 @@ pub(crate) const GRAMMAR: &str = "earliest, latest, an offset (17), -5 for 5 rec
 /// Numbers below this are too short for milliseconds since 1970 and more likely a year.
 pub(crate) const EPOCH_MS_MIN: i64 = 10_000_000_000;
 
-/// A place in a partition.
+/// A position in a partition, not yet resolved to an offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Position {
     /// The log start offset.
     Earliest,
-    /// The end of what may be read when it is asked.
+    /// The high watermark at the time of the lookup.
     Latest,
-    /// This offset.
     Offset(u64),
-    /// So many records before the end.
+    /// This many records before the end.
     BeforeEnd(u64),
     /// The first record whose entry the leader stamped at or after this time.
     EntryTime(Timestamp),
@@ -35,7 +33,7 @@ pub(crate) enum Position {
     EventTime(Timestamp),
 }
 
-/// Why a text is not a position; says what would be one.
+/// A position is malformed. The message gives the expected syntax.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PositionError(String);
 
@@ -86,7 +84,7 @@ impl fmt::Display for Position {
     }
 }
 
-/// For clap: a position relative to the moment the command line is read.
+/// Parses a position relative to the current time, as a clap value parser.
 pub(crate) fn parse_now(text: &str) -> Result<Position, PositionError> {
     Position::parse(text, Timestamp::now())
 }
@@ -99,7 +97,7 @@ fn parse_number(text: &str) -> Result<u64, PositionError> {
     text.parse().map_err(|_| PositionError(format!("`{text}` is larger than any offset")))
 }
 
-/// Times without a zone are UTC, so that a script means the same on every machine.
+/// Parses a time. One without a zone is UTC, so that a script means the same on every machine.
 pub(crate) fn parse_time(text: &str, now: Timestamp) -> Result<Timestamp, PositionError> {
     let refused = |why: String| PositionError(format!("`{text}` is not a time: {why}"));
     if is_number(text) {

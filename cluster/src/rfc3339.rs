@@ -1,12 +1,13 @@
-//! Times as RFC 3339 writes them, and nothing else: `2013-01-05T10:00:00.25+01:00`.
+//! A strict RFC 3339 parser: `2013-01-05T10:00:00.25+01:00`.
 //!
-//! The grammar of section 5.6, with what its notes allow besides: `t` and `z` in lower case, a
-//! space for the `T`. A leap second counts as the second after it. Not read by `jiff::Timestamp`,
-//! which takes much more (no seconds, no colons, names of zones) and ends before the year 10,000.
+//! It accepts the grammar of section 5.6 and the variants in its notes: lower-case `t` and `z`, and
+//! a space for `T`. A leap second counts as the following second. `jiff::Timestamp` is not used
+//! because it accepts much more (no seconds, no colons, zone names) and ends before the year
+//! 10,000.
 
 use jiff::civil::DateTime;
 
-/// Milliseconds since 1970 of a time. `None`: it is not written so.
+/// Returns milliseconds since 1970, or `None` if `text` is not RFC 3339.
 pub(crate) fn milliseconds(text: &str) -> Option<i64> {
     let (date_time, rest) = text.as_bytes().split_at_checked(19)?;
     let is_laid_out = [(4, b"-"), (7, b"-"), (13, b":"), (16, b":")]
@@ -28,7 +29,7 @@ pub(crate) fn milliseconds(text: &str) -> Option<i64> {
     let offset_minutes = offset_minutes(zone)?;
     let local_s = local.duration_since(DateTime::constant(1970, 1, 1, 0, 0, 0, 0)).as_secs();
     let utc_s = local_s - offset_minutes * 60 + i64::from(is_leap);
-    // Only the last second of a day can be followed by one.
+    // A leap second can only follow the last second of a UTC day.
     let is_possible = !is_leap || utc_s % (24 * 60 * 60) == 0;
     is_possible.then_some(utc_s * 1_000 + fraction_ms)
 }
@@ -39,7 +40,7 @@ fn number(digits: &[u8]) -> Option<i16> {
     })
 }
 
-/// Milliseconds of a fraction of any length, and what stands behind it.
+/// Parses an optional fraction of any length. Returns its milliseconds and the remaining bytes.
 fn fraction(rest: &[u8]) -> Option<(i64, &[u8])> {
     let Some(digits) = rest.strip_prefix(b".") else { return Some((0, rest)) };
     let count = digits.iter().take_while(|digit| digit.is_ascii_digit()).count();

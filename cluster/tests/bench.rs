@@ -1,7 +1,5 @@
-//! Short runs of `quipu bench` against real `quipud` processes, so that neither rots: the shape of
-//! what it prints, and that nothing is left behind.
-//!
-//! `quipud` is the one beside the binary under test; `make test` builds both first.
+//! Smoke tests of `quipu bench` against real `quipud` processes: the shape of the output, and that
+//! nothing is left behind.
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
 
@@ -47,8 +45,7 @@ fn appending_is_measured_at_a_cluster_that_lives_as_long_as_the_run() {
     assert_eq!(object["bench"], "append");
     assert_eq!(object["settings"]["rate"], 500);
     assert_eq!(object["runs"].as_array().unwrap().len(), 1);
-    // Three seconds of 500, less what a slow machine needs to begin; what is late is sent all the
-    // same.
+    // Three seconds at 500/s, less the startup time of a slow machine. Late records are still sent.
     assert!((1_200.0..=1_501.0).contains(&median(&object, "acked")), "{object}");
     assert!(median(&object, "failed").abs() < f64::EPSILON);
     let latencies: Vec<f64> = ["p50_ms", "p90_ms", "p99_ms", "p999_ms", "max_ms"]
@@ -59,7 +56,7 @@ fn appending_is_measured_at_a_cluster_that_lives_as_long_as_the_run() {
     for figure in ["server_cpu_s_per_million", "rss_bytes_max", "syncs_per_s"] {
         assert!(median(&object, figure) > 0.0, "{figure}");
     }
-    // Three copies are written, and what frames them.
+    // Three replicas are written, plus framing.
     assert!(median(&object, "disk_bytes_per_byte") > 3.0, "{object}");
     let nodes = object["runs"][0]["nodes"].as_array().unwrap();
     let numbers: Vec<u64> = nodes.iter().map(|node| node["node"].as_u64().unwrap()).collect();
@@ -73,8 +70,8 @@ fn readers_get_what_is_appended() {
     let folder = tempfile::tempdir().unwrap();
     let run = "read --mode tail --rate 300 --readers 2 --partitions 2 --seconds 2 --warmup 1";
     let tail = object(&bench(folder.path(), run).output().unwrap());
-    // Two readers of three seconds of 300, less what a slow machine needs to begin. Each gets every
-    // record, or the bench fails.
+    // Two readers of three seconds at 300/s, less the startup time of a slow machine. The benchmark
+    // itself fails unless each reader gets every record.
     assert!((1_400.0..=1_802.0).contains(&median(&tail, "acked")), "{tail}");
     assert!(median(&tail, "p50_ms") > 0.0);
 }
@@ -94,7 +91,7 @@ fn a_killed_leader_is_replaced_and_the_time_is_told() {
     let folder = tempfile::tempdir().unwrap();
     let run = "failover --rounds 1 --partitions 3";
     let failover = object(&bench(folder.path(), run).output().unwrap());
-    // Whoever leads most of three partitions leads one.
+    // The node that leads the most of three partitions leads at least one.
     assert!(median(&failover, "failovers") >= 1.0, "{failover}");
     assert!(median(&failover, "elections_lost").abs() < f64::EPSILON, "{failover}");
     assert!(median(&failover, "p50_ms") > 0.0, "{failover}");
@@ -151,7 +148,7 @@ fn an_interrupted_bench_leaves_nothing_behind() {
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0, "the data is gone");
 }
 
-/// The processes that the cluster's file names.
+/// Returns the pids recorded in `cluster.json`.
 fn node_pids(below: &Path) -> Vec<u64> {
     let Some(Ok(folder)) = fs::read_dir(below).unwrap().next() else { return Vec::new() };
     let Ok(text) = fs::read_to_string(folder.path().join("cluster.json")) else {

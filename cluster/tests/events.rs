@@ -1,4 +1,4 @@
-//! The commands for events on the flights, against what this file computes from their JSON alone.
+//! Tests the event commands on the flights, against results computed here from the JSON alone.
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
 
@@ -21,7 +21,7 @@ fn ids<'a>(events: impl IntoIterator<Item = &'a Value>) -> Vec<&'a str> {
     events.into_iter().map(|event| event["id"].as_str().unwrap()).collect()
 }
 
-/// Runs a command whose arguments have no blanks, and reads its lines of JSON.
+/// Runs a command whose arguments contain no spaces, and parses its JSON lines.
 fn ask(local: &Local, command: &str) -> Vec<Value> {
     values(&local.succeed(&words(command), ""))
 }
@@ -37,7 +37,7 @@ fn the_flights_are_filtered_found_traced_and_folded_as_their_file_says() {
     let file = local.succeed(&["demo", "--print-events"], "");
     ask(&local, "topic create flights -p 6 --set keys=indexed --set ids=unique -o json");
     let append = words("append flights --cloudevents --key-path .subject");
-    // A job that is started again.
+    // Simulates a job that is restarted and appends its first events again.
     local.succeed(&append, Vec::from_iter(file.lines().take(5_000)).join("\n"));
     local.succeed(&append, &file);
     assert!(local.fail(&["get", "x"], "").contains("no topic indexes its events"));
@@ -53,11 +53,11 @@ fn the_flights_are_filtered_found_traced_and_folded_as_their_file_says() {
             std::slice::from_ref(event)
         );
         // Each event of an aircraft is caused by the one before it.
-        let story = flights.iter().filter(|it| it["subject"] == event["subject"]);
+        let story = flights.iter().filter(|other| other["subject"] == event["subject"]);
         assert_eq!(ids(&ask(&local, &format!("trace {id} -o json"))), ids(story));
     }
     assert!(local.fail(&["get", "x"], "").contains("there is no event \"x\" in flights"));
-    let aircraft = Vec::from_iter(flights.iter().filter(|it| it["subject"] == AIRCRAFT));
+    let aircraft = Vec::from_iter(flights.iter().filter(|event| event["subject"] == AIRCRAFT));
     states(&local, &aircraft);
     folds(&local, &aircraft, &folder.path().join("rules"));
     assert!(local.fail(&["append", "flights"], "no id").contains("needs an event id"));
@@ -66,8 +66,8 @@ fn the_flights_are_filtered_found_traced_and_folded_as_their_file_says() {
 }
 
 fn filters(local: &Local, flights: &[Value]) {
-    let is_late = |it: &&Value| {
-        it["type"] == "flight.departed" && it["data"]["dep_delay_min"].as_i64() > Some(120)
+    let is_late = |event: &&Value| {
+        event["type"] == "flight.departed" && event["data"]["dep_delay_min"].as_i64() > Some(120)
     };
     let late = BTreeSet::from_iter(ids(flights.iter().filter(is_late)));
     assert!(late.len() > 50);
@@ -84,10 +84,10 @@ fn filters(local: &Local, flights: &[Value]) {
 
 fn states(local: &Local, events: &[&Value]) {
     let merged = |count| -> Value {
-        let fields = events[..count].iter().flat_map(|it| it["data"].as_object().unwrap().clone());
+        let fields = events[..count].iter().flat_map(|event| event["data"].as_object().unwrap().clone());
         Value::Object(fields.collect())
     };
-    let version = events.partition_point(|it| it["time"].as_str() <= Some(MOMENT));
+    let version = events.partition_point(|event| event["time"].as_str() <= Some(MOMENT));
     let (then, now) = (merged(version), merged(events.len()));
     let of = format!("flights --key {AIRCRAFT} -o json");
     for at in [format!("--at {MOMENT}"), format!("--at-version {version}")] {
@@ -96,7 +96,7 @@ fn states(local: &Local, events: &[&Value]) {
     }
     assert_eq!(ask(local, &format!("state {of}"))[0]["state"], now);
     let history = ask(local, &format!("history {of}"));
-    assert_eq!(ids(history.iter().map(|it| &it["event"])), ids(events.iter().copied()));
+    assert_eq!(ids(history.iter().map(|entry| &entry["event"])), ids(events.iter().copied()));
 
     let diff = ask(local, &format!("diff {of} --from {MOMENT}"));
     let changed = now.as_object().unwrap().keys().filter(|name| then[name] != now[name]);
@@ -111,10 +111,10 @@ fn states(local: &Local, events: &[&Value]) {
     assert!(backwards.contains("--from is later than --to"));
 }
 
-/// As editors save a file.
+/// Checks `--fold` with rule files in the encodings and line endings that editors produce.
 fn folds(local: &Local, events: &[&Value], file: &Path) {
     let rules = "# Köln\nevents += 1\n\ndelay += data.dep_delay_min\n";
-    let delay: i64 = events.iter().filter_map(|it| it["data"]["dep_delay_min"].as_i64()).sum();
+    let delay: i64 = events.iter().filter_map(|event| event["data"]["dep_delay_min"].as_i64()).sum();
     let marked = format!("\u{feff}{}", rules.replace('\n', "\r\n"));
     let wide = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
     let state = format!("state flights -k {AIRCRAFT} -o json --fold {}", file.display());
@@ -153,7 +153,7 @@ fn a_story_over_two_topics_is_drawn_and_followed() {
         append(topic, id, cause);
     }
     let tree = local.succeed(&["trace", "placed"], "");
-    let drawn = Vec::from_iter(tree.lines().skip(1).map(|it| it.split("  ").next().unwrap()));
+    let drawn = Vec::from_iter(tree.lines().skip(1).map(|line| line.split("  ").next().unwrap()));
     assert_eq!(drawn, ["○ cart", "● placed", "├─● billed", "│ ● paid", "└─● packed"]);
     let diagram = local.succeed(&["trace", "placed", "--mermaid"], "");
     assert!(diagram.contains("e1 --> e4[\"packed<br>#34;#93;") && !tree.contains('\u{1b}'));

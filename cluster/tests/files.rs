@@ -1,6 +1,6 @@
-//! Files as people have them, appended to a real `quipud` and read back: the same records in every
-//! form, or an error that names line and cause. Then pipes: what is told while they are open, and
-//! how they end.
+//! Tests `quipu append` against a real `quipud`. Each file layout and encoding must give the same
+//! records, or an error with line and cause. Open pipes must report errors promptly and end
+//! cleanly.
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
 
@@ -12,7 +12,7 @@ use std::process::Child;
 use local::{Local, free_port};
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Some events of the flights, as they are.
+/// Returns the first flight events verbatim.
 fn flights() -> Vec<String> {
     let flights = include_bytes!("../data/flights.ndjson.zst");
     let lines = String::from_utf8(zstd::decode_all(&flights[..]).unwrap()).unwrap();
@@ -63,7 +63,7 @@ fn a_file_gives_the_same_records_in_every_form() {
         assert_eq!(events(name), clean, "{name}");
     }
 
-    // What was printed is appended again, and is the same.
+    // An export that is appended again gives the same records.
     let printed = local.succeed(&["read", "clean", "-o", "json"], "");
     for (name, input) in [("again", printed.clone()), ("windows-2", printed.replace('\n', "\r\n"))]
     {

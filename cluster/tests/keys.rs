@@ -1,5 +1,5 @@
-//! `quipu append --expect-version` and `quipu read --key` against a real `quipud`: what a shell
-//! script of an event-sourced program relies on.
+//! Tests `quipu append --expect-version` and `quipu read --key` against a real `quipud`, as an
+//! event-sourced shell script would use them.
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
 

@@ -1,14 +1,14 @@
-//! What README.md and the pages below `docs` tell a reader to type works, and prints what they
-//! show.
+//! Checks that the commands in README.md and under `docs` work and print what the pages show.
 //!
-//! A block of code says after its fence what it is. `sh` and `console` run, all in one folder with
-//! one local cluster, unless a second word, which no reader sees, says what else they need:
+//! The first word after a code fence is the language. `sh` and `console` blocks run in one shared
+//! directory with one local cluster, unless a second word, which is not rendered, names a
+//! requirement:
 //!
-//! - `0.1`: a local cluster of that release, which they get;
-//! - `build` (this source, and minutes), `hosts` (several machines) or `containers`: they don't
-//!   run, but our programs must take the commands.
+//! - `0.1` or `secure`: the block runs against a cluster of that release, or with TLS;
+//! - `build` (the source tree and minutes of time), `hosts` (several machines) or `containers`: the
+//!   block does not run, but our programs must accept its arguments.
 //!
-//! `text` is for the eye. Blocks of `hex` are tested beside their formats (`node/core`,
+//! `text` blocks are not checked. `hex` blocks are tested next to their formats (`node/core`,
 //! `proto/batch`, `node/storage/src/keys.rs`).
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
@@ -26,16 +26,16 @@ use std::process::{Command, Output};
 use blocks::Block;
 use room::Room;
 
-/// Second words after a fence of `sh` or `console`.
+/// Fence words that mark a shell block as not runnable here.
 const NEEDS: [&str; 3] = ["build", "hosts", "containers"];
 
-/// The second word of blocks that need a cluster of this release.
+/// The fence word of blocks that need a cluster of this release.
 const OLD: &str = "0.1";
 
 /// Marks blocks that need a cluster with TLS, and so a folder of their own.
 const SECURE: &str = "secure";
 
-/// Commands of blocks that don't run, and that are not ours to check.
+/// Third-party commands, which are not checked in blocks that don't run.
 const OTHERS: [&str; 5] = ["apt-get", "export", "podman", "kubectl", "bash"];
 
 fn all_blocks() -> Vec<Block> {
@@ -57,7 +57,7 @@ fn the_commands_on_pages_work_and_print_what_is_shown() {
     rust::run(room.base_port);
     assert_eq!(room.succeed("quipu read orders -f %s"), "shipped");
 
-    // Five commands that `quipu` alone tells a newcomer.
+    // Run the five commands that a bare `quipu` suggests.
     room.succeed("quipu topic rm orders --yes");
     let steps = room.run("quipu 2>&1").stdout;
     let steps = String::from_utf8(steps).unwrap();
@@ -112,7 +112,8 @@ fn commands_within_sentences_have_names_that_exist() {
         let quoted = sentences.flat_map(|part| part.split('`').skip(1).step_by(2));
         let is_command = |words: &&str| words.starts_with("quipu ") && !words.contains(" help ");
         for words in quoted.filter(is_command) {
-            // Arguments may be left out or stand for others; names are in lower case.
+            // Arguments may be omitted or be placeholders, so check only the lower-case command
+            // names.
             let is_name = |word: &&str| word.chars().all(|c| c.is_ascii_lowercase() || c == '-');
             let is_flag = |word: &&str| word.starts_with('-');
             let names = words.split(' ').take_while(|word| is_name(word) && !is_flag(word));
@@ -123,7 +124,7 @@ fn commands_within_sentences_have_names_that_exist() {
     assert!(refused.is_empty(), "{}", refused.join("\n"));
 }
 
-/// Why a program does not take a command, if so. Nothing is run but its reader of arguments.
+/// Returns why a program rejects `command`, if it does. Only its argument parser runs.
 fn refusal(command: &[String]) -> Option<String> {
     let (name, arguments) = command.split_first()?;
     let name = name.rsplit('/').next()?;
@@ -131,7 +132,7 @@ fn refusal(command: &[String]) -> Option<String> {
         ("quipu" | "quipu-live", _) => ask(name, arguments, "--help"),
         ("quipud", _) => ask(name, arguments, "--print-config"),
         ("cargo", [sub, rest @ ..]) if sub == "sim" => ask("quipu-sim", rest, "--help"),
-        // With -n it says what it would do.
+        // `-n` is a dry run.
         ("make", _) => {
             let mut make = Command::new("make");
             make.arg("-n").args(arguments).current_dir(blocks::root()).output().unwrap()
@@ -144,7 +145,7 @@ fn refusal(command: &[String]) -> Option<String> {
     (!ended.status.success()).then(|| format!("{}: {errors}", command.join(" ")))
 }
 
-/// Asks one of our programs for something that it does only if it takes the arguments before.
+/// Runs one of our programs with a final flag that succeeds only if `arguments` are valid.
 fn ask(program: &str, arguments: &[String], question: &str) -> Output {
     Command::new(room::built(program)).args(arguments).arg(question).output().unwrap()
 }
@@ -165,7 +166,7 @@ fn data_on_pages_is_what_it_says() {
         let fault = match block.language.as_str() {
             "json" => {
                 let parse = serde_json::from_str::<serde_json::Value>;
-                block.text.lines().find_map(|line| parse(line).err()).map(|it| it.to_string())
+                block.text.lines().find_map(|line| parse(line).err()).map(|error| error.to_string())
             }
             "toml" => settings_fault(&block.text),
             "rust" if !rust::is_tested(&block) => Some("no test runs this".to_owned()),
@@ -179,7 +180,7 @@ fn data_on_pages_is_what_it_says() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// What `quipud` has against a file of settings.
+/// Returns the error of `quipud` for a configuration file, if any.
 fn settings_fault(text: &str) -> Option<String> {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("quipud.toml");

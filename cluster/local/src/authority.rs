@@ -1,6 +1,7 @@
-//! A small authority in a folder, for local clusters and for teams without one of their own.
+//! A minimal certificate authority (CA) in a directory, for local clusters and for teams without
+//! their own CA.
 //!
-//! Each certificate is `NAME.pem`, and its key is `NAME.key`. The authority's name is `authority`.
+//! Each certificate is `NAME.pem`, and its key is `NAME.key`. The CA's own name is `authority`.
 
 use std::fs;
 use std::io::Write as _;
@@ -17,34 +18,34 @@ const OWN: &str = "authority";
 const OWN_DAYS: u32 = 3_650;
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Its folder.
+/// A certificate authority, identified by its directory.
 #[derive(Debug, Clone)]
 pub struct Authority(pub PathBuf);
 
 impl Authority {
-    /// The file that nodes and clients trust.
+    /// The CA certificate that nodes and clients trust.
     #[must_use]
     pub fn file(&self) -> PathBuf {
         self.files_of(OWN).0
     }
 
-    /// The files of a certificate and its key.
+    /// Returns the paths of a certificate and of its key.
     #[must_use]
     pub fn files_of(&self, name: &str) -> (PathBuf, PathBuf) {
         (self.0.join(format!("{name}.pem")), self.0.join(format!("{name}.key")))
     }
 
-    /// For a client that logs in by one of its certificates.
+    /// Returns options for a client that authenticates with the certificate `name`.
     pub fn login_of(&self, name: &str) -> ConnectOptions {
         let (certificate, key) = self.files_of(name);
         ConnectOptions::default().tls(self.file()).certificate(certificate, key)
     }
 
-    /// Makes or replaces the certificate of a node at `hosts`, or without any that of a user. Makes
-    /// the authority first if there is none.
+    /// Creates or replaces a certificate: for a node at `hosts`, or for a user if `hosts` is empty.
+    /// Creates the CA first if there is none.
     ///
     /// # Errors
-    /// If the files can't be written.
+    /// If the name is invalid or the files can't be written.
     pub fn issue(&self, name: &str, hosts: &[String], days: u32) -> anyhow::Result<()> {
         ensure!(
             !name.is_empty() && name != OWN && !name.contains('/'),
@@ -86,10 +87,10 @@ impl Authority {
     }
 }
 
-/// Replaces a file in one step by one that only its owner can read.
+/// Atomically replaces a file with one that only its owner can read.
 ///
 /// # Errors
-/// If it can't be written.
+/// If the file can't be written.
 pub fn write_secret(path: &Path, text: &str) -> anyhow::Result<()> {
     write(path, text, 0o600)
 }
@@ -110,7 +111,7 @@ fn params(name: &str, hosts: &[String], days: u32) -> anyhow::Result<Certificate
     let mut params = CertificateParams::new(hosts)?;
     params.distinguished_name.push(DnType::CommonName, name);
     let now = rcgen::date_time_ymd(1970, 1, 1) + SystemTime::UNIX_EPOCH.elapsed()?;
-    // From yesterday, for clocks that are behind.
+    // Backdate by a day to tolerate clocks that are behind.
     (params.not_before, params.not_after) = (now - DAY, now + DAY * days.min(OWN_DAYS));
     Ok(params)
 }

@@ -1,24 +1,24 @@
-//! Asks one node of a local cluster, and no other, whether it is well.
+//! Health checks against one specific node of a local cluster.
 
 use std::time::Duration;
 
 use quipu_client::{Admin, Client, ClientConfig, ConnectOptions};
 
-/// For one question to a node on this machine.
+/// Timeout for connecting to a local node, and for each request.
 const ASK_WITHIN: Duration = Duration::from_secs(2);
 
-/// The node at this address.
+/// Returns an admin client that is pinned to the node at `address`.
 ///
 /// # Errors
-/// If it doesn't answer within seconds.
+/// If the node doesn't respond within two seconds.
 pub async fn admin_at(address: &str) -> anyhow::Result<Admin> {
     admin_with(address, ConnectOptions::default()).await
 }
 
-/// The same with a login.
+/// Like [`admin_at`], with credentials.
 ///
 /// # Errors
-/// The same.
+/// As for [`admin_at`].
 pub async fn admin_with(address: &str, login: ConnectOptions) -> anyhow::Result<Admin> {
     let config = ClientConfig {
         connect_timeout: ASK_WITHIN,
@@ -30,18 +30,18 @@ pub async fn admin_with(address: &str, login: ConnectOptions) -> anyhow::Result<
     Ok(client.admin().at_address(address))
 }
 
-/// What the node at this address finds wrong with the cluster. Empty if nothing is.
+/// Returns the cluster's problems as the node at `address` sees them; empty if it is healthy.
 ///
 /// # Errors
-/// If it doesn't answer within seconds.
+/// If the node doesn't respond within seconds.
 pub async fn problems_at(address: &str) -> anyhow::Result<Vec<String>> {
     problems_with(address, ConnectOptions::default()).await
 }
 
-/// The same with a login.
+/// Like [`problems_at`], with credentials.
 ///
 /// # Errors
-/// The same.
+/// As for [`problems_at`].
 pub async fn problems_with(address: &str, login: ConnectOptions) -> anyhow::Result<Vec<String>> {
     let health = admin_with(address, login).await?.health().await?;
     Ok(match (health.healthy, health.problems) {

@@ -1,13 +1,13 @@
-//! What programs need that run `quipud` processes on this machine: the command `quipu`, and the
-//! fault tests of `jepsen-style-tests`.
+//! Support for programs that run `quipud` processes on this machine: the `quipu` command and the
+//! fault tests in `jepsen-style-tests`.
 //!
-//! - `quipud`: where the program is; `ports`: which ports are free; `authority`: certificates;
-//! - `health`: asks one node whether it is well;
-//! - `http`: asks it for its metrics, and whether it is ready;
-//! - `usage`: processor time, memory and disk writes of a process.
+//! - `quipud`: finds the binary; `ports`: allocates free ports; `authority`: issues certificates;
+//! - `health`: checks the health of one node;
+//! - `http`: fetches its metrics and readiness;
+//! - `usage`: reads the CPU time, memory and disk writes of a process.
 //!
-//! How nodes are started, and what ends them, is up to each program: those of `quipu` outlive it,
-//! those of a test must not.
+//! Starting and stopping nodes is left to each program, because nodes of `quipu` outlive the
+//! command and nodes of a test must not.
 
 pub mod authority;
 pub mod health;

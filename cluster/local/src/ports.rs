@@ -1,8 +1,8 @@
-//! Ports for nodes on this machine.
+//! Allocates ports for nodes on this machine.
 //!
-//! A port is chosen before its node listens, and a node may be down for a while. That nothing
-//! listens on a port therefore does not make it free: another program of ours may have chosen it
-//! too. So a program claims a block of ports first, and chooses within it.
+//! A port is chosen before its node listens, and a node may be down for a while. A port without a
+//! listener may therefore already belong to another process that uses this crate. To avoid such
+//! collisions, each process claims a block of ports first and allocates within it.
 
 use std::collections::VecDeque;
 use std::io;
@@ -15,25 +15,25 @@ use std::sync::{Mutex, PoisonError};
 use anyhow::Context as _;
 use tokio::net::TcpSocket;
 
-/// `quipu cluster up` serves metrics and health so many ports above gRPC.
+/// Offset of a node's HTTP port (metrics and health) from its gRPC port in `quipu cluster up`.
 pub const HTTP_PORT_DISTANCE: u16 = 100;
 
-/// Below the ports that Linux gives to outgoing connections. One of those could take the port of a
-/// node that is down for a moment.
+/// Below Linux's ephemeral port range, where an outgoing connection could take the port of a node
+/// that is briefly down.
 const PORTS: Range<u16> = 15_000..29_000;
 
-/// Only the lower half of a block is given out. The upper half is for metrics and health.
+/// Only the lower half of a block is allocated. The upper half is reserved for the HTTP ports.
 const BLOCK_PORTS: u16 = 2 * HTTP_PORT_DISTANCE;
 
-/// A program that starts one cluster after another lets go of its oldest blocks.
+/// A process that starts many clusters in turn releases its oldest blocks beyond this count.
 const BLOCKS_KEPT_MAX: usize = 8;
 
-/// Ports that nothing listens on, in a row where that is possible. No program of ours is given them
-/// again until this one has ended, or has asked for some hundred more. The same holds for the port
-/// that is [`HTTP_PORT_DISTANCE`] above each.
+/// Allocates `count` unused ports, consecutive if possible. This crate gives them to no process
+/// again until this one exits or has allocated several hundred more. The port
+/// [`HTTP_PORT_DISTANCE`] above each is reserved too.
 ///
 /// # Errors
-/// If there are not so many.
+/// If not enough ports are free.
 pub fn free(count: usize) -> anyhow::Result<Vec<u16>> {
     static OWN: Mutex<Blocks> = Mutex::new(Blocks::new(PORTS));
     let ports = OWN.lock().unwrap_or_else(PoisonError::into_inner).take(count);
@@ -43,7 +43,7 @@ pub fn free(count: usize) -> anyhow::Result<Vec<u16>> {
     })
 }
 
-/// Finds out whether a node could listen on this port of the loopback address.
+/// Checks whether a node could listen on this port of the loopback address.
 ///
 /// # Errors
 /// The error that the node would get.
@@ -51,7 +51,7 @@ pub fn probe(port: u16) -> io::Result<()> {
     bound(port).map(drop)
 }
 
-/// The socket does not listen, so it keeps no node from the port (socket(7), `SO_REUSEADDR`).
+/// Binds without listening, so a node can still bind the port (socket(7), `SO_REUSEADDR`).
 fn bound(port: u16) -> io::Result<TcpSocket> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;
@@ -59,14 +59,15 @@ fn bound(port: u16) -> io::Result<TcpSocket> {
     Ok(socket)
 }
 
-/// A name that only one holder on this machine can have. It ends with its process at the latest.
+/// A machine-wide named lock, held as an abstract Unix socket. It is released on drop or when the
+/// process exits.
 #[derive(Debug)]
 pub struct Claim {
     _socket: UnixListener,
 }
 
 impl Claim {
-    /// `None` if somebody else has the name.
+    /// Returns `None` if the name is already claimed.
     #[must_use]
     pub fn take(name: &str) -> Option<Claim> {
         let name = SocketAddr::from_abstract_name(name).ok()?;
@@ -74,11 +75,11 @@ impl Claim {
     }
 }
 
-/// The blocks that one program has claimed.
+/// The port blocks that this process has claimed.
 struct Blocks {
     within: Range<u16>,
     claims: VecDeque<Claim>,
-    /// What is left of the newest block.
+    /// The unallocated ports of the newest block.
     unused: Range<u16>,
 }
 
@@ -87,7 +88,7 @@ impl Blocks {
         Blocks { within, claims: VecDeque::new(), unused: 0..0 }
     }
 
-    /// All from one block, unless they are more than a block has.
+    /// Allocates `count` ports, from a single block if they fit into one.
     fn take(&mut self, count: usize) -> Option<Vec<u16>> {
         if self.unused.len() < count {
             self.claim_another()?;
@@ -105,7 +106,8 @@ impl Blocks {
         None
     }
 
-    /// Any block, not the lowest: nodes may outlive the program that chose their ports.
+    /// Claims a random block, not the lowest: nodes may outlive the process that claimed their
+    /// ports.
     fn claim_another(&mut self) -> Option<()> {
         let mut firsts: Vec<u16> = self.within.clone().step_by(BLOCK_PORTS.into()).collect();
         fastrand::shuffle(&mut firsts);
@@ -127,7 +129,7 @@ mod tests {
 
     use super::*;
 
-    /// Blocks above those of `free`. Each test has its own.
+    /// Returns blocks above the range of `free`. Each test uses its own numbers.
     fn blocks(numbers: Range<u16>) -> Blocks {
         Blocks::new(PORTS.end + numbers.start * BLOCK_PORTS..PORTS.end + numbers.end * BLOCK_PORTS)
     }

@@ -1,5 +1,5 @@
-//! Where the program `quipud` is: as named, else beside this one, else `$QUIPUD`, else a build that
-//! the caller knows of, else on the path.
+//! Locates the `quipud` binary. In order: the explicit path, next to this executable, `$QUIPUD`, a
+//! build path supplied by the caller, `$PATH`.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -8,10 +8,10 @@ use anyhow::bail;
 
 const NAME: &str = "quipud";
 
-/// Finds `quipud`. A file that is named has to be there; one of `builds` may be missing.
+/// Finds `quipud`. An explicitly `named` file must exist; paths in `builds` may be missing.
 ///
 /// # Errors
-/// If it is nowhere; says where it was looked for.
+/// If it is not found. The message lists the locations searched.
 pub fn find(named: Option<&Path>, builds: &[&str]) -> anyhow::Result<PathBuf> {
     if let Some(named) = named {
         return match named.is_file() {

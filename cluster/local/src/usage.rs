@@ -1,28 +1,27 @@
-//! What a process has used of the machine, from /proc.
+//! Reads the resource usage of a process from /proc.
 
 use std::time::Duration;
 
 use anyhow::Context as _;
 use procfs::process::Process;
 
-/// What a process has used since its start, and the memory it holds at this moment.
+/// Cumulative CPU time and disk writes of a process, and its memory use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Usage {
-    /// Processor time, all threads together, user and system; in steps of 10 ms.
+    /// User and system CPU time of all threads, with a resolution of 10 ms.
     pub cpu: Duration,
-    /// Bytes of memory in use.
+    /// Current resident set size.
     pub resident_bytes: u64,
-    /// The most that was ever in use.
+    /// Peak resident set size.
     pub resident_bytes_max: u64,
-    /// Bytes that it made the kernel write to disk; what was deleted before it was written does
-    /// not count.
+    /// Bytes written to disk, excluding writes cancelled because the file was deleted first.
     pub written_bytes: u64,
 }
 
-/// Looks at a process.
+/// Reads the current usage of a process.
 ///
 /// # Errors
-/// If there is no such process, or it is not ours to look at.
+/// If the process does not exist or is not readable by this user.
 pub fn usage(pid: u32) -> anyhow::Result<Usage> {
     let read = || {
         let process = Process::new(i32::try_from(pid)?)?;

@@ -1,4 +1,5 @@
-//! Logins, and the commands about them. No secret is ever an argument: other users can see those.
+//! Login options and the access control commands. Secrets are never passed as arguments, because
+//! other users of the machine can see those.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! `quipu append`.
+//! Arguments of `quipu append`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -99,7 +99,7 @@ pub(crate) enum InputArg {
     Whole,
 }
 
-/// What stands between a key and its value.
+/// The separator between key and value on a line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Delimiter(pub(crate) Vec<u8>);
 
@@ -117,7 +117,7 @@ impl std::str::FromStr for Delimiter {
     }
 }
 
-/// `NAME=VALUE`, as kcat has it; `NAME: VALUE`, as HTTP, rpk and nats do; `NAME`, without a value.
+/// A header as `NAME=VALUE` (kcat), `NAME: VALUE` (HTTP, rpk, nats), or `NAME` for a null value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct HeaderArg(pub(crate) Header);
 
@@ -143,10 +143,10 @@ impl AppendArgs {
         if self.cloudevents { InputArg::Cloudevents } else { self.input }
     }
 
-    /// What clap can't see, since it depends on the form of the input.
+    /// Rejects flag combinations that depend on the input format, which clap can't express.
     ///
     /// # Errors
-    /// Which flags contradict each other.
+    /// A message that names the conflicting flags.
     pub(crate) fn check(&self) -> Result<(), &'static str> {
         let form = self.form();
         let is_lines = matches!(form, InputArg::Lines | InputArg::Raw);

@@ -1,4 +1,4 @@
-//! `quipu cluster …`.
+//! Arguments of `quipu cluster`.
 
 use std::path::PathBuf;
 
@@ -6,7 +6,7 @@ use clap::Subcommand;
 
 use super::values::Setting;
 
-/// Nodes of one local cluster at most; more would only fight for the same disk.
+/// Largest local cluster. More nodes would only compete for the same disk.
 const NODES_MAX: i64 = 15;
 
 #[derive(Debug, Subcommand)]

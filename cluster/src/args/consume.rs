@@ -1,4 +1,4 @@
-//! `quipu consume`.
+//! Arguments of `quipu consume`.
 
 use std::time::Duration;
 

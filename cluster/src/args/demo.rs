@@ -1,4 +1,4 @@
-//! `quipu demo`.
+//! Arguments of `quipu demo`.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! `quipu get`, `trace`, `state`, `history` and `diff`, and the flag `--where`.
+//! Arguments of `quipu get`, `trace`, `state`, `history` and `diff`, and the flag `--where`.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use quipu_client::Moment;
 use crate::output::template::Template;
 use crate::position::{self, EPOCH_MS_MIN, PositionError};
 
-/// What the help says about `--where`.
+/// Help text of `--where`.
 pub(super) const FILTER_HELP: &str = "Only events for which this CEL expression is true, such as \
     'type == \"order.paid\" && data.amount > 100'. It can name id, source, type, subject, time, \
     key, headers, data, partition and offset";
@@ -98,7 +98,7 @@ pub(crate) struct SpanArgs {
     pub(crate) to: Moment,
 }
 
-/// Checks a filter as a node will.
+/// Compiles a filter as the node will, so that mistakes become usage errors.
 pub(super) fn filter(text: &str) -> Result<String, String> {
     quipu_cel::Filter::new(text).map(|_| text.to_owned()).map_err(|error| error.shown_in(text))
 }

@@ -1,4 +1,4 @@
-//! `quipu group …`.
+//! Arguments of `quipu group`.
 
 use std::time::Duration;
 

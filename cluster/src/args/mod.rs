@@ -1,5 +1,7 @@
-//! The command line as it is typed. Everything is checked here as far as it can be without a
-//! cluster; what comes out are closed types, no strings to be read again.
+//! Command-line definitions. Everything that can be validated without a cluster is validated here,
+//! so commands get typed values and never parse strings again.
+//!
+//! The doc comments of the clap types are the help texts.
 
 mod access;
 mod append;

@@ -1,8 +1,8 @@
-//! `quipu node …`.
+//! Arguments of `quipu node`.
 
 use clap::Subcommand;
 
-/// Seconds that draining or removing is waited for, where nothing else is said.
+/// Default number of seconds to wait for a drain or a removal.
 const WITHIN_S: &str = "600";
 
 #[derive(Debug, Subcommand)]

@@ -1,8 +1,8 @@
-//! `quipu partition …`.
+//! Arguments of `quipu partition`.
 
 use clap::Subcommand;
 
-/// Where the records to delete end.
+/// The exclusive end of the records that `trim` deletes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Before {
     Offset(u64),

@@ -1,4 +1,4 @@
-//! `quipu read`.
+//! Arguments of `quipu read`.
 
 use quipu_client::OutOfRange;
 
@@ -84,18 +84,18 @@ impl From<OnGap> for OutOfRange {
     }
 }
 
-/// How records are printed where nothing else is asked for.
+/// The default format of a printed record.
 pub(crate) const DEFAULT_FORMAT: &str = r"%t/%p:%o %k %s\n";
 
-/// The same of records that were read by their key.
+/// The default format of a record read with `--key`.
 pub(crate) const KEY_FORMAT: &str = r"%t/%p:%o %k@%v %s\n";
 
-/// What a read must have seen.
+/// The consistency level of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LevelArg {
     Linearizable,
     Committed,
-    /// The replica may lag so many milliseconds.
+    /// The replica may lag by at most this many milliseconds.
     Bounded(u32),
 }
 

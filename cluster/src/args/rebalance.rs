@@ -1,4 +1,4 @@
-//! `quipu rebalance …`.
+//! Arguments of `quipu rebalance`.
 
 use clap::Subcommand;
 

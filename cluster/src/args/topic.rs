@@ -1,4 +1,4 @@
-//! `quipu topic …`.
+//! Arguments of `quipu topic`.
 
 use clap::Subcommand;
 

@@ -1,4 +1,4 @@
-//! `quipu upgrade …`.
+//! Arguments of `quipu upgrade`.
 
 use std::path::PathBuf;
 

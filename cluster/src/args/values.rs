@@ -1,10 +1,10 @@
-//! Readers of single values on the command line: addresses, settings, sizes, names.
+//! Parsers for single command-line values: addresses, settings, sizes and durations.
 
 use std::time::Duration;
 
 use jiff::SignedDuration;
 
-/// `NAME=VALUE` of a topic's settings. An empty value stands for the default.
+/// A setting as `NAME=VALUE`. An empty value restores the default.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Setting {
     pub(crate) name: String,
@@ -24,7 +24,7 @@ impl std::str::FromStr for Setting {
     }
 }
 
-/// `HOST:PORT`. The host is not looked up here.
+/// Validates `HOST:PORT` without resolving the host.
 pub(super) fn address(text: &str) -> Result<String, String> {
     let port = text.rsplit_once(':').filter(|(host, _)| !host.is_empty()).map(|(_, port)| port);
     match port.and_then(|port| port.parse::<u16>().ok()) {
@@ -33,7 +33,7 @@ pub(super) fn address(text: &str) -> Result<String, String> {
     }
 }
 
-/// `1, 3 or 5`, the counts of replicas that a topic may have.
+/// Parses a replication factor: 1, 3 or 5.
 pub(super) fn replication_factor(text: &str) -> Result<u32, String> {
     match text {
         "1" => Ok(1),
@@ -43,7 +43,7 @@ pub(super) fn replication_factor(text: &str) -> Result<u32, String> {
     }
 }
 
-/// Bytes, with a binary unit if wanted: `900`, `64KiB`, `1MiB`.
+/// Parses a size with an optional binary unit: `900`, `64KiB`, `1MiB`.
 pub(super) fn bytes(text: &str) -> Result<u32, String> {
     let refused =
         || "expected bytes between 1 and 1 GiB, for example 900, 64KiB or 1MiB".to_owned();
@@ -59,14 +59,14 @@ pub(super) fn bytes(text: &str) -> Result<u32, String> {
     number.checked_mul(unit_bytes).filter(|bytes| (1..=1 << 30).contains(bytes)).ok_or_else(refused)
 }
 
-/// A time of a millisecond or more: `500ms`, `5s`, `2m`, `1h30m`.
+/// Parses a duration of at least a millisecond: `500ms`, `5s`, `2m`, `1h30m`.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    let time = text.parse::<SignedDuration>().ok().and_then(|it| Duration::try_from(it).ok());
-    let time = time.filter(|it| *it >= Duration::from_millis(1));
+    let time = text.parse::<SignedDuration>().ok().and_then(|signed| Duration::try_from(signed).ok());
+    let time = time.filter(|time| *time >= Duration::from_millis(1));
     time.ok_or_else(|| "expected a time, for example 500ms, 5s or 2m".to_owned())
 }
 
-/// How long to try to append a record: a time, or `unlimited`, which is [`Duration::MAX`].
+/// Parses a delivery timeout: a duration, or `unlimited` for [`Duration::MAX`].
 pub(super) fn delivery_timeout(text: &str) -> Result<Duration, String> {
     if text == "unlimited" {
         return Ok(Duration::MAX);

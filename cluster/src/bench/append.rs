@@ -1,4 +1,4 @@
-//! `bench append` and `bench latency`: many records at a time, and one.
+//! `bench append` (concurrent producers) and `bench latency` (one record in flight).
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -18,7 +18,6 @@ use super::topic::BenchTopic;
 use crate::args::{AppendBenchArgs, GlobalArgs, LatencyBenchArgs, PayloadArg, TimeArgs, ValueArgs};
 use crate::output::live::progress;
 
-/// Appends for a while.
 pub(super) async fn run(global: &GlobalArgs, args: &AppendBenchArgs) -> anyhow::Result<()> {
     let payload = Payload::new(&args.values)?;
     let config = producer_config(&args.batches, &payload)?;
@@ -84,7 +83,7 @@ async fn run_once(
     Ok(run)
 }
 
-/// Appends one record after the other.
+/// Runs `bench latency`, which waits for each acknowledgement before the next append.
 pub(super) async fn run_latency(
     global: &GlobalArgs,
     args: &LatencyBenchArgs,
@@ -160,7 +159,7 @@ fn rate(meter: &Meter) -> f64 {
     meter.records as f64 / meter.window().length().as_secs_f64()
 }
 
-/// As the flag names it.
+/// Returns the value of `--payload`.
 pub(super) fn payload_name(values: &ValueArgs) -> &'static str {
     match values.payload {
         PayloadArg::Random => "random",

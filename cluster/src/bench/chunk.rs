@@ -1,9 +1,9 @@
-//! Deliveries that are waited for together.
+//! Awaits the deliveries of several records with a single future.
 //!
-//! Waiting for each of a million records a second by a future of its own costs a good part of what
-//! the producer costs. A chunk is one future: it is woken once for a batch, and then looks at each
-//! record it still waits for. Those of one partition end in their order, so that the first one that
-//! waits speaks for all behind it; those of several end in whatever order they do.
+//! At a million records per second, one future per record adds a large share of the producer's own
+//! cost. A chunk is woken once per batch and then polls its pending records. Records of one
+//! partition complete in order, so polling stops at the first pending one. Records of several
+//! partitions may complete in any order.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -13,33 +13,33 @@ use std::task::{Context, Poll};
 use quipu_client::{Delivery, ProduceError};
 use tokio::time::Instant;
 
-/// Records of one chunk at most.
+/// Maximum number of records in a chunk.
 pub(super) const RECORDS: usize = 16;
 
-/// A record on its way.
+/// A record in flight.
 #[derive(Debug)]
 pub(super) struct Sent {
-    /// When it should have been sent; latency counts from here.
+    /// The scheduled send time, from which latency is measured.
     pub(super) due: Instant,
-    /// Of its value.
+    /// Size of the value.
     pub(super) bytes: u32,
     pub(super) delivery: Delivery,
 }
 
-/// How a record ended.
+/// The result and timing of one record.
 #[derive(Debug)]
 pub(super) struct Ended {
     pub(super) due: Instant,
-    /// When it was acknowledged, or failed.
+    /// When the record was acknowledged or failed.
     pub(super) at: Instant,
     pub(super) bytes: u32,
     pub(super) result: Result<(), ProduceError>,
 }
 
-/// Resolves when all its records have ended.
+/// A future that resolves when all its records have completed.
 #[derive(Debug)]
 pub(super) struct Chunk {
-    /// All records are of one partition and one producer.
+    /// All records share one partition and one producer, so they complete in order.
     is_ordered: bool,
     waiting: VecDeque<Sent>,
     ended: Vec<Ended>,
@@ -51,7 +51,7 @@ impl Chunk {
         Chunk { is_ordered, waiting, ended: Vec::new() }
     }
 
-    /// Takes what was pushed, and leaves an empty chunk of the same kind.
+    /// Takes the pushed records, leaving an empty chunk with the same ordering.
     pub(super) fn take(&mut self) -> Chunk {
         std::mem::replace(self, Chunk::new(self.is_ordered))
     }
@@ -75,7 +75,7 @@ impl Future for Chunk {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Vec<Ended>> {
         let chunk = &mut *self;
         let at = Instant::now();
-        // Each that is left goes to the end, so that a full turn keeps the order.
+        // Pending records are requeued at the back, so a full pass preserves their order.
         for _ in 0..chunk.waiting.len() {
             let Some(mut sent) = chunk.waiting.pop_front() else { break };
             match Pin::new(&mut sent.delivery).poll(context) {

@@ -1,4 +1,4 @@
-//! `bench disk`: what the disk can do without any node: the limit that the others stay below.
+//! `bench disk`: measures the disk without any node, as the upper bound for the other benchmarks.
 
 use std::fs::File;
 use std::io::{Seek as _, Write as _};
@@ -13,13 +13,12 @@ use super::report::{Report, Run};
 use crate::args::{DiskBenchArgs, GlobalArgs};
 use crate::latency::Latencies;
 
-/// What is written before each sync: a page, less than which no disk writes.
+/// Bytes written before each sync: one page, the smallest write that reaches a disk.
 const BLOCK_BYTES: usize = 4 << 10;
 
-/// Of one write in a sequence.
+/// Size of each write in the sequential test.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// Writes and syncs.
 pub(super) async fn run(global: &GlobalArgs, args: &DiskBenchArgs) -> anyhow::Result<()> {
     let folder = args.folder.clone().unwrap_or_else(std::env::temp_dir);
     let mut runs = Vec::new();
@@ -37,7 +36,7 @@ pub(super) async fn run(global: &GlobalArgs, args: &DiskBenchArgs) -> anyhow::Re
 }
 
 fn measure(folder: &Path, syncs: u32, bytes: u32) -> anyhow::Result<Run> {
-    // Without a name, so that it is gone with the process however that ends.
+    // An unnamed file disappears with the process, however that exits.
     let mut file = tempfile::tempfile_in(folder)
         .with_context(|| format!("can't make a file in {}", folder.display()))?;
     let mut chunk = vec![0; CHUNK_BYTES];
@@ -56,7 +55,7 @@ fn measure(folder: &Path, syncs: u32, bytes: u32) -> anyhow::Result<Run> {
     Ok(run)
 }
 
-/// Writes blocks, each synced before the next, and tells how long each took and all together.
+/// Syncs after each block. Returns the latencies and the total time in seconds.
 fn synced(file: &mut File, chunk: &[u8], syncs: u32) -> std::io::Result<(Latencies, f64)> {
     let mut latencies = Latencies::new();
     let begun = Instant::now();
@@ -69,7 +68,7 @@ fn synced(file: &mut File, chunk: &[u8], syncs: u32) -> std::io::Result<(Latenci
     Ok((latencies, begun.elapsed().as_secs_f64().max(1e-6)))
 }
 
-/// Writes in sequence and syncs once at the end, which counts.
+/// Writes sequentially and returns bytes per second, including one final sync.
 fn sequence(file: &mut File, chunk: &[u8], bytes: u32) -> std::io::Result<f64> {
     let begun = Instant::now();
     let mut left = usize::try_from(bytes).unwrap_or(usize::MAX);

@@ -1,9 +1,8 @@
-//! `bench failover`: how long a partition takes no appends when its leader is killed or stands
-//! still, as a producer sees it.
+//! `bench failover`: how long a partition is unavailable to a producer after its leader is killed
+//! or paused.
 //!
-//! Every partition is sent a record every few milliseconds, whatever becomes of the earlier ones.
-//! The time is from just before the signal to the first acknowledgement of a record that was due
-//! after it.
+//! Every partition gets a record every few milliseconds, regardless of earlier results. The time
+//! runs from just before the signal to the first acknowledgement of a record due after it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -27,19 +26,17 @@ use crate::args::{FailoverBenchArgs, FaultArg, GlobalArgs};
 use crate::latency::Latencies;
 use crate::output::live::progress;
 
-/// A partition that is not back by then counts as lost.
+/// A partition that has not recovered by then counts as a lost election.
 const BACK_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Every partition must have taken appends for so long before a fault.
+/// Undisturbed time before each fault.
 const QUIET: Duration = Duration::from_secs(2);
 
-/// Of the records that are sent.
 const RECORD_BYTES: usize = 100;
 
-/// Deliveries between the senders and the one who waits for them.
+/// Capacity of the channel from the senders to the task that awaits the deliveries.
 const QUEUE_RECORDS: usize = 4_096;
 
-/// Runs all rounds.
 pub(super) async fn run(global: &GlobalArgs, args: &FailoverBenchArgs) -> anyhow::Result<()> {
     let mut runs = Vec::new();
     for _ in 0..args.stage.repeat {
@@ -101,7 +98,7 @@ async fn measure(
             FaultArg::Kill => stage.kill(victim)?,
             FaultArg::Pause => stage.pause(victim)?,
         }
-        // What is missing when the time is up is counted, not an error.
+        // A timeout is no error: partitions that have not recovered are counted below.
         let _ = timeout(BACK_TIMEOUT, watched.all_back()).await;
         for back in watched.end().into_values() {
             match back {
@@ -133,14 +130,14 @@ async fn measure(
     Ok(run)
 }
 
-/// Sends a record to one partition again and again.
+/// Sends records to one partition at a fixed interval.
 struct Probe {
     topic: String,
     partition: u32,
     every: Duration,
 }
 
-/// A record on its way.
+/// A record in flight.
 struct Sent {
     partition: u32,
     due: Instant,
@@ -148,10 +145,10 @@ struct Sent {
 }
 
 impl Probe {
-    /// Until it is dropped.
+    /// Runs until the future is dropped.
     async fn run(self, producer: Producer, queue: mpsc::Sender<Sent>) {
         let mut ticks = interval(self.every);
-        // A full buffer must not be followed by a burst.
+        // Avoids a burst of sends after the producer's buffer was full.
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let due = ticks.tick().await;
@@ -180,7 +177,7 @@ async fn watch(mut sent: mpsc::Receiver<Sent>, watched: Arc<Watched>) {
                 None => return,
             },
             Some((partition, due, result)) = waiting.next(), if !waiting.is_empty() => {
-                // A record that failed says nothing of when the partition was back.
+                // A failed record does not show when the partition recovered.
                 if let Ok(metadata) = result {
                     watched.acked(partition, due, metadata.leader_epoch);
                 }
@@ -189,16 +186,16 @@ async fn watch(mut sent: mpsc::Receiver<Sent>, watched: Arc<Watched>) {
     }
 }
 
-/// How a partition came through a fault.
+/// Whether and when a partition recovered from a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Back {
     NotYet,
-    /// The same leader went on, so the node that was hit did not lead it.
+    /// The leader epoch did not change, so the faulted node was not the leader.
     NotLed,
     At(Instant),
 }
 
-/// What the acknowledgements tell.
+/// Derives recovery times from acknowledgements.
 #[derive(Debug, Default)]
 struct Watched {
     state: Mutex<State>,
@@ -207,10 +204,10 @@ struct Watched {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The last leader epoch under which a record of each partition was acknowledged.
+    /// The highest leader epoch acknowledged in each partition.
     epochs: BTreeMap<u32, u64>,
     fault: Option<Instant>,
-    /// The partitions whose leader was hit, with the epoch before.
+    /// The partitions led by the faulted node, each with its epoch before the fault.
     hit: BTreeMap<u32, (u64, Back)>,
 }
 
@@ -219,7 +216,7 @@ impl Watched {
         self.state.lock().expect("no panic while the lock is held")
     }
 
-    /// A fault that comes now.
+    /// Starts tracking a fault that affects `partitions`, and returns its start time.
     fn begin(&self, partitions: &[u32]) -> Instant {
         let mut state = self.state();
         let epochs = state.epochs.clone();
@@ -252,7 +249,7 @@ impl Watched {
         }
     }
 
-    /// The fault is over.
+    /// Stops tracking the fault, and returns the result for each affected partition.
     fn end(&self) -> BTreeMap<u32, Back> {
         let mut state = self.state();
         state.fault = None;
@@ -277,7 +274,7 @@ mod tests {
         }
         tokio::time::advance(MS).await;
         let fault = watched.begin(&[0, 1, 2]);
-        // On its way before the fault.
+        // This record was in flight before the fault.
         watched.acked(0, fault - MS, 4);
         tokio::time::advance(300 * MS).await;
         watched.acked(0, fault + MS, 5);

@@ -1,12 +1,12 @@
-//! Everything a bench can report, by name. `quipu bench --help` lists it; docs/benchmarks.md says
-//! how it is measured.
+//! The metrics ("figures") that benchmarks report. `quipu bench --help` lists them, and
+//! docs/benchmarks.md describes how they are measured.
 
-/// A number that is reported.
+/// The identity of a reported metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Figure {
-    /// Its key in JSON.
+    /// Key in JSON output.
     pub(super) key: &'static str,
-    /// Its name in tables.
+    /// Name in table output.
     pub(super) label: &'static str,
 }
 
@@ -14,7 +14,6 @@ macro_rules! figures {
     ($($name:ident $key:literal $label:literal)+) => {
         $(pub(super) const $name: Figure = Figure { key: $key, label: $label };)+
 
-        /// All of them.
         const ALL: &[Figure] = &[$($name),+];
     };
 }
@@ -87,7 +86,7 @@ figures! {
     WRITE_BYTES_PER_S "write_bytes_per_s" "sequential writing, bytes/s"
 }
 
-/// The list for `quipu bench --help`.
+/// Returns the list of figures for `quipu bench --help`.
 pub(crate) fn list() -> String {
     let width = ALL.iter().map(|figure| figure.key.len()).max().unwrap_or_default();
     let row = |figure: &Figure| format!("\n  {:width$}  {}", figure.key, figure.label);

@@ -1,4 +1,5 @@
-//! `bench idle`: what partitions cost in which nothing happens, and how fast one wakes.
+//! `bench idle`: the cost of partitions without traffic, and the latency of the first append to a
+//! quiesced partition.
 
 use std::time::Duration;
 
@@ -16,7 +17,6 @@ use crate::args::{GlobalArgs, IdleBenchArgs};
 use crate::latency::Latencies;
 use crate::output::live::progress;
 
-/// Looks at idle partitions.
 pub(super) async fn run(global: &GlobalArgs, args: &IdleBenchArgs) -> anyhow::Result<()> {
     let mut runs = Vec::new();
     for _ in 0..args.stage.repeat {

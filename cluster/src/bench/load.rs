@@ -1,4 +1,4 @@
-//! Producers that append to a topic, as fast as they are taken or by a schedule.
+//! Load generator: producers that append either at full speed or on a fixed schedule.
 
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -22,63 +22,62 @@ use super::payload::{Payload, stamped};
 use crate::args::{BatchArgs, CompressionArg};
 use crate::failure::usage;
 
-/// Chunks between the sender and the one who waits for them; their bytes are in the producer.
+/// Capacity of the channel to the task that awaits deliveries. The records stay in the producer.
 const QUEUE_CHUNKS: usize = 1_024;
 
-/// What is overdue at the end of an open loop is still sent for so long; what is left then counts
-/// as unsent.
+/// After an open-loop run ends, overdue records are still sent for this long. The rest count as
+/// unsent.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// Producers that fill a topic before it is measured.
+/// Number of producers that fill a topic before a measurement.
 const FILLERS: u64 = 4;
 
-/// Bytes of the buffer that the library counts for a record besides its value, and some more.
+/// Upper bound of the buffer space that the client library charges per record besides its value.
 const OVERHEAD_BYTES: usize = 1_024;
 
-/// How much is appended.
+/// The rate or amount of a load.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Amount {
-    /// As fast as records are taken, until the meter's window ends.
+    /// As fast as the producer accepts records, until the meter's window ends.
     AsFast,
-    /// So many records a second from now until the meter's window ends, all producers together.
+    /// This many records per second over all producers, from now until the meter's window ends.
     Rate(u64),
-    /// So many records, as fast as they are taken.
+    /// This many records in total, at full speed.
     Records(u64),
 }
 
-/// What is appended.
+/// The configuration of a load.
 #[derive(Debug, Clone)]
 pub(super) struct Load {
     pub(super) topic: String,
-    /// Of the topic.
+    /// The topic's partition count.
     pub(super) partitions: u32,
     pub(super) payload: Payload,
     pub(super) config: ProducerConfig,
     pub(super) amount: Amount,
-    /// Each value begins with the time since then at which it was due.
+    /// If set, each value starts with its scheduled send time relative to this instant.
     pub(super) stamped_since: Option<Instant>,
     pub(super) producers: u64,
 }
 
-/// What one producer does.
+/// One producer's part of the load.
 struct Work {
     load: Load,
     schedule: Option<Schedule>,
-    /// Exclusive.
+    /// Exclusive end of this producer's record numbers.
     numbers_end: u64,
-    /// New records are due until then.
+    /// No record is scheduled at or after this time.
     until: Instant,
     rng: fastrand::Rng,
 }
 
-/// Locks the meter.
 pub(super) fn lock(meter: &Mutex<Meter>) -> MutexGuard<'_, Meter> {
     meter.lock().expect("no panic while the lock is held")
 }
 
 impl Load {
-    /// Appends until the end, and waits until every record has ended. The clients are shared out
-    /// among the producers.
+    /// Runs the load and waits until every record has completed. The producers use `clients`
+    /// round-robin.
     pub(super) async fn run(
         self,
         clients: &[Client],
@@ -117,8 +116,7 @@ impl Load {
     }
 }
 
-/// Appends so many records to a topic, given with its number of partitions, before something is
-/// measured.
+/// Fills a topic with `records` records in preparation for a measurement.
 pub(super) async fn fill(
     client: &Client,
     (topic, partitions): (&str, u32),
@@ -152,7 +150,7 @@ fn share(total: u64, number: u64, of: u64) -> u64 {
     total / of + u64::from(number < total % of)
 }
 
-/// Waits for every record and counts it.
+/// Awaits every delivery and adds it to the meter.
 async fn collect(
     mut chunks: mpsc::Receiver<Chunk>,
     meter: Arc<Mutex<Meter>>,
@@ -206,7 +204,8 @@ impl Work {
             let delivery = match futures::poll!(sending.as_mut()) {
                 Poll::Ready(delivery) => delivery,
                 Poll::Pending => {
-                    // Those before must not wait to be counted until there is room for this one.
+                    // The buffer is full. Hand over the earlier records now, or this wait would
+                    // inflate their latency.
                     hand_over(&mut chunk, &queue).await?;
                     sending.await
                 }
@@ -246,7 +245,7 @@ async fn hand_over(chunk: &mut Chunk, queue: &mpsc::Sender<Chunk>) -> anyhow::Re
     queue.send(chunk.take()).await.ok().context("nobody counts any more")
 }
 
-/// The producer's configuration that the flags ask for.
+/// Builds the producer configuration from the flags.
 pub(super) fn producer_config(
     args: &BatchArgs,
     payload: &Payload,
@@ -274,7 +273,7 @@ pub(super) fn producer_config(
             CompressionArg::Lz4 => Compression::Lz4,
             CompressionArg::Zstd => Compression::Zstd,
         },
-        // A buffer that does not hold a batch would be refused, or never fill one.
+        // A buffer smaller than a batch would be rejected or could never fill one.
         buffer_bytes: usize::try_from(args.buffer_bytes)?.max(batch_bytes + OVERHEAD_BYTES),
         ..ProducerConfig::default()
     };
@@ -284,8 +283,8 @@ pub(super) fn producer_config(
     }
 }
 
-/// Bytes of a batch that so many records fit, and one more does not. Varints make records a few
-/// bytes larger or smaller, hence half a record more.
+/// Returns a batch size that fits exactly `records` records. Half a record is added because varints
+/// make record sizes vary by a few bytes.
 fn bytes_of_batch(records: u32, record_bytes: usize) -> usize {
     let mut builder = BatchBuilder::new(quipu_batch::Compression::None, usize::MAX);
     let record = Record {

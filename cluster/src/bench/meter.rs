@@ -1,7 +1,7 @@
-//! Counts what ends in the time that is measured: rates, latencies, and both over time.
+//! Accumulates throughput and latency in the measurement window, in total and as a time series.
 //!
-//! Throughput counts what was acknowledged within the window. Latency counts what was due within
-//! the window, whenever it ended, so that the slowest records are not cut off with the end of it.
+//! Throughput counts records acknowledged within the window. Latency counts records scheduled
+//! within the window, whenever they complete, so the end of the window doesn't cut off the slowest.
 
 use std::time::Duration;
 
@@ -12,16 +12,16 @@ use tokio::time::Instant;
 use super::chunk::Ended;
 use crate::latency::Latencies;
 
-/// Points of a curve over time.
+/// Maximum number of points in the time series.
 const POINTS: u32 = 120;
 
-/// Shorter intervals hold too little to speak of percentiles.
+/// Shorter intervals have too few samples for percentiles.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// Failures that are kept to be told; more are only counted.
+/// Failures kept for the report. Further ones are only counted.
 const FAILURES_MAX: usize = 10;
 
-/// The time that is measured.
+/// The measured time span.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Window {
     pub(super) start: Instant,
@@ -30,7 +30,7 @@ pub(super) struct Window {
 }
 
 impl Window {
-    /// Begins after a warm-up that begins now.
+    /// Returns a window that starts `warmup` from now.
     pub(super) fn after(warmup: Duration, length: Duration) -> Window {
         let start = Instant::now() + warmup;
         Window { start, end: start + length }
@@ -45,10 +45,10 @@ impl Window {
     }
 }
 
-/// One interval of a run.
+/// One interval of the time series.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub(super) struct Point {
-    /// Seconds from the begin of the window to the end of the interval.
+    /// Seconds from the start of the window to the end of the interval.
     pub(super) at_s: f64,
     pub(super) records_per_s: f64,
     pub(super) bytes_per_s: f64,
@@ -57,25 +57,25 @@ pub(super) struct Point {
     pub(super) max_ms: f64,
 }
 
-/// Counts what ends.
+/// Counters and latency histograms of one run.
 #[derive(Debug)]
 pub(super) struct Meter {
     window: Window,
-    /// Of records due within the window.
+    /// Latencies of the records scheduled within the window.
     pub(super) latencies: Latencies,
-    /// Acknowledged within the window.
+    /// Records acknowledged within the window.
     pub(super) records: u64,
-    /// Bytes of their values.
+    /// Value bytes of `records`.
     pub(super) bytes: u64,
-    /// Acknowledged at all.
+    /// Records acknowledged at any time, including the warm-up.
     pub(super) acked: u64,
-    /// At any time.
+    /// Records that failed at any time.
     pub(super) failed: u64,
-    /// The first failures.
+    /// The first `FAILURES_MAX` errors.
     pub(super) failures: Vec<ProduceError>,
-    /// Some record may or may not have been appended.
+    /// At least one failed record has an unknown outcome.
     pub(super) any_unknown: bool,
-    /// Due within the window and not sent, because the cluster could not take them so fast.
+    /// Records scheduled within the window but never sent, because the cluster could not keep up.
     pub(super) unsent: u64,
     interval: Duration,
     /// The interval that is being filled.
@@ -115,7 +115,7 @@ impl Meter {
         }
     }
 
-    /// Counts a record that an append ended.
+    /// Counts a completed append, successful or not.
     pub(super) fn add(&mut self, ended: Ended) {
         match ended.result {
             Ok(()) => self.acked(ended.due, ended.at, ended.bytes),
@@ -129,7 +129,7 @@ impl Meter {
         }
     }
 
-    /// Counts a record that was due at one time and done at another.
+    /// Counts a record that was scheduled at `due` and succeeded at `at`.
     pub(super) fn acked(&mut self, due: Instant, at: Instant, bytes: u32) {
         self.acked += 1;
         let latency = at.saturating_duration_since(due);
@@ -146,7 +146,7 @@ impl Meter {
         }
     }
 
-    /// Counts records that were read together.
+    /// Counts a batch of consumed records, without latency.
     pub(super) fn read(&mut self, at: Instant, records: u64, bytes: u64) {
         self.acked += records;
         if self.window.contains(at) {
@@ -158,7 +158,8 @@ impl Meter {
         }
     }
 
-    /// Counts a record that was due and could not be sent until `at`: it takes at least as long.
+    /// Counts a record that was still unsent at `at`. The time until then is a lower bound of its
+    /// latency.
     pub(super) fn unsent(&mut self, due: Instant, at: Instant) {
         if self.window.contains(due) {
             self.unsent += 1;
@@ -166,8 +167,8 @@ impl Meter {
         }
     }
 
-    /// Closes the intervals that are over. Tasks tell what ended a little out of order: what comes
-    /// late counts in the interval that is open.
+    /// Closes the intervals that end at or before `at`. Tasks report slightly out of order; a late
+    /// report counts in the open interval.
     fn roll_to(&mut self, at: Instant) {
         while at >= self.open.end {
             self.close_interval();
@@ -190,7 +191,7 @@ impl Meter {
         latencies.clear();
     }
 
-    /// The curve over time, all of the window.
+    /// Returns the time series for the whole window.
     pub(super) fn points(&mut self) -> Vec<Point> {
         while self.open.end <= self.window.end {
             self.close_interval();
@@ -198,7 +199,6 @@ impl Meter {
         self.points.clone()
     }
 
-    /// The time that is measured.
     pub(super) fn window(&self) -> Window {
         self.window
     }
@@ -212,8 +212,8 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
     const MS: Duration = Duration::from_millis(1);
 
-    /// A server that answers within a millisecond, but stands still for a second in the middle of
-    /// ten; it is sent 1,000 records a second, one after the other.
+    /// Simulates 1,000 sequential records per second for ten seconds, against a server that
+    /// responds within a millisecond but stalls for one second in the middle.
     fn with_a_stall(counted_from: impl Fn(Instant, Instant) -> Instant) -> Meter {
         let start = Instant::now();
         let mut meter = Meter::new(Window { start, end: start + 10 * SECOND });
@@ -233,11 +233,11 @@ mod tests {
     #[tokio::test]
     async fn a_stall_shows_in_the_percentiles_because_latency_counts_from_the_due_time() {
         let meter = with_a_stall(|due, _| due);
-        // A second of ten stood still, and as long again was needed to catch up at twice the rate.
+        // The stall lasts one second of ten, and catching up at twice the rate takes another.
         assert!(meter.latencies.percentile_ms(0.75) < 1.0);
         assert!(meter.latencies.percentile_ms(0.9) > 300.0);
         assert!(meter.latencies.percentile_ms(0.99) > 800.0);
-        // Counted from the sending, as a closed loop counts, nothing but one record is slow.
+        // Measured from the actual send, as in a closed loop, only one record is slow.
         let omitted = with_a_stall(|_, sent| sent);
         assert!(omitted.latencies.percentile_ms(0.999) < 1.0);
     }

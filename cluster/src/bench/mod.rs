@@ -1,11 +1,11 @@
-//! `quipu bench`: what a cluster on this machine, or another one, does in a second, and what that
-//! costs. How to read the figures is told in docs/benchmarks.md.
+//! `quipu bench`: measures the throughput, latency and resource use of a local or remote cluster.
+//! docs/benchmarks.md explains the figures.
 //!
-//! - `stage`: the cluster that is measured, by default one that lives as long as the run;
-//! - `load`, `steady`, `pace`, `chunk`, `payload`: producers, when they send, and what;
-//! - `meter`: what is counted; `sample`: what it costs;
-//! - `append`, `read`, `failover`, `groups`, `operate`, `idle`, `disk`, `events`: the benches;
-//! - `figure`, `report`, `plot`: what is told.
+//! - `target`: the cluster under test, by default a temporary one;
+//! - `load`, `steady`, `pace`, `chunk`, `payload`: load generation;
+//! - `meter`: throughput and latency; `sample`: resource use;
+//! - `append`, `read`, `failover`, `groups`, `operate`, `idle`, `disk`, `events`: the benchmarks;
+//! - `figure`, `report`, `plot`: output.
 
 mod append;
 mod chunk;
@@ -37,7 +37,7 @@ use crate::args::{BenchCommand, GlobalArgs};
 use crate::failure::Failure;
 use crate::interrupts::Interrupts;
 
-/// Runs a bench. Whatever happens, the nodes it started are stopped and their data deleted.
+/// Runs a benchmark. However it ends, a cluster that it started is stopped and its data deleted.
 pub(crate) async fn run(global: &GlobalArgs, command: BenchCommand) -> anyhow::Result<()> {
     let mut interrupts = Interrupts::listen()?;
     tokio::select! {
@@ -60,7 +60,7 @@ async fn run_one(global: &GlobalArgs, command: BenchCommand) -> anyhow::Result<(
     }
 }
 
-/// What the processes use within the window.
+/// Measures the resource use of the nodes and of this process during `window`.
 async fn cost_within(stage: &Stage, window: Window) -> anyhow::Result<Cost> {
     sleep_until(window.start).await;
     let before = Sample::take(stage).await?;

@@ -1,11 +1,11 @@
-//! When records are due, and waiting for it to the tens of microseconds.
+//! Open-loop pacing: a send schedule, and a timer accurate to tens of microseconds.
 //!
-//! An open loop sends by a schedule that nothing can delay: what the cluster can't take in time is
-//! late, and its latency counts from when it was due. Otherwise a stall would be one slow record
-//! instead of all those that a real source would have sent meanwhile (coordinated omission).
+//! The schedule is never delayed, and latency is measured from the scheduled time. Otherwise a
+//! stall would show as one slow record instead of all those that a real source would have sent
+//! meanwhile (coordinated omission).
 //!
-//! tokio's own timers round up to the next millisecond, which is as long as a good append takes, so
-//! the waiting is done by the kernel's timer.
+//! tokio's timers round up to a millisecond, about the latency of a fast append, so this module
+//! uses a timerfd.
 
 use std::os::fd::OwnedFd;
 use std::time::Duration;
@@ -19,20 +19,19 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::time::Instant;
 
-/// When each record of one producer is due. All producers of a load together keep the rate, and
-/// take turns.
+/// The send times of one producer. The producers of a load take turns and share the rate.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Schedule {
     pub(super) start: Instant,
-    /// Records a second, of all producers; at least 1.
+    /// Records per second over all producers; at least 1.
     pub(super) rate: u64,
     pub(super) producers: u64,
-    /// Which of the producers, from 0.
+    /// This producer's index, from 0.
     pub(super) producer: u64,
 }
 
 impl Schedule {
-    /// When the producer's record with this number (from 0) is due.
+    /// Returns the send time of this producer's record `number`, counted from 0.
     pub(super) fn due(&self, number: u64) -> Instant {
         let place = u128::from(number) * u128::from(self.producers) + u128::from(self.producer);
         let nanos = place * 1_000_000_000 / u128::from(self.rate.max(1));
@@ -40,12 +39,12 @@ impl Schedule {
     }
 }
 
-/// A timer of the kernel's.
+/// A high-resolution timer based on timerfd.
 #[derive(Debug)]
 pub(super) struct Timer(AsyncFd<OwnedFd>);
 
 impl Timer {
-    /// Needs a runtime with I/O.
+    /// Requires a tokio runtime with I/O enabled.
     pub(super) fn new() -> anyhow::Result<Timer> {
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
         let timer = timerfd_create(TimerfdClockId::Monotonic, flags).context("no timer")?;
@@ -54,7 +53,7 @@ impl Timer {
         Ok(Timer(timer.context("can't wait for a timer")?))
     }
 
-    /// Returns when the time has come, at once if it is over.
+    /// Waits until `at`, or returns immediately if that has passed.
     pub(super) async fn wait_until(&self, at: Instant) -> anyhow::Result<()> {
         loop {
             let wait = at.saturating_duration_since(Instant::now());
@@ -71,7 +70,7 @@ impl Timer {
             timerfd_settime(&self.0, TimerfdTimerFlags::empty(), &value).context("no timer")?;
             let mut ready = self.0.readable().await.context("can't wait for a timer")?;
             let mut expirations = [0; 8];
-            // Nothing to read means that it has not expired: the loop looks at the clock.
+            // An empty read means that the timer has not expired. The loop rechecks the clock.
             let _ = rustix::io::read(self.0.get_ref(), &mut expirations);
             ready.clear_ready();
         }

@@ -1,4 +1,4 @@
-//! The values of records: random bytes, which nothing can compress, or real events.
+//! Record values for benchmarks: incompressible random bytes, or real events.
 
 use anyhow::Context as _;
 use bytes::{Bytes, BytesMut};
@@ -6,17 +6,18 @@ use tokio::time::Instant;
 
 use crate::args::{PayloadArg, ValueArgs};
 
-/// See cluster/data/README.md for what they are and where they come from.
+/// cluster/data/README.md describes these events and their source.
 const FLIGHTS: &[u8] = include_bytes!("../../data/flights.ndjson.zst");
 
-/// Random bytes that values are cut from: many times what a block or a batch holds, so that cuts
-/// that overlap don't meet in one.
+/// Size of the random pool that values are sliced from. It is much larger than a block or a batch,
+/// so overlapping slices rarely share one and become compressible.
 const POOL_BYTES: usize = 8 << 20;
 
-/// A stamp in front of a value: when its record was due, nanoseconds since the begin of the run.
+/// Size of the timestamp at the start of a stamped value: its scheduled send time in nanoseconds
+/// since the start of the run.
 pub(super) const STAMP_BYTES: usize = 8;
 
-/// Where values come from. Cheap to clone.
+/// A source of record values. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(super) enum Payload {
     Random { pool: Bytes, record_bytes: usize },
@@ -29,7 +30,7 @@ impl Payload {
             PayloadArg::Random => {
                 let record_bytes = usize::try_from(args.record_bytes)?;
                 let mut pool = vec![0; POOL_BYTES.max(record_bytes)];
-                // Seeded, so that two runs append the same.
+                // A fixed seed makes runs append the same bytes.
                 fastrand::Rng::with_seed(1).fill(&mut pool);
                 Ok(Payload::Random { pool: pool.into(), record_bytes })
             }
@@ -42,7 +43,7 @@ impl Payload {
         }
     }
 
-    /// Bytes of a value, on average.
+    /// Returns the average size of a value.
     pub(super) fn record_bytes(&self) -> usize {
         match self {
             Payload::Random { record_bytes, .. } => *record_bytes,
@@ -52,12 +53,11 @@ impl Payload {
         }
     }
 
-    /// All values have the same size.
+    /// Whether all values have the same size.
     pub(super) fn is_even(&self) -> bool {
         matches!(self, Payload::Random { .. })
     }
 
-    /// A value.
     pub(super) fn value(&self, rng: &mut fastrand::Rng) -> Bytes {
         match self {
             Payload::Random { pool, record_bytes } => {
@@ -69,7 +69,7 @@ impl Payload {
     }
 }
 
-/// A value that begins with when it was due.
+/// Copies `value` with its first bytes replaced by the scheduled send time.
 pub(super) fn stamped(value: &Bytes, origin: Instant, due: Instant) -> Bytes {
     let nanos = due.saturating_duration_since(origin).as_nanos();
     let stamp = u64::try_from(nanos).unwrap_or(u64::MAX).to_le_bytes();
@@ -79,7 +79,7 @@ pub(super) fn stamped(value: &Bytes, origin: Instant, due: Instant) -> Bytes {
     bytes.freeze()
 }
 
-/// When a stamped value was due; `None` if it is too short for a stamp.
+/// Returns the scheduled send time of a stamped value, or `None` if the value is too short.
 pub(super) fn due_of(value: &[u8], origin: Instant) -> Option<Instant> {
     let stamp: [u8; STAMP_BYTES] = value.get(..STAMP_BYTES)?.try_into().ok()?;
     origin.checked_add(std::time::Duration::from_nanos(u64::from_le_bytes(stamp)))

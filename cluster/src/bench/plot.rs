@@ -16,20 +16,19 @@ const FONT: &str = "sans-serif";
 
 type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 
-/// A line of a panel.
+/// One data series of a panel.
 struct Line {
     name: String,
     color: RGBColor,
     points: Vec<(f64, f64)>,
 }
 
-/// One drawing: lines over one axis.
+/// One chart, whose lines share their axes.
 struct Panel {
     title: String,
     x_name: &'static str,
     lines: Vec<Line>,
-    /// The axis to the right is one of parts of all records, where each nine is as wide as the one
-    /// before.
+    /// The x axis shows percentiles on a log scale: 90 %, 99 % and 99.9 % are evenly spaced.
     is_percentiles: bool,
 }
 
@@ -42,13 +41,13 @@ const COLORS: [RGBColor; 6] = [
     RGBColor(0x7f, 0x7f, 0x7f),
 ];
 
-/// Parts above are drawn at the end of the axis.
+/// Percentiles with more nines are drawn at the end of the axis.
 const NINES_MAX: f64 = 5.0;
 
-/// Writes the file.
+/// Writes the report's charts to an SVG file.
 ///
 /// # Errors
-/// If it can't be written, or nothing was measured that can be drawn.
+/// If drawing or writing fails.
 pub(super) fn draw(path: &Path, report: &Report) -> anyhow::Result<()> {
     let svg = svg(report)?;
     std::fs::write(path, svg).with_context(|| format!("can't write {}", path.display()))
@@ -69,7 +68,7 @@ fn svg(report: &Report) -> anyhow::Result<String> {
     Ok(svg)
 }
 
-/// The drawings that a report has data for.
+/// Returns the charts for which the report has data.
 fn panels(report: &Report) -> Vec<Panel> {
     let name = report.bench;
     let mut panels = Vec::new();
@@ -109,7 +108,7 @@ fn panels(report: &Report) -> Vec<Panel> {
     panels
 }
 
-/// One line a run; the first runs, where there are many.
+/// Returns one line per run, for as many runs as there are colors.
 fn each_run(report: &Report, what: &str, of: impl Fn(&Run) -> Vec<(f64, f64)>) -> Vec<Line> {
     let lines = report.runs.iter().zip(1..).zip(COLORS).map(|((run, number), color)| {
         let name = match report.runs.len() {
@@ -127,7 +126,7 @@ fn recolor(lines: &mut [Line]) {
     }
 }
 
-/// How many nines a part has: 0.9 one, 0.99 two.
+/// Converts a quantile to its number of nines: 0.9 is 1, and 0.99 is 2.
 fn nines(part: f64) -> f64 {
     (-(1.0 - part).max(1e-9).log10()).min(NINES_MAX)
 }
@@ -175,7 +174,7 @@ fn draw_panel(area: &Area<'_>, panel: &Panel) -> Result<(), Box<dyn std::error::
     Ok(())
 }
 
-/// What stands at a number of nines: 1 is 90 %.
+/// Returns the axis label for a number of nines: 1 is "90 %".
 fn part_name(nines: f64) -> String {
     let percent = (1.0 - 10_f64.powf(-nines)) * 100.0;
     let decimals = match nines {
@@ -187,7 +186,7 @@ fn part_name(nines: f64) -> String {
     format!("{percent:.decimals$} %")
 }
 
-/// At least a little, so that an axis has a length.
+/// Returns the maximum, but at least 0.001 so that an axis is never empty.
 fn greatest(values: impl Iterator<Item = f64>) -> f64 {
     values.fold(1e-3, f64::max)
 }

@@ -1,4 +1,4 @@
-//! `bench read`: from the start, behind appends as they come, or only where the log ends.
+//! `bench read`: scans from the start, tails new appends, or polls the end of the log.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -25,12 +25,11 @@ use crate::args::{GlobalArgs, LevelArg, PayloadArg, ReadBenchArgs, ReadMode};
 use crate::failure::usage;
 use crate::output::live::progress;
 
-/// Readers that have not seen an acknowledged record so long after the last append never will.
+/// Readers must see every acknowledged record within this time after the last append.
 const DRAIN: Duration = Duration::from_secs(10);
 
 type SharedMeter = Arc<Mutex<Meter>>;
 
-/// Reads for a while.
 pub(super) async fn run(global: &GlobalArgs, args: &ReadBenchArgs) -> anyhow::Result<()> {
     let payload = Payload::new(&args.values)?;
     if args.mode == ReadMode::Tail
@@ -86,7 +85,7 @@ pub(super) async fn run(global: &GlobalArgs, args: &ReadBenchArgs) -> anyhow::Re
     Report { bench: "read", settings, runs }.finish(global, args.stage.svg.as_deref())
 }
 
-/// One run.
+/// One run of the read benchmark.
 struct Reading<'a> {
     topic: BenchTopic,
     client: Client,
@@ -249,7 +248,7 @@ fn value_bytes(value: Option<&Bytes>) -> u32 {
     value.map_or(0, |value| u32::try_from(value.len()).unwrap_or(u32::MAX))
 }
 
-/// Reads all there is, and begins again, until the window ends.
+/// Rescans the topic from the start until the window ends.
 async fn scan_again_and_again(
     mut consumer: Consumer,
     count: u64,
@@ -276,7 +275,7 @@ async fn scan_again_and_again(
     Ok(())
 }
 
-/// Reads what is appended until all of it was seen.
+/// Tails the topic until it has seen `total` records, a number known once the producer is done.
 async fn follow(
     mut consumer: Consumer,
     origin: Instant,
@@ -309,13 +308,13 @@ async fn follow(
                     }
                 }
             }
-            // The sender lives until the readers have ended.
+            // The sender outlives the readers, so this never fails.
             _ = total.changed(), if known.is_none() => {}
         }
     }
 }
 
-/// Where a reader asks.
+/// A reader that polls the end of one partition.
 struct Asking {
     client: Client,
     topic: String,

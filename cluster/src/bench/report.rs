@@ -1,5 +1,5 @@
-//! What a bench has found, for people and for scripts: each figure's median over the runs, and its
-//! smallest and greatest value.
+//! Benchmark reports as a table or JSON: the median, minimum and maximum of each figure over the
+//! runs.
 
 use std::path::Path;
 
@@ -17,38 +17,37 @@ use crate::latency::Latencies;
 use crate::output::table::{self, Column, NONE, grouped, table};
 use crate::output::{print, print_json};
 
-/// A point of the curve of percentiles.
+/// A point of the latency percentile curve.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub(super) struct CurvePoint {
-    /// Part of the records that took no longer, 0 to 1.
+    /// The quantile, from 0 to 1.
     pub(super) part: f64,
     pub(super) ms: f64,
 }
 
-/// What one run found.
+/// The results of one run.
 #[derive(Debug, Default)]
 pub(super) struct Run {
     figures: Vec<(Figure, Option<f64>)>,
     nodes: Vec<NodeCost>,
     pub(super) points: Vec<Point>,
     pub(super) curve: Vec<CurvePoint>,
-    /// What went wrong, to be told.
+    /// Error messages to print after the report.
     failures: Vec<String>,
     any_unknown: bool,
 }
 
-/// What all runs found.
+/// The results of all runs.
 #[derive(Debug)]
 pub(super) struct Report {
-    /// The bench's name.
     pub(super) bench: &'static str,
-    /// What was asked for, as the flags name it.
+    /// The settings used, named after their flags.
     pub(super) settings: Value,
-    /// At least one.
+    /// Never empty.
     pub(super) runs: Vec<Run>,
 }
 
-/// Parts of the curve of percentiles.
+/// The quantiles of the percentile curve.
 const PARTS: [f64; 14] =
     [0.0, 0.25, 0.5, 0.75, 0.9, 0.95, 0.98, 0.99, 0.995, 0.999, 0.9995, 0.9999, 0.999_99, 1.0];
 
@@ -62,7 +61,7 @@ impl Run {
         found.and_then(|(_, value)| *value)
     }
 
-    /// The five percentiles, and the curve.
+    /// Sets the five latency figures and the percentile curve.
     pub(super) fn set_latencies(&mut self, latencies: &Latencies) {
         let some = |ms| (latencies.count() > 0).then_some(ms);
         self.set(figure::P50_MS, some(latencies.percentile_ms(0.5)));
@@ -76,7 +75,7 @@ impl Run {
         }
     }
 
-    /// Throughput, latencies and their curves, failures.
+    /// Sets throughput, latencies, their time series, and failures.
     pub(super) fn set_meter(&mut self, meter: &mut Meter) {
         let seconds = meter.window().length().as_secs_f64();
         self.set(figure::RECORDS_PER_S, meter.records as f64 / seconds);
@@ -92,7 +91,8 @@ impl Run {
         self.any_unknown |= meter.any_unknown;
     }
 
-    /// Throughput alone, and its curve: reading ahead has no latency of a record.
+    /// Sets throughput and its time series only: with prefetching, a record has no meaningful
+    /// latency.
     pub(super) fn set_reads(&mut self, meter: &mut Meter) {
         let seconds = meter.window().length().as_secs_f64();
         self.set(figure::RECORDS_PER_S, meter.records as f64 / seconds);
@@ -100,12 +100,12 @@ impl Run {
         self.points = meter.points();
     }
 
-    /// What each node used.
+    /// Sets the resource use per node.
     pub(super) fn set_nodes(&mut self, cost: &Cost) {
         self.nodes.clone_from(&cost.nodes);
     }
 
-    /// Processor time, memory and syncs. `per_s` things were done in a second.
+    /// Sets CPU, memory and sync figures. `per_s` is the number of operations per second.
     pub(super) fn set_cost(&mut self, cost: &Cost, per_s: f64) {
         let per_million = |cpu: f64| (per_s > 0.0).then_some(cpu * 1e6 / per_s);
         self.set(figure::SERVER_CPU, cost.cpu_per_s());
@@ -116,7 +116,7 @@ impl Run {
         self.set_nodes(cost);
     }
 
-    /// What the disks had to write for each byte of values.
+    /// Sets write amplification: bytes written to disk per byte of values.
     pub(super) fn set_disk(&mut self, cost: &Cost, replicas: u32) {
         let bytes_per_s = self.get(figure::BYTES_PER_S).unwrap_or(0.0);
         let written = cost.sum(|node| Some(node.written_bytes_per_s));
@@ -126,7 +126,7 @@ impl Run {
         self.set(figure::DISK_BYTES_PER_BYTE_AND_REPLICA, of_each);
     }
 
-    /// Something that makes the bench end with an error, after its report.
+    /// Records a failure, which makes the command fail after it has printed the report.
     pub(super) fn failed(&mut self, what: String, outcome: Outcome) {
         self.failures.push(what);
         self.any_unknown |= outcome == Outcome::Unknown;
@@ -158,7 +158,7 @@ impl Spread {
         values.sort_by(f64::total_cmp);
         let (min, max) = (*values.first()?, *values.last()?);
         let middle = values.len() / 2;
-        // Of an even number the mean of the two in the middle.
+        // For an even count, take the mean of the two middle values.
         let median = match values.len() % 2 {
             0 => f64::midpoint(values[middle - 1], values[middle]),
             _ => values[middle],
@@ -168,13 +168,13 @@ impl Spread {
 }
 
 impl Report {
-    /// Prints it, draws it where that was asked for, and fails if a run had failures.
+    /// Prints the report, draws it if `svg` is given, and fails if any run had failures.
     pub(super) fn finish(&self, global: &GlobalArgs, svg: Option<&Path>) -> anyhow::Result<()> {
         match global.output {
             OutputForm::Json => print_json(&self.to_json())?,
             OutputForm::Table | OutputForm::Cloudevents => print(self.to_table().as_bytes())?,
         }
-        // AFTER the report, which a picture that can't be drawn must not take along.
+        // Draw AFTER printing, so that a drawing error doesn't lose the report.
         if let Some(svg) = svg {
             plot::draw(svg, self)?;
         }
@@ -244,7 +244,7 @@ impl Report {
     }
 }
 
-/// What each node used in the last run.
+/// Formats the resource use per node.
 fn nodes_table(nodes: &[NodeCost]) -> String {
     let columns = [
         Column::Text("node"),
@@ -265,15 +265,15 @@ fn nodes_table(nodes: &[NodeCost]) -> String {
     table(&columns, rows)
 }
 
-/// Six decimals are finer than anything that is measured.
+/// Rounds to six decimals, which is finer than any measurement.
 fn rounded(value: f64) -> Value {
     json!((value * 1e6).round() / 1e6)
 }
 
-/// With as many decimals as its size deserves.
+/// Formats a value with fewer decimals the larger it is.
 fn number(value: f64) -> String {
     if value >= 1_000.0 {
-        // Whole numbers of that size print without a fraction and without an exponent.
+        // `{:.0}` prints neither a fraction nor an exponent, so the text parses as an integer.
         return format!("{value:.0}").parse().map_or_else(|_| format!("{value:.0}"), grouped);
     }
     let decimals = match value {

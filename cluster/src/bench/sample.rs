@@ -1,7 +1,7 @@
-//! What a run costs: two looks at every process, before and after, and the difference.
+//! Measures resource use as the difference between two samples of every process.
 //!
-//! The processor time of this process, the load, is told beside that of the nodes: where they share
-//! the processors, a greedy load makes slow nodes.
+//! The load generator's own CPU time is reported too, because it slows the nodes down when they
+//! share the CPUs.
 
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use tokio::time::Instant;
 
 use super::stage::Stage;
 
-/// Counted by a node for each write that it synced.
+/// The node's counter of synced log writes.
 const SYNCS: &str = "quipu_log_writer_syncs_total";
 
-/// All processes at one moment.
+/// The usage counters of all processes at one moment.
 #[derive(Debug)]
 pub(super) struct Sample {
     nodes: Vec<NodeSample>,
@@ -25,7 +25,7 @@ pub(super) struct Sample {
 #[derive(Debug, Clone, Copy)]
 struct NodeSample {
     node: u64,
-    /// When exactly: each node is asked after the other.
+    /// Each process has its own sample time, because they are sampled in turn.
     at: Instant,
     usage: Usage,
     syncs: Option<f64>,
@@ -34,11 +34,10 @@ struct NodeSample {
 /// What one node used between two samples.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(super) struct NodeCost {
-    /// The node's number.
     pub(super) node: u64,
-    /// Processor time in a second: 1 is one processor.
+    /// CPU seconds per second: 1 is one fully used core.
     pub(super) cpu_per_s: f64,
-    /// Bytes of memory at the end.
+    /// Resident memory at the second sample.
     pub(super) rss_bytes: u64,
     /// Bytes written to disk in a second.
     pub(super) written_bytes_per_s: f64,
@@ -49,18 +48,18 @@ pub(super) struct NodeCost {
 /// What all nodes and the load used between two samples.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(super) struct Cost {
-    /// By number; empty where the processes can't be seen.
+    /// Empty for a remote cluster.
     pub(super) nodes: Vec<NodeCost>,
-    /// Processor time of this process in a second.
+    /// CPU seconds per second of this process.
     pub(super) client_cpu_per_s: f64,
 }
 
 impl Sample {
-    /// Looks at every process now.
+    /// Samples every process now.
     ///
     /// # Errors
-    /// If a node's process is gone. A node that doesn't tell its metrics is no error: what is taken
-    /// from them is then not told.
+    /// If a node's process has exited. A failed metrics scrape is no error; it only omits the sync
+    /// rate.
     pub(super) async fn take(stage: &Stage) -> anyhow::Result<Sample> {
         let mut nodes = Vec::new();
         for node in stage.nodes() {
@@ -73,7 +72,7 @@ impl Sample {
         Ok(Sample { nodes, client: NodeSample::of(0, std::process::id(), None)? })
     }
 
-    /// What was used since an earlier sample.
+    /// Returns the usage rates since an earlier sample.
     pub(super) fn since(&self, earlier: &Sample) -> Cost {
         let nodes = self.nodes.iter().filter_map(|after| {
             let before = earlier.nodes.iter().find(|before| before.node == after.node)?;
@@ -108,7 +107,8 @@ impl NodeSample {
 }
 
 impl Cost {
-    /// Sum over the nodes; `None` where they can't be seen.
+    /// Sums a value over the nodes. Returns `None` for a remote cluster or if a node lacks the
+    /// value.
     pub(super) fn sum(&self, of: impl Fn(&NodeCost) -> Option<f64>) -> Option<f64> {
         if self.nodes.is_empty() {
             return None;
@@ -116,17 +116,17 @@ impl Cost {
         self.nodes.iter().map(of).sum()
     }
 
-    /// Memory of the node that has most.
+    /// The largest resident memory of any node.
     pub(super) fn rss_bytes_max(&self) -> Option<f64> {
         self.nodes.iter().map(|node| node.rss_bytes as f64).max_by(f64::total_cmp)
     }
 
-    /// Processor time in a second of the node that uses most.
+    /// The CPU rate of the busiest node.
     pub(super) fn cpu_per_s_max(&self) -> Option<f64> {
         self.nodes.iter().map(|node| node.cpu_per_s).max_by(f64::total_cmp)
     }
 
-    /// Processor time of all nodes in a second.
+    /// The CPU rate of all nodes together.
     pub(super) fn cpu_per_s(&self) -> Option<f64> {
         self.sum(|node| Some(node.cpu_per_s))
     }

@@ -1,7 +1,8 @@
-//! The cluster that is measured: one of its own, a local one that was named, or one elsewhere.
+//! The cluster under test: a temporary one, an existing local one (`--dir`), or a remote one
+//! (`--nodes`).
 //!
-//! **Invariant:** however a bench ends, the nodes it started are gone with their data, and a local
-//! cluster that was named has no node left that the bench paused.
+//! **Invariant:** however a benchmark ends, a temporary cluster is stopped and its data deleted,
+//! and no node of an existing cluster is left paused.
 
 use std::path::Path;
 use std::process::Child;
@@ -21,38 +22,36 @@ use crate::local::ports;
 use crate::local::processes::ProcessId;
 use crate::local::start::LocalCluster;
 
-/// Nodes of a cluster that is started for a bench.
+/// Size of a temporary cluster.
 const NODES: u16 = 3;
 
-/// After SIGKILL only the kernel has something left to do.
+/// After SIGKILL, only the kernel's cleanup has to be awaited.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// One that is asked to stop hands its leaderships over before.
+/// A graceful stop includes transferring the node's leaderships.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A cluster to measure.
 #[derive(Debug)]
 pub(super) struct Stage {
     cluster: Cluster,
     login: ConnectOptions,
-    /// Nodes that the bench has paused.
+    /// Nodes that are currently paused by the benchmark.
     paused: Vec<u64>,
-    /// Processes that the bench has started; waited for, so that none stays as a zombie.
+    /// Processes started by the benchmark, kept to be reaped so that none remains a zombie.
     children: Vec<Child>,
-    // Dropped last: the nodes write into it.
+    // Declared last so that it is dropped last, because the nodes write into it.
     folder: Option<TempDir>,
 }
 
 #[derive(Debug)]
 enum Cluster {
     Local(LocalCluster),
-    /// Addresses of a cluster whose processes can't be seen from here.
+    /// Addresses of a remote cluster, whose processes are not accessible.
     Elsewhere(Vec<String>),
 }
 
 impl Stage {
-    /// The cluster that the command line means: that of --nodes, else that of --dir, else one that
-    /// is started here.
+    /// Opens the cluster of `--nodes`, else that of `--dir`, else starts a temporary one.
     pub(super) async fn open(global: &GlobalArgs, args: &StageArgs) -> anyhow::Result<Stage> {
         if !global.nodes.is_empty() {
             if args.below.is_some() || args.quipud.is_some() {
@@ -107,12 +106,12 @@ impl Stage {
         Ok(())
     }
 
-    /// Whether the bench has started the cluster, and nothing else uses it.
+    /// Whether this is a temporary cluster, which nothing else uses.
     pub(super) fn is_own(&self) -> bool {
         self.folder.is_some()
     }
 
-    /// The nodes whose processes can be seen; none of a cluster elsewhere.
+    /// Returns the local nodes; empty for a remote cluster.
     pub(super) fn nodes(&self) -> &[LocalNode] {
         match &self.cluster {
             Cluster::Local(cluster) => &cluster.layout.nodes,
@@ -120,19 +119,19 @@ impl Stage {
         }
     }
 
-    /// Bytes of RocksDB's sorted files on the node that has most. Entries are not among them.
+    /// Returns the largest total size of SST files on any node. Log entries are stored elsewhere.
     pub(super) fn table_bytes(&self) -> anyhow::Result<u64> {
         let Some(folder) = &self.folder else { return Ok(0) };
         let mut most = 0;
         for node in self.nodes() {
             let files = std::fs::read_dir(ClusterDir::new(folder.path()).data_dir(node.node_id))?;
-            let tables = files.flatten().filter(|it| it.path().extension() == Some("sst".as_ref()));
-            most = most.max(tables.filter_map(|it| Some(it.metadata().ok()?.len())).sum());
+            let tables = files.flatten().filter(|file| file.path().extension() == Some("sst".as_ref()));
+            most = most.max(tables.filter_map(|file| Some(file.metadata().ok()?.len())).sum());
         }
         Ok(most)
     }
 
-    /// A client with connections of its own.
+    /// Connects a new client, which shares no connections with others.
     pub(super) async fn client(&self) -> anyhow::Result<Client> {
         let addresses = match &self.cluster {
             Cluster::Local(cluster) => cluster.layout.addresses(),
@@ -143,7 +142,8 @@ impl Stage {
             .context("can't reach the cluster")
     }
 
-    /// Refuses a cluster whose nodes can't be stopped from here, as `bench` does.
+    /// Rejects a remote cluster, whose nodes can't be stopped. `bench` names the benchmark in the
+    /// error.
     pub(super) fn check_breakable(&self, bench: &str) -> anyhow::Result<()> {
         match &self.cluster {
             Cluster::Local(_) => Ok(()),
@@ -165,14 +165,14 @@ impl Stage {
         self.process(node_id)?.signal(Signal::STOP)
     }
 
-    /// Lets a paused node go on.
+    /// Sends SIGCONT to a paused node.
     pub(super) fn resume(&mut self, node_id: u64) -> anyhow::Result<()> {
         self.process(node_id)?.signal(Signal::CONT)?;
         self.paused.retain(|paused| *paused != node_id);
         Ok(())
     }
 
-    /// Starts a node again that was killed, on the same data.
+    /// Restarts a killed or stopped node on its existing data.
     pub(super) async fn restart(&mut self, node_id: u64) -> anyhow::Result<()> {
         if !self.process(node_id)?.wait_down(KILL_TIMEOUT).await {
             bail!("node {node_id} is still there after SIGKILL");
@@ -182,7 +182,7 @@ impl Stage {
         Ok(())
     }
 
-    /// Asks a node to stop, and waits until it has.
+    /// Stops a node gracefully and waits for its exit.
     pub(super) async fn stop(&mut self, node_id: u64) -> anyhow::Result<()> {
         let process = self.process(node_id)?;
         process.signal(Signal::TERM)?;
@@ -192,7 +192,7 @@ impl Stage {
         }
     }
 
-    /// Starts a new node that joins the others. It holds nothing yet.
+    /// Starts a new, empty node that joins the cluster.
     pub(super) async fn add_node(&mut self) -> anyhow::Result<u64> {
         let ports = ports::free(1)?;
         let node_id = self.local_mut()?.layout.add(&ports[0]);
@@ -201,7 +201,7 @@ impl Stage {
         Ok(node_id)
     }
 
-    /// A node that was removed from the cluster ends by itself, and is looked at no more.
+    /// Waits for a removed node to exit by itself, then drops it from the layout.
     pub(super) async fn forget(&mut self, node_id: u64) -> anyhow::Result<()> {
         if !self.process(node_id)?.wait_down(STOP_TIMEOUT).await {
             bail!("node {node_id} was removed and does not end");
@@ -211,7 +211,7 @@ impl Stage {
         cluster.dir.save(&cluster.layout)
     }
 
-    /// Waits until every node says that nothing is wrong.
+    /// Waits until every local node reports a healthy cluster.
     pub(super) async fn wait_healthy(&self) -> anyhow::Result<()> {
         match &self.cluster {
             Cluster::Local(cluster) => cluster.wait_healthy().await,
@@ -219,7 +219,7 @@ impl Stage {
         }
     }
 
-    /// Of a local cluster with TLS.
+    /// Returns the CA of a local cluster with TLS.
     pub(super) fn authority(&self) -> Option<Authority> {
         if let Cluster::Local(cluster) = &self.cluster { cluster.dir.authority() } else { None }
     }
@@ -247,15 +247,15 @@ fn temporary_folder(below: &Path) -> anyhow::Result<TempDir> {
 impl Drop for Stage {
     fn drop(&mut self) {
         for node_id in std::mem::take(&mut self.paused) {
-            // One that has ended needs no waking.
+            // This fails only if the process has exited, and then there is nothing to resume.
             let _ = self.process(node_id).and_then(|process| process.signal(Signal::CONT));
         }
         if self.folder.is_none() {
-            // A node of a cluster that was named goes on after the bench that restarted it.
+            // Nodes of an existing cluster keep running, even those that the benchmark restarted.
             return;
         }
         for child in &mut self.children {
-            // Those that have ended already can't be killed, and shall not be.
+            // This fails only for processes that have already exited.
             let _ = child.kill();
         }
         for child in &mut self.children {

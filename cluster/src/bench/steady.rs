@@ -1,5 +1,4 @@
-//! A record to each partition in turns, by a schedule that nothing can delay, and how long each
-//! partition kept one waiting until it was acknowledged.
+//! An open-loop load that sends to the partitions round-robin and reports each record's latency.
 
 use std::time::Duration;
 
@@ -15,36 +14,34 @@ use tokio::time::Instant;
 use super::pace::{Schedule, Timer};
 use super::payload::stamped;
 
-/// Of the records that are sent.
 const RECORD_BYTES: usize = 100;
 
-/// Deliveries between the sender and the one who waits for them.
+/// Capacity of the channel from the sender to the task that awaits the deliveries.
 const QUEUE_RECORDS: usize = 65_536;
 
-/// What is sent.
 #[derive(Debug, Clone)]
 pub(super) struct SteadyLoad {
     pub(super) topic: String,
-    /// Of the topic.
+    /// The topic's partition count.
     pub(super) partitions: u32,
-    /// Records a second, all together.
+    /// Records per second over all partitions.
     pub(super) rate: u64,
-    /// Each value begins with the time since then at which it was due.
+    /// Each value starts with its scheduled send time relative to this instant.
     pub(super) origin: Instant,
-    /// A record that takes longer has failed.
+    /// A record fails if it is not acknowledged within this time.
     pub(super) delivery_timeout: Duration,
 }
 
-/// What became of a record.
+/// The result and latency of one record.
 #[derive(Debug)]
 pub(super) struct Ended {
     pub(super) partition: usize,
-    /// Since it was due.
+    /// Time from the scheduled send to completion.
     pub(super) waited: Duration,
     pub(super) result: Result<(), ProduceError>,
 }
 
-/// A record on its way into the log.
+/// A record in flight.
 struct Sent {
     partition: u32,
     due: Instant,
@@ -52,8 +49,8 @@ struct Sent {
 }
 
 impl SteadyLoad {
-    /// Sends until it is dropped, or until `each`, which is told what became of every record, finds
-    /// that it is an error.
+    /// Sends until the future is dropped or `each`, called for every completed record, returns an
+    /// error.
     pub(super) async fn run(
         self,
         client: Client,
@@ -91,7 +88,7 @@ impl SteadyLoad {
     }
 }
 
-/// Waits for every record.
+/// Awaits every delivery and passes its result to `each`.
 async fn collect(
     mut sent: mpsc::Receiver<Sent>,
     mut each: impl FnMut(Ended) -> anyhow::Result<()>,

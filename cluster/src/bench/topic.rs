@@ -1,4 +1,4 @@
-//! The topic that is used: the one that was named, which stays, or one that goes with the run.
+//! The topic of a benchmark: a named one, which is kept, or a temporary one.
 
 use std::time::Duration;
 
@@ -9,24 +9,23 @@ use tokio::time::Instant;
 use super::stage::Stage;
 use crate::args::TopicArgs;
 
-/// A topic of this age has leaders, or never will.
+/// Time allowed for all partitions to elect a leader.
 const LED_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Between two looks at its leaders.
+/// Interval between checks for leaders.
 const POLL: Duration = Duration::from_millis(50);
 
-/// A topic that is there.
 #[derive(Debug)]
 pub(super) struct BenchTopic {
     pub(super) name: String,
-    /// It was made for this run, and nothing is in it.
+    /// The topic was created for this run, so it is empty.
     pub(super) is_new: bool,
-    /// It was not named, so nobody wants it after the run.
+    /// The topic is temporary, because the user named none.
     is_own: bool,
 }
 
 impl BenchTopic {
-    /// The topic that is named, or one of its own.
+    /// Opens the named topic, creating it if needed, or else creates a temporary one.
     pub(super) async fn open(client: &Client, args: &TopicArgs) -> anyhow::Result<BenchTopic> {
         match &args.topic {
             None => BenchTopic::create(client, args.partitions, args.replicas).await,
@@ -37,7 +36,7 @@ impl BenchTopic {
         }
     }
 
-    /// A topic of its own.
+    /// Creates a temporary topic with a random name.
     pub(super) async fn create(
         client: &Client,
         partitions: u32,
@@ -64,7 +63,7 @@ impl BenchTopic {
         }
     }
 
-    /// Deletes it if nobody wants it; a cluster of the bench's own goes as a whole.
+    /// Deletes a temporary topic, unless its whole cluster is about to be deleted.
     pub(super) async fn end(self, client: &Client, stage: &Stage) -> anyhow::Result<()> {
         if self.is_own && !stage.is_own() {
             let deleted = client.admin().delete_topic(&self.name).await;
@@ -74,7 +73,7 @@ impl BenchTopic {
     }
 }
 
-/// Creates a topic; `false` where it was there already.
+/// Creates a topic. Returns `false` if it already exists.
 async fn create(
     client: &Client,
     name: &str,

@@ -1,6 +1,6 @@
 //! `quipu user`, `token`, `acl`, `quota` and `certificate`.
 //!
-//! Removing what is not there is an error: a typing mistake must not look like a revocation.
+//! Removing something that does not exist is an error, so that a typo can't pass for a revocation.
 
 use std::time::Duration;
 
@@ -25,10 +25,10 @@ pub(super) async fn user(global: &GlobalArgs, command: UserCommand) -> anyhow::R
         UserCommand::Ls => list(
             global,
             ["user", "passwords"],
-            users.iter().map(|it| [json!(it.name), json!(it.mechanisms)]),
+            users.iter().map(|user| [json!(user.name), json!(user.mechanisms)]),
         ),
         UserCommand::Add { name, new_password_file, no_password } => {
-            let is_new = users.iter().all(|it| it.name != name);
+            let is_new = users.iter().all(|user| user.name != name);
             ensure!(is_new || !no_password, "there is a user {name} already");
             let mut user = NewUser { name: name.clone(), password: String::new() };
             if !no_password {
@@ -45,7 +45,7 @@ pub(super) async fn user(global: &GlobalArgs, command: UserCommand) -> anyhow::R
             )
         }
         UserCommand::Rm { name } => {
-            ensure!(users.iter().any(|it| it.name == name), "there is no user {name}");
+            ensure!(users.iter().any(|user| user.name == name), "there is no user {name}");
             access
                 .change(Changes { remove_users: vec![name.clone()], ..Changes::default() })
                 .await?;
@@ -58,7 +58,7 @@ pub(super) async fn token(global: &GlobalArgs, command: TokenCommand) -> anyhow:
     let access = connect(global).await?.access();
     match command {
         TokenCommand::Ls => {
-            let row = |it: &Token| [json!(it.id), json!(it.user), json!(end_of(it))];
+            let row = |token: &Token| [json!(token.id), json!(token.user), json!(end_of(token))];
             list(global, ["id", "user", "ends"], access.tables().await?.tokens.iter().map(row))
         }
         TokenCommand::Add { name, days } => {
@@ -74,7 +74,7 @@ pub(super) async fn token(global: &GlobalArgs, command: TokenCommand) -> anyhow:
             print_line(secret.expose())
         }
         TokenCommand::Rm { id } => {
-            let is_there = access.tables().await?.tokens.iter().any(|it| it.id == id);
+            let is_there = access.tables().await?.tokens.iter().any(|token| token.id == id);
             ensure!(is_there, "no token has this id; see `quipu token ls`");
             access
                 .change(Changes { remove_tokens: vec![id.clone()], ..Changes::default() })
@@ -90,20 +90,21 @@ pub(super) async fn acl(global: &GlobalArgs, command: AclCommand) -> anyhow::Res
     match command {
         AclCommand::Ls { name } => {
             shown = access.tables().await?.rules;
-            shown.retain(|it| name.as_ref().is_none_or(|name| [name, "*"].contains(&&*it.user)));
+            shown.retain(|rule| name.as_ref().is_none_or(|name| [name, "*"].contains(&&*rule.user)));
         }
         AclCommand::Add(args) => {
             shown = rules(&args)?;
             access.change(Changes { add_rules: shown.clone(), ..Changes::default() }).await?;
-            // The rules are added, even if they now hide the tables from this caller.
+            // Ignore a failed lookup: the rules were added, and may now deny this caller the
+            // tables.
             let (name, tables) = (&args.name, access.tables().await);
-            if name != "*" && tables.is_ok_and(|it| it.users.iter().all(|it| it.name != *name)) {
+            if name != "*" && tables.is_ok_and(|tables| tables.users.iter().all(|user| user.name != *name)) {
                 note(&format!("there is no user {name}; the rules apply only once it is added"));
             }
         }
         AclCommand::Rm(args) => {
             let (there, named) = (access.tables().await?.rules, rules(&args)?);
-            let count = named.iter().filter(|it| there.contains(it)).count();
+            let count = named.iter().filter(|rule| there.contains(rule)).count();
             ensure!(count > 0, "there is no such rule; see `quipu acl ls`");
             let what = format!("removed {count} of {} rules", named.len());
             access.change(Changes { remove_rules: named, ..Changes::default() }).await?;
@@ -125,8 +126,8 @@ pub(super) async fn acl(global: &GlobalArgs, command: AclCommand) -> anyhow::Res
             return if all { Ok(()) } else { Err(Failure::Reported.into()) };
         }
     }
-    let row = |it: &Rule| {
-        [if it.deny { "deny" } else { "allow" }, &it.user, &it.operation, &it.resource, &it.host]
+    let row = |rule: &Rule| {
+        [if rule.deny { "deny" } else { "allow" }, &rule.user, &rule.operation, &rule.resource, &rule.host]
             .map(Value::from)
     };
     list(global, ["effect", "user", "operation", "resource", "host"], shown.iter().map(row))
@@ -137,9 +138,9 @@ pub(super) async fn quota(global: &GlobalArgs, command: QuotaCommand) -> anyhow:
     let quotas = access.tables().await?.quotas;
     let (verb, holder, limits) = match command {
         QuotaCommand::Ls => {
-            let limit = |it: u64| json!((it > 0).then_some(it));
-            let row = |it: &Quota| {
-                [json!(it.holder), limit(it.bytes_in), limit(it.bytes_out), limit(it.requests)]
+            let limit = |value: u64| json!((value > 0).then_some(value));
+            let row = |quota: &Quota| {
+                [json!(quota.holder), limit(quota.bytes_in), limit(quota.bytes_out), limit(quota.requests)]
             };
             return list(
                 global,
@@ -151,14 +152,14 @@ pub(super) async fn quota(global: &GlobalArgs, command: QuotaCommand) -> anyhow:
             ("set", holder, [bytes_in, bytes_out, requests])
         }
         QuotaCommand::Rm { holder } => {
-            ensure!(quotas.iter().any(|it| it.holder == holder), "{holder} has no quota");
+            ensure!(quotas.iter().any(|quota| quota.holder == holder), "{holder} has no quota");
             ("removed", holder, [None; 3])
         }
     };
     if limits.contains(&Some(0)) {
         return usage("a limit is at least 1; a rule with --deny allows nothing at all");
     }
-    let [bytes_in, bytes_out, requests] = limits.map(|it| it.map_or(0, u64::from));
+    let [bytes_in, bytes_out, requests] = limits.map(|limit| limit.map_or(0, u64::from));
     let set_quotas = vec![Quota { holder: holder.clone(), bytes_in, bytes_out, requests }];
     access.change(Changes { set_quotas, ..Changes::default() }).await?;
     done(global, &format!("{verb} the quota of {holder}"))
@@ -171,7 +172,7 @@ pub(super) fn certificate(global: &GlobalArgs, args: CertificateArgs) -> anyhow:
     list(
         global,
         ["authority", "certificate", "key"],
-        [[authority.file(), certificate, key].map(|it| json!(it.to_string_lossy()))],
+        [[authority.file(), certificate, key].map(|path| json!(path.to_string_lossy()))],
     )
 }
 
@@ -188,8 +189,8 @@ fn rules(args: &RuleArgs) -> anyhow::Result<Vec<Rule>> {
         ("consumer", _) => Role::Consumer.rules(user, &on),
         (operation, _) => on.iter().map(|resource| allow(user, operation, resource)).collect(),
     };
-    let host = args.host.map_or_else(|| "*".to_owned(), |it| it.to_canonical().to_string());
-    Ok(rules.into_iter().map(|it| Rule { deny: args.deny, host: host.clone(), ..it }).collect())
+    let host = args.host.map_or_else(|| "*".to_owned(), |address| address.to_canonical().to_string());
+    Ok(rules.into_iter().map(|rule| Rule { deny: args.deny, host: host.clone(), ..rule }).collect())
 }
 
 fn end_of(token: &Token) -> String {
@@ -201,7 +202,7 @@ pub(super) fn done(global: &GlobalArgs, what: &str) -> anyhow::Result<()> {
     if is_json(global) { print_json(&json!({ "done": what })) } else { print_line(what) }
 }
 
-/// Prints a table, or an object for each row.
+/// Prints `rows` as a table, or as one JSON object per row.
 pub(super) fn list<const N: usize>(
     global: &GlobalArgs,
     names: [&'static str; N],

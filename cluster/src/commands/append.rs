@@ -1,7 +1,7 @@
-//! `quipu append`: records from a file or a pipe.
+//! `quipu append`: appends records from a file or a pipe.
 //!
-//! A pipe may stay open for months. So whatever does not go well is told when it happens: a line
-//! that can't be a record here, a record that was refused, and a wait, in `crate::deliveries`.
+//! A pipe may stay open for months, so problems are reported when they occur: invalid input here,
+//! and rejected records and stalls in `crate::deliveries`.
 
 use std::path::Path;
 use std::time::Duration;
@@ -26,10 +26,10 @@ use crate::output::live::progress;
 use crate::output::table::{Column, grouped, table};
 use crate::output::{note, print, print_json, tell_error};
 
-/// Read from a file or from stdin at once.
+/// Size of the read buffer for the file or stdin.
 const READ_BYTES: usize = 256 << 10;
 
-/// Between two attempts to find the cluster.
+/// Pause between attempts to connect to the cluster.
 const FIND_PAUSE: Duration = Duration::from_millis(500);
 
 type Bytestream = Box<dyn AsyncBufRead + Unpin + Send>;
@@ -64,7 +64,7 @@ async fn open(file: Option<&Path>) -> anyhow::Result<Bytestream> {
     Ok(Box::new(BufReader::with_capacity(READ_BYTES, file)))
 }
 
-/// Finds the cluster; tries again where the command line says how long.
+/// Connects to the cluster, retrying for up to `--delivery-timeout` if that is given.
 async fn find(global: &GlobalArgs, args: &AppendArgs) -> anyhow::Result<Client> {
     let patience = args.delivery_timeout.unwrap_or_default();
     let began = Instant::now();
@@ -81,8 +81,8 @@ async fn find(global: &GlobalArgs, args: &AppendArgs) -> anyhow::Result<Client> 
     }
 }
 
-/// Finds the cluster, and makes sure that the topic is there: an unknown one is one error, and not
-/// one for each line.
+/// Connects and checks that the topic exists, so that an unknown topic is one error instead of one
+/// per line.
 async fn find_once(global: &GlobalArgs, args: &AppendArgs) -> anyhow::Result<Client> {
     let finding = async {
         let client = connect(global).await?;
@@ -104,18 +104,18 @@ async fn find_once(global: &GlobalArgs, args: &AppendArgs) -> anyhow::Result<Cli
     finding.await
 }
 
-/// The records of an input.
+/// Parses the input into records, honoring `--skip`.
 struct Records<'a> {
     input: Input<Bytestream>,
     args: &'a AppendArgs,
-    /// How many were given or left out.
+    /// Records returned or skipped so far: the value of `--skip` that resumes after them.
     given: u64,
-    /// Lines with nothing on them that are records nevertheless.
+    /// Empty lines that became records.
     blank: u64,
 }
 
 impl Records<'_> {
-    /// The next record, and the line where it begins.
+    /// Returns the next record and the line on which it starts.
     async fn next(&mut self) -> Result<Option<(u64, Parsed)>, InputError> {
         while let Some(item) = self.input.next().await? {
             if self.given >= self.args.skip {
@@ -132,7 +132,8 @@ impl Records<'_> {
 }
 
 impl Records<'_> {
-    /// Tells of what may not be meant: a failed export is empty, an editor leaves blank lines.
+    /// Warns of likely mistakes: empty input from a failed export, or blank lines left by an
+    /// editor.
     fn note_blanks(&self) {
         match (self.given, self.blank) {
             (0, _) => note("the input is empty"),
@@ -145,14 +146,14 @@ impl Records<'_> {
     }
 }
 
-/// How reading the input ended.
+/// Why reading the input stopped.
 enum End {
     Whole,
     Faulty,
     Interrupted,
 }
 
-/// Everything through a producer, in the order of the input.
+/// Appends all records through a producer, in input order.
 async fn append_all(
     global: &GlobalArgs,
     client: &Client,
@@ -209,7 +210,7 @@ async fn append_all(
     conclude(&end, &records, &tally)
 }
 
-/// Says how to continue, and chooses the exit code.
+/// Prints how to resume, and selects the exit code.
 fn conclude(end: &End, records: &Records<'_>, tally: &Tally) -> anyhow::Result<()> {
     match end {
         End::Interrupted => {
@@ -229,7 +230,7 @@ fn conclude(end: &End, records: &Records<'_>, tally: &Tally) -> anyhow::Result<(
     }
 }
 
-/// How exported records return to their partitions; `None` where they don't.
+/// Returns the mapping that restores exported records to their partitions, if it applies.
 async fn placement(client: &Client, args: &AppendArgs) -> anyhow::Result<Option<Placement>> {
     if args.form() != InputArg::Json || args.repartition || args.partition.is_some() {
         return Ok(None);
@@ -239,7 +240,7 @@ async fn placement(client: &Client, args: &AppendArgs) -> anyhow::Result<Option<
     Ok(Some(Placement::new(client.partition_count(&args.topic).await?, has_key_index)))
 }
 
-/// Hands all records over.
+/// Sends records to the producer until the input ends or an interrupt arrives.
 async fn send_all(
     producer: &Producer,
     records: &mut Records<'_>,
@@ -267,7 +268,7 @@ async fn send_all(
             biased;
             delivery = producer.send(record) => delivery,
             () = interrupts.next() => {
-                // It waited for room, so it was not taken.
+                // The record was still waiting for buffer space, so it was not sent.
                 records.given -= 1;
                 break;
             }
@@ -277,7 +278,7 @@ async fn send_all(
     Ok(End::Interrupted)
 }
 
-/// All records as one atomic batch, if the condition holds.
+/// Appends all records as one atomic batch, if the expected end offset and key version match.
 async fn append_if(
     global: &GlobalArgs,
     client: &Client,
@@ -375,7 +376,7 @@ fn summary_text(summary: &Summary) -> String {
     text
 }
 
-/// Each record that was not acknowledged is told already.
+/// Selects the exit code. Each failed record has already been reported.
 fn failures(tally: &Tally) -> anyhow::Result<()> {
     match (tally.failed(), tally.any_unknown) {
         (0, _) => Ok(()),

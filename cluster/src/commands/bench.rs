@@ -1,4 +1,4 @@
-//! `quipu bench …`: handed on to the folder of the benches.
+//! `quipu bench`: delegates to `crate::bench`.
 
 use crate::args::{BenchCommand, GlobalArgs};
 use crate::bench;

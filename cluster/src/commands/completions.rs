@@ -1,4 +1,4 @@
-//! `quipu completions`.
+//! `quipu completions`: prints a shell completion script.
 
 use clap::CommandFactory as _;
 use clap_complete::Shell;
@@ -6,7 +6,6 @@ use clap_complete::Shell;
 use crate::args::Cli;
 use crate::output;
 
-/// Prints the completions of a shell.
 pub(super) fn run(shell: Shell) -> anyhow::Result<()> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Cli::command(), "quipu", &mut script);

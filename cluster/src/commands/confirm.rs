@@ -1,16 +1,16 @@
-//! Asks before something is deleted for good.
+//! Confirmation prompts before irreversible deletions.
 
 use std::io::{IsTerminal as _, stdin};
 
 use crate::failure::usage;
 
-/// Goes on only if `--yes` was given or the name is typed again. `what` says what `name` is.
+/// Succeeds only with `--yes` or if the user retypes `name`. `what` is the kind of object.
 pub(super) fn deletion(what: &str, name: &str, yes: bool) -> anyhow::Result<()> {
     is_possible(what, name, yes)?;
     deletion_knowing(what, name, yes, "")
 }
 
-/// Refuses what nobody could be asked about, before anything else is done for it.
+/// Fails early, before any other work, if there is neither `--yes` nor a terminal to prompt on.
 pub(super) fn is_possible(what: &str, name: &str, yes: bool) -> anyhow::Result<()> {
     if yes || stdin().is_terminal() {
         return Ok(());
@@ -18,7 +18,7 @@ pub(super) fn is_possible(what: &str, name: &str, yes: bool) -> anyhow::Result<(
     usage(format!("add --yes to delete {what} {name} without a question"))
 }
 
-/// As [`deletion`], with a line that is said before the question.
+/// Prompts like [`deletion`], after printing `warning` unless it is empty.
 #[allow(clippy::print_stderr, reason = "the question is not part of the answer")]
 pub(super) fn deletion_knowing(
     what: &str,

@@ -1,7 +1,7 @@
-//! `quipu consume`: a member of a group that prints what it gets.
+//! `quipu consume`: joins a consumer group and prints the records.
 //!
-//! What is printed was flushed, and read from the pipe, BEFORE the next records are asked for, and
-//! only what was asked on from is committed: nothing is that nobody read.
+//! Output is flushed and drained from the pipe BEFORE the next poll, and only records from before
+//! the latest poll are committed. A record that nobody has read is therefore never committed.
 
 use std::io::Stdout;
 use std::pin::pin;
@@ -56,7 +56,7 @@ pub(super) async fn run(global: &GlobalArgs, args: ConsumeArgs) -> anyhow::Resul
     let is_told = |error: &anyhow::Error| error.is::<Failure>() || error.is::<GroupConsumeError>();
     let is_printed = ended.as_ref().map_or_else(is_told, |()| true) && is_read;
     if !is_printed {
-        // The last records may have got nowhere, so they are left to others.
+        // The last records may not have been read, so leave without committing them.
         let _ = timeout(LAST_ANSWER_WITHIN, consumer.leave()).await;
         return ended;
     }
@@ -79,7 +79,8 @@ async fn consume(
 ) -> anyhow::Result<()> {
     while !printer.is_done() {
         let next = async {
-            // Of a batch that is printed in part, the rest would be committed, too.
+            // With `--count`, take single records: the unprinted rest of a batch would be committed
+            // too.
             match args.count {
                 Some(_) => consumer.next().await.map(|record| vec![record]),
                 None => consumer.next_batch().await,
@@ -106,7 +107,7 @@ async fn consume(
     Ok(())
 }
 
-/// Names what helps where the group's next records are gone or malformed.
+/// Adds advice to errors about records that retention deleted or that are malformed.
 fn way_out(error: GroupConsumeError, args: &ConsumeArgs) -> anyhow::Error {
     if let GroupConsumeError::Consume(ConsumeError::Read {
         source: ReadError::Corrupt { .. }, ..

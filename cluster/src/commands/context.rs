@@ -1,4 +1,4 @@
-//! `quipu context`: the nodes of a cluster and a login, under a name.
+//! `quipu context`: stores a cluster's addresses and a login under a name.
 
 use std::path::{PathBuf, absolute};
 use std::{env, fs};
@@ -26,14 +26,14 @@ pub(super) async fn run(global: &GlobalArgs, command: ContextCommand) -> anyhow:
         ContextCommand::Add { name } => add(global, &name).await,
         ContextCommand::Rm { name } => {
             fs::remove_file(file(&name, "json")?).with_context(|| unknown(&name))?;
-            // Not every context has one.
+            // Not every context has a secret file.
             drop(fs::remove_file(file(&name, "secret")?));
             done(global, &format!("removed context {name}"))
         }
         ContextCommand::Ls => {
             let files = fs::read_dir(folder()?).into_iter().flatten().flatten();
             let names = files
-                .filter_map(|it| Some(it.file_name().to_str()?.strip_suffix(".json")?.to_owned()));
+                .filter_map(|entry| Some(entry.file_name().to_str()?.strip_suffix(".json")?.to_owned()));
             let mut rows = Vec::new();
             for name in std::collections::BTreeSet::from_iter(names) {
                 let Stored { nodes, login } = load(&name).await?;
@@ -44,8 +44,8 @@ pub(super) async fn run(global: &GlobalArgs, command: ContextCommand) -> anyhow:
     }
 }
 
-/// Fills in from `--context` what the command line does not say. Its login goes only to its own
-/// nodes.
+/// Fills in unset options from `--context`. Other nodes are rejected, so that the context's
+/// credentials go only to its own cluster.
 pub(super) async fn apply(global: &mut GlobalArgs) -> anyhow::Result<()> {
     let Some(name) = &global.context else { return Ok(()) };
     let Stored { nodes, mut login } = load(name).await?;
@@ -72,7 +72,7 @@ async fn add(global: &GlobalArgs, name: &str) -> anyhow::Result<()> {
     let LoginArgs { tls_authority, tls_certificate, tls_key, user, password_file, token_file } =
         &mut login;
     let source = if user.is_some() { password_file } else { token_file };
-    if let Some(secret) = secret.filter(|_| !source.as_ref().is_some_and(|it| it.is_file())) {
+    if let Some(secret) = secret.filter(|_| !source.as_ref().is_some_and(|path| path.is_file())) {
         write_secret(source.insert(kept), secret.expose())?;
     }
     for path in [tls_authority, tls_certificate, tls_key, source].into_iter().flatten() {
@@ -95,14 +95,14 @@ fn unknown(name: &str) -> String {
 }
 
 fn file(name: &str, ending: &str) -> anyhow::Result<PathBuf> {
-    if name.is_empty() || !name.chars().all(|it| it.is_alphanumeric() || "-_.".contains(it)) {
+    if name.is_empty() || !name.chars().all(|c| c.is_alphanumeric() || "-_.".contains(c)) {
         return usage("the name of a context has only letters, digits, -, _ and .");
     }
     Ok(folder()?.join(format!("{name}.{ending}")))
 }
 
 fn folder() -> anyhow::Result<PathBuf> {
-    let named = env::var_os("XDG_CONFIG_HOME").filter(|it| !it.is_empty()).map(PathBuf::from);
+    let named = env::var_os("XDG_CONFIG_HOME").filter(|value| !value.is_empty()).map(PathBuf::from);
     let config = named.or_else(|| Some(env::home_dir()?.join(".config")));
     Ok(config.context("there is no home folder; set XDG_CONFIG_HOME")?.join("quipu/contexts"))
 }

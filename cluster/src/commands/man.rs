@@ -1,4 +1,4 @@
-//! `quipu man`, for packages and for those who installed with cargo.
+//! `quipu man`: generates manual pages, for packages and for installations by cargo.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use clap::CommandFactory as _;
 
 use crate::args::Cli;
 
-/// Writes a manual page for each command into a folder, made if it is missing.
+/// Writes a manual page for each command into `folder`, creating it if needed.
 pub(super) fn run(folder: &Path) -> anyhow::Result<()> {
     std::fs::create_dir_all(folder)
         .and_then(|()| clap_mangen::generate_to(Cli::command(), folder))

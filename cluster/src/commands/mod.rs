@@ -1,4 +1,5 @@
-//! What each command does. `run` chooses; the rest is one file a command.
+//! Dispatches the parsed command line, and connects to the cluster. Each command has its own
+//! module.
 
 mod access;
 mod append;
@@ -32,7 +33,6 @@ use crate::local::ports::BASE_PORT;
 use crate::output::PipeClosed;
 use crate::output::reader::PipeReader;
 
-/// Does what the command line says.
 pub(crate) async fn run(cli: Cli) -> anyhow::Result<()> {
     let Cli { mut global, command } = cli;
     if !matches!(command, Command::Context(_)) {
@@ -72,7 +72,7 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<()> {
     }
 }
 
-/// Runs a command until nobody reads what it prints, also while it prints nothing.
+/// Runs a command, but stops it when stdout's reader closes the pipe, even if it prints nothing.
 async fn while_read(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     let reader = PipeReader::of_stdout();
     tokio::select! {
@@ -87,7 +87,7 @@ fn cluster_dir(global: &GlobalArgs) -> ClusterDir {
     ClusterDir::new(global.dir.clone().unwrap_or_else(|| DIR_DEFAULT.into()))
 }
 
-/// Connects to the cluster that the command line means.
+/// Connects to the cluster that the global options select, adding a hint to common errors.
 async fn connect(global: &GlobalArgs) -> anyhow::Result<Client> {
     let nodes = nodes(global)?;
     let connected =
@@ -96,16 +96,16 @@ async fn connect(global: &GlobalArgs) -> anyhow::Result<Client> {
         return Ok(connected?);
     }
     if let Err(ConnectError::Unreachable { tried }) = &connected {
-        if let Some((_, error)) = tried.iter().find(|(_, it)| it.is(ErrorCode::Unauthenticated)) {
+        if let Some((_, error)) = tried.iter().find(|(_, error)| error.is(ErrorCode::Unauthenticated)) {
             return Err(error.clone().into());
         }
-        if tried.iter().any(|(_, it)| it.message.contains("certificate")) {
+        if tried.iter().any(|(_, error)| error.message.contains("certificate")) {
             return connected.context("can't use TLS with the cluster");
         }
-        let hung_up = |it: &quipu_client::CallError| {
-            it.code == quipu_client::Code::ConnectionLost || it.message.ends_with("has ended")
+        let hung_up = |error: &quipu_client::CallError| {
+            error.code == quipu_client::Code::ConnectionLost || error.message.ends_with("has ended")
         };
-        if tried.iter().all(|(_, it)| hung_up(it)) {
+        if tried.iter().all(|(_, error)| hung_up(error)) {
             return connected.context(
                 "can't reach the cluster; does it need TLS and a login? See `quipu --help`",
             );
@@ -117,13 +117,13 @@ async fn connect(global: &GlobalArgs) -> anyhow::Result<Client> {
     )
 }
 
-/// Addresses to ask first: those named, else those of the local cluster, else the default.
+/// Returns the bootstrap addresses: `--nodes`, else the local cluster's, else the default.
 fn nodes(global: &GlobalArgs) -> anyhow::Result<Vec<String>> {
     if !global.nodes.is_empty() {
         return Ok(global.nodes.clone());
     }
     let dir = cluster_dir(global);
-    // A folder that is named has to hold a cluster; the default one may be missing.
+    // An explicit `--dir` must hold a cluster; the default directory may be missing.
     let layout = if global.dir.is_some() { Some(dir.load_existing()?) } else { dir.load()? };
     match layout {
         Some(layout) => Ok(layout.addresses()),
@@ -131,7 +131,6 @@ fn nodes(global: &GlobalArgs) -> anyhow::Result<Vec<String>> {
     }
 }
 
-/// Whether answers are printed as JSON.
 fn is_json(global: &GlobalArgs) -> bool {
     global.output == OutputForm::Json
 }

@@ -1,4 +1,4 @@
-//! `quipu node …`: how the nodes are, draining, removing, and taking that back.
+//! `quipu node`: lists, drains, resumes and removes nodes.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::output::live::progress;
 use crate::output::table::{Column, NONE, bytes, grouped, table};
 use crate::output::{print, print_json, print_line};
 
-/// What `quipu node add` says.
+/// The output of `quipu node add`.
 const HOW_TO_ADD: &str = "Start the new node with the address of any other node:\n\n  \
     quipud --node-id N --data-dir DIR --listen IP:PORT --join HOST:PORT\n\n\
     It holds nothing at first. New topics are placed on it, too; `quipu rebalance plan` shows\n\
@@ -71,7 +71,7 @@ async fn remove(
     ))
 }
 
-/// Waits until `done`, until the node is gone, or until time is up; shows how far it is.
+/// Waits, with a progress line, until `done` holds, the node is removed, or `--within` expires.
 async fn watch(
     admin: &Admin,
     wait: WaitArgs,

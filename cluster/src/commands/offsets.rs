@@ -1,4 +1,4 @@
-//! From positions on the command line to offsets of a partition.
+//! Resolves command-line positions to partition offsets.
 
 use anyhow::bail;
 use quipu_client::{Client, Offsets, Position as Lookup};
@@ -6,7 +6,7 @@ use quipu_client::{Client, Offsets, Position as Lookup};
 use crate::failure::usage;
 use crate::position::Position;
 
-/// The offset at `position`, with the bounds of the partition as they were then.
+/// Returns the offset at `position`, with the partition's bounds at the time of the lookup.
 pub(super) async fn resolve(
     client: &Client,
     topic: &str,
@@ -25,7 +25,8 @@ pub(super) async fn resolve(
     within(topic, partition, position, found)
 }
 
-/// The same by the bounds that a replica knows; `None` for times, which only the leader looks up.
+/// Resolves `position` from a replica's known bounds. Returns `None` for times, which only the
+/// leader can look up.
 pub(super) fn known(
     topic: &str,
     partition: u32,
@@ -67,7 +68,7 @@ fn within(
     Ok(Offsets { offset, ..found })
 }
 
-/// The partitions that a command is about: those named, else all. Named ones have to exist.
+/// Returns the `named` partitions, which must exist, or all partitions if none is named.
 pub(super) async fn partitions(
     client: &Client,
     topic: &str,
@@ -93,7 +94,7 @@ mod tests {
     #[test]
     fn a_replica_s_bounds_place_everything_but_times() {
         let at =
-            |position| known("t", 0, position, (65, 95)).map(|found| found.map(|it| it.offset));
+            |position| known("t", 0, position, (65, 95)).map(|found| found.map(|offsets| offsets.offset));
         let placed = [
             (Position::Earliest, 65),
             (Position::Latest, 95),

@@ -1,4 +1,4 @@
-//! `quipu partition …`.
+//! `quipu partition`: compares replicas, trims the log, and moves replicas and leaders.
 
 mod moves;
 
@@ -49,16 +49,16 @@ pub(super) async fn run(global: &GlobalArgs, command: PartitionCommand) -> anyho
     }
 }
 
-/// What the nodes say of their replicas, and what that means.
+/// The state of each replica of a partition, as its node reports it.
 struct Answers {
-    /// By node; an error where a node did not answer.
+    /// By node id; an error if the node did not respond.
     replicas: Vec<(u64, Result<Replica, AdminError>)>,
-    /// Everything below is compared; `None` where no replica answered.
+    /// The offset at which the chain hashes are compared; `None` if no replica responded.
     offset: Option<u64>,
 }
 
 impl Answers {
-    /// No two replicas that answered have different hashes.
+    /// Whether all replicas that returned a hash at `offset` returned the same one.
     fn agree(&self) -> bool {
         let mut hashes = self.replicas.iter().filter_map(|(_, replica)| self.hash(replica));
         let first = hashes.next();
@@ -93,7 +93,7 @@ async fn describe(global: &GlobalArgs, topic: &str, partition: u32) -> anyhow::R
     Ok(())
 }
 
-/// Asks each node twice: how far it is, then for its chain hash where all of them are.
+/// Queries each node twice: for its high watermark, then for its chain hash at the lowest of those.
 async fn ask(admin: &Admin, topic: &str, partition: u32, nodes: &[u64]) -> Answers {
     let ask_all = |at_offset| async move {
         let asked = nodes.iter().map(|node| async move {

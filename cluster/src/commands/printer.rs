@@ -1,4 +1,4 @@
-//! Records on stdout, in the form that was asked for, until there are enough.
+//! Prints records to stdout in the selected format, up to an optional count.
 
 use std::io::Write as _;
 
@@ -11,11 +11,10 @@ use crate::output::PipeClosed;
 use crate::output::record::RecordFormat;
 use crate::output::template::Template;
 
-/// What is kept back before it is written to stdout.
+/// The output buffer is flushed when it reaches this size.
 const OUT_BYTES: usize = 256 << 10;
 
-/// The form of records; `default` where nothing is asked for. A format of the caller's and a form
-/// by name exclude each other.
+/// Selects the record format from `-o` and `-f`, which exclude each other, or else `default`.
 pub(super) fn format(
     form: OutputForm,
     template: Option<&Template>,
@@ -35,16 +34,16 @@ pub(super) fn format(
     }
 }
 
-/// Prints records until there are enough.
+/// A buffered record printer with an optional limit.
 pub(super) struct Printer {
     format: RecordFormat,
-    /// How many may still be printed; `None`: all.
+    /// Records that may still be printed; `None` is unlimited.
     left: Option<u64>,
     out: Vec<u8>,
 }
 
 impl Printer {
-    /// Prints `count` records; without it, all.
+    /// Creates a printer for at most `count` records.
     pub(super) fn new(format: RecordFormat, count: Option<u64>) -> Printer {
         Printer { format, left: count, out: Vec::new() }
     }
@@ -57,9 +56,9 @@ impl Printer {
         self.print_all(records.iter().map(|record| (record, None)))
     }
 
-    /// Prints records that were read by their key.
+    /// Prints records that were read by key, with their versions.
     pub(super) fn print_versioned(&mut self, records: &[VersionedRecord]) -> anyhow::Result<()> {
-        self.print_all(records.iter().map(|it| (&it.record, Some(it.version))))
+        self.print_all(records.iter().map(|versioned| (&versioned.record, Some(versioned.version))))
     }
 
     fn print_all<'a>(

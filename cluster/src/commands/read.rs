@@ -1,7 +1,7 @@
-//! `quipu read`: partitions are read at the same time, each in its order.
+//! `quipu read`: reads partitions concurrently, each in offset order.
 //!
-//! Without `--follow` each partition is fetched from its start to its end by a task of its own
-//! that reads a little ahead; with it, a consumer of the client library waits for more.
+//! Without `--follow`, one task per partition fetches its range, slightly ahead of the printer.
+//! With `--follow`, a consumer of the client library waits for new records.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -24,19 +24,19 @@ use crate::commands::{connect, offsets};
 use crate::failure::usage;
 use crate::output::note;
 
-/// Fetches that wait to be printed, all partitions together; each holds about [`FETCH_BYTES`].
+/// Fetched batches queued for printing, over all partitions. Each holds about [`FETCH_BYTES`].
 const FETCHES_WAITING: usize = 8;
 
-/// Partitions that are read at the same time; each has a fetch in hand.
+/// Partitions read concurrently. Each holds one fetched batch besides the queue.
 const PARTITIONS_AT_ONCE: usize = 16;
 
-/// Of one fetch.
+/// Size limit of one fetch.
 const FETCH_BYTES: u32 = 1 << 20;
 
-/// Longest wait of a fetch for records to come, where the asked replica is behind.
+/// Longest time that a fetch waits for records on a lagging replica.
 const FETCH_WAIT: Duration = Duration::from_millis(500);
 
-/// A replica that gets no further for so long won't reach the end.
+/// The read fails if a replica makes no progress for this long.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) const MALFORMED_ADVICE: &str =
@@ -65,7 +65,7 @@ fn level(arg: LevelArg) -> ReadLevel {
     }
 }
 
-/// One key's records, page by page, up to what it had when the last page was read.
+/// Prints one key's records page by page, up to its latest version when the last page is read.
 async fn read_key(
     client: &Client,
     args: &ReadArgs,
@@ -116,7 +116,8 @@ async fn read_to_end(
     mut printer: Printer,
 ) -> anyhow::Result<()> {
     let level = level(args.level.unwrap_or(LevelArg::Linearizable));
-    // BEFORE any record is read: the ends are those of the moment the command began.
+    // Resolve all ranges BEFORE reading, so that they end where the log ended at the command's
+    // start.
     let ranges: Vec<(u32, Range<u64>)> = futures::stream::iter(partitions)
         .map(|partition| async move {
             anyhow::Ok((*partition, range(client, args, *partition, level).await?))
@@ -158,7 +159,7 @@ async fn read_to_end(
         let records = match fetched.try_recv() {
             Ok(records) => records,
             Err(_) => {
-                // Nothing is kept back while nothing comes.
+                // Flush before blocking, so that output is not delayed while the queue is empty.
                 printer.flush()?;
                 let Some(records) = fetched.recv().await else { break };
                 records
@@ -166,7 +167,7 @@ async fn read_to_end(
         };
         printer.print(&records)?;
     }
-    // What was read before a failure is printed before it is told.
+    // Print the records read before a failure, and only then report it.
     printer.flush()?;
     if printer.is_done() {
         return Ok(());
@@ -177,14 +178,14 @@ async fn read_to_end(
     Ok(())
 }
 
-/// From where to where a partition is read.
+/// Resolves `--from` and `--to` to the offset range of a partition.
 async fn range(
     client: &Client,
     args: &ReadArgs,
     partition: u32,
     level: ReadLevel,
 ) -> anyhow::Result<Range<u64>> {
-    // What a replica knows by itself is asked of no leader: there may be none.
+    // Weaker levels use the replica's own bounds, because the partition may have no leader.
     let bounds = match level {
         ReadLevel::Linearizable => None,
         ReadLevel::Committed | ReadLevel::Bounded(_) => {
@@ -202,7 +203,7 @@ async fn range(
     Ok(resolve(args.from).await?..resolve(args.to).await?)
 }
 
-/// First offset and end of what the asked replica has, which may lie behind the partition's.
+/// Returns the log start offset and high watermark of the serving replica, which may be lagging.
 async fn bounds(
     client: &Client,
     args: &ReadArgs,
@@ -210,7 +211,7 @@ async fn bounds(
     level: ReadLevel,
 ) -> Result<(u64, u64), ReadError> {
     let options = FetchOptions { level, max_bytes: 1, node: args.node, ..Default::default() };
-    // Beyond the end, so that no batch is read.
+    // Fetch beyond the end, so that no batch is read.
     match client.fetch(&args.topic, partition, u64::MAX, options).await {
         Ok(fetched) => Ok((fetched.log_start_offset, fetched.high_watermark)),
         Err(ReadError::OffsetOutOfRange { log_start_offset, high_watermark, .. }) => {
@@ -220,7 +221,7 @@ async fn bounds(
     }
 }
 
-/// Reads one partition from a start to an end.
+/// Fetches one partition's range and queues the records for printing.
 struct Reader {
     client: Client,
     topic: String,
@@ -284,14 +285,15 @@ impl Reader {
             let mut records = fetched.records;
             records.retain(|record| record.offset < self.range.end);
             if self.queue.send(records).await.is_err() {
-                // Enough was printed.
+                // The printer has reached `--count`.
                 return Ok(());
             }
         }
         Ok(())
     }
 
-    /// Where to go on after `error` at `offset`.
+    /// Handles a corrupt batch at `offset`: returns the offset after it with `--skip-malformed`,
+    /// and otherwise fails.
     async fn behind_malformed(&self, offset: u64, error: ReadError) -> anyhow::Result<u64> {
         let (topic, partition, options) = (&self.topic, self.partition, self.options.clone());
         let end = self.client.malformed_batch_end(topic, partition, offset, options).await?;
@@ -348,7 +350,7 @@ async fn follow(
             records => records?,
         };
         printer.print(&records)?;
-        // Somebody waits for each record, so none is kept back.
+        // Flush each batch, because the user is waiting for it.
         printer.flush()?;
     }
     printer.flush()

@@ -1,4 +1,4 @@
-//! `quipu rebalance …`: what would even the cluster out, and doing it.
+//! `quipu rebalance`: plans and applies moves that balance replicas and leaders over the nodes.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `quipu state`, `history` and `diff`: what the events of one key add up to, and when it changed.
+//! `quipu state`, `history` and `diff`: fold one key's events into a state, and show its changes.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -36,7 +36,7 @@ pub(super) async fn history(global: &GlobalArgs, args: SpanArgs) -> anyhow::Resu
         let (version, event) = (event.version, Brief::of(&event.record));
         if !is_json(global) {
             let fields = Vec::from_iter(changes.iter().map(field)).join(", ");
-            let [kind, id] = [&event.kind, &event.id].map(|it| cell(it.as_ref()));
+            let [kind, id] = [&event.kind, &event.id].map(|text| cell(text.as_ref()));
             rows.push(vec![version.to_string(), event.time, kind, id, fields]);
         } else if printed.is_ok() {
             printed =
@@ -57,10 +57,11 @@ pub(super) async fn diff(global: &GlobalArgs, args: SpanArgs) -> anyhow::Result<
     let [from, to] = walk(global, &args, each).await?;
     let mut rows = Vec::new();
     for change @ Change { path, from, to } in &changes(&from, &to) {
-        // An object that holds the field may have been replaced, or fields in it changed.
+        // The field's last change may be to an enclosing object, to the field, or to a nested
+        // field.
         let around = (0..path.len()).filter_map(|depth| last_changes.get(&path[..depth]));
-        let within = last_changes.range(path.clone()..).take_while(|it| it.0.starts_with(path));
-        let last = around.chain(within.map(|it| it.1)).max_by_key(|(version, _)| *version);
+        let within = last_changes.range(path.clone()..).take_while(|entry| entry.0.starts_with(path));
+        let last = around.chain(within.map(|entry| entry.1)).max_by_key(|(version, _)| *version);
         let (version, event) = last.context("a field has changed without an event")?;
         if is_json(global) {
             print_json(&json!({
@@ -68,7 +69,7 @@ pub(super) async fn diff(global: &GlobalArgs, args: SpanArgs) -> anyhow::Result<
             }))?;
         }
         let [from, to] = [from, to].map(|value| cell(value.map(Value::to_string).as_ref()));
-        let [kind, id] = [&event.kind, &event.id].map(|it| cell(it.as_ref()));
+        let [kind, id] = [&event.kind, &event.id].map(|text| cell(text.as_ref()));
         rows.push(vec![field(change), from, to, version.to_string(), kind, id]);
     }
     let columns =
@@ -76,7 +77,7 @@ pub(super) async fn diff(global: &GlobalArgs, args: SpanArgs) -> anyhow::Result<
     if is_json(global) { Ok(()) } else { print(table(&columns, rows).as_bytes()) }
 }
 
-/// Tells what each event of a span changed, and answers the states at its two ends.
+/// Calls `each` with the changes of every event in the span. Returns the first and the last state.
 async fn walk(
     global: &GlobalArgs,
     args: &SpanArgs,

@@ -1,4 +1,4 @@
-//! `quipu topic …`.
+//! `quipu topic`: creates, lists, describes, alters and deletes topics.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,28 +13,28 @@ use crate::commands::{confirm, connect, is_json};
 use crate::output::table::{Column, NONE, grouped, table};
 use crate::output::{print, print_json, print_line};
 
-/// A partition without a leader shall not hold up the description of the others, nor the groups
-/// that of the topic.
+/// Timeout for optional details, so that a leaderless partition or an unavailable group coordinator
+/// doesn't block the description.
 const KNOWN_WITHIN: Duration = Duration::from_secs(3);
 
-/// Partitions that are asked for their offsets at the same time.
+/// Number of concurrent offset lookups.
 const OFFSETS_AT_ONCE: usize = 32;
 
-/// Said with every description, since a record may be seen after its retention.
+/// Ends a description by default, since a record may remain visible past its retention.
 const RETENTION_NOTE: &str = "Retention works in steps: a record past its limit may stay until\n\
     the step it belongs to is over, at most 64 MiB or 10 minutes later.";
 
-/// Said instead of it where nothing is deleted.
+/// Replaces [`RETENTION_NOTE`] for `cleanup.policy=compact`, which deletes nothing.
 const COMPACTION_NOTE: &str = "There is no compaction yet: with cleanup.policy=compact this topic\n\
     keeps all records, whatever its retention.";
 
-/// Said instead of it where the cleanup policy is the empty list.
+/// Replaces [`RETENTION_NOTE`] for an empty `cleanup.policy`.
 const NO_CLEANUP_NOTE: &str = "With an empty cleanup.policy this topic keeps all records.";
 
-/// Said instead of it where the node did not tell the retention.
+/// Replaces [`RETENTION_NOTE`] if the caller may not see the retention settings.
 const HIDDEN_NOTE: &str = "The other settings need the permission describe-configs.";
 
-/// Said with new partitions.
+/// Printed after partitions were added.
 const KEYS_NOTE: &str = "New records of a key may go to another partition than its older ones.\n\
     Running producers use the new partitions within a minute.";
 
@@ -90,7 +90,7 @@ async fn remove(global: &GlobalArgs, topic: &str, yes: bool) -> anyhow::Result<(
     if known.is_empty() { Ok(()) } else { print_line(&known) }
 }
 
-/// The groups that read a topic; `None` where that can't be told, or not soon.
+/// Returns the consumer groups that read a topic, or `None` on an error or timeout.
 async fn readers(client: &Client, topic: &str) -> Option<Vec<String>> {
     let asked = client.groups();
     let listed = tokio::time::timeout(KNOWN_WITHIN, asked.list_readers(topic)).await;

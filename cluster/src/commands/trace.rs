@@ -1,4 +1,4 @@
-//! `quipu get` and `quipu trace`: events by their ids and links, over all indexed topics.
+//! `quipu get` and `quipu trace`: find events by id and by causal links in the indexed topics.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::output::event::cell;
 use crate::output::story::{Story, cells};
 use crate::output::{note, print, print_json, print_line};
 
-/// Between two looks for more events of a story.
+/// Poll interval of `trace --follow`.
 const FOLLOW_PAUSE: Duration = Duration::from_millis(250);
 
 pub(super) async fn get(global: &GlobalArgs, args: GetArgs) -> anyhow::Result<()> {
@@ -77,7 +77,7 @@ async fn events(global: &GlobalArgs, args: &SearchArgs) -> anyhow::Result<Events
 }
 
 fn not_found(events: &Events, args: &SearchArgs) -> anyhow::Error {
-    let mut topics = Vec::from_iter(events.partitions().iter().map(|it| it.topic.as_str()));
+    let mut topics = Vec::from_iter(events.partitions().iter().map(|partition| partition.topic.as_str()));
     topics.dedup();
     anyhow!("there is no event {:?} in {}", args.id, topics.join(", "))
 }

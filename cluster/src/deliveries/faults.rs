@@ -1,12 +1,12 @@
-//! Lines that were not appended, told as they fail: each of them, and each reason once.
+//! Groups failed input lines by error message.
 //!
-//! Records fail in thousands when a cluster is away, and those of several partitions mixed. So they
-//! are gathered for a moment, and lines of one reason are told together.
+//! When a cluster is unavailable, thousands of records of several partitions fail interleaved.
+//! Collecting them briefly lets each error be printed once, with all its lines.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-/// Lines by the reason why they failed.
+/// Line numbers by error message.
 #[derive(Debug, Default)]
 pub(super) struct Faults(BTreeMap<String, BTreeSet<u64>>);
 
@@ -15,19 +15,19 @@ impl Faults {
         self.0.entry(why).or_default().insert(line);
     }
 
-    /// What is to be told, each reason with all of its lines. Nothing is left.
+    /// Drains the collected failures into one message per error.
     pub(super) fn take(&mut self) -> Vec<String> {
         let told = std::mem::take(&mut self.0).into_iter();
         told.map(|(why, lines)| format!("{}: {why}", spans(lines))).collect()
     }
 }
 
-/// `line 7`, `lines 2, 5 to 9`.
+/// Formats ascending line numbers as ranges: `line 7`, `lines 2, 5 to 9`.
 pub(super) fn spans(lines: impl IntoIterator<Item = u64>) -> String {
     let mut spans: Vec<(u64, u64)> = Vec::new();
     for line in lines {
         match spans.last_mut() {
-            // Objects of an array may stand on one line.
+            // A line number can repeat, because several objects of an array may share a line.
             Some((_, last)) if line == *last || line == *last + 1 => *last = line,
             _ => spans.push((line, line)),
         }

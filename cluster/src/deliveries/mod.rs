@@ -1,7 +1,7 @@
-//! Waits for the delivery of many records and keeps count: what `append` reports.
+//! Awaits the deliveries of `quipu append` and computes its summary.
 //!
-//! What fails is told when it fails ([`faults`]), and so is a wait that lasts ([`waits`]): a pipe
-//! may stay open for months.
+//! A pipe may stay open for months, so failures ([`failed_lines`]) and stalls ([`stalls`]) are
+//! reported when they occur.
 
 mod faults;
 mod waits;
@@ -27,22 +27,22 @@ use crate::output::{note, tell_error};
 
 pub(crate) use self::waits::TELL_AFTER;
 
-/// Records between the sender and the one who waits for them; their bytes are in the producer.
+/// Capacity of the channel to the task that awaits deliveries. The records stay in the producer.
 const QUEUE_RECORDS: usize = 1_024;
 
-/// Failures are gathered for so long, to be told together.
+/// Interval at which collected failures are printed and stalls are checked.
 const LOOK: Duration = Duration::from_millis(200);
 
-/// Hands deliveries over to be waited for.
+/// Handle of the background task that awaits deliveries.
 #[derive(Debug)]
 pub(crate) struct Deliveries {
     queue: mpsc::Sender<Sent>,
-    /// Dropped, it changes nothing.
+    /// Makes the task stop waiting. Merely dropping the sender has no effect.
     cut: oneshot::Sender<()>,
     tally: JoinHandle<Tally>,
 }
 
-/// A record of this line that was handed to the producer.
+/// A record handed to the producer, with its input line.
 #[derive(Debug)]
 struct Sent {
     line: u64,
@@ -59,17 +59,17 @@ impl Future for Sent {
     }
 }
 
-/// How many records ended how, where, and after how long.
+/// Counts, offsets and latencies of the completed records.
 #[derive(Debug, Clone)]
 pub(crate) struct Tally {
     pub(crate) records: u64,
     pub(crate) acked: u64,
-    /// Those of them that were in the log already.
+    /// Acknowledged records that were deduplicated retries.
     pub(crate) repeated: u64,
     /// By partition: smallest and largest offset acknowledged.
     pub(crate) partitions: BTreeMap<u32, OffsetSpan>,
     pub(crate) latencies: Latencies,
-    /// Some record may or may not have been appended.
+    /// At least one record has an unknown outcome.
     pub(crate) any_unknown: bool,
 }
 
@@ -80,7 +80,7 @@ pub(crate) struct OffsetSpan {
     pub(crate) last: u64,
 }
 
-/// What `-o json` prints of an append (docs/cli.md).
+/// The summary that `quipu append -o json` prints (docs/cli.md).
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Summary {
     pub(crate) records: u64,
@@ -94,7 +94,7 @@ pub(crate) struct Summary {
 }
 
 impl Deliveries {
-    /// Begins to wait; the bar advances with each acknowledgement.
+    /// Spawns the task. `bar` advances with each completed record.
     pub(crate) fn start(client: Client, bar: ProgressBar) -> Deliveries {
         let (queue, sent) = mpsc::channel(QUEUE_RECORDS);
         let (cut, is_cut) = oneshot::channel();
@@ -108,7 +108,7 @@ impl Deliveries {
         Deliveries { queue, cut, tally: tokio::spawn(counter.run(sent, is_cut)) }
     }
 
-    /// Waits for this record too. `at` is when it was handed to the producer.
+    /// Adds a delivery to await. `at` is when the record was handed to the producer.
     pub(crate) async fn add(&self, line: u64, at: Instant, delivery: Delivery) {
         let sent = Sent { line, at, delivery };
         self.queue.send(sent).await.expect("the tally ends only after the queue is closed");
@@ -120,16 +120,16 @@ impl Deliveries {
         self.tally.await.expect("counting doesn't panic")
     }
 
-    /// Ends without waiting for what is not acknowledged yet, and tells which lines these are.
+    /// Stops without awaiting the pending records, and prints their line numbers.
     pub(crate) async fn cut(self) -> Tally {
         drop(self.queue);
-        // It may have ended by itself.
+        // The task may have finished already.
         let _ = self.cut.send(());
         self.tally.await.expect("counting doesn't panic")
     }
 }
 
-/// The task that waits.
+/// The state of the task that awaits deliveries.
 struct Counter {
     tally: Tally,
     waiting: FuturesUnordered<Sent>,
@@ -260,7 +260,7 @@ impl Tally {
         }
     }
 
-    /// Records that were not acknowledged.
+    /// Counts the records that were not acknowledged.
     pub(crate) fn failed(&self) -> u64 {
         self.records - self.acked
     }

@@ -1,8 +1,8 @@
-//! Tells that an append waits, and for what.
+//! Reports when appends are stalled, and why.
 //!
-//! A record that is not acknowledged within seconds may still be: the cluster elects a leader, or a
-//! node starts again. The client goes on by itself; whoever looks at the pipe is told why nothing
-//! happens, once in a while, and when it goes on.
+//! A record may still be acknowledged after many seconds, for example after an election or a
+//! restart. The client retries by itself; this module prints the cause now and then, and a note
+//! when appends resume.
 
 use std::time::Duration;
 
@@ -10,23 +10,23 @@ use quipu_client::{Client, Finding, Severity};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
-/// Without an acknowledgement for so long, a wait is told.
+/// A stall is first reported after this long without an acknowledgement.
 pub(crate) const TELL_AFTER: Duration = Duration::from_secs(3);
 
-/// A wait that goes on is told again after so long, and then after twice as long each time.
+/// A continuing stall is reported again after this long. The interval doubles each time.
 const TELL_AGAIN_AFTER: Duration = Duration::from_secs(30);
 
-/// Longest wait for the cluster's own word.
+/// Timeout of the health request that finds the cause.
 const ASK_WITHIN: Duration = Duration::from_secs(3);
 
-/// Troubles that are named; the command that lists all stands behind them.
+/// Number of health findings shown. The message refers to `quipu cluster health` for the rest.
 const TROUBLES_TOLD: usize = 3;
 
-/// The wait for acknowledgements.
+/// Detects and describes stalls.
 #[derive(Debug)]
 pub(super) struct Waits {
     client: Client,
-    /// When the wait began, or the last acknowledgement came.
+    /// The start of the wait, or the time of the last completed record.
     since: Instant,
     tell_at: Instant,
     pause: Duration,
@@ -47,8 +47,8 @@ impl Waits {
         }
     }
 
-    /// Something was acknowledged or given up, or there is nothing to wait for. Says so, if a wait
-    /// was told.
+    /// Resets the stall timer when a record completes or a new wait starts. Returns a note if a
+    /// stall had been reported.
     pub(super) fn on_progress(&mut self) -> Option<String> {
         let waited = self.since.elapsed();
         self.since = Instant::now();
@@ -58,7 +58,7 @@ impl Waits {
         std::mem::take(&mut self.is_told).then(|| format!("continuing after {}", text_of(waited)))
     }
 
-    /// Looks at the wait; `lines` are those that are waited for. Gives what is to be told.
+    /// Returns a stall message if one is due. `lines` describes the pending input lines.
     pub(super) async fn look(&mut self, lines: impl FnOnce() -> String) -> Option<String> {
         if let Some(asking) = self.asking.take_if(|asking| asking.is_finished()) {
             let why = asking.await.unwrap_or_else(|_| "unknown".to_owned());
@@ -79,7 +79,7 @@ fn text_of(waited: Duration) -> String {
     format!("{} s", waited.as_secs())
 }
 
-/// What the cluster says is wrong.
+/// Derives the cause of a stall from the cluster's health.
 async fn why(client: Client) -> String {
     let admin = client.admin();
     match timeout(ASK_WITHIN, admin.cluster_health()).await {

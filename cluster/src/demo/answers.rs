@@ -1,4 +1,4 @@
-//! What a fresh reader finds and what the replicas say, when everything is over.
+//! Collects the final state of the demo: a fresh read of the topic and each replica's chain hash.
 
 use std::time::Duration;
 
@@ -9,12 +9,12 @@ use tokio::time::Instant;
 use crate::demo::history::{Found, History, ReplicaAnswer};
 use crate::demo::{PARTITIONS, TOPIC, content};
 
-/// The restarted node has caught up by then, or is broken.
+/// Time allowed for the restarted node to catch up.
 const CAUGHT_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 const POLL: Duration = Duration::from_millis(50);
 
-/// Reads every partition from its start to its end, linearizable.
+/// Reads every partition from start to end with linearizable consistency.
 pub(super) async fn read_all(client: &Client) -> anyhow::Result<Vec<Found>> {
     let mut found = Vec::new();
     for partition in 0..PARTITIONS {
@@ -29,8 +29,8 @@ pub(super) async fn read_all(client: &Client) -> anyhow::Result<Vec<Found>> {
     Ok(found)
 }
 
-/// Asks every node for the chain hash of each of its replicas at the end that was read. One that
-/// lags is asked again for a while.
+/// Fetches the chain hash of every replica at the end offset that was read. Lagging replicas are
+/// polled until a deadline.
 pub(super) async fn replicas(
     client: &Client,
     history: &History,

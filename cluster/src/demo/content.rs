@@ -1,4 +1,4 @@
-//! One encoding of a record's content, for what was sent and for what was found.
+//! A canonical encoding of record content, to compare what was sent with what was read.
 
 use bytes::Bytes;
 use quipu_client::{ConsumedRecord, Header};
@@ -6,7 +6,7 @@ use quipu_client::{ConsumedRecord, Header};
 use crate::demo::events::Event;
 use crate::demo::history::{Content, Found};
 
-/// What an event is sent as.
+/// Returns the content that `event` is sent with.
 pub(super) fn of_event(event: &Event) -> Content {
     let record = &event.record;
     Content {
@@ -16,7 +16,8 @@ pub(super) fn of_event(event: &Event) -> Content {
     }
 }
 
-/// A record where it was found. One that is no event of ours gets an id that none of ours has.
+/// Returns the position and content of a record. One without an event id gets a placeholder that
+/// matches no sent event.
 pub(super) fn of_record(record: &ConsumedRecord) -> Found {
     let id = record.headers.iter().find(|header| header.name == "ce_id");
     let id = id.and_then(|header| header.value.as_deref());
@@ -35,7 +36,7 @@ pub(super) fn of_record(record: &ConsumedRecord) -> Found {
     }
 }
 
-/// Each part with its length before it, so that no two contents have the same encoding.
+/// Prefixes each part with its length, so that different contents have different encodings.
 fn body(timestamp_ms: i64, headers: &[Header], value: Option<&Bytes>) -> Bytes {
     let mut body = timestamp_ms.to_be_bytes().to_vec();
     push(&mut body, value);

@@ -1,4 +1,4 @@
-//! The events of a demo: the flights that are built in, or a file of the caller's.
+//! Loads the demo's events: the built-in flights, or a file supplied by the user.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -13,10 +13,10 @@ use crate::input::json_values::JsonValues;
 use crate::input::{Item, JSON_BYTES_MAX};
 use crate::key_path::KeyPath;
 
-/// See cluster/data/README.md for what they are and where they come from.
+/// cluster/data/README.md describes these events and their source.
 const FLIGHTS: &[u8] = include_bytes!("../../data/flights.ndjson.zst");
 
-/// Fewer events don't reach every partition while a node is down.
+/// Fewer events would not reach every partition while a node is down.
 const EVENTS_MIN: usize = 600;
 
 /// More events than this would only make the verdict slow.
@@ -53,7 +53,7 @@ pub(crate) fn load(file: Option<&Path>) -> anyhow::Result<Vec<Event>> {
     Ok(events)
 }
 
-/// Events need ids that differ, since a verdict about duplicates needs to tell them apart.
+/// Parses the events. Their ids must be unique, or the verdict could not detect duplicates.
 fn parse(text: &[u8]) -> anyhow::Result<Vec<Event>> {
     let subject: KeyPath = ".subject".parse().expect("it is a path");
     let id_path: KeyPath = ".id".parse().expect("it is a path");

@@ -1,7 +1,7 @@
-//! The demo's group: three `quipu consume` processes that share the topic, one of them killed.
+//! The demo's consumer group: three `quipu consume` processes, one of which is killed.
 //!
-//! What each of them printed is the history. They are processes, so that a kill leaves no chance
-//! to commit or to leave; they end with the demo, and by themselves when nothing comes any more.
+//! Their output is the group's history. They are separate processes so that SIGKILL leaves no
+//! chance to commit or to leave the group. They exit with the demo, or after an idle timeout.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Stdio;
@@ -21,22 +21,22 @@ use crate::demo::progress::Progress;
 const GROUP: &str = "demo";
 const MEMBERS: usize = 3;
 
-/// Silence after which the others get a dead member's partitions.
+/// Session timeout, after which a dead member's partitions are reassigned.
 const SESSION: &str = "3s";
 
-/// A member that outlives a killed demo ends after so long without a record.
+/// If the demo itself is killed, its members exit after this long without a record.
 const IDLE_EXIT: &str = "60s";
 
-/// In hundredths of the demo's time: when a member is killed.
+/// When a member is killed, in percent of the demo's duration.
 const KILL_AT: u32 = 60;
 
-/// The kill waits so long at most for the first record of every member.
+/// Longest time that the kill is delayed until every member has printed a record.
 const SHARED_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The group has seen everything by then, or never will.
+/// Time allowed for the group to consume the remaining records.
 const DONE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Three members. Dropping them kills their processes.
+/// The member processes, which are killed on drop.
 #[derive(Debug)]
 pub(super) struct DemoGroup {
     members: Vec<Child>,
@@ -52,7 +52,6 @@ struct Printed {
 }
 
 impl DemoGroup {
-    /// Starts the members.
     pub(super) fn start(nodes: &[String]) -> anyhow::Result<DemoGroup> {
         let quipu = std::env::current_exe().context("can't find this program")?;
         let mut group = DemoGroup { members: Vec::new(), printed: Arc::default(), killed: None };
@@ -68,15 +67,15 @@ impl DemoGroup {
                 .spawn()
                 .context("can't start a consumer")?;
             let stdout = child.stdout.take().context("its stdout is a pipe")?;
-            // Ends with the process, whose end of the pipe is closed then.
+            // The task ends when the process exits and its pipe closes.
             tokio::spawn(Arc::clone(&group.printed).take_down(member, stdout));
             group.members.push(child);
         }
         Ok(group)
     }
 
-    /// Kills one member when its time, of a run that takes so long, has come and every member has
-    /// printed something.
+    /// Kills one member once `KILL_AT` percent of `duration` have passed and every member has
+    /// printed a record.
     pub(super) async fn kill_one(
         &mut self,
         (started, duration): (Instant, Duration),
@@ -86,7 +85,7 @@ impl DemoGroup {
         let all_work = |reads: &[GroupRead]| {
             reads.iter().map(|read| read.member).collect::<BTreeSet<_>>().len() == MEMBERS
         };
-        // A group that does not share in time loses a member all the same.
+        // After a timeout, a member is killed anyway.
         let _ = timeout(SHARED_TIMEOUT, self.printed.until(all_work)).await;
         let number = self.printed.reads().last().map_or(1, |read| read.member);
         let child = self.members.get_mut(number - 1).context("members are numbered from 1")?;
@@ -97,34 +96,34 @@ impl DemoGroup {
         Ok(())
     }
 
-    /// Waits until everything below `ends` was printed, and says what was.
+    /// Waits until all records below `ends` were printed, and returns the group's history.
     pub(super) async fn finish(mut self, ends: &BTreeMap<u32, u64>) -> GroupHistory {
         let count = usize::try_from(ends.values().sum::<u64>()).unwrap_or(usize::MAX);
         let is_all = |reads: &[GroupRead]| {
             if reads.len() < count {
                 return false;
             }
-            let seen: BTreeSet<_> = reads.iter().map(|it| (it.partition, it.offset)).collect();
-            let wanted = ends.iter().flat_map(|(at, end)| (0..*end).map(|it| (*at, it)));
+            let seen: BTreeSet<_> = reads.iter().map(|read| (read.partition, read.offset)).collect();
+            let wanted = ends.iter().flat_map(|(at, end)| (0..*end).map(|offset| (*at, offset)));
             wanted.into_iter().all(|place| seen.contains(&place))
         };
-        // The verdict says what is missing.
+        // After a timeout, the verdict reports the missing records.
         let _ = timeout(DONE_TIMEOUT, self.printed.until(is_all)).await;
         for member in &mut self.members {
-            // One has ended already.
+            // This fails for the member that was killed earlier.
             let _ = member.start_kill();
         }
         let reads = std::mem::take(&mut *self.printed.reads());
         GroupHistory { reads, killed: self.killed.take() }
     }
 
-    /// The partitions that a member has printed from since others did.
+    /// Describes the partitions whose latest record `member` printed.
     fn had(&self, member: usize) -> String {
         let reads = self.printed.reads();
         let last: BTreeMap<u32, usize> =
             reads.iter().map(|read| (read.partition, read.member)).collect();
         let had: Vec<String> =
-            last.iter().filter(|it| *it.1 == member).map(|it| it.0.to_string()).collect();
+            last.iter().filter(|entry| *entry.1 == member).map(|entry| entry.0.to_string()).collect();
         if had.is_empty() {
             "no partition".to_owned()
         } else {
@@ -150,12 +149,12 @@ impl Printed {
     }
 
     fn reads(&self) -> MutexGuard<'_, Vec<GroupRead>> {
-        // Whole between statements.
         self.reads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The place that a line tells; `None` of one that a killed process could not end.
+/// Parses a line into partition and offset. Returns `None` for an incomplete line of a killed
+/// process.
 fn place_of(line: &str) -> Option<(u32, u64)> {
     let (partition, offset) = line.split_once(' ')?;
     Some((partition.parse().ok()?, offset.parse().ok()?))

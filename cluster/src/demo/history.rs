@@ -1,6 +1,6 @@
-//! What the clients of a demo saw, and what the nodes answered afterwards. Data only.
+//! The demo's history: what the clients observed and what the replicas reported afterwards.
 //!
-//! Times count from the start of the run.
+//! Times are relative to the start of the run.
 
 use std::time::Duration;
 
@@ -11,9 +11,9 @@ use bytes::Bytes;
 pub(crate) struct History {
     /// Every record handed to the producer, in that order.
     pub(crate) sent: Vec<Sent>,
-    /// What the consumer got while the cluster was broken, in the order of delivery.
+    /// Records that the consumer received during the run, in delivery order.
     pub(crate) consumed: Vec<Found>,
-    /// What a fresh linearizable read got at the end, in the order of delivery.
+    /// Records of a fresh linearizable read after the run, in delivery order.
     pub(crate) read: Vec<Found>,
     /// What the group's members printed.
     pub(crate) group: GroupHistory,
@@ -21,35 +21,35 @@ pub(crate) struct History {
     pub(crate) kill: Option<Kill>,
     /// Nodes that hold a replica of every partition.
     pub(crate) nodes: Vec<u64>,
-    /// What each of them said of its replicas at the end.
+    /// The replicas' chain hashes after the run.
     pub(crate) replicas: Vec<ReplicaAnswer>,
 }
 
-/// What the members of the group printed while nodes and one of themselves were killed.
+/// The output of the consumer group while a node and a member were killed.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct GroupHistory {
-    /// In the order in which the lines were read, those of one member in its own order.
+    /// In the order in which the demo read the lines, which preserves each member's order.
     pub(crate) reads: Vec<GroupRead>,
     /// The member that was killed.
     pub(crate) killed: Option<usize>,
 }
 
-/// One line of one member.
+/// One record printed by one member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct GroupRead {
-    /// From 1.
+    /// Numbered from 1.
     pub(crate) member: usize,
     pub(crate) partition: u32,
     pub(crate) offset: u64,
 }
 
-/// A record by what it holds.
+/// The content of a record, independent of its position.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Content {
     /// Unique among the records sent: the event's id.
     pub(crate) id: String,
     pub(crate) key: Bytes,
-    /// Value, headers and timestamp, encoded in one way.
+    /// The canonical encoding of value, headers and timestamp.
     pub(crate) body: Bytes,
 }
 
@@ -60,23 +60,23 @@ pub(crate) struct Sent {
     pub(crate) outcome: Outcome,
 }
 
-/// What became of a record, as the producer's delivery report says.
+/// The delivery result that the producer reported for a record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Acked {
         partition: u32,
-        /// `None` where the node no longer knew it: an append retried very late.
+        /// `None` if the append was retried so late that the node no longer knew the offset.
         offset: Option<u64>,
         leader_epoch: u64,
         at: Duration,
     },
-    /// Nothing happened, for certain.
+    /// The record was definitely not appended.
     Refused(String),
-    /// It may have been appended.
+    /// The record may or may not have been appended.
     Unknown(String),
 }
 
-/// One record where a reader found it.
+/// A record that was read, with its position.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Found {
     pub(crate) partition: u32,
@@ -84,23 +84,23 @@ pub(crate) struct Found {
     pub(crate) content: Content,
 }
 
-/// The end of a node.
+/// The kill of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Kill {
     pub(crate) node: u64,
     /// Taken just BEFORE the signal was sent.
     pub(crate) at: Duration,
-    /// The partitions it led, each with its leader epoch then.
+    /// The partitions that the node led, each with its leader epoch at that time.
     pub(crate) led: Vec<(u32, u64)>,
 }
 
-/// One node's answer about one of its replicas.
+/// The chain hash that a node reported for one of its replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ReplicaAnswer {
     pub(crate) node: u64,
     pub(crate) partition: u32,
     /// The hash is over everything below this offset.
     pub(crate) offset: u64,
-    /// Empty where the node didn't know it.
+    /// Empty if the node did not have the hash.
     pub(crate) chain_hash: Bytes,
 }

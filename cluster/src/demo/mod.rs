@@ -1,12 +1,12 @@
-//! `quipu demo`: three real nodes, real events, the leader killed in the middle, and a verdict.
+//! `quipu demo`: appends real events to three nodes, kills a leader, and checks the result.
 //!
-//! - `events`: what is appended; `schedule`: when;
-//! - `nodes`: the processes, which end with the demo however it ends;
-//! - `group`: three consumers that share the topic, one of which is killed;
-//! - `workload`: appends and consumes, and breaks a node meanwhile;
-//! - `progress`: the live line, which is only for the eye;
-//! - `answers`: what a fresh reader and the replicas say at the end;
-//! - `history` and `verdict`: what is judged, and the judgement.
+//! - `events`: the data; `schedule`: the send times;
+//! - `nodes`: the node processes, which are stopped however the demo ends;
+//! - `group`: three consumers of one group, one of which is killed;
+//! - `workload`: appends and consumes while a node is killed and restarted;
+//! - `progress`: the status line, for display only;
+//! - `final_state`: a fresh read and the replicas' hashes after the run;
+//! - `history` and `verdict`: the observations, and their checker.
 
 mod answers;
 mod content;
@@ -37,12 +37,11 @@ use crate::first_steps;
 use crate::interrupts::Interrupts;
 use crate::output::{print_json, print_line};
 
-/// The demo's topic.
 const TOPIC: &str = "flights";
 const PARTITIONS: u32 = 6;
 const REPLICAS: u32 = 3;
 
-/// Violations that are listed; a broken cluster may have thousands.
+/// Maximum number of violations printed; a broken cluster may have thousands.
 const VIOLATIONS_SHOWN: usize = 20;
 
 /// Runs the demo. Whatever happens, its nodes are stopped and their data deleted.
@@ -85,10 +84,10 @@ async fn run_to_verdict(global: &GlobalArgs, args: DemoArgs) -> anyhow::Result<(
 
     progress.say("reading everything back and asking the replicas");
     if let Err(error) = nodes.wait_healthy().await {
-        // The verdict says whether that did harm.
+        // Continue anyway: the verdict shows whether data was affected.
         progress.say(&failure::text(&error));
     }
-    // A client of its own, which has seen nothing of the run.
+    // Use a new client, which has no state from the run.
     let reader = connect(&nodes).await?;
     history.read = answers::read_all(&reader).await?;
     history.nodes = nodes.ids();

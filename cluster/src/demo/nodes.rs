@@ -1,4 +1,4 @@
-//! The nodes of a demo: in a folder of their own, on free ports, and gone when the demo is.
+//! The demo's temporary cluster, in its own directory and on free ports.
 
 use std::path::{Path, PathBuf};
 use std::process::Child;
@@ -15,22 +15,22 @@ use crate::local::start::LocalCluster;
 
 const NODES: u16 = 3;
 
-/// After SIGKILL only the kernel has something left to do.
+/// After SIGKILL, only the kernel's cleanup has to be awaited.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Three nodes. Dropping them kills their processes and deletes their data.
 #[derive(Debug)]
 pub(super) struct DemoNodes {
     cluster: LocalCluster,
-    /// Every process that was started, to be waited for so that none stays as a zombie.
+    /// Every process that was started, kept to be reaped so that none remains a zombie.
     children: Vec<Child>,
-    // Dropped last: the nodes write into it.
+    // Declared last so that it is dropped last, because the nodes write into it.
     _folder: TempDir,
 }
 
 impl DemoNodes {
-    /// Starts and forms a cluster in a new folder below `dir`, or below the system's folder for
-    /// temporary files.
+    /// Starts and bootstraps a cluster in a new directory under `dir`, or under the system's
+    /// temporary directory.
     pub(super) async fn start(quipud: PathBuf, dir: Option<&Path>) -> anyhow::Result<DemoNodes> {
         let below = dir.map_or_else(std::env::temp_dir, Path::to_owned);
         std::fs::create_dir_all(&below)
@@ -61,7 +61,7 @@ impl DemoNodes {
         self.cluster.layout.addresses()
     }
 
-    /// What Kafka clients connect to.
+    /// Returns `bootstrap.servers` for Kafka clients.
     pub(super) fn bootstrap_servers(&self) -> Option<String> {
         self.cluster.layout.bootstrap_servers()
     }
@@ -88,7 +88,7 @@ impl DemoNodes {
         Ok(())
     }
 
-    /// Starts a node again that was killed, on the same data.
+    /// Restarts a killed node on its existing data.
     pub(super) async fn restart(&mut self, node_id: u64) -> anyhow::Result<()> {
         self.launch(node_id)?;
         self.cluster.wait_reachable(node_id).await?;
@@ -104,7 +104,7 @@ impl DemoNodes {
 impl Drop for DemoNodes {
     fn drop(&mut self) {
         for child in &mut self.children {
-            // Those that have ended already can't be killed, and shall not be.
+            // This fails only for processes that have already exited.
             let _ = child.kill();
         }
         for child in &mut self.children {

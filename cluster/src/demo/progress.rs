@@ -1,5 +1,5 @@
-//! The live line of a demo: acknowledged, read, leader, p99. For the eye only; the verdict never
-//! looks at these counts.
+//! The demo's status line: acknowledged and read counts, leaders and p99. It is for display only;
+//! the verdict never uses these counts.
 
 use std::io::{IsTerminal as _, stderr};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +13,7 @@ use crate::latency::Latencies;
 use crate::output::live::progress;
 use crate::output::table::grouped;
 
-/// Shared by those who count and the one who shows.
+/// Shared by the tasks that count and the task that displays.
 #[derive(Debug, Clone)]
 pub(super) struct Progress(Arc<Shown>);
 
@@ -50,12 +50,12 @@ impl Progress {
         self.0.read.fetch_add(u64::try_from(count).unwrap_or(0), Ordering::Relaxed);
     }
 
-    /// Who leads the partition that is watched.
+    /// Sets the text about the partitions' leaders.
     pub(super) fn leader(&self, what: String) {
         *self.0.leader.lock().expect("no panic while the lock is held") = what;
     }
 
-    /// A line of its own: something happened.
+    /// Prints a permanent line with the elapsed time.
     #[allow(clippy::print_stderr, reason = "what happens is told beside the verdict")]
     pub(super) fn say(&self, what: &str) {
         let line = format!("{:>5.1} s  {what}", self.0.started.elapsed().as_secs_f64());
@@ -66,8 +66,8 @@ impl Progress {
         }
     }
 
-    /// Shows how far it is: at a terminal in place, else as a line where `is_line` says so. The
-    /// p99 is that of the records acknowledged since the last line.
+    /// Redraws the status line on a terminal; elsewhere prints it only if `is_line` is set. The p99
+    /// covers the records acknowledged since the last call with `is_line`.
     pub(super) fn show(&self, is_line: bool) {
         let leader = self.0.leader.lock().expect("no panic while the lock is held").clone();
         let mut latencies = self.latencies();
@@ -89,7 +89,7 @@ impl Progress {
         }
     }
 
-    /// Takes the live line away.
+    /// Clears the status line.
     pub(super) fn end(&self) {
         self.0.bar.finish_and_clear();
     }

@@ -1,18 +1,18 @@
-//! When each event of a demo is sent: evenly, then a burst, then evenly again.
+//! The demo's send schedule: a steady rate, a burst, then a steady rate again.
 //!
-//! The leader is killed within the burst, when as much as possible is on its way: a node that
-//! acknowledged what a majority doesn't have yet would lose it there.
+//! The leader is killed during the burst, when the most records are in flight. A node that
+//! acknowledged records before a majority had them would lose them there.
 
 use std::ops::Range;
 use std::time::Duration;
 
-/// In hundredths of the events: where the burst begins and ends.
+/// The events in the burst, in percent of all events.
 const BURST: Range<usize> = 30..50;
 
-/// In hundredths of the time: when the burst is.
+/// The time of the burst, in percent of the duration.
 const BURST_AT: u32 = 40;
 
-/// In hundredths of the time: how long the killed node stays down.
+/// How long the killed node stays down, in percent of the duration.
 const DOWN: u32 = 20;
 
 /// A plan for `count` events over `duration`.
@@ -27,7 +27,7 @@ impl Schedule {
         Schedule { count, duration }
     }
 
-    /// Which events are sent all at once.
+    /// Returns the indexes of the events that are sent at once.
     pub(super) fn burst(&self) -> Range<usize> {
         self.count * BURST.start / 100..self.count * BURST.end / 100
     }
@@ -37,7 +37,7 @@ impl Schedule {
         self.duration * DOWN / 100
     }
 
-    /// When the event of this index is sent, counted from the first.
+    /// Returns the send time of event `index`, relative to the start.
     pub(super) fn due(&self, index: usize) -> Duration {
         let burst = self.burst();
         let burst_at = self.duration * BURST_AT / 100;
@@ -51,7 +51,7 @@ impl Schedule {
     }
 }
 
-/// `index` of `count` steps of a time.
+/// Returns `whole * index / count`.
 fn part(whole: Duration, index: usize, count: usize) -> Duration {
     let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     whole.mul_f64(f64::from(number(index)) / f64::from(number(count).max(1)))

@@ -1,8 +1,7 @@
-//! Judges a history: is everything acknowledged there, once, in order, and on every replica?
+//! Checks a history: is every acknowledged record present exactly once, in order, on every replica?
 //!
-//! A pure function, so that every kind of violation can be shown to be caught (the tests below).
-//! It trusts no count that was kept on the way: the acknowledgements are the delivery reports,
-//! the rest are answers to reads that were made after everything was over.
+//! The check is a pure function, so tests can show that each kind of violation is caught. It uses
+//! no running counts, only the producer's delivery reports and the records that were actually read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -13,25 +12,25 @@ use crate::demo::history::{Content, Found, History, Outcome};
 /// What is wrong with a history.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Violation {
-    /// An acknowledged or consumed record is not where it was said to be.
+    /// An acknowledged or consumed record is not at its reported offset.
     Lost(String),
     /// A record is there more than once, or was delivered more than once.
     Duplicated(String),
-    /// Records of one key don't stand in the order in which they were sent.
+    /// Records of one key are not in the order in which they were sent.
     Reordered(String),
-    /// A record is there that nobody sent, or that was refused.
+    /// The log has a record that was never sent, or that was rejected.
     Alien(String),
     /// A record was sent and never acknowledged.
     Unacknowledged(String),
-    /// Nothing was acknowledged in place of the leader that was killed.
+    /// No new leader acknowledged anything after the kill.
     NoFailover(String),
-    /// Replicas hold different records, or one of them can't tell.
+    /// Replicas hold different records, or one returned no hash.
     Disagreement(String),
-    /// No member of the group got a record, or the group was not put to the test.
+    /// No member of the group received a record, or no member was killed.
     Missing(String),
 }
 
-/// The judgement.
+/// The result of checking a history.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Verdict {
     pub(crate) acked: usize,
@@ -43,7 +42,7 @@ pub(crate) struct Verdict {
 }
 
 impl Verdict {
-    /// Everything that was promised was kept.
+    /// Whether there are no violations.
     pub(crate) fn is_good(&self) -> bool {
         self.violations.is_empty()
     }
@@ -102,10 +101,9 @@ impl fmt::Display for Violation {
     }
 }
 
-/// A place in the topic.
+/// A partition and an offset.
 type Place = (u32, u64);
 
-/// Judges a history.
 pub(crate) fn judge(history: &History) -> Verdict {
     let mut violations = Vec::new();
     let read = places(&history.read, &mut violations);
@@ -122,7 +120,7 @@ pub(crate) fn judge(history: &History) -> Verdict {
     Verdict { acked, read: history.read.len(), failover, violations }
 }
 
-/// What stands at each place. The same place delivered twice is a violation.
+/// Indexes the records by position. A position that was read twice is a violation.
 fn places<'a>(found: &'a [Found], violations: &mut Vec<Violation>) -> BTreeMap<Place, &'a Content> {
     let mut places = BTreeMap::new();
     for record in found {
@@ -135,7 +133,7 @@ fn places<'a>(found: &'a [Found], violations: &mut Vec<Violation>) -> BTreeMap<P
     places
 }
 
-/// Every acknowledged record stands where its acknowledgement says.
+/// Checks that every acknowledged record is at its acknowledged offset.
 fn check_acked(
     history: &History,
     read: &BTreeMap<Place, &Content>,
@@ -168,7 +166,7 @@ fn check_acked(
     }
 }
 
-/// Every record read was sent, as it is, and stands at one place only.
+/// Checks that every record read was sent with that content, and occurs only once.
 fn check_read(
     history: &History,
     read: &BTreeMap<Place, &Content>,
@@ -193,7 +191,7 @@ fn check_read(
     }
 }
 
-/// Offsets of a partition begin at 0 and leave none out.
+/// Checks that each partition's offsets start at 0 and have no gaps.
 fn check_dense(read: &BTreeMap<Place, &Content>, violations: &mut Vec<Violation>) {
     for (partition, end) in ends(read) {
         for offset in (0..end).filter(|offset| !read.contains_key(&(partition, *offset))) {
@@ -203,7 +201,7 @@ fn check_dense(read: &BTreeMap<Place, &Content>, violations: &mut Vec<Violation>
     }
 }
 
-/// The records of a key stand in one partition, in the order in which they were sent.
+/// Checks that the records of a key are in one partition, in the order in which they were sent.
 fn check_order(
     history: &History,
     read: &BTreeMap<Place, &Content>,
@@ -211,13 +209,13 @@ fn check_order(
 ) {
     let send_order: BTreeMap<&str, usize> =
         (0..).zip(&history.sent).map(|(order, sent)| (sent.content.id.as_str(), order)).collect();
-    // By key: the place read last, and its place in the order of sending.
+    // By key: the position of its latest record, and that record's index in send order.
     let mut last: BTreeMap<&[u8], (Place, usize)> = BTreeMap::new();
     let mut seen = BTreeSet::new();
     for (place, content) in read {
         let Some(order) = send_order.get(content.id.as_str()) else { continue };
         if !seen.insert(&content.id) {
-            // The second copy is reported as one; where it stands says nothing about order.
+            // A second copy is already reported as a duplicate, and is irrelevant for the order.
             continue;
         }
         if let Some((before, order_before)) = last.get(&content.key[..]) {
@@ -240,7 +238,8 @@ fn check_order(
     }
 }
 
-/// The consumer got each partition from its start to its end, in order, and saw what is there.
+/// Checks that the consumer received each partition completely, in order, and as it was finally
+/// read.
 fn check_consumed(
     history: &History,
     read: &BTreeMap<Place, &Content>,
@@ -273,14 +272,14 @@ fn check_consumed(
     }
 }
 
-/// Some member of the group got each record, and none got what is not there, though one was killed.
+/// Checks that the group received every record and no others, although a member was killed.
 fn check_group(
     history: &History,
     read: &BTreeMap<Place, &Content>,
     violations: &mut Vec<Violation>,
 ) {
     let reads = &history.group.reads;
-    let consumed: BTreeSet<Place> = reads.iter().map(|it| (it.partition, it.offset)).collect();
+    let consumed: BTreeSet<Place> = reads.iter().map(|read| (read.partition, read.offset)).collect();
     for place in read.keys().filter(|place| !consumed.contains(*place)) {
         violations.push(Violation::Missing(format!("nobody got {}", at(*place))));
     }
@@ -293,7 +292,8 @@ fn check_group(
     }
 }
 
-/// For every partition all nodes gave the same chain hash at the end offset that was read.
+/// Checks that all replicas of a partition have the same chain hash at the end offset that was
+/// read.
 fn check_replicas(
     history: &History,
     read: &BTreeMap<Place, &Content>,
@@ -327,9 +327,10 @@ fn check_replicas(
     }
 }
 
-/// The longest of the partitions' times from the kill to the next acknowledgement. Only a later
-/// leader epoch counts: an answer of the dead leader may still arrive after the kill. A partition
-/// to which nothing was sent any more has no time; one that got stuck shows as not acknowledged.
+/// Returns the longest time, over the affected partitions, from the kill to the next
+/// acknowledgement. Only a later leader epoch counts, because a response of the dead leader may
+/// arrive after the kill. A partition that got no more records is skipped; a stuck one shows up as
+/// unacknowledged records.
 fn failover(history: &History, violations: &mut Vec<Violation>) -> Option<Duration> {
     let Some(kill) = &history.kill else {
         violations.push(Violation::NoFailover("no node was killed".to_owned()));

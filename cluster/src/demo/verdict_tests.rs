@@ -1,4 +1,4 @@
-//! Every kind of violation is caught, one test each, by spoiling a history that is good.
+//! Tests that each kind of violation is caught, by corrupting a valid history.
 
 use bytes::Bytes;
 
@@ -27,7 +27,7 @@ fn found(id: &str, key: &str, place: Place) -> Found {
     Found { partition: place.0, offset: place.1, content: content(id, key) }
 }
 
-/// The first member printed what came before it was killed, the second the rest.
+/// Builds the line that `member` printed for a record.
 fn printed((found, member): (&Found, usize)) -> GroupRead {
     GroupRead { member, partition: found.partition, offset: found.offset }
 }
@@ -67,7 +67,7 @@ fn good() -> History {
     }
 }
 
-/// The violations of the good history after `spoil`; never none.
+/// Applies `corrupt` to the valid history and returns the violations, which must not be empty.
 fn violations(spoil: impl FnOnce(&mut History)) -> String {
     let mut history = good();
     spoil(&mut history);

@@ -1,4 +1,4 @@
-//! Appends and consumes the events while a node is killed and comes back; writes the history.
+//! Appends and consumes the events while a node is killed and restarted, and records the history.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -22,28 +22,27 @@ use crate::demo::progress::Progress;
 use crate::demo::schedule::Schedule;
 use crate::demo::{PARTITIONS, TOPIC, content};
 
-/// Small batches, so that many are on their way when the leader dies.
+/// Small batches, so that many are in flight when the leader dies.
 const BATCH_BYTES: usize = 8 << 10;
 
 /// An append that isn't acknowledged by then counts as not acknowledged.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The kill waits so long at most for the burst to show.
+/// Longest wait for the burst's first acknowledgement before the kill.
 const TRIGGER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The consumer has seen everything by then, or never will.
+/// Time allowed for the consumer to reach the end.
 const CONSUME_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The live line is drawn so often, and every tenth time it may be a line of its own.
+/// Refresh interval of the status line. Without a terminal, every tenth refresh prints a line.
 const SHOW_EVERY: Duration = Duration::from_millis(100);
 
-/// Deliveries on their way from the sender to the one who waits for them.
+/// Capacity of the channel from the sender to the task that awaits the deliveries.
 const QUEUE_RECORDS: usize = 1_024;
 
-/// What is appended, how fast, and through which client.
 pub(super) struct Workload {
     pub(super) client: Client,
-    /// `None` once it runs.
+    /// `None` once the workload has started.
     pub(super) group: Option<DemoGroup>,
     pub(super) events: Vec<Event>,
     pub(super) duration: Duration,
@@ -57,14 +56,14 @@ struct Victim {
     led: Vec<(u32, u64)>,
 }
 
-/// What tells the killer that the burst has reached the victim's partitions.
+/// Signals that the burst has reached a partition that the victim leads.
 #[derive(Default)]
 struct Trigger {
     led: OnceLock<BTreeSet<u32>>,
     reached: Notify,
 }
 
-/// A record on its way.
+/// A record in flight.
 struct Waiting {
     index: usize,
     sent_at: Instant,
@@ -72,7 +71,7 @@ struct Waiting {
 }
 
 impl Workload {
-    /// Runs it all. The history lacks only what is asked at the end.
+    /// Runs the workload. The returned history still lacks the final read and the replicas' hashes.
     pub(super) async fn run(mut self, nodes: &mut DemoNodes) -> anyhow::Result<History> {
         let started = Instant::now();
         let mut group = self.group.take().context("a workload runs once")?;
@@ -103,7 +102,7 @@ impl Workload {
 
         let ends = ends_of(&self.client).await?;
         ends_known.send_replace(Some(ends.clone()));
-        // A consumer that stays behind is not waited for; the verdict says what it lacks.
+        // After a timeout, the verdict reports what the consumer missed.
         if let Ok(ended) = timeout(CONSUME_TIMEOUT, consuming).await {
             ended.context("the consumer panicked")??;
         }
@@ -131,7 +130,7 @@ impl Workload {
         Ok(tokio::spawn(consume(consumer, consumed, ends, self.progress.clone())))
     }
 
-    /// Sends every event at its time, all in one order, and chooses the victim on the way.
+    /// Sends the events in order and on schedule, and chooses the victim just before the burst.
     async fn send_all(
         &self,
         schedule: &Schedule,
@@ -153,7 +152,7 @@ impl Workload {
                 let victim = self.choose_victim().await?;
                 let led = victim.led.iter().map(|(partition, _)| *partition).collect();
                 trigger.led.set(led).expect("it is chosen once");
-                // Whoever waits for it has failed, and so will this.
+                // The receiver is gone only if its task failed, which fails the whole workload.
                 let _ = chosen.send(victim);
             }
             sleep_until(started + schedule.due(index)).await;
@@ -194,7 +193,7 @@ async fn break_a_node(
     progress: &Progress,
 ) -> anyhow::Result<Kill> {
     let Victim { node, led } = victim.await.context("no node was chosen")?;
-    // A burst that doesn't show in time doesn't spare the victim.
+    // After a timeout, the victim is killed anyway.
     let _ = timeout(TRIGGER_TIMEOUT, trigger.reached.notified()).await;
     let killed_at = Instant::now();
     nodes.kill(node)?;
@@ -210,7 +209,6 @@ async fn break_a_node(
     Ok(Kill { node, at: killed_at - started, led })
 }
 
-/// What the collector needs to know.
 struct Collector {
     started: Instant,
     count: usize,
@@ -219,7 +217,7 @@ struct Collector {
     progress: Progress,
 }
 
-/// Waits for every delivery and notes how and when it ended. In the order of sending.
+/// Awaits every delivery. Returns the outcomes in send order.
 async fn collect(mut queue: mpsc::Receiver<Waiting>, collector: Collector) -> Vec<Outcome> {
     let never = || Outcome::Unknown("the demo never heard of it again".to_owned());
     let mut outcomes: Vec<Outcome> = (0..collector.count).map(|_| never()).collect();
@@ -283,7 +281,7 @@ async fn consume(
         }
         let batch = tokio::select! {
             batch = consumer.next_batch() => batch,
-            // When the sender is gone the demo has failed, and this task with it.
+            // The sender is dropped only if the demo has failed.
             changed = ends.changed() => {
                 changed.context("the demo has ended")?;
                 continue;
@@ -295,7 +293,7 @@ async fn consume(
                 let found = records.iter().map(content::of_record);
                 consumed.lock().expect("no panic with the lock").extend(found);
             }
-            // It keeps trying; the verdict shows if that was in vain.
+            // The consumer keeps retrying; the verdict shows whether it missed records.
             Err(ConsumeError::Read { stopped: false, .. }) => {}
             Err(error) => return Err(error.into()),
         }
@@ -311,7 +309,7 @@ async fn ends_of(client: &Client) -> anyhow::Result<BTreeMap<u32, u64>> {
     Ok(ends)
 }
 
-/// Keeps the live line alive.
+/// Refreshes the status line and its list of leaders.
 async fn show(client: Client, progress: Progress) {
     let mut every = tokio::time::interval(SHOW_EVERY);
     let mut turn = 0_u32;
@@ -332,7 +330,7 @@ async fn show(client: Client, progress: Progress) {
     }
 }
 
-/// A task that ends with whoever started it.
+/// Aborts the task when dropped.
 struct AbortOnDrop(tokio::task::JoinHandle<()>);
 
 impl Drop for AbortOnDrop {

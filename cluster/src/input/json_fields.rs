@@ -1,4 +1,4 @@
-//! The fields of a JSON object in their order, their values as they are written.
+//! Parses a JSON object into its fields, preserving their order and their raw values.
 
 use std::fmt;
 
@@ -7,14 +7,14 @@ use serde_json::value::RawValue;
 
 use crate::json_fault;
 
-/// An object. No name is there twice.
+/// The fields of a JSON object, with unique names.
 pub(crate) struct JsonFields<'a>(pub(crate) Vec<(String, &'a RawValue)>);
 
 impl<'a> JsonFields<'a> {
-    /// Reads an object.
+    /// Parses an object.
     ///
     /// # Errors
-    /// Why `text` is none, for people.
+    /// A message for the user if `text` is not an object or repeats a name.
     pub(crate) fn read(text: &'a [u8]) -> Result<JsonFields<'a>, String> {
         serde_json::from_slice(text)
             .map_err(|error| format!("not a JSON object: {}", json_fault::text_in(&error, text)))

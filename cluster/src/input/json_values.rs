@@ -1,9 +1,8 @@
-//! JSON objects of an input, however they are laid out: one a line, over several lines, or in an
-//! array.
+//! Splits input into JSON objects in any layout: one per line, pretty-printed, or in arrays.
 //!
-//! An object that stands on one line is given byte for byte. One that spans lines is given on one,
-//! without the blanks between its parts, since records are printed one a line. Memory holds one
-//! object at a time, also of an array that never ends.
+//! An object on a single line is returned byte for byte. One that spans lines is minified, because
+//! records are printed one per line. Only one object is in memory at a time, even in an endless
+//! array.
 
 use bytes::Bytes;
 use serde::de::IgnoredAny;
@@ -23,7 +22,7 @@ pub(crate) struct JsonValues<R> {
     limit_bytes: usize,
 }
 
-/// Where the next byte stands.
+/// The parser's position in the top-level structure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Place {
     /// Outside of any array.
@@ -45,8 +44,8 @@ impl<R: AsyncBufRead + Unpin> JsonValues<R> {
         JsonValues { source, line: 1, place: Place::Top, limit_bytes }
     }
 
-    /// The next object, as text that may still be no object; `None` at the end. After an error
-    /// there is nothing more to read.
+    /// Returns the next item, which is not yet validated as an object, or `None` at the end. Must
+    /// not be called again after an error.
     pub(crate) async fn next(&mut self) -> Result<Option<Item>, InputError> {
         loop {
             let next = self.after_blanks(true).await?;
@@ -88,7 +87,7 @@ impl<R: AsyncBufRead + Unpin> JsonValues<R> {
         }
     }
 
-    /// Skips blanks, line feeds among them if wanted, and looks at what comes then.
+    /// Skips whitespace, including line feeds if `over_lines` is set, and peeks at the next byte.
     async fn after_blanks(&mut self, over_lines: bool) -> Result<Option<u8>, InputError> {
         loop {
             let line = self.line;
@@ -108,8 +107,8 @@ impl<R: AsyncBufRead + Unpin> JsonValues<R> {
         let line = self.line;
         let mut text = Vec::new();
         let mut scan = Scan::default();
-        // An object that is not closed on its line may be broken. Looked at again whenever it has
-        // twice as many lines, so that the fault is told before the whole input is swallowed.
+        // An object that is not closed on its first line may be malformed. Validate it each time
+        // its line count doubles, so that the error is reported before the whole input is buffered.
         let mut look_at_line = line + 1;
         while !scan.is_over {
             let available = self.source.available().await;
@@ -140,12 +139,12 @@ impl<R: AsyncBufRead + Unpin> JsonValues<R> {
         Ok(Item { line, bytes: Bytes::from(text) })
     }
 
-    /// BEFORE an object is given, it is certain that its line has no faulty rest.
+    /// Rejects trailing garbage on an object's line BEFORE the object is returned.
     async fn check_rest_of_line(&mut self, text: &[u8]) -> Result<(), InputError> {
         let next = self.after_blanks(false).await?;
         let cause = match next {
             None | Some(b'\n' | b'{' | b'[') => return Ok(()),
-            // What is no object has its own fault, which is told by whoever reads it.
+            // The item is not an object at all; the caller reports that when it parses it.
             Some(_) if text.first() != Some(&b'{') => return Ok(()),
             Some(b',') => "a comma behind the object; objects with commas between them stand in \
                            an array, [ … ]"
@@ -156,7 +155,7 @@ impl<R: AsyncBufRead + Unpin> JsonValues<R> {
     }
 }
 
-/// Whether a text over several lines is JSON; if it is not complete, whether it can become so.
+/// Checks that multi-line text is valid JSON or, unless `is_complete`, a prefix of valid JSON.
 fn check(text: &[u8], line: u64, is_complete: bool) -> Result<(), InputError> {
     match serde_json::from_slice::<IgnoredAny>(text) {
         Ok(_) => Ok(()),
@@ -172,7 +171,7 @@ fn check(text: &[u8], line: u64, is_complete: bool) -> Result<(), InputError> {
     }
 }
 
-/// Without the blanks between the parts of valid JSON.
+/// Removes the whitespace outside of strings from valid JSON.
 pub(crate) fn on_one_line(text: &[u8]) -> Vec<u8> {
     let mut scan = Scan::default();
     let is_kept = |byte: &u8| {
@@ -183,7 +182,7 @@ pub(crate) fn on_one_line(text: &[u8]) -> Vec<u8> {
     text.iter().copied().filter(is_kept).collect()
 }
 
-/// How far an object has come.
+/// Tracks nesting and strings to find the end of an object.
 #[derive(Debug, Default)]
 struct Scan {
     depth: u32,
@@ -195,7 +194,8 @@ struct Scan {
 }
 
 impl Scan {
-    /// How many of `bytes` belong to the object. What is none ends with its line.
+    /// Returns how many of `bytes` belong to the item. An item that is not an object ends with its
+    /// line.
     fn take(&mut self, bytes: &[u8]) -> usize {
         for (index, byte) in bytes.iter().enumerate() {
             let is_object = self.first.unwrap_or(*byte) == b'{';
@@ -249,7 +249,7 @@ mod tests {
 
     async fn texts(input: &str) -> Vec<String> {
         let read = values(input.as_bytes()).await;
-        read.unwrap_or_else(|error| panic!("{input}: {error}")).into_iter().map(|it| it.1).collect()
+        read.unwrap_or_else(|error| panic!("{input}: {error}")).into_iter().map(|item| item.1).collect()
     }
 
     async fn error_of(input: &str) -> String {

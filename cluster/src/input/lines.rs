@@ -1,8 +1,7 @@
-//! Lines of input, each with its number, none longer than a limit.
+//! Splits input into numbered lines of bounded length.
 //!
-//! A line is everything up to a line feed. In a text the carriage return before it belongs to the
-//! line end, as Windows writes it; blanks always belong to the line. What stands after the last
-//! line feed is a line too, unless it is empty.
+//! A line ends at a line feed. In text mode a carriage return before it is stripped too; spaces are
+//! always kept. Bytes after the last line feed, if any, form a final line.
 
 use bytes::Bytes;
 use tokio::io::AsyncBufRead;
@@ -20,13 +19,13 @@ pub(crate) struct Lines<R> {
 }
 
 impl<R: AsyncBufRead + Unpin> Lines<R> {
-    /// Lines of a text; where `reading` is [`Reading::Bytes`], every byte is kept.
+    /// Creates a line reader. With [`InputKind::Bytes`], every byte but the line feed is kept.
     pub(crate) fn new(input: R, reading: Reading, limit_bytes: usize) -> Lines<R> {
         let is_text = reading != Reading::Bytes;
         Lines { source: Source::new(input, reading), number: 0, limit_bytes, is_text }
     }
 
-    /// The next line; `None` at the end. After an error there is nothing more to read.
+    /// Returns the next line, or `None` at the end. Must not be called again after an error.
     pub(crate) async fn next(&mut self) -> Result<Option<Item>, InputError> {
         self.number += 1;
         let number = self.number;

@@ -1,10 +1,10 @@
-//! What people append: a file or a pipe, cut into records, each with the line where it began.
+//! Parses the input of `quipu append` into records, each with its starting line number.
 //!
-//! - `source`: the encoding; `lines`, `json_values`: where one record ends and the next begins;
-//! - `recipe`: what of it is key, headers, time and value; `printed`: what `read -o json` prints;
-//! - `placement`: the partition of such a printed record.
+//! - `source`: encodings; `lines`, `json_values`: record boundaries;
+//! - `record`: extracts key, headers, time and value; `printed`: parses `read -o json` output;
+//! - `placement`: restores the partition of such an exported record.
 //!
-//! Memory holds a record at a time. Whatever can't be read is an error with its line.
+//! Only one record is in memory at a time. Every error names its line.
 
 pub(crate) mod json_fields;
 pub(crate) mod json_values;
@@ -30,10 +30,10 @@ use crate::args::{AppendArgs, InputArg};
 pub(crate) use self::placement::Placement;
 pub(crate) use self::recipe::record_of;
 
-/// Bytes of a record at most: no topic takes more. What a topic takes its nodes say.
+/// Upper bound of a record's size for any topic. The nodes enforce each topic's own limit.
 const RECORD_BYTES_MAX: usize = BATCH_BYTES_MAX;
 
-/// The same as JSON, in which a control character takes six bytes.
+/// The same bound for JSON, where an escaped control character takes six bytes.
 pub(crate) const JSON_BYTES_MAX: usize = 6 * RECORD_BYTES_MAX;
 
 /// The text of one record, and the line where it began, counted from 1.
@@ -51,7 +51,7 @@ pub(crate) struct Parsed {
     pub(crate) partition: Option<u32>,
 }
 
-/// Why there is no next record.
+/// An error in the input, with its line number.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct InputError {
     pub(crate) line: u64,
@@ -72,21 +72,21 @@ impl fmt::Display for InputError {
 
 impl std::error::Error for InputError {}
 
-/// The records of an input, as texts.
+/// Splits an input into the raw text of each record.
 #[derive(Debug)]
 pub(crate) enum Input<R> {
     Lines {
         lines: Lines<R>,
-        /// Each line has to hold a key, so that a blank one is none.
+        /// Set if each line must contain a key, so that a blank line can't be a record.
         skips_blank: bool,
     },
     Json(JsonValues<R>),
-    /// `None` once it is given.
+    /// `None` once the single record was returned.
     Whole(Option<Source<R>>),
 }
 
 impl<R: AsyncBufRead + Unpin> Input<R> {
-    /// Cuts `input` as the command line says.
+    /// Selects the splitter that the flags call for.
     pub(crate) fn new(input: R, args: &AppendArgs) -> Input<R> {
         let has_path = args.key_path.is_some() || args.time_path.is_some();
         let reading = match args.form() {
@@ -101,7 +101,8 @@ impl<R: AsyncBufRead + Unpin> Input<R> {
         Input::Lines { lines, skips_blank: args.key_delimiter.is_some() }
     }
 
-    /// The next record's text; `None` at the end. After an error there is nothing more to read.
+    /// Returns the next record's text, or `None` at the end. Must not be called again after an
+    /// error.
     pub(crate) async fn next(&mut self) -> Result<Option<Item>, InputError> {
         match self {
             Input::Lines { lines, skips_blank } => loop {
@@ -123,7 +124,7 @@ fn is_blank(line: &[u8]) -> bool {
     line.iter().all(u8::is_ascii_whitespace)
 }
 
-/// All bytes as one record.
+/// Reads the whole input as one record.
 async fn whole<R: AsyncBufRead + Unpin>(mut source: Source<R>) -> Result<Item, InputError> {
     let mut bytes = Vec::new();
     loop {

@@ -1,11 +1,11 @@
 //! Chooses the partition of a record that `quipu read -o json` exported.
 //!
-//! A restored record returns to its partition: that keeps the order of records without a key, and
-//! the place of keys that a Kafka client's partitioner chose.
+//! A restored record returns to its original partition. That preserves the order of keyless
+//! records, and the placement that a Kafka client's partitioner chose for a key.
 
 use quipu_client::AppendRecord;
 
-/// The topic that an export is appended to, and what the export has named so far.
+/// The target topic's layout, and the partitions seen in the export so far.
 #[derive(Debug)]
 pub(crate) struct Placement {
     partition_count: u32,
@@ -20,8 +20,8 @@ impl Placement {
         Placement { partition_count, has_key_index, exported_last: None }
     }
 
-    /// The partition for a record that was exported from `exported`; with `None` the producer
-    /// chooses one.
+    /// Returns the partition for a record exported from partition `exported`, or `None` to let the
+    /// producer choose.
     pub(crate) fn partition_of(&mut self, record: &AppendRecord, exported: u32) -> Option<u32> {
         self.exported_last = self.exported_last.max(Some(exported));
         if self.has_key_index && record.key.is_some() {
@@ -30,8 +30,8 @@ impl Placement {
         Some(exported).filter(|partition| *partition < self.partition_count)
     }
 
-    /// A warning if the export seems to be of a topic with another number of partitions: later
-    /// records of a key would then go to another partition than the restored ones.
+    /// Returns a warning if the export seems to come from a topic with another partition count. New
+    /// records of a key could then go to a different partition than the restored ones.
     pub(crate) fn mismatch(&self) -> Option<String> {
         let (last, count) = (self.exported_last?, self.partition_count);
         if self.has_key_index {

@@ -1,7 +1,7 @@
-//! Takes back what `quipu read -o json` printed: partition, key, headers, time and value.
+//! Parses the output of `quipu read -o json`: partition, key, headers, time and value.
 //!
-//! Topic, offset and version are ignored. A field that `read` does not print is refused: it would
-//! be lost in silence.
+//! Topic, offset and version are ignored. Unknown fields are rejected, since they would be silently
+//! lost.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -14,7 +14,7 @@ use serde_json::value::RawValue;
 use super::Parsed;
 use super::json_fields::JsonFields;
 
-/// Text, or bytes that are none.
+/// A header name or value: UTF-8 text, or base64 for binary data.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Content {
@@ -31,10 +31,10 @@ impl Content {
     }
 }
 
-/// The record of one printed object.
+/// Parses one exported record.
 ///
 /// # Errors
-/// Why it is none, for people.
+/// A message for the user if `text` is not such a record.
 pub(crate) fn record_of_text(text: &[u8]) -> Result<Parsed, String> {
     let fields = JsonFields::read(text)?;
     for (name, _) in &fields.0 {
@@ -141,7 +141,7 @@ mod tests {
                 timestamp_ms: rng.i64(..),
                 key: some_bytes(rng),
                 value: some_bytes(rng),
-                // Names are often there twice.
+                // Duplicate header names should be common.
                 headers: headers
                     .into_iter()
                     .map(|name| match name {

@@ -1,4 +1,4 @@
-//! What of an input's text is a record's key, headers, time and value.
+//! Builds a record's key, headers, timestamp and value from its input text and the flags.
 
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
@@ -10,10 +10,10 @@ use crate::cloudevents::{EventRecord, record_of_line};
 use crate::position::EPOCH_MS_MIN;
 use crate::rfc3339;
 
-/// The record of one text.
+/// Parses the text of one record.
 ///
 /// # Errors
-/// Why it is none.
+/// If the text does not match the input format or lacks a required key or time.
 pub(crate) fn record_of(text: &Bytes, args: &AppendArgs) -> anyhow::Result<Parsed> {
     let mut partition = None;
     let mut record = match args.form() {
@@ -54,7 +54,8 @@ fn plain(text: &Bytes, args: &AppendArgs) -> anyhow::Result<AppendRecord> {
     Ok(AppendRecord { key, value, ..AppendRecord::default() })
 }
 
-/// RFC 3339, or milliseconds since 1970. Seconds would be a day in January 1970, and are refused.
+/// Parses RFC 3339 or milliseconds since 1970. A number small enough to be seconds is rejected,
+/// since it would silently become a date in early 1970.
 fn time_ms(text: &str) -> anyhow::Result<i64> {
     if let Some(ms) = rfc3339::milliseconds(text) {
         return Ok(ms);

@@ -1,4 +1,4 @@
-//! A small file that a person wrote, in whatever encoding and with whatever line ends.
+//! Reads a small user-written text file in UTF-8 or UTF-16, with any line endings.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use super::source::{Reading, Source};
 
 const BYTES_MAX: usize = 1 << 20;
 
-/// Its text, with `\n` between lines.
+/// Returns the file's text with line endings normalized to `\n`.
 pub(crate) async fn read(path: &Path) -> anyhow::Result<String> {
     let read = async {
         let file = tokio::io::BufReader::new(tokio::fs::File::open(path).await?);

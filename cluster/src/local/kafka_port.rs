@@ -1,5 +1,5 @@
-//! Where the nodes of a local cluster serve Kafka clients: node 1 on Kafka's own port, if nothing
-//! else is there, and the others on the next ones.
+//! Chooses the Kafka ports of a local cluster: 9092 for node 1 if it is free, and the following
+//! ports for the other nodes.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -7,11 +7,11 @@ use std::process::{Command, Stdio};
 use anyhow::Context as _;
 use local_nodes::ports::{self, Claim};
 
-/// Where Kafka clients look for a broker.
+/// Kafka's default broker port.
 const KAFKA_PORT: u16 = 9092;
 
-/// A port that no other command gives to a node while this lives. Commands that start clusters at
-/// the same time would all find the first port free, because no node listens yet.
+/// A port reserved against other `quipu` commands until this is dropped. Without that, concurrent
+/// commands would all find the same port free, because no node listens yet.
 #[derive(Debug)]
 pub(crate) struct KafkaPort {
     pub(crate) number: u16,
@@ -19,8 +19,8 @@ pub(crate) struct KafkaPort {
 }
 
 impl KafkaPort {
-    /// The port that the node had before, the one that fits its number, or any free one; none of
-    /// those that its neighbours have.
+    /// Claims the node's previous port, else the default for its id, else any free port. The other
+    /// nodes' ports in `neighbours` are excluded.
     pub(crate) fn choose(
         node_id: u64,
         before: Option<u16>,
@@ -38,7 +38,7 @@ impl KafkaPort {
         free.into_iter().find_map(KafkaPort::claim).context("no port is free for Kafka clients")
     }
 
-    /// `None` if another command or program has it.
+    /// Returns `None` if the port is claimed or in use.
     fn claim(number: u16) -> Option<KafkaPort> {
         let claim = Claim::take(&format!("quipu-kafka-port-{number}"))?;
         ports::probe(number).ok()?;
@@ -46,7 +46,7 @@ impl KafkaPort {
     }
 }
 
-/// Whether this build of quipud serves Kafka clients; 0.2 refuses the flag.
+/// Whether this `quipud` supports the Kafka protocol. Release 0.2 rejects the flag.
 pub(crate) fn is_served_by(quipud: &Path) -> bool {
     let help = Command::new(quipud).arg("--help").stdin(Stdio::null()).output();
     help.is_ok_and(|help| String::from_utf8_lossy(&help.stdout).contains("--kafka-listen"))

@@ -1,7 +1,7 @@
-//! The folder of a local cluster, and `cluster.json`, by which it remembers its nodes.
+//! The directory of a local cluster, and `cluster.json`, which records its nodes.
 //!
 //! ```text
-//! .quipu/cluster.json      what this file describes
+//! .quipu/cluster.json      the serialized `Layout`
 //! .quipu/lock              held while a command changes the cluster
 //! .quipu/node-1/data/      quipud's data directory
 //! .quipu/node-1/log        its stdout and stderr, appended to over restarts
@@ -24,7 +24,7 @@ use crate::local::processes::ProcessId;
 pub(crate) const DIR_DEFAULT: &str = ".quipu";
 
 const FILE_NAME: &str = "cluster.json";
-/// Tells the cluster's own folder of certificates from any other of that name.
+/// Marker file that distinguishes the cluster's own `tls` directory from an unrelated one.
 const SECURE_NAME: &str = "tls/of-local-cluster";
 const TLS_NAME: &str = "tls";
 /// The certificate that all nodes of a secure cluster have.
@@ -32,11 +32,11 @@ pub(crate) const NODE_CERTIFICATE: &str = "node";
 const LOCK_NAME: &str = "lock";
 const VERSION: u32 = 1;
 
-/// A local cluster as its file has it.
+/// The content of `cluster.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Layout {
     version: u32,
-    /// The cluster was formed; its nodes need no second `init`.
+    /// The cluster has been bootstrapped, so it needs no `init`.
     pub(crate) formed: bool,
     pub(crate) nodes: Vec<LocalNode>,
 }
@@ -47,20 +47,20 @@ pub(crate) struct LocalNode {
     pub(crate) node_id: u64,
     pub(crate) listen_port: u16,
     pub(crate) http_port: u16,
-    /// For Kafka clients. `None` if the node that was started last does not serve them.
+    /// `None` if the binary that was last started does not support the Kafka protocol.
     #[serde(default)]
     pub(crate) kafka_port: Option<u16>,
-    /// The process that was started last. It may be dead, and its number given to another.
+    /// The process that was last started. It may have exited, and its pid may have been reused.
     pub(crate) process: Option<ProcessId>,
 }
 
 impl LocalNode {
-    /// Where clients and the other nodes reach it.
+    /// The gRPC address, for clients and other nodes.
     pub(crate) fn address(&self) -> String {
         format!("127.0.0.1:{}", self.listen_port)
     }
 
-    /// Where its metrics and health are served.
+    /// The address for metrics and health.
     pub(crate) fn http_address(&self) -> String {
         format!("127.0.0.1:{}", self.http_port)
     }
@@ -72,7 +72,7 @@ impl LocalNode {
 }
 
 impl Layout {
-    /// A cluster that was not started yet. Nodes are numbered from 1.
+    /// Creates the layout of a cluster that has not been started. Nodes are numbered from 1.
     pub(crate) fn new(ports: &[NodePorts]) -> Layout {
         let mut layout = Layout { version: VERSION, formed: false, nodes: Vec::new() };
         for ports in ports {
@@ -81,7 +81,7 @@ impl Layout {
         layout
     }
 
-    /// One node more, under the next number.
+    /// Adds a node with the next id, and returns that id.
     pub(crate) fn add(&mut self, ports: &NodePorts) -> u64 {
         let node_id = self.nodes.iter().map(|node| node.node_id).max().unwrap_or(0) + 1;
         let (listen_port, http_port) = (ports.listen, ports.http);
@@ -100,21 +100,19 @@ impl Layout {
         self.nodes.iter().map(LocalNode::address).collect()
     }
 
-    /// What Kafka clients take as `bootstrap.servers`. `None` if a node does not serve them.
+    /// Returns `bootstrap.servers` for Kafka clients, or `None` if any node has no Kafka port.
     pub(crate) fn bootstrap_servers(&self) -> Option<String> {
         let addresses: Option<Vec<String>> =
             self.nodes.iter().map(LocalNode::kafka_address).collect();
         addresses.map(|addresses| addresses.join(","))
     }
 
-    /// The node with this number.
     pub(crate) fn node(&self, node_id: u64) -> anyhow::Result<&LocalNode> {
         self.nodes.iter().find(|node| node.node_id == node_id).with_context(|| {
             format!("there is no node {node_id}; the cluster has 1 to {}", self.nodes.len())
         })
     }
 
-    /// The node with this number, to change.
     pub(crate) fn node_mut(&mut self, node_id: u64) -> anyhow::Result<&mut LocalNode> {
         let count = self.nodes.len();
         self.nodes
@@ -147,7 +145,7 @@ impl ClusterDir {
         self.node_dir(node_id).join("log")
     }
 
-    /// Makes the certificates by which the cluster is a secure one.
+    /// Creates the CA and the node certificate, and marks the cluster as secure.
     pub(crate) fn secure(&self) -> anyhow::Result<()> {
         let folder = self.0.join(TLS_NAME);
         anyhow::ensure!(!folder.exists(), "{} is there already", folder.display());
@@ -156,21 +154,21 @@ impl ClusterDir {
         fs::write(self.0.join(SECURE_NAME), "").context("can't mark the cluster as secure")
     }
 
-    /// `None`: the cluster has no TLS.
+    /// Returns the cluster's CA, or `None` without TLS.
     pub(crate) fn authority(&self) -> Option<Authority> {
         self.0.join(SECURE_NAME).exists().then(|| Authority(self.0.join(TLS_NAME)))
     }
 
-    /// That of its owner, who may do everything.
+    /// Returns the owner's credentials: the node certificate, which has all permissions.
     pub(crate) fn login(&self) -> ConnectOptions {
-        self.authority().map(|it| it.login_of(NODE_CERTIFICATE)).unwrap_or_default()
+        self.authority().map(|authority| authority.login_of(NODE_CERTIFICATE)).unwrap_or_default()
     }
 
     fn node_dir(&self, node_id: u64) -> PathBuf {
         self.0.join(format!("node-{node_id}"))
     }
 
-    /// Reads the cluster's file; `None` where no cluster is.
+    /// Reads `cluster.json`, or returns `None` if it does not exist.
     pub(crate) fn load(&self) -> anyhow::Result<Option<Layout>> {
         let path = self.0.join(FILE_NAME);
         let text = match fs::read_to_string(&path) {
@@ -186,7 +184,7 @@ impl ClusterDir {
         Ok(Some(layout))
     }
 
-    /// Reads the file of a cluster that has to be there.
+    /// Reads `cluster.json`, which must exist.
     pub(crate) fn load_existing(&self) -> anyhow::Result<Layout> {
         self.load()?.with_context(|| {
             format!(
@@ -197,7 +195,7 @@ impl ClusterDir {
         })
     }
 
-    /// Writes the cluster's file, whole or not at all.
+    /// Replaces `cluster.json` atomically.
     pub(crate) fn save(&self, layout: &Layout) -> anyhow::Result<()> {
         let path = self.0.join(FILE_NAME);
         let draft = self.0.join(format!("{FILE_NAME}.new"));
@@ -207,7 +205,8 @@ impl ClusterDir {
             .with_context(|| format!("can't write {}", path.display()))
     }
 
-    /// Makes the folder and takes its lock, so that two commands don't start the same node twice.
+    /// Creates the directory and takes its lock, so that two commands can't start the same node
+    /// twice.
     pub(crate) fn lock(&self) -> anyhow::Result<ClusterLock> {
         fs::create_dir_all(&self.0)
             .with_context(|| format!("can't make the folder {}", self.0.display()))?;
@@ -231,7 +230,7 @@ impl ClusterDir {
         for name in [FILE_NAME, LOCK_NAME] {
             remove(&self.0.join(name), |path| fs::remove_file(path))?;
         }
-        // Files of others stay, and then the folder does.
+        // This fails, as intended, if the directory holds unrelated files.
         let _ = fs::remove_dir(&self.0);
         Ok(())
     }
@@ -245,7 +244,7 @@ fn remove(path: &Path, how: impl Fn(&Path) -> std::io::Result<()>) -> anyhow::Re
     }
 }
 
-/// The right to change a cluster; given back when dropped.
+/// Exclusive lock on a cluster's directory, released on drop.
 #[derive(Debug)]
 pub(crate) struct ClusterLock {
     _file: File,

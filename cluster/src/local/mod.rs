@@ -1,16 +1,14 @@
-//! Clusters of real `quipud` processes on this machine.
+//! Clusters of `quipud` processes on this machine.
 //!
-//! - `layout`: the folder of a cluster and the file by which it remembers its nodes;
-//! - `processes`: start, find again and signal a process, and never another one;
-//! - `ports`: which ports the nodes take, and whether they are free; `kafka_port`: those for Kafka
-//!   clients;
-//! - `start`: from a layout to a healthy cluster.
+//! - `layout`: the cluster's directory and the file that records its nodes;
+//! - `processes`: starts, identifies and signals processes;
+//! - `ports`, `kafka_port`: choose and check the nodes' ports;
+//! - `start`: brings a layout up as a healthy cluster.
 //!
-//! What other programs need, too, is in the package `local-nodes`: where `quipud` is, free ports,
-//! what a process uses.
+//! The parts shared with other programs are in the package `local-nodes`.
 //!
-//! **Invariant:** a signal is sent only to a process that this module started, checked by its
-//! start time at the moment of sending.
+//! **Invariant:** signals go only to processes that this module started, verified by their start
+//! time at the moment of sending.
 
 pub(crate) mod kafka_port;
 pub(crate) mod layout;

@@ -1,12 +1,12 @@
-//! Which ports the nodes of a local cluster take, and whether they are free.
+//! Chooses the gRPC and HTTP ports of a local cluster, and checks that they are free.
 
 use anyhow::bail;
 use local_nodes::ports::{HTTP_PORT_DISTANCE, probe};
 
-/// Where `cluster up` begins if nothing else is said.
+/// The default of `cluster up --base-port`.
 pub(crate) const BASE_PORT: u16 = 9400;
 
-/// Where a free base port is looked for.
+/// The range searched for a free base port.
 const BASE_PORTS: std::ops::Range<u16> = BASE_PORT..20_000;
 
 /// The two ports of one node.
@@ -18,7 +18,7 @@ pub(crate) struct NodePorts {
     pub(crate) http: u16,
 }
 
-/// Ports of `count` nodes, counted from `base_port`.
+/// Returns consecutive ports for `count` nodes, starting at `base_port`.
 pub(crate) fn counted_from(base_port: u16, count: u16) -> anyhow::Result<Vec<NodePorts>> {
     (0..count)
         .map(|index| {
@@ -32,7 +32,7 @@ pub(crate) fn counted_from(base_port: u16, count: u16) -> anyhow::Result<Vec<Nod
         .collect()
 }
 
-/// Ports that nothing listens on, and that no other command is given while this one runs.
+/// Allocates unused ports for `count` nodes, reserved against other commands while this one runs.
 pub(crate) fn free(count: u16) -> anyhow::Result<Vec<NodePorts>> {
     let ports = local_nodes::ports::free(usize::from(count) * 2)?;
     let ports = ports.chunks_exact(2).map(|pair| NodePorts { listen: pair[0], http: pair[1] });
@@ -48,7 +48,7 @@ pub(crate) fn free_base() -> Option<u16> {
     })
 }
 
-/// Refuses ports that something listens on, before anything is started.
+/// Fails if any of the ports is in use. Call it before starting nodes.
 pub(crate) fn check_free(ports: impl IntoIterator<Item = u16>) -> anyhow::Result<()> {
     for port in ports {
         if let Err(error) = probe(port) {

@@ -1,9 +1,8 @@
-//! Starts node processes that outlive the command, finds them again, and signals them.
+//! Starts node processes that outlive the command, identifies them later, and signals them.
 //!
-//! A process number alone may belong to somebody else by the next command. A process is therefore
-//! remembered with its start time and the machine's boot, and signalled through a file descriptor
-//! (pidfd) that is opened first and checked after: the descriptor can't come to mean another
-//! process between the check and the signal. Linux only, since it reads /proc.
+//! A pid may be reused before the next command runs, so a process is identified by pid, start time
+//! and boot id. Signals go through a pidfd that is opened before the identity check, so the pid
+//! can't be reused between the check and the signal. This reads /proc and works only on Linux.
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::process::CommandExt as _;
@@ -17,10 +16,10 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-/// Between two looks at whether a process has ended.
+/// Interval between checks whether a process has exited.
 const POLL: Duration = Duration::from_millis(20);
 
-/// A process, told apart from every other that has or had its number.
+/// The identity of a process, which stays unique even if its pid is reused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ProcessId {
     pub(crate) pid: u32,
@@ -30,36 +29,36 @@ pub(crate) struct ProcessId {
     boot_id: String,
 }
 
-/// What a remembered process does.
+/// The current state of a recorded process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ProcessState {
     Running,
     /// Stopped by SIGSTOP.
     Paused,
-    /// Ended, whether or not its number belongs to another.
+    /// Exited. Another process may have its pid.
     Down,
 }
 
-/// How one node is started.
+/// The arguments for starting one node.
 #[derive(Debug, Clone)]
 pub(crate) struct NodeCommand {
     pub(crate) quipud: PathBuf,
     pub(crate) node_id: u64,
     pub(crate) listen: String,
     pub(crate) http_listen: String,
-    /// Where Kafka clients are served; `None`: nowhere.
+    /// The Kafka listener's address, or `None` to disable it.
     pub(crate) kafka_listen: Option<String>,
     pub(crate) data_dir: PathBuf,
     pub(crate) log_file: PathBuf,
     /// Addresses of the cluster's nodes.
     pub(crate) join: Vec<String>,
-    /// Of a secure cluster.
+    /// The CA, if the cluster is secure.
     pub(crate) authority: Option<local_nodes::authority::Authority>,
 }
 
 impl NodeCommand {
-    /// Starts the node in a process group of its own, so that an interrupt at the terminal
-    /// doesn't reach it. The caller may drop the child: it lives on.
+    /// Starts the node in its own process group, so that Ctrl-C at the terminal doesn't reach it.
+    /// The process keeps running if the caller drops the `Child`.
     pub(crate) fn spawn(&self) -> anyhow::Result<(ProcessId, Child)> {
         fs::create_dir_all(&self.data_dir)
             .with_context(|| format!("can't make the folder {}", self.data_dir.display()))?;
@@ -78,7 +77,7 @@ impl NodeCommand {
         let child = command
             .args(["--node-id", &self.node_id.to_string()])
             .args(["--listen", &self.listen])
-            // Said, so that a variable meant for another node doesn't say it.
+            // Explicit, to override an environment variable meant for another node.
             .args(["--advertise", &self.listen])
             .args(["--http-listen", &self.http_listen])
             .arg("--data-dir")
@@ -95,7 +94,7 @@ impl NodeCommand {
             Ok(process) => Ok((process, child)),
             Err(error) => {
                 let mut child = child;
-                // What can't be found again must not be left behind.
+                // A process that can't be identified later must not be left running.
                 let _ = child.kill();
                 let _ = child.wait();
                 Err(error)
@@ -105,7 +104,7 @@ impl NodeCommand {
 }
 
 impl ProcessId {
-    /// Remembers a process that runs.
+    /// Records the identity of a running process.
     pub(crate) fn of(pid: u32) -> anyhow::Result<ProcessId> {
         let stat = stat(pid).with_context(|| format!("process {pid} has ended"))?;
         Ok(ProcessId { pid, started_ticks: stat.starttime, boot_id: boot_id()? })
@@ -120,7 +119,7 @@ impl ProcessId {
         state_of(stat.state, stat.num_threads)
     }
 
-    /// The file that the process runs, while it does and the file is still there.
+    /// Returns the process's executable, if the process is alive and the file still exists.
     pub(crate) fn file(&self) -> Option<PathBuf> {
         let file = Process::new(i32::try_from(self.pid).ok()?).ok()?.exe().ok()?;
         Some(file).filter(|file| self.state() != ProcessState::Down && file.is_file())
@@ -133,7 +132,8 @@ impl ProcessId {
         let Ok(handle) = pidfd_open(pid, PidfdFlags::empty()) else {
             bail!("process {} has ended", self.pid);
         };
-        // AFTER the descriptor is open, so that what is checked is what gets the signal.
+        // Check AFTER opening the pidfd, so that the checked process is the one that gets the
+        // signal.
         if self.state() == ProcessState::Down {
             bail!("process {} has ended", self.pid);
         }
@@ -141,7 +141,7 @@ impl ProcessId {
             .with_context(|| format!("can't signal process {}", self.pid))
     }
 
-    /// Waits until the process has ended; says whether it did in time.
+    /// Waits until the process has exited. Returns `false` on timeout.
     pub(crate) async fn wait_down(&self, limit: Duration) -> bool {
         let deadline = Instant::now() + limit;
         while self.state() != ProcessState::Down {
@@ -159,14 +159,14 @@ impl ProcessId {
     }
 }
 
-/// What the system says about a process, while it is there.
+/// Reads `/proc/PID/stat`, or returns `None` if the process does not exist.
 fn stat(pid: u32) -> Option<Stat> {
     Process::new(i32::try_from(pid).ok()?).ok()?.stat().ok()
 }
 
 fn state_of(state: char, threads: i64) -> ProcessState {
     match state {
-        // The first thread ends before the others do, and those still hold files and ports.
+        // The main thread can exit before the others, which still hold files and ports.
         'Z' if threads > 1 => ProcessState::Running,
         'Z' | 'X' | 'x' => ProcessState::Down,
         'T' => ProcessState::Paused,

@@ -1,4 +1,4 @@
-//! From a layout to a healthy cluster: start what is down, wait, form it once, wait again.
+//! Brings up a local cluster: starts nodes, bootstraps it once, and waits until it is healthy.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,13 +16,13 @@ use crate::local::kafka_port::{self, KafkaPort};
 use crate::local::layout::{ClusterDir, Layout};
 use crate::local::processes::{NodeCommand, ProcessId, ProcessState};
 
-/// A node that does not answer so long after its start won't.
+/// Time allowed for a started node to respond.
 const REACHABLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A cluster whose nodes all answer has found its leaders by then.
+/// Time allowed for a reachable cluster to elect its leaders.
 const HEALTHY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Between two questions to a node that is not ready.
+/// Poll interval while a node is not ready.
 const POLL: Duration = Duration::from_millis(50);
 
 /// Lines of a node's log that are shown when it doesn't start.
@@ -34,7 +34,7 @@ pub(crate) struct LocalCluster {
     pub(crate) dir: ClusterDir,
     pub(crate) layout: Layout,
     pub(crate) quipud: PathBuf,
-    /// By node, of those that were started here: they may not listen yet.
+    /// Kafka ports reserved for the nodes started by this command, which may not be listening yet.
     kafka_ports: BTreeMap<u64, KafkaPort>,
 }
 
@@ -43,7 +43,7 @@ impl LocalCluster {
         LocalCluster { dir, layout, quipud, kafka_ports: BTreeMap::new() }
     }
 
-    /// Starts one node and remembers its process. The caller owns the child and may drop it.
+    /// Starts one node and records its process. The caller owns the `Child` and may drop it.
     pub(crate) fn start(&mut self, node_id: u64) -> anyhow::Result<Child> {
         self.choose_kafka_port(node_id)?;
         let join = self.layout.addresses();
@@ -99,7 +99,7 @@ impl LocalCluster {
         nodes.map(|node| node.node_id).collect()
     }
 
-    /// Waits until a node that was started answers.
+    /// Waits until a started node responds, and returns an admin client for it.
     pub(crate) async fn wait_reachable(&self, node_id: u64) -> anyhow::Result<Admin> {
         let node = self.layout.node(node_id)?;
         let process = node.process.as_ref().context("the node was not started")?;
@@ -109,7 +109,7 @@ impl LocalCluster {
                 Ok(admin) => return Ok(admin),
                 Err(error) => error,
             };
-            // AFTER the question, so that a node that has just ended is not asked again.
+            // Check AFTER the request, so that a node that exited meanwhile is not retried.
             if process.state() == ProcessState::Down {
                 bail!(
                     "node {node_id} did not start; its log ends with:\n{}",
@@ -127,7 +127,7 @@ impl LocalCluster {
         }
     }
 
-    /// Forms the cluster if that was not done yet. All nodes have to be reachable.
+    /// Bootstraps the cluster unless that is already done. All nodes must be reachable.
     pub(crate) async fn form(&mut self) -> anyhow::Result<()> {
         if self.layout.formed {
             return Ok(());
@@ -151,7 +151,7 @@ impl LocalCluster {
         self.dir.save(&self.layout)
     }
 
-    /// Waits until every node says that nothing is wrong.
+    /// Waits until every node reports a healthy cluster.
     pub(crate) async fn wait_healthy(&self) -> anyhow::Result<()> {
         let deadline = Instant::now() + HEALTHY_TIMEOUT;
         for node in &self.layout.nodes {

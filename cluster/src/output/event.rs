@@ -1,11 +1,11 @@
-//! An event in short: what happened, who said so, where and when.
+//! A summary of an event for display: its type, source, links, position and time.
 
 use jiff::Timestamp;
 use quipu_batch::names;
 use quipu_client::ConsumedRecord;
 use serde::Serialize;
 
-/// What `trace`, `history` and `diff` say of an event. These are its keys in JSON.
+/// The fields of an event that `trace`, `history` and `diff` show. Field names are JSON keys.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Brief {
     pub(crate) id: Option<String>,
@@ -23,7 +23,7 @@ pub(crate) struct Brief {
 
 impl Brief {
     pub(crate) fn of(record: &ConsumedRecord) -> Brief {
-        let text = |bytes: Option<&[u8]>| bytes.map(|it| String::from_utf8_lossy(it).into_owned());
+        let text = |bytes: Option<&[u8]>| bytes.map(|bytes| String::from_utf8_lossy(bytes).into_owned());
         let (envelope, time) =
             (record.envelope(), Timestamp::from_millisecond(record.timestamp_ms));
         Brief {
@@ -45,9 +45,9 @@ impl Brief {
     }
 }
 
-/// A producer's text for a terminal, where it must not move the cursor or begin a line.
+/// Escapes control characters, so that text from a producer can't move the cursor or start a line.
 pub(crate) fn cell(text: Option<&String>) -> String {
     let shown =
-        |it: char| if it.is_control() { it.escape_default().collect() } else { it.to_string() };
+        |c: char| if c.is_control() { c.escape_default().collect() } else { c.to_string() };
     text.map_or_else(|| "-".to_owned(), |text| text.chars().map(shown).collect())
 }

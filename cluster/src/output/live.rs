@@ -1,12 +1,12 @@
-//! Progress on stderr while something takes long: a bar or a spinner at a terminal, nothing in a
-//! pipe, so that logs of scripts stay clean.
+//! Progress bars and spinners on stderr. They are hidden unless stderr is a terminal, to keep the
+//! logs of scripts clean.
 
 use std::io::{IsTerminal as _, stderr};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-/// Redraws so often.
+/// Redraw interval.
 const TICK: Duration = Duration::from_millis(100);
 
 /// A bar of `length` steps, or a spinner where the length is not known.

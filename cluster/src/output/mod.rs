@@ -1,7 +1,7 @@
-//! What commands print: tables for people, one JSON object a line for scripts, records, progress.
+//! Command output: tables for people, JSON lines for scripts, records and progress.
 //!
-//! All of stdout goes through here, so that a reader who closes the pipe (`quipu read t | head`)
-//! ends the command quietly instead of with an error.
+//! A write to a closed pipe (`quipu read t | head`) becomes [`PipeClosedError`], which ends the
+//! command quietly.
 
 pub(crate) mod event;
 pub(crate) mod live;
@@ -17,7 +17,7 @@ use std::io::{self, ErrorKind, Write as _};
 use anyhow::Context as _;
 use serde::Serialize;
 
-/// Whoever read stdout has enough. Not a failure.
+/// The reader of stdout closed the pipe. The command exits with code 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PipeClosed;
 
@@ -39,13 +39,13 @@ pub(crate) fn print(bytes: &[u8]) -> anyhow::Result<()> {
     }
 }
 
-/// Tells on stderr what happens beside the result.
+/// Prints an informational line to stderr.
 #[allow(clippy::print_stderr, reason = "it is no part of the result")]
 pub(crate) fn note(text: &str) {
     eprintln!("# {text}");
 }
 
-/// Tells on stderr what went wrong.
+/// Prints an error message to stderr.
 #[allow(clippy::print_stderr, reason = "errors go to stderr")]
 pub(crate) fn tell_error(text: &str) {
     eprintln!("error: {text}");

@@ -1,7 +1,6 @@
-//! Whoever reads stdout: whether it is still there, and whether it has read everything.
+//! Detects whether the reader of stdout has closed the pipe, and whether it has drained it.
 //!
-//! A write tells that the reader is gone only when there is something to write. Who waits for
-//! records has to hear of it before.
+//! `EPIPE` occurs only on a write, but a command that waits for records has to notice earlier.
 
 use std::io::{Stdout, stdout};
 use std::os::fd::{AsFd, AsRawFd};
@@ -15,15 +14,14 @@ use tokio::time::sleep;
 
 use super::PipeClosed;
 
-/// Between two looks at what is left in a pipe; the system does not tell when it is empty.
+/// Poll interval for the unread bytes in a pipe; the kernel has no notification for an empty pipe.
 const LOOK: Duration = Duration::from_millis(1);
 
-/// The reader of a pipe. Of a file or a terminal nothing is expected.
+/// Watches the read end of a pipe. A file or terminal counts as always open and drained.
 #[derive(Debug)]
 pub(crate) struct PipeReader<F: AsRawFd>(Option<AsyncFd<F>>);
 
 impl PipeReader<Stdout> {
-    /// That of stdout.
     pub(crate) fn of_stdout() -> PipeReader<Stdout> {
         PipeReader::of(stdout())
     }
@@ -32,7 +30,7 @@ impl PipeReader<Stdout> {
 impl<F: AsRawFd + AsFd> PipeReader<F> {
     #[allow(unsafe_code, reason = "tokio has no safe way to wait for the end of any descriptor")]
     fn of(end: F) -> PipeReader<F> {
-        let is_pipe = fstat(&end).is_ok_and(|it| FileType::from_raw_mode(it.st_mode).is_fifo());
+        let is_pipe = fstat(&end).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode).is_fifo());
         if !is_pipe {
             return PipeReader(None);
         }
@@ -41,17 +39,17 @@ impl<F: AsRawFd + AsFd> PipeReader<F> {
         PipeReader(unsafe { AsyncFd::register_with_interest(end, Interest::ERROR) }.ok())
     }
 
-    /// Waits until nobody reads any more.
+    /// Waits until the reader has closed the pipe.
     pub(crate) async fn gone(&self) {
         let Some(pipe) = &self.0 else { return std::future::pending().await };
-        // An error of the wait itself means that the runtime ends.
-        while pipe.ready(Interest::ERROR).await.is_ok_and(|it| !it.ready().is_error()) {}
+        // The wait itself fails only when the runtime shuts down.
+        while pipe.ready(Interest::ERROR).await.is_ok_and(|guard| !guard.ready().is_error()) {}
     }
 
     /// Waits until everything written so far was read.
     ///
     /// # Errors
-    /// The reader has gone before.
+    /// If the reader closes the pipe first.
     pub(crate) async fn has_read_all(&self) -> Result<(), PipeClosed> {
         let Some(pipe) = &self.0 else { return Ok(()) };
         while ioctl_fionread(pipe.get_ref()).is_ok_and(|unread| unread > 0) {

@@ -1,6 +1,6 @@
-//! One record as text: a line of JSON, a CloudEvent, or a format of the caller's.
+//! Formats a record as a JSON line, as a CloudEvent, or by a user's template.
 //!
-//! Writes into a buffer that the caller reuses, since `read` prints millions of records.
+//! Output goes to a buffer that the caller reuses, since `read` prints millions of records.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -12,16 +12,16 @@ use crate::output::template::Template;
 /// How records are printed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum RecordFormat {
-    /// By escapes, `%t/%p:%o %k %s\n`.
+    /// A template such as `%t/%p:%o %k %s\n`.
     Template(Template),
-    /// One object a line with stable keys (docs/cli.md).
+    /// One JSON object per line, with stable keys (docs/cli.md).
     Json,
-    /// One CloudEvent a line; a record that is none is an error.
+    /// One CloudEvent per line. A record that is not an event is an error.
     CloudEvents,
 }
 
 impl RecordFormat {
-    /// Adds the record's text to `out`, with its key's version where it was read by key.
+    /// Appends the formatted record to `out`. `version` is set for records read by key.
     pub(crate) fn print(
         &self,
         record: &ConsumedRecord,
@@ -68,7 +68,7 @@ fn print_json(record: &ConsumedRecord, version: Option<u64>, out: &mut Vec<u8>) 
     out.extend_from_slice(b"}\n");
 }
 
-/// `"name":"text"`, or `"name_base64":"…"` for bytes that are no text, or `"name":null`.
+/// Appends `"name":"text"`, `"name_base64":"…"` for binary data, or `"name":null`.
 fn push_bytes(out: &mut Vec<u8>, name: &str, bytes: Option<&[u8]>) {
     match bytes.map(|bytes| str::from_utf8(bytes).map_err(|_| bytes)) {
         None => out.extend_from_slice(format!(",\"{name}\":null").as_bytes()),
@@ -83,7 +83,7 @@ fn push_bytes(out: &mut Vec<u8>, name: &str, bytes: Option<&[u8]>) {
     }
 }
 
-/// A name or a value.
+/// Appends a header's name or value.
 fn push_header_part(out: &mut Vec<u8>, part: Option<&[u8]>) {
     match part.map(|bytes| str::from_utf8(bytes).map_err(|_| bytes)) {
         None => out.extend_from_slice(b"null"),

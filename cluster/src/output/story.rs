@@ -1,4 +1,4 @@
-//! The events of a story, drawn as trees of causes and effects, or as a Mermaid diagram.
+//! Renders the events of a trace as trees of causes and effects, or as a Mermaid diagram.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -8,27 +8,27 @@ use quipu_client::ConsumedRecord;
 use super::event::{Brief, cell};
 use super::table::{Column, table};
 
-/// Characters of a branch's drawing, beyond which it is not indented further.
+/// Maximum indentation in characters. Deeper branches are not indented further.
 const INDENT_MAX: usize = 60;
 
-/// Events, each after its cause and else by time.
+/// The events of a trace in depth-first order: each after its cause, siblings by time.
 pub(crate) struct Story(Vec<Line>);
 
 struct Line {
     event: Brief,
-    /// The line of its cause.
+    /// The row index of the event's cause.
     cause: Option<usize>,
-    /// What is drawn before it.
+    /// The tree-drawing prefix.
     branch: String,
 }
 
 impl Story {
     pub(crate) fn of(records: &[ConsumedRecord]) -> Story {
         let mut records = Vec::from_iter(records);
-        records.sort_by_key(|it| (it.timestamp_ms, &it.topic, it.partition, it.offset));
+        records.sort_by_key(|record| (record.timestamp_ms, &record.topic, record.partition, record.offset));
         let ids = records.iter().enumerate().rev();
         let ids: BTreeMap<_, _> =
-            ids.filter_map(|(at, it)| Some((it.envelope().id?, at))).collect();
+            ids.filter_map(|(at, record)| Some((record.envelope().id?, at))).collect();
         let (mut effects, mut roots) = (vec![Vec::new(); records.len()], Vec::new());
         for (at, record) in records.iter().enumerate() {
             match record.envelope().cause.and_then(|id| ids.get(id)) {
@@ -37,7 +37,7 @@ impl Story {
             }
         }
         let (mut lines, mut is_drawn) = (Vec::new(), vec![false; records.len()]);
-        // Events that name each other as causes have no root.
+        // Events in a causal cycle have no root, so afterwards try every event as one.
         for root in roots.into_iter().chain(0..records.len()) {
             let mut open = vec![(root, None, String::new(), String::new())];
             while let Some((at, cause, branch, below)) = open.pop() {
@@ -46,7 +46,7 @@ impl Story {
                 }
                 let below: String = below.chars().take(INDENT_MAX).collect();
                 for (number, effect) in effects[at].iter().rev().enumerate() {
-                    // An only effect stands right below its cause, so long chains stay narrow.
+                    // A sole effect is not indented, so that long chains stay narrow.
                     let (twig, space) = match number {
                         0 if effects[at].len() == 1 => ("", ""),
                         0 => ("└─", "  "),
@@ -69,7 +69,7 @@ impl Story {
         self.0.iter().map(|line| &line.event)
     }
 
-    /// A table with a mark at the event `id`. `○` begins a tree.
+    /// Renders a table that marks the event `id`. `○` marks the root of a tree.
     pub(crate) fn tree(&self, id: &str) -> String {
         let columns = ["event", "source", "key", "time", "place", "id", ""].map(Column::Text);
         let rows = self.0.iter().map(|Line { event, cause, branch }| {
@@ -82,13 +82,13 @@ impl Story {
     }
 
     pub(crate) fn mermaid(&self, id: &str) -> String {
-        let plain = |it: char| match it.is_alphanumeric() || " ./-".contains(it) {
-            true => it.to_string(),
-            false => format!("#{};", u32::from(it)),
+        let plain = |c: char| match c.is_alphanumeric() || " ./-".contains(c) {
+            true => c.to_string(),
+            false => format!("#{};", u32::from(c)),
         };
         let mut text = "flowchart TD\n".to_owned();
         for (at, Line { event, cause, .. }) in self.0.iter().enumerate() {
-            let label = cells(event).into_iter().map(|it| it.chars().map(plain).collect());
+            let label = cells(event).into_iter().map(|text| text.chars().map(plain).collect());
             let label = label.collect::<Vec<String>>().join("<br>");
             let arrow = cause.map(|cause| format!("e{cause} --> ")).unwrap_or_default();
             let _ = writeln!(text, "  {arrow}e{at}[\"{label}\"]");
@@ -100,9 +100,9 @@ impl Story {
     }
 }
 
-/// What is told of an event, in the order of the table.
+/// Returns an event's table cells in column order.
 pub(crate) fn cells(event: &Brief) -> Vec<String> {
     let [kind, source, key, id] =
-        [&event.kind, &event.source, &event.key, &event.id].map(|it| cell(it.as_ref()));
+        [&event.kind, &event.source, &event.key, &event.id].map(|text| cell(text.as_ref()));
     vec![kind, source, key, event.time.clone(), event.place(), id]
 }

@@ -1,15 +1,15 @@
-//! Tables for people: columns that line up, no frames, so that they can be cut and grepped.
+//! Aligned tables without borders, so that `cut` and `grep` work on them.
 
 use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
 
-/// A column's name, and whether it holds numbers, which stand to the right.
+/// A column's name and kind. Numbers are right-aligned.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Column {
     Text(&'static str),
     Number(&'static str),
 }
 
-/// Lays out rows below their column names. Ends with a line end.
+/// Formats rows under their column names. The text ends with a line feed.
 pub(crate) fn table(columns: &[Column], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
@@ -30,7 +30,7 @@ pub(crate) fn table(columns: &[Column], rows: impl IntoIterator<Item = Vec<Strin
     table.trim_fmt() + "\n"
 }
 
-/// A count with its thousands apart: `12,134`.
+/// Formats a count with thousands separators: `12,134`.
 pub(crate) fn grouped(count: u64) -> String {
     let digits = count.to_string();
     let mut out = String::new();
@@ -43,7 +43,7 @@ pub(crate) fn grouped(count: u64) -> String {
     out
 }
 
-/// Bytes in the largest binary unit that leaves a whole number before the point.
+/// Formats a size in the largest binary unit in which it is at least 1.
 pub(crate) fn bytes(count: u64) -> String {
     const UNITS: [(&str, u32); 4] = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];
     match UNITS.iter().find(|(_, shift)| count >> shift > 0) {
@@ -55,7 +55,7 @@ pub(crate) fn bytes(count: u64) -> String {
     }
 }
 
-/// What stands where there is nothing to say.
+/// Placeholder for a cell without a value.
 pub(crate) const NONE: &str = "-";
 
 #[cfg(test)]

@@ -1,13 +1,13 @@
-//! Record formats of the caller's: `-f '%t/%p:%o %k %s\n'`, with the escapes of kcat.
+//! User-defined record formats with kcat's escapes: `-f '%t/%p:%o %k %s\n'`.
 //!
-//! Parsed once, so that an unknown escape is a usage error before anything is read.
+//! A template is parsed up front, so an unknown escape is a usage error before anything is read.
 
 use std::fmt;
 
 use quipu_batch::Header;
 use quipu_client::ConsumedRecord;
 
-/// What the help says about formats.
+/// The template syntax, for help texts and errors.
 pub(crate) const GRAMMAR: &str = "%t topic, %p partition, %o offset, %k key, %s value, \
     %v version of the key (-1: not read by key), \
     %T timestamp in ms, %h headers, %K and %S lengths of key and value in bytes (-1: none), \
@@ -32,7 +32,7 @@ enum Part {
     Version,
 }
 
-/// Why a text is not a format.
+/// A template has an invalid escape.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TemplateError(String);
 
@@ -73,7 +73,7 @@ impl std::str::FromStr for Template {
     }
 }
 
-/// What follows a percent sign; `None` is a percent sign itself.
+/// Parses the character after `%`. Returns `None` for a literal percent sign.
 fn field(c: Option<char>) -> Result<Option<Part>, TemplateError> {
     Ok(Some(match c {
         Some('t') => Part::Topic,
@@ -94,7 +94,7 @@ fn field(c: Option<char>) -> Result<Option<Part>, TemplateError> {
     }))
 }
 
-/// The bytes of a text in which only the escapes of a backslash mean something: `\t`, `\x1f`.
+/// Expands only the backslash escapes in `text`, such as `\t` and `\x1f`.
 pub(crate) fn unescaped(text: &str) -> Result<Vec<u8>, TemplateError> {
     let mut bytes = Vec::new();
     let mut chars = text.chars();
@@ -130,8 +130,8 @@ fn escaped_byte(chars: &mut std::str::Chars<'_>) -> Result<u8, TemplateError> {
 }
 
 impl Template {
-    /// Adds the record's text to `out`, with its key's version where it was read by key. Nothing
-    /// is added that the format doesn't say, no line end either.
+    /// Appends the formatted record to `out`, without an implicit line feed. `version` is set for
+    /// records read by key.
     pub(crate) fn print(&self, record: &ConsumedRecord, version: Option<u64>, out: &mut Vec<u8>) {
         for part in &self.0 {
             match part {

@@ -1,4 +1,4 @@
-//! What a binary of the node is: its version and feature levels, asked of the binary itself.
+//! Queries a `quipud` binary for its version and supported feature levels.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -7,22 +7,21 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use serde::{Deserialize, Serialize};
 
-/// A binary that takes longer to say what it is, is none of ours.
+/// A program that takes longer to print its version is not `quipud`.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
-/// A binary and what it said.
+/// A `quipud` binary with its version and feature levels.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Binary {
     pub(crate) path: PathBuf,
-    /// Version of the build.
     pub(crate) version: String,
-    /// The lowest feature level it speaks.
+    /// The lowest supported feature level.
     pub(crate) level_min: u32,
-    /// The highest.
+    /// The highest supported feature level.
     pub(crate) level_max: u32,
 }
 
-/// What `quipud --print-versions` prints, as far as it matters here.
+/// The relevant fields of the output of `quipud --print-versions`.
 #[derive(Deserialize)]
 struct Printed {
     version: String,
@@ -31,7 +30,8 @@ struct Printed {
 }
 
 impl Binary {
-    /// Asks the binary. One that knows no `--print-versions` is quipu 0.1: feature level 1.
+    /// Runs the binary to get its versions. One without `--print-versions` is release 0.1, which
+    /// supports only feature level 1.
     pub(crate) async fn ask(path: &Path) -> anyhow::Result<Binary> {
         let path = path.canonicalize().with_context(|| format!("no file {}", path.display()))?;
         if let Ok(text) = output_of(&path, "--print-versions").await {
@@ -50,7 +50,7 @@ impl Binary {
         Ok(Binary { path, version, level_min, level_max })
     }
 
-    /// Whether it can work in a cluster of that feature level.
+    /// Whether the binary can run in a cluster at this feature level.
     pub(crate) fn speaks(&self, level: u32) -> bool {
         (self.level_min..=self.level_max).contains(&level)
     }

@@ -1,4 +1,4 @@
-//! Exchanges one node after the other, and halts by itself where the next one must not go.
+//! Drives a rolling upgrade: replaces one node at a time, and halts when a check keeps failing.
 
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -18,42 +18,43 @@ use crate::local::processes::{ProcessId, ProcessState};
 use crate::local::start::LocalCluster;
 use crate::output::print_line;
 
-/// A node that was asked to stop hands its leaderships over first.
+/// A graceful stop includes transferring the node's leaderships.
 const STOP_WITHIN: Duration = Duration::from_secs(30);
 
-/// Between two looks at the cluster.
+/// Interval between snapshots of the cluster.
 const POLL: Duration = Duration::from_millis(250);
 
-/// How nodes are exchanged.
+/// How a node's binary is replaced.
 #[derive(Debug, Clone)]
 pub(crate) enum Means {
-    /// Processes of the local cluster in this folder.
+    /// Restart the processes of the local cluster in this directory.
     Local(ClusterDir),
-    /// A command of the user's for each node.
+    /// Run this user-supplied shell command for each node.
     Command(String),
 }
 
-/// What an upgrade is driven with.
+/// The settings of an upgrade or rollback run.
 #[derive(Debug, Clone)]
 pub(crate) struct Driver {
-    /// Addresses to ask.
+    /// Bootstrap addresses of the cluster.
     pub(crate) nodes: Vec<String>,
     pub(crate) login: quipu_client::ConnectOptions,
-    /// Where the progress is kept.
+    /// The directory of the progress file.
     pub(crate) folder: PathBuf,
     pub(crate) means: Means,
-    /// Each exchanged node is watched for so long before the next.
+    /// How long each replaced node is observed before the next one.
     pub(crate) soak: Duration,
-    /// A check may fail for so long before the upgrade halts.
+    /// How long a check may keep failing before the upgrade halts.
     pub(crate) patience: Duration,
-    /// Print what is done.
+    /// Whether each step is printed.
     pub(crate) tells: bool,
-    /// Stop after so many nodes.
+    /// Maximum number of nodes to replace in this run.
     pub(crate) nodes_max: usize,
 }
 
 impl Driver {
-    /// Goes on in the direction of `progress` until no node is left, or halts with the reason.
+    /// Replaces nodes in the direction of `progress` until none is left. On failure, saves the
+    /// reason and halts.
     pub(crate) async fn run(&self, progress: &mut Progress) -> anyhow::Result<()> {
         for _ in 0..self.nodes_max {
             let Some(step) = progress.next().cloned() else { break };
@@ -100,7 +101,8 @@ impl Driver {
         self.tell(&format!("node {node_id}: runs {} ({seconds:.1} s)", goal.version))
     }
 
-    /// Waits until the gate opens. Answers what will be missing while the node is down.
+    /// Waits until the precheck passes. Returns notes on what is unavailable while the node is
+    /// down.
     async fn wait_until_it_may_stop(
         &self,
         node_id: u64,
@@ -141,7 +143,7 @@ impl Driver {
         .with_context(|| format!("node {node_id} runs the other version, but is not healthy"))
     }
 
-    /// Looks on for a while: a version that fails after a minute should not get to the next node.
+    /// Keeps checking for a while, so that a version that fails late doesn't reach the next node.
     async fn soak(&self) -> anyhow::Result<()> {
         let until = Instant::now() + self.soak;
         while Instant::now() < until {
@@ -156,7 +158,7 @@ impl Driver {
         Ok(())
     }
 
-    /// Looks at the cluster until `judge` is content, or has not been for the patience.
+    /// Polls the cluster until `check` passes. Fails with its last reasons after `check_timeout`.
     async fn wait_for<T>(
         &self,
         judge: impl Fn(&Look) -> Result<T, Vec<String>>,
@@ -185,13 +187,13 @@ impl Driver {
     }
 }
 
-/// Stops the node's process, which hands its leaderships over, and starts the other binary.
+/// Stops the node's process gracefully, which transfers its leaderships, and starts `goal`.
 async fn exchange_process(dir: &ClusterDir, node_id: u64, goal: &Binary) -> anyhow::Result<()> {
     let layout = dir.load_existing()?;
     let _lock = dir.lock()?;
     let mut cluster = LocalCluster::new(dir.clone(), layout, goal.path.clone());
     let node = cluster.layout.node(node_id)?;
-    let process = node.process.as_ref().filter(|it| it.state() != ProcessState::Down);
+    let process = node.process.as_ref().filter(|process| process.state() != ProcessState::Down);
     if let Some(process) = process {
         stop(process).await.with_context(|| format!("node {node_id}"))?;
     }
@@ -229,7 +231,7 @@ async fn run_command(
     }
 }
 
-/// `{host}`, `{node}`, `{address}` and `{binary}` replaced.
+/// Substitutes `{host}`, `{node}`, `{address}`, `{binary}` and `{version}`.
 fn filled(template: &str, step: &NodeStep, goal: &Binary) -> String {
     let host = step.address.rsplit_once(':').map_or(step.address.as_str(), |(host, _)| host);
     template

@@ -1,4 +1,4 @@
-//! Asks every node what it knows at first hand, so that the gate can decide.
+//! Collects a node report directly from every node, as the input of the upgrade precheck.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use quipu_client::{
 
 use super::gate::Facts;
 
-/// For finding the cluster at all.
+/// Timeout for the initial connection and for each request through it.
 const CONNECT_WITHIN: Duration = Duration::from_secs(5);
 
 /// The cluster at one moment.
@@ -20,14 +20,14 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(5);
 pub(crate) struct Look {
     pub(crate) facts: Facts,
     pub(crate) features: Features,
-    /// "host:port" by label.
+    /// "host:port" by node id.
     pub(crate) addresses: BTreeMap<u64, String>,
-    /// Label of the node that leads the metadata group.
+    /// Id of the node that leads the metadata group.
     pub(crate) metadata_leader: Option<u64>,
 }
 
 impl Look {
-    /// Asks through the nodes at these addresses, then each node itself.
+    /// Discovers the members through the bootstrap addresses `nodes`, then queries each directly.
     pub(crate) async fn at(nodes: &[String], login: &ConnectOptions) -> anyhow::Result<Look> {
         let config = ClientConfig {
             connect_timeout: CONNECT_WITHIN,
@@ -76,8 +76,8 @@ impl Look {
     }
 }
 
-/// A node of quipu 0.1 knows nothing of levels, and where one runs the level is 1. It is assumed
-/// nowhere else: a finalized level must never be overlooked.
+/// Returns the feature levels from the first node that has them. Level 1 is assumed only if a node
+/// of release 0.1, which has no levels, responded: a finalized level must never be overlooked.
 async fn features(
     nodes: &[quipu_client::Node],
     login: &ConnectOptions,
@@ -96,10 +96,10 @@ async fn features(
     }
 }
 
-/// What a node said when it was asked for its report.
+/// The result of requesting a node report.
 enum Answer {
     Report(NodeReport),
-    /// It does not know the question: quipu 0.1.
+    /// The node runs release 0.1, which does not support the request.
     OfFirstRelease,
     Silence,
 }
@@ -115,7 +115,7 @@ async fn ask(address: &str, login: &ConnectOptions) -> Answer {
     }
 }
 
-/// A node that can't be asked for a report: quipu 0.1.
+/// Returns an empty report for a node of release 0.1.
 fn first_release(node_id: u64, version: String) -> NodeReport {
     NodeReport {
         node_id,
@@ -127,9 +127,9 @@ fn first_release(node_id: u64, version: String) -> NodeReport {
     }
 }
 
-/// What nodes without reports lead, found out by asking each replica of each of their partitions.
-/// Records count as entries. Of the metadata and the coordinators it is only known that they have
-/// a leader.
+/// Reconstructs the led partitions of `legacy_nodes`, which have no reports, by querying each
+/// replica. Lag in records stands in for lag in entries. For the metadata and coordinator groups,
+/// only the existence of a leader is known.
 async fn look_for(
     admin: &Admin,
     blind: &[u64],

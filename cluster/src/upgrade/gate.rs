@@ -1,39 +1,39 @@
-//! May this node be stopped now? Decided from what the nodes said, and from nothing else.
+//! The upgrade precheck: decides from the node reports alone whether a node may be stopped now.
 //!
-//! A node may go when every group keeps a majority that is caught up, no other node is missing, and
-//! its disk has room for what it will write while it catches up. The nodes themselves say which
-//! groups would lose their majority (`node/core/src/cluster_report/status.rs`); nodes of quipu 0.1 can't,
-//! and for them it is counted here. A topic with one replica can't be kept up by anybody: it is
-//! named, and no reason to halt.
+//! A node may stop if every Raft group keeps a caught-up majority, no other node is down, and the
+//! disks have space for catching up. The cluster reports which groups would lose their majority
+//! (`node/core/src/cluster_report/status.rs`); for release 0.1, which can't, that is computed here.
+//! A partition with one replica can't stay available, so it is reported but does not halt the
+//! upgrade.
 
 use std::collections::BTreeMap;
 
 use node_core::cluster_report::CAUGHT_UP_ENTRIES;
 use quipu_client::{LedGroup, NodeReport, NodeStatus};
 
-/// Free space on a node's disk must be so many times the reserve below which it refuses appends.
+/// Required free disk space, as a multiple of the reserve below which a node rejects appends.
 const DISK_RESERVES: u64 = 2;
 
-/// Groups named in one line; the rest are counted.
+/// Maximum number of group names in a message; the rest are only counted.
 const NAMED_MAX: usize = 4;
 
 /// What is known of the cluster at one moment.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Facts {
-    /// By label; `None` for a member that does not answer.
+    /// Reports by node id; `None` for a member that did not respond.
     pub(crate) nodes: BTreeMap<u64, Option<NodeReport>>,
-    /// Raft groups there are.
+    /// Total number of Raft groups.
     pub(crate) groups: u32,
-    /// What all nodes together say of each, by label. Empty while one runs quipu 0.1.
+    /// The cluster-wide status of each node, by id. Empty while any node runs release 0.1.
     pub(crate) told: BTreeMap<u64, NodeStatus>,
 }
 
-/// What follows for one node.
+/// The precheck's result for one node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Verdict {
-    /// Why it must not be stopped; empty: it may be.
+    /// Why the node must not be stopped; empty if it may be.
     pub(crate) reasons: Vec<String>,
-    /// What will be missing while it is down.
+    /// What will be unavailable while the node is down.
     pub(crate) notes: Vec<String>,
 }
 
@@ -63,8 +63,8 @@ impl Facts {
         verdict
     }
 
-    /// The groups that would have no majority without a node, and those of which it has the only
-    /// replica, by what the leaders said.
+    /// Computes from the leaders' reports which groups would lose their majority without `node`,
+    /// and which have their only replica on it.
     fn counted(&self, node: u64) -> (Option<String>, Option<String>) {
         let (mut short, mut single) = (Vec::new(), Vec::new());
         for group in self.led() {
@@ -78,7 +78,7 @@ impl Facts {
         (some_named(&short, short.len()), some_named(&single, single.len()))
     }
 
-    /// What is not as it should be once a node is back: empty when all have caught up.
+    /// Returns why the cluster has not yet settled after a restart; empty once all have caught up.
     pub(crate) fn not_settled(&self) -> Vec<String> {
         let mut reasons = Vec::new();
         self.look_at_nodes(None, &mut reasons);
@@ -90,7 +90,7 @@ impl Facts {
         reasons
     }
 
-    /// Partitions, coordinators and metadata that a node leads.
+    /// Counts the Raft groups (partitions, coordinators, metadata) that a node leads.
     pub(crate) fn leads(&self, node: u64) -> usize {
         self.nodes.get(&node).and_then(Option::as_ref).map_or(0, |report| report.led.len())
     }
@@ -98,7 +98,7 @@ impl Facts {
     fn look_at_nodes(&self, stopping: Option<u64>, reasons: &mut Vec<String>) {
         for (label, report) in &self.nodes {
             let Some(report) = report else {
-                // One that is to be exchanged may be down already.
+                // The node to be replaced may be down already.
                 if stopping != Some(*label) {
                     reasons.push(format!("node {label} does not answer"));
                 }
@@ -138,7 +138,7 @@ fn keeps_majority(group: &LedGroup, without: u64) -> bool {
     close.count() > group.voters.len() / 2
 }
 
-/// The first few of `count` names; `None` where there are none.
+/// Lists the first few of `count` names, or returns `None` if `count` is 0.
 fn some_named(names: &[String], count: usize) -> Option<String> {
     let mut text = names.iter().take(NAMED_MAX).cloned().collect::<Vec<_>>().join(", ");
     if let Some(more) = count.checked_sub(names.len().min(NAMED_MAX)).filter(|more| *more > 0) {

@@ -1,13 +1,13 @@
-//! Going to another version node by node, and back: what may be done next, and doing it.
+//! Rolling upgrades and rollbacks.
 //!
-//! - `binary`: what a node's binary says it is;
-//! - `facts`: what the nodes say of themselves and of the groups they lead;
-//! - `gate`: may this node be stopped now? Pure;
-//! - `progress`: which node is next, forwards or backwards, as a file. Pure but for the file;
-//! - `drive`: exchanges one node after the other, and halts by itself.
+//! - `binary`: the version and feature levels of a binary;
+//! - `snapshot`: collects the node reports;
+//! - `precheck`: decides whether a node may be stopped now, as a pure function;
+//! - `progress`: the persistent record of which node is next, in either direction;
+//! - `drive`: replaces one node at a time, and halts on problems.
 //!
-//! Nothing is decided by what an earlier step is remembered to have seen: before each node the
-//! cluster is asked again. docs/operating/upgrading.md leads an operator through it.
+//! No decision relies on earlier observations: the cluster is queried again before each node.
+//! docs/operating/upgrading.md is the operator's guide.
 
 pub(crate) mod binary;
 pub(crate) mod drive;

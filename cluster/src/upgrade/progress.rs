@@ -1,8 +1,7 @@
-//! How far an upgrade is, as a file: so that another command, or the same after an interrupt, goes
-//! on, goes back, or tells.
+//! Persists the progress of an upgrade, so that a later command can resume, roll back or show it.
 //!
-//! A step is written down before it is done. What is found half-done is done again: stopping a node
-//! that is stopped, and starting one that runs the right binary, change nothing.
+//! A step is recorded before it is executed, and a half-done step is repeated. That is safe,
+//! because stopping a stopped node and starting one with the right binary are idempotent.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -16,22 +15,22 @@ use super::binary::Binary;
 const FILE_NAME: &str = "upgrade.json";
 const VERSION: u32 = 1;
 
-/// An upgrade under way, or over.
+/// The state of a running or finished upgrade.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Progress {
     version: u32,
-    /// What the nodes ran before.
+    /// The binary that the nodes ran before.
     pub(crate) from: Option<Binary>,
-    /// What they shall run.
+    /// The binary to upgrade to.
     pub(crate) to: Binary,
     pub(crate) direction: Direction,
     /// In the order of the upgrade.
     pub(crate) nodes: Vec<NodeStep>,
-    /// Why it stopped by itself.
+    /// The reason why the upgrade halted.
     pub(crate) halted: Option<String>,
 }
 
-/// Which way it goes.
+/// Upgrade or rollback.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Direction {
@@ -39,7 +38,6 @@ pub(crate) enum Direction {
     Back,
 }
 
-/// One node of an upgrade.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NodeStep {
     pub(crate) node_id: u64,
@@ -47,25 +45,26 @@ pub(crate) struct NodeStep {
     pub(crate) state: NodeState,
 }
 
-/// What a node runs.
+/// Which binary a node runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum NodeState {
     Old,
-    /// It is being exchanged, one way or the other.
+    /// The binary is being replaced, in either direction.
     Changing,
     New,
 }
 
 impl Progress {
-    /// An upgrade of which nothing is done.
+    /// Creates an upgrade in which all nodes still run the old binary.
     pub(crate) fn new(from: Option<Binary>, to: Binary, order: Vec<(u64, String)>) -> Progress {
         let step = |(node_id, address)| NodeStep { node_id, address, state: NodeState::Old };
         let nodes = order.into_iter().map(step).collect();
         Progress { version: VERSION, from, to, direction: Direction::Forward, nodes, halted: None }
     }
 
-    /// The node to exchange next: one that was begun, else in the order, or backwards in it.
+    /// Returns the node to replace next: an unfinished one, else the next in order (reversed for a
+    /// rollback).
     pub(crate) fn next(&self) -> Option<&NodeStep> {
         let begun = self.nodes.iter().find(|node| node.state == NodeState::Changing);
         begun.or_else(|| match self.direction {
@@ -74,7 +73,7 @@ impl Progress {
         })
     }
 
-    /// What nodes are given in this direction; `None` where the old binary is not known.
+    /// Returns the binary to install in the current direction; `None` if the old binary is unknown.
     pub(crate) fn goal(&self) -> Option<&Binary> {
         match self.direction {
             Direction::Forward => Some(&self.to),
@@ -88,13 +87,13 @@ impl Progress {
         Some(format!("feature level {level} is finalized, and {old} does not support it"))
     }
 
-    /// A node is about to be exchanged.
+    /// Marks a node as being replaced.
     pub(crate) fn begin(&mut self, node_id: u64) {
         self.halted = None;
         self.set(node_id, NodeState::Changing);
     }
 
-    /// A node runs what it should, and has caught up.
+    /// Marks a node as running the wanted binary and caught up.
     pub(crate) fn finish(&mut self, node_id: u64) {
         let state = match self.direction {
             Direction::Forward => NodeState::New,
@@ -103,13 +102,13 @@ impl Progress {
         self.set(node_id, state);
     }
 
-    /// From now on backwards, or forwards again.
+    /// Sets the direction and clears a halt.
     pub(crate) fn turn(&mut self, direction: Direction) {
         self.direction = direction;
         self.halted = None;
     }
 
-    /// Nodes that run the new binary.
+    /// Counts the nodes that run the new binary.
     pub(crate) fn done(&self) -> usize {
         self.nodes.iter().filter(|node| node.state == NodeState::New).count()
     }
@@ -125,7 +124,7 @@ impl Progress {
         folder.join(FILE_NAME)
     }
 
-    /// Reads the file; `None` where no upgrade was begun.
+    /// Reads the progress file, or returns `None` if no upgrade was started.
     pub(crate) fn load(folder: &Path) -> anyhow::Result<Option<Progress>> {
         let path = Progress::path(folder);
         let text = match fs::read_to_string(&path) {
@@ -142,7 +141,7 @@ impl Progress {
         Ok(Some(progress))
     }
 
-    /// Writes the file, whole or not at all.
+    /// Replaces the progress file atomically.
     pub(crate) fn save(&self, folder: &Path) -> anyhow::Result<()> {
         let path = Progress::path(folder);
         let draft = folder.join(format!("{FILE_NAME}.new"));

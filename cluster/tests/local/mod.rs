@@ -1,12 +1,10 @@
-//! A local cluster of one node for tests of the command: what a shell script would do with it.
-//!
-//! `quipud` is the one beside the binary under test; `make test` builds both first.
+//! A single-node local cluster that tests drive through the `quipu` command.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
-/// A local cluster, stopped at the end.
+/// A local cluster, stopped and deleted on drop.
 pub(crate) struct Local(PathBuf);
 
 impl Local {
@@ -16,7 +14,7 @@ impl Local {
         local
     }
 
-    /// Starts a command whose input, output and errors are pipes.
+    /// Starts a command with piped stdin, stdout and stderr.
     pub(crate) fn spawn(&self, arguments: &[&str]) -> Child {
         let mut command = Command::new(env!("CARGO_BIN_EXE_quipu"));
         command.args(arguments).arg("--dir").arg(&self.0).env_remove("QUIPU_NODES");
@@ -26,7 +24,7 @@ impl Local {
 
     pub(crate) fn run(&self, arguments: &[&str], input: impl AsRef<[u8]>) -> Output {
         let mut child = self.spawn(arguments);
-        // A command that reads nothing may be gone by now.
+        // A command that reads no input may have exited already.
         drop(child.stdin.take().unwrap().write_all(input.as_ref()));
         child.wait_with_output().unwrap()
     }

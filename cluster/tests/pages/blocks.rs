@@ -1,12 +1,12 @@
-//! The blocks of code on README.md and on the pages below `docs`, and the commands in them.
+//! Extracts the code blocks, and the commands in them, from README.md and the pages under `docs`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// What ends a command on a line of a shell. What follows `--` may be a command, too.
+/// Shell tokens that end a command. The words after `--` may be a command too.
 const ENDS: [&str; 6] = ["|", "||", "&&", "&", ";", "--"];
 
-/// What is followed by a file or a text, not by a command.
+/// Shell tokens that are followed by a file or a text, not by a command.
 const REDIRECTIONS: [&str; 3] = ["<<<", ">", "<"];
 
 /// The folder of the repository.
@@ -21,9 +21,9 @@ pub(crate) struct Block {
     pub(crate) place: String,
     /// The first word after the fence.
     pub(crate) language: String,
-    /// The second one, which no reader sees: what the block needs.
+    /// The second word after the fence, which is not rendered: the block's requirement.
     pub(crate) needs: String,
-    /// The lines, without the indentation that the fence has.
+    /// The content, without the fence's indentation.
     pub(crate) text: String,
 }
 
@@ -34,7 +34,7 @@ pub(crate) struct Step {
     pub(crate) output: Option<String>,
 }
 
-/// The paths of README.md and of every page below docs, from the repository's folder on.
+/// Returns the paths of all checked pages, relative to the repository root.
 pub(crate) fn pages() -> Vec<String> {
     let mut pages = vec!["README.md".to_owned(), "CONTRIBUTING.md".to_owned()];
     let mut folders = vec!["docs".to_owned()];
@@ -52,7 +52,6 @@ pub(crate) fn pages() -> Vec<String> {
     pages
 }
 
-/// The text of a page.
 pub(crate) fn text(page: &str) -> String {
     fs::read_to_string(root().join(page)).expect("a page")
 }
@@ -65,7 +64,7 @@ pub(crate) fn blocks(page: &str, text: &str) -> Vec<Block> {
         let unindented = line.trim_start();
         let Some(words) = unindented.strip_prefix("```") else { continue };
         let indentation = line.len() - unindented.len();
-        let inside = lines.by_ref().map(|(_, line)| line).take_while(|it| it.trim() != "```");
+        let inside = lines.by_ref().map(|(_, line)| line).take_while(|line| line.trim() != "```");
         let inside = inside.map(|line| line.get(indentation..).unwrap_or_default());
         let (language, needs) = words.trim().split_once(' ').unwrap_or((words.trim(), ""));
         blocks.push(Block {
@@ -84,8 +83,8 @@ impl Block {
         matches!(self.language.as_str(), "sh" | "console")
     }
 
-    /// Its commands. In a `console` they begin with `$ ` and may be followed by their output; a
-    /// block of `sh` is one script.
+    /// Splits the block into steps. In `console`, commands start with `$ ` and may be followed by
+    /// their output; an `sh` block is one script.
     pub(crate) fn steps(&self) -> Vec<Step> {
         if self.language == "sh" {
             return vec![Step { command: self.text.clone(), output: None }];
@@ -104,16 +103,16 @@ impl Block {
             }
             let command = &steps.last().expect("there is one by now").command;
             let may_go_on = steps.last().is_some_and(|step| step.output.is_none());
-            // A backslash at the end, or a quotation that is not over.
+            // A command continues after a trailing backslash or within an open quote.
             is_open = may_go_on && (command.ends_with('\\') || shlex::split(command).is_none());
         }
         steps
     }
 
-    /// Each single command, as its words. Comments are left out.
+    /// Returns the words of each simple command, without comments.
     pub(crate) fn commands(&self) -> Vec<Vec<String>> {
         let scripts = self.steps().into_iter().map(|step| step.command.replace("\\\n", " "));
-        // A quotation may go over lines, and then the whole is one command.
+        // A quote may span lines; then the script is parsed as a whole.
         let lines = scripts.flat_map(|script| match script.lines().all(is_whole) {
             true => script.lines().map(str::to_owned).collect(),
             false => vec![script],
@@ -126,7 +125,7 @@ fn is_whole(line: &str) -> bool {
     shlex::split(line).is_some()
 }
 
-/// The commands of a line. What is set before a command (`A=b command`) is no part of it.
+/// Splits a line into commands, dropping variable assignments such as `A=b command`.
 fn commands(line: &str) -> Vec<Vec<String>> {
     let words = shlex::split(line).expect("quotations end");
     let parts = words.split(|word| ENDS.contains(&word.as_str()));

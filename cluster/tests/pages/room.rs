@@ -1,5 +1,5 @@
-//! A folder in which the commands of the pages run, as a reader would type them, against the
-//! `quipu` and `quipud` of this source.
+//! A temporary directory in which the pages' commands run verbatim against this build of `quipu`
+//! and `quipud`.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
@@ -8,13 +8,13 @@ use std::process::{Command, Output};
 
 use super::blocks::Block;
 
-/// Seconds for the commands of one block.
+/// Timeout of one block.
 const BLOCK_SECONDS: &str = "60";
 
 /// Separates the outputs of a block's commands.
 const MARK: &str = "=== next command ===";
 
-/// Commands by their names on the path, and nodes that end with it.
+/// A working directory with our binaries on `$PATH`. Its cluster is deleted on drop.
 pub(crate) struct Room {
     folder: tempfile::TempDir,
     /// The first port of the local cluster, in place of the 9400 of the pages.
@@ -24,16 +24,16 @@ pub(crate) struct Room {
 }
 
 impl Room {
-    /// `release`: the nodes of its cluster act as this older one.
+    /// With `release`, the cluster's nodes emulate that older release.
     pub(crate) fn new(release: Option<&str>) -> Room {
         let folder = tempfile::tempdir().unwrap();
         let room = Room { base_port: free_ports(), is_used: false, folder };
         let commands = room.folder.path().join("bin");
         fs::create_dir(&commands).unwrap();
         symlink(built("quipud"), commands.join("quipud")).unwrap();
-        // What a reader needs not type: ports that are free here, and a demo that is over soon and
-        // runs once for all pages that show it.
-        let acting = release.map(|it| format!("export QUIPU_ACT_AS={it};")).unwrap_or_default();
+        // This wrapper adds what the pages omit: free ports, and a short demo that runs only once
+        // for all pages.
+        let acting = release.map(|version| format!("export QUIPU_ACT_AS={version};")).unwrap_or_default();
         let script = format!(
             "#!/bin/bash\n\
              case \"$1 $2\" in\n\
@@ -62,15 +62,14 @@ impl Room {
         command.output().unwrap()
     }
 
-    /// The same, for a script that must succeed. Gives its output.
+    /// Runs a script that must succeed, and returns its stdout.
     pub(crate) fn succeed(&self, script: &str) -> String {
         let ran = self.run(script);
         assert!(ran.status.success(), "{script}: {}", String::from_utf8_lossy(&ran.stderr));
         String::from_utf8(ran.stdout).unwrap()
     }
 
-    /// Runs a block, with a cluster that runs unless the block starts it. Says what is wrong with
-    /// it, if anything.
+    /// Runs a block and checks its output. Starts the cluster first, unless the block does.
     pub(crate) fn try_block(&mut self, block: &Block) -> Result<(), String> {
         if block.text.contains("quipu ") && !block.text.contains("quipu cluster up") {
             self.succeed("quipu cluster up");
@@ -97,7 +96,7 @@ impl Room {
 }
 
 impl Room {
-    /// So that the next page can create its own. All nodes run afterwards.
+    /// Deletes all topics, so that the next page can create its own. All nodes run afterwards.
     pub(crate) fn delete_topics(&mut self) {
         if std::mem::take(&mut self.is_used) {
             let names = "quipu topic ls -o json | sed 's/.*\"topic\":\"\\([^\"]*\\)\".*/\\1/'";
@@ -132,8 +131,8 @@ fn free_ports() -> u16 {
     triples.find(|ports| ports[2] == ports[0] + 2).expect("some ports are free")[0]
 }
 
-/// Whether a command printed what a page shows. Figures and ids may differ, `…` stands for
-/// anything, and blanks don't count.
+/// Whether the output matches the page. Numbers, ids and whitespace may differ, and `…` matches
+/// anything.
 fn is_shown(shown: &str, printed: &str) -> bool {
     let printed = without_figures(printed);
     let parts: Vec<String> = shown.split('…').map(without_figures).collect();
@@ -154,7 +153,7 @@ fn is_shown(shown: &str, printed: &str) -> bool {
     })
 }
 
-/// The words, with one 0 for each number and each id.
+/// Normalizes whitespace, and replaces each number and id with 0.
 fn without_figures(text: &str) -> String {
     let words = text.split_whitespace().map(|word| {
         let of_id = |c: char| c.is_ascii_hexdigit() || c == '-';

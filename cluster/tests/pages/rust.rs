@@ -1,14 +1,14 @@
-//! The program of README.md, word for word, so that it compiles, and does what the page says.
+//! A verbatim copy of the Rust example in README.md, to check that it compiles and works.
 
 use std::sync::OnceLock;
 
 use super::blocks::Block;
 
-/// Sources that have the Rust of the pages in them, all of which tests run.
+/// Tested source files that must contain every Rust block of the pages.
 const SOURCES: [&str; 2] =
     [include_str!("rust.rs"), include_str!("../../../client/tests/fake_cluster/worked_example.rs")];
 
-/// The address on the pages, and the name that it has here, where ports are free ones.
+/// The address in the pages, and its replacement here, where ports are allocated dynamically.
 const ADDRESS: (&str, &str) = ("[\"127.0.0.1:9400\"]", "[address()]");
 
 /// A node of the cluster that the test has started.
@@ -33,7 +33,7 @@ async fn ship() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs it against a node of the local cluster, which has the topic.
+/// Runs the example against a local node. The topic must exist.
 pub(crate) fn run(port: u16) {
     NODE.set(format!("127.0.0.1:{port}")).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();

@@ -1,4 +1,4 @@
-//! Which certificates a node takes, at its start and as a renewal, and what it says of the others.
+//! Tests which certificates a node accepts at startup and on renewal, and its errors for the rest.
 
 use std::fs;
 use std::path::PathBuf;
@@ -38,10 +38,10 @@ fn authority() -> (TempDir, Authority) {
 fn open(authority: &Authority, own: Files, peer: Option<Files>) -> Result<NodeKeyring, String> {
     let files = TlsFiles { authority: authority.file(), own: Some(own) };
     let (hosts, node_subject) = (HOSTS.map(String::from).into(), "OU=quipu-nodes".to_owned());
-    NodeKeyring::open(NodeTls { files, peer, hosts, node_subject }).map_err(|it| it.to_string())
+    NodeKeyring::open(NodeTls { files, peer, hosts, node_subject }).map_err(|error| error.to_string())
 }
 
-/// Writes a certificate for servers only that signs itself.
+/// Writes a self-signed certificate that is valid for servers only.
 fn self_signed(authority: &Authority, name: &str, end_year: i32) -> Files {
     let mut params = CertificateParams::new(HOSTS.map(String::from)).unwrap();
     params.distinguished_name.push(DnType::CommonName, name);
@@ -53,7 +53,7 @@ fn self_signed(authority: &Authority, name: &str, end_year: i32) -> Files {
     files
 }
 
-/// A certificate of `name` in PEM, and what signs in that name.
+/// Returns a PEM certificate for `name`, and an issuer that signs with its key.
 fn issued(
     name: &str,
     end_year: i32,
@@ -70,12 +70,12 @@ fn issued(
     (signed.unwrap().pem(), Issuer::new(params, key))
 }
 
-/// The subject that a client sees, or its error.
+/// Does a TLS handshake, and returns the subject that the client sees or the client's error.
 async fn visit(node: &NodeKeyring, client: TlsFiles) -> Result<String, String> {
     let ((near, far), client) = (tokio::io::duplex(1 << 16), Keyring::open(client).unwrap());
     let (accepted, connected) =
         tokio::join!(node.accept(far, Protocol::Grpc), client.connect(near, HOSTS[0]));
-    let (mut stream, shown) = connected.map_err(|it| it.to_string())?;
+    let (mut stream, shown) = connected.map_err(|error| error.to_string())?;
     match accepted {
         Ok(_) => Ok(shown.to_string()),
         Err(_) => Err(stream.read_u8().await.unwrap_err().to_string()),
@@ -106,7 +106,7 @@ fn a_refusal_names_the_file_the_cause_and_the_way_out() {
         (self_signed(&ours, "b", 2020), ["b.pem: ", "ended at 2020-01-01", "renew"]),
     ] {
         let refusal = open(&ours, own, None).unwrap_err();
-        assert!(said.iter().all(|it| refusal.contains(it)), "{said:?}: {refusal}");
+        assert!(said.iter().all(|part| refusal.contains(part)), "{said:?}: {refusal}");
     }
 }
 
@@ -118,9 +118,9 @@ async fn a_renewal_is_used_only_if_it_keeps_every_host() {
         let before = node.in_use();
         authority.issue("node", &Vec::from_iter(hosts.iter().map(ToString::to_string)), 9).unwrap();
         tokio::time::advance(Duration::from_secs(1)).await;
-        let fault = node.faults().pop().map(|it| it.to_string());
+        let fault = node.faults().pop().map(|error| error.to_string());
         assert_eq!(fault.is_some(), missing.is_some(), "{fault:?}");
-        assert!(fault.zip(missing).is_none_or(|(fault, it)| fault.contains(HOSTS[it])));
+        assert!(fault.zip(missing).is_none_or(|(fault, index)| fault.contains(HOSTS[index])));
         assert_eq!(node.in_use() == before, missing.is_some());
     }
 }
@@ -144,11 +144,11 @@ async fn a_renewal_for_clients_is_refused_if_its_chain_is_broken() {
         (&root, vec![], None),
     ] {
         let (before, (mut text, own)) = (node.in_use(), issued("web", 2100, Some(&issuer.1)));
-        text.extend(chain.iter().map(|it| it.0.as_str()));
+        text.extend(chain.iter().map(|link| link.0.as_str()));
         fs::write(&files.0, text).unwrap();
         fs::write(&files.1, own.key().serialize_pem()).unwrap();
         tokio::time::advance(Duration::from_secs(1)).await;
-        let fault = node.faults().pop().map(|it| it.to_string());
+        let fault = node.faults().pop().map(|error| error.to_string());
         assert_eq!(fault.is_some(), said.is_some(), "{said:?}: {fault:?}");
         assert_eq!(node.in_use() == before, said.is_some());
         if let Some((fault, said)) = fault.zip(said) {
@@ -160,9 +160,9 @@ async fn a_renewal_for_clients_is_refused_if_its_chain_is_broken() {
 #[tokio::test]
 async fn health_names_a_node_whose_new_certificate_another_does_not_trust() {
     let ((cluster, owner), (_folder, new)) = (Cluster::start(2, "closed", &[]).await, authority());
-    let said = async || format!("{:?}", owner.admin().cluster_health().await.map(|it| it.findings));
+    let said = async || format!("{:?}", owner.admin().cluster_health().await.map(|health| health.findings));
     let [ours, theirs] =
-        [cluster.authority.file(), new.file()].map(|it| fs::read_to_string(it).unwrap());
+        [cluster.authority.file(), new.file()].map(|path| fs::read_to_string(path).unwrap());
     fs::write(cluster.authority.file(), format!("{ours}{theirs}")).unwrap();
     new.issue("node-2", &["127.0.0.1".to_owned()], 9).unwrap();
     let (from, to) = (new.files_of("node-2"), cluster.authority.files_of("node-2"));
@@ -170,7 +170,7 @@ async fn health_names_a_node_whose_new_certificate_another_does_not_trust() {
     fs::copy(from.1, to.1).unwrap();
     until("the renewal", async || said().await.contains("ends within").then_some(())).await;
 
-    // Node 2 refuses this file and keeps what it has; node 1 takes it.
+    // Node 2 rejects this CA file and keeps its current one; node 1 loads it.
     fs::write(cluster.authority.file(), ours).unwrap();
     until("a finding", async || said().await.contains("no TLS to node 2").then_some(())).await;
 }
@@ -179,10 +179,10 @@ async fn health_names_a_node_whose_new_certificate_another_does_not_trust() {
 fn only_the_authority_that_signed_counts_in_a_bundle() {
     let (_folder, authority) = authority();
     let retired = self_signed(&authority, "retired", 2020).0;
-    let bundle = [retired, authority.file()].map(|it| fs::read_to_string(it).unwrap());
+    let bundle = [retired, authority.file()].map(|path| fs::read_to_string(path).unwrap());
     fs::write(authority.file(), bundle.concat()).unwrap();
     let in_use = open(&authority, authority.files_of("node"), None).unwrap().in_use();
-    let names = Vec::from_iter(in_use.iter().map(|(_, it)| it.to_string()));
+    let names = Vec::from_iter(in_use.iter().map(|(_, certificate)| certificate.to_string()));
     assert_eq!(names, ["CN=node,OU=quipu-nodes", "CN=Quipu local authority"]);
 }
 
@@ -215,9 +215,10 @@ async fn health_says_why_a_renewal_is_not_in_use() {
         ("QUIPUD_TLS_PEER_KEY", "tls/owner.key"),
     ];
     let (cluster, owner) = Cluster::start(2, "closed", &peer).await;
-    // It lacks the node's host. Without a peer certificate it would first fail as a client's.
+    // This certificate lacks the node's host. Without a separate peer certificate, it would be
+    // rejected earlier for not being valid for clients.
     self_signed(&cluster.authority, "node-1", 2100);
-    let said = async || format!("{:?}", owner.admin().cluster_health().await.map(|it| it.findings));
+    let said = async || format!("{:?}", owner.admin().cluster_health().await.map(|health| health.findings));
     until("a finding", async || said().await.contains("not valid for 127.0.0.1").then_some(()))
         .await;
 

@@ -1,4 +1,4 @@
-//! What each call by gRPC needs. A new call fails here until it has a row.
+//! Tests the permissions that each gRPC method requires. A new method fails until it has a row.
 
 use prost::Message as _;
 use quipu_client::NewTopic;
@@ -6,7 +6,8 @@ use quipu_client::NewTopic;
 use crate::nodes::{Cluster, PASSWORD, add_user, rules};
 use crate::wire::check_needs;
 
-/// Calls; a request that each takes, as [`encoded`] reads it; and what they need.
+/// Rows of method names, a valid request in the syntax of [`encoded`], and the required
+/// permissions.
 const TABLE: &[(&str, &str, &str)] = &[
     ("DescribeCluster NewProducer ListTopics ListGroups", "", ""),
     ("Append", "1=t", "write topic:t"),
@@ -37,10 +38,10 @@ const TABLE: &[(&str, &str, &str)] = &[
     ("ChangeAccess CreateToken", "", "alter cluster"),
 ];
 
-/// Fields by their numbers, each with a small number, a text, or other fields.
+/// Encodes protobuf from `NUMBER=VALUE` (an integer or a string) and `NUMBER{ … }` (a message).
 fn encoded(words: &mut std::str::SplitWhitespace<'_>) -> Vec<u8> {
     let mut bytes = Vec::new();
-    while let Some((field, value)) = words.next().and_then(|it| it.split_once(['=', '{'])) {
+    while let Some((field, value)) = words.next().and_then(|word| word.split_once(['=', '{'])) {
         let field = field.parse().unwrap();
         match value.parse() {
             Ok(number) => prost::encoding::uint32::encode(field, &number, &mut bytes),
@@ -66,7 +67,7 @@ async fn every_call_needs_what_was_decided_for_it() {
         for (service, call) in file
             .service
             .iter()
-            .flat_map(|of| of.method.iter().map(move |it| (of.name(), it.name())))
+            .flat_map(|of| of.method.iter().map(move |method| (of.name(), method.name())))
         {
             let path = &format!("/{}.{service}/{call}", file.package());
             if file.package() != "quipu.v1" {
@@ -108,7 +109,7 @@ async fn what_a_user_may_not_see_is_listed_by_neither_protocol() {
     for topic in ["hidden", "shown"] {
         owner.admin().create_topic(NewTopic::new(topic, 1)).await.unwrap();
     }
-    for group in (0..20).map(|it| format!("hidden-{it}")).chain(["shown".to_owned()]) {
+    for group in (0..20).map(|number| format!("hidden-{number}")).chain(["shown".to_owned()]) {
         let commit = format!("1={group} 2{{ 1=hidden }} 2{{ 1=shown }}");
         assert_eq!(
             ask(&cluster, Some("root"), "/quipu.v1.Groups/CommitOffsets", &commit).await,
@@ -131,5 +132,5 @@ async fn what_a_user_may_not_see_is_listed_by_neither_protocol() {
         ),
         format!("{:?}", line.call(4, &offsets.with_topics(None)).await),
     ];
-    assert!(lists.iter().all(|it| it.contains("shown") && !it.contains("hidden")), "{lists:#?}");
+    assert!(lists.iter().all(|list| list.contains("shown") && !list.contains("hidden")), "{lists:#?}");
 }

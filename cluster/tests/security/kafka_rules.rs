@@ -1,4 +1,4 @@
-//! What each of Kafka's requests needs. A new one fails here until it has a row.
+//! Tests the permissions that each Kafka API requires. A new API fails until it has a row.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ struct Table {
     decided: BTreeSet<i16>,
 }
 
-/// Adds an element to a list, and answers it.
+/// Pushes a default element and returns a reference to it.
 fn one<T: Default>(list: &mut Vec<T>) -> &mut T {
     list.push_mut(T::default())
 }
@@ -51,7 +51,7 @@ impl Table {
         assert!(Box::pin(ask(None)).await.is_err(), "{name} is served without a login");
         let is_denied = async || {
             let answer = format!("{:?}", ask(Some("ann")).await.unwrap());
-            // The authorization of a topic, a group or the cluster failed.
+            // Codes 29 to 31: topic, group or cluster authorization failed.
             (29..=31).any(|code| answer.contains(&format!(" error_code: {code}")))
         };
         Box::pin(check_needs(&self.owner, name, needs, is_denied)).await;
@@ -59,80 +59,80 @@ impl Table {
     }
 
     async fn records(&mut self) {
-        self.row::<ProduceRequest>(9, "write topic:orders", |it| {
-            (it.acks, one(&mut it.topic_data).name) = (-1, topic());
+        self.row::<ProduceRequest>(9, "write topic:orders", |request| {
+            (request.acks, one(&mut request.topic_data).name) = (-1, topic());
             let mut batch = quipu_batch::BatchBuilder::new(quipu_batch::Compression::None, 1_000);
             batch.push(&quipu_batch::Record::default()).unwrap();
-            one(&mut it.topic_data[0].partition_data).records = batch.build(None).ok();
+            one(&mut request.topic_data[0].partition_data).records = batch.build(None).ok();
         })
         .await;
         let describe = "describe topic:orders";
-        self.row::<FetchRequest>(11, "read topic:orders", |it| partition!(it.topics, topic)).await;
-        self.row::<ListOffsetsRequest>(7, describe, |it| {
-            partition!(it.topics, name);
-            it.topics[0].partitions[0].timestamp = -1;
+        self.row::<FetchRequest>(11, "read topic:orders", |request| partition!(request.topics, topic)).await;
+        self.row::<ListOffsetsRequest>(7, describe, |request| {
+            partition!(request.topics, name);
+            request.topics[0].partitions[0].timestamp = -1;
         })
         .await;
-        self.row::<OffsetForLeaderEpochRequest>(4, describe, |it| partition!(it.topics, topic))
+        self.row::<OffsetForLeaderEpochRequest>(4, describe, |request| partition!(request.topics, topic))
             .await;
-        self.row::<MetadataRequest>(9, describe, |it| {
-            one(it.topics.insert(vec![])).name = Some(topic())
+        self.row::<MetadataRequest>(9, describe, |request| {
+            one(request.topics.insert(vec![])).name = Some(topic())
         })
         .await;
-        self.row::<InitProducerIdRequest>(4, "", |it| it.transactional_id = None).await;
+        self.row::<InitProducerIdRequest>(4, "", |request| request.transactional_id = None).await;
     }
 
     async fn groups(&mut self) {
         let (read, describe) = ("read group:g", "describe group:g");
-        self.row::<FindCoordinatorRequest>(3, describe, |it| it.key = "g".into()).await;
-        self.row::<JoinGroupRequest>(5, read, |it| it.group_id = group()).await;
-        self.row::<SyncGroupRequest>(3, read, |it| {
-            (it.group_id, it.member_id) = (group(), "m".into())
+        self.row::<FindCoordinatorRequest>(3, describe, |request| request.key = "g".into()).await;
+        self.row::<JoinGroupRequest>(5, read, |request| request.group_id = group()).await;
+        self.row::<SyncGroupRequest>(3, read, |request| {
+            (request.group_id, request.member_id) = (group(), "m".into())
         })
         .await;
-        self.row::<HeartbeatRequest>(3, read, |it| {
-            (it.group_id, it.member_id) = (group(), "m".into())
+        self.row::<HeartbeatRequest>(3, read, |request| {
+            (request.group_id, request.member_id) = (group(), "m".into())
         })
         .await;
-        self.row::<LeaveGroupRequest>(2, read, |it| {
-            (it.group_id, it.member_id) = (group(), "m".into())
+        self.row::<LeaveGroupRequest>(2, read, |request| {
+            (request.group_id, request.member_id) = (group(), "m".into())
         })
         .await;
-        self.row::<OffsetCommitRequest>(7, MEMBER, |it| {
-            it.group_id = group();
-            partition!(it.topics, name);
+        self.row::<OffsetCommitRequest>(7, MEMBER, |request| {
+            request.group_id = group();
+            partition!(request.topics, name);
         })
         .await;
-        self.row::<OffsetDeleteRequest>(0, "delete group:g, read topic:orders", |it| {
-            it.group_id = group();
-            partition!(it.topics, name);
+        self.row::<OffsetDeleteRequest>(0, "delete group:g, read topic:orders", |request| {
+            request.group_id = group();
+            partition!(request.topics, name);
         })
         .await;
-        self.row::<OffsetFetchRequest>(7, describe, |it| it.group_id = group()).await;
-        self.row::<OffsetFetchRequest>(7, "describe group:g, describe topic:orders", |it| {
-            it.group_id = group();
-            let named = one(it.topics.insert(vec![]));
+        self.row::<OffsetFetchRequest>(7, describe, |request| request.group_id = group()).await;
+        self.row::<OffsetFetchRequest>(7, "describe group:g, describe topic:orders", |request| {
+            request.group_id = group();
+            let named = one(request.topics.insert(vec![]));
             (named.name, named.partition_indexes) = (topic(), vec![0]);
         })
         .await;
-        self.row::<ConsumerGroupHeartbeatRequest>(1, MEMBER, |it| {
-            (it.group_id, it.member_id, it.rebalance_timeout_ms) = (group(), "m".into(), 60_000);
-            (it.subscribed_topic_names, it.topic_partitions) = (Some(vec![topic()]), Some(vec![]));
+        self.row::<ConsumerGroupHeartbeatRequest>(1, MEMBER, |request| {
+            (request.group_id, request.member_id, request.rebalance_timeout_ms) = (group(), "m".into(), 60_000);
+            (request.subscribed_topic_names, request.topic_partitions) = (Some(vec![topic()]), Some(vec![]));
         })
         .await;
-        self.row::<ConsumerGroupDescribeRequest>(1, describe, |it| it.group_ids.push(group()))
+        self.row::<ConsumerGroupDescribeRequest>(1, describe, |request| request.group_ids.push(group()))
             .await;
-        self.row::<DescribeGroupsRequest>(5, describe, |it| it.groups.push(group())).await;
+        self.row::<DescribeGroupsRequest>(5, describe, |request| request.groups.push(group())).await;
         self.row::<ListGroupsRequest>(5, "", |_| {}).await;
-        self.row::<DeleteGroupsRequest>(2, "delete group:g", |it| it.groups_names.push(group()))
+        self.row::<DeleteGroupsRequest>(2, "delete group:g", |request| request.groups_names.push(group()))
             .await;
     }
 
     async fn topics(&mut self) {
         macro_rules! settings {
             () => {
-                |it| {
-                    let of = one(&mut it.resources);
+                |request| {
+                    let of = one(&mut request.resources);
                     (of.resource_type, of.resource_name) = (2, topic().0);
                 }
             };
@@ -141,15 +141,15 @@ impl Table {
         self.row::<DescribeConfigsRequest>(4, "describe-configs topic:orders", settings!()).await;
         self.row::<AlterConfigsRequest>(2, alter, settings!()).await;
         self.row::<IncrementalAlterConfigsRequest>(1, alter, settings!()).await;
-        self.row::<CreatePartitionsRequest>(3, "alter topic:orders", |it| {
-            let more = one(&mut it.topics);
+        self.row::<CreatePartitionsRequest>(3, "alter topic:orders", |request| {
+            let more = one(&mut request.topics);
             (more.name, more.count, more.assignments) = (topic(), 4, None);
         })
         .await;
-        self.row::<DeleteRecordsRequest>(2, delete, |it| partition!(it.topics, name)).await;
-        self.row::<DeleteTopicsRequest>(5, delete, |it| it.topic_names.push(topic())).await;
-        self.row::<CreateTopicsRequest>(7, "create topic:orders", |it| {
-            let new = one(&mut it.topics);
+        self.row::<DeleteRecordsRequest>(2, delete, |request| partition!(request.topics, name)).await;
+        self.row::<DeleteTopicsRequest>(5, delete, |request| request.topic_names.push(topic())).await;
+        self.row::<CreateTopicsRequest>(7, "create topic:orders", |request| {
+            let new = one(&mut request.topics);
             (new.name, new.num_partitions, new.replication_factor) = (topic(), 1, 1);
         })
         .await;
@@ -160,27 +160,27 @@ impl Table {
         self.row::<DescribeClusterRequest>(1, "", |_| {}).await;
         self.row::<DescribeLogDirsRequest>(4, describe, |_| {}).await;
         self.row::<DescribeClientQuotasRequest>(1, describe, |_| {}).await;
-        self.row::<AlterClientQuotasRequest>(1, alter, |it| _ = one(&mut it.entries)).await;
+        self.row::<AlterClientQuotasRequest>(1, alter, |request| _ = one(&mut request.entries)).await;
         self.row::<ElectLeadersRequest>(2, alter, |_| {}).await;
         self.row::<AlterPartitionReassignmentsRequest>(1, alter, |_| {}).await;
         self.row::<ListPartitionReassignmentsRequest>(0, describe, |_| {}).await;
         self.row::<DescribeQuorumRequest>(2, describe, |_| {}).await;
         self.row::<ListTransactionsRequest>(2, "", |_| {}).await;
-        self.row::<DescribeProducersRequest>(0, "read topic:orders", |it| {
-            let of = one(&mut it.topics);
+        self.row::<DescribeProducersRequest>(0, "read topic:orders", |request| {
+            let of = one(&mut request.topics);
             (of.name, of.partition_indexes) = (topic(), vec![0]);
         })
         .await;
-        self.row::<DescribeTopicPartitionsRequest>(0, "describe topic:orders", |it| {
-            one(&mut it.topics).name = topic();
+        self.row::<DescribeTopicPartitionsRequest>(0, "describe topic:orders", |request| {
+            one(&mut request.topics).name = topic();
         })
         .await;
         self.row::<ListConfigResourcesRequest>(1, "describe-configs cluster", |_| {}).await;
         self.row::<DescribeAclsRequest>(3, describe, |_| {}).await;
-        self.row::<CreateAclsRequest>(3, alter, |it| _ = one(&mut it.creations)).await;
-        self.row::<DeleteAclsRequest>(3, alter, |it| _ = one(&mut it.filters)).await;
+        self.row::<CreateAclsRequest>(3, alter, |request| _ = one(&mut request.creations)).await;
+        self.row::<DeleteAclsRequest>(3, alter, |request| _ = one(&mut request.filters)).await;
         self.row::<DescribeUserScramCredentialsRequest>(0, describe, |_| {}).await;
-        self.row::<AlterUserScramCredentialsRequest>(0, alter, |it| _ = one(&mut it.deletions))
+        self.row::<AlterUserScramCredentialsRequest>(0, alter, |request| _ = one(&mut request.deletions))
             .await;
     }
 }

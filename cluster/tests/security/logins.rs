@@ -1,4 +1,4 @@
-//! Each way to log in, its end, its record in the audit, and that no secret is ever shown.
+//! Tests each login method, its revocation and its audit record, and that no output has a secret.
 
 use std::fs;
 use std::time::Duration;
@@ -58,7 +58,7 @@ async fn the_audit_has_what_people_did_and_no_output_has_a_secret() {
     );
     let read = async || Some(cluster.quipu("--context a read _audit -o cloudevents").1);
     let audit =
-        until("the audit", async || read().await.filter(|it| it.contains("alter topic:_audit")))
+        until("the audit", async || read().await.filter(|text| text.contains("alter topic:_audit")))
             .await;
     for expected in [
         ["audit.act", "user:ann", r#""topic:orders: delete","outcome":"ok""#],
@@ -68,7 +68,7 @@ async fn the_audit_has_what_people_did_and_no_output_has_a_secret() {
         ["audit.refusal", "user:ann", "describe topic:orders"],
     ] {
         assert!(
-            audit.lines().any(|line| expected.iter().all(|it| line.contains(it))),
+            audit.lines().any(|line| expected.iter().all(|part| line.contains(part))),
             "{expected:?}: {audit}"
         );
     }
@@ -76,7 +76,7 @@ async fn the_audit_has_what_people_did_and_no_output_has_a_secret() {
     has_no_secret(&cluster, &format!("{shown}{audit}{client:?}"), token.expose()).await;
 }
 
-/// Also searches the log, the metrics and the settings.
+/// Asserts that no secret occurs in `shown`, the log, the metrics or the settings.
 async fn has_no_secret(cluster: &Cluster, shown: &str, token: &str) {
     let address = &cluster.nodes[0].http;
     assert_eq!(http::get(address, "/metrics").await.unwrap().0, 400);
@@ -126,7 +126,7 @@ async fn a_revoked_user_is_out_on_every_node_while_the_leader_changes() {
             .unwrap()
             .mechanisms
             .iter()
-            .map(|it| it.as_str())
+            .map(|mechanism| mechanism.as_str())
             .eq(["SCRAM-SHA-256", "SCRAM-SHA-512"])
     );
 

@@ -1,9 +1,9 @@
-//! TLS, logins, permissions, quotas and the audit, on real nodes.
+//! Tests of TLS, logins, permissions, quotas and the audit log, on real nodes.
 //!
-//! - `nodes`: the cluster of a test; `wire`: single calls, by either protocol;
-//! - `grpc_rules`, `kafka_rules`: what each call needs;
-//! - `logins`: secrets, revocation and the audit; `rolling`: changes under load; `quotas`;
-//! - `certificates`: which are refused, and renewals; `sessions`: SASL and Kafka's tools.
+//! - `nodes`: the test cluster; `wire`: raw gRPC and Kafka requests;
+//! - `grpc_rules`, `kafka_rules`: the permissions that each request needs;
+//! - `logins`: secrets, revocation and the audit log; `rolling`: changes under load; `quotas`;
+//! - `certificates`: validation and renewal; `sessions`: SASL and Kafka's admin tools.
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
 

@@ -1,4 +1,4 @@
-//! Processes of `quipud` with certificates, which end with their test.
+//! A test cluster of `quipud` processes with certificates, killed on drop.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -11,13 +11,13 @@ use quipu_client::access::{Changes, NewUser, Rule, allow};
 use quipu_client::{Client, ClientConfig, ConnectOptions, NewTopic};
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Of every user. No output may have its first word.
+/// The password of every user. Its first word must not appear in any output.
 pub(crate) const PASSWORD: &str = "MARKED secret";
 
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
     pub(crate) authority: Authority,
-    /// Of the nodes that start from now on.
+    /// Environment variables for nodes that are started from now on.
     pub(crate) variables: Vec<(&'static str, &'static str)>,
     pub(crate) folder: tempfile::TempDir,
 }
@@ -30,7 +30,7 @@ pub(crate) struct Node {
     process: Option<Child>,
 }
 
-/// Waits for up to a minute.
+/// Polls until `poll` returns a value. Panics with `what` after a minute.
 pub(crate) async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
     let found = async {
         loop {
@@ -43,9 +43,9 @@ pub(crate) async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T
     tokio::time::timeout(Duration::from_secs(60), Box::pin(found)).await.expect(what)
 }
 
-/// Reads "read topic:a, write topic:b".
+/// Parses allow rules such as "read topic:a, write topic:b".
 pub(crate) fn rules(user: &str, text: &str) -> Vec<Rule> {
-    text.split(", ").filter_map(|it| it.split_once(' ')).map(|it| allow(user, it.0, it.1)).collect()
+    text.split(", ").filter_map(|rule| rule.split_once(' ')).map(|rule| allow(user, rule.0, rule.1)).collect()
 }
 
 pub(crate) async fn add_user(owner: &Client, name: &str, add_rules: Vec<Rule>) {
@@ -56,7 +56,7 @@ pub(crate) async fn add_user(owner: &Client, name: &str, add_rules: Vec<Rule>) {
 }
 
 impl Cluster {
-    /// With a topic `orders` of three partitions, and a client that may do everything.
+    /// Starts a cluster with a topic `orders` of three partitions. The client has all permissions.
     pub(crate) async fn start(
         count: u16,
         step: &str,
@@ -65,7 +65,7 @@ impl Cluster {
         let (folder, ports) =
             (tempfile::tempdir().unwrap(), local_nodes::ports::free((3 * count).into()).unwrap());
         let nodes = Vec::from_iter(ports.chunks(3).map(|ports| {
-            let [grpc, kafka, http] = [0, 1, 2].map(|it| format!("127.0.0.1:{}", ports[it]));
+            let [grpc, kafka, http] = [0, 1, 2].map(|index| format!("127.0.0.1:{}", ports[index]));
             Node { grpc, kafka, http, has_tls: false, process: None }
         }));
         let authority = Authority(folder.path().join("tls"));
@@ -111,7 +111,7 @@ impl Cluster {
         (node.process, node.has_tls) = (Some(process), step != "off");
     }
 
-    /// Stops a node in order, starts it again, and waits until all is well.
+    /// Stops a node gracefully, restarts it, and waits until the cluster is healthy.
     pub(crate) async fn restart(&mut self, place: usize, step: &str) {
         let process = self.nodes[place].process.as_mut().unwrap();
         kill_process(Pid::from_child(process), Signal::TERM).unwrap();
@@ -143,7 +143,7 @@ impl Cluster {
         Client::connect_with(ClientConfig::new(self.addresses()), login).await.unwrap()
     }
 
-    /// Runs `quipu` in the cluster's folder, and answers its exit code and all that it printed.
+    /// Runs `quipu` in the cluster's directory. Returns its exit code, and its stdout and stderr.
     pub(crate) fn quipu(&self, arguments: &str) -> (i32, String) {
         let mut command = Command::new(env!("CARGO_BIN_EXE_quipu"));
         command
@@ -155,7 +155,7 @@ impl Cluster {
         (ran.status.code().unwrap(), String::from_utf8([ran.stdout, ran.stderr].concat()).unwrap())
     }
 
-    /// Of all nodes.
+    /// Returns the combined log of all nodes.
     pub(crate) fn log(&self) -> String {
         String::from_utf8_lossy(&fs::read(self.folder.path().join("log")).unwrap()).into()
     }

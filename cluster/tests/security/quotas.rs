@@ -1,6 +1,7 @@
-//! Nobody gets more than its quota from all nodes together, and nobody gets an error for trying.
+//! Tests that a quota limits a client across all nodes, by throttling and without errors.
 //!
-//! A slow machine can't fail this. That a client gets all of its quota, a benchmark shows.
+//! Only the upper bound is checked, so a slow machine can't fail the test. A benchmark shows that a
+//! client gets its full quota.
 
 use futures::future::join_all;
 use kafka_protocol::messages::MetadataRequest;
@@ -10,7 +11,8 @@ use tokio::time::Instant;
 
 use crate::nodes::{Cluster, PASSWORD, add_user, rules};
 
-/// Work that a quota allows in 4 s. The burst and the last answers come free.
+/// Asserts that `work`, worth 4 s of quota, is throttled. The initial burst and the last responses
+/// are not delayed, hence the lower bound.
 async fn is_held_back(what: &str, work: impl Future) {
     let begun = Instant::now();
     Box::pin(work).await;

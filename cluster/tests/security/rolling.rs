@@ -1,4 +1,4 @@
-//! What changes while a cluster serves: its release, its step of security, its certificates.
+//! Tests rolling changes of a serving cluster: its release, its security mode and its certificates.
 
 use std::fs;
 use std::time::Duration;
@@ -14,7 +14,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::nodes::{Cluster, PASSWORD, add_user, rules, until};
 
-/// Makes a change while a client appends records and a group consumes each of them, with no error.
+/// Runs `change` while a client appends records and a group consumes each one; no operation may
+/// fail.
 async fn under_load(client: &Client, change: impl Future<Output = ()>) {
     let producer = client.producer(ProducerConfig::default()).unwrap();
     let mut member = client.group_consumer(GroupConfig::new("billing", ["orders"])).unwrap();
@@ -79,7 +80,7 @@ async fn a_loaded_cluster_is_closed_and_gets_new_certificates_with_no_failed_ope
     until("a line in the log", async || cluster.log().lines().any(names_it).then_some(())).await;
 }
 
-/// All trust both authorities, then get new certificates, then trust only the new one.
+/// Rotates the CA: trust both, replace the certificates, then trust only the new one.
 async fn exchange_authority(cluster: &mut Cluster, old: &Authority) {
     let (used, new) = (cluster.authority.clone(), Authority(old.0.with_file_name("new")));
     let names = ["owner", "node-1", "node-2", "node-3"];
@@ -91,7 +92,7 @@ async fn exchange_authority(cluster: &mut Cluster, old: &Authority) {
     };
     copy(&used, old);
     names.iter().for_each(|name| new.issue(name, &["127.0.0.1".into()], 20).unwrap());
-    let both = [&used, &new].map(|it| fs::read_to_string(it.file()).unwrap());
+    let both = [&used, &new].map(|authority| fs::read_to_string(authority.file()).unwrap());
     let all_have_read = || sleep(Duration::from_millis(1_100));
     fs::write(used.file(), both.concat()).unwrap();
     all_have_read().await;
@@ -99,7 +100,7 @@ async fn exchange_authority(cluster: &mut Cluster, old: &Authority) {
     all_have_read().await;
     fs::write(used.file(), &both[1]).unwrap();
     all_have_read().await;
-    // The others must take its new connections without a restart of their own.
+    // The other nodes must accept this node's new connections without being restarted.
     cluster.restart(2, "closed").await;
 }
 
@@ -113,9 +114,9 @@ async fn events_and_users_are_stored_only_when_no_older_node_can_come_back() {
     let sent = client.producer(ProducerConfig::default()).unwrap().send(event).await.await.unwrap();
     let attempts = async || {
         [
-            admin.alter_topic("orders", indexed.clone()).await.err().map(|it| it.code()),
-            admin.create_topic(unique.clone()).await.err().map(|it| it.code()),
-            client.access().change(Changes::default()).await.err().map(|it| it.code),
+            admin.alter_topic("orders", indexed.clone()).await.err().map(|error| error.code()),
+            admin.create_topic(unique.clone()).await.err().map(|error| error.code()),
+            client.access().change(Changes::default()).await.err().map(|error| error.code),
         ]
     };
     cluster.variables.clear();
@@ -127,7 +128,7 @@ async fn events_and_users_are_stored_only_when_no_older_node_can_come_back() {
             client.fetch_where(("orders", sent.partition), 0, "id == 'e-1'", on_new).await;
         assert_eq!(filtered.unwrap().records.len(), 1);
     }
-    until("the new level", async || admin.finalize_level(None).await.ok().filter(|it| *it >= 4))
+    until("the new level", async || admin.finalize_level(None).await.ok().filter(|level| *level >= 4))
         .await;
     assert_eq!(attempts().await, [None; 3]);
     assert_eq!(client.events().await.unwrap().get("e-1").await.unwrap().len(), 1);

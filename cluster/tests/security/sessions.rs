@@ -1,4 +1,4 @@
-//! Logins by SASL, and what Kafka's tools do to passwords and rules.
+//! Tests SASL logins, and changes of passwords and rules through Kafka's admin APIs.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Single calls by either protocol, with their answers as text, and the check of what one needs.
+//! Raw gRPC and Kafka requests, and a check of the permissions that a request needs.
 
 use bytes::{Buf as _, BufMut as _};
 use kafka_caller::Connection;
@@ -12,8 +12,8 @@ use tonic::transport::Endpoint;
 
 use crate::nodes::{Cluster, PASSWORD, add_user, rules};
 
-/// Shows that a call by `ann` is denied without any one of `needs`, whatever else she may do, and
-/// that it is not denied with these alone.
+/// Asserts that a request by `ann` is denied if any one of `needs` is denied, whatever else she may
+/// do, and is allowed with `needs` alone.
 pub(crate) async fn check_needs(
     owner: &Client,
     name: &str,
@@ -39,7 +39,7 @@ impl Cluster {
         keyring.connect(socket, "127.0.0.1").await.unwrap().0
     }
 
-    /// To the first node, after SASL PLAIN where there is a user.
+    /// Connects to the first node's Kafka port, and logs in with SASL PLAIN if `user` is given.
     pub(crate) async fn kafka(&self, user: Option<&str>) -> Connection<Box<dyn Stream>> {
         let mut line = Connection::new(self.socket(&self.nodes[0].kafka).await, "test");
         if let Some(user) = user {
@@ -52,7 +52,7 @@ impl Cluster {
         line
     }
 
-    /// The first message of the first node's answer, or that of its error.
+    /// Calls the first node. Returns the first response message as text, or the error message.
     pub(crate) async fn grpc(&self, user: Option<&str>, path: &str, message: Vec<u8>) -> String {
         let mut socket = Some(hyper_util::rt::TokioIo::new(self.socket(&self.nodes[0].grpc).await));
         let once =

@@ -1,4 +1,4 @@
-//! Flags that several benches share: which topic, which values, which batches.
+//! Flags that several benchmarks share: topic, record values and batching.
 
 use clap::ValueEnum;
 
@@ -77,7 +77,7 @@ pub(crate) struct BatchArgs {
     pub(crate) compression: CompressionArg,
 }
 
-/// A batch holds at least one record, and its header.
+/// Half of `BATCH_BYTES_MAX`, because a batch must hold at least one record and its header.
 const RECORD_BYTES_MAX: u32 = 4 << 20;
 const BATCH_BYTES_MAX: u32 = 8 << 20;
 

@@ -1,6 +1,6 @@
-//! `quipu bench …`: what is measured, and the bounds of every number that may be asked for.
+//! Arguments of `quipu bench`, with the bounds of every number.
 //!
-//! `load` holds the flags that several benches share: the topic, the values, the batches.
+//! Flags that several benchmarks share are in `load`.
 
 mod load;
 

@@ -1,6 +1,7 @@
-//! `bench events`: filters beside plain reads, searches, states, and what the index costs.
+//! `bench events`: measures filters against plain reads, searches, state loads, and the cost of the
+//! event index.
 //!
-//! `orders` makes the events; `scans` reads them; here is the rest.
+//! `orders` generates the events, and `scans` measures the filters.
 
 mod orders;
 mod scans;
@@ -26,10 +27,10 @@ const PARTITIONS: u32 = 6;
 const INDEXED: (&str, &str) = ("events", "indexed");
 const KEYED: (&str, &str) = ("keys", "indexed");
 
-/// Pairs of turns in which appends with and without an index are compared.
+/// Pairs of append runs, one with an index and one without, that are compared.
 const TURNS: usize = 5;
 
-/// Searches that may each give up on an index that is still behind.
+/// Maximum number of searches, of up to 10 s each, while waiting for an index to catch up.
 const WAITS_MAX: u32 = 100;
 
 pub(super) async fn run(global: &GlobalArgs, args: &EventsBenchArgs) -> anyhow::Result<()> {
@@ -50,7 +51,7 @@ pub(super) async fn run(global: &GlobalArgs, args: &EventsBenchArgs) -> anyhow::
     Report { bench: "events", settings, runs }.finish(global, args.stage.svg.as_deref())
 }
 
-/// Loads a key with many events, of which the last ten are after its snapshot.
+/// Measures loading the state of a key with many events, the last ten after its snapshot.
 async fn states(client: &Client, count: u64, run: &mut Run) -> anyhow::Result<()> {
     create(client, "account", 1, &[KEYED]).await?;
     create(client, "snapshots", 1, &[KEYED]).await?;
@@ -62,7 +63,7 @@ async fn states(client: &Client, count: u64, run: &mut Run) -> anyhow::Result<()
     Ok(())
 }
 
-/// Appends events of 1 KiB as fast as possible, without an index and with one in turns.
+/// Appends 1 KiB events at full speed, alternating between topics with and without an index.
 async fn appends(client: &Client, count: u64, run: &mut Run) -> anyhow::Result<()> {
     let (mut shares, mut behind) = (Vec::new(), Duration::ZERO);
     let orders = Orders { data_bytes: 1_024, ..Orders::new(count) };
@@ -87,7 +88,7 @@ async fn appends(client: &Client, count: u64, run: &mut Run) -> anyhow::Result<(
     Ok(())
 }
 
-/// Indexes a topic that is there already, and searches it.
+/// Enables the index on an existing topic, then measures indexing, `trace` and `get`.
 async fn searches(stage: &Stage, count: u64, run: &mut Run) -> anyhow::Result<()> {
     let client = stage.client().await?;
     create(&client, "orders", PARTITIONS, &[]).await?;
@@ -117,9 +118,9 @@ async fn create(
     partitions: u32,
     settings: &[(&str, &str)],
 ) -> anyhow::Result<()> {
-    let configs = settings.iter().map(|it| (it.0.to_owned(), it.1.to_owned())).collect();
+    let configs = settings.iter().map(|setting| (setting.0.to_owned(), setting.1.to_owned())).collect();
     client.admin().create_topic(NewTopic { configs, ..NewTopic::new(name, partitions) }).await?;
-    // The first read waits for a leader, which no figure shall count.
+    // The first read waits for a leader election, which must not be part of a measurement.
     client.list_offsets(name, 0, quipu_client::Position::Latest).await?;
     Ok(())
 }
@@ -128,7 +129,7 @@ async fn create(
 async fn indexed(client: &Client, topic: &str) -> anyhow::Result<Events> {
     let events = client.events_in(&[topic]).await?;
     let nodes = client.admin().describe_cluster().await?.nodes;
-    let replicas = events.partitions().iter().flat_map(|it| nodes.iter().map(move |at| (it, at)));
+    let replicas = events.partitions().iter().flat_map(|partition| nodes.iter().map(move |at| (partition, at)));
     let waits = replicas.map(async |(place, node)| {
         let (node, max_wait) = (Some(node.node_id), Duration::from_secs(10));
         let options = quipu_client::FindOptions { node, max_wait, ..Default::default() };
@@ -144,7 +145,7 @@ async fn indexed(client: &Client, topic: &str) -> anyhow::Result<Events> {
     Ok(events)
 }
 
-/// How long each of some calls takes. A call answers whether its result is right.
+/// Times `count` calls. Each call returns whether its result is correct.
 async fn timed(
     count: u64,
     mut call: impl AsyncFnMut() -> anyhow::Result<bool>,

@@ -1,6 +1,7 @@
-//! The events of `bench events`: stories in which each event is caused by the one before it.
+//! Generates the events of `bench events`: traces in which each event is caused by the previous
+//! one.
 //!
-//! One in a hundred is of the type `order.paid`, and one in a hundred has an amount over 98.
+//! One event in a hundred has the type `order.paid`, and one in a hundred has an amount over 98.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,10 +13,10 @@ use tokio::time::Instant;
 
 pub(super) const STORY_EVENTS: u64 = 100;
 
-/// Records that may be unanswered; the producer's buffer is the lower limit.
+/// Limit of unacknowledged records. The producer's buffer normally fills up first.
 const UNANSWERED_MAX: usize = 100_000;
 
-/// What is appended.
+/// Parameters of the generated events.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Orders {
     pub(super) count: u64,
@@ -28,7 +29,7 @@ impl Orders {
         Orders { count, keys: 10_007, data_bytes: 100 }
     }
 
-    /// Answers how long it took until all were acknowledged.
+    /// Appends all events and returns the time until the last acknowledgement.
     pub(super) async fn append(self, client: &Client, topic: &str) -> anyhow::Result<Duration> {
         let values = Vec::from_iter((0..100).map(|amount| self.data(amount)));
         let (producer, begun) = (client.producer(ProducerConfig::default())?, Instant::now());
@@ -50,7 +51,7 @@ impl Orders {
         Ok(begun.elapsed())
     }
 
-    /// The events of one story are spread over the whole log, each in another batch.
+    /// The events of one trace are spread over the whole log, each in a different batch.
     fn headers(self, number: u64) -> Vec<Header> {
         let stories = (self.count / STORY_EVENTS).max(1);
         let mut headers = Vec::with_capacity(7);
@@ -66,7 +67,7 @@ impl Orders {
         ]);
         if number < stories * STORY_EVENTS {
             headers.push(Header::new(names::CORRELATION, id(!(number % stories))));
-            headers.extend(number.checked_sub(stories).map(|it| Header::new(names::CAUSE, id(it))));
+            headers.extend(number.checked_sub(stories).map(|cause| Header::new(names::CAUSE, id(cause))));
         }
         headers
     }
@@ -77,7 +78,7 @@ impl Orders {
     }
 }
 
-/// As long as a UUID.
+/// Returns a deterministic event id of about the length of a UUID.
 pub(super) fn id(number: u64) -> String {
     format!("00000000-0000-4000-8{:016x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15))
 }

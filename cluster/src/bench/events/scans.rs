@@ -1,5 +1,5 @@
-//! One reader goes through one partition: without a filter, with one on the node, and with the same
-//! one in the client.
+//! Measures one reader scanning one partition: unfiltered, filtered on the node, and with the same
+//! filter in the client.
 
 use anyhow::ensure;
 use quipu_cel::{Event, Filter};
@@ -13,7 +13,7 @@ use crate::bench::report::Run;
 const TOPIC: &str = "scanned";
 const ROUNDS: usize = 3;
 
-/// Who filters.
+/// Where the filter runs.
 #[derive(Clone, Copy)]
 enum By<'a> {
     Nobody,
@@ -44,11 +44,11 @@ pub(super) async fn measure(client: &Client, count: u64, run: &mut Run) -> anyho
     Ok(client.admin().delete_topic(TOPIC).await?)
 }
 
-/// Answers how many events were wanted.
+/// Returns the number of matching events.
 async fn scan(client: &Client, end: u64, by: By<'_>) -> anyhow::Result<u64> {
     let is_wanted = |record: &&ConsumedRecord| {
         let By::Client(filter) = by else { return true };
-        filter.judge(&Event { partition: 0, record: record.view() }).is_ok_and(|it| it.is_wanted)
+        filter.judge(&Event { partition: 0, record: record.view() }).is_ok_and(|verdict| verdict.is_wanted)
     };
     let (mut offset, mut wanted) = (0, 0);
     while offset < end {

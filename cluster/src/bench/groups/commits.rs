@@ -1,5 +1,5 @@
-//! How many group offsets can be committed in a second: committers of groups of their own, each
-//! with one commit in flight, of one partition.
+//! Measures offset commits per second. Each committer has its own group and one partition, and
+//! keeps one commit in flight.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,10 +18,9 @@ use crate::bench::stage::Stage;
 use crate::bench::topic::BenchTopic;
 use crate::latency::Latencies;
 
-/// Before it is measured.
 const WARMUP: Duration = Duration::from_secs(2);
 
-/// Clients that the committers share.
+/// Number of clients that the committers share.
 const CLIENTS: usize = 8;
 
 pub(super) async fn measure(
@@ -67,8 +66,8 @@ struct Committer {
 }
 
 impl Committer {
-    /// Commits one record after the other, and at the end of the partition the end again. How long
-    /// each took that ended within the window.
+    /// Commits successive offsets, repeating the last one at the end of the partition. Returns the
+    /// latency of each commit that completed within the window.
     async fn run(self, window: Window) -> anyhow::Result<Vec<Duration>> {
         let ends = self.client.list_offsets(&self.topic, self.partition, Position::Latest).await?;
         let mut took = Vec::new();

@@ -1,5 +1,4 @@
-//! What groups cost whose members have nothing to consume: their sessions are kept up, and nothing
-//! else happens.
+//! Measures the cost of consumer groups that have nothing to consume and only send heartbeats.
 
 use std::time::Duration;
 
@@ -17,10 +16,10 @@ use crate::bench::stage::Stage;
 use crate::bench::topic::BenchTopic;
 use crate::output::live::progress;
 
-/// Clients that the members share.
+/// Number of clients that the members share.
 const CLIENTS: usize = 8;
 
-/// Every group has its member by then, or the bench gives up.
+/// The benchmark fails if a member has no assignment by then.
 const FORMED_WITHIN: Duration = Duration::from_secs(120);
 
 pub(super) async fn measure(
@@ -72,7 +71,7 @@ pub(super) async fn measure(
     topic.end(client, stage).await
 }
 
-/// Asks for records until the member is one: there are none.
+/// Polls the empty topic until the member has an assignment.
 async fn wait_for_nothing(member: &mut GroupConsumer, deadline: Instant) -> anyhow::Result<()> {
     while member.assignment().is_empty() {
         anyhow::ensure!(Instant::now() < deadline, "a group was not formed in time");

@@ -1,5 +1,4 @@
-//! A group under a steady load, of which one member leaves, another comes, one dies, another comes,
-//! and so on.
+//! Measures a consumer group under steady load while members leave, join and crash in turn.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,29 +21,28 @@ use crate::bench::topic::BenchTopic;
 use crate::latency::Latencies;
 use crate::output::live::progress;
 
-/// The group has what it began with by then, or the bench gives up.
+/// The benchmark fails if the initial assignment is not complete by then.
 const FORMED_WITHIN: Duration = Duration::from_secs(60);
 
-/// Beside the session's time-out: partitions that did not move by then never will.
+/// Time allowed for partitions to move, in addition to the session timeout.
 const MOVED_WITHIN: Duration = Duration::from_secs(30);
 
-/// Records that come so long after a change still belong to it, and so long nothing else happens.
+/// Pause before and after each change. Records consumed in the pause after it count towards it.
 const QUIET: Duration = Duration::from_secs(2);
 
-/// What happens to a group.
+/// A change of the group's membership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Change {
-    /// Nothing, to compare with.
+    /// No change, as the baseline.
     Nothing,
     Leave,
     Crash,
     Join,
 }
 
-/// In turns, so that the group keeps its size.
+/// Removals and joins alternate, so that the group keeps its size.
 const CHANGES: [Change; 4] = [Change::Leave, Change::Join, Change::Crash, Change::Join];
 
-/// Measures all rounds.
 pub(super) async fn measure(
     stage: &Stage,
     args: &GroupsBenchArgs,
@@ -63,7 +61,7 @@ pub(super) async fn measure(
     };
     let appended = Arc::clone(&watch);
     producing.spawn(load.run(stage.client().await?, move |ended| {
-        // A record that is not appended would not be missed by any member.
+        // Fail here, because no member would notice a record that was never appended.
         ended.result.context("a record was not appended")?;
         appended.appended(ended.partition, ended.waited);
         Ok(())
@@ -104,11 +102,11 @@ pub(super) async fn measure(
     Ok(())
 }
 
-/// How partitions came through the changes.
+/// The longest delay of each partition in each round, by kind of change.
 #[derive(Debug)]
 struct Seen {
     steady: Latencies,
-    /// The same until the record was acknowledged to the producer.
+    /// Like `steady`, but only until the producer got the acknowledgement.
     steady_append: Latencies,
     unmoved: Latencies,
     unmoved_append: Latencies,
@@ -151,7 +149,7 @@ impl Seen {
                 Ok(())
             }
             Change::Join => {
-                // Connected before, as a program that starts is before it joins.
+                // Connect before the measurement starts, as an application does before it joins.
                 let client = stage.client().await?;
                 watch.begin();
                 let member = group.join_with(&client)?;
@@ -203,21 +201,21 @@ impl Seen {
     }
 }
 
-/// The members of the group.
+/// The running members of the consumer group.
 struct Group {
     topic: String,
     session_timeout: Duration,
-    /// Of the stamps in the records.
+    /// The origin of the timestamps in the record values.
     origin: Instant,
     watch: Arc<Watch>,
-    /// By number; what is sent tells whether to leave.
+    /// Stop signal by member number: `true` leaves the group, `false` simulates a crash.
     members: BTreeMap<u64, oneshot::Sender<bool>>,
     running: JoinSet<anyhow::Result<()>>,
     last: u64,
 }
 
 impl Group {
-    /// A member with connections of its own.
+    /// Starts a member with its own client.
     async fn join(&mut self, stage: &Stage) -> anyhow::Result<u64> {
         self.join_with(&stage.client().await?)
     }
@@ -236,10 +234,10 @@ impl Group {
         Ok(self.last)
     }
 
-    /// The member leaves, or is gone without a word.
+    /// Stops a member, which either leaves the group or just disappears.
     async fn end(&mut self, member: u64, leaves: bool) -> anyhow::Result<()> {
         let end = self.members.remove(&member).context("it is one of them")?;
-        // Nobody is there to hear it if it has ended by itself, which is told below.
+        // The send fails if the member has already exited. Its error is returned below.
         let _ = end.send(leaves);
         let ended = self.running.join_next().await.context("it was started")?;
         ended.context("a member panicked")?

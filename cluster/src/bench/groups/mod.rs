@@ -1,9 +1,9 @@
-//! `bench groups`: what consumers of a group notice when one of them leaves, dies or comes; how
-//! many offsets a second can be committed; and what groups cost in which nothing happens.
+//! `bench groups`: measures consumer delays during rebalances, offset commit throughput, and the
+//! cost of idle groups.
 //!
-//! - `members`: the group, and what happens to it, round by round;
-//! - `watch`: how long records of each partition had to wait meanwhile;
-//! - `commits`, `idle`: the other two parts.
+//! - `members`: changes the group's membership round by round;
+//! - `tracker`: records how long each partition's records were delayed meanwhile;
+//! - `commits`, `idle`: the other two measurements.
 
 mod commits;
 mod idle;

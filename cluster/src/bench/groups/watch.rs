@@ -1,16 +1,16 @@
-//! What the members of one group are given, partition by partition, and how long records had to
-//! wait for it while the group changed.
+//! Tracks which member consumes each partition, and how long records are delayed during a
+//! rebalance.
 //!
-//! A record waits from when it was due to be appended until a member has it, so that a stall is as
-//! many late records as would have come meanwhile. A record that is given again, because its owner
-//! died before it committed, has waited no longer than until the first time.
+//! A delay runs from a record's scheduled append to its delivery to a member, so a stall shows as
+//! many late records, not one. Only the first delivery counts, not a redelivery after its owner
+//! crashed without committing.
 
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 
-/// All members share it.
+/// Partition owners and delays, shared by all members.
 #[derive(Debug)]
 pub(super) struct Watch {
     state: Mutex<State>,
@@ -25,25 +25,25 @@ struct State {
 
 #[derive(Debug, Clone, Copy, Default)]
 struct Partition {
-    /// Who was given its last record.
+    /// The member that received the latest record.
     owner: Option<u64>,
-    /// Everything below was given to somebody.
+    /// All records below this offset have been delivered.
     next_offset: u64,
-    /// The owner when the change began, and the longest wait since.
+    /// The owner when the change began. `waited` is the longest delay since then.
     before: Option<u64>,
     waited: Duration,
-    /// The longest that a record waited until it was acknowledged to its producer.
+    /// The longest append latency since the change began.
     appended: Duration,
 }
 
-/// How a partition came through a change of the group.
+/// The effect of one membership change on a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Passage {
-    /// Another member has it than before.
+    /// The partition has a different owner than before.
     pub(super) moved: bool,
-    /// The longest that one of its records waited.
+    /// The longest delay from scheduled append to delivery.
     pub(super) waited: Duration,
-    /// The longest that one waited for its append alone.
+    /// The longest delay from scheduled append to acknowledgement.
     pub(super) appended: Duration,
 }
 
@@ -57,7 +57,7 @@ impl Watch {
         self.state.lock().expect("no panic while the lock is held")
     }
 
-    /// A member has a record.
+    /// Records the delivery of a record to a member.
     pub(super) fn given(&self, member: u64, partition: usize, offset: u64, waited: Duration) {
         let mut state = self.state();
         let changing = state.changing;
@@ -74,7 +74,7 @@ impl Watch {
         }
     }
 
-    /// A record is acknowledged.
+    /// Records the acknowledgement of an append.
     pub(super) fn appended(&self, partition: usize, waited: Duration) {
         let mut state = self.state();
         let changing = state.changing;
@@ -83,7 +83,7 @@ impl Watch {
         }
     }
 
-    /// The group changes now.
+    /// Starts measuring a membership change.
     pub(super) fn begin(&self) {
         let mut state = self.state();
         state.changing = true;
@@ -92,12 +92,12 @@ impl Watch {
         }
     }
 
-    /// How many partitions `member` was given records of last.
+    /// Counts the partitions whose latest record went to `member`.
     pub(super) fn owned_by(&self, member: u64) -> usize {
-        self.state().partitions.iter().filter(|it| it.owner == Some(member)).count()
+        self.state().partitions.iter().filter(|partition| partition.owner == Some(member)).count()
     }
 
-    /// Waits until what is asked for is so.
+    /// Waits until `condition` holds, rechecking whenever a partition changes its owner.
     pub(super) async fn until(&self, so: impl Fn(&Watch) -> bool) {
         loop {
             let news = self.news.notified();
@@ -110,19 +110,19 @@ impl Watch {
         }
     }
 
-    /// Every partition has somebody.
+    /// Whether every partition has delivered a record to some member.
     pub(super) fn all_owned(&self) -> bool {
-        self.state().partitions.iter().all(|it| it.owner.is_some())
+        self.state().partitions.iter().all(|partition| partition.owner.is_some())
     }
 
-    /// The change is over.
+    /// Stops measuring, and returns the result for each partition.
     pub(super) fn end(&self) -> Vec<Passage> {
         let mut state = self.state();
         state.changing = false;
-        let passage = |it: &Partition| Passage {
-            moved: it.owner != it.before,
-            waited: it.waited,
-            appended: it.appended,
+        let passage = |partition: &Partition| Passage {
+            moved: partition.owner != partition.before,
+            waited: partition.waited,
+            appended: partition.appended,
         };
         state.partitions.iter().map(passage).collect()
     }

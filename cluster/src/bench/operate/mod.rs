@@ -1,8 +1,7 @@
-//! `bench operate`: what producers notice while nodes are restarted one by one, while a node is
-//! added, and while it is removed again.
+//! `bench operate`: the effect on producers of a rolling restart, of adding a node, and of removing
+//! it again.
 //!
-//! Every partition is sent records by a schedule all the time; `stalls` knows how long each kept
-//! one waiting.
+//! Every partition gets records on a fixed schedule throughout, and `stalls` tracks their latency.
 
 mod stalls;
 
@@ -28,16 +27,15 @@ use crate::changes::{even_out, wait_for_node};
 use crate::latency::Latencies;
 use crate::output::live::progress;
 
-/// What happens so long after a change still belongs to it.
+/// The measurement of a change continues for this long after it completes.
 const QUIET: Duration = Duration::from_secs(2);
 
-/// A change that takes longer is none that can be measured.
+/// The benchmark fails if a change takes longer.
 const CHANGED_WITHIN: Duration = Duration::from_secs(600);
 
-/// Of the records that are there before anything is changed.
+/// Size of the records that fill the topic before the first change.
 const FILLED_RECORD_BYTES: u32 = 1_024;
 
-/// Runs all changes.
 pub(super) async fn run(global: &GlobalArgs, args: &OperateBenchArgs) -> anyhow::Result<()> {
     let mut runs = Vec::new();
     for _ in 0..args.stage.repeat {
@@ -104,7 +102,7 @@ async fn measure(
     Ok(run)
 }
 
-/// What is done to the cluster, under the load.
+/// Changes the cluster while the load runs.
 struct Changing<'a> {
     stage: &'a mut Stage,
     rate: u64,
@@ -129,7 +127,7 @@ impl Changing<'_> {
         Ok(())
     }
 
-    /// Drains, stops and starts one node after the other, as for new settings or another machine.
+    /// Does a rolling restart: drains, stops, starts and resumes each node in turn.
     async fn restart_each(&mut self, rounds: u16) -> anyhow::Result<()> {
         let nodes: Vec<u64> = self.stage.nodes().iter().map(|node| node.node_id).collect();
         let (mut spans, mut took) = (Vec::new(), Duration::ZERO);
@@ -156,7 +154,7 @@ impl Changing<'_> {
         Ok(())
     }
 
-    /// Adds a node and gives it its part of everything.
+    /// Adds a node and rebalances replicas and leaders onto it.
     async fn add(&mut self) -> anyhow::Result<(Span, u64)> {
         let begun = Instant::now();
         self.stalls.begin();
@@ -174,7 +172,7 @@ impl Changing<'_> {
         Ok((self.stalls.end(), node_id))
     }
 
-    /// Takes everything away from a node, and the node out of the cluster.
+    /// Moves all replicas off a node and removes it from the cluster.
     async fn remove(&mut self, node_id: u64) -> anyhow::Result<Span> {
         let begun = Instant::now();
         self.stalls.begin();
@@ -189,12 +187,12 @@ impl Changing<'_> {
         Ok(self.stalls.end())
     }
 
-    /// With connections of its own: nodes come and go.
+    /// Connects a new client, because the set of nodes changes.
     async fn admin(&self) -> anyhow::Result<Admin> {
         Ok(self.stage.client().await?.admin())
     }
 
-    /// How long partitions kept a record waiting, all spans together.
+    /// Reports the p99 and maximum of the partitions' longest stalls over all `spans`.
     fn tell(&mut self, spans: &[Span], p99: Figure, max: Figure) {
         let mut latencies = Latencies::new();
         let longest = spans.iter().flat_map(|span| &span.longest);
@@ -205,7 +203,7 @@ impl Changing<'_> {
 }
 
 async fn is_active(admin: &Admin, node_id: u64) -> bool {
-    // One that has just started may not be known to the node that is asked.
+    // The node that serves this request may not know the new node yet.
     let status = admin.node_status(node_id).await;
     status.is_ok_and(|node| node.alive && node.standing == Standing::Active)
 }

@@ -1,4 +1,4 @@
-//! How long each partition kept a record waiting, and how many were taken in each second.
+//! Tracks each partition's longest append latency, and the acknowledgements in each second.
 
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
@@ -8,13 +8,13 @@ use tokio::time::Instant;
 
 use crate::bench::steady::Ended;
 
-/// Failures that are kept to be told; more are only counted.
+/// Failures kept for the report. Further ones are only counted.
 const FAILURES_MAX: usize = 10;
 
-/// Spans shorter than this have no rate.
+/// Width of a rate bucket. A shorter span has no rate.
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The producer and whoever changes the cluster share it.
+/// Stall statistics, shared by the producer and the task that changes the cluster.
 #[derive(Debug)]
 pub(super) struct Stalls(Mutex<State>);
 
@@ -25,21 +25,21 @@ struct State {
     begun: Instant,
 }
 
-/// What became of all records.
+/// Totals over the whole run.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Tally {
     pub(super) acked: u64,
     pub(super) failed: u64,
-    /// The first of them.
+    /// The first `FAILURES_MAX` errors.
     pub(super) failures: Vec<ProduceError>,
 }
 
-/// What happened while something was changed.
+/// The measurements during one change of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Span {
-    /// By partition: the longest that a record waited for its acknowledgement.
+    /// The longest append latency of each partition.
     pub(super) longest: Vec<Duration>,
-    /// Acknowledged in each second that is over.
+    /// Acknowledged records in each completed second.
     seconds: Vec<u64>,
 }
 
@@ -48,7 +48,8 @@ impl Span {
         Span { longest: vec![Duration::ZERO; partitions], seconds: Vec::new() }
     }
 
-    /// The part of `rate` that was left in the worst second. `None`: it was over too soon.
+    /// Returns the fraction of `rate` achieved in the worst second, or `None` if the span was
+    /// shorter than a second.
     pub(super) fn rate_kept(&self, rate: u64) -> Option<f64> {
         let worst = self.seconds.iter().min()?;
         Some(*worst as f64 / rate.max(1) as f64)
@@ -65,7 +66,7 @@ impl Stalls {
         self.0.lock().expect("no panic while the lock is held")
     }
 
-    /// A record was acknowledged or has failed.
+    /// Counts a record that was acknowledged or failed.
     pub(super) fn ended(&self, ended: Ended) {
         let mut state = self.state();
         let State { tally, span, begun } = &mut *state;
@@ -77,7 +78,7 @@ impl Stalls {
                 tally.acked += 1;
                 let second = usize::try_from(begun.elapsed().as_secs()).unwrap_or(usize::MAX);
                 if second >= span.seconds.len() {
-                    // Seconds in which nothing came count, too.
+                    // Seconds without an acknowledgement count as zero.
                     span.seconds.resize(second + 1, 0);
                 }
                 span.seconds[second] += 1;
@@ -91,24 +92,23 @@ impl Stalls {
         }
     }
 
-    /// A change begins.
+    /// Starts a new span.
     pub(super) fn begin(&self) {
         let mut state = self.state();
         state.span = Span::new(state.span.longest.len());
         state.begun = Instant::now();
     }
 
-    /// It is over.
+    /// Returns the current span.
     pub(super) fn end(&self) -> Span {
         let state = self.state();
         let mut span = state.span.clone();
-        // The last second is not whole; seconds without any record at the end are.
+        // Drop the last, partial second, but keep trailing seconds without records.
         let whole = usize::try_from((state.begun.elapsed().as_millis()) / SECOND.as_millis());
         span.seconds.resize(whole.unwrap_or(usize::MAX >> 8), 0);
         span
     }
 
-    /// What became of all records so far.
     pub(super) fn tally(&self) -> Tally {
         self.state().tally.clone()
     }
@@ -149,7 +149,7 @@ mod tests {
             advance(999 * MS).await;
             advance(MS).await;
         }
-        // The fourth second is over, too.
+        // The fourth second is complete, so it counts.
         assert_eq!(stalls.end().rate_kept(10), Some(0.1));
         stalls.begin();
         stalls.ended(acked(0, MS));

@@ -1,4 +1,4 @@
-//! `quipu cluster features`: the finalized feature level, and what each node speaks.
+//! `quipu cluster features`: shows the finalized feature level and the levels each node supports.
 
 use quipu_client::Features;
 use serde_json::json;

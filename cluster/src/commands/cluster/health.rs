@@ -1,7 +1,7 @@
-//! `quipu cluster health`: what is wrong with the cluster, and what to do about it.
+//! `quipu cluster health`: lists the cluster's problems and their remedies.
 //!
-//! One node asks all others and answers for them. Exit code 0: everything is served with nothing
-//! missing, perhaps with advice; 1: something is wrong; 3: nobody could be asked.
+//! One node collects the state of all others. The exit code is 0 if the cluster is healthy
+//! (possibly with advice), 1 if it has problems, and 3 if no node responded.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::failure::{self, Failure};
 use crate::output::table::{Column, NONE, table};
 use crate::output::{print, print_json, print_line};
 
-/// Between two looks of `--watch`.
+/// Refresh interval of `--watch`.
 const LOOK: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(global: &GlobalArgs, watch: bool) -> anyhow::Result<()> {
@@ -80,7 +80,7 @@ fn health_text(health: &Health) -> String {
         (false, _) => "not healthy:\n",
     };
     if health.findings.is_empty() {
-        // A node that belongs to no cluster yet has no findings, and says why.
+        // A node that has not joined a cluster reports plain problems instead of findings.
         let problems: Vec<String> =
             health.problems.iter().map(|problem| format!("  {problem}\n")).collect();
         return format!("{verdict}{}", problems.concat());
@@ -102,7 +102,7 @@ fn health_text(health: &Health) -> String {
     let advice = health.findings.iter();
     let mut advice: Vec<String> =
         advice.map(|finding| format!("  {}: {}", finding.trouble, finding.advice)).collect();
-    // Several nodes may need the same.
+    // Several nodes may get the same advice.
     advice.dedup();
     let table = table(&columns, health.findings.iter().map(row));
     format!("{verdict}{table}\nwhat to do:\n{}\n", advice.join("\n"))

@@ -1,8 +1,7 @@
-//! `quipu cluster …`: local clusters, and forming and checking any cluster.
+//! `quipu cluster`: manages local clusters, and bootstraps and inspects any cluster.
 //!
-//! `up` starts what is down, `signals` ends, stops and restarts nodes, `status` shows them,
-//! `health` has all nodes asked what is wrong, `features` shows the feature levels, `settings`
-//! shows and changes the settings of the cluster.
+//! `up` starts nodes, and `signals` kills, pauses, stops and restarts them. `status`, `health`,
+//! `features` and `settings` implement the commands of those names.
 
 mod features;
 mod health;
@@ -48,7 +47,7 @@ async fn init(global: &GlobalArgs) -> anyhow::Result<()> {
         return usage("name all nodes of the new cluster with --nodes");
     }
     let admin = connect(global).await?.admin().at_address(&global.nodes[0]);
-    // If the node can't be asked, the next call reports it.
+    // Ignore an error here: if the node is unreachable, the next call reports it.
     let members = admin.describe_cluster().await.map_or(0, |cluster| cluster.nodes.len());
     let cluster_id = admin.init_cluster(&global.nodes).await?;
     if is_json(global) {

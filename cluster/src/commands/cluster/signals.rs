@@ -1,4 +1,4 @@
-//! Ends, stops and restarts nodes of a local cluster: `kill`, `pause`, `resume`, `restart`, `down`.
+//! Signals the nodes of a local cluster: `kill`, `pause`, `resume`, `restart` and `down`.
 
 use std::path::Path;
 use std::time::Duration;
@@ -17,13 +17,13 @@ use crate::local::processes::{ProcessId, ProcessState};
 use crate::local::start::LocalCluster;
 use crate::output::{print_json, print_line};
 
-/// A node that was asked to stop hands its leaderships over first.
+/// A graceful stop includes transferring the node's leaderships.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// After SIGKILL only the kernel has something left to do.
+/// After SIGKILL, only the kernel's cleanup has to be awaited.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The process of a node that has to run.
+/// Returns a node's process, or an error if the node is down.
 fn process_of(layout: &Layout, node_id: u64) -> anyhow::Result<&ProcessId> {
     let node = layout.node(node_id)?;
     let process = node.process.as_ref().filter(|_| state_of(node) != ProcessState::Down);
@@ -102,7 +102,7 @@ pub(super) async fn restart(
     told(global, node_id, process, ProcessState::Running, "runs again")
 }
 
-/// SIGTERM, also to a process that is paused, which acts on it when it goes on.
+/// Sends SIGTERM, and resumes a paused process so that it can handle the signal.
 fn ask_to_stop(process: &ProcessId) -> anyhow::Result<()> {
     process.signal(Signal::TERM)?;
     if process.state() == ProcessState::Paused {
@@ -122,7 +122,7 @@ pub(super) async fn down(global: &GlobalArgs, args: &DownArgs) -> anyhow::Result
         .filter_map(|node| Some((node.node_id, node.process.clone()?)))
         .collect();
     for (_, process) in &running {
-        // One that has just ended by itself is as good as stopped.
+        // This fails if the process has just exited, which is the goal anyway.
         let _ = ask_to_stop(process);
     }
     let mut killed = Vec::new();

@@ -11,7 +11,7 @@ use crate::local::processes::{ProcessId, ProcessState};
 use crate::output::table::{Column, NONE, table};
 use crate::output::{print, print_json};
 
-/// A local cluster's processes, with what one of its nodes says; or any cluster's nodes.
+/// Shows the nodes of `--nodes`, or else the local processes with the status that one node reports.
 pub(super) async fn run(global: &GlobalArgs) -> anyhow::Result<()> {
     if !global.nodes.is_empty() {
         let admin = connect(global).await?.admin();
@@ -43,8 +43,8 @@ pub(super) async fn run(global: &GlobalArgs) -> anyhow::Result<()> {
     print(local_text(&rows, scheme).as_bytes())
 }
 
-/// What all nodes together know, so that the same is counted as in `quipu node ls`. Empty before
-/// there is a cluster, and where a node of 0.1 is asked.
+/// Returns the cluster-wide node status, so that the counts match `quipu node ls`. It is empty
+/// before bootstrap and from nodes of release 0.1.
 async fn known_nodes(admin: &Admin) -> Vec<NodeStatus> {
     admin.describe_nodes(&[]).await.unwrap_or_default()
 }

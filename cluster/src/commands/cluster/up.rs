@@ -1,4 +1,4 @@
-//! `quipu cluster up`: a new local cluster, or those nodes of a known one that are down.
+//! `quipu cluster up`: creates a local cluster, or restarts the stopped nodes of an existing one.
 
 use anyhow::bail;
 use local_nodes::quipud;
@@ -14,7 +14,6 @@ use crate::local::start::LocalCluster;
 use crate::output::live::progress;
 use crate::output::print_line;
 
-/// Nodes of a local cluster where nothing is said.
 const NODES_DEFAULT: u16 = 3;
 
 pub(super) async fn run(global: &GlobalArgs, args: &UpArgs) -> anyhow::Result<()> {
@@ -68,7 +67,7 @@ pub(super) async fn run(global: &GlobalArgs, args: &UpArgs) -> anyhow::Result<()
     print_line(&summary(global, starting.len(), cluster.layout.nodes.len(), is_new))
 }
 
-/// The cluster as it is remembered, or a new one. What is remembered can't be changed by flags.
+/// Returns the stored layout or a new one. Flags that contradict a stored layout are rejected.
 fn layout_for(known: Option<Layout>, args: &UpArgs) -> anyhow::Result<Layout> {
     let Some(layout) = known else {
         let count = args.count.unwrap_or(NODES_DEFAULT);
@@ -76,7 +75,7 @@ fn layout_for(known: Option<Layout>, args: &UpArgs) -> anyhow::Result<Layout> {
         let mut layout = Layout::new(&ports);
         let Some(first) = args.kafka_port else { return Ok(layout) };
         for (node, port) in layout.nodes.iter_mut().zip(first..) {
-            if ports.iter().any(|it| [it.listen, it.http].contains(&port)) {
+            if ports.iter().any(|used| [used.listen, used.http].contains(&port)) {
                 return usage(format!("port {port} has another use; choose another --kafka-port"));
             }
             node.kafka_port = Some(port);
@@ -98,7 +97,7 @@ fn layout_for(known: Option<Layout>, args: &UpArgs) -> anyhow::Result<Layout> {
     Ok(layout)
 }
 
-/// Says what was done, and after the first start what to type next.
+/// Describes what was started. For a new cluster it also suggests the next commands.
 fn summary(global: &GlobalArgs, started: usize, nodes: usize, is_new: bool) -> String {
     match started {
         0 => "\nAll nodes were running already.".to_owned(),

@@ -1,4 +1,4 @@
-//! `quipu group describe`, `lag` and `members`: one description of a group, shown in three ways.
+//! `quipu group describe`, `lag` and `members`: three views of a consumer group.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::commands::{connect, is_json};
 use crate::output::table::{Column, NONE, grouped, table};
 use crate::output::{print, print_json};
 
-/// Characters of a member id that a table shows; enough to tell a thousand apart.
+/// Characters of a member id shown in tables; enough to distinguish a thousand members.
 const ID_CHARS: usize = 8;
 const UUID_CHARS: usize = 36;
 
@@ -101,7 +101,7 @@ fn lag_json(group: &str, lag: &PartitionLag) -> Value {
 
 fn member_json(member: &GroupMember) -> Value {
     let places = |places: &[TopicPartition]| {
-        let place = |it: &TopicPartition| json!({ "topic": it.topic, "partition": it.partition });
+        let place = |partition: &TopicPartition| json!({ "topic": partition.topic, "partition": partition.partition });
         places.iter().map(place).collect::<Vec<_>>()
     };
     json!({
@@ -162,7 +162,7 @@ fn description_text(description: &GroupDescription) -> String {
     text + &table(&columns, rows.chain(gone))
 }
 
-/// A partition of which nothing is known.
+/// Returns a lag entry without any data.
 fn unknown(topic: String, partition: u32) -> PartitionLag {
     PartitionLag {
         topic,
@@ -184,8 +184,8 @@ fn description_row(lag: &PartitionLag, committed: Option<&GroupOffset>) -> Vec<S
         number(lag.high_watermark),
         number(lag.lag),
         id_text(lag.member_id.as_deref()),
-        committed.and_then(|it| it.committed_at_ms).map_or(NONE.to_owned(), time_text),
-        committed.and_then(|it| it.metadata.clone()).unwrap_or_default(),
+        committed.and_then(|offset| offset.committed_at_ms).map_or(NONE.to_owned(), time_text),
+        committed.and_then(|offset| offset.metadata.clone()).unwrap_or_default(),
     ]
 }
 
@@ -224,7 +224,7 @@ fn members_text(members: &[GroupMember]) -> String {
         Column::Text("waits for"),
     ];
     let rows = members.iter().map(|member| {
-        // Of a Kafka client nobody knows.
+        // The join time of a Kafka client is unknown.
         let joined = match member.joined_at_ms {
             0 => NONE.to_owned(),
             ms => time_text(ms),
@@ -242,7 +242,7 @@ fn members_text(members: &[GroupMember]) -> String {
     table(&columns, rows)
 }
 
-/// `flights/0-2,5`: topics with their partitions, runs of them as ranges.
+/// Formats partitions by topic, with consecutive numbers as ranges: `flights/0-2,5`.
 pub(crate) fn places_text(places: &[TopicPartition]) -> String {
     let mut places = places.to_vec();
     places.sort();
@@ -254,7 +254,7 @@ pub(crate) fn places_text(places: &[TopicPartition]) -> String {
             place.topic == first.topic
                 && first.partition.checked_add(count) == Some(place.partition)
         };
-        let length = places[at..].iter().enumerate().take_while(|it| is_run(*it)).count();
+        let length = places[at..].iter().enumerate().take_while(|entry| is_run(*entry)).count();
         let is_same_topic = at > 0 && places[at - 1].topic == first.topic;
         match (is_same_topic, text.is_empty()) {
             (true, _) => text.push(','),
@@ -279,8 +279,8 @@ fn number(value: Option<u64>) -> String {
     value.map_or(NONE.to_owned(), grouped)
 }
 
-/// The first characters of the UUID that an id is, or ends with: Kafka clients have their names
-/// before it, which many share.
+/// Returns the start of the UUID that ends a member id. Kafka clients prefix the UUID with their
+/// client id, which many members share.
 fn id_text(id: Option<&str>) -> String {
     let Some(id) = id else { return NONE.to_owned() };
     let start = id.char_indices().rev().nth(UUID_CHARS - 1).map_or(0, |(start, _)| start);

@@ -1,5 +1,5 @@
-//! `quipu group …`: here what is short; `describe` shows what a group is and how far behind, `seek`
-//! moves its offsets.
+//! `quipu group`: lists and deletes groups, and commits offsets. `describe` shows members and lag,
+//! and `seek` resets offsets.
 
 mod describe;
 mod seek;

@@ -1,4 +1,4 @@
-//! `quipu group seek`: where a group goes on, forwards or back.
+//! `quipu group seek`: resets a group's offsets, forwards or backwards.
 
 use quipu_client::{Client, GroupOffset, TopicPartition};
 use serde_json::json;
@@ -8,7 +8,7 @@ use crate::commands::{connect, is_json, offsets};
 use crate::output::table::{Column, NONE, grouped, table};
 use crate::output::{print, print_json, print_line};
 
-/// One partition's change: from where (`None`: nothing committed) to where.
+/// The offset change of one partition. `from` is `None` if nothing was committed.
 struct Move {
     partition: u32,
     from: Option<u64>,

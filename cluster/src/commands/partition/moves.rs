@@ -11,7 +11,7 @@ use crate::commands::{connect, is_json};
 use crate::output::table::{Column, NONE, table};
 use crate::output::{print, print_json, print_line};
 
-/// Between two questions whether the move is done.
+/// Interval between checks whether the move is complete.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) async fn begin(global: &GlobalArgs, args: MoveArgs) -> anyhow::Result<()> {
@@ -22,7 +22,7 @@ pub(super) async fn begin(global: &GlobalArgs, args: MoveArgs) -> anyhow::Result
     let continues = "the move continues; see `quipu partition moves`";
     let is_done = loop {
         let moves = admin.list_moves().await.context(continues)?;
-        let is_done = !moves.iter().any(|it| it.topic == topic && it.partition == partition);
+        let is_done = !moves.iter().any(|moving| moving.topic == topic && moving.partition == partition);
         if is_done || no_wait {
             break is_done;
         }
@@ -43,9 +43,9 @@ pub(super) async fn begin(global: &GlobalArgs, args: MoveArgs) -> anyhow::Result
 pub(super) async fn list(global: &GlobalArgs) -> anyhow::Result<()> {
     let moves = connect(global).await?.admin().list_moves().await?;
     if is_json(global) {
-        let moves = Vec::from_iter(moves.iter().map(|it| {
-            json!({ "topic": it.topic, "partition": it.partition, "nodes": it.nodes,
-                "adding": it.adding, "removing": it.removing })
+        let moves = Vec::from_iter(moves.iter().map(|moving| {
+            json!({ "topic": moving.topic, "partition": moving.partition, "nodes": moving.nodes,
+                "adding": moving.adding, "removing": moving.removing })
         }));
         return print_json(&json!({ "moves": moves }));
     }
@@ -53,9 +53,9 @@ pub(super) async fn list(global: &GlobalArgs) -> anyhow::Result<()> {
         return print_line("no replica is being moved");
     }
     let columns = ["partition", "nodes", "adding", "removing"].map(Column::Text);
-    let rows = moves.iter().map(|it| {
-        let name = format!("{}/{}", it.topic, it.partition);
-        vec![name, joined(&it.nodes), joined(&it.adding), joined(&it.removing)]
+    let rows = moves.iter().map(|moving| {
+        let name = format!("{}/{}", moving.topic, moving.partition);
+        vec![name, joined(&moving.nodes), joined(&moving.adding), joined(&moving.removing)]
     });
     print(table(&columns, rows).as_bytes())
 }

@@ -1,6 +1,6 @@
-//! `quipu upgrade …`: to another version, node by node.
+//! `quipu upgrade`: the commands for rolling upgrades and rollbacks.
 //!
-//! What is decided and done is in `crate::upgrade`; here it is asked for and shown.
+//! `crate::upgrade` has the checks and the procedure; this module handles arguments and output.
 
 mod show;
 
@@ -93,7 +93,7 @@ async fn back(global: &GlobalArgs, args: RollbackArgs) -> anyhow::Result<()> {
     if let Some(from) = &args.from {
         progress.from = Some(Binary::ask(from).await?);
     }
-    if let Some(why) = finalized_level(global).await.and_then(|it| progress.why_no_rollback(it)) {
+    if let Some(why) = finalized_level(global).await.and_then(|level| progress.why_no_rollback(level)) {
         bail!("can't roll back: {why}; nothing was changed");
     }
     progress.turn(Direction::Back);
@@ -122,7 +122,8 @@ async fn report(global: &GlobalArgs, progress: &Progress) -> anyhow::Result<()> 
     show::progress(global, progress, level)
 }
 
-/// `None` if the cluster can't be asked now. The driver checks the level before each node anyway.
+/// Returns `None` if the cluster is unreachable. That is safe, because the driver checks the level
+/// before each node.
 async fn finalized_level(global: &GlobalArgs) -> Option<u32> {
     let (nodes, login) = (nodes(global).ok()?, login::options(global).await.ok()?);
     Some(Look::at(&nodes, &login).await.ok()?.features.level)
@@ -152,7 +153,7 @@ async fn driver(global: &GlobalArgs, pace: &PaceArgs, nodes_max: usize) -> anyho
     })
 }
 
-/// What the nodes run now: as named, else the file of a local node's process.
+/// Finds the binary for a rollback: `--from`, else the executable of a local node's process.
 async fn old_binary(global: &GlobalArgs, args: &RunArgs) -> anyhow::Result<Option<Binary>> {
     if let Some(from) = &args.from {
         return Ok(Some(Binary::ask(from).await?));
@@ -169,7 +170,8 @@ async fn old_binary(global: &GlobalArgs, args: &RunArgs) -> anyhow::Result<Optio
     }
 }
 
-/// Nodes that lead little go first, the leader of the metadata last: so leaderships move the least.
+/// Orders nodes by ascending leader count, with the metadata leader last, to minimize leadership
+/// transfers.
 fn order(look: &Look) -> Vec<(u64, String)> {
     let mut order: Vec<(u64, String)> =
         look.addresses.iter().map(|(label, address)| (*label, address.clone())).collect();

@@ -1,4 +1,4 @@
-//! Printing of plans, checks and progress.
+//! Prints upgrade plans, precheck results and progress.
 
 use serde_json::json;
 
@@ -10,7 +10,7 @@ use crate::upgrade::binary::Binary;
 use crate::upgrade::facts::Look;
 use crate::upgrade::progress::{Direction, NodeState, Progress};
 
-/// What a new binary would bring, and the order.
+/// Prints the feature levels of the new binary and the upgrade order.
 pub(super) fn plan(
     global: &GlobalArgs,
     to: &Binary,
@@ -55,7 +55,7 @@ pub(super) fn plan(
     Ok(())
 }
 
-/// Whether each node may be stopped now. Answers whether every one may.
+/// Prints whether each node may be stopped now. Returns `true` if all may.
 pub(super) fn check(
     global: &GlobalArgs,
     look: &Look,
@@ -86,7 +86,7 @@ pub(super) fn check(
     Ok(all)
 }
 
-/// How far it is, and what can be done next. `level`: the finalized one, if it is known.
+/// Prints the progress and the possible next steps. `level` is the finalized level, if known.
 pub(super) fn progress(
     global: &GlobalArgs,
     progress: &Progress,
