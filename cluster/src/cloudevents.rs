@@ -79,7 +79,8 @@ pub(crate) fn record_of_line(line: &[u8]) -> Result<EventRecord, EventError> {
     };
 
     let mut record = EventRecord { value: None, headers: Vec::new(), timestamp_ms: None };
-    let (mut json_attributes, mut null_members) = (Vec::new(), Vec::new());
+    let mut json_attributes = Vec::new();
+    let mut null_members = Vec::new();
     let mut data_form = None;
     for (name, raw) in &fields.0 {
         match name.as_str() {
@@ -130,7 +131,9 @@ pub(crate) fn line_of_record(
     value: Option<&[u8]>,
 ) -> Result<String, EventError> {
     let mut attributes: Vec<(&str, &str)> = Vec::new();
-    let (mut json_attributes, mut null_members, mut data_form) = ("", "", "");
+    let mut json_attributes = "";
+    let mut null_members = "";
+    let mut data_form = "";
     for header in headers {
         let (name, text) = header_text(header)?;
         match name {

@@ -38,7 +38,8 @@ impl Folded {
         snapshots: Option<String>,
     ) -> Repository<Folded> {
         let hash = u128::from_be_bytes(KeyHash::of(fold.text().as_bytes()).to_bytes());
-        let (name, every) = (format!("fold-{hash:032x}"), SNAPSHOT_EVERY);
+        let name = format!("fold-{hash:032x}");
+        let every = SNAPSHOT_EVERY;
         let empty = Folded { fold: Arc::new(fold), json: Value::Null, unused: 0 };
         let repository = Repository::new(client, topic, empty);
         match snapshots {

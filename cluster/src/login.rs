@@ -20,7 +20,8 @@ const OF_THE_SYSTEM: [&str; 3] =
 /// Builds the TLS and login options. Without credentials, a secure local cluster is accessed with
 /// its node certificate.
 pub(crate) async fn options(global: &GlobalArgs) -> anyhow::Result<ConnectOptions> {
-    let (login, secret) = (&global.login, secret(&global.login).await?);
+    let login = &global.login;
+    let secret = secret(&global.login).await?;
     let dir = ClusterDir::new(global.dir.clone().unwrap_or_else(|| DIR_DEFAULT.into()));
     let local = dir.authority().filter(|_| global.nodes.is_empty());
     let has_login = secret.is_some() || login.tls_certificate.is_some();

@@ -10,8 +10,8 @@ use std::net::Ipv4Addr;
 use std::ops::Range;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use anyhow::Context as _;
 use tokio::net::TcpSocket;
 
@@ -36,7 +36,7 @@ const BLOCKS_KEPT_MAX: usize = 8;
 /// If not enough ports are free.
 pub fn free(count: usize) -> anyhow::Result<Vec<u16>> {
     static OWN: Mutex<Blocks> = Mutex::new(Blocks::new(PORTS));
-    let ports = OWN.lock().unwrap_or_else(PoisonError::into_inner).take(count);
+    let ports = OWN.lock().take(count);
     ports.with_context(|| {
         let (first, last) = (PORTS.start, PORTS.end - 1);
         format!("this machine has no {count} free ports between {first} and {last}")

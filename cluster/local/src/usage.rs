@@ -25,7 +25,9 @@ pub struct Usage {
 pub fn usage(pid: u32) -> anyhow::Result<Usage> {
     let read = || {
         let process = Process::new(i32::try_from(pid)?)?;
-        let (stat, status, io) = (process.stat()?, process.status()?, process.io()?);
+        let stat = process.stat()?;
+        let status = process.status()?;
+        let io = process.io()?;
         let ticks = stat.utime + stat.stime;
         let bytes = |kib: Option<u64>| kib.context("the process has ended").map(|kib| kib * 1_024);
         anyhow::Ok(Usage {

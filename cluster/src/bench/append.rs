@@ -1,15 +1,16 @@
 //! `bench append` (concurrent producers) and `bench latency` (one record in flight).
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quipu_client::{Client, ProduceRecord, Producer, ProducerConfig};
 use serde_json::json;
 use tokio::time::Instant;
 
 use super::chunk::Ended;
 use super::cost_within;
-use super::load::{Amount, Load, lock, producer_config};
+use super::load::{Amount, Load, producer_config};
 use super::meter::{Meter, Window};
 use super::payload::Payload;
 use super::report::{Report, Run};
@@ -75,8 +76,8 @@ async fn run_once(
     };
     let ((), cost) = tokio::try_join!(load.run(&clients, &meter), cost_within(stage, window))?;
     let mut run = Run::default();
-    run.set_meter(&mut lock(&meter));
-    let per_s = rate(&lock(&meter));
+    run.set_meter(&mut meter.lock());
+    let per_s = rate(&meter.lock());
     run.set_cost(&cost, per_s);
     run.set_disk(&cost, args.topic.replicas);
     topic.end(&clients[0], stage).await?;

@@ -23,7 +23,9 @@ pub(super) async fn run(global: &GlobalArgs, args: &DiskBenchArgs) -> anyhow::Re
     let folder = args.folder.clone().unwrap_or_else(std::env::temp_dir);
     let mut runs = Vec::new();
     for _ in 0..args.repeat {
-        let (folder, syncs, bytes) = (folder.clone(), args.syncs, args.bytes);
+        let folder = folder.clone();
+        let syncs = args.syncs;
+        let bytes = args.bytes;
         let measured = tokio::task::spawn_blocking(move || measure(&folder, syncs, bytes));
         runs.push(measured.await.context("writing panicked")??);
     }

@@ -5,9 +5,10 @@
 //! runs from just before the signal to the first acknowledgement of a record due after it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -81,7 +82,8 @@ async fn measure(
         probing.spawn(probe.run(producer.clone(), queue.clone()));
     }
     let mut latencies = Latencies::new();
-    let (mut failovers, mut lost) = (0_u32, 0_u32);
+    let mut failovers = 0_u32;
+    let mut lost = 0_u32;
     let bar = progress(Some(args.rounds.into()));
     for _ in 0..args.rounds {
         tokio::time::sleep(QUIET).await;
@@ -212,8 +214,8 @@ struct State {
 }
 
 impl Watched {
-    fn state(&self) -> std::sync::MutexGuard<'_, State> {
-        self.state.lock().expect("no panic while the lock is held")
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock()
     }
 
     /// Starts tracking a fault that affects `partitions`, and returns its start time.

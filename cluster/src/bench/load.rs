@@ -1,10 +1,11 @@
 //! Load generator: producers that append either at full speed or on a fixed schedule.
 
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -71,10 +72,6 @@ struct Work {
     rng: fastrand::Rng,
 }
 
-pub(super) fn lock(meter: &Mutex<Meter>) -> MutexGuard<'_, Meter> {
-    meter.lock().expect("no panic while the lock is held")
-}
-
 impl Load {
     /// Runs the load and waits until every record has completed. The producers use `clients`
     /// round-robin.
@@ -84,7 +81,7 @@ impl Load {
         meter: &Arc<Mutex<Meter>>,
     ) -> anyhow::Result<()> {
         let start = Instant::now();
-        let until = lock(meter).window().end;
+        let until = meter.lock().window().end;
         let mut running = JoinSet::new();
         for (number, client) in (0..self.producers).zip(clients.iter().cycle()) {
             let producer = client.producer(self.config.clone())?;
@@ -119,7 +116,7 @@ impl Load {
 /// Fills a topic with `records` records in preparation for a measurement.
 pub(super) async fn fill(
     client: &Client,
-    (topic, partitions): (&str, u32),
+    topic: &str, partitions: u32,
     payload: &Payload,
     records: u64,
 ) -> anyhow::Result<()> {
@@ -139,7 +136,7 @@ pub(super) async fn fill(
         producers: FILLERS,
     };
     load.run(std::slice::from_ref(client), &meter).await?;
-    let failed = lock(&meter).failed;
+    let failed = meter.lock().failed;
     if failed > 0 {
         bail!("{failed} of {records} records could not be appended, so nothing was measured");
     }
@@ -164,7 +161,7 @@ async fn collect(
                 None => is_open = false,
             },
             Some(ended) = waiting.next(), if !waiting.is_empty() => {
-                let mut meter = lock(&meter);
+                let mut meter = meter.lock();
                 for ended in ended {
                     meter.add(ended);
                 }
@@ -230,7 +227,7 @@ impl Work {
 
     fn count_unsent(&self, first: u64, now: Instant, meter: &Mutex<Meter>) {
         let Some(schedule) = self.schedule else { return };
-        let mut meter = lock(meter);
+        let mut meter = meter.lock();
         let dues = (first..).map(|number| schedule.due(number));
         for due in dues.take_while(|due| *due < self.until) {
             meter.unsent(due, now);

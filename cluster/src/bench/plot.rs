@@ -133,10 +133,7 @@ fn nines(part: f64) -> f64 {
 
 fn draw_panel(area: &Area<'_>, panel: &Panel) -> Result<(), Box<dyn std::error::Error>> {
     let points = || panel.lines.iter().flat_map(|line| &line.points);
-    let x = match panel.is_percentiles {
-        true => 0.0..NINES_MAX,
-        false => 0.0..greatest(points().map(|point| point.0)),
-    };
+    let x = if panel.is_percentiles { 0.0..NINES_MAX } else { 0.0..greatest(points().map(|point| point.0)) };
     let y: Range<f64> = 0.0..greatest(points().map(|point| point.1)) * 1.05;
     let mut chart = ChartBuilder::on(area)
         .caption(&panel.title, (FONT, 20))
@@ -144,10 +141,7 @@ fn draw_panel(area: &Area<'_>, panel: &Panel) -> Result<(), Box<dyn std::error::
         .x_label_area_size(34)
         .y_label_area_size(72)
         .build_cartesian_2d(x, y)?;
-    let label = |x: &f64| match panel.is_percentiles {
-        true => part_name(*x),
-        false => format!("{x:.0}"),
-    };
+    let label = |x: &f64| if panel.is_percentiles { part_name(*x) } else { format!("{x:.0}") };
     chart
         .configure_mesh()
         .light_line_style(WHITE)

@@ -1,8 +1,9 @@
 //! `bench read`: scans from the start, tails new appends, or polls the end of the log.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use quipu_client::{
@@ -14,7 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 use super::append::payload_name;
-use super::load::{Amount, Load, fill, lock};
+use super::load::{Amount, Load, fill};
 use super::meter::{Meter, Window};
 use super::payload::{Payload, STAMP_BYTES, due_of};
 use super::report::{Report, Run};
@@ -124,7 +125,7 @@ impl Reading<'_> {
 
     async fn fill(&self, records: u64) -> anyhow::Result<()> {
         let partitions = self.client.partition_count(&self.topic.name).await?;
-        fill(&self.client, (&self.topic.name, partitions), self.payload, records).await
+        fill(&self.client, &self.topic.name, partitions, self.payload, records).await
     }
 
     /// How many records the topic holds.
@@ -156,7 +157,7 @@ impl Reading<'_> {
         let (cost, ()) = tokio::try_join!(cost_within(self.stage, window), all(readers))?;
         let mut run = Run::default();
         let per_s = {
-            let mut meter = lock(&meter);
+            let mut meter = meter.lock();
             run.set_reads(&mut meter);
             meter.records as f64 / window.length().as_secs_f64()
         };
@@ -171,8 +172,8 @@ impl Reading<'_> {
         }
         let window = self.window();
         let origin = Instant::now();
-        let (appended, read) =
-            (Arc::new(Mutex::new(Meter::new(window))), Arc::new(Mutex::new(Meter::new(window))));
+        let appended = Arc::new(Mutex::new(Meter::new(window)));
+        let read = Arc::new(Mutex::new(Meter::new(window)));
         let (total, total_known) = watch::channel(None);
         let mut readers = JoinSet::new();
         for consumer in consumers {
@@ -189,14 +190,14 @@ impl Reading<'_> {
         };
         let loading = async {
             load.run(std::slice::from_ref(&self.client), &appended).await?;
-            total.send_replace(Some(lock(&appended).acked));
+            total.send_replace(Some(appended.lock().acked));
             anyhow::Ok(())
         };
         let ((), cost, ()) =
             tokio::try_join!(loading, cost_within(self.stage, window), all(readers))?;
         let mut run = Run::default();
-        let mut read = lock(&read);
-        let appended = lock(&appended);
+        let mut read = read.lock();
+        let appended = appended.lock();
         for error in &appended.failures {
             run.failed(error.to_string(), error.outcome());
         }
@@ -227,7 +228,7 @@ impl Reading<'_> {
         }
         let (cost, ()) = tokio::try_join!(cost_within(self.stage, window), all(readers))?;
         let mut run = Run::default();
-        let mut meter = lock(&meter);
+        let mut meter = meter.lock();
         let per_s = meter.records as f64 / window.length().as_secs_f64();
         run.set(figure::READS_PER_S, per_s);
         run.set_latencies(&meter.latencies);
@@ -254,7 +255,7 @@ async fn scan_again_and_again(
     count: u64,
     meter: SharedMeter,
 ) -> anyhow::Result<()> {
-    let end = lock(&meter).window().end;
+    let end = meter.lock().window().end;
     let assigned: Vec<_> = consumer
         .assignment()
         .iter()
@@ -268,7 +269,7 @@ async fn scan_again_and_again(
             let bytes = records.iter().map(|record| value_bytes(record.value.as_ref()));
             let bytes = bytes.map(u64::from).sum();
             seen += u64::try_from(records.len())?;
-            lock(&meter).read(Instant::now(), u64::try_from(records.len())?, bytes);
+            meter.lock().read(Instant::now(), u64::try_from(records.len())?, bytes);
         }
         consumer.assign(assigned.clone()).await?;
     }
@@ -299,7 +300,7 @@ async fn follow(
                 let Ok(next) = next else { bail!("a reader has not seen every record appended") };
                 let records = next.context("nothing is assigned")??;
                 let at = Instant::now();
-                let mut meter = lock(&meter);
+                let mut meter = meter.lock();
                 for record in records {
                     let value = record.value.unwrap_or_default();
                     if let Some(due) = due_of(&value, origin) {
@@ -325,7 +326,7 @@ struct Asking {
 impl Asking {
     /// Fetches at the end of the partition, one fetch after the other, until the window ends.
     async fn again_and_again(&self, from: u64, meter: &Mutex<Meter>) -> anyhow::Result<()> {
-        let end = lock(meter).window().end;
+        let end = meter.lock().window().end;
         let mut next = from;
         loop {
             let asked_at = Instant::now();
@@ -335,7 +336,7 @@ impl Asking {
             let options = FetchOptions { level: self.level, ..FetchOptions::default() };
             let fetched = self.client.fetch(&self.topic, self.partition, next, options).await?;
             next = fetched.next_offset;
-            lock(meter).acked(asked_at, Instant::now(), 0);
+            meter.lock().acked(asked_at, Instant::now(), 0);
         }
     }
 }

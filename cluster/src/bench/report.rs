@@ -189,10 +189,7 @@ impl Report {
         if self.runs.iter().any(|run| run.any_unknown) {
             return Err(Failure::ReportedUnknown.into());
         }
-        match self.runs.iter().all(|run| run.failures.is_empty()) {
-            true => Ok(()),
-            false => Err(Failure::Reported.into()),
-        }
+        if self.runs.iter().all(|run| run.failures.is_empty()) { Ok(()) } else { Err(Failure::Reported.into()) }
     }
 
     fn figures(&self) -> impl Iterator<Item = (Figure, Option<Spread>)> + '_ {
@@ -220,10 +217,7 @@ impl Report {
     fn to_table(&self) -> String {
         let is_repeated = self.runs.len() > 1;
         let mut columns = vec![Column::Text("figure")];
-        match is_repeated {
-            true => columns.extend(["median", "min", "max"].map(Column::Number)),
-            false => columns.push(Column::Number("value")),
-        }
+        if is_repeated { columns.extend(["median", "min", "max"].map(Column::Number)); } else { columns.push(Column::Number("value")); }
         let rows = self.figures().map(|(figure, spread)| {
             let shown = |of: fn(&Spread) -> f64| {
                 spread.as_ref().map_or_else(|| NONE.to_owned(), |spread| number(of(spread)))

@@ -186,10 +186,7 @@ impl Stage {
     pub(super) async fn stop(&mut self, node_id: u64) -> anyhow::Result<()> {
         let process = self.process(node_id)?;
         process.signal(Signal::TERM)?;
-        match process.wait_down(STOP_TIMEOUT).await {
-            true => Ok(()),
-            false => bail!("node {node_id} does not stop within {} s", STOP_TIMEOUT.as_secs()),
-        }
+        if process.wait_down(STOP_TIMEOUT).await { Ok(()) } else { bail!("node {node_id} does not stop within {} s", STOP_TIMEOUT.as_secs()) }
     }
 
     /// Starts a new, empty node that joins the cluster.

@@ -103,7 +103,8 @@ async fn collect(
                 None => return Ok(()),
             },
             Some((partition, due, result)) = waiting.next(), if !waiting.is_empty() => {
-                let (partition, waited) = (usize::try_from(partition)?, due.elapsed());
+                let partition = usize::try_from(partition)?;
+                let waited = due.elapsed();
                 each(Ended { partition, waited, result: result.map(drop) })?;
             }
         }

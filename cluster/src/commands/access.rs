@@ -64,7 +64,8 @@ pub(super) async fn token(global: &GlobalArgs, command: TokenCommand) -> anyhow:
         TokenCommand::Add { name, days } => {
             let (token, secret) =
                 access.create_token(&name, Duration::from_hours(24) * days).await?;
-            let (id, ends) = (&token.id, end_of(&token));
+            let id = &token.id;
+            let ends = end_of(&token);
             if is_json(global) {
                 return print_json(
                     &json!({ "id": id, "user": name, "ends": ends, "token": secret.expose() }),
@@ -97,13 +98,15 @@ pub(super) async fn acl(global: &GlobalArgs, command: AclCommand) -> anyhow::Res
             access.change(Changes { add_rules: shown.clone(), ..Changes::default() }).await?;
             // Ignore a failed lookup: the rules were added, and may now deny this caller the
             // tables.
-            let (name, tables) = (&args.name, access.tables().await);
+            let name = &args.name;
+            let tables = access.tables().await;
             if name != "*" && tables.is_ok_and(|tables| tables.users.iter().all(|user| user.name != *name)) {
                 note(&format!("there is no user {name}; the rules apply only once it is added"));
             }
         }
         AclCommand::Rm(args) => {
-            let (there, named) = (access.tables().await?.rules, rules(&args)?);
+            let there = access.tables().await?.rules;
+            let named = rules(&args)?;
             let count = named.iter().filter(|rule| there.contains(rule)).count();
             ensure!(count > 0, "there is no such rule; see `quipu acl ls`");
             let what = format!("removed {count} of {} rules", named.len());
@@ -111,7 +114,8 @@ pub(super) async fn acl(global: &GlobalArgs, command: AclCommand) -> anyhow::Res
             return done(global, &what);
         }
         AclCommand::Why(args) => {
-            let (mut rows, mut all) = (Vec::new(), true);
+            let mut rows = Vec::new();
+            let mut all = true;
             for rule in rules(&args)? {
                 let it = access.explain(rule.clone()).await?;
                 rows.push([
@@ -177,7 +181,8 @@ pub(super) fn certificate(global: &GlobalArgs, args: CertificateArgs) -> anyhow:
 }
 
 fn rules(args: &RuleArgs) -> anyhow::Result<Vec<Rule>> {
-    let (user, on) = (&args.name, Vec::from_iter(args.resources.iter().map(String::as_str)));
+    let user = &args.name;
+    let on = Vec::from_iter(args.resources.iter().map(String::as_str));
     let rules = match (&*args.operation.to_lowercase(), on.is_empty()) {
         ("admin", true) => Role::Admin.rules(user, &[]),
         ("operator", true) => Role::Operator.rules(user, &[]),

@@ -129,9 +129,7 @@ impl Records<'_> {
         }
         Ok(None)
     }
-}
 
-impl Records<'_> {
     /// Warns of likely mistakes: empty input from a failed export, or blank lines left by an
     /// editor.
     fn note_blanks(&self) {
@@ -261,7 +259,8 @@ async fn send_all(
         let restored = placement.as_mut().zip(exported);
         let restored = restored.and_then(|(to, exported)| to.partition_of(&record, exported));
         let AppendRecord { key, value, headers, timestamp_ms } = record;
-        let (topic, partition) = (topic.clone(), partition.or(restored));
+        let topic = topic.clone();
+        let partition = partition.or(restored);
         let record = ProduceRecord { topic, partition, key, value, headers, timestamp_ms };
         let at = Instant::now();
         let delivery = tokio::select! {

@@ -59,7 +59,7 @@ pub(super) async fn apply(global: &mut GlobalArgs) -> anyhow::Result<()> {
     if own.user.is_none() && own.token_file.is_none() && own.tls_certificate.is_none() {
         *own = login;
     }
-    (own.tls_authority, global.nodes) = (tls_authority, nodes);
+    own.tls_authority = tls_authority; global.nodes = nodes;
     Ok(())
 }
 
@@ -67,7 +67,8 @@ async fn add(global: &GlobalArgs, name: &str) -> anyhow::Result<()> {
     if global.nodes.is_empty() {
         return usage("a context needs --nodes");
     }
-    let (mut login, kept) = (global.login.clone(), file(name, "secret")?);
+    let mut login = global.login.clone();
+    let kept = file(name, "secret")?;
     let secret = login::secret(&login).await?;
     let LoginArgs { tls_authority, tls_certificate, tls_key, user, password_file, token_file } =
         &mut login;

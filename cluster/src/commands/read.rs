@@ -252,7 +252,8 @@ impl Reader {
                 Err(ReadError::OffsetOutOfRange { log_start_offset, .. })
                     if self.on_gap == OnGap::Start && log_start_offset > next =>
                 {
-                    let (topic, partition) = (&self.topic, self.partition);
+                    let topic = &self.topic;
+                    let partition = self.partition;
                     note(&format!(
                         "{topic}/{partition}: missed {} records, which retention has deleted; \
                          continuing at offset {log_start_offset}",
@@ -295,7 +296,9 @@ impl Reader {
     /// Handles a corrupt batch at `offset`: returns the offset after it with `--skip-malformed`,
     /// and otherwise fails.
     async fn behind_malformed(&self, offset: u64, error: ReadError) -> anyhow::Result<u64> {
-        let (topic, partition, options) = (&self.topic, self.partition, self.options.clone());
+        let topic = &self.topic;
+let partition = self.partition;
+let options = self.options.clone();
         let end = self.client.malformed_batch_end(topic, partition, offset, options).await?;
         let Some(end) = end else { bail!("{topic}/{partition}: {error}") };
         if !self.skip_malformed {

@@ -31,9 +31,11 @@ pub(super) async fn state(global: &GlobalArgs, args: StateArgs) -> anyhow::Resul
 }
 
 pub(super) async fn history(global: &GlobalArgs, args: SpanArgs) -> anyhow::Result<()> {
-    let (mut rows, mut printed) = (Vec::new(), Ok(()));
+    let mut rows = Vec::new();
+    let mut printed = Ok(());
     let each = |event: &VersionedRecord, changes: Vec<Change<'_>>| {
-        let (version, event) = (event.version, Brief::of(&event.record));
+        let version = event.version;
+        let event = Brief::of(&event.record);
         if !is_json(global) {
             let fields = Vec::from_iter(changes.iter().map(field)).join(", ");
             let [kind, id] = [&event.kind, &event.id].map(|text| cell(text.as_ref()));
@@ -113,7 +115,8 @@ async fn read_fold(file: &Path) -> anyhow::Result<Fold> {
 }
 
 fn check_reached(loaded: &Loaded<Folded>, at: Moment, args: &FoldArgs) -> anyhow::Result<()> {
-    let (FoldArgs { topic, key, .. }, version) = (args, loaded.version);
+    let FoldArgs { topic, key, .. } = args;
+    let version = loaded.version;
     match at {
         Moment::Now => ensure!(version > 0, "{topic} has no events with the key {key:?}"),
         Moment::Version(wanted) => {

@@ -30,7 +30,8 @@ pub(super) async fn trace(global: &GlobalArgs, args: TraceArgs) -> anyhow::Resul
     if args.mermaid && is_json(global) {
         return usage("use either --mermaid or -o, not both");
     }
-    let (events, id) = (events(global, &args.search).await?, &args.search.id);
+    let events = events(global, &args.search).await?;
+    let id = &args.search.id;
     let count_max = usize::try_from(args.count)?;
     let mut trace = events.trace(id.clone(), count_max).await?;
     ensure!(args.follow || !trace.records().is_empty(), not_found(&events, &args.search));
@@ -58,19 +59,13 @@ async fn print_more(global: &GlobalArgs, trace: &mut Trace) -> anyhow::Result<()
     }
     Story::of(&trace.records()[known..]).events().try_for_each(|event| {
         let cause = cell(event.causationid.as_ref());
-        match is_json(global) {
-            true => print_json(event),
-            false => print_line(&format!("+ {}  caused by {cause}", cells(event).join("  "))),
-        }
+        if is_json(global) { print_json(event) } else { print_line(&format!("+ {}  caused by {cause}", cells(event).join("  "))) }
     })
 }
 
 async fn events(global: &GlobalArgs, args: &SearchArgs) -> anyhow::Result<Events> {
     let client = connect(global).await?;
-    let events = match args.topics.is_empty() {
-        true => client.events().await?,
-        false => client.events_in(&args.topics).await?,
-    };
+    let events = if args.topics.is_empty() { client.events().await? } else { client.events_in(&args.topics).await? };
     let advice = "use `quipu topic set TOPIC events=indexed`";
     ensure!(!events.partitions().is_empty(), "no topic indexes its events; {advice}");
     Ok(events)

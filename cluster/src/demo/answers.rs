@@ -41,7 +41,7 @@ pub(super) async fn replicas(
         let in_partition = history.read.iter().filter(|found| found.partition == partition);
         let Some(end) = in_partition.map(|found| found.offset + 1).max() else { continue };
         for node in &history.nodes {
-            answers.push(replica(client, (*node, partition), end, deadline).await);
+            answers.push(replica(client, *node, partition, end, deadline).await);
         }
     }
     Ok(answers)
@@ -49,7 +49,7 @@ pub(super) async fn replicas(
 
 async fn replica(
     client: &Client,
-    (node, partition): (u64, u32),
+    node: u64, partition: u32,
     end: u64,
     deadline: Instant,
 ) -> ReplicaAnswer {

@@ -5,9 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Stdio;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use anyhow::Context as _;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::{Child, ChildStdout, Command};
@@ -78,7 +79,7 @@ impl DemoGroup {
     /// printed a record.
     pub(super) async fn kill_one(
         &mut self,
-        (started, duration): (Instant, Duration),
+        started: Instant, duration: Duration,
         progress: &Progress,
     ) -> anyhow::Result<()> {
         sleep_until(started + duration * KILL_AT / 100).await;
@@ -91,8 +92,8 @@ impl DemoGroup {
         let child = self.members.get_mut(number - 1).context("members are numbered from 1")?;
         child.kill().await.context("can't kill a consumer")?;
         self.killed = Some(number);
-        let had = self.had(number);
-        progress.say(&format!("killed consumer {number} (SIGKILL), which was reading {had}"));
+        let partitions = self.partitions_of(number);
+        progress.say(&format!("killed consumer {number} (SIGKILL), which was reading {partitions}"));
         Ok(())
     }
 
@@ -118,7 +119,7 @@ impl DemoGroup {
     }
 
     /// Describes the partitions whose latest record `member` printed.
-    fn had(&self, member: usize) -> String {
+    fn partitions_of(&self, member: usize) -> String {
         let reads = self.printed.reads();
         let last: BTreeMap<u32, usize> =
             reads.iter().map(|read| (read.partition, read.member)).collect();
@@ -149,7 +150,7 @@ impl Printed {
     }
 
     fn reads(&self) -> MutexGuard<'_, Vec<GroupRead>> {
-        self.reads.lock().unwrap_or_else(PoisonError::into_inner)
+        self.reads.lock()
     }
 }
 

@@ -3,9 +3,10 @@
 
 use std::io::{IsTerminal as _, stderr};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use indicatif::ProgressBar;
 use tokio::time::Instant;
 
@@ -52,7 +53,7 @@ impl Progress {
 
     /// Sets the text about the partitions' leaders.
     pub(super) fn leader(&self, what: String) {
-        *self.0.leader.lock().expect("no panic while the lock is held") = what;
+        *self.0.leader.lock() = what;
     }
 
     /// Prints a permanent line with the elapsed time.
@@ -69,7 +70,7 @@ impl Progress {
     /// Redraws the status line on a terminal; elsewhere prints it only if `is_line` is set. The p99
     /// covers the records acknowledged since the last call with `is_line`.
     pub(super) fn show(&self, is_line: bool) {
-        let leader = self.0.leader.lock().expect("no panic while the lock is held").clone();
+        let leader = self.0.leader.lock().clone();
         let mut latencies = self.latencies();
         let line = format!(
             "acked {} of {}, read {}, {leader}, p99 {} ms",
@@ -94,7 +95,7 @@ impl Progress {
         self.0.bar.finish_and_clear();
     }
 
-    fn latencies(&self) -> std::sync::MutexGuard<'_, Latencies> {
-        self.0.latencies.lock().expect("no panic while the lock is held")
+    fn latencies(&self) -> MutexGuard<'_, Latencies> {
+        self.0.latencies.lock()
     }
 }

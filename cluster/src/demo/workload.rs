@@ -1,9 +1,10 @@
 //! Appends and consumes the events while a node is killed and restarted, and records the history.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use anyhow::Context as _;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -94,9 +95,9 @@ impl Workload {
         let showing = AbortOnDrop(tokio::spawn(show(self.client.clone(), self.progress.clone())));
 
         let (chosen, victim) = oneshot::channel();
-        let send = self.send_all(&schedule, started, queue, (chosen, &trigger));
-        let breaking = break_a_node(nodes, &schedule, started, (victim, &trigger), &self.progress);
-        let thinning = group.kill_one((started, self.duration), &self.progress);
+        let send = self.send_all(&schedule, started, queue, chosen, &trigger);
+        let breaking = break_a_node(nodes, &schedule, started, victim, &trigger, &self.progress);
+        let thinning = group.kill_one(started, self.duration, &self.progress);
         let ((), kill, ()) = tokio::try_join!(send, breaking, thinning)?;
         let outcomes = collecting.await.context("collecting panicked")?;
 
@@ -113,7 +114,7 @@ impl Workload {
             .iter()
             .zip(outcomes)
             .map(|(event, outcome)| Sent { content: content::of_event(event), outcome });
-        let consumed = std::mem::take(&mut *consumed.lock().expect("no panic with the lock"));
+        let consumed = std::mem::take(&mut *consumed.lock());
         let sent = sent.collect();
         Ok(History { sent, consumed, group, kill: Some(kill), ..History::default() })
     }
@@ -136,7 +137,7 @@ impl Workload {
         schedule: &Schedule,
         started: Instant,
         queue: mpsc::Sender<Waiting>,
-        (chosen, trigger): (oneshot::Sender<Victim>, &Trigger),
+        chosen: oneshot::Sender<Victim>, trigger: &Trigger,
     ) -> anyhow::Result<()> {
         let producer: Producer = self.client.producer(ProducerConfig {
             batch_bytes: BATCH_BYTES,
@@ -189,7 +190,7 @@ async fn break_a_node(
     nodes: &mut DemoNodes,
     schedule: &Schedule,
     started: Instant,
-    (victim, trigger): (oneshot::Receiver<Victim>, &Trigger),
+    victim: oneshot::Receiver<Victim>, trigger: &Trigger,
     progress: &Progress,
 ) -> anyhow::Result<Kill> {
     let Victim { node, led } = victim.await.context("no node was chosen")?;
@@ -291,7 +292,7 @@ async fn consume(
             Ok(records) => {
                 progress.read(records.len());
                 let found = records.iter().map(content::of_record);
-                consumed.lock().expect("no panic with the lock").extend(found);
+                consumed.lock().extend(found);
             }
             // The consumer keeps retrying; the verdict shows whether it missed records.
             Err(ConsumeError::Read { stopped: false, .. }) => {}

@@ -33,7 +33,8 @@ impl Placement {
     /// Returns a warning if the export seems to come from a topic with another partition count. New
     /// records of a key could then go to a different partition than the restored ones.
     pub(crate) fn mismatch(&self) -> Option<String> {
-        let (last, count) = (self.exported_last?, self.partition_count);
+        let last = self.exported_last?;
+        let count = self.partition_count;
         if self.has_key_index {
             return None;
         }

@@ -12,7 +12,8 @@ const BYTES_MAX: usize = 1 << 20;
 pub(crate) async fn read(path: &Path) -> anyhow::Result<String> {
     let read = async {
         let file = tokio::io::BufReader::new(tokio::fs::File::open(path).await?);
-        let (mut source, mut bytes) = (Source::new(file, Reading::Text), Vec::new());
+        let mut source = Source::new(file, Reading::Text);
+        let mut bytes = Vec::new();
         while let more @ [_, ..] = source.available().await.map_err(anyhow::Error::msg)? {
             let count = more.len();
             bytes.extend_from_slice(more);

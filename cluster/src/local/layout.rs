@@ -84,7 +84,8 @@ impl Layout {
     /// Adds a node with the next id, and returns that id.
     pub(crate) fn add(&mut self, ports: &NodePorts) -> u64 {
         let node_id = self.nodes.iter().map(|node| node.node_id).max().unwrap_or(0) + 1;
-        let (listen_port, http_port) = (ports.listen, ports.http);
+        let listen_port = ports.listen;
+        let http_port = ports.http;
         self.nodes.push(LocalNode {
             node_id,
             listen_port,

@@ -24,8 +24,8 @@ pub(crate) struct Brief {
 impl Brief {
     pub(crate) fn of(record: &ConsumedRecord) -> Brief {
         let text = |bytes: Option<&[u8]>| bytes.map(|bytes| String::from_utf8_lossy(bytes).into_owned());
-        let (envelope, time) =
-            (record.envelope(), Timestamp::from_millisecond(record.timestamp_ms));
+        let envelope = record.envelope();
+        let time = Timestamp::from_millisecond(record.timestamp_ms);
         Brief {
             id: text(envelope.id),
             kind: text(record.header(names::TYPE)),

@@ -29,14 +29,16 @@ impl Story {
         let ids = records.iter().enumerate().rev();
         let ids: BTreeMap<_, _> =
             ids.filter_map(|(at, record)| Some((record.envelope().id?, at))).collect();
-        let (mut effects, mut roots) = (vec![Vec::new(); records.len()], Vec::new());
+        let mut effects = vec![Vec::new(); records.len()];
+        let mut roots = Vec::new();
         for (at, record) in records.iter().enumerate() {
             match record.envelope().cause.and_then(|id| ids.get(id)) {
                 Some(cause) => effects[*cause].push(at),
                 None => roots.push(at),
             }
         }
-        let (mut lines, mut is_drawn) = (Vec::new(), vec![false; records.len()]);
+        let mut lines = Vec::new();
+        let mut is_drawn = vec![false; records.len()];
         // Events in a causal cycle have no root, so afterwards try every event as one.
         for root in roots.into_iter().chain(0..records.len()) {
             let mut open = vec![(root, None, String::new(), String::new())];
@@ -82,10 +84,7 @@ impl Story {
     }
 
     pub(crate) fn mermaid(&self, id: &str) -> String {
-        let plain = |c: char| match c.is_alphanumeric() || " ./-".contains(c) {
-            true => c.to_string(),
-            false => format!("#{};", u32::from(c)),
-        };
+        let plain = |c: char| if c.is_alphanumeric() || " ./-".contains(c) { c.to_string() } else { format!("#{};", u32::from(c)) };
         let mut text = "flowchart TD\n".to_owned();
         for (at, Line { event, cause, .. }) in self.0.iter().enumerate() {
             let label = cells(event).into_iter().map(|text| text.chars().map(plain).collect());

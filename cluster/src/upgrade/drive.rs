@@ -117,10 +117,7 @@ impl Driver {
                     goal.version
                 ));
             }
-            match verdict.reasons.is_empty() {
-                true => Ok(verdict.notes),
-                false => Err(verdict.reasons),
-            }
+            if verdict.reasons.is_empty() { Ok(verdict.notes) } else { Err(verdict.reasons) }
         })
         .await
         .with_context(|| format!("node {node_id} may not be stopped now"))
@@ -134,10 +131,7 @@ impl Driver {
             if runs != goal.version {
                 reasons.push(format!("node {node_id} runs {runs}, not {}", goal.version));
             }
-            match reasons.is_empty() {
-                true => Ok(()),
-                false => Err(reasons),
-            }
+            if reasons.is_empty() { Ok(()) } else { Err(reasons) }
         })
         .await
         .with_context(|| format!("node {node_id} runs the other version, but is not healthy"))
@@ -180,10 +174,7 @@ impl Driver {
     }
 
     fn tell(&self, what: &str) -> anyhow::Result<()> {
-        match self.tells {
-            true => print_line(what),
-            false => Ok(()),
-        }
+        if self.tells { print_line(what) } else { Ok(()) }
     }
 }
 
@@ -209,10 +200,7 @@ async fn stop(process: &ProcessId) -> anyhow::Result<()> {
     if process.state() == ProcessState::Paused {
         process.signal(Signal::CONT)?;
     }
-    match process.wait_down(STOP_WITHIN).await {
-        true => Ok(()),
-        false => bail!("it has not stopped after {} s", STOP_WITHIN.as_secs()),
-    }
+    if process.wait_down(STOP_WITHIN).await { Ok(()) } else { bail!("it has not stopped after {} s", STOP_WITHIN.as_secs()) }
 }
 
 async fn run_command(
@@ -225,10 +213,7 @@ async fn run_command(
     let mut command = tokio::process::Command::new("sh");
     command.args(["-c", &text]).stdin(Stdio::null());
     let status = command.status().await.with_context(|| format!("can't run {text:?}"))?;
-    match status.success() {
-        true => Ok(()),
-        false => bail!("{text:?} ({:?}) ended with {status}", progress.direction),
-    }
+    if status.success() { Ok(()) } else { bail!("{text:?} ({:?}) ended with {status}", progress.direction) }
 }
 
 /// Substitutes `{host}`, `{node}`, `{address}`, `{binary}` and `{version}`.

@@ -46,7 +46,8 @@ impl Look {
         let asked =
             addresses.iter().map(|(label, address)| async { (*label, ask(address, login).await) });
         let answers = futures::future::join_all(asked).await;
-        let (mut nodes, mut blind) = (BTreeMap::new(), Vec::new());
+        let mut nodes = BTreeMap::new();
+        let mut blind = Vec::new();
         for (label, answer) in answers {
             let known = cluster.nodes.iter().find(|node| node.node_id == label);
             let version = known.map_or_else(String::new, |node| node.version.clone());
@@ -60,15 +61,12 @@ impl Look {
             };
             nodes.insert(label, report);
         }
-        let (groups, told) = match blind.is_empty() {
-            true => (health.groups, admin.describe_nodes(&[]).await?),
-            false => {
+        let (groups, told) = if blind.is_empty() { (health.groups, admin.describe_nodes(&[]).await?) } else { 
                 look_for(&admin, &blind, &mut nodes).await?;
                 let led: usize = nodes.values().flatten().map(|report| report.led.len()).sum();
                 let led = u32::try_from(led).unwrap_or(u32::MAX);
                 (led.saturating_add(health.leaderless_groups), Vec::new())
-            }
-        };
+             };
         let told = told.into_iter().map(|node| (node.node_id, node)).collect();
         let features = features(&cluster.nodes, login).await?;
         let facts = Facts { nodes, groups, told };
@@ -90,10 +88,7 @@ async fn features(
             Err(error) => is_first |= error.code() == Code::Server(ErrorCode::NotSupported),
         }
     }
-    match is_first {
-        true => Ok(Features { level: 1, level_common: Some(1), nodes: Vec::new() }),
-        false => bail!("no node answers with the finalized feature level"),
-    }
+    if is_first { Ok(Features { level: 1, level_common: Some(1), nodes: Vec::new() }) } else { bail!("no node answers with the finalized feature level") }
 }
 
 /// The result of requesting a node report.

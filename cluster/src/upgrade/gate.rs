@@ -66,7 +66,8 @@ impl Facts {
     /// Computes from the leaders' reports which groups would lose their majority without `node`,
     /// and which have their only replica on it.
     fn counted(&self, node: u64) -> (Option<String>, Option<String>) {
-        let (mut short, mut single) = (Vec::new(), Vec::new());
+        let mut short = Vec::new();
+        let mut single = Vec::new();
         for group in self.led() {
             let is_on = group.voters.iter().any(|voter| voter.node_id == node);
             if is_on && group.voters.len() == 1 {

@@ -135,7 +135,8 @@ impl Progress {
         let progress: Progress = serde_json::from_str(&text)
             .with_context(|| format!("{} is damaged", path.display()))?;
         if progress.version != VERSION {
-            let (path, found) = (path.display(), progress.version);
+            let path = path.display();
+            let found = progress.version;
             bail!("{path} has version {found}, this quipu knows {VERSION}");
         }
         Ok(Some(progress))

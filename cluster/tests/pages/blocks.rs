@@ -41,11 +41,7 @@ pub(crate) fn pages() -> Vec<String> {
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(root().join(&folder)).expect("a folder of pages").flatten() {
             let path = format!("{folder}/{}", entry.file_name().to_string_lossy());
-            match entry.path().is_dir() {
-                true => folders.push(path),
-                false if path.ends_with(".md") => pages.push(path),
-                false => {}
-            }
+            if entry.path().is_dir() { folders.push(path); } else if path.ends_with(".md") { pages.push(path); }
         }
     }
     pages[2..].sort();
@@ -113,10 +109,7 @@ impl Block {
     pub(crate) fn commands(&self) -> Vec<Vec<String>> {
         let scripts = self.steps().into_iter().map(|step| step.command.replace("\\\n", " "));
         // A quote may span lines; then the script is parsed as a whole.
-        let lines = scripts.flat_map(|script| match script.lines().all(is_whole) {
-            true => script.lines().map(str::to_owned).collect(),
-            false => vec![script],
-        });
+        let lines = scripts.flat_map(|script| if script.lines().all(is_whole) { script.lines().map(str::to_owned).collect() } else { vec![script] });
         lines.flat_map(|line| commands(&line)).collect()
     }
 }

@@ -93,9 +93,7 @@ impl Room {
         }
         Ok(())
     }
-}
 
-impl Room {
     /// Deletes all topics, so that the next page can create its own. All nodes run afterwards.
     pub(crate) fn delete_topics(&mut self) {
         if std::mem::take(&mut self.is_used) {
@@ -162,11 +160,7 @@ fn without_figures(text: &str) -> String {
         }
         let mut figureless = String::new();
         for c in word.chars() {
-            match c.is_ascii_digit() {
-                true if figureless.ends_with('0') => {}
-                true => figureless.push('0'),
-                false => figureless.push(c),
-            }
+            if !c.is_ascii_digit() { figureless.push(c); } else if !figureless.ends_with('0') { figureless.push('0'); }
         }
         figureless
     });

@@ -37,7 +37,8 @@ fn authority() -> (TempDir, Authority) {
 
 fn open(authority: &Authority, own: Files, peer: Option<Files>) -> Result<NodeKeyring, String> {
     let files = TlsFiles { authority: authority.file(), own: Some(own) };
-    let (hosts, node_subject) = (HOSTS.map(String::from).into(), "OU=quipu-nodes".to_owned());
+    let hosts = HOSTS.map(String::from).into();
+    let node_subject = "OU=quipu-nodes".to_owned();
     NodeKeyring::open(NodeTls { files, peer, hosts, node_subject }).map_err(|error| error.to_string())
 }
 
@@ -47,7 +48,8 @@ fn self_signed(authority: &Authority, name: &str, end_year: i32) -> Files {
     params.distinguished_name.push(DnType::CommonName, name);
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     params.not_after = rcgen::date_time_ymd(end_year, 1, 1);
-    let (key, files) = (KeyPair::generate().unwrap(), authority.files_of(name));
+    let key = KeyPair::generate().unwrap();
+    let files = authority.files_of(name);
     fs::write(&files.0, params.self_signed(&key).unwrap().pem()).unwrap();
     fs::write(&files.1, key.serialize_pem()).unwrap();
     files
@@ -72,7 +74,8 @@ fn issued(
 
 /// Does a TLS handshake, and returns the subject that the client sees or the client's error.
 async fn visit(node: &NodeKeyring, client: TlsFiles) -> Result<String, String> {
-    let ((near, far), client) = (tokio::io::duplex(1 << 16), Keyring::open(client).unwrap());
+    let (near, far) = tokio::io::duplex(1 << 16);
+    let client = Keyring::open(client).unwrap();
     let (accepted, connected) =
         tokio::join!(node.accept(far, Protocol::Grpc), client.connect(near, HOSTS[0]));
     let (mut stream, shown) = connected.map_err(|error| error.to_string())?;
@@ -84,10 +87,12 @@ async fn visit(node: &NodeKeyring, client: TlsFiles) -> Result<String, String> {
 
 #[test]
 fn a_refusal_names_the_file_the_cause_and_the_way_out() {
-    let ((_folder, ours), (_other, theirs)) = (authority(), authority());
+    let (_folder, ours) = authority();
+    let (_other, theirs) = authority();
     ours.issue("ann", &[], 90).unwrap();
     ours.issue("elsewhere", &["other.test".to_owned()], 90).unwrap();
-    let ((node, key), old) = (ours.files_of("node"), ours.files_of("old"));
+    let (node, key) = ours.files_of("node");
+    let old = ours.files_of("old");
     fs::write(&old.0, VERSION_1).unwrap();
     fs::write(&old.1, fs::read_to_string(&key).unwrap().replace("PRIVATE", "ENCRYPTED PRIVATE"))
         .unwrap();
@@ -130,8 +135,10 @@ async fn a_renewal_for_clients_is_refused_if_its_chain_is_broken() {
     let (_folder, authority) = authority();
     let files = self_signed(&authority, "public", 2100);
     let node = open(&authority, files.clone(), Some(authority.files_of("node"))).unwrap();
-    let (root, other) = (issued("root", 2100, None), issued("other", 2100, None));
-    let (good, namesake) = (issued("good", 2100, Some(&root.1)), issued("good", 2020, None));
+    let root = issued("root", 2100, None);
+    let other = issued("other", 2100, None);
+    let good = issued("good", 2100, Some(&root.1));
+    let namesake = issued("good", 2020, None);
     let ended = issued("ended", 2020, Some(&root.1));
     let lower = issued("lower", 2100, Some(&ended.1));
     for (issuer, chain, said) in [
@@ -143,7 +150,8 @@ async fn a_renewal_for_clients_is_refused_if_its_chain_is_broken() {
         (&good, vec![&namesake, &ended, &root, &good], None),
         (&root, vec![], None),
     ] {
-        let (before, (mut text, own)) = (node.in_use(), issued("web", 2100, Some(&issuer.1)));
+        let before = node.in_use();
+        let (mut text, own) = issued("web", 2100, Some(&issuer.1));
         text.extend(chain.iter().map(|link| link.0.as_str()));
         fs::write(&files.0, text).unwrap();
         fs::write(&files.1, own.key().serialize_pem()).unwrap();
@@ -159,7 +167,8 @@ async fn a_renewal_for_clients_is_refused_if_its_chain_is_broken() {
 
 #[tokio::test]
 async fn health_names_a_node_whose_new_certificate_another_does_not_trust() {
-    let ((cluster, owner), (_folder, new)) = (Cluster::start(2, "closed", &[]).await, authority());
+    let (cluster, owner) = Cluster::start(2, "closed", &[]).await;
+    let (_folder, new) = authority();
     let said = async || format!("{:?}", owner.admin().cluster_health().await.map(|health| health.findings));
     let [ours, theirs] =
         [cluster.authority.file(), new.file()].map(|path| fs::read_to_string(path).unwrap());
@@ -189,7 +198,8 @@ fn only_the_authority_that_signed_counts_in_a_bundle() {
 #[tokio::test]
 async fn clients_and_nodes_see_different_certificates_on_one_port() {
     let (_folder, authority) = authority();
-    let (public, peer) = (self_signed(&authority, "public", 2100), authority.files_of("node"));
+    let public = self_signed(&authority, "public", 2100);
+    let peer = authority.files_of("node");
     let node = open(&authority, public.clone(), Some(peer.clone())).unwrap();
     let trusting = |authority| TlsFiles { authority, own: None };
     assert_eq!(visit(&node, trusting(public.0.clone())).await.unwrap(), "CN=public");

@@ -45,7 +45,8 @@ impl Table {
     where
         R: Request<Response: std::fmt::Debug> + Default,
     {
-        let (name, mut request) = (std::any::type_name::<R>(), R::default());
+        let name = std::any::type_name::<R>();
+        let mut request = R::default();
         fill(&mut request);
         let ask = async |user| self.cluster.kafka(user).await.call(version, &request).await;
         assert!(Box::pin(ask(None)).await.is_err(), "{name} is served without a login");
@@ -60,7 +61,7 @@ impl Table {
 
     async fn records(&mut self) {
         self.row::<ProduceRequest>(9, "write topic:orders", |request| {
-            (request.acks, one(&mut request.topic_data).name) = (-1, topic());
+            request.acks = -1; one(&mut request.topic_data).name = topic();
             let mut batch = quipu_batch::BatchBuilder::new(quipu_batch::Compression::None, 1_000);
             batch.push(&quipu_batch::Record::default()).unwrap();
             one(&mut request.topic_data[0].partition_data).records = batch.build(None).ok();
@@ -83,19 +84,20 @@ impl Table {
     }
 
     async fn groups(&mut self) {
-        let (read, describe) = ("read group:g", "describe group:g");
+        let read = "read group:g";
+        let describe = "describe group:g";
         self.row::<FindCoordinatorRequest>(3, describe, |request| request.key = "g".into()).await;
         self.row::<JoinGroupRequest>(5, read, |request| request.group_id = group()).await;
         self.row::<SyncGroupRequest>(3, read, |request| {
-            (request.group_id, request.member_id) = (group(), "m".into())
+            request.group_id = group(); request.member_id = "m".into();
         })
         .await;
         self.row::<HeartbeatRequest>(3, read, |request| {
-            (request.group_id, request.member_id) = (group(), "m".into())
+            request.group_id = group(); request.member_id = "m".into();
         })
         .await;
         self.row::<LeaveGroupRequest>(2, read, |request| {
-            (request.group_id, request.member_id) = (group(), "m".into())
+            request.group_id = group(); request.member_id = "m".into();
         })
         .await;
         self.row::<OffsetCommitRequest>(7, MEMBER, |request| {
@@ -112,12 +114,12 @@ impl Table {
         self.row::<OffsetFetchRequest>(7, "describe group:g, describe topic:orders", |request| {
             request.group_id = group();
             let named = one(request.topics.insert(vec![]));
-            (named.name, named.partition_indexes) = (topic(), vec![0]);
+            named.name = topic(); named.partition_indexes = vec![0];
         })
         .await;
         self.row::<ConsumerGroupHeartbeatRequest>(1, MEMBER, |request| {
-            (request.group_id, request.member_id, request.rebalance_timeout_ms) = (group(), "m".into(), 60_000);
-            (request.subscribed_topic_names, request.topic_partitions) = (Some(vec![topic()]), Some(vec![]));
+            request.group_id = group(); request.member_id = "m".into(); request.rebalance_timeout_ms = 60_000;
+            request.subscribed_topic_names = Some(vec![topic()]); request.topic_partitions = Some(vec![]);
         })
         .await;
         self.row::<ConsumerGroupDescribeRequest>(1, describe, |request| request.group_ids.push(group()))
@@ -133,30 +135,32 @@ impl Table {
             () => {
                 |request| {
                     let of = one(&mut request.resources);
-                    (of.resource_type, of.resource_name) = (2, topic().0);
+                    of.resource_type = 2; of.resource_name = topic().0;
                 }
             };
         }
-        let (alter, delete) = ("alter-configs topic:orders", "delete topic:orders");
+        let alter = "alter-configs topic:orders";
+        let delete = "delete topic:orders";
         self.row::<DescribeConfigsRequest>(4, "describe-configs topic:orders", settings!()).await;
         self.row::<AlterConfigsRequest>(2, alter, settings!()).await;
         self.row::<IncrementalAlterConfigsRequest>(1, alter, settings!()).await;
         self.row::<CreatePartitionsRequest>(3, "alter topic:orders", |request| {
             let more = one(&mut request.topics);
-            (more.name, more.count, more.assignments) = (topic(), 4, None);
+            more.name = topic(); more.count = 4; more.assignments = None;
         })
         .await;
         self.row::<DeleteRecordsRequest>(2, delete, |request| partition!(request.topics, name)).await;
         self.row::<DeleteTopicsRequest>(5, delete, |request| request.topic_names.push(topic())).await;
         self.row::<CreateTopicsRequest>(7, "create topic:orders", |request| {
             let new = one(&mut request.topics);
-            (new.name, new.num_partitions, new.replication_factor) = (topic(), 1, 1);
+            new.name = topic(); new.num_partitions = 1; new.replication_factor = 1;
         })
         .await;
     }
 
     async fn cluster(&mut self) {
-        let (describe, alter) = ("describe cluster", "alter cluster");
+        let describe = "describe cluster";
+        let alter = "alter cluster";
         self.row::<DescribeClusterRequest>(1, "", |_| {}).await;
         self.row::<DescribeLogDirsRequest>(4, describe, |_| {}).await;
         self.row::<DescribeClientQuotasRequest>(1, describe, |_| {}).await;
@@ -168,7 +172,7 @@ impl Table {
         self.row::<ListTransactionsRequest>(2, "", |_| {}).await;
         self.row::<DescribeProducersRequest>(0, "read topic:orders", |request| {
             let of = one(&mut request.topics);
-            (of.name, of.partition_indexes) = (topic(), vec![0]);
+            of.name = topic(); of.partition_indexes = vec![0];
         })
         .await;
         self.row::<DescribeTopicPartitionsRequest>(0, "describe topic:orders", |request| {

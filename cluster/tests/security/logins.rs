@@ -15,7 +15,8 @@ use crate::nodes::{Cluster, PASSWORD, add_user, rules, until};
 async fn the_audit_has_what_people_did_and_no_output_has_a_secret() {
     let (cluster, owner) =
         Cluster::start(1, "closed", &[("QUIPUD_LOG_LEVEL", "trace,openraft=debug")]).await;
-    let (file, mut shown) = (|name| cluster.folder.path().join(name), String::new());
+    let file = |name| cluster.folder.path().join(name);
+    let mut shown = String::new();
     let utf16 = format!("\u{feff}{PASSWORD}\r\n\r\n");
     fs::write(file("password"), Vec::from_iter(utf16.encode_utf16().flat_map(u16::to_le_bytes)))
         .unwrap();
@@ -134,7 +135,8 @@ async fn a_revoked_user_is_out_on_every_node_while_the_leader_changes() {
     cluster.nodes.swap(usize::try_from(leader - 1).unwrap(), 2);
     let mut line = cluster.kafka(Some("ann")).await;
     line.call(4, &MetadataRequest::default()).await.unwrap();
-    let (remove_users, remove_tokens) = (vec!["ann".into()], vec![token.id]);
+    let remove_users = vec!["ann".into()];
+    let remove_tokens = vec![token.id];
     owner
         .access()
         .change(Changes { remove_users, remove_tokens, ..Changes::default() })

@@ -62,8 +62,8 @@ impl Cluster {
         step: &str,
         variables: &[(&'static str, &'static str)],
     ) -> (Cluster, Client) {
-        let (folder, ports) =
-            (tempfile::tempdir().unwrap(), local_nodes::ports::free((3 * count).into()).unwrap());
+        let folder = tempfile::tempdir().unwrap();
+        let ports = local_nodes::ports::free((3 * count).into()).unwrap();
         let nodes = Vec::from_iter(ports.chunks(3).map(|ports| {
             let [grpc, kafka, http] = [0, 1, 2].map(|index| format!("127.0.0.1:{}", ports[index]));
             Node { grpc, kafka, http, has_tls: false, process: None }
@@ -92,7 +92,8 @@ impl Cluster {
     }
 
     pub(crate) fn quipud(&self, place: usize, step: &str) -> Command {
-        let (Node { grpc, kafka, http, .. }, id) = (&self.nodes[place], place + 1);
+        let Node { grpc, kafka, http, .. } = &self.nodes[place];
+        let id = place + 1;
         let arguments = format!(
             "--node-id {id} --data-dir data-{id} --listen {grpc} --kafka-listen {kafka} \
              --http-listen {http} --security {step} --tls-authority tls/authority.pem \

@@ -44,14 +44,12 @@ async fn a_quota_holds_for_the_whole_cluster_without_errors() {
         producer.send(record).await.await.unwrap();
     });
     let reads = (0..3).map(async |partition| {
-        let (options, mut offset) = (
-            FetchOptions {
+        let options = FetchOptions {
                 node: Some(u64::from(partition) + 1),
                 max_bytes: 1,
                 ..Default::default()
-            },
-            0,
-        );
+            };
+        let mut offset = 0;
         while offset < 400 {
             offset =
                 ann.fetch("orders", partition, offset, options.clone()).await.unwrap().next_offset;

@@ -82,7 +82,8 @@ async fn a_loaded_cluster_is_closed_and_gets_new_certificates_with_no_failed_ope
 
 /// Rotates the CA: trust both, replace the certificates, then trust only the new one.
 async fn exchange_authority(cluster: &mut Cluster, old: &Authority) {
-    let (used, new) = (cluster.authority.clone(), Authority(old.0.with_file_name("new")));
+    let used = cluster.authority.clone();
+    let new = Authority(old.0.with_file_name("new"));
     let names = ["owner", "node-1", "node-2", "node-3"];
     let copy = |from: &Authority, to: &Authority| {
         fs::create_dir_all(&to.0).unwrap();
@@ -107,7 +108,8 @@ async fn exchange_authority(cluster: &mut Cluster, old: &Authority) {
 #[tokio::test]
 async fn events_and_users_are_stored_only_when_no_older_node_can_come_back() {
     let (mut cluster, client) = Cluster::start(3, "off", &[("QUIPU_ACT_AS", "0.2")]).await;
-    let (admin, indexed) = (client.admin(), [("events".to_owned(), "indexed".to_owned())]);
+    let admin = client.admin();
+    let indexed = [("events".to_owned(), "indexed".to_owned())];
     let unique =
         NewTopic { configs: [("ids".into(), "unique".into())].into(), ..NewTopic::new("once", 1) };
     let event = NewEvent::new("/test", "early").id("e-1").to("orders");

@@ -49,8 +49,9 @@ async fn a_session_goes_on_with_a_new_token(cluster: &Cluster, owner: &Client) {
     let token = async |user, hours| {
         owner.access().create_token(user, Duration::from_hours(hours)).await.unwrap()
     };
-    let (first, second, other) =
-        (token("ann", 1).await, token("ann", 2).await, token("bob", 1).await);
+    let first = token("ann", 1).await;
+    let second = token("ann", 2).await;
+    let other = token("bob", 1).await;
     let mut line = cluster.kafka(None).await;
     let lifetime_ms = bearer(&mut line, "", first.1.expose()).await.session_lifetime_ms;
     assert!((3_000_000..=3_600_000).contains(&lifetime_ms), "{lifetime_ms}");

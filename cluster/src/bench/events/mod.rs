@@ -36,7 +36,8 @@ const WAITS_MAX: u32 = 100;
 pub(super) async fn run(global: &GlobalArgs, args: &EventsBenchArgs) -> anyhow::Result<()> {
     let mut runs = Vec::new();
     for _ in 0..args.stage.repeat {
-        let (stage, mut run) = (Stage::open(global, &args.stage).await?, Run::default());
+        let stage = Stage::open(global, &args.stage).await?;
+        let mut run = Run::default();
         if !stage.is_own() {
             return usage("`bench events` starts nodes of its own; leave out --nodes and --dir");
         }
@@ -65,7 +66,8 @@ async fn states(client: &Client, count: u64, run: &mut Run) -> anyhow::Result<()
 
 /// Appends 1 KiB events at full speed, alternating between topics with and without an index.
 async fn appends(client: &Client, count: u64, run: &mut Run) -> anyhow::Result<()> {
-    let (mut shares, mut behind) = (Vec::new(), Duration::ZERO);
+    let mut shares = Vec::new();
+    let mut behind = Duration::ZERO;
     let orders = Orders { data_bytes: 1_024, ..Orders::new(count) };
     for turn in 0..TURNS {
         let mut seconds = [0.0; 2];
@@ -93,7 +95,8 @@ async fn searches(stage: &Stage, count: u64, run: &mut Run) -> anyhow::Result<()
     let client = stage.client().await?;
     create(&client, "orders", PARTITIONS, &[]).await?;
     Orders::new(count).append(&client, "orders").await?;
-    let (before, begun) = (stage.table_bytes()?, Instant::now());
+    let before = stage.table_bytes()?;
+    let begun = Instant::now();
     client.admin().alter_topic("orders", [(INDEXED.0.into(), INDEXED.1.into())]).await?;
     let events = indexed(&client, "orders").await?;
     run.set(figure::INDEXED_PER_S, count as f64 / begun.elapsed().as_secs_f64());
@@ -118,7 +121,7 @@ async fn create(
     partitions: u32,
     settings: &[(&str, &str)],
 ) -> anyhow::Result<()> {
-    let configs = settings.iter().map(|setting| (setting.0.to_owned(), setting.1.to_owned())).collect();
+    let configs = settings.iter().map(|&(key, value)| (key.to_owned(), value.to_owned())).collect();
     client.admin().create_topic(NewTopic { configs, ..NewTopic::new(name, partitions) }).await?;
     // The first read waits for a leader election, which must not be part of a measurement.
     client.list_offsets(name, 0, quipu_client::Position::Latest).await?;
@@ -129,9 +132,10 @@ async fn create(
 async fn indexed(client: &Client, topic: &str) -> anyhow::Result<Events> {
     let events = client.events_in(&[topic]).await?;
     let nodes = client.admin().describe_cluster().await?.nodes;
-    let replicas = events.partitions().iter().flat_map(|partition| nodes.iter().map(move |at| (partition, at)));
+    let replicas = events.partitions().iter().flat_map(|partition| nodes.iter().map(move |node| (partition, node)));
     let waits = replicas.map(async |(place, node)| {
-        let (node, max_wait) = (Some(node.node_id), Duration::from_secs(10));
+        let node = Some(node.node_id);
+        let max_wait = Duration::from_secs(10);
         let options = quipu_client::FindOptions { node, max_wait, ..Default::default() };
         for _ in 0..WAITS_MAX {
             let found = client.find(place, &[], &options).await?;

@@ -32,7 +32,8 @@ impl Orders {
     /// Appends all events and returns the time until the last acknowledgement.
     pub(super) async fn append(self, client: &Client, topic: &str) -> anyhow::Result<Duration> {
         let values = Vec::from_iter((0..100).map(|amount| self.data(amount)));
-        let (producer, begun) = (client.producer(ProducerConfig::default())?, Instant::now());
+        let producer = client.producer(ProducerConfig::default())?;
+        let begun = Instant::now();
         let mut unanswered = VecDeque::new();
         for (number, value) in (0..self.count).zip(values.iter().cycle()) {
             let key = (number % self.keys).to_string();

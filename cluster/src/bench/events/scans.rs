@@ -24,7 +24,8 @@ enum By<'a> {
 pub(super) async fn measure(client: &Client, count: u64, run: &mut Run) -> anyhow::Result<()> {
     super::create(client, TOPIC, 1, &[]).await?;
     Orders::new(count).append(client, TOPIC).await?;
-    let (header, data) = (Filter::new("type == 'order.paid'")?, Filter::new("data.amount > 98")?);
+    let header = Filter::new("type == 'order.paid'")?;
+    let data = Filter::new("data.amount > 98")?;
     for (figure, by, wanted) in [
         (figure::RECORDS_PER_S, By::Nobody, count),
         (figure::HEADER_FILTER_PER_S, By::Node(&header), count / 100),
@@ -50,12 +51,13 @@ async fn scan(client: &Client, end: u64, by: By<'_>) -> anyhow::Result<u64> {
         let By::Client(filter) = by else { return true };
         filter.judge(&Event { partition: 0, record: record.view() }).is_ok_and(|verdict| verdict.is_wanted)
     };
-    let (mut offset, mut wanted) = (0, 0);
+    let mut offset = 0;
+    let mut wanted = 0;
     while offset < end {
         let options =
             FetchOptions { level: quipu_client::ReadLevel::Committed, ..Default::default() };
         let fetched = match by {
-            By::Node(it) => client.fetch_where((TOPIC, 0), offset, it.text(), options).await?,
+            By::Node(filter) => client.fetch_where((TOPIC, 0), offset, filter.text(), options).await?,
             By::Nobody | By::Client(_) => client.fetch(TOPIC, 0, offset, options).await?,
         };
         wanted += fetched.records.iter().filter(is_wanted).count() as u64;

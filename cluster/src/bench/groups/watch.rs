@@ -5,9 +5,9 @@
 //! many late records, not one. Only the first delivery counts, not a redelivery after its owner
 //! crashed without committing.
 
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 /// Partition owners and delays, shared by all members.
@@ -54,7 +54,7 @@ impl Watch {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no panic while the lock is held")
+        self.state.lock()
     }
 
     /// Records the delivery of a record to a member.
@@ -88,7 +88,7 @@ impl Watch {
         let mut state = self.state();
         state.changing = true;
         for it in &mut state.partitions {
-            (it.before, it.waited, it.appended) = (it.owner, Duration::ZERO, Duration::ZERO);
+            it.before = it.owner; it.waited = Duration::ZERO; it.appended = Duration::ZERO;
         }
     }
 

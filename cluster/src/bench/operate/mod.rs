@@ -48,7 +48,7 @@ pub(super) async fn run(global: &GlobalArgs, args: &OperateBenchArgs) -> anyhow:
         let records = u64::from(args.data_bytes / FILLED_RECORD_BYTES);
         let bar = progress(None);
         bar.set_message("filling the topic");
-        fill(&client, (&topic.name, args.partitions), &Payload::new(&values)?, records).await?;
+        fill(&client, &topic.name, args.partitions, &Payload::new(&values)?, records).await?;
         bar.finish_and_clear();
         runs.push(measure(&mut stage, args, &topic).await?);
         topic.end(&client, &stage).await?;
@@ -130,7 +130,8 @@ impl Changing<'_> {
     /// Does a rolling restart: drains, stops, starts and resumes each node in turn.
     async fn restart_each(&mut self, rounds: u16) -> anyhow::Result<()> {
         let nodes: Vec<u64> = self.stage.nodes().iter().map(|node| node.node_id).collect();
-        let (mut spans, mut took) = (Vec::new(), Duration::ZERO);
+        let mut spans = Vec::new();
+        let mut took = Duration::ZERO;
         for node_id in nodes.iter().cycle().take(nodes.len() * usize::from(rounds)) {
             let begun = Instant::now();
             self.stalls.begin();

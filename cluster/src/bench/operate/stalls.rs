@@ -1,8 +1,8 @@
 //! Tracks each partition's longest append latency, and the acknowledgements in each second.
 
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quipu_client::ProduceError;
 use tokio::time::Instant;
 
@@ -63,7 +63,7 @@ impl Stalls {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no panic while the lock is held")
+        self.0.lock()
     }
 
     /// Counts a record that was acknowledged or failed.

@@ -36,19 +36,13 @@ async fn plan(global: &GlobalArgs, to: PathBuf) -> anyhow::Result<()> {
     let look = Look::at(&nodes(global)?, &login::options(global).await?).await?;
     let order = order(&look);
     show::plan(global, &to, &look, &order)?;
-    match to.speaks(look.features.level) {
-        true => Ok(()),
-        false => Err(Failure::Reported.into()),
-    }
+    if to.speaks(look.features.level) { Ok(()) } else { Err(Failure::Reported.into()) }
 }
 
 async fn check(global: &GlobalArgs) -> anyhow::Result<()> {
     let look = Look::at(&nodes(global)?, &login::options(global).await?).await?;
     let order = order(&look);
-    match show::check(global, &look, &order)? {
-        true => Ok(()),
-        false => Err(Failure::Reported.into()),
-    }
+    if show::check(global, &look, &order)? { Ok(()) } else { Err(Failure::Reported.into()) }
 }
 
 async fn forward(global: &GlobalArgs, args: RunArgs) -> anyhow::Result<()> {
@@ -125,7 +119,8 @@ async fn report(global: &GlobalArgs, progress: &Progress) -> anyhow::Result<()> 
 /// Returns `None` if the cluster is unreachable. That is safe, because the driver checks the level
 /// before each node.
 async fn finalized_level(global: &GlobalArgs) -> Option<u32> {
-    let (nodes, login) = (nodes(global).ok()?, login::options(global).await.ok()?);
+    let nodes = nodes(global).ok()?;
+    let login = login::options(global).await.ok()?;
     Some(Look::at(&nodes, &login).await.ok()?.features.level)
 }
 
@@ -188,12 +183,9 @@ async fn finalize(global: &GlobalArgs, level: Option<u32>) -> anyhow::Result<()>
     if is_json(global) {
         return print_json(&json!({ "level": level, "level_before": before }));
     }
-    match level == before {
-        true => print_line(&format!("feature level {level} is finalized already")),
-        false => print_line(&format!(
+    if level == before { print_line(&format!("feature level {level} is finalized already")) } else { print_line(&format!(
             "feature level {level} is finalized; the cluster refuses nodes that don't support it"
-        )),
-    }
+        )) }
 }
 
 #[cfg(test)]

@@ -40,12 +40,9 @@ pub(super) fn plan(
             "it can't be used here: the cluster has finalized feature level {level}"
         ));
     }
-    let what = match max > level {
-        true => format!(
+    let what = if max > level { format!(
             "level {max} can be finalized when all nodes run this version; this can't be undone"
-        ),
-        false => "this version has no higher one".to_owned(),
-    };
+        ) } else { "this version has no higher one".to_owned() };
     print_line(&format!("the cluster has feature level {level}; {what}\n"))?;
     print_line("order of the upgrade:")?;
     for (label, address) in order {
