@@ -58,12 +58,12 @@ impl fmt::Display for EventError {
 
 impl std::error::Error for EventError {}
 
-fn refused<T>(why: impl Into<String>) -> Result<T, EventError> {
+fn invalid<T>(why: impl Into<String>) -> Result<T, EventError> {
     Err(EventError(why.into()))
 }
 
 /// Whether this header name is reserved for the encoding of events.
-pub(crate) fn is_header_of_events(name: &[u8]) -> bool {
+pub(crate) fn is_reserved_header(name: &[u8]) -> bool {
     [ATTRIBUTE_PREFIX, CONTENT_TYPE, JSON_ATTRIBUTES, NULL_MEMBERS, DATA_FORM].iter().any(|own| {
         name == own.as_bytes() || (own.ends_with('_') && name.starts_with(own.as_bytes()))
     })
@@ -158,14 +158,14 @@ pub(crate) fn line_of_record(
         return line_of_structured(format, value);
     }
     if !is_binary {
-        return refused("not a CloudEvent: the record has no header `ce_specversion`");
+        return invalid("not a CloudEvent: the record has no header `ce_specversion`");
     }
 
     let mut line = String::from("{");
     for (name, text) in &attributes {
         let is_json = json_attributes.split(',').any(|listed| listed == *name);
         if is_json && !is_json_text(text.as_bytes()) {
-            return refused(format!("header `{ATTRIBUTE_PREFIX}{name}` is not JSON"));
+            return invalid(format!("header `{ATTRIBUTE_PREFIX}{name}` is not JSON"));
         }
         let text = if is_json { (*text).to_owned() } else { json_string(text) };
         push_field(&mut line, name, &text);
@@ -205,7 +205,7 @@ fn holds_event(value: Option<&[u8]>, id: Option<&str>, source: Option<&str>) -> 
 /// Extracts the event from the value of a structured-mode record.
 fn line_of_structured(format: &str, value: Option<&[u8]>) -> Result<String, EventError> {
     if format != "+json" {
-        return refused(format!(
+        return invalid(format!(
             "the record's value is an event in the format `application/cloudevents{format}`; only \
              JSON can be read"
         ));
@@ -221,7 +221,7 @@ fn header_text(header: &Header) -> Result<(&str, &str), EventError> {
     let text = str::from_utf8(header.value.as_deref().unwrap_or_default());
     match (name, text) {
         (Ok(name), Ok(text)) => Ok((name, text)),
-        _ => refused(format!("header `{}` is not UTF-8", header.name_lossy())),
+        _ => invalid(format!("header `{}` is not UTF-8", header.name_lossy())),
     }
 }
 
@@ -307,7 +307,7 @@ fn check_charset(content_type: &str, text: &str) -> Result<(), EventError> {
     if matches!(charset.as_str(), "utf-8" | "utf8") || (text.is_ascii() && !is_wide) {
         return Ok(());
     }
-    refused(format!(
+    invalid(format!(
         "`data` would be stored in UTF-8, but `datacontenttype` says {charset}; say utf-8, or give \
          the bytes as `data_base64`"
     ))
@@ -320,7 +320,7 @@ fn check_name(name: &str) -> Result<(), EventError> {
     if (is_name && !name.is_empty()) || name == "data_base64" {
         return Ok(());
     }
-    refused(format!(
+    invalid(format!(
         "`{}` can't be the name of an attribute, which has lower-case letters and digits only; \
          anything else belongs into `data`",
         name.escape_debug()
@@ -331,7 +331,7 @@ fn check_name(name: &str) -> Result<(), EventError> {
 fn attribute(name: &str, raw: &RawValue) -> Result<(Bytes, bool), EventError> {
     match raw.get().as_bytes().first() {
         Some(b'"') => Ok((Bytes::from(text_of(name, raw)?), false)),
-        Some(b'{' | b'[') => refused(format!(
+        Some(b'{' | b'[') => invalid(format!(
             "attribute `{name}` is an object or a list; CloudEvents allows strings, numbers and \
              booleans, anything else belongs into `data`"
         )),
@@ -340,7 +340,7 @@ fn attribute(name: &str, raw: &RawValue) -> Result<(Bytes, bool), EventError> {
 }
 
 fn text_of(name: &str, raw: &RawValue) -> Result<String, EventError> {
-    serde_json::from_str(raw.get()).or_else(|_| refused(format!("`{name}` is not a string")))
+    serde_json::from_str(raw.get()).or_else(|_| invalid(format!("`{name}` is not a string")))
 }
 
 fn event_time_ms(text: &str) -> Result<i64, EventError> {
@@ -355,7 +355,7 @@ fn event_time_ms(text: &str) -> Result<i64, EventError> {
 impl EventRecord {
     fn set_value(&mut self, value: Bytes) -> Result<(), EventError> {
         if self.value.replace(value).is_some() {
-            return refused("has both `data` and `data_base64`");
+            return invalid("has both `data` and `data_base64`");
         }
         Ok(())
     }
@@ -364,14 +364,14 @@ impl EventRecord {
 fn check_required(fields: &JsonFields<'_>) -> Result<(), EventError> {
     for required in REQUIRED {
         let Some(raw) = fields.get(required).filter(|raw| !is_null(raw)) else {
-            return refused(format!("no attribute `{required}`, which CloudEvents requires"));
+            return invalid(format!("no attribute `{required}`, which CloudEvents requires"));
         };
         let text = text_of(required, raw)?;
         if text.is_empty() {
-            return refused(format!("attribute `{required}` is empty"));
+            return invalid(format!("attribute `{required}` is empty"));
         }
         if required == "specversion" && text != "1.0" {
-            return refused(format!("specversion `{text}` is not supported, only `1.0`"));
+            return invalid(format!("specversion `{text}` is not supported, only `1.0`"));
         }
     }
     Ok(())
@@ -381,7 +381,7 @@ fn check_required(fields: &JsonFields<'_>) -> Result<(), EventError> {
 mod tests {
     use super::*;
 
-    fn there_and_back(line: &str) -> String {
+    fn round_trip(line: &str) -> String {
         let record = record_of_line(line.as_bytes()).unwrap();
         line_of_record(&record.headers, record.value.as_deref()).unwrap()
     }
@@ -414,7 +414,7 @@ mod tests {
 
     #[test]
     fn an_event_comes_back_as_it_was_written() {
-        assert_eq!(there_and_back(DEPARTED), DEPARTED);
+        assert_eq!(round_trip(DEPARTED), DEPARTED);
     }
 
     #[test]
@@ -423,7 +423,7 @@ mod tests {
         let lines = String::from_utf8(zstd::decode_all(&flights[..]).unwrap()).unwrap();
         let mut count = 0;
         for line in lines.lines() {
-            assert_eq!(there_and_back(line), line);
+            assert_eq!(round_trip(line), line);
             count += 1;
         }
         assert_eq!(count, 12_134);
@@ -435,7 +435,7 @@ mod tests {
             r#"{"specversion":"1.0","id":"1","source":"s","type":"t","sequence":"7","n":1.50,"#,
             r#""urgent":true,"none":null}"#
         );
-        assert_eq!(there_and_back(line), line);
+        assert_eq!(round_trip(line), line);
     }
 
     #[test]
@@ -451,7 +451,7 @@ mod tests {
             "}",
         ] {
             let line = format!("{head}{tail}");
-            assert_eq!(there_and_back(&line), line);
+            assert_eq!(round_trip(&line), line);
         }
     }
 
@@ -522,7 +522,7 @@ mod tests {
         ] {
             assert_eq!(value_of(tail).as_deref(), Some(wanted), "{tail}");
             let back: serde_json::Value =
-                serde_json::from_str(&there_and_back(&format!("{HEAD}{tail}"))).unwrap();
+                serde_json::from_str(&round_trip(&format!("{HEAD}{tail}"))).unwrap();
             let line: serde_json::Value = serde_json::from_str(&format!("{HEAD}{tail}")).unwrap();
             assert_eq!(back, line);
         }
@@ -536,7 +536,7 @@ mod tests {
         let record = record_of_line(line.as_bytes()).unwrap();
         assert_eq!((header(&record, "ce_subject"), record.timestamp_ms), (None, None));
         assert_eq!(header(&record, "quipu_ce_null"), Some(&b"subject,time,data_base64"[..]));
-        assert_eq!(there_and_back(&line), line);
+        assert_eq!(round_trip(&line), line);
     }
 
     #[test]
@@ -581,7 +581,7 @@ mod tests {
             r#""datacontenttype":"application/cloudevents+json","data":"#
         );
         let line = format!("{outer}{inner}}}");
-        assert_eq!(there_and_back(&line), line);
+        assert_eq!(round_trip(&line), line);
         let both = [
             Header::new("ce_specversion", "1.0"),
             Header::new("ce_id", "1"),
@@ -604,8 +604,8 @@ mod tests {
     #[test]
     fn headers_of_events_are_known_by_their_names() {
         for name in ["ce_id", "ce_", "content-type", "quipu_ce_data"] {
-            assert!(is_header_of_events(name.as_bytes()), "{name}");
+            assert!(is_reserved_header(name.as_bytes()), "{name}");
         }
-        assert!(!is_header_of_events(b"trace") && !is_header_of_events(b"content-types"));
+        assert!(!is_reserved_header(b"trace") && !is_reserved_header(b"content-types"));
     }
 }

@@ -7,7 +7,7 @@ use quipu_client::{
     GroupError, Outcome, ProduceError, ReadError,
 };
 
-use crate::output::PipeClosed;
+use crate::output::PipeClosedError;
 
 /// The operation or the verdict failed.
 const FAILED: u8 = 1;
@@ -20,7 +20,7 @@ pub(crate) const INTERRUPTED: u8 = 130;
 
 /// An error of the command itself, as opposed to one from the client library.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Failure {
+pub(crate) enum CommandError {
     /// The command line is invalid in a way that clap can't detect.
     Usage(String),
     /// Ctrl-C or SIGTERM.
@@ -31,37 +31,37 @@ pub(crate) enum Failure {
     ReportedUnknown,
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for CommandError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Failure::Usage(what) => f.write_str(what),
-            Failure::Interrupted => f.write_str("interrupted"),
-            Failure::Reported | Failure::ReportedUnknown => f.write_str("failed, as told above"),
+            CommandError::Usage(what) => f.write_str(what),
+            CommandError::Interrupted => f.write_str("interrupted"),
+            CommandError::Reported | CommandError::ReportedUnknown => f.write_str("failed, as told above"),
         }
     }
 }
 
-impl std::error::Error for Failure {}
+impl std::error::Error for CommandError {}
 
 pub(crate) fn usage<T>(what: impl Into<String>) -> anyhow::Result<T> {
-    Err(Failure::Usage(what.into()).into())
+    Err(CommandError::Usage(what.into()).into())
 }
 
 /// The exit code of a command that ended in `error`.
 pub(crate) fn exit_code(error: &anyhow::Error) -> u8 {
     for cause in error.chain() {
-        if cause.is::<PipeClosed>() {
+        if cause.is::<PipeClosedError>() {
             return 0;
         }
-        if let Some(failure) = cause.downcast_ref::<Failure>() {
+        if let Some(failure) = cause.downcast_ref::<CommandError>() {
             return match failure {
-                Failure::Usage(_) => USAGE,
-                Failure::Interrupted => INTERRUPTED,
-                Failure::Reported => FAILED,
-                Failure::ReportedUnknown => UNKNOWN,
+                CommandError::Usage(_) => USAGE,
+                CommandError::Interrupted => INTERRUPTED,
+                CommandError::Reported => FAILED,
+                CommandError::ReportedUnknown => UNKNOWN,
             };
         }
-        if let Some(Facts { code, outcome, .. }) = facts(cause) {
+        if let Some(ErrorClass { code, outcome, .. }) = classify(cause) {
             let is_unknown = outcome == Outcome::Unknown || code == Code::Unreachable;
             return if is_unknown { UNKNOWN } else { FAILED };
         }
@@ -83,30 +83,30 @@ pub(crate) fn text(error: &anyhow::Error) -> String {
 }
 
 /// Whether the same request may succeed later.
-pub(crate) fn may_pass(error: &anyhow::Error) -> bool {
-    error.chain().any(|cause| facts(cause).is_some_and(|facts| facts.retriable))
+pub(crate) fn is_retriable(error: &anyhow::Error) -> bool {
+    error.chain().any(|cause| classify(cause).is_some_and(|classify| classify.retriable))
 }
 
 /// Whether the error needs no message, because it was printed already or stdout was closed.
-pub(crate) fn is_told(error: &anyhow::Error) -> bool {
+pub(crate) fn is_reported(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| {
-        let failure = cause.downcast_ref::<Failure>();
-        cause.is::<PipeClosed>()
-            || matches!(failure, Some(Failure::Reported | Failure::ReportedUnknown))
+        let failure = cause.downcast_ref::<CommandError>();
+        cause.is::<PipeClosedError>()
+            || matches!(failure, Some(CommandError::Reported | CommandError::ReportedUnknown))
     })
 }
 
 /// The classification that all errors of the client library provide.
-struct Facts {
+struct ErrorClass {
     code: Code,
     outcome: Outcome,
     retriable: bool,
 }
 
-fn facts(cause: &(dyn std::error::Error + 'static)) -> Option<Facts> {
+fn classify(cause: &(dyn std::error::Error + 'static)) -> Option<ErrorClass> {
     macro_rules! first_of {
         ($($error:ty),+) => {
-            None$(.or_else(|| cause.downcast_ref::<$error>().map(|error| Facts {
+            None$(.or_else(|| cause.downcast_ref::<$error>().map(|error| ErrorClass {
                 code: error.code(),
                 outcome: error.outcome(),
                 retriable: error.retriable(),
@@ -172,10 +172,10 @@ mod tests {
     #[test]
     fn usage_interrupts_and_closed_pipes_have_their_codes() {
         assert_eq!(exit_code(&usage::<()>("no").unwrap_err()), 2);
-        assert_eq!(exit_code(&Failure::Interrupted.into()), 130);
-        let closed: anyhow::Error = PipeClosed.into();
+        assert_eq!(exit_code(&CommandError::Interrupted.into()), 130);
+        let closed: anyhow::Error = PipeClosedError.into();
         assert_eq!(exit_code(&closed), 0);
-        assert!(is_told(&closed));
-        assert!(!is_told(&anyhow!("news")));
+        assert!(is_reported(&closed));
+        assert!(!is_reported(&anyhow!("news")));
     }
 }

@@ -13,11 +13,11 @@ use tokio::time::sleep;
 use crate::failure::INTERRUPTED;
 
 /// The grace period, after which the process exits.
-const CLEAN_UP_WITHIN: Duration = Duration::from_millis(1_800);
+const GRACE_PERIOD: Duration = Duration::from_millis(1_800);
 
 /// The part of the grace period that may be spent waiting for the cluster.
-pub(crate) const LAST_ANSWER_WITHIN: Duration = Duration::from_millis(1_200);
-const _: () = assert!(LAST_ANSWER_WITHIN.as_millis() < CLEAN_UP_WITHIN.as_millis());
+pub(crate) const FINAL_REQUEST_TIMEOUT: Duration = Duration::from_millis(1_200);
+const _: () = assert!(FINAL_REQUEST_TIMEOUT.as_millis() < GRACE_PERIOD.as_millis());
 
 /// Notifies a command of the first termination signal.
 pub(crate) struct Interrupts(watch::Receiver<bool>);
@@ -31,13 +31,13 @@ impl Interrupts {
             listen(SignalKind::terminate())?,
             listen(SignalKind::hangup())?,
         ];
-        let (heard, interrupts) = watch::channel(false);
+        let (received, interrupts) = watch::channel(false);
         tokio::spawn(async move {
             next(&mut signals).await;
-            heard.send_replace(true);
+            received.send_replace(true);
             tokio::select! {
                 () = next(&mut signals) => {}
-                () = sleep(CLEAN_UP_WITHIN) => {}
+                () = sleep(GRACE_PERIOD) => {}
             }
             std::process::exit(INTERRUPTED.into());
         });
@@ -45,13 +45,13 @@ impl Interrupts {
     }
 
     /// Whether a signal has arrived.
-    pub(crate) fn have_come(&self) -> bool {
+    pub(crate) fn has_arrived(&self) -> bool {
         *self.0.borrow()
     }
 
     /// Waits for the first signal, or returns immediately if it has already arrived.
     pub(crate) async fn next(&mut self) {
-        if self.0.wait_for(|heard| *heard).await.is_err() {
+        if self.0.wait_for(|received| *received).await.is_err() {
             // The signal task is gone, so the runtime is shutting down.
             std::future::pending::<()>().await;
         }

@@ -8,7 +8,7 @@ use std::fmt;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use crate::json_fault;
+use crate::json_error;
 
 /// Steps from the top of an object to the key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,17 +36,17 @@ impl std::str::FromStr for KeyPath {
     type Err = KeyPathError;
 
     fn from_str(text: &str) -> Result<KeyPath, KeyPathError> {
-        let refused = || KeyPathError(format!("`{text}` is not a path; expected .name or .a.b[0]"));
+        let invalid = || KeyPathError(format!("`{text}` is not a path; expected .name or .a.b[0]"));
         let mut steps = Vec::new();
-        for part in text.strip_prefix('.').ok_or_else(refused)?.split('.') {
+        for part in text.strip_prefix('.').ok_or_else(invalid)?.split('.') {
             let (name, elements) = part.split_at(part.find('[').unwrap_or(part.len()));
             if name.is_empty() || name.contains(']') {
-                return Err(refused());
+                return Err(invalid());
             }
             steps.push(Step::Field(name.to_owned()));
             for element in elements.split_inclusive(']') {
                 let digits = element.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
-                let index = digits.and_then(|digits| digits.parse().ok()).ok_or_else(refused)?;
+                let index = digits.and_then(|digits| digits.parse().ok()).ok_or_else(invalid)?;
                 steps.push(Step::Element(index));
             }
         }
@@ -75,7 +75,7 @@ impl KeyPath {
     /// Like [`KeyPath::key_of`] for any value; `what` names its purpose in error messages.
     pub(crate) fn text_of(&self, line: &[u8], what: &str) -> Result<Vec<u8>, KeyPathError> {
         let mut raw: &RawValue = serde_json::from_slice(line).map_err(|error| {
-            KeyPathError(format!("not JSON: {}", json_fault::text_in(&error, line)))
+            KeyPathError(format!("not JSON: {}", json_error::text_in(&error, line)))
         })?;
         for step in &self.0 {
             raw = child(raw, step).ok_or_else(|| {

@@ -14,7 +14,7 @@ use crate::local::layout::{ClusterDir, DIR_DEFAULT};
 use crate::output::note;
 
 /// The system CA bundles of Debian, Red Hat and others.
-const OF_THE_SYSTEM: [&str; 3] =
+const SYSTEM_CA_BUNDLES: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
 /// Builds the TLS and login options. Without credentials, a secure local cluster is accessed with
@@ -25,8 +25,8 @@ pub(crate) async fn options(global: &GlobalArgs) -> anyhow::Result<ConnectOption
     let dir = ClusterDir::new(global.dir.clone().unwrap_or_else(|| DIR_DEFAULT.into()));
     let local = dir.authority().filter(|_| global.nodes.is_empty());
     let has_login = secret.is_some() || login.tls_certificate.is_some();
-    let of_system = OF_THE_SYSTEM.into_iter().find(|path| has_login && Path::new(path).exists());
-    let mut options = match (&login.tls_authority, local, of_system) {
+    let system_bundle = SYSTEM_CA_BUNDLES.into_iter().find(|path| has_login && Path::new(path).exists());
+    let mut options = match (&login.tls_authority, local, system_bundle) {
         (Some(file), ..) => ConnectOptions::default().tls(file),
         (_, Some(local), _) if has_login => ConnectOptions::default().tls(local.file()),
         (_, Some(_), _) => dir.login(),

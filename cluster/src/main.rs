@@ -7,7 +7,7 @@
 
 mod args;
 mod bench;
-mod changes;
+mod reconfigure;
 mod cloudevents;
 mod commands;
 mod deliveries;
@@ -17,7 +17,7 @@ mod first_steps;
 mod folded;
 mod input;
 mod interrupts;
-mod json_fault;
+mod json_error;
 mod key_path;
 mod latency;
 mod local;
@@ -55,7 +55,7 @@ fn main() -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            if !failure::is_told(&error) {
+            if !failure::is_reported(&error) {
                 eprintln!("error: {}", failure::text(&error));
             }
             ExitCode::from(failure::exit_code(&error))

@@ -99,32 +99,32 @@ fn parse_number(text: &str) -> Result<u64, PositionError> {
 
 /// Parses a time. One without a zone is UTC, so that a script means the same on every machine.
 pub(crate) fn parse_time(text: &str, now: Timestamp) -> Result<Timestamp, PositionError> {
-    let refused = |why: String| PositionError(format!("`{text}` is not a time: {why}"));
+    let invalid = |why: String| PositionError(format!("`{text}` is not a time: {why}"));
     if is_number(text) {
-        let ms: i64 = text.parse().map_err(|_| refused("too large".to_owned()))?;
+        let ms: i64 = text.parse().map_err(|_| invalid("too large".to_owned()))?;
         if ms < EPOCH_MS_MIN {
             let why = "milliseconds since 1970 have at least 11 digits, a date is 2013-01-05";
-            return Err(refused(why.to_owned()));
+            return Err(invalid(why.to_owned()));
         }
-        return Timestamp::from_millisecond(ms).map_err(|error| refused(error.to_string()));
+        return Timestamp::from_millisecond(ms).map_err(|error| invalid(error.to_string()));
     }
     if text == "now" {
         return Ok(now);
     }
     if text.starts_with('-') {
         let ago: SignedDuration = text.parse().map_err(|_| {
-            refused("a relative time is written -90s, -5m, -1h30m or -2h".to_owned())
+            invalid("a relative time is written -90s, -5m, -1h30m or -2h".to_owned())
         })?;
-        return now.checked_add(ago).map_err(|error| refused(error.to_string()));
+        return now.checked_add(ago).map_err(|error| invalid(error.to_string()));
     }
     if let Ok(time) = text.parse::<Timestamp>() {
         return Ok(time);
     }
     if let Ok(date_time) = text.parse::<civil::DateTime>() {
         let zoned = date_time.to_zoned(TimeZone::UTC);
-        return zoned.map(|z| z.timestamp()).map_err(|error| refused(error.to_string()));
+        return zoned.map(|z| z.timestamp()).map_err(|error| invalid(error.to_string()));
     }
-    Err(refused("expected 2013-01-05T10:00:00Z, 2013-01-05, now, -1h or milliseconds".to_owned()))
+    Err(invalid("expected 2013-01-05T10:00:00Z, 2013-01-05, now, -1h or milliseconds".to_owned()))
 }
 
 #[cfg(test)]

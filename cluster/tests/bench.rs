@@ -19,11 +19,11 @@ fn bench(below: &Path, arguments: &str) -> Command {
 }
 
 fn object(output: &Output) -> Value {
-    let said = String::from_utf8_lossy(&output.stdout);
+    let stdout = String::from_utf8_lossy(&output.stdout);
     let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{}\n{said}\n{errors}", output.status);
-    assert_eq!(said.lines().count(), 1, "one object a line:\n{said}");
-    serde_json::from_str(&said).unwrap()
+    assert!(output.status.success(), "{}\n{stdout}\n{errors}", output.status);
+    assert_eq!(stdout.lines().count(), 1, "one object a line:\n{stdout}");
+    serde_json::from_str(&stdout).unwrap()
 }
 
 fn median(object: &Value, figure: &str) -> f64 {

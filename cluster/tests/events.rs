@@ -7,7 +7,7 @@ mod local;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use local::Local;
+use local::LocalCluster;
 use serde_json::{Value, json};
 
 const AIRCRAFT: &str = "N730MQ";
@@ -22,7 +22,7 @@ fn ids<'a>(events: impl IntoIterator<Item = &'a Value>) -> Vec<&'a str> {
 }
 
 /// Runs a command whose arguments contain no spaces, and parses its JSON lines.
-fn ask(local: &Local, command: &str) -> Vec<Value> {
+fn json_lines(local: &LocalCluster, command: &str) -> Vec<Value> {
     values(&local.succeed(&words(command), ""))
 }
 
@@ -33,9 +33,9 @@ fn words(command: &str) -> Vec<&str> {
 #[test]
 fn the_flights_are_filtered_found_traced_and_folded_as_their_file_says() {
     let folder = tempfile::tempdir().unwrap();
-    let local = Local::start(folder.path());
+    let local = LocalCluster::start(folder.path());
     let file = local.succeed(&["demo", "--print-events"], "");
-    ask(&local, "topic create flights -p 6 --set keys=indexed --set ids=unique -o json");
+    json_lines(&local, "topic create flights -p 6 --set keys=indexed --set ids=unique -o json");
     let append = words("append flights --cloudevents --key-path .subject");
     // Simulates a job that is restarted and appends its first events again.
     local.succeed(&append, Vec::from_iter(file.lines().take(5_000)).join("\n"));
@@ -44,17 +44,17 @@ fn the_flights_are_filtered_found_traced_and_folded_as_their_file_says() {
     local.succeed(&words("topic set flights events=indexed"), "");
 
     let flights = values(&file);
-    assert_eq!(ask(&local, "read flights -o cloudevents").len(), flights.len());
+    assert_eq!(json_lines(&local, "read flights -o cloudevents").len(), flights.len());
     filters(&local, &flights);
     for event in flights.iter().step_by(1_500) {
         let id = event["id"].as_str().unwrap();
         assert_eq!(
-            &ask(&local, &format!("get {id} -o cloudevents"))[..],
+            &json_lines(&local, &format!("get {id} -o cloudevents"))[..],
             std::slice::from_ref(event)
         );
         // Each event of an aircraft is caused by the one before it.
-        let story = flights.iter().filter(|other| other["subject"] == event["subject"]);
-        assert_eq!(ids(&ask(&local, &format!("trace {id} -o json"))), ids(story));
+        let chain = flights.iter().filter(|other| other["subject"] == event["subject"]);
+        assert_eq!(ids(&json_lines(&local, &format!("trace {id} -o json"))), ids(chain));
     }
     assert!(local.fail(&["get", "x"], "").contains("there is no event \"x\" in flights"));
     let aircraft = Vec::from_iter(flights.iter().filter(|event| event["subject"] == AIRCRAFT));
@@ -65,7 +65,7 @@ fn the_flights_are_filtered_found_traced_and_folded_as_their_file_says() {
     assert!(elsewhere.contains("goes to the partition of its key"), "{elsewhere}");
 }
 
-fn filters(local: &Local, flights: &[Value]) {
+fn filters(local: &LocalCluster, flights: &[Value]) {
     let is_late = |event: &&Value| {
         event["type"] == "flight.departed" && event["data"]["dep_delay_min"].as_i64() > Some(120)
     };
@@ -74,7 +74,7 @@ fn filters(local: &Local, flights: &[Value]) {
     let filter = "--where type=='flight.departed'&&data.dep_delay_min>120 -o cloudevents";
     let all = format!("-n {}", late.len());
     for command in ["read", &format!("read --follow {all}"), &format!("consume -g late {all}")] {
-        let found = ask(local, &format!("{command} flights {filter}"));
+        let found = json_lines(local, &format!("{command} flights {filter}"));
         assert_eq!((found.len(), &BTreeSet::from_iter(ids(&found))), (late.len(), &late));
     }
     let wrong = local.run(&words("read flights --where typ==1"), "");
@@ -82,7 +82,7 @@ fn filters(local: &Local, flights: &[Value]) {
     assert!(String::from_utf8_lossy(&wrong.stderr).contains("\n  typ==1\n  ^"));
 }
 
-fn states(local: &Local, events: &[&Value]) {
+fn states(local: &LocalCluster, events: &[&Value]) {
     let merged = |count| -> Value {
         let fields = events[..count].iter().flat_map(|event| event["data"].as_object().unwrap().clone());
         Value::Object(fields.collect())
@@ -92,13 +92,13 @@ fn states(local: &Local, events: &[&Value]) {
     let of = format!("flights --key {AIRCRAFT} -o json");
     for at in [format!("--at {MOMENT}"), format!("--at-version {version}")] {
         let expected = json!({ "key": AIRCRAFT, "version": version, "state": then });
-        assert_eq!(ask(local, &format!("state {of} {at}")), [expected]);
+        assert_eq!(json_lines(local, &format!("state {of} {at}")), [expected]);
     }
-    assert_eq!(ask(local, &format!("state {of}"))[0]["state"], now);
-    let history = ask(local, &format!("history {of}"));
+    assert_eq!(json_lines(local, &format!("state {of}"))[0]["state"], now);
+    let history = json_lines(local, &format!("history {of}"));
     assert_eq!(ids(history.iter().map(|entry| &entry["event"])), ids(events.iter().copied()));
 
-    let diff = ask(local, &format!("diff {of} --from {MOMENT}"));
+    let diff = json_lines(local, &format!("diff {of} --from {MOMENT}"));
     let changed = now.as_object().unwrap().keys().filter(|name| then[name] != now[name]);
     assert!(diff.len() > 2 && diff.len() == changed.count());
     for change in diff {
@@ -112,7 +112,7 @@ fn states(local: &Local, events: &[&Value]) {
 }
 
 /// Checks `--fold` with rule files in the encodings and line endings that editors produce.
-fn folds(local: &Local, events: &[&Value], file: &Path) {
+fn folds(local: &LocalCluster, events: &[&Value], file: &Path) {
     let rules = "# Köln\nevents += 1\n\ndelay += data.dep_delay_min\n";
     let delay: i64 = events.iter().filter_map(|event| event["data"]["dep_delay_min"].as_i64()).sum();
     let marked = format!("\u{feff}{}", rules.replace('\n', "\r\n"));
@@ -121,7 +121,7 @@ fn folds(local: &Local, events: &[&Value], file: &Path) {
     for bytes in [wide, marked.into_bytes(), rules.replace('\n', "\r").into_bytes()] {
         std::fs::write(file, bytes).unwrap();
         assert_eq!(
-            ask(local, &state)[0]["state"],
+            json_lines(local, &state)[0]["state"],
             json!({ "events": events.len(), "delay": delay })
         );
     }
@@ -130,7 +130,7 @@ fn folds(local: &Local, events: &[&Value], file: &Path) {
 #[test]
 fn a_story_over_two_topics_is_drawn_and_followed() {
     let folder = tempfile::tempdir().unwrap();
-    let local = Local::start(folder.path());
+    let local = LocalCluster::start(folder.path());
     for topic in ["a", "b"] {
         local.succeed(&["topic", "create", topic, "-p", "2", "--set", "events=indexed"], "");
     }
@@ -157,7 +157,7 @@ fn a_story_over_two_topics_is_drawn_and_followed() {
     assert_eq!(drawn, ["○ cart", "● placed", "├─● billed", "│ ● paid", "└─● packed"]);
     let diagram = local.succeed(&["trace", "placed", "--mermaid"], "");
     assert!(diagram.contains("e1 --> e4[\"packed<br>#34;#93;") && !tree.contains('\u{1b}'));
-    assert_eq!(ids(&ask(&local, "trace egg -o json")), ["hen", "egg"]);
+    assert_eq!(ids(&json_lines(&local, "trace egg -o json")), ["hen", "egg"]);
 
     let mut following = local.spawn(&words("trace packed --follow -n 5 -o json"));
     let lines = std::io::BufRead::lines(std::io::BufReader::new(following.stdout.take().unwrap()));

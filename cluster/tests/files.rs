@@ -9,7 +9,7 @@ mod local;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::process::Child;
 
-use local::{Local, free_port};
+use local::{LocalCluster, free_port};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// Returns the first flight events verbatim.
@@ -41,7 +41,7 @@ fn wait_for(child: &mut Child, wanted: &str) -> String {
 #[test]
 fn a_file_gives_the_same_records_in_every_form() {
     let folder = tempfile::tempdir().unwrap();
-    let local = Local::start(folder.path());
+    let local = LocalCluster::start(folder.path());
     let lines = flights();
     let clean = lines.join("\n") + "\n";
     let pretty: Vec<serde_json::Value> =
@@ -87,8 +87,8 @@ fn a_file_gives_the_same_records_in_every_form() {
 #[test]
 fn an_export_is_restored_into_the_same_partitions_unless_the_topic_needs_others() {
     let folder = tempfile::tempdir().unwrap();
-    let local = Local::start(folder.path());
-    let places = |topic: &str| {
+    let local = LocalCluster::start(folder.path());
+    let placements = |topic: &str| {
         let read = local.succeed(&["read", topic, "-f", "%s %p\n"], "");
         let mut lines: Vec<&str> = read.lines().collect();
         lines.sort_unstable();
@@ -103,9 +103,9 @@ fn an_export_is_restored_into_the_same_partitions_unless_the_topic_needs_others(
         local.succeed(&[&["topic", "create", topic], create].concat(), "");
         let ended = local.run(&[&["append", topic, "-i", "json"], flags].concat(), &export);
         assert!(ended.status.success(), "{ended:?}");
-        (places(topic), String::from_utf8(ended.stderr).unwrap().contains("--repartition"))
+        (placements(topic), String::from_utf8(ended.stderr).unwrap().contains("--repartition"))
     };
-    let expected = |places: &str, warns| (places.to_owned(), warns);
+    let expected = |placements: &str, warns| (placements.to_owned(), warns);
 
     assert_eq!(restore("same", &["-p", "3"], &[]), expected("keyed 2, plain 1", false));
     assert_eq!(restore("more", &["-p", "6"], &[]), expected("keyed 2, plain 1", true));
@@ -119,7 +119,7 @@ fn an_export_is_restored_into_the_same_partitions_unless_the_topic_needs_others(
 #[test]
 fn lines_have_keys_headers_times_and_nulls_where_they_are_asked_for() {
     let folder = tempfile::tempdir().unwrap();
-    let local = Local::start(folder.path());
+    let local = LocalCluster::start(folder.path());
     let append = |arguments: &[&str], input: &[u8]| {
         local.succeed(&[&["append", "t"], arguments].concat(), input)
     };
@@ -148,13 +148,13 @@ fn lines_have_keys_headers_times_and_nulls_where_they_are_asked_for() {
 #[test]
 fn an_open_pipe_tells_what_was_refused_and_ends_at_an_interrupt() {
     let folder = tempfile::tempdir().unwrap();
-    let local = Local::start(folder.path());
+    let local = LocalCluster::start(folder.path());
     local.succeed(&["topic", "create", "t", "--set", "max.batch.bytes=1000"], "");
     let mut append = local.spawn(&["append", "t", "--compression", "none", "-o", "json"]);
     let mut input = append.stdin.take().unwrap();
     input.write_all(format!("{}\n", "x".repeat(2_000)).as_bytes()).unwrap();
-    let told = wait_for(&mut append, "error: ");
-    assert!(told.starts_with("error: line 1: "), "{told}");
+    let error = wait_for(&mut append, "error: ");
+    assert!(error.starts_with("error: line 1: "), "{error}");
     input.write_all(b"two\n").unwrap();
     let read = local.succeed(&["read", "t", "--follow", "-n", "1", "-f", "%s"], "");
     assert_eq!(read, "two");
@@ -170,7 +170,7 @@ fn an_open_pipe_tells_what_was_refused_and_ends_at_an_interrupt() {
 #[test]
 fn a_reader_who_goes_ends_the_command_and_commits_nothing_unread() {
     let folder = tempfile::tempdir().unwrap();
-    let local = Local::start(folder.path());
+    let local = LocalCluster::start(folder.path());
     local.succeed(&["topic", "create", "t"], "");
     // More than a pipe holds, so that the reader certainly has not read all.
     let lines: String = (0..20_000).map(|number| format!("record {number}\n")).collect();

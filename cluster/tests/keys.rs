@@ -5,13 +5,13 @@
 
 mod local;
 
-use local::Local;
+use local::LocalCluster;
 use serde_json::Value;
 
 #[test]
 fn an_aggregate_is_changed_and_read_by_its_key() {
     let folder = tempfile::tempdir().unwrap();
-    let local = Local::start(folder.path());
+    let local = LocalCluster::start(folder.path());
     local.succeed(&["topic", "create", "orders", "-p", "3", "--set", "keys=indexed"], "");
     let append = |version| ["append", "orders", "--key", "o-7", "--expect-version", version];
     local.succeed(&append("0"), "placed\npaid\n");

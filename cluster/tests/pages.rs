@@ -15,8 +15,8 @@
 
 #[path = "pages/blocks.rs"]
 mod blocks;
-#[path = "pages/room.rs"]
-mod room;
+#[path = "pages/sandbox.rs"]
+mod sandbox;
 #[path = "pages/rust.rs"]
 mod rust;
 
@@ -24,7 +24,7 @@ use std::fs;
 use std::process::{Command, Output};
 
 use blocks::Block;
-use room::Room;
+use sandbox::Sandbox;
 
 /// Fence words that mark a shell block as not runnable here.
 const NEEDS: [&str; 3] = ["build", "hosts", "containers"];
@@ -45,45 +45,45 @@ fn all_blocks() -> Vec<Block> {
 
 #[test]
 fn the_commands_on_pages_work_and_print_what_is_shown() {
-    let mut room = Room::new(None);
+    let mut sandbox = Sandbox::new(None);
     let mut wrong = Vec::new();
     for page in blocks::pages() {
         let blocks = blocks::blocks(&page, &blocks::text(&page));
         let run = blocks.iter().filter(|block| block.is_shell() && block.needs.is_empty());
-        wrong.extend(run.filter_map(|block| room.try_block(block).err()));
-        room.delete_topics();
+        wrong.extend(run.filter_map(|block| sandbox.try_block(block).err()));
+        sandbox.delete_topics();
     }
-    room.succeed("quipu topic create orders --set keys=indexed");
-    rust::run(room.base_port);
-    assert_eq!(room.succeed("quipu read orders -f %s"), "shipped");
+    sandbox.succeed("quipu topic create orders --set keys=indexed");
+    rust::run(sandbox.base_port);
+    assert_eq!(sandbox.succeed("quipu read orders -f %s"), "shipped");
 
     // Run the five commands that a bare `quipu` suggests.
-    room.succeed("quipu topic rm orders --yes");
-    let steps = room.run("quipu 2>&1").stdout;
+    sandbox.succeed("quipu topic rm orders --yes");
+    let steps = sandbox.run("quipu 2>&1").stdout;
     let steps = String::from_utf8(steps).unwrap();
     let steps: Vec<&str> = steps.lines().filter_map(|line| line.strip_prefix("  ")).collect();
     assert_eq!(steps.len(), 5);
     let steps = steps.into_iter().filter_map(|line| line.split("  ").next());
-    let printed = room.succeed(&steps.collect::<Vec<&str>>().join("\n"));
+    let printed = sandbox.succeed(&steps.collect::<Vec<&str>>().join("\n"));
     assert!(printed.ends_with("orders/0:0 o-1 placed\n"), "{printed}");
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 #[test]
 fn an_upgrade_from_the_release_before_is_as_its_page_shows_it() {
-    run_marked(Room::new(Some(OLD)), OLD);
+    run_marked(Sandbox::new(Some(OLD)), OLD);
 }
 
 #[test]
 fn a_secure_cluster_is_as_its_page_shows_it() {
-    run_marked(Room::new(None), SECURE);
+    run_marked(Sandbox::new(None), SECURE);
 }
 
-fn run_marked(mut room: Room, mark: &str) {
+fn run_marked(mut sandbox: Sandbox, mark: &str) {
     let blocks = all_blocks();
     let run: Vec<&Block> = blocks.iter().filter(|block| block.needs == mark).collect();
     assert!(!run.is_empty());
-    let wrong: Vec<String> = run.iter().filter_map(|block| room.try_block(block).err()).collect();
+    let wrong: Vec<String> = run.iter().filter_map(|block| sandbox.try_block(block).err()).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
@@ -92,19 +92,19 @@ fn commands_that_need_more_than_this_machine_are_taken_by_our_programs() {
     let blocks = all_blocks();
     let runs = |block: &Block| ["", OLD, SECURE].contains(&block.needs.as_str());
     let marked = blocks.iter().filter(|block| block.is_shell() && !runs(block));
-    let mut refused = Vec::new();
+    let mut rejected = Vec::new();
     for block in marked {
-        assert!(NEEDS.contains(&block.needs.as_str()), "{}: {}", block.place, block.needs);
+        assert!(NEEDS.contains(&block.needs.as_str()), "{}: {}", block.location, block.needs);
         for command in block.commands() {
-            refused.extend(refusal(&command).map(|why| format!("{}: {why}", block.place)));
+            rejected.extend(rejection(&command).map(|why| format!("{}: {why}", block.location)));
         }
     }
-    assert!(refused.is_empty(), "{}", refused.join("\n"));
+    assert!(rejected.is_empty(), "{}", rejected.join("\n"));
 }
 
 #[test]
 fn commands_within_sentences_have_names_that_exist() {
-    let mut refused = Vec::new();
+    let mut rejected = Vec::new();
     for page in blocks::pages() {
         let text = blocks::text(&page);
         // Every second part is a block of code.
@@ -118,20 +118,20 @@ fn commands_within_sentences_have_names_that_exist() {
             let is_flag = |word: &&str| word.starts_with('-');
             let names = words.split(' ').take_while(|word| is_name(word) && !is_flag(word));
             let command: Vec<String> = names.map(str::to_owned).collect();
-            refused.extend(refusal(&command).map(|why| format!("{page}: {why}")));
+            rejected.extend(rejection(&command).map(|why| format!("{page}: {why}")));
         }
     }
-    assert!(refused.is_empty(), "{}", refused.join("\n"));
+    assert!(rejected.is_empty(), "{}", rejected.join("\n"));
 }
 
 /// Returns why a program rejects `command`, if it does. Only its argument parser runs.
-fn refusal(command: &[String]) -> Option<String> {
+fn rejection(command: &[String]) -> Option<String> {
     let (name, arguments) = command.split_first()?;
     let name = name.rsplit('/').next()?;
     let ended = match (name, arguments) {
-        ("quipu" | "quipu-live", _) => ask(name, arguments, "--help"),
-        ("quipud", _) => ask(name, arguments, "--print-config"),
-        ("cargo", [sub, rest @ ..]) if sub == "sim" => ask("quipu-sim", rest, "--help"),
+        ("quipu" | "quipu-live", _) => run_parser(name, arguments, "--help"),
+        ("quipud", _) => run_parser(name, arguments, "--print-config"),
+        ("cargo", [sub, rest @ ..]) if sub == "sim" => run_parser("quipu-sim", rest, "--help"),
         // `-n` is a dry run.
         ("make", _) => {
             let mut make = Command::new("make");
@@ -146,8 +146,8 @@ fn refusal(command: &[String]) -> Option<String> {
 }
 
 /// Runs one of our programs with a final flag that succeeds only if `arguments` are valid.
-fn ask(program: &str, arguments: &[String], question: &str) -> Output {
-    Command::new(room::built(program)).args(arguments).arg(question).output().unwrap()
+fn run_parser(program: &str, arguments: &[String], flag: &str) -> Output {
+    Command::new(sandbox::built(program)).args(arguments).arg(flag).output().unwrap()
 }
 
 /// A package after `-p` that this workspace does not have.
@@ -168,24 +168,24 @@ fn data_on_pages_is_what_it_says() {
                 let parse = serde_json::from_str::<serde_json::Value>;
                 block.text.lines().find_map(|line| parse(line).err()).map(|error| error.to_string())
             }
-            "toml" => settings_fault(&block.text),
+            "toml" => settings_error(&block.text),
             "rust" if !rust::is_tested(&block) => Some("no test runs this".to_owned()),
             "rust" | "sh" | "console" | "text" | "hex" => None,
             // `scripts/kafka/migrate.py` gives this one to MirrorMaker.
-            "properties" if block.place.starts_with("docs/migrating.md") => None,
+            "properties" if block.location.starts_with("docs/migrating.md") => None,
             other => Some(format!("what is `{other}`?")),
         };
-        wrong.extend(fault.map(|fault| format!("{}: {fault}", block.place)));
+        wrong.extend(fault.map(|fault| format!("{}: {fault}", block.location)));
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 /// Returns the error of `quipud` for a configuration file, if any.
-fn settings_fault(text: &str) -> Option<String> {
+fn settings_error(text: &str) -> Option<String> {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("quipud.toml");
     fs::write(&file, text).unwrap();
     let arguments = ["--config".to_owned(), file.display().to_string()];
-    let ended = ask("quipud", &arguments, "--print-config");
+    let ended = run_parser("quipud", &arguments, "--print-config");
     (!ended.status.success()).then(|| String::from_utf8_lossy(&ended.stderr).into_owned())
 }

@@ -14,8 +14,8 @@ use quipu_client::ConnectOptions;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 
-const OWN: &str = "authority";
-const OWN_DAYS: u32 = 3_650;
+const CA_NAME: &str = "authority";
+const CA_DAYS: u32 = 3_650;
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// A certificate authority, identified by its directory.
@@ -26,7 +26,7 @@ impl Authority {
     /// The CA certificate that nodes and clients trust.
     #[must_use]
     pub fn file(&self) -> PathBuf {
-        self.files_of(OWN).0
+        self.files_of(CA_NAME).0
     }
 
     /// Returns the paths of a certificate and of its key.
@@ -48,7 +48,7 @@ impl Authority {
     /// If the name is invalid or the files can't be written.
     pub fn issue(&self, name: &str, hosts: &[String], days: u32) -> anyhow::Result<()> {
         ensure!(
-            !name.is_empty() && name != OWN && !name.contains('/'),
+            !name.is_empty() && name != CA_NAME && !name.contains('/'),
             "{name:?} can't name a certificate"
         );
         let mut params = params(name, hosts, days)?;
@@ -59,23 +59,23 @@ impl Authority {
             params.extended_key_usages.push(ServerAuth);
         }
         let key = KeyPair::generate()?;
-        self.keep(name, &params.signed_by(&key, &self.issuer()?)?, &key)
+        self.save(name, &params.signed_by(&key, &self.issuer()?)?, &key)
     }
 
     fn issuer(&self) -> anyhow::Result<Issuer<'static, KeyPair>> {
-        let mut params = params("Quipu local authority", &[], OWN_DAYS)?;
+        let mut params = params("Quipu local authority", &[], CA_DAYS)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        let (certificate, path) = self.files_of(OWN);
+        let (certificate, path) = self.files_of(CA_NAME);
         if !certificate.exists() && !path.exists() {
             let key = KeyPair::generate()?;
-            self.keep(OWN, &params.self_signed(&key)?, &key)?;
+            self.save(CA_NAME, &params.self_signed(&key)?, &key)?;
         }
         let key = || anyhow::Ok(KeyPair::from_pem(&fs::read_to_string(&path)?)?);
         Ok(Issuer::new(params, key().with_context(|| format!("can't read {}", path.display()))?))
     }
 
-    fn keep(
+    fn save(
         &self,
         name: &str,
         certificate: &rcgen::Certificate,
@@ -96,13 +96,13 @@ pub fn write_secret(path: &Path, text: &str) -> anyhow::Result<()> {
 }
 
 fn write(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
-    let draft = path.with_added_extension(std::process::id().to_string());
+    let temporary = path.with_added_extension(std::process::id().to_string());
     let written = || {
         path.parent().map_or(Ok(()), fs::create_dir_all)?;
-        let mut file = fs::File::options().write(true).create_new(true).mode(mode).open(&draft)?;
+        let mut file = fs::File::options().write(true).create_new(true).mode(mode).open(&temporary)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
-        fs::rename(&draft, path)
+        fs::rename(&temporary, path)
     };
     written().with_context(|| format!("can't write {}", path.display()))
 }
@@ -112,6 +112,6 @@ fn params(name: &str, hosts: &[String], days: u32) -> anyhow::Result<Certificate
     params.distinguished_name.push(DnType::CommonName, name);
     let now = rcgen::date_time_ymd(1970, 1, 1) + SystemTime::UNIX_EPOCH.elapsed()?;
     // Backdate by a day to tolerate clocks that are behind.
-    (params.not_before, params.not_after) = (now - DAY, now + DAY * days.min(OWN_DAYS));
+    (params.not_before, params.not_after) = (now - DAY, now + DAY * days.min(CA_DAYS));
     Ok(params)
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quipu_client::{Admin, Client, ClientConfig, ConnectOptions};
 
 /// Timeout for connecting to a local node, and for each request.
-const ASK_WITHIN: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns an admin client that is pinned to the node at `address`.
 ///
@@ -21,12 +21,12 @@ pub async fn admin_at(address: &str) -> anyhow::Result<Admin> {
 /// As for [`admin_at`].
 pub async fn admin_with(address: &str, login: ConnectOptions) -> anyhow::Result<Admin> {
     let config = ClientConfig {
-        connect_timeout: ASK_WITHIN,
-        request_timeout: ASK_WITHIN,
-        retry_timeout: ASK_WITHIN,
+        connect_timeout: REQUEST_TIMEOUT,
+        request_timeout: REQUEST_TIMEOUT,
+        retry_timeout: REQUEST_TIMEOUT,
         ..ClientConfig::new([address])
     };
-    let client = tokio::time::timeout(ASK_WITHIN, Client::connect_with(config, login)).await??;
+    let client = tokio::time::timeout(REQUEST_TIMEOUT, Client::connect_with(config, login)).await??;
     Ok(client.admin().at_address(address))
 }
 

@@ -35,8 +35,8 @@ const BLOCKS_KEPT_MAX: usize = 8;
 /// # Errors
 /// If not enough ports are free.
 pub fn free(count: usize) -> anyhow::Result<Vec<u16>> {
-    static OWN: Mutex<Blocks> = Mutex::new(Blocks::new(PORTS));
-    let ports = OWN.lock().take(count);
+    static BLOCKS: Mutex<Blocks> = Mutex::new(Blocks::new(PORTS));
+    let ports = BLOCKS.lock().take(count);
     ports.with_context(|| {
         let (first, last) = (PORTS.start, PORTS.end - 1);
         format!("this machine has no {count} free ports between {first} and {last}")
@@ -48,11 +48,11 @@ pub fn free(count: usize) -> anyhow::Result<Vec<u16>> {
 /// # Errors
 /// The error that the node would get.
 pub fn probe(port: u16) -> io::Result<()> {
-    bound(port).map(drop)
+    bind_only(port).map(drop)
 }
 
 /// Binds without listening, so a node can still bind the port (socket(7), `SO_REUSEADDR`).
-fn bound(port: u16) -> io::Result<TcpSocket> {
+fn bind_only(port: u16) -> io::Result<TcpSocket> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;
     socket.bind((Ipv4Addr::LOCALHOST, port).into())?;
@@ -149,10 +149,10 @@ mod tests {
     }
 
     #[test]
-    fn a_port_is_left_out_if_a_stranger_listens_on_it_or_above_it() {
+    fn a_port_is_skipped_if_it_or_its_http_port_is_in_use() {
         let mut own = blocks(4..5);
         let first = own.take(1).unwrap()[0];
-        let _strangers = [first + 1, first + 2 + HTTP_PORT_DISTANCE]
+        let _listeners = [first + 1, first + 2 + HTTP_PORT_DISTANCE]
             .map(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap());
         assert_eq!(own.take(2).unwrap(), [first + 3, first + 4]);
     }
@@ -169,7 +169,7 @@ mod tests {
     #[test]
     fn a_probe_keeps_no_node_from_its_port() {
         let port = free(1).unwrap()[0];
-        let _probing = bound(port).unwrap();
+        let _probing = bind_only(port).unwrap();
         let _node = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
         assert_eq!(probe(port).unwrap_err().kind(), io::ErrorKind::AddrInUse);
     }

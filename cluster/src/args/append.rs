@@ -7,7 +7,7 @@ use clap::ValueEnum;
 use quipu_batch::Header;
 
 use super::values;
-use crate::cloudevents::is_header_of_events;
+use crate::cloudevents::is_reserved_header;
 use crate::key_path::KeyPath;
 use crate::output::template;
 
@@ -163,8 +163,8 @@ impl AppendArgs {
         if self.empty_as_null && !is_lines && form != InputArg::Whole {
             return Err("-Z goes with text; JSON has a null of its own");
         }
-        let says_event = |header: &HeaderArg| is_header_of_events(&header.0.name);
-        if form == InputArg::Cloudevents && self.headers.iter().any(says_event) {
+        let is_reserved = |header: &HeaderArg| is_reserved_header(&header.0.name);
+        if form == InputArg::Cloudevents && self.headers.iter().any(is_reserved) {
             return Err("the attributes of an event are headers already, and -H can't change them");
         }
         Ok(())

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_begins_at_a_place_that_all_partitions_have() {
+    fn a_group_starts_at_a_position_that_all_partitions_have() {
         assert_eq!(parse_from("earliest"), Ok(ResetPolicy::Earliest));
         assert_eq!(parse_from("none"), Ok(ResetPolicy::None));
         assert_eq!(

@@ -31,7 +31,7 @@ pub(crate) use append::{AppendArgs, CompressionArg, InputArg};
 pub(crate) use bench::{
     AppendBenchArgs, BatchArgs, BenchCommand, DiskBenchArgs, EventsBenchArgs, FailoverBenchArgs,
     FaultArg, GroupsBenchArgs, IdleBenchArgs, LatencyBenchArgs, OperateBenchArgs, PayloadArg,
-    ReadBenchArgs, ReadMode, StageArgs, TimeArgs, TopicArgs, ValueArgs,
+    ReadBenchArgs, ReadMode, TargetArgs, TimeArgs, TopicArgs, ValueArgs,
 };
 pub(crate) use cluster::{ClusterCommand, DownArgs, UpArgs};
 pub(crate) use consume::ConsumeArgs;

@@ -45,7 +45,7 @@ pub(super) fn replication_factor(text: &str) -> Result<u32, String> {
 
 /// Parses a size with an optional binary unit: `900`, `64KiB`, `1MiB`.
 pub(super) fn bytes(text: &str) -> Result<u32, String> {
-    let refused =
+    let invalid =
         || "expected bytes between 1 and 1 GiB, for example 900, 64KiB or 1MiB".to_owned();
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);
@@ -53,10 +53,10 @@ pub(super) fn bytes(text: &str) -> Result<u32, String> {
         "" | "B" => 1,
         "K" | "KiB" => 1 << 10,
         "M" | "MiB" => 1 << 20,
-        _ => return Err(refused()),
+        _ => return Err(invalid()),
     };
-    let number: u32 = number.parse().map_err(|_| refused())?;
-    number.checked_mul(unit_bytes).filter(|bytes| (1..=1 << 30).contains(bytes)).ok_or_else(refused)
+    let number: u32 = number.parse().map_err(|_| invalid())?;
+    number.checked_mul(unit_bytes).filter(|bytes| (1..=1 << 30).contains(bytes)).ok_or_else(invalid)
 }
 
 /// Parses a duration of at least a millisecond: `500ms`, `5s`, `2m`, `1h30m`.

@@ -8,13 +8,13 @@ use quipu_client::{Client, ProduceRecord, Producer, ProducerConfig};
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::chunk::Ended;
-use super::cost_within;
+use super::chunk::Completion;
+use super::measure_cost;
 use super::load::{Amount, Load, producer_config};
 use super::meter::{Meter, Window};
 use super::payload::Payload;
 use super::report::{Report, Run};
-use super::stage::Stage;
+use super::target::Target;
 use super::topic::BenchTopic;
 use crate::args::{AppendBenchArgs, GlobalArgs, LatencyBenchArgs, PayloadArg, TimeArgs, ValueArgs};
 use crate::output::live::progress;
@@ -23,12 +23,12 @@ pub(super) async fn run(global: &GlobalArgs, args: &AppendBenchArgs) -> anyhow::
     let payload = Payload::new(&args.values)?;
     let config = producer_config(&args.batches, &payload)?;
     let mut runs = Vec::new();
-    for number in 1..=args.stage.repeat {
+    for number in 1..=args.target.repeat {
         let bar = progress(None);
-        bar.set_message(format!("run {number} of {}: starting", args.stage.repeat));
-        let stage = Stage::open(global, &args.stage).await?;
-        bar.set_message(format!("run {number} of {}: appending", args.stage.repeat));
-        runs.push(run_once(&stage, args, &payload, &config).await?);
+        bar.set_message(format!("run {number} of {}: starting", args.target.repeat));
+        let target = Target::open(global, &args.target).await?;
+        bar.set_message(format!("run {number} of {}: appending", args.target.repeat));
+        runs.push(run_once(&target, args, &payload, &config).await?);
         bar.finish_and_clear();
     }
     let settings = json!({
@@ -48,21 +48,21 @@ pub(super) async fn run(global: &GlobalArgs, args: &AppendBenchArgs) -> anyhow::
         "warmup_s": args.time.warmup,
         "seconds": args.time.seconds,
     });
-    Report { bench: "append", settings, runs }.finish(global, args.stage.svg.as_deref())
+    Report { bench: "append", settings, runs }.finish(global, args.target.svg.as_deref())
 }
 
 async fn run_once(
-    stage: &Stage,
+    target: &Target,
     args: &AppendBenchArgs,
     payload: &Payload,
     config: &ProducerConfig,
 ) -> anyhow::Result<Run> {
     let mut clients: Vec<Client> = Vec::new();
     for _ in 0..args.clients.unwrap_or(args.producers) {
-        clients.push(stage.client().await?);
+        clients.push(target.client().await?);
     }
     let topic = BenchTopic::open(&clients[0], &args.topic).await?;
-    let described = topic.wait_led(&clients[0]).await?;
+    let described = topic.wait_for_leaders(&clients[0]).await?;
     let window = window(args.time);
     let meter = Arc::new(Mutex::new(Meter::new(window)));
     let load = Load {
@@ -70,17 +70,17 @@ async fn run_once(
         partitions: u32::try_from(described.partitions.len())?,
         payload: payload.clone(),
         config: config.clone(),
-        amount: args.rate.map_or(Amount::AsFast, Amount::Rate),
+        amount: args.rate.map_or(Amount::Unthrottled, Amount::Rate),
         stamped_since: None,
         producers: args.producers.into(),
     };
-    let ((), cost) = tokio::try_join!(load.run(&clients, &meter), cost_within(stage, window))?;
+    let ((), cost) = tokio::try_join!(load.run(&clients, &meter), measure_cost(target, window))?;
     let mut run = Run::default();
     run.set_meter(&mut meter.lock());
     let per_s = rate(&meter.lock());
     run.set_cost(&cost, per_s);
     run.set_disk(&cost, args.topic.replicas);
-    topic.end(&clients[0], stage).await?;
+    topic.end(&clients[0], target).await?;
     Ok(run)
 }
 
@@ -91,11 +91,11 @@ pub(super) async fn run_latency(
 ) -> anyhow::Result<()> {
     let payload = Payload::new(&args.values)?;
     let mut runs = Vec::new();
-    for number in 1..=args.stage.repeat {
+    for number in 1..=args.target.repeat {
         let bar = progress(None);
-        bar.set_message(format!("run {number} of {}", args.stage.repeat));
-        let stage = Stage::open(global, &args.stage).await?;
-        runs.push(latency_once(&stage, args, &payload).await?);
+        bar.set_message(format!("run {number} of {}", args.target.repeat));
+        let target = Target::open(global, &args.target).await?;
+        runs.push(latency_once(&target, args, &payload).await?);
         bar.finish_and_clear();
     }
     let settings = json!({
@@ -107,28 +107,28 @@ pub(super) async fn run_latency(
         "warmup_s": args.time.warmup,
         "seconds": args.time.seconds,
     });
-    Report { bench: "latency", settings, runs }.finish(global, args.stage.svg.as_deref())
+    Report { bench: "latency", settings, runs }.finish(global, args.target.svg.as_deref())
 }
 
 async fn latency_once(
-    stage: &Stage,
+    target: &Target,
     args: &LatencyBenchArgs,
     payload: &Payload,
 ) -> anyhow::Result<Run> {
-    let client = stage.client().await?;
+    let client = target.client().await?;
     let topic = BenchTopic::open(&client, &args.topic).await?;
-    topic.wait_led(&client).await?;
+    topic.wait_for_leaders(&client).await?;
     let config = ProducerConfig { linger: Duration::ZERO, ..ProducerConfig::default() };
     let producer = client.producer(config)?;
     let window = window(args.time);
     let mut meter = Meter::new(window);
     let one_by_one = append_one_by_one(&producer, &topic.name, payload, &mut meter);
-    let ((), cost) = tokio::try_join!(one_by_one, cost_within(stage, window))?;
+    let ((), cost) = tokio::try_join!(one_by_one, measure_cost(target, window))?;
     let mut run = Run::default();
     run.set_meter(&mut meter);
     run.set_cost(&cost, rate(&meter));
     run.set_disk(&cost, args.topic.replicas);
-    topic.end(&client, stage).await?;
+    topic.end(&client, target).await?;
     Ok(run)
 }
 
@@ -148,7 +148,7 @@ async fn append_one_by_one(
         let bytes = u32::try_from(value.len())?;
         let delivery = producer.send(ProduceRecord::new(topic, value)).await;
         let result = delivery.await.map(|_| ());
-        meter.add(Ended { due, at: Instant::now(), bytes, result });
+        meter.add(Completion { due, at: Instant::now(), bytes, result });
     }
 }
 

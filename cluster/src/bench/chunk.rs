@@ -28,7 +28,7 @@ pub(super) struct Sent {
 
 /// The result and timing of one record.
 #[derive(Debug)]
-pub(super) struct Ended {
+pub(super) struct Completion {
     pub(super) due: Instant,
     /// When the record was acknowledged or failed.
     pub(super) at: Instant,
@@ -42,13 +42,13 @@ pub(super) struct Chunk {
     /// All records share one partition and one producer, so they complete in order.
     is_ordered: bool,
     waiting: VecDeque<Sent>,
-    ended: Vec<Ended>,
+    completed: Vec<Completion>,
 }
 
 impl Chunk {
     pub(super) fn new(is_ordered: bool) -> Chunk {
         let waiting = VecDeque::with_capacity(RECORDS);
-        Chunk { is_ordered, waiting, ended: Vec::new() }
+        Chunk { is_ordered, waiting, completed: Vec::new() }
     }
 
     /// Takes the pushed records, leaving an empty chunk with the same ordering.
@@ -70,9 +70,9 @@ impl Chunk {
 }
 
 impl Future for Chunk {
-    type Output = Vec<Ended>;
+    type Output = Vec<Completion>;
 
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Vec<Ended>> {
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Vec<Completion>> {
         let chunk = &mut *self;
         let at = Instant::now();
         // Pending records are requeued at the back, so a full pass preserves their order.
@@ -81,7 +81,7 @@ impl Future for Chunk {
             match Pin::new(&mut sent.delivery).poll(context) {
                 Poll::Ready(result) => {
                     let result = result.map(|_| ());
-                    chunk.ended.push(Ended { due: sent.due, at, bytes: sent.bytes, result });
+                    chunk.completed.push(Completion { due: sent.due, at, bytes: sent.bytes, result });
                 }
                 Poll::Pending if chunk.is_ordered => {
                     chunk.waiting.push_front(sent);
@@ -91,7 +91,7 @@ impl Future for Chunk {
             }
         }
         if chunk.waiting.is_empty() {
-            return Poll::Ready(std::mem::take(&mut chunk.ended));
+            return Poll::Ready(std::mem::take(&mut chunk.completed));
         }
         Poll::Pending
     }

@@ -43,11 +43,11 @@ fn measure(folder: &Path, syncs: u32, bytes: u32) -> anyhow::Result<Run> {
         .with_context(|| format!("can't make a file in {}", folder.display()))?;
     let mut chunk = vec![0; CHUNK_BYTES];
     fastrand::Rng::with_seed(1).fill(&mut chunk);
-    let written = |error| anyhow::Error::new(error).context("can't write to the disk");
-    let (appended, seconds) = synced(&mut file, &chunk, syncs).map_err(written)?;
-    file.rewind().map_err(written)?;
-    let (overwritten, _) = synced(&mut file, &chunk, syncs).map_err(written)?;
-    let bytes_per_s = sequence(&mut file, &chunk, bytes).map_err(written)?;
+    let write_error = |error| anyhow::Error::new(error).context("can't write to the disk");
+    let (appended, seconds) = write_synced_blocks(&mut file, &chunk, syncs).map_err(write_error)?;
+    file.rewind().map_err(write_error)?;
+    let (overwritten, _) = write_synced_blocks(&mut file, &chunk, syncs).map_err(write_error)?;
+    let bytes_per_s = write_sequentially(&mut file, &chunk, bytes).map_err(write_error)?;
     let mut run = Run::default();
     run.set_latencies(&appended);
     run.set(figure::SYNCS_PER_S, f64::from(syncs) / seconds);
@@ -58,7 +58,7 @@ fn measure(folder: &Path, syncs: u32, bytes: u32) -> anyhow::Result<Run> {
 }
 
 /// Syncs after each block. Returns the latencies and the total time in seconds.
-fn synced(file: &mut File, chunk: &[u8], syncs: u32) -> std::io::Result<(Latencies, f64)> {
+fn write_synced_blocks(file: &mut File, chunk: &[u8], syncs: u32) -> std::io::Result<(Latencies, f64)> {
     let mut latencies = Latencies::new();
     let begun = Instant::now();
     for block in chunk.chunks_exact(BLOCK_BYTES).cycle().take(syncs.try_into().unwrap_or(0)) {
@@ -71,7 +71,7 @@ fn synced(file: &mut File, chunk: &[u8], syncs: u32) -> std::io::Result<(Latenci
 }
 
 /// Writes sequentially and returns bytes per second, including one final sync.
-fn sequence(file: &mut File, chunk: &[u8], bytes: u32) -> std::io::Result<f64> {
+fn write_sequentially(file: &mut File, chunk: &[u8], bytes: u32) -> std::io::Result<f64> {
     let begun = Instant::now();
     let mut left = usize::try_from(bytes).unwrap_or(usize::MAX);
     while left > 0 {

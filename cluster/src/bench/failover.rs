@@ -21,14 +21,14 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use super::figure;
 use super::report::{Report, Run};
-use super::stage::Stage;
+use super::target::Target;
 use super::topic::BenchTopic;
 use crate::args::{FailoverBenchArgs, FaultArg, GlobalArgs};
 use crate::latency::Latencies;
 use crate::output::live::progress;
 
 /// A partition that has not recovered by then counts as a lost election.
-const BACK_TIMEOUT: Duration = Duration::from_secs(30);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Undisturbed time before each fault.
 const QUIET: Duration = Duration::from_secs(2);
@@ -40,15 +40,15 @@ const QUEUE_RECORDS: usize = 4_096;
 
 pub(super) async fn run(global: &GlobalArgs, args: &FailoverBenchArgs) -> anyhow::Result<()> {
     let mut runs = Vec::new();
-    for _ in 0..args.stage.repeat {
-        let mut stage = Stage::open(global, &args.stage).await?;
-        stage.check_breakable("failover")?;
-        let client = stage.client().await?;
+    for _ in 0..args.target.repeat {
+        let mut target = Target::open(global, &args.target).await?;
+        target.check_local("failover")?;
+        let client = target.client().await?;
         let topic = BenchTopic::create(&client, args.partitions, 3).await?;
-        topic.wait_led(&client).await?;
-        let measured = measure(&mut stage, args, &client, &topic).await;
+        topic.wait_for_leaders(&client).await?;
+        let measured = measure(&mut target, args, &client, &topic).await;
         let run = measured?;
-        topic.end(&client, &stage).await?;
+        topic.end(&client, &target).await?;
         runs.push(run);
     }
     let settings = json!({
@@ -61,21 +61,21 @@ pub(super) async fn run(global: &GlobalArgs, args: &FailoverBenchArgs) -> anyhow
         "rounds": args.rounds,
         "every_ms": args.every_ms,
     });
-    Report { bench: "failover", settings, runs }.finish(global, args.stage.svg.as_deref())
+    Report { bench: "failover", settings, runs }.finish(global, args.target.svg.as_deref())
 }
 
 async fn measure(
-    stage: &mut Stage,
+    target: &mut Target,
     args: &FailoverBenchArgs,
     client: &Client,
     topic: &BenchTopic,
 ) -> anyhow::Result<Run> {
-    let watched = Arc::new(Watched::default());
+    let tracker = Arc::new(RecoveryTracker::default());
     let mut probing = JoinSet::new();
     let (queue, deliveries) = mpsc::channel(QUEUE_RECORDS);
     let config = ProducerConfig { linger: Duration::ZERO, ..ProducerConfig::default() };
     let producer = client.producer(config)?;
-    probing.spawn(watch(deliveries, Arc::clone(&watched)));
+    probing.spawn(await_deliveries(deliveries, Arc::clone(&tracker)));
     for partition in 0..args.partitions {
         let every = Duration::from_millis(args.every_ms);
         let probe = Probe { topic: topic.name.clone(), partition, every };
@@ -87,36 +87,36 @@ async fn measure(
     let bar = progress(Some(args.rounds.into()));
     for _ in 0..args.rounds {
         tokio::time::sleep(QUIET).await;
-        let described = topic.wait_led(client).await?;
-        let mut led: BTreeMap<u64, Vec<u32>> = BTreeMap::new();
+        let described = topic.wait_for_leaders(client).await?;
+        let mut by_leader: BTreeMap<u64, Vec<u32>> = BTreeMap::new();
         for partition in &described.partitions {
             let leader = partition.leader.context("wait_led has seen leaders")?;
-            led.entry(leader).or_default().push(partition.partition);
+            by_leader.entry(leader).or_default().push(partition.partition);
         }
-        let busiest = led.into_iter().max_by_key(|(_, partitions)| partitions.len());
+        let busiest = by_leader.into_iter().max_by_key(|(_, partitions)| partitions.len());
         let (victim, partitions) = busiest.context("a topic has partitions")?;
-        let fault = watched.begin(&partitions);
+        let fault = tracker.begin(&partitions);
         match args.fault {
-            FaultArg::Kill => stage.kill(victim)?,
-            FaultArg::Pause => stage.pause(victim)?,
+            FaultArg::Kill => target.kill(victim)?,
+            FaultArg::Pause => target.pause(victim)?,
         }
         // A timeout is no error: partitions that have not recovered are counted below.
-        let _ = timeout(BACK_TIMEOUT, watched.all_back()).await;
-        for back in watched.end().into_values() {
-            match back {
-                Back::NotYet => lost += 1,
-                Back::NotLed => {}
-                Back::At(at) => {
+        let _ = timeout(RECOVERY_TIMEOUT, tracker.all_recovered()).await;
+        for recovery in tracker.end().into_values() {
+            match recovery {
+                Recovery::Pending => lost += 1,
+                Recovery::SameLeader => {}
+                Recovery::At(at) => {
                     failovers += 1;
                     latencies.record(at - fault);
                 }
             }
         }
         match args.fault {
-            FaultArg::Kill => stage.restart(victim).await?,
-            FaultArg::Pause => stage.resume(victim)?,
+            FaultArg::Kill => target.restart(victim).await?,
+            FaultArg::Pause => target.resume(victim)?,
         }
-        stage.wait_healthy().await?;
+        target.wait_healthy().await?;
         bar.inc(1);
     }
     bar.finish_and_clear();
@@ -168,7 +168,7 @@ impl Probe {
     }
 }
 
-async fn watch(mut sent: mpsc::Receiver<Sent>, watched: Arc<Watched>) {
+async fn await_deliveries(mut sent: mpsc::Receiver<Sent>, tracker: Arc<RecoveryTracker>) {
     let mut waiting = FuturesUnordered::new();
     loop {
         tokio::select! {
@@ -181,7 +181,7 @@ async fn watch(mut sent: mpsc::Receiver<Sent>, watched: Arc<Watched>) {
             Some((partition, due, result)) = waiting.next(), if !waiting.is_empty() => {
                 // A failed record does not show when the partition recovered.
                 if let Ok(metadata) = result {
-                    watched.acked(partition, due, metadata.leader_epoch);
+                    tracker.acked(partition, due, metadata.leader_epoch);
                 }
             }
         }
@@ -190,18 +190,18 @@ async fn watch(mut sent: mpsc::Receiver<Sent>, watched: Arc<Watched>) {
 
 /// Whether and when a partition recovered from a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Back {
-    NotYet,
+enum Recovery {
+    Pending,
     /// The leader epoch did not change, so the faulted node was not the leader.
-    NotLed,
+    SameLeader,
     At(Instant),
 }
 
 /// Derives recovery times from acknowledgements.
 #[derive(Debug, Default)]
-struct Watched {
+struct RecoveryTracker {
     state: Mutex<State>,
-    news: Notify,
+    changed: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -210,10 +210,10 @@ struct State {
     epochs: BTreeMap<u32, u64>,
     fault: Option<Instant>,
     /// The partitions led by the faulted node, each with its epoch before the fault.
-    hit: BTreeMap<u32, (u64, Back)>,
+    affected: BTreeMap<u32, (u64, Recovery)>,
 }
 
-impl Watched {
+impl RecoveryTracker {
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock()
     }
@@ -222,10 +222,10 @@ impl Watched {
     fn begin(&self, partitions: &[u32]) -> Instant {
         let mut state = self.state();
         let epochs = state.epochs.clone();
-        let hit = partitions.iter().map(|partition| {
-            (*partition, (epochs.get(partition).copied().unwrap_or(0), Back::NotYet))
+        let affected = partitions.iter().map(|partition| {
+            (*partition, (epochs.get(partition).copied().unwrap_or(0), Recovery::Pending))
         });
-        state.hit = hit.collect();
+        state.affected = affected.collect();
         let now = Instant::now();
         state.fault = Some(now);
         now
@@ -237,27 +237,27 @@ impl Watched {
         let last = state.epochs.entry(partition).or_default();
         *last = epoch.max(*last);
         if state.fault.is_some_and(|fault| due > fault)
-            && let Some((before, back)) = state.hit.get_mut(&partition)
-            && *back == Back::NotYet
+            && let Some((before, recovery)) = state.affected.get_mut(&partition)
+            && *recovery == Recovery::Pending
         {
-            *back = if epoch > *before { Back::At(at) } else { Back::NotLed };
-            self.news.notify_one();
+            *recovery = if epoch > *before { Recovery::At(at) } else { Recovery::SameLeader };
+            self.changed.notify_one();
         }
     }
 
-    async fn all_back(&self) {
-        while self.state().hit.values().any(|(_, back)| *back == Back::NotYet) {
-            self.news.notified().await;
+    async fn all_recovered(&self) {
+        while self.state().affected.values().any(|(_, recovery)| *recovery == Recovery::Pending) {
+            self.changed.notified().await;
         }
     }
 
     /// Stops tracking the fault, and returns the result for each affected partition.
-    fn end(&self) -> BTreeMap<u32, Back> {
+    fn end(&self) -> BTreeMap<u32, Recovery> {
         let mut state = self.state();
         state.fault = None;
-        std::mem::take(&mut state.hit)
+        std::mem::take(&mut state.affected)
             .into_iter()
-            .map(|(partition, (_, back))| (partition, back))
+            .map(|(partition, (_, recovery))| (partition, recovery))
             .collect()
     }
 }
@@ -270,22 +270,22 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_partition_is_back_with_the_first_record_due_after_the_fault_under_a_new_leader() {
-        let watched = Watched::default();
+        let tracker = RecoveryTracker::default();
         for partition in 0..3 {
-            watched.acked(partition, Instant::now(), 4);
+            tracker.acked(partition, Instant::now(), 4);
         }
         tokio::time::advance(MS).await;
-        let fault = watched.begin(&[0, 1, 2]);
+        let fault = tracker.begin(&[0, 1, 2]);
         // This record was in flight before the fault.
-        watched.acked(0, fault - MS, 4);
+        tracker.acked(0, fault - MS, 4);
         tokio::time::advance(300 * MS).await;
-        watched.acked(0, fault + MS, 5);
-        watched.acked(1, fault + MS, 4);
+        tracker.acked(0, fault + MS, 5);
+        tracker.acked(1, fault + MS, 4);
         tokio::time::advance(MS).await;
-        watched.acked(0, fault + 2 * MS, 5);
-        assert!(timeout(MS, watched.all_back()).await.is_err());
-        let ended = watched.end();
-        assert_eq!(ended[&0], Back::At(fault + 300 * MS));
-        assert_eq!((ended[&1], ended[&2]), (Back::NotLed, Back::NotYet));
+        tracker.acked(0, fault + 2 * MS, 5);
+        assert!(timeout(MS, tracker.all_recovered()).await.is_err());
+        let ended = tracker.end();
+        assert_eq!(ended[&0], Recovery::At(fault + 300 * MS));
+        assert_eq!((ended[&1], ended[&2]), (Recovery::SameLeader, Recovery::Pending));
     }
 }

@@ -10,18 +10,18 @@ use tokio::time::{Instant, sleep};
 
 use super::meter::Window;
 use super::report::{Report, Run};
-use super::stage::Stage;
+use super::target::Target;
 use super::topic::BenchTopic;
-use super::{cost_within, figure};
+use super::{measure_cost, figure};
 use crate::args::{GlobalArgs, IdleBenchArgs};
 use crate::latency::Latencies;
 use crate::output::live::progress;
 
 pub(super) async fn run(global: &GlobalArgs, args: &IdleBenchArgs) -> anyhow::Result<()> {
     let mut runs = Vec::new();
-    for _ in 0..args.stage.repeat {
-        let stage = Stage::open(global, &args.stage).await?;
-        runs.push(run_once(&stage, args).await?);
+    for _ in 0..args.target.repeat {
+        let target = Target::open(global, &args.target).await?;
+        runs.push(run_once(&target, args).await?);
     }
     let settings = json!({
         "partitions": args.partitions,
@@ -30,25 +30,25 @@ pub(super) async fn run(global: &GlobalArgs, args: &IdleBenchArgs) -> anyhow::Re
         "seconds": args.seconds,
         "wake": args.wake,
     });
-    Report { bench: "idle", settings, runs }.finish(global, args.stage.svg.as_deref())
+    Report { bench: "idle", settings, runs }.finish(global, args.target.svg.as_deref())
 }
 
-async fn run_once(stage: &Stage, args: &IdleBenchArgs) -> anyhow::Result<Run> {
+async fn run_once(target: &Target, args: &IdleBenchArgs) -> anyhow::Result<Run> {
     let bar = progress(None);
-    let client = stage.client().await?;
+    let client = target.client().await?;
     let settle = Duration::from_secs(args.settle);
     let window = || Window::after(Duration::ZERO, Duration::from_secs(args.seconds));
     bar.set_message("looking at the nodes without partitions");
     sleep(settle).await;
-    let empty = cost_within(stage, window()).await?;
+    let empty = measure_cost(target, window()).await?;
     bar.set_message("creating partitions");
     let begun = Instant::now();
     let topic = BenchTopic::create(&client, args.partitions, args.replicas).await?;
-    topic.wait_led(&client).await?;
+    topic.wait_for_leaders(&client).await?;
     let created = begun.elapsed();
     bar.set_message("looking at the nodes with idle partitions");
     sleep(settle).await;
-    let idle = cost_within(stage, window()).await?;
+    let idle = measure_cost(target, window()).await?;
     let mut run = Run::default();
     run.set(figure::CPU_PER_NODE_EMPTY, empty.cpu_per_s_max());
     run.set(figure::CPU_PER_NODE, idle.cpu_per_s_max());
@@ -68,6 +68,6 @@ async fn run_once(stage: &Stage, args: &IdleBenchArgs) -> anyhow::Result<Run> {
     }
     run.set_latencies(&latencies);
     bar.finish_and_clear();
-    topic.end(&client, stage).await.context("after the bench")?;
+    topic.end(&client, target).await.context("after the bench")?;
     Ok(run)
 }

@@ -40,7 +40,7 @@ const OVERHEAD_BYTES: usize = 1_024;
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Amount {
     /// As fast as the producer accepts records, until the meter's window ends.
-    AsFast,
+    Unthrottled,
     /// This many records per second over all producers, from now until the meter's window ends.
     Rate(u64),
     /// This many records in total, at full speed.
@@ -62,7 +62,7 @@ pub(super) struct Load {
 }
 
 /// One producer's part of the load.
-struct Work {
+struct ProducerTask {
     load: Load,
     schedule: Option<Schedule>,
     /// Exclusive end of this producer's record numbers.
@@ -86,25 +86,25 @@ impl Load {
         for (number, client) in (0..self.producers).zip(clients.iter().cycle()) {
             let producer = client.producer(self.config.clone())?;
             let (rate, numbers_end) = match self.amount {
-                Amount::AsFast => (None, u64::MAX),
+                Amount::Unthrottled => (None, u64::MAX),
                 Amount::Rate(rate) => (Some(rate), u64::MAX),
                 Amount::Records(records) => (None, share(records, number, self.producers)),
             };
             let producers = self.producers;
             let schedule = rate.map(|rate| Schedule { start, rate, producers, producer: number });
-            let work = Work {
+            let task = ProducerTask {
                 load: self.clone(),
                 schedule,
                 numbers_end,
                 until: match self.amount {
                     Amount::Records(_) => start + Duration::from_secs(86_400),
-                    Amount::AsFast | Amount::Rate(_) => until,
+                    Amount::Unthrottled | Amount::Rate(_) => until,
                 },
                 rng: fastrand::Rng::with_seed(number),
             };
             let (queue, chunks) = mpsc::channel(QUEUE_CHUNKS);
             running.spawn(collect(chunks, Arc::clone(meter)));
-            running.spawn(work.run(producer, queue, Arc::clone(meter)));
+            running.spawn(task.run(producer, queue, Arc::clone(meter)));
         }
         while let Some(ended) = running.join_next().await {
             ended.context("a producer panicked")??;
@@ -122,9 +122,9 @@ pub(super) async fn fill(
 ) -> anyhow::Result<()> {
     let meter = Arc::new(Mutex::new(Meter::new(Window::after(Duration::ZERO, GRACE))));
     let config = ProducerConfig::default();
-    let room = config.batch_bytes - OVERHEAD_BYTES;
-    if payload.record_bytes() > room {
-        return usage(format!("records of more than {room} bytes can't be filled in"));
+    let record_bytes_max = config.batch_bytes - OVERHEAD_BYTES;
+    if payload.record_bytes() > record_bytes_max {
+        return usage(format!("records of more than {record_bytes_max} bytes can't be filled in"));
     }
     let load = Load {
         topic: topic.to_owned(),
@@ -171,7 +171,7 @@ async fn collect(
     Ok(())
 }
 
-impl Work {
+impl ProducerTask {
     async fn run(
         mut self,
         producer: Producer,
@@ -247,7 +247,7 @@ pub(super) fn producer_config(
     args: &BatchArgs,
     payload: &Payload,
 ) -> anyhow::Result<ProducerConfig> {
-    if args.batch_records.is_some() && !payload.is_even() {
+    if args.batch_records.is_some() && !payload.has_fixed_size() {
         return usage("--batch-records needs records of one size; use --batch-bytes");
     }
     let batch_bytes = match args.batch_records {

@@ -9,7 +9,7 @@ use quipu_client::{Outcome, ProduceError};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::chunk::Ended;
+use super::chunk::Completion;
 use crate::latency::Latencies;
 
 /// Maximum number of points in the time series.
@@ -116,7 +116,7 @@ impl Meter {
     }
 
     /// Counts a completed append, successful or not.
-    pub(super) fn add(&mut self, ended: Ended) {
+    pub(super) fn add(&mut self, ended: Completion) {
         match ended.result {
             Ok(()) => self.acked(ended.due, ended.at, ended.bytes),
             Err(error) => {
@@ -282,7 +282,7 @@ mod tests {
         let mut meter = Meter::new(Window { start, end: start + SECOND });
         for _ in 0..20 {
             let error = ProduceError::Closed { outcome: Outcome::Unknown };
-            meter.add(Ended { due: start, at: start, bytes: 1, result: Err(error) });
+            meter.add(Completion { due: start, at: start, bytes: 1, result: Err(error) });
         }
         assert_eq!((meter.failed, meter.failures.len(), meter.any_unknown), (20, 10, true));
         assert_eq!(meter.records, 0);

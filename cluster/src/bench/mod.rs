@@ -24,7 +24,7 @@ mod plot;
 mod read;
 mod report;
 mod sample;
-mod stage;
+mod target;
 mod steady;
 mod topic;
 
@@ -32,9 +32,9 @@ use tokio::time::sleep_until;
 
 use self::meter::Window;
 use self::sample::{Cost, Sample};
-use self::stage::Stage;
+use self::target::Target;
 use crate::args::{BenchCommand, GlobalArgs};
-use crate::failure::Failure;
+use crate::failure::CommandError;
 use crate::interrupts::Interrupts;
 
 /// Runs a benchmark. However it ends, a cluster that it started is stopped and its data deleted.
@@ -42,7 +42,7 @@ pub(crate) async fn run(global: &GlobalArgs, command: BenchCommand) -> anyhow::R
     let mut interrupts = Interrupts::listen()?;
     tokio::select! {
         ended = Box::pin(run_one(global, command)) => ended,
-        () = interrupts.next() => Err(Failure::Interrupted.into()),
+        () = interrupts.next() => Err(CommandError::Interrupted.into()),
     }
 }
 
@@ -61,9 +61,9 @@ async fn run_one(global: &GlobalArgs, command: BenchCommand) -> anyhow::Result<(
 }
 
 /// Measures the resource use of the nodes and of this process during `window`.
-async fn cost_within(stage: &Stage, window: Window) -> anyhow::Result<Cost> {
+async fn measure_cost(target: &Target, window: Window) -> anyhow::Result<Cost> {
     sleep_until(window.start).await;
-    let before = Sample::take(stage).await?;
+    let before = Sample::take(target).await?;
     sleep_until(window.end).await;
-    Ok(Sample::take(stage).await?.since(&before))
+    Ok(Sample::take(target).await?.since(&before))
 }

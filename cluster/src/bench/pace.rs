@@ -33,8 +33,8 @@ pub(super) struct Schedule {
 impl Schedule {
     /// Returns the send time of this producer's record `number`, counted from 0.
     pub(super) fn due(&self, number: u64) -> Instant {
-        let place = u128::from(number) * u128::from(self.producers) + u128::from(self.producer);
-        let nanos = place * 1_000_000_000 / u128::from(self.rate.max(1));
+        let index = u128::from(number) * u128::from(self.producers) + u128::from(self.producer);
+        let nanos = index * 1_000_000_000 / u128::from(self.rate.max(1));
         self.start + Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX >> 2))
     }
 }

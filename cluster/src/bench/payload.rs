@@ -54,7 +54,7 @@ impl Payload {
     }
 
     /// Whether all values have the same size.
-    pub(super) fn is_even(&self) -> bool {
+    pub(super) fn has_fixed_size(&self) -> bool {
         matches!(self, Payload::Random { .. })
     }
 
@@ -80,7 +80,7 @@ pub(super) fn stamped(value: &Bytes, origin: Instant, due: Instant) -> Bytes {
 }
 
 /// Returns the scheduled send time of a stamped value, or `None` if the value is too short.
-pub(super) fn due_of(value: &[u8], origin: Instant) -> Option<Instant> {
+pub(super) fn stamped_due_time(value: &[u8], origin: Instant) -> Option<Instant> {
     let stamp: [u8; STAMP_BYTES] = value.get(..STAMP_BYTES)?.try_into().ok()?;
     origin.checked_add(std::time::Duration::from_nanos(u64::from_le_bytes(stamp)))
 }
@@ -116,7 +116,7 @@ mod tests {
         let due = origin + Duration::from_nanos(123_456_789);
         let value = stamped(&Bytes::from_static(&[7; 20]), origin, due);
         assert_eq!(value.len(), 20);
-        assert_eq!(due_of(&value, origin), Some(due));
-        assert_eq!(due_of(&value[..7], origin), None);
+        assert_eq!(stamped_due_time(&value, origin), Some(due));
+        assert_eq!(stamped_due_time(&value[..7], origin), None);
     }
 }

@@ -17,17 +17,17 @@ use tokio::time::{Instant, timeout_at};
 use super::append::payload_name;
 use super::load::{Amount, Load, fill};
 use super::meter::{Meter, Window};
-use super::payload::{Payload, STAMP_BYTES, due_of};
+use super::payload::{Payload, STAMP_BYTES, stamped_due_time};
 use super::report::{Report, Run};
-use super::stage::Stage;
+use super::target::Target;
 use super::topic::BenchTopic;
-use super::{cost_within, figure};
+use super::{measure_cost, figure};
 use crate::args::{GlobalArgs, LevelArg, PayloadArg, ReadBenchArgs, ReadMode};
 use crate::failure::usage;
 use crate::output::live::progress;
 
 /// Readers must see every acknowledged record within this time after the last append.
-const DRAIN: Duration = Duration::from_secs(10);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 type SharedMeter = Arc<Mutex<Meter>>;
 
@@ -41,23 +41,23 @@ pub(super) async fn run(global: &GlobalArgs, args: &ReadBenchArgs) -> anyhow::Re
         );
     }
     let mut runs = Vec::new();
-    for number in 1..=args.stage.repeat {
+    for number in 1..=args.target.repeat {
         let bar = progress(None);
-        bar.set_message(format!("run {number} of {}", args.stage.repeat));
-        let stage = Stage::open(global, &args.stage).await?;
-        let reading = Reading {
-            topic: BenchTopic::open(&stage.client().await?, &args.topic).await?,
-            client: stage.client().await?,
-            stage: &stage,
+        bar.set_message(format!("run {number} of {}", args.target.repeat));
+        let target = Target::open(global, &args.target).await?;
+        let read_run = ReadRun {
+            topic: BenchTopic::open(&target.client().await?, &args.topic).await?,
+            client: target.client().await?,
+            target: &target,
             args,
             payload: &payload,
         };
         runs.push(match args.mode {
-            ReadMode::Scan => reading.scan().await?,
-            ReadMode::Tail => reading.tail().await?,
-            ReadMode::Ends => reading.ends().await?,
+            ReadMode::Scan => read_run.scan().await?,
+            ReadMode::Tail => read_run.tail().await?,
+            ReadMode::Ends => read_run.ends().await?,
         });
-        reading.topic.end(&reading.client, &stage).await?;
+        read_run.topic.end(&read_run.client, &target).await?;
         bar.finish_and_clear();
     }
     let settings = json!({
@@ -83,19 +83,19 @@ pub(super) async fn run(global: &GlobalArgs, args: &ReadBenchArgs) -> anyhow::Re
         "warmup_s": args.time.warmup,
         "seconds": args.time.seconds,
     });
-    Report { bench: "read", settings, runs }.finish(global, args.stage.svg.as_deref())
+    Report { bench: "read", settings, runs }.finish(global, args.target.svg.as_deref())
 }
 
 /// One run of the read benchmark.
-struct Reading<'a> {
+struct ReadRun<'a> {
     topic: BenchTopic,
     client: Client,
-    stage: &'a Stage,
+    target: &'a Target,
     args: &'a ReadBenchArgs,
     payload: &'a Payload,
 }
 
-impl Reading<'_> {
+impl ReadRun<'_> {
     fn level(&self) -> ReadLevel {
         match self.args.level {
             LevelArg::Linearizable => ReadLevel::Linearizable,
@@ -110,7 +110,7 @@ impl Reading<'_> {
     }
 
     async fn consumer(&self, start: StartAt) -> anyhow::Result<Consumer> {
-        let client = self.stage.client().await?;
+        let client = self.target.client().await?;
         let partitions = client.partition_count(&self.topic.name).await?;
         let config = ConsumerConfig {
             level: self.level(),
@@ -118,8 +118,8 @@ impl Reading<'_> {
             ..ConsumerConfig::default()
         };
         let mut consumer = client.consumer(config)?;
-        let all = (0..partitions).map(|partition| (self.topic.name.clone(), partition, start));
-        consumer.assign(all.collect()).await?;
+        let join_readers = (0..partitions).map(|partition| (self.topic.name.clone(), partition, start));
+        consumer.assign(join_readers.collect()).await?;
         Ok(consumer)
     }
 
@@ -152,9 +152,9 @@ impl Reading<'_> {
         let mut readers = JoinSet::new();
         for _ in 0..self.args.readers {
             let consumer = self.consumer(StartAt::Earliest).await?;
-            readers.spawn(scan_again_and_again(consumer, count, Arc::clone(&meter)));
+            readers.spawn(scan_repeatedly(consumer, count, Arc::clone(&meter)));
         }
-        let (cost, ()) = tokio::try_join!(cost_within(self.stage, window), all(readers))?;
+        let (cost, ()) = tokio::try_join!(measure_cost(self.target, window), join_readers(readers))?;
         let mut run = Run::default();
         let per_s = {
             let mut meter = meter.lock();
@@ -194,7 +194,7 @@ impl Reading<'_> {
             anyhow::Ok(())
         };
         let ((), cost, ()) =
-            tokio::try_join!(loading, cost_within(self.stage, window), all(readers))?;
+            tokio::try_join!(loading, measure_cost(self.target, window), join_readers(readers))?;
         let mut run = Run::default();
         let mut read = read.lock();
         let appended = appended.lock();
@@ -216,17 +216,17 @@ impl Reading<'_> {
         let meter = Arc::new(Mutex::new(Meter::new(window)));
         let mut readers = JoinSet::new();
         for (reader, partition) in (0..self.args.readers).zip((0..partitions).cycle()) {
-            let client = self.stage.client().await?;
+            let client = self.target.client().await?;
             let topic = self.topic.name.clone();
             let found = client.list_offsets(&topic, partition, Position::Latest).await?;
-            let asking = Asking { client, topic, partition, level: self.level() };
+            let poller = EndPoller { client, topic, partition, level: self.level() };
             let meter = Arc::clone(&meter);
             readers.spawn(async move {
-                let asked = asking.again_and_again(found.high_watermark, &meter).await;
-                asked.with_context(|| format!("reader {reader}"))
+                let polled = poller.poll_repeatedly(found.high_watermark, &meter).await;
+                polled.with_context(|| format!("reader {reader}"))
             });
         }
-        let (cost, ()) = tokio::try_join!(cost_within(self.stage, window), all(readers))?;
+        let (cost, ()) = tokio::try_join!(measure_cost(self.target, window), join_readers(readers))?;
         let mut run = Run::default();
         let mut meter = meter.lock();
         let per_s = meter.records as f64 / window.length().as_secs_f64();
@@ -238,7 +238,7 @@ impl Reading<'_> {
     }
 }
 
-async fn all(mut running: JoinSet<anyhow::Result<()>>) -> anyhow::Result<()> {
+async fn join_readers(mut running: JoinSet<anyhow::Result<()>>) -> anyhow::Result<()> {
     while let Some(ended) = running.join_next().await {
         ended.context("a reader panicked")??;
     }
@@ -250,7 +250,7 @@ fn value_bytes(value: Option<&Bytes>) -> u32 {
 }
 
 /// Rescans the topic from the start until the window ends.
-async fn scan_again_and_again(
+async fn scan_repeatedly(
     mut consumer: Consumer,
     count: u64,
     meter: SharedMeter,
@@ -259,7 +259,7 @@ async fn scan_again_and_again(
     let assigned: Vec<_> = consumer
         .assignment()
         .iter()
-        .map(|place| (place.topic.clone(), place.partition, StartAt::Earliest))
+        .map(|assigned| (assigned.topic.clone(), assigned.partition, StartAt::Earliest))
         .collect();
     while Instant::now() < end {
         let mut seen = 0;
@@ -290,10 +290,10 @@ async fn follow(
         if known.is_some_and(|total| seen >= total) {
             return Ok(());
         }
-        let patience = Instant::now() + Duration::from_secs(86_400);
+        let far_future = Instant::now() + Duration::from_secs(86_400);
         let give_up_at = match known {
-            Some(_) => *give_up.get_or_insert_with(|| Instant::now() + DRAIN),
-            None => patience,
+            Some(_) => *give_up.get_or_insert_with(|| Instant::now() + DRAIN_TIMEOUT),
+            None => far_future,
         };
         tokio::select! {
             next = timeout_at(give_up_at, consumer.next_batch()) => {
@@ -303,7 +303,7 @@ async fn follow(
                 let mut meter = meter.lock();
                 for record in records {
                     let value = record.value.unwrap_or_default();
-                    if let Some(due) = due_of(&value, origin) {
+                    if let Some(due) = stamped_due_time(&value, origin) {
                         seen += 1;
                         meter.acked(due, at, value_bytes(Some(&value)));
                     }
@@ -316,27 +316,27 @@ async fn follow(
 }
 
 /// A reader that polls the end of one partition.
-struct Asking {
+struct EndPoller {
     client: Client,
     topic: String,
     partition: u32,
     level: ReadLevel,
 }
 
-impl Asking {
+impl EndPoller {
     /// Fetches at the end of the partition, one fetch after the other, until the window ends.
-    async fn again_and_again(&self, from: u64, meter: &Mutex<Meter>) -> anyhow::Result<()> {
+    async fn poll_repeatedly(&self, from: u64, meter: &Mutex<Meter>) -> anyhow::Result<()> {
         let end = meter.lock().window().end;
         let mut next = from;
         loop {
-            let asked_at = Instant::now();
-            if asked_at >= end {
+            let sent_at = Instant::now();
+            if sent_at >= end {
                 return Ok(());
             }
             let options = FetchOptions { level: self.level, ..FetchOptions::default() };
             let fetched = self.client.fetch(&self.topic, self.partition, next, options).await?;
             next = fetched.next_offset;
-            meter.lock().acked(asked_at, Instant::now(), 0);
+            meter.lock().acked(sent_at, Instant::now(), 0);
         }
     }
 }

@@ -12,7 +12,7 @@ use super::meter::{Meter, Point};
 use super::plot;
 use super::sample::{Cost, NodeCost};
 use crate::args::{GlobalArgs, OutputForm};
-use crate::failure::Failure;
+use crate::failure::CommandError;
 use crate::latency::Latencies;
 use crate::output::table::{self, Column, NONE, grouped, table};
 use crate::output::{print, print_json};
@@ -178,18 +178,18 @@ impl Report {
         if let Some(svg) = svg {
             plot::draw(svg, self)?;
         }
-        self.tell_failures()
+        self.report_failures()
     }
 
     #[allow(clippy::print_stderr, reason = "failures are no part of the measurement")]
-    fn tell_failures(&self) -> anyhow::Result<()> {
+    fn report_failures(&self) -> anyhow::Result<()> {
         for failure in self.runs.iter().flat_map(|run| &run.failures) {
             eprintln!("error: {failure}");
         }
         if self.runs.iter().any(|run| run.any_unknown) {
-            return Err(Failure::ReportedUnknown.into());
+            return Err(CommandError::ReportedUnknown.into());
         }
-        if self.runs.iter().all(|run| run.failures.is_empty()) { Ok(()) } else { Err(Failure::Reported.into()) }
+        if self.runs.iter().all(|run| run.failures.is_empty()) { Ok(()) } else { Err(CommandError::Reported.into()) }
     }
 
     fn figures(&self) -> impl Iterator<Item = (Figure, Option<Spread>)> + '_ {
@@ -340,12 +340,12 @@ mod tests {
     fn a_failure_is_told_after_the_report_and_unknown_ones_have_their_exit_code() {
         let mut failing = run(1.0, None);
         failing.failed("no".to_owned(), Outcome::Definite);
-        let error = report(vec![failing]).tell_failures().unwrap_err();
-        assert_eq!(error.downcast_ref(), Some(&Failure::Reported));
+        let error = report(vec![failing]).report_failures().unwrap_err();
+        assert_eq!(error.downcast_ref(), Some(&CommandError::Reported));
         let mut unknown = run(1.0, None);
         unknown.failed("maybe".to_owned(), Outcome::Unknown);
-        let error = report(vec![unknown]).tell_failures().unwrap_err();
-        assert_eq!(error.downcast_ref(), Some(&Failure::ReportedUnknown));
+        let error = report(vec![unknown]).report_failures().unwrap_err();
+        assert_eq!(error.downcast_ref(), Some(&CommandError::ReportedUnknown));
     }
 
     #[test]

@@ -10,7 +10,7 @@ use local_nodes::usage::{Usage, usage};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::stage::Stage;
+use super::target::Target;
 
 /// The node's counter of synced log writes.
 const SYNCS: &str = "quipu_log_writer_syncs_total";
@@ -60,12 +60,12 @@ impl Sample {
     /// # Errors
     /// If a node's process has exited. A failed metrics scrape is no error; it only omits the sync
     /// rate.
-    pub(super) async fn take(stage: &Stage) -> anyhow::Result<Sample> {
+    pub(super) async fn take(target: &Target) -> anyhow::Result<Sample> {
         let mut nodes = Vec::new();
-        for node in stage.nodes() {
+        for node in target.nodes() {
             let Some(process) = &node.process else { continue };
             let metrics =
-                http::metrics_with(&node.http_address(), stage.authority().as_ref()).await;
+                http::metrics_with(&node.http_address(), target.authority().as_ref()).await;
             let syncs = metrics.and_then(|metrics| metrics.get(SYNCS)).ok();
             nodes.push(NodeSample::of(node.node_id, process.pid, syncs)?);
         }

@@ -34,7 +34,7 @@ pub(super) struct SteadyLoad {
 
 /// The result and latency of one record.
 #[derive(Debug)]
-pub(super) struct Ended {
+pub(super) struct Completion {
     pub(super) partition: usize,
     /// Time from the scheduled send to completion.
     pub(super) waited: Duration,
@@ -54,7 +54,7 @@ impl SteadyLoad {
     pub(super) async fn run(
         self,
         client: Client,
-        each: impl FnMut(Ended) -> anyhow::Result<()> + Send + 'static,
+        each: impl FnMut(Completion) -> anyhow::Result<()> + Send + 'static,
     ) -> anyhow::Result<()> {
         let config = ProducerConfig {
             linger: Duration::ZERO,
@@ -91,7 +91,7 @@ impl SteadyLoad {
 /// Awaits every delivery and passes its result to `each`.
 async fn collect(
     mut sent: mpsc::Receiver<Sent>,
-    mut each: impl FnMut(Ended) -> anyhow::Result<()>,
+    mut each: impl FnMut(Completion) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let mut waiting = FuturesUnordered::new();
     loop {
@@ -105,7 +105,7 @@ async fn collect(
             Some((partition, due, result)) = waiting.next(), if !waiting.is_empty() => {
                 let partition = usize::try_from(partition)?;
                 let waited = due.elapsed();
-                each(Ended { partition, waited, result: result.map(drop) })?;
+                each(Completion { partition, waited, result: result.map(drop) })?;
             }
         }
     }

@@ -6,11 +6,11 @@ use anyhow::{Context as _, bail};
 use quipu_client::{AdminError, Client, NewTopic, Topic};
 use tokio::time::Instant;
 
-use super::stage::Stage;
+use super::target::Target;
 use crate::args::TopicArgs;
 
 /// Time allowed for all partitions to elect a leader.
-const LED_TIMEOUT: Duration = Duration::from_secs(120);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Interval between checks for leaders.
 const POLL: Duration = Duration::from_millis(50);
@@ -21,7 +21,7 @@ pub(super) struct BenchTopic {
     /// The topic was created for this run, so it is empty.
     pub(super) is_new: bool,
     /// The topic is temporary, because the user named none.
-    is_own: bool,
+    is_temporary: bool,
 }
 
 impl BenchTopic {
@@ -31,7 +31,7 @@ impl BenchTopic {
             None => BenchTopic::create(client, args.partitions, args.replicas).await,
             Some(name) => {
                 let is_new = create(client, name, args.partitions, args.replicas).await?;
-                Ok(BenchTopic { name: name.clone(), is_new, is_own: false })
+                Ok(BenchTopic { name: name.clone(), is_new, is_temporary: false })
             }
         }
     }
@@ -44,19 +44,19 @@ impl BenchTopic {
     ) -> anyhow::Result<BenchTopic> {
         let name = format!("bench-{:08x}", fastrand::u32(..));
         create(client, &name, partitions, replicas).await?;
-        Ok(BenchTopic { name, is_new: true, is_own: true })
+        Ok(BenchTopic { name, is_new: true, is_temporary: true })
     }
 
     /// Waits until each partition has a leader.
-    pub(super) async fn wait_led(&self, client: &Client) -> anyhow::Result<Topic> {
-        let deadline = Instant::now() + LED_TIMEOUT;
+    pub(super) async fn wait_for_leaders(&self, client: &Client) -> anyhow::Result<Topic> {
+        let deadline = Instant::now() + LEADER_TIMEOUT;
         loop {
             let topic = client.admin().describe_topic(&self.name).await?;
             if topic.partitions.iter().all(|partition| partition.leader.is_some()) {
                 return Ok(topic);
             }
             if Instant::now() >= deadline {
-                let seconds = LED_TIMEOUT.as_secs();
+                let seconds = LEADER_TIMEOUT.as_secs();
                 bail!("partitions of {} have no leader after {seconds} s", self.name);
             }
             tokio::time::sleep(POLL).await;
@@ -64,8 +64,8 @@ impl BenchTopic {
     }
 
     /// Deletes a temporary topic, unless its whole cluster is about to be deleted.
-    pub(super) async fn end(self, client: &Client, stage: &Stage) -> anyhow::Result<()> {
-        if self.is_own && !stage.is_own() {
+    pub(super) async fn end(self, client: &Client, target: &Target) -> anyhow::Result<()> {
+        if self.is_temporary && !target.is_temporary() {
             let deleted = client.admin().delete_topic(&self.name).await;
             deleted.with_context(|| format!("can't delete the topic {}", self.name))?;
         }

@@ -13,7 +13,7 @@ use super::{connect, is_json};
 use crate::args::{
     AclCommand, CertificateArgs, GlobalArgs, QuotaCommand, RuleArgs, TokenCommand, UserCommand,
 };
-use crate::failure::{Failure, usage};
+use crate::failure::{CommandError, usage};
 use crate::login;
 use crate::output::table::{Column, NONE, table};
 use crate::output::{note, print, print_json, print_line};
@@ -75,8 +75,8 @@ pub(super) async fn token(global: &GlobalArgs, command: TokenCommand) -> anyhow:
             print_line(secret.expose())
         }
         TokenCommand::Rm { id } => {
-            let is_there = access.tables().await?.tokens.iter().any(|token| token.id == id);
-            ensure!(is_there, "no token has this id; see `quipu token ls`");
+            let exists = access.tables().await?.tokens.iter().any(|token| token.id == id);
+            ensure!(exists, "no token has this id; see `quipu token ls`");
             access
                 .change(Changes { remove_tokens: vec![id.clone()], ..Changes::default() })
                 .await?;
@@ -105,9 +105,9 @@ pub(super) async fn acl(global: &GlobalArgs, command: AclCommand) -> anyhow::Res
             }
         }
         AclCommand::Rm(args) => {
-            let there = access.tables().await?.rules;
+            let existing = access.tables().await?.rules;
             let named = rules(&args)?;
-            let count = named.iter().filter(|rule| there.contains(rule)).count();
+            let count = named.iter().filter(|rule| existing.contains(rule)).count();
             ensure!(count > 0, "there is no such rule; see `quipu acl ls`");
             let what = format!("removed {count} of {} rules", named.len());
             access.change(Changes { remove_rules: named, ..Changes::default() }).await?;
@@ -117,17 +117,17 @@ pub(super) async fn acl(global: &GlobalArgs, command: AclCommand) -> anyhow::Res
             let mut rows = Vec::new();
             let mut all = true;
             for rule in rules(&args)? {
-                let it = access.explain(rule.clone()).await?;
+                let decision = access.explain(rule.clone()).await?;
                 rows.push([
                     json!(rule.operation),
                     json!(rule.resource),
-                    json!(it.allowed),
-                    json!(it.reason),
+                    json!(decision.allowed),
+                    json!(decision.reason),
                 ]);
-                all &= it.allowed;
+                all &= decision.allowed;
             }
             list(global, ["operation", "resource", "allowed", "why"], rows)?;
-            return if all { Ok(()) } else { Err(Failure::Reported.into()) };
+            return if all { Ok(()) } else { Err(CommandError::Reported.into()) };
         }
     }
     let row = |rule: &Rule| {
@@ -182,17 +182,17 @@ pub(super) fn certificate(global: &GlobalArgs, args: CertificateArgs) -> anyhow:
 
 fn rules(args: &RuleArgs) -> anyhow::Result<Vec<Rule>> {
     let user = &args.name;
-    let on = Vec::from_iter(args.resources.iter().map(String::as_str));
-    let rules = match (&*args.operation.to_lowercase(), on.is_empty()) {
+    let resources = Vec::from_iter(args.resources.iter().map(String::as_str));
+    let rules = match (&*args.operation.to_lowercase(), resources.is_empty()) {
         ("admin", true) => Role::Admin.rules(user, &[]),
         ("operator", true) => Role::Operator.rules(user, &[]),
         ("admin" | "operator", _) => {
             return usage("this role is for the whole cluster; name no resource");
         }
         (_, true) => return usage("name a resource, such as topic:orders or group:billing"),
-        ("producer", _) => Role::Producer.rules(user, &on),
-        ("consumer", _) => Role::Consumer.rules(user, &on),
-        (operation, _) => on.iter().map(|resource| allow(user, operation, resource)).collect(),
+        ("producer", _) => Role::Producer.rules(user, &resources),
+        ("consumer", _) => Role::Consumer.rules(user, &resources),
+        (operation, _) => resources.iter().map(|resource| allow(user, operation, resource)).collect(),
     };
     let host = args.host.map_or_else(|| "*".to_owned(), |address| address.to_canonical().to_string());
     Ok(rules.into_iter().map(|rule| Rule { deny: args.deny, host: host.clone(), ..rule }).collect())

@@ -17,20 +17,20 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::args::{AppendArgs, CompressionArg, GlobalArgs, InputArg};
 use crate::commands::{connect, is_json, offsets};
-use crate::deliveries::{Deliveries, OffsetSpan, Summary, TELL_AFTER, Tally};
-use crate::failure::{self, Failure, usage};
+use crate::deliveries::{Deliveries, OffsetSpan, Summary, STALL_REPORT_AFTER, Tally};
+use crate::failure::{self, CommandError, usage};
 use crate::input::{Input, InputError, Parsed, Placement, record_of};
-use crate::interrupts::{Interrupts, LAST_ANSWER_WITHIN};
+use crate::interrupts::{Interrupts, FINAL_REQUEST_TIMEOUT};
 use crate::latency::{Latencies, per_second, seconds};
 use crate::output::live::progress;
 use crate::output::table::{Column, grouped, table};
-use crate::output::{note, print, print_json, tell_error};
+use crate::output::{note, print, print_json, print_error};
 
 /// Size of the read buffer for the file or stdin.
 const READ_BYTES: usize = 256 << 10;
 
 /// Pause between attempts to connect to the cluster.
-const FIND_PAUSE: Duration = Duration::from_millis(500);
+const CONNECT_PAUSE: Duration = Duration::from_millis(500);
 
 type Bytestream = Box<dyn AsyncBufRead + Unpin + Send>;
 
@@ -40,17 +40,17 @@ pub(super) async fn run(global: &GlobalArgs, args: AppendArgs) -> anyhow::Result
     }
     let mut interrupts = Interrupts::listen()?;
     let input = open(args.file.as_deref()).await?;
-    let records = Records { input: Input::new(input, &args), args: &args, given: 0, blank: 0 };
+    let records = Records { input: Input::new(input, &args), args: &args, consumed: 0, blank: 0 };
     let client = tokio::select! {
-        client = find(global, &args) => client?,
-        () = interrupts.next() => return Err(Failure::Interrupted.into()),
+        client = connect_with_retry(global, &args) => client?,
+        () = interrupts.next() => return Err(CommandError::Interrupted.into()),
     };
     if args.expect_end.is_none() && args.expect_version.is_none() {
         return append_all(global, &client, records, interrupts).await;
     }
     tokio::select! {
         ended = append_if(global, &client, records) => ended,
-        () = interrupts.next() => Err(Failure::Interrupted.into()),
+        () = interrupts.next() => Err(CommandError::Interrupted.into()),
     }
 }
 
@@ -65,26 +65,26 @@ async fn open(file: Option<&Path>) -> anyhow::Result<Bytestream> {
 }
 
 /// Connects to the cluster, retrying for up to `--delivery-timeout` if that is given.
-async fn find(global: &GlobalArgs, args: &AppendArgs) -> anyhow::Result<Client> {
-    let patience = args.delivery_timeout.unwrap_or_default();
+async fn connect_with_retry(global: &GlobalArgs, args: &AppendArgs) -> anyhow::Result<Client> {
+    let retry_timeout = args.delivery_timeout.unwrap_or_default();
     let began = Instant::now();
-    let mut is_told = false;
+    let mut is_reported = false;
     loop {
-        let error = match find_once(global, args).await {
-            Err(error) if failure::may_pass(&error) && began.elapsed() < patience => error,
+        let error = match connect_once(global, args).await {
+            Err(error) if failure::is_retriable(&error) && began.elapsed() < retry_timeout => error,
             found => return found,
         };
-        if !std::mem::replace(&mut is_told, true) {
+        if !std::mem::replace(&mut is_reported, true) {
             note(&format!("waiting for the cluster: {}", failure::text(&error)));
         }
-        sleep(FIND_PAUSE).await;
+        sleep(CONNECT_PAUSE).await;
     }
 }
 
 /// Connects and checks that the topic exists, so that an unknown topic is one error instead of one
 /// per line.
-async fn find_once(global: &GlobalArgs, args: &AppendArgs) -> anyhow::Result<Client> {
-    let finding = async {
+async fn connect_once(global: &GlobalArgs, args: &AppendArgs) -> anyhow::Result<Client> {
+    let connecting = async {
         let client = connect(global).await?;
         match args.partition {
             Some(partition) => {
@@ -96,12 +96,12 @@ async fn find_once(global: &GlobalArgs, args: &AppendArgs) -> anyhow::Result<Cli
         }
         Ok(client)
     };
-    let mut finding = std::pin::pin!(finding);
-    if let Ok(found) = timeout(TELL_AFTER, &mut finding).await {
+    let mut connecting = std::pin::pin!(connecting);
+    if let Ok(found) = timeout(STALL_REPORT_AFTER, &mut connecting).await {
         return found;
     }
     note(&format!("waiting for a node that knows the partitions of {}", args.topic));
-    finding.await
+    connecting.await
 }
 
 /// Parses the input into records, honoring `--skip`.
@@ -109,7 +109,7 @@ struct Records<'a> {
     input: Input<Bytestream>,
     args: &'a AppendArgs,
     /// Records returned or skipped so far: the value of `--skip` that resumes after them.
-    given: u64,
+    consumed: u64,
     /// Empty lines that became records.
     blank: u64,
 }
@@ -118,14 +118,14 @@ impl Records<'_> {
     /// Returns the next record and the line on which it starts.
     async fn next(&mut self) -> Result<Option<(u64, Parsed)>, InputError> {
         while let Some(item) = self.input.next().await? {
-            if self.given >= self.args.skip {
+            if self.consumed >= self.args.skip {
                 let record = record_of(&item.bytes, self.args)
                     .map_err(|error| InputError::new(item.line, failure::text(&error)))?;
-                self.given += 1;
+                self.consumed += 1;
                 self.blank += u64::from(item.bytes.is_empty());
                 return Ok(Some((item.line, record)));
             }
-            self.given += 1;
+            self.consumed += 1;
         }
         Ok(None)
     }
@@ -133,7 +133,7 @@ impl Records<'_> {
     /// Warns of likely mistakes: empty input from a failed export, or blank lines left by an
     /// editor.
     fn note_blanks(&self) {
-        match (self.given, self.blank) {
+        match (self.consumed, self.blank) {
             (0, _) => note("the input is empty"),
             (_, 0) => {}
             (_, blank) if self.args.form() == InputArg::Lines => {
@@ -169,7 +169,7 @@ async fn append_all(
     })?;
     let mut placement = tokio::select! {
         placement = placement(client, args) => placement?,
-        () = interrupts.next() => return Err(Failure::Interrupted.into()),
+        () = interrupts.next() => return Err(CommandError::Interrupted.into()),
     };
     let bar = progress(None);
     let deliveries = Deliveries::start(client.clone(), bar.clone());
@@ -178,11 +178,11 @@ async fn append_all(
     let mut end = match sending.await {
         Ok(end) => end,
         Err(error) => {
-            let from_here = match records.given {
+            let from_here = match records.consumed {
                 0 => "nothing was appended".to_owned(),
-                given => format!("from here on nothing was appended; continue with --skip {given}"),
+                consumed => format!("from here on nothing was appended; continue with --skip {consumed}"),
             };
-            bar.suspend(|| tell_error(&format!("{error} ({from_here})")));
+            bar.suspend(|| print_error(&format!("{error} ({from_here})")));
             End::Faulty
         }
     };
@@ -193,10 +193,10 @@ async fn append_all(
         }
     }
     let is_settled = match end {
-        End::Interrupted => timeout(LAST_ANSWER_WITHIN, producer.flush()).await.is_ok(),
+        End::Interrupted => timeout(FINAL_REQUEST_TIMEOUT, producer.flush()).await.is_ok(),
         End::Whole | End::Faulty => true,
     };
-    let tally = if is_settled { deliveries.finish().await } else { deliveries.cut().await };
+    let tally = if is_settled { deliveries.finish().await } else { deliveries.abandon().await };
     bar.finish_and_clear();
     report(global, &tally.summary(started.elapsed()))?;
     if tally.repeated > 0 {
@@ -212,15 +212,15 @@ async fn append_all(
 fn conclude(end: &End, records: &Records<'_>, tally: &Tally) -> anyhow::Result<()> {
     match end {
         End::Interrupted => {
-            if records.given > 0 {
-                let given = records.given;
+            if records.consumed > 0 {
+                let consumed = records.consumed;
                 note(&format!(
-                    "to continue after the last record that was sent, use --skip {given}"
+                    "to continue after the last record that was sent, use --skip {consumed}"
                 ));
             }
-            Err(Failure::Interrupted.into())
+            Err(CommandError::Interrupted.into())
         }
-        End::Faulty => Err(Failure::Reported.into()),
+        End::Faulty => Err(CommandError::Reported.into()),
         End::Whole => {
             records.note_blanks();
             failures(tally)
@@ -247,7 +247,7 @@ async fn send_all(
     deliveries: &Deliveries,
 ) -> Result<End, InputError> {
     let AppendArgs { topic, partition, .. } = records.args;
-    while !interrupts.have_come() {
+    while !interrupts.has_arrived() {
         let next = tokio::select! {
             biased;
             next = records.next() => next?,
@@ -268,7 +268,7 @@ async fn send_all(
             delivery = producer.send(record) => delivery,
             () = interrupts.next() => {
                 // The record was still waiting for buffer space, so it was not sent.
-                records.given -= 1;
+                records.consumed -= 1;
                 break;
             }
         };
@@ -379,8 +379,8 @@ fn summary_text(summary: &Summary) -> String {
 fn failures(tally: &Tally) -> anyhow::Result<()> {
     match (tally.failed(), tally.any_unknown) {
         (0, _) => Ok(()),
-        (_, true) => Err(Failure::ReportedUnknown.into()),
-        (_, false) => Err(Failure::Reported.into()),
+        (_, true) => Err(CommandError::ReportedUnknown.into()),
+        (_, false) => Err(CommandError::Reported.into()),
     }
 }
 
@@ -407,8 +407,8 @@ mod tests {
     fn a_line_is_the_value_and_the_key_is_given_or_found() {
         let plain = made("hello ", "quipu append t").unwrap();
         assert_eq!(plain, AppendRecord::new("hello "));
-        let given = made("hello", "quipu append t --key k").unwrap();
-        assert_eq!(given.key.as_deref(), Some(&b"k"[..]));
+        let consumed = made("hello", "quipu append t --key k").unwrap();
+        assert_eq!(consumed.key.as_deref(), Some(&b"k"[..]));
         let found = made(r#"{"a":"x"}"#, "quipu append t --key-path .a").unwrap();
         assert_eq!(found.key.as_deref(), Some(&b"x"[..]));
         assert_eq!(found.value.as_deref(), Some(&br#"{"a":"x"}"#[..]));

@@ -7,7 +7,7 @@ use crate::failure::usage;
 /// Succeeds only with `--yes` or if the user retypes `name`. `what` is the kind of object.
 pub(super) fn deletion(what: &str, name: &str, yes: bool) -> anyhow::Result<()> {
     is_possible(what, name, yes)?;
-    deletion_knowing(what, name, yes, "")
+    deletion_with_warning(what, name, yes, "")
 }
 
 /// Fails early, before any other work, if there is neither `--yes` nor a terminal to prompt on.
@@ -20,17 +20,17 @@ pub(super) fn is_possible(what: &str, name: &str, yes: bool) -> anyhow::Result<(
 
 /// Prompts like [`deletion`], after printing `warning` unless it is empty.
 #[allow(clippy::print_stderr, reason = "the question is not part of the answer")]
-pub(super) fn deletion_knowing(
+pub(super) fn deletion_with_warning(
     what: &str,
     name: &str,
     yes: bool,
-    known: &str,
+    warning: &str,
 ) -> anyhow::Result<()> {
     if yes {
         return Ok(());
     }
-    if !known.is_empty() {
-        eprintln!("{known}");
+    if !warning.is_empty() {
+        eprintln!("{warning}");
     }
     eprint!("This deletes {what} {name} for good. Type its name to continue: ");
     let mut answer = String::new();

@@ -15,13 +15,13 @@ use tokio::time::timeout;
 
 use crate::args::{ConsumeArgs, DEFAULT_FORMAT, GlobalArgs};
 use crate::commands::connect;
-use crate::commands::group::places_text;
+use crate::commands::group::partitions_text;
 use crate::commands::printer::{self, Printer};
 use crate::commands::read::MALFORMED_ADVICE;
-use crate::failure::Failure;
-use crate::interrupts::{Interrupts, LAST_ANSWER_WITHIN};
+use crate::failure::CommandError;
+use crate::interrupts::{Interrupts, FINAL_REQUEST_TIMEOUT};
 use crate::output::reader::PipeReader;
-use crate::output::{PipeClosed, note};
+use crate::output::{PipeClosedError, note};
 
 pub(super) async fn run(global: &GlobalArgs, args: ConsumeArgs) -> anyhow::Result<()> {
     let format = printer::format(global.output, args.format.as_ref(), DEFAULT_FORMAT)?;
@@ -33,7 +33,7 @@ pub(super) async fn run(global: &GlobalArgs, args: ConsumeArgs) -> anyhow::Resul
         client: format!("quipu consume, process {}", std::process::id()),
         session_timeout: args.session,
         start: args.from,
-        listener: (!args.quiet).then(|| Listener::new(tell)),
+        listener: (!args.quiet).then(|| Listener::new(print_rebalance)),
         consumer: ConsumerConfig { out_of_range: args.on_gap.into(), ..Default::default() },
         ..GroupConfig::new(&args.group, &args.topics)
     };
@@ -49,21 +49,21 @@ pub(super) async fn run(global: &GlobalArgs, args: ConsumeArgs) -> anyhow::Resul
     let ended = tokio::select! {
         biased;
         ended = consume(&mut consumer, &args, &mut printer, &reader) => ended,
-        () = interrupts.next() => Err(Failure::Interrupted.into()),
-        () = reader.gone() => Err(PipeClosed.into()),
+        () = interrupts.next() => Err(CommandError::Interrupted.into()),
+        () = reader.gone() => Err(PipeClosedError.into()),
     };
     let is_read = reader.has_read_all().now_or_never() == Some(Ok(()));
-    let is_told = |error: &anyhow::Error| error.is::<Failure>() || error.is::<GroupConsumeError>();
-    let is_printed = ended.as_ref().map_or_else(is_told, |()| true) && is_read;
+    let is_after_output = |error: &anyhow::Error| error.is::<CommandError>() || error.is::<GroupConsumeError>();
+    let is_printed = ended.as_ref().map_or_else(is_after_output, |()| true) && is_read;
     if !is_printed {
         // The last records may not have been read, so leave without committing them.
-        let _ = timeout(LAST_ANSWER_WITHIN, consumer.leave()).await;
+        let _ = timeout(FINAL_REQUEST_TIMEOUT, consumer.leave()).await;
         return ended;
     }
     if ended.is_err() {
-        let has_news = !consumer.uncommitted().is_empty();
-        let closed = timeout(LAST_ANSWER_WITHIN, consumer.close()).await;
-        if has_news && !matches!(closed, Ok(Ok(()))) {
+        let has_uncommitted = !consumer.uncommitted().is_empty();
+        let closed = timeout(FINAL_REQUEST_TIMEOUT, consumer.close()).await;
+        if has_uncommitted && !matches!(closed, Ok(Ok(()))) {
             note("the last commit failed; the group may read the last records again");
         }
         return ended;
@@ -101,14 +101,14 @@ async fn consume(
                 reader.has_read_all().await?;
             }
             Err(error) if error.retriable() => note(&format!("{error}; trying again")),
-            Err(error) => return Err(way_out(error, args)),
+            Err(error) => return Err(with_advice(error, args)),
         }
     }
     Ok(())
 }
 
 /// Adds advice to errors about records that retention deleted or that are malformed.
-fn way_out(error: GroupConsumeError, args: &ConsumeArgs) -> anyhow::Error {
+fn with_advice(error: GroupConsumeError, args: &ConsumeArgs) -> anyhow::Error {
     if let GroupConsumeError::Consume(ConsumeError::Read {
         source: ReadError::Corrupt { .. }, ..
     }) = &error
@@ -133,11 +133,11 @@ fn way_out(error: GroupConsumeError, args: &ConsumeArgs) -> anyhow::Error {
     anyhow::Error::from(error).context(advice)
 }
 
-fn tell(event: PartitionEvent<'_>) {
-    let (what, places) = match event {
-        PartitionEvent::Assigned(places) => ("assigned:", places),
-        PartitionEvent::Revoked(places) => ("revoked:", places),
-        PartitionEvent::Lost(places) => ("lost, because the session had expired:", places),
+fn print_rebalance(event: PartitionEvent<'_>) {
+    let (what, partitions) = match event {
+        PartitionEvent::Assigned(partitions) => ("assigned:", partitions),
+        PartitionEvent::Revoked(partitions) => ("revoked:", partitions),
+        PartitionEvent::Lost(partitions) => ("lost, because the session had expired:", partitions),
     };
-    note(&format!("{what} {}", places_text(places)));
+    note(&format!("{what} {}", partitions_text(partitions)));
 }

@@ -30,7 +30,7 @@ use crate::demo;
 use crate::failure::usage;
 use crate::local::layout::{ClusterDir, DIR_DEFAULT};
 use crate::local::ports::BASE_PORT;
-use crate::output::PipeClosed;
+use crate::output::PipeClosedError;
 use crate::output::reader::PipeReader;
 
 pub(crate) async fn run(cli: Cli) -> anyhow::Result<()> {
@@ -48,9 +48,9 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Upgrade(command) => Box::pin(upgrade::run(&global, command)).await,
         Command::Topic(command) => Box::pin(topic::run(&global, command)).await,
         Command::Append(args) => Box::pin(append::run(&global, args)).await,
-        Command::Read(args) => while_read(Box::pin(read::run(&global, args))).await,
+        Command::Read(args) => until_pipe_closed(Box::pin(read::run(&global, args))).await,
         Command::Get(args) => Box::pin(trace::get(&global, args)).await,
-        Command::Trace(args) => while_read(Box::pin(trace::trace(&global, args))).await,
+        Command::Trace(args) => until_pipe_closed(Box::pin(trace::trace(&global, args))).await,
         Command::State(args) => Box::pin(state::state(&global, args)).await,
         Command::History(args) => Box::pin(state::history(&global, args)).await,
         Command::Diff(args) => Box::pin(state::diff(&global, args)).await,
@@ -73,12 +73,12 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<()> {
 }
 
 /// Runs a command, but stops it when stdout's reader closes the pipe, even if it prints nothing.
-async fn while_read(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+async fn until_pipe_closed(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     let reader = PipeReader::of_stdout();
     tokio::select! {
         biased;
         ended = command => ended,
-        () = reader.gone() => Err(PipeClosed.into()),
+        () = reader.gone() => Err(PipeClosedError.into()),
     }
 }
 

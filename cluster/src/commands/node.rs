@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::args::{GlobalArgs, NodeCommand, WaitArgs};
-use crate::changes::wait_for_node;
+use crate::reconfigure::wait_for_node;
 use crate::commands::{connect, is_json};
-use crate::failure::Failure;
+use crate::failure::CommandError;
 use crate::output::live::progress;
 use crate::output::table::{Column, NONE, bytes, grouped, table};
 use crate::output::{print, print_json, print_line};
@@ -43,7 +43,7 @@ async fn drain(global: &GlobalArgs, admin: &Admin, wait: WaitArgs) -> anyhow::Re
     }
     let (node, done) = watch(admin, wait, begun, |node| node.standing == Standing::Drained).await;
     show(global, &node)?;
-    if done { Ok(()) } else { Err(Failure::Reported.into()) }
+    if done { Ok(()) } else { Err(CommandError::Reported.into()) }
 }
 
 async fn remove(
@@ -59,7 +59,7 @@ async fn remove(
     let (node, done) = watch(admin, wait, removal.node, |_| false).await;
     if !done {
         show(global, &node)?;
-        return Err(Failure::Reported.into());
+        return Err(CommandError::Reported.into());
     }
     if is_json(global) {
         return print_json(&json!({ "node": wait.node, "standing": "removed" }));
@@ -80,8 +80,8 @@ async fn watch(
 ) -> (NodeStatus, bool) {
     let deadline = Instant::now() + Duration::from_secs(wait.within);
     let bar = progress(None);
-    let tell = |node: &NodeStatus| bar.set_message(progress_line(node));
-    let ended = wait_for_node(admin, begun, deadline, done, tell).await;
+    let on_progress = |node: &NodeStatus| bar.set_message(progress_line(node));
+    let ended = wait_for_node(admin, begun, deadline, done, on_progress).await;
     bar.finish_and_clear();
     ended
 }

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::args::{Before, GlobalArgs, PartitionCommand};
 use crate::commands::{confirm, connect, is_json};
-use crate::failure::Failure;
+use crate::failure::CommandError;
 use crate::output::table::{Column, NONE, bytes, grouped, table};
 use crate::output::{print, print_json, print_line};
 
@@ -18,14 +18,14 @@ pub(super) async fn run(global: &GlobalArgs, command: PartitionCommand) -> anyho
             describe(global, &topic, partition).await
         }
         PartitionCommand::Trim { topic, partition, before, yes } => {
-            let place = format!("{topic}/{partition}");
+            let name = format!("{topic}/{partition}");
             let (what, before) = match before {
                 Before::Offset(offset) => {
                     (format!("the records before offset {offset} of"), Some(offset))
                 }
                 Before::End => ("all records of".to_owned(), None),
             };
-            confirm::deletion(&what, &place, yes)?;
+            confirm::deletion(&what, &name, yes)?;
             let admin = connect(global).await?.admin();
             let log_start_offset = admin.trim_partition(&topic, partition, before).await?;
             if is_json(global) {
@@ -33,7 +33,7 @@ pub(super) async fn run(global: &GlobalArgs, command: PartitionCommand) -> anyho
                     "topic": topic, "partition": partition, "log_start_offset": log_start_offset,
                 }));
             }
-            print_line(&format!("{place} starts at offset {log_start_offset}"))
+            print_line(&format!("{name} starts at offset {log_start_offset}"))
         }
         PartitionCommand::Move(args) => moves::begin(global, args).await,
         PartitionCommand::Moves => moves::list(global).await,
@@ -50,14 +50,14 @@ pub(super) async fn run(global: &GlobalArgs, command: PartitionCommand) -> anyho
 }
 
 /// The state of each replica of a partition, as its node reports it.
-struct Answers {
+struct ReplicaStates {
     /// By node id; an error if the node did not respond.
     replicas: Vec<(u64, Result<Replica, AdminError>)>,
     /// The offset at which the chain hashes are compared; `None` if no replica responded.
     offset: Option<u64>,
 }
 
-impl Answers {
+impl ReplicaStates {
     /// Whether all replicas that returned a hash at `offset` returned the same one.
     fn agree(&self) -> bool {
         let mut hashes = self.replicas.iter().filter_map(|(_, replica)| self.hash(replica));
@@ -81,38 +81,38 @@ async fn describe(global: &GlobalArgs, topic: &str, partition: u32) -> anyhow::R
             format!("topic {topic} has {} partitions, no {partition}", description.partitions.len())
         })?
         .replicas;
-    let answers = ask(&admin, topic, partition, nodes).await;
+    let states = query_replicas(&admin, topic, partition, nodes).await;
     if is_json(global) {
-        print_json(&answers_json(topic, partition, &answers))?;
+        print_json(&states_json(topic, partition, &states))?;
     } else {
-        print(answers_text(topic, partition, &answers).as_bytes())?;
+        print(states_text(topic, partition, &states).as_bytes())?;
     }
-    if !answers.agree() {
-        return Err(Failure::Reported.into());
+    if !states.agree() {
+        return Err(CommandError::Reported.into());
     }
     Ok(())
 }
 
 /// Queries each node twice: for its high watermark, then for its chain hash at the lowest of those.
-async fn ask(admin: &Admin, topic: &str, partition: u32, nodes: &[u64]) -> Answers {
-    let ask_all = |at_offset| async move {
-        let asked = nodes.iter().map(|node| async move {
+async fn query_replicas(admin: &Admin, topic: &str, partition: u32, nodes: &[u64]) -> ReplicaStates {
+    let query_all = |at_offset| async move {
+        let requests = nodes.iter().map(|node| async move {
             (*node, admin.describe_replica(*node, topic, partition, at_offset).await)
         });
-        futures::future::join_all(asked).await
+        futures::future::join_all(requests).await
     };
-    let first = ask_all(None).await;
+    let first = query_all(None).await;
     let offset = first
         .iter()
         .filter_map(|(_, replica)| replica.as_ref().ok())
         .map(|replica| replica.high_watermark)
         .min();
-    let replicas = if offset.is_some() { ask_all(offset).await } else { first };
-    Answers { replicas, offset }
+    let replicas = if offset.is_some() { query_all(offset).await } else { first };
+    ReplicaStates { replicas, offset }
 }
 
-fn answers_json(topic: &str, partition: u32, answers: &Answers) -> serde_json::Value {
-    let replicas: Vec<_> = answers
+fn states_json(topic: &str, partition: u32, states: &ReplicaStates) -> serde_json::Value {
+    let replicas: Vec<_> = states
         .replicas
         .iter()
         .map(|(node, replica)| match replica {
@@ -124,7 +124,7 @@ fn answers_json(topic: &str, partition: u32, answers: &Answers) -> serde_json::V
                 "term": known.term,
                 "log_start_offset": known.log_start_offset,
                 "high_watermark": known.high_watermark,
-                "chain_hash": answers.hash(replica).map(hex),
+                "chain_hash": states.hash(replica).map(hex),
                 "bytes": known.bytes,
                 "producers": known.producers,
                 "staleness_ms": known.staleness.map(|lag| lag.as_millis()),
@@ -134,13 +134,13 @@ fn answers_json(topic: &str, partition: u32, answers: &Answers) -> serde_json::V
     json!({
         "topic": topic,
         "partition": partition,
-        "chain_hash_offset": answers.offset,
-        "agree": answers.agree(),
+        "chain_hash_offset": states.offset,
+        "agree": states.agree(),
         "replicas": replicas,
     })
 }
 
-fn answers_text(topic: &str, partition: u32, answers: &Answers) -> String {
+fn states_text(topic: &str, partition: u32, states: &ReplicaStates) -> String {
     let columns = [
         Column::Number("node"),
         Column::Text("role"),
@@ -151,7 +151,7 @@ fn answers_text(topic: &str, partition: u32, answers: &Answers) -> String {
         Column::Number("producers"),
         Column::Text("chain hash"),
     ];
-    let rows = answers.replicas.iter().map(|(node, replica)| match replica {
+    let rows = states.replicas.iter().map(|(node, replica)| match replica {
         Err(_) => {
             let mut row = vec![node.to_string(), "no answer".to_owned()];
             row.resize(columns.len(), NONE.to_owned());
@@ -165,17 +165,17 @@ fn answers_text(topic: &str, partition: u32, answers: &Answers) -> String {
             grouped(known.high_watermark),
             bytes(known.bytes),
             grouped(known.producers),
-            answers.hash(replica).map_or(NONE.to_owned(), hex),
+            states.hash(replica).map_or(NONE.to_owned(), hex),
         ],
     });
     let table = table(&columns, rows);
-    let failed = answers.replicas.iter().filter_map(|(node, replica)| {
+    let failed = states.replicas.iter().filter_map(|(node, replica)| {
         replica.as_ref().err().map(|error| format!("node {node}: {error}\n"))
     });
     let failed: String = failed.collect();
-    let conclusion = match answers.offset {
+    let conclusion = match states.offset {
         None => "no replica answered".to_owned(),
-        Some(offset) if answers.agree() => format!("the replicas are equal up to offset {offset}"),
+        Some(offset) if states.agree() => format!("the replicas are equal up to offset {offset}"),
         Some(offset) => format!("THE REPLICAS DIFFER below offset {offset}"),
     };
     format!("{topic}/{partition}\n\n{table}\n{failed}{conclusion}\n")
@@ -209,8 +209,8 @@ mod tests {
         }
     }
 
-    fn answers(second: &'static [u8]) -> Answers {
-        Answers {
+    fn states(second: &'static [u8]) -> ReplicaStates {
+        ReplicaStates {
             replicas: vec![
                 (1, Ok(replica(1, ReplicaRole::Leader, b"\x0f\xa0"))),
                 (2, Ok(replica(2, ReplicaRole::Follower, second))),
@@ -233,19 +233,19 @@ mod tests {
             node 3: the cluster has no node 3
             the replicas are equal up to offset 2011
         "#]]
-        .assert_eq(&answers_text("flights", 0, &answers(b"\x0f\xa0")));
+        .assert_eq(&states_text("flights", 0, &states(b"\x0f\xa0")));
     }
 
     #[test]
     fn replicas_with_different_hashes_disagree() {
-        let different = answers(b"\x00");
+        let different = states(b"\x00");
         assert!(!different.agree());
-        assert!(answers_text("flights", 0, &different).contains("THE REPLICAS DIFFER"));
+        assert!(states_text("flights", 0, &different).contains("THE REPLICAS DIFFER"));
     }
 
     #[test]
     fn a_hash_at_another_offset_is_not_compared() {
-        let mut lagging = answers(b"\x00");
+        let mut lagging = states(b"\x00");
         if let Ok(replica) = &mut lagging.replicas[1].1 {
             replica.chain_hash_offset = 2_000;
         }

@@ -7,7 +7,7 @@ use quipu_client::{ConsumedRecord, VersionedRecord};
 
 use crate::args::OutputForm;
 use crate::failure::usage;
-use crate::output::PipeClosed;
+use crate::output::PipeClosedError;
 use crate::output::record::RecordFormat;
 use crate::output::template::Template;
 
@@ -86,7 +86,7 @@ impl Printer {
         self.out.clear();
         match written {
             Ok(()) => Ok(()),
-            Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Err(PipeClosed.into()),
+            Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Err(PipeClosedError.into()),
             Err(error) => Err(error).context("can't write to stdout"),
         }
     }

@@ -127,7 +127,7 @@ async fn read_to_end(
         .await?;
 
     let (queue, mut fetched) = mpsc::channel(FETCHES_WAITING);
-    let turns = Arc::new(Semaphore::new(PARTITIONS_AT_ONCE));
+    let permits = Arc::new(Semaphore::new(PARTITIONS_AT_ONCE));
     let mut readers = JoinSet::new();
     for (partition, range) in ranges {
         let reader = Reader {
@@ -147,9 +147,9 @@ async fn read_to_end(
             skip_malformed: args.skip_malformed,
             queue: queue.clone(),
         };
-        let turns = Arc::clone(&turns);
+        let permits = Arc::clone(&permits);
         readers.spawn(async move {
-            let _turn = turns.acquire().await.context("nobody closes the semaphore")?;
+            let _permit = permits.acquire().await.context("nobody closes the semaphore")?;
             reader.run().await
         });
     }
@@ -263,7 +263,7 @@ impl Reader {
                     continue;
                 }
                 Err(error @ ReadError::Corrupt { .. }) => {
-                    next = self.behind_malformed(next, error).await?;
+                    next = self.skip_malformed_batch(next, error).await?;
                     continue;
                 }
                 fetched => fetched?,
@@ -295,7 +295,7 @@ impl Reader {
 
     /// Handles a corrupt batch at `offset`: returns the offset after it with `--skip-malformed`,
     /// and otherwise fails.
-    async fn behind_malformed(&self, offset: u64, error: ReadError) -> anyhow::Result<u64> {
+    async fn skip_malformed_batch(&self, offset: u64, error: ReadError) -> anyhow::Result<u64> {
         let topic = &self.topic;
 let partition = self.partition;
 let options = self.options.clone();

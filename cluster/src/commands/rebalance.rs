@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::args::{ApplyArgs, GlobalArgs, RebalanceCommand};
-use crate::changes::{Evened, even_out};
+use crate::reconfigure::{RebalanceResult, rebalance};
 use crate::commands::{connect, is_json};
-use crate::failure::Failure;
+use crate::failure::CommandError;
 use crate::output::live::progress;
 use crate::output::table::{Column, bytes, table};
 use crate::output::{print, print_json, print_line};
@@ -27,7 +27,7 @@ pub(super) async fn run(global: &GlobalArgs, command: RebalanceCommand) -> anyho
 async fn apply(global: &GlobalArgs, admin: &Admin, args: ApplyArgs) -> anyhow::Result<()> {
     let deadline = Instant::now() + Duration::from_secs(args.within);
     let bar = progress(None);
-    let tell = |plan: &RebalancePlan| {
+    let on_progress = |plan: &RebalancePlan| {
         bar.set_message(format!(
             "{} groups to change, {} being moved, {} leaders to move",
             plan.changes.len(),
@@ -35,13 +35,13 @@ async fn apply(global: &GlobalArgs, admin: &Admin, args: ApplyArgs) -> anyhow::R
             plan.leaders.len()
         ));
     };
-    let evened = even_out(admin, args.replication.unwrap_or(0), deadline, tell).await?;
+    let result = rebalance(admin, args.replication.unwrap_or(0), deadline, on_progress).await?;
     bar.finish_and_clear();
-    report(global, &evened)?;
-    if evened.left.is_some() { Err(Failure::Reported.into()) } else { Ok(()) }
+    report(global, &result)?;
+    if result.left.is_some() { Err(CommandError::Reported.into()) } else { Ok(()) }
 }
 
-fn report(global: &GlobalArgs, done: &Evened) -> anyhow::Result<()> {
+fn report(global: &GlobalArgs, done: &RebalanceResult) -> anyhow::Result<()> {
     let changes = done.left.as_ref().map_or(0, |plan| plan.changes.len());
     if is_json(global) {
         return print_json(&json!({

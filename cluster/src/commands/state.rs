@@ -12,7 +12,7 @@ use crate::args::{FoldArgs, GlobalArgs, SpanArgs, StateArgs};
 use crate::commands::{connect, is_json};
 use crate::folded::{Change, Folded, changes};
 use crate::input::text_file;
-use crate::output::event::{Brief, cell};
+use crate::output::event::{EventSummary, cell};
 use crate::output::table::Column::{Number, Text};
 use crate::output::table::table;
 use crate::output::{note, print, print_json, print_line};
@@ -35,7 +35,7 @@ pub(super) async fn history(global: &GlobalArgs, args: SpanArgs) -> anyhow::Resu
     let mut printed = Ok(());
     let each = |event: &VersionedRecord, changes: Vec<Change<'_>>| {
         let version = event.version;
-        let event = Brief::of(&event.record);
+        let event = EventSummary::of(&event.record);
         if !is_json(global) {
             let fields = Vec::from_iter(changes.iter().map(field)).join(", ");
             let [kind, id] = [&event.kind, &event.id].map(|text| cell(text.as_ref()));
@@ -53,7 +53,7 @@ pub(super) async fn history(global: &GlobalArgs, args: SpanArgs) -> anyhow::Resu
 pub(super) async fn diff(global: &GlobalArgs, args: SpanArgs) -> anyhow::Result<()> {
     let mut last_changes = BTreeMap::new();
     let each = |event: &VersionedRecord, changes: Vec<Change<'_>>| {
-        let author = || (event.version, Brief::of(&event.record));
+        let author = || (event.version, EventSummary::of(&event.record));
         last_changes.extend(changes.into_iter().map(|change| (change.path, author())));
     };
     let [from, to] = walk(global, &args, each).await?;

@@ -15,7 +15,7 @@ use crate::output::{print, print_json, print_line};
 
 /// Timeout for optional details, so that a leaderless partition or an unavailable group coordinator
 /// doesn't block the description.
-const KNOWN_WITHIN: Duration = Duration::from_secs(3);
+const DETAILS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Number of concurrent offset lookups.
 const OFFSETS_AT_ONCE: usize = 32;
@@ -81,7 +81,7 @@ async fn remove(global: &GlobalArgs, topic: &str, yes: bool) -> anyhow::Result<(
         Some([]) | None => String::new(),
         Some(readers) => format!("groups that read it: {}", readers.join(", ")),
     };
-    confirm::deletion_knowing("topic", topic, yes, &known)?;
+    confirm::deletion_with_warning("topic", topic, yes, &known)?;
     client.admin().delete_topic(topic).await?;
     if is_json(global) {
         return print_json(&json!({ "topic": topic, "deleted": true, "groups": readers }));
@@ -92,8 +92,8 @@ async fn remove(global: &GlobalArgs, topic: &str, yes: bool) -> anyhow::Result<(
 
 /// Returns the consumer groups that read a topic, or `None` on an error or timeout.
 async fn readers(client: &Client, topic: &str) -> Option<Vec<String>> {
-    let asked = client.groups();
-    let listed = tokio::time::timeout(KNOWN_WITHIN, asked.list_readers(topic)).await;
+    let groups = client.groups();
+    let listed = tokio::time::timeout(DETAILS_TIMEOUT, groups.list_readers(topic)).await;
     listed.ok()?.ok()?
 }
 
@@ -145,11 +145,11 @@ async fn list(global: &GlobalArgs) -> anyhow::Result<()> {
 }
 
 async fn describe(global: &GlobalArgs, client: &Client, topic: &Topic) -> anyhow::Result<()> {
-    let until = Instant::now() + KNOWN_WITHIN;
+    let until = Instant::now() + DETAILS_TIMEOUT;
     let partitions = futures::stream::iter(&topic.partitions)
         .map(|partition| async move {
-            let asked = client.list_offsets(&topic.name, partition.partition, Position::Latest);
-            let offsets = tokio::time::timeout_at(until, asked).await;
+            let request = client.list_offsets(&topic.name, partition.partition, Position::Latest);
+            let offsets = tokio::time::timeout_at(until, request).await;
             (partition, offsets.ok().and_then(Result::ok))
         })
         .buffered(OFFSETS_AT_ONCE)

@@ -10,7 +10,7 @@ use crate::commands::printer::{self, Printer};
 use crate::commands::{connect, is_json};
 use crate::failure::usage;
 use crate::output::event::cell;
-use crate::output::story::{Story, cells};
+use crate::output::trace_tree::{TraceTree, cells};
 use crate::output::{note, print, print_json, print_line};
 
 /// Poll interval of `trace --follow`.
@@ -35,11 +35,11 @@ pub(super) async fn trace(global: &GlobalArgs, args: TraceArgs) -> anyhow::Resul
     let count_max = usize::try_from(args.count)?;
     let mut trace = events.trace(id.clone(), count_max).await?;
     ensure!(args.follow || !trace.records().is_empty(), not_found(&events, &args.search));
-    let story = Story::of(trace.records());
+    let tree = TraceTree::of(trace.records());
     match (is_json(global), args.mermaid) {
-        (true, _) => story.events().try_for_each(print_json)?,
-        (false, true) => print(story.mermaid(id).as_bytes())?,
-        (false, false) => print(story.tree(id).as_bytes())?,
+        (true, _) => tree.events().try_for_each(print_json)?,
+        (false, true) => print(tree.mermaid(id).as_bytes())?,
+        (false, false) => print(tree.tree(id).as_bytes())?,
     }
     while args.follow && trace.records().len() < count_max {
         tokio::time::sleep(FOLLOW_PAUSE).await;
@@ -57,7 +57,7 @@ async fn print_more(global: &GlobalArgs, trace: &mut Trace) -> anyhow::Result<()
         Err(error) if error.retriable() => note(&format!("{error}; trying again")),
         read => read?,
     }
-    Story::of(&trace.records()[known..]).events().try_for_each(|event| {
+    TraceTree::of(&trace.records()[known..]).events().try_for_each(|event| {
         let cause = cell(event.causationid.as_ref());
         if is_json(global) { print_json(event) } else { print_line(&format!("+ {}  caused by {cause}", cells(event).join("  "))) }
     })

@@ -3,8 +3,8 @@
 //! A pipe may stay open for months, so failures ([`failed_lines`]) and stalls ([`stalls`]) are
 //! reported when they occur.
 
-mod faults;
-mod waits;
+mod failed_lines;
+mod stalls;
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -20,25 +20,25 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, interval};
 
-use self::faults::{Faults, spans};
-use self::waits::Waits;
+use self::failed_lines::{FailedLines, spans};
+use self::stalls::StallReporter;
 use crate::latency::{Latencies, per_second, seconds};
-use crate::output::{note, tell_error};
+use crate::output::{note, print_error};
 
-pub(crate) use self::waits::TELL_AFTER;
+pub(crate) use self::stalls::STALL_REPORT_AFTER;
 
 /// Capacity of the channel to the task that awaits deliveries. The records stay in the producer.
 const QUEUE_RECORDS: usize = 1_024;
 
 /// Interval at which collected failures are printed and stalls are checked.
-const LOOK: Duration = Duration::from_millis(200);
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Handle of the background task that awaits deliveries.
 #[derive(Debug)]
 pub(crate) struct Deliveries {
     queue: mpsc::Sender<Sent>,
     /// Makes the task stop waiting. Merely dropping the sender has no effect.
-    cut: oneshot::Sender<()>,
+    abandon: oneshot::Sender<()>,
     tally: JoinHandle<Tally>,
 }
 
@@ -97,15 +97,15 @@ impl Deliveries {
     /// Spawns the task. `bar` advances with each completed record.
     pub(crate) fn start(client: Client, bar: ProgressBar) -> Deliveries {
         let (queue, sent) = mpsc::channel(QUEUE_RECORDS);
-        let (cut, is_cut) = oneshot::channel();
-        let counter = Counter {
+        let (abandon, abandoned) = oneshot::channel();
+        let collector = Collector {
             tally: Tally::new(),
             waiting: FuturesUnordered::new(),
-            faults: Faults::default(),
-            waits: Waits::new(client),
+            failed_lines: FailedLines::default(),
+            stalls: StallReporter::new(client),
             bar,
         };
-        Deliveries { queue, cut, tally: tokio::spawn(counter.run(sent, is_cut)) }
+        Deliveries { queue, abandon, tally: tokio::spawn(collector.run(sent, abandoned)) }
     }
 
     /// Adds a delivery to await. `at` is when the record was handed to the producer.
@@ -121,30 +121,30 @@ impl Deliveries {
     }
 
     /// Stops without awaiting the pending records, and prints their line numbers.
-    pub(crate) async fn cut(self) -> Tally {
+    pub(crate) async fn abandon(self) -> Tally {
         drop(self.queue);
         // The task may have finished already.
-        let _ = self.cut.send(());
+        let _ = self.abandon.send(());
         self.tally.await.expect("counting doesn't panic")
     }
 }
 
 /// The state of the task that awaits deliveries.
-struct Counter {
+struct Collector {
     tally: Tally,
     waiting: FuturesUnordered<Sent>,
-    faults: Faults,
-    waits: Waits,
+    failed_lines: FailedLines,
+    stalls: StallReporter,
     bar: ProgressBar,
 }
 
-impl Counter {
+impl Collector {
     async fn run(
         mut self,
         mut queue: mpsc::Receiver<Sent>,
-        mut is_cut: oneshot::Receiver<()>,
+        mut abandoned: oneshot::Receiver<()>,
     ) -> Tally {
-        let mut look = interval(LOOK);
+        let mut check = interval(CHECK_INTERVAL);
         let mut is_open = true;
         while is_open || !self.waiting.is_empty() {
             tokio::select! {
@@ -160,14 +160,14 @@ impl Counter {
                 Some(settled) = self.waiting.next(), if !self.waiting.is_empty() => {
                     let (line, latency, result) = settled;
                     if let Err(error) = &result {
-                        self.faults.add(line, error.to_string());
+                        self.failed_lines.add(line, error.to_string());
                     }
                     self.tally.add(latency, result);
                     self.bar.inc(1);
                     self.on_progress();
                 }
-                _ = look.tick() => self.look().await,
-                Ok(()) = &mut is_cut => {
+                _ = check.tick() => self.check().await,
+                Ok(()) = &mut abandoned => {
                     while let Some(sent) = queue.recv().await {
                         self.waiting.push(sent);
                     }
@@ -176,18 +176,18 @@ impl Counter {
                 }
             }
         }
-        self.tell_faults();
+        self.print_failures();
         self.tally
     }
 
     fn on_progress(&mut self) {
-        if let Some(news) = self.waits.on_progress() {
-            self.bar.suspend(|| note(&news));
+        if let Some(message) = self.stalls.on_progress() {
+            self.bar.suspend(|| note(&message));
         }
     }
 
-    async fn look(&mut self) {
-        self.tell_faults();
+    async fn check(&mut self) {
+        self.print_failures();
         if self.waiting.is_empty() {
             return;
         }
@@ -199,8 +199,8 @@ impl Counter {
                 count => format!("{count} records from line {first} on are"),
             }
         };
-        if let Some(news) = self.waits.look(lines).await {
-            self.bar.suspend(|| note(&news));
+        if let Some(message) = self.stalls.check(lines).await {
+            self.bar.suspend(|| note(&message));
         }
     }
 
@@ -214,17 +214,17 @@ impl Counter {
         self.tally.records += count;
         self.tally.any_unknown = true;
         let lines = spans(lines);
-        self.tell_error(&format!("{lines}: not acknowledged yet, may have been appended"));
+        self.print_error(&format!("{lines}: not acknowledged yet, may have been appended"));
     }
 
-    fn tell_faults(&mut self) {
-        for fault in self.faults.take() {
-            self.tell_error(&fault);
+    fn print_failures(&mut self) {
+        for message in self.failed_lines.take() {
+            self.print_error(&message);
         }
     }
 
-    fn tell_error(&self, text: &str) {
-        self.bar.suspend(|| tell_error(text));
+    fn print_error(&self, text: &str) {
+        self.bar.suspend(|| print_error(text));
     }
 }
 

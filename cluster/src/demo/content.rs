@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quipu_client::{ConsumedRecord, Header};
 
 use crate::demo::events::Event;
-use crate::demo::history::{Content, Found};
+use crate::demo::history::{Content, ReadRecord};
 
 /// Returns the content that `event` is sent with.
 pub(super) fn of_event(event: &Event) -> Content {
@@ -18,14 +18,14 @@ pub(super) fn of_event(event: &Event) -> Content {
 
 /// Returns the position and content of a record. One without an event id gets a placeholder that
 /// matches no sent event.
-pub(super) fn of_record(record: &ConsumedRecord) -> Found {
+pub(super) fn of_record(record: &ConsumedRecord) -> ReadRecord {
     let id = record.headers.iter().find(|header| header.name == "ce_id");
     let id = id.and_then(|header| header.value.as_deref());
     let id = match id {
         Some(id) => String::from_utf8_lossy(id).into_owned(),
         None => format!("(no id) {}:{}", record.partition, record.offset),
     };
-    Found {
+    ReadRecord {
         partition: record.partition,
         offset: record.offset,
         content: Content {

@@ -49,7 +49,7 @@ pub(super) struct DemoGroup {
 #[derive(Debug, Default)]
 struct Printed {
     reads: Mutex<Vec<GroupRead>>,
-    news: Notify,
+    changed: Notify,
 }
 
 impl DemoGroup {
@@ -69,7 +69,7 @@ impl DemoGroup {
                 .context("can't start a consumer")?;
             let stdout = child.stdout.take().context("its stdout is a pipe")?;
             // The task ends when the process exits and its pipe closes.
-            tokio::spawn(Arc::clone(&group.printed).take_down(member, stdout));
+            tokio::spawn(Arc::clone(&group.printed).collect_output(member, stdout));
             group.members.push(child);
         }
         Ok(group)
@@ -93,7 +93,7 @@ impl DemoGroup {
         child.kill().await.context("can't kill a consumer")?;
         self.killed = Some(number);
         let partitions = self.partitions_of(number);
-        progress.say(&format!("killed consumer {number} (SIGKILL), which was reading {partitions}"));
+        progress.log(&format!("killed consumer {number} (SIGKILL), which was reading {partitions}"));
         Ok(())
     }
 
@@ -106,7 +106,7 @@ impl DemoGroup {
             }
             let seen: BTreeSet<_> = reads.iter().map(|read| (read.partition, read.offset)).collect();
             let wanted = ends.iter().flat_map(|(at, end)| (0..*end).map(|offset| (*at, offset)));
-            wanted.into_iter().all(|place| seen.contains(&place))
+            wanted.into_iter().all(|position| seen.contains(&position))
         };
         // After a timeout, the verdict reports the missing records.
         let _ = timeout(DONE_TIMEOUT, self.printed.until(is_all)).await;
@@ -134,18 +134,18 @@ impl DemoGroup {
 }
 
 impl Printed {
-    async fn take_down(self: Arc<Self>, member: usize, stdout: ChildStdout) {
+    async fn collect_output(self: Arc<Self>, member: usize, stdout: ChildStdout) {
         let mut lines = BufReader::new(stdout).lines();
         while let Ok(Some(line)) = lines.next_line().await {
-            let Some((partition, offset)) = place_of(&line) else { continue };
+            let Some((partition, offset)) = parse_position(&line) else { continue };
             self.reads().push(GroupRead { member, partition, offset });
-            self.news.notify_one();
+            self.changed.notify_one();
         }
     }
 
     async fn until(&self, is: impl Fn(&[GroupRead]) -> bool) {
         while !is(&self.reads()) {
-            self.news.notified().await;
+            self.changed.notified().await;
         }
     }
 
@@ -156,7 +156,7 @@ impl Printed {
 
 /// Parses a line into partition and offset. Returns `None` for an incomplete line of a killed
 /// process.
-fn place_of(line: &str) -> Option<(u32, u64)> {
+fn parse_position(line: &str) -> Option<(u32, u64)> {
     let (partition, offset) = line.split_once(' ')?;
     Some((partition.parse().ok()?, offset.parse().ok()?))
 }
@@ -167,9 +167,9 @@ mod tests {
 
     #[test]
     fn a_line_tells_a_place_or_nothing() {
-        assert_eq!(place_of("3 17"), Some((3, 17)));
+        assert_eq!(parse_position("3 17"), Some((3, 17)));
         for line in ["", "3", "3 ", " 17", "3 17 4", "a b"] {
-            assert_eq!(place_of(line), None, "{line}");
+            assert_eq!(parse_position(line), None, "{line}");
         }
     }
 }

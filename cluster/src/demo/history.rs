@@ -12,9 +12,9 @@ pub(crate) struct History {
     /// Every record handed to the producer, in that order.
     pub(crate) sent: Vec<Sent>,
     /// Records that the consumer received during the run, in delivery order.
-    pub(crate) consumed: Vec<Found>,
+    pub(crate) consumed: Vec<ReadRecord>,
     /// Records of a fresh linearizable read after the run, in delivery order.
-    pub(crate) read: Vec<Found>,
+    pub(crate) read: Vec<ReadRecord>,
     /// What the group's members printed.
     pub(crate) group: GroupHistory,
     /// When which node was killed.
@@ -22,7 +22,7 @@ pub(crate) struct History {
     /// Nodes that hold a replica of every partition.
     pub(crate) nodes: Vec<u64>,
     /// The replicas' chain hashes after the run.
-    pub(crate) replicas: Vec<ReplicaAnswer>,
+    pub(crate) replicas: Vec<ReplicaHash>,
 }
 
 /// The output of the consumer group while a node and a member were killed.
@@ -71,14 +71,14 @@ pub(crate) enum Outcome {
         at: Duration,
     },
     /// The record was definitely not appended.
-    Refused(String),
+    Rejected(String),
     /// The record may or may not have been appended.
     Unknown(String),
 }
 
 /// A record that was read, with its position.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Found {
+pub(crate) struct ReadRecord {
     pub(crate) partition: u32,
     pub(crate) offset: u64,
     pub(crate) content: Content,
@@ -96,7 +96,7 @@ pub(crate) struct Kill {
 
 /// The chain hash that a node reported for one of its replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ReplicaAnswer {
+pub(crate) struct ReplicaHash {
     pub(crate) node: u64,
     pub(crate) partition: u32,
     /// The hash is over everything below this offset.

@@ -8,7 +8,7 @@
 //! - `final_state`: a fresh read and the replicas' hashes after the run;
 //! - `history` and `verdict`: the observations, and their checker.
 
-mod answers;
+mod final_state;
 mod content;
 mod events;
 mod group;
@@ -30,9 +30,9 @@ use crate::args::{DemoArgs, GlobalArgs, OutputForm};
 use crate::demo::group::DemoGroup;
 use crate::demo::nodes::DemoNodes;
 use crate::demo::progress::Progress;
-use crate::demo::verdict::{Verdict, judge};
+use crate::demo::verdict::{Verdict, check};
 use crate::demo::workload::Workload;
-use crate::failure::{self, Failure};
+use crate::failure::{self, CommandError};
 use crate::first_steps;
 use crate::interrupts::Interrupts;
 use crate::output::{print_json, print_line};
@@ -52,7 +52,7 @@ pub(crate) async fn run(global: &GlobalArgs, args: DemoArgs) -> anyhow::Result<(
     let mut interrupts = Interrupts::listen()?;
     tokio::select! {
         ended = Box::pin(run_to_verdict(global, args)) => ended,
-        () = interrupts.next() => Err(Failure::Interrupted.into()),
+        () = interrupts.next() => Err(CommandError::Interrupted.into()),
     }
 }
 
@@ -61,15 +61,15 @@ async fn run_to_verdict(global: &GlobalArgs, args: DemoArgs) -> anyhow::Result<(
     let quipud = quipud::find(args.quipud.as_deref(), &[])?;
     let progress = Progress::begin(events.len());
 
-    progress.say("starting three nodes");
+    progress.log("starting three nodes");
     let mut nodes = DemoNodes::start(quipud, global.dir.as_deref()).await?;
     if let Some(servers) = nodes.bootstrap_servers() {
-        progress.say(&format!("Kafka clients can connect, too: bootstrap.servers={servers}"));
+        progress.log(&format!("Kafka clients can connect, too: bootstrap.servers={servers}"));
     }
     let client = connect(&nodes).await?;
     let topic = NewTopic { replication_factor: REPLICAS, ..NewTopic::new(TOPIC, PARTITIONS) };
     client.admin().create_topic(topic).await.context("can't create the topic")?;
-    progress.say(&format!(
+    progress.log(&format!(
         "appending {} events to {PARTITIONS} partitions, {REPLICAS} replicas each",
         events.len()
     ));
@@ -82,19 +82,19 @@ async fn run_to_verdict(global: &GlobalArgs, args: DemoArgs) -> anyhow::Result<(
     };
     let mut history = workload.run(&mut nodes).await?;
 
-    progress.say("reading everything back and asking the replicas");
+    progress.log("reading everything back and asking the replicas");
     if let Err(error) = nodes.wait_healthy().await {
         // Continue anyway: the verdict shows whether data was affected.
-        progress.say(&failure::text(&error));
+        progress.log(&failure::text(&error));
     }
     // Use a new client, which has no state from the run.
     let reader = connect(&nodes).await?;
-    history.read = answers::read_all(&reader).await?;
+    history.read = final_state::read_all(&reader).await?;
     history.nodes = nodes.ids();
-    history.replicas = answers::replicas(&reader, &history).await?;
+    history.replicas = final_state::replicas(&reader, &history).await?;
     progress.end();
     drop(nodes);
-    report(global, &judge(&history))
+    report(global, &check(&history))
 }
 
 async fn connect(nodes: &DemoNodes) -> anyhow::Result<Client> {
@@ -131,5 +131,5 @@ fn report(global: &GlobalArgs, verdict: &Verdict) -> anyhow::Result<()> {
             print_line(&first_steps::after_demo())?;
         }
     }
-    if verdict.is_good() { Ok(()) } else { Err(Failure::Reported.into()) }
+    if verdict.is_good() { Ok(()) } else { Err(CommandError::Reported.into()) }
 }

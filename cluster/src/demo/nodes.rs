@@ -48,7 +48,7 @@ impl DemoNodes {
         for node_id in nodes.ids() {
             nodes.cluster.wait_reachable(node_id).await?;
         }
-        nodes.cluster.form().await?;
+        nodes.cluster.bootstrap().await?;
         nodes.wait_healthy().await?;
         Ok(nodes)
     }

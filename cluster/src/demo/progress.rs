@@ -16,10 +16,10 @@ use crate::output::table::grouped;
 
 /// Shared by the tasks that count and the task that displays.
 #[derive(Debug, Clone)]
-pub(super) struct Progress(Arc<Shown>);
+pub(super) struct Progress(Arc<Counters>);
 
 #[derive(Debug)]
-struct Shown {
+struct Counters {
     events: u64,
     started: Instant,
     acked: AtomicU64,
@@ -31,7 +31,7 @@ struct Shown {
 
 impl Progress {
     pub(super) fn begin(events: usize) -> Progress {
-        Progress(Arc::new(Shown {
+        Progress(Arc::new(Counters {
             events: u64::try_from(events).unwrap_or(u64::MAX),
             started: Instant::now(),
             acked: AtomicU64::new(0),
@@ -58,7 +58,7 @@ impl Progress {
 
     /// Prints a permanent line with the elapsed time.
     #[allow(clippy::print_stderr, reason = "what happens is told beside the verdict")]
-    pub(super) fn say(&self, what: &str) {
+    pub(super) fn log(&self, what: &str) {
         let line = format!("{:>5.1} s  {what}", self.0.started.elapsed().as_secs_f64());
         if stderr().is_terminal() {
             self.0.bar.println(line);
@@ -86,7 +86,7 @@ impl Progress {
         if stderr().is_terminal() {
             self.0.bar.set_message(line);
         } else if is_line {
-            self.say(&line);
+            self.log(&line);
         }
     }
 

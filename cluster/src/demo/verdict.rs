@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
-use crate::demo::history::{Content, Found, History, Outcome};
+use crate::demo::history::{Content, ReadRecord, History, Outcome};
 
 /// What is wrong with a history.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub(crate) enum Violation {
     /// Records of one key are not in the order in which they were sent.
     Reordered(String),
     /// The log has a record that was never sent, or that was rejected.
-    Alien(String),
+    Unexpected(String),
     /// A record was sent and never acknowledged.
     Unacknowledged(String),
     /// No new leader acknowledged anything after the kill.
@@ -92,7 +92,7 @@ impl fmt::Display for Violation {
             Violation::Lost(what) => write!(f, "lost: {what}"),
             Violation::Duplicated(what) => write!(f, "duplicated: {what}"),
             Violation::Reordered(what) => write!(f, "reordered: {what}"),
-            Violation::Alien(what) => write!(f, "not sent: {what}"),
+            Violation::Unexpected(what) => write!(f, "not sent: {what}"),
             Violation::Unacknowledged(what) => write!(f, "not acknowledged: {what}"),
             Violation::NoFailover(what) => write!(f, "no failover: {what}"),
             Violation::Disagreement(what) => write!(f, "replicas: {what}"),
@@ -102,11 +102,11 @@ impl fmt::Display for Violation {
 }
 
 /// A partition and an offset.
-type Place = (u32, u64);
+type Position = (u32, u64);
 
-pub(crate) fn judge(history: &History) -> Verdict {
+pub(crate) fn check(history: &History) -> Verdict {
     let mut violations = Vec::new();
-    let read = places(&history.read, &mut violations);
+    let read = by_position(&history.read, &mut violations);
     check_acked(history, &read, &mut violations);
     check_read(history, &read, &mut violations);
     check_dense(&read, &mut violations);
@@ -121,22 +121,22 @@ pub(crate) fn judge(history: &History) -> Verdict {
 }
 
 /// Indexes the records by position. A position that was read twice is a violation.
-fn places<'a>(found: &'a [Found], violations: &mut Vec<Violation>) -> BTreeMap<Place, &'a Content> {
-    let mut places = BTreeMap::new();
+fn by_position<'a>(found: &'a [ReadRecord], violations: &mut Vec<Violation>) -> BTreeMap<Position, &'a Content> {
+    let mut by_position = BTreeMap::new();
     for record in found {
-        let place = (record.partition, record.offset);
-        if places.insert(place, &record.content).is_some() {
-            let what = format!("{} was read twice", at(place));
+        let position = (record.partition, record.offset);
+        if by_position.insert(position, &record.content).is_some() {
+            let what = format!("{} was read twice", at(position));
             violations.push(Violation::Duplicated(what));
         }
     }
-    places
+    by_position
 }
 
 /// Checks that every acknowledged record is at its acknowledged offset.
 fn check_acked(
     history: &History,
-    read: &BTreeMap<Place, &Content>,
+    read: &BTreeMap<Position, &Content>,
     violations: &mut Vec<Violation>,
 ) {
     let ids_read: BTreeSet<&str> = read.values().map(|content| content.id.as_str()).collect();
@@ -144,13 +144,13 @@ fn check_acked(
         let id = &sent.content.id;
         match &sent.outcome {
             Outcome::Acked { partition, offset: Some(offset), .. } => {
-                let place = (*partition, *offset);
-                let instead = match read.get(&place) {
+                let position = (*partition, *offset);
+                let instead = match read.get(&position) {
                     Some(content) if **content == sent.content => continue,
                     Some(other) => format!("{} is there", other.id),
                     None => "nothing is there".to_owned(),
                 };
-                let what = format!("{id} was acknowledged at {}, {instead}", at(place));
+                let what = format!("{id} was acknowledged at {}, {instead}", at(position));
                 violations.push(Violation::Lost(what));
             }
             Outcome::Acked { partition, offset: None, .. } => {
@@ -159,7 +159,7 @@ fn check_acked(
                     violations.push(Violation::Lost(what));
                 }
             }
-            Outcome::Refused(why) | Outcome::Unknown(why) => {
+            Outcome::Rejected(why) | Outcome::Unknown(why) => {
                 violations.push(Violation::Unacknowledged(format!("{id}: {why}")));
             }
         }
@@ -169,30 +169,30 @@ fn check_acked(
 /// Checks that every record read was sent with that content, and occurs only once.
 fn check_read(
     history: &History,
-    read: &BTreeMap<Place, &Content>,
+    read: &BTreeMap<Position, &Content>,
     violations: &mut Vec<Violation>,
 ) {
     let sent: BTreeMap<&str, _> =
         history.sent.iter().map(|sent| (sent.content.id.as_str(), sent)).collect();
-    let mut first_places: BTreeMap<&str, Place> = BTreeMap::new();
-    for (place, content) in read {
-        if let Some(first) = first_places.insert(&content.id, *place) {
-            let what = format!("{} is at {} and at {}", content.id, at(first), at(*place));
+    let mut first_positions: BTreeMap<&str, Position> = BTreeMap::new();
+    for (position, content) in read {
+        if let Some(first) = first_positions.insert(&content.id, *position) {
+            let what = format!("{} is at {} and at {}", content.id, at(first), at(*position));
             violations.push(Violation::Duplicated(what));
         }
         let why = match sent.get(content.id.as_str()) {
             None => "nobody sent it",
             Some(sent) if sent.content != **content => "it was sent with another content",
-            Some(sent) if matches!(sent.outcome, Outcome::Refused(_)) => "it was refused",
+            Some(sent) if matches!(sent.outcome, Outcome::Rejected(_)) => "it was refused",
             Some(_) => continue,
         };
-        let what = format!("{} at {}: {why}", content.id, at(*place));
-        violations.push(Violation::Alien(what));
+        let what = format!("{} at {}: {why}", content.id, at(*position));
+        violations.push(Violation::Unexpected(what));
     }
 }
 
 /// Checks that each partition's offsets start at 0 and have no gaps.
-fn check_dense(read: &BTreeMap<Place, &Content>, violations: &mut Vec<Violation>) {
+fn check_dense(read: &BTreeMap<Position, &Content>, violations: &mut Vec<Violation>) {
     for (partition, end) in ends(read) {
         for offset in (0..end).filter(|offset| !read.contains_key(&(partition, *offset))) {
             let what = format!("nothing is at {}, below the end {end}", at((partition, offset)));
@@ -204,15 +204,15 @@ fn check_dense(read: &BTreeMap<Place, &Content>, violations: &mut Vec<Violation>
 /// Checks that the records of a key are in one partition, in the order in which they were sent.
 fn check_order(
     history: &History,
-    read: &BTreeMap<Place, &Content>,
+    read: &BTreeMap<Position, &Content>,
     violations: &mut Vec<Violation>,
 ) {
     let send_order: BTreeMap<&str, usize> =
         (0..).zip(&history.sent).map(|(order, sent)| (sent.content.id.as_str(), order)).collect();
     // By key: the position of its latest record, and that record's index in send order.
-    let mut last: BTreeMap<&[u8], (Place, usize)> = BTreeMap::new();
+    let mut last: BTreeMap<&[u8], (Position, usize)> = BTreeMap::new();
     let mut seen = BTreeSet::new();
-    for (place, content) in read {
+    for (position, content) in read {
         let Some(order) = send_order.get(content.id.as_str()) else { continue };
         if !seen.insert(&content.id) {
             // A second copy is already reported as a duplicate, and is irrelevant for the order.
@@ -220,21 +220,21 @@ fn check_order(
         }
         if let Some((before, order_before)) = last.get(&content.key[..]) {
             let key = String::from_utf8_lossy(&content.key);
-            if before.0 != place.0 {
-                let what = format!("key {key} is in partitions {} and {}", before.0, place.0);
+            if before.0 != position.0 {
+                let what = format!("key {key} is in partitions {} and {}", before.0, position.0);
                 violations.push(Violation::Reordered(what));
             } else if order < order_before {
                 let what = format!(
                     "{} at {} was sent before what is at {}, of the same key {key}",
                     content.id,
-                    at(*place),
+                    at(*position),
                     at(*before)
                 );
                 violations.push(Violation::Reordered(what));
                 continue;
             }
         }
-        last.insert(&content.key, (*place, *order));
+        last.insert(&content.key, (*position, *order));
     }
 }
 
@@ -242,24 +242,24 @@ fn check_order(
 /// read.
 fn check_consumed(
     history: &History,
-    read: &BTreeMap<Place, &Content>,
+    read: &BTreeMap<Position, &Content>,
     violations: &mut Vec<Violation>,
 ) {
     let mut next: BTreeMap<u32, u64> = BTreeMap::new();
     for found in &history.consumed {
-        let place = (found.partition, found.offset);
+        let position = (found.partition, found.offset);
         let expected = next.entry(found.partition).or_insert(0);
         if found.offset < *expected {
-            let what = format!("{} was consumed again", at(place));
+            let what = format!("{} was consumed again", at(position));
             violations.push(Violation::Duplicated(what));
         } else if found.offset > *expected {
-            let what = format!("the consumer went from {expected} to {}", at(place));
+            let what = format!("the consumer went from {expected} to {}", at(position));
             violations.push(Violation::Lost(what));
         }
         *expected = (*expected).max(found.offset.saturating_add(1));
-        if read.get(&place).is_none_or(|content| **content != found.content) {
+        if read.get(&position).is_none_or(|content| **content != found.content) {
             let what =
-                format!("{} was consumed at {} and is not there", found.content.id, at(place));
+                format!("{} was consumed at {} and is not there", found.content.id, at(position));
             violations.push(Violation::Lost(what));
         }
     }
@@ -275,17 +275,17 @@ fn check_consumed(
 /// Checks that the group received every record and no others, although a member was killed.
 fn check_group(
     history: &History,
-    read: &BTreeMap<Place, &Content>,
+    read: &BTreeMap<Position, &Content>,
     violations: &mut Vec<Violation>,
 ) {
     let reads = &history.group.reads;
-    let consumed: BTreeSet<Place> = reads.iter().map(|read| (read.partition, read.offset)).collect();
-    for place in read.keys().filter(|place| !consumed.contains(*place)) {
-        violations.push(Violation::Missing(format!("nobody got {}", at(*place))));
+    let consumed: BTreeSet<Position> = reads.iter().map(|read| (read.partition, read.offset)).collect();
+    for position in read.keys().filter(|position| !consumed.contains(*position)) {
+        violations.push(Violation::Missing(format!("nobody got {}", at(*position))));
     }
-    for place in consumed.iter().filter(|place| !read.contains_key(*place)) {
-        let what = format!("the group got {}, where nothing is", at(*place));
-        violations.push(Violation::Alien(what));
+    for position in consumed.iter().filter(|position| !read.contains_key(*position)) {
+        let what = format!("the group got {}, where nothing is", at(*position));
+        violations.push(Violation::Unexpected(what));
     }
     if history.group.killed.is_none() {
         violations.push(Violation::Missing("no consumer was killed".to_owned()));
@@ -296,7 +296,7 @@ fn check_group(
 /// read.
 fn check_replicas(
     history: &History,
-    read: &BTreeMap<Place, &Content>,
+    read: &BTreeMap<Position, &Content>,
     violations: &mut Vec<Violation>,
 ) {
     if history.nodes.is_empty() {
@@ -305,23 +305,23 @@ fn check_replicas(
     for (partition, end) in ends(read) {
         let mut hashes = BTreeSet::new();
         for node in &history.nodes {
-            let answer = history.replicas.iter().find(|answer| {
-                answer.node == *node && answer.partition == partition && answer.offset == end
+            let replica_hash = history.replicas.iter().find(|replica_hash| {
+                replica_hash.node == *node && replica_hash.partition == partition && replica_hash.offset == end
             });
-            match answer.filter(|answer| !answer.chain_hash.is_empty()) {
-                Some(answer) => {
-                    hashes.insert(&answer.chain_hash);
+            match replica_hash.filter(|replica_hash| !replica_hash.chain_hash.is_empty()) {
+                Some(replica_hash) => {
+                    hashes.insert(&replica_hash.chain_hash);
                 }
                 None => {
-                    let place = at((partition, end));
-                    let what = format!("node {node} has no chain hash for {place}");
+                    let position = at((partition, end));
+                    let what = format!("node {node} has no chain hash for {position}");
                     violations.push(Violation::Disagreement(what));
                 }
             }
         }
         if hashes.len() > 1 {
-            let place = at((partition, end));
-            let what = format!("{} different chain hashes at {place}", hashes.len());
+            let position = at((partition, end));
+            let what = format!("{} different chain hashes at {position}", hashes.len());
             violations.push(Violation::Disagreement(what));
         }
     }
@@ -343,7 +343,7 @@ fn failover(history: &History, violations: &mut Vec<Violation>) -> Option<Durati
             {
                 at.checked_sub(kill.at)
             }
-            Outcome::Acked { .. } | Outcome::Refused(_) | Outcome::Unknown(_) => None,
+            Outcome::Acked { .. } | Outcome::Rejected(_) | Outcome::Unknown(_) => None,
         });
         times.min()
     };
@@ -356,12 +356,12 @@ fn failover(history: &History, violations: &mut Vec<Violation>) -> Option<Durati
 }
 
 /// The end offset of every partition that has records.
-fn ends(read: &BTreeMap<Place, &Content>) -> BTreeMap<u32, u64> {
+fn ends(read: &BTreeMap<Position, &Content>) -> BTreeMap<u32, u64> {
     read.keys().map(|(partition, offset)| (*partition, offset + 1)).collect()
 }
 
-fn at(place: Place) -> String {
-    format!("{}:{}", place.0, place.1)
+fn at(position: Position) -> String {
+    format!("{}:{}", position.0, position.1)
 }
 
 #[cfg(test)]

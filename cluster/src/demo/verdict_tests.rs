@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::demo::history::{GroupHistory, GroupRead, Kill, ReplicaAnswer, Sent};
+use crate::demo::history::{GroupHistory, GroupRead, Kill, ReplicaHash, Sent};
 
 fn content(id: &str, key: &str) -> Content {
     Content {
@@ -13,27 +13,27 @@ fn content(id: &str, key: &str) -> Content {
     }
 }
 
-fn sent(id: &str, key: &str, place: Place, leader_epoch: u64, at_ms: u64) -> Sent {
+fn sent(id: &str, key: &str, position: Position, leader_epoch: u64, at_ms: u64) -> Sent {
     let outcome = Outcome::Acked {
-        partition: place.0,
-        offset: Some(place.1),
+        partition: position.0,
+        offset: Some(position.1),
         leader_epoch,
         at: Duration::from_millis(at_ms),
     };
     Sent { content: content(id, key), outcome }
 }
 
-fn found(id: &str, key: &str, place: Place) -> Found {
-    Found { partition: place.0, offset: place.1, content: content(id, key) }
+fn found(id: &str, key: &str, position: Position) -> ReadRecord {
+    ReadRecord { partition: position.0, offset: position.1, content: content(id, key) }
 }
 
 /// Builds the line that `member` printed for a record.
-fn printed((found, member): (&Found, usize)) -> GroupRead {
+fn printed((found, member): (&ReadRecord, usize)) -> GroupRead {
     GroupRead { member, partition: found.partition, offset: found.offset }
 }
 
-fn answer(node: u64, partition: u32, offset: u64) -> ReplicaAnswer {
-    ReplicaAnswer { node, partition, offset, chain_hash: Bytes::from(format!("hash {partition}")) }
+fn replica_hash(node: u64, partition: u32, offset: u64) -> ReplicaHash {
+    ReplicaHash { node, partition, offset, chain_hash: Bytes::from(format!("hash {partition}")) }
 }
 
 /// Two partitions, keys x and y in the first and z in the second; node 1 led both, was killed at
@@ -46,7 +46,7 @@ fn good() -> History {
         ("d", "z", (1, 0)),
         ("e", "z", (1, 1)),
     ];
-    let found: Vec<Found> = records.iter().map(|(id, key, place)| found(id, key, *place)).collect();
+    let found: Vec<ReadRecord> = records.iter().map(|(id, key, position)| found(id, key, *position)).collect();
     History {
         sent: vec![
             sent("a", "x", (0, 0), 3, 500),
@@ -63,15 +63,15 @@ fn good() -> History {
         read: found,
         kill: Some(Kill { node: 1, at: Duration::from_millis(1_000), led: vec![(0, 3), (1, 5)] }),
         nodes: vec![1, 2, 3],
-        replicas: (1..=3).flat_map(|node| [answer(node, 0, 3), answer(node, 1, 2)]).collect(),
+        replicas: (1..=3).flat_map(|node| [replica_hash(node, 0, 3), replica_hash(node, 1, 2)]).collect(),
     }
 }
 
 /// Applies `corrupt` to the valid history and returns the violations, which must not be empty.
-fn violations(spoil: impl FnOnce(&mut History)) -> String {
+fn violations(corrupt: impl FnOnce(&mut History)) -> String {
     let mut history = good();
-    spoil(&mut history);
-    let verdict = judge(&history);
+    corrupt(&mut history);
+    let verdict = check(&history);
     assert!(!verdict.is_good(), "not caught: {verdict}");
     verdict.violations.iter().map(|violation| format!("{violation}\n")).collect()
 }
@@ -87,7 +87,7 @@ fn remove(history: &mut History, id: &str) {
 
 #[test]
 fn a_good_history_gets_the_settled_line() {
-    let verdict = judge(&good());
+    let verdict = check(&good());
     assert_eq!(
         verdict.to_string(),
         "verdict: acked 5, read 5, lost 0, duplicated 0, reordered 0, failover 412 ms, \
@@ -130,7 +130,7 @@ fn a_record_acknowledged_without_its_offset_has_to_be_somewhere() {
     };
     let mut history = good();
     forget(&mut history);
-    assert!(judge(&history).is_good());
+    assert!(check(&history).is_good());
     let text = violations(|history| {
         forget(history);
         remove(history, "e");
@@ -182,7 +182,7 @@ fn a_record_that_nobody_sent_is_reported() {
 #[test]
 fn a_refused_record_that_is_there_is_reported() {
     let text = violations(|history| {
-        history.sent[4].outcome = Outcome::Refused("disk full".to_owned());
+        history.sent[4].outcome = Outcome::Rejected("disk full".to_owned());
     });
     assert!(text.contains("not sent: e at 1:1: it was refused"), "{text}");
     assert!(text.contains("not acknowledged: e: disk full"), "{text}");
@@ -229,15 +229,15 @@ fn a_record_that_was_consumed_and_then_vanished_is_lost() {
     let text = violations(|history| {
         history.sent.pop();
         history.read.pop();
-        history.replicas = (1..=3).flat_map(|n| [answer(n, 0, 3), answer(n, 1, 1)]).collect();
+        history.replicas = (1..=3).flat_map(|n| [replica_hash(n, 0, 3), replica_hash(n, 1, 1)]).collect();
     });
     assert!(text.contains("lost: e was consumed at 1:1 and is not there"), "{text}");
 }
 
 #[test]
 fn replicas_with_different_missing_or_uncommon_hashes_disagree() {
-    type Spoil = fn(&mut History);
-    let spoilers: [(&str, Spoil); 4] = [
+    type Corruption = fn(&mut History);
+    let corruptions: [(&str, Corruption); 4] = [
         ("2 different chain hashes at 0:3", |history| {
             history.replicas[0].chain_hash = Bytes::from_static(b"other");
         }),
@@ -251,13 +251,13 @@ fn replicas_with_different_missing_or_uncommon_hashes_disagree() {
             history.replicas.pop();
         }),
     ];
-    for (expected, spoil) in spoilers {
-        let text = violations(spoil);
+    for (expected, corrupt) in corruptions {
+        let text = violations(corrupt);
         assert!(text.contains(&format!("replicas: {expected}")), "{text}");
     }
     let mut history = good();
     history.replicas.clear();
-    assert!(judge(&history).to_string().contains("replicas disagree, "));
+    assert!(check(&history).to_string().contains("replicas disagree, "));
 }
 
 #[test]
@@ -267,7 +267,7 @@ fn an_answer_of_the_dead_leader_is_no_failover() {
         history.sent.retain(|sent| !["c", "e"].contains(&sent.content.id.as_str()));
         remove(history, "c");
         remove(history, "e");
-        history.replicas = (1..=3).flat_map(|n| [answer(n, 0, 2), answer(n, 1, 1)]).collect();
+        history.replicas = (1..=3).flat_map(|n| [replica_hash(n, 0, 2), replica_hash(n, 1, 1)]).collect();
     });
     let expected = "no failover: nothing was acknowledged by whoever took over from node 1\n";
     assert_eq!(text, expected);
@@ -278,8 +278,8 @@ fn a_led_partition_that_got_no_more_records_has_no_time_of_its_own() {
     let mut history = good();
     history.sent.pop();
     remove(&mut history, "e");
-    history.replicas = (1..=3).flat_map(|n| [answer(n, 0, 3), answer(n, 1, 1)]).collect();
-    let verdict = judge(&history);
+    history.replicas = (1..=3).flat_map(|n| [replica_hash(n, 0, 3), replica_hash(n, 1, 1)]).collect();
+    let verdict = check(&history);
     assert_eq!(verdict.failover, Some(Duration::from_millis(300)));
     assert!(verdict.is_good());
 }
@@ -299,7 +299,7 @@ fn a_run_without_a_kill_of_a_leader_is_no_proof() {
 fn a_record_that_no_member_of_the_group_got_is_missing() {
     let mut history = good();
     history.group.reads.retain(|read| (read.partition, read.offset) != (0, 1));
-    let verdict = judge(&history);
+    let verdict = check(&history);
     assert_eq!((verdict.missing(), verdict.lost()), (1, 0));
     assert_eq!(verdict.violations, [Violation::Missing("nobody got 0:1".to_owned())]);
     assert!(verdict.to_string().ends_with("by the group: missing 1"), "{verdict}");
@@ -310,16 +310,16 @@ fn a_record_that_the_group_got_twice_is_none_too_many() {
     let mut history = good();
     let again = history.group.reads.clone();
     history.group.reads.extend(again);
-    assert!(judge(&history).is_good());
+    assert!(check(&history).is_good());
 }
 
 #[test]
 fn what_the_group_got_and_is_not_there_is_told() {
     let mut history = good();
     history.group.reads[0].offset = 99;
-    let verdict = judge(&history);
-    let alien = Violation::Alien("the group got 0:99, where nothing is".to_owned());
-    assert!(verdict.violations.contains(&alien), "{verdict:?}");
+    let verdict = check(&history);
+    let unexpected = Violation::Unexpected("the group got 0:99, where nothing is".to_owned());
+    assert!(verdict.violations.contains(&unexpected), "{verdict:?}");
     assert_eq!(verdict.missing(), 1);
 }
 
@@ -328,5 +328,5 @@ fn a_group_that_lost_nobody_was_not_put_to_the_test() {
     let mut history = good();
     history.group.killed = None;
     let nobody = Violation::Missing("no consumer was killed".to_owned());
-    assert_eq!(judge(&history).violations, [nobody]);
+    assert_eq!(check(&history).violations, [nobody]);
 }

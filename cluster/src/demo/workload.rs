@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::demo::events::Event;
 use crate::demo::group::DemoGroup;
-use crate::demo::history::{Found, History, Kill, Outcome, Sent};
+use crate::demo::history::{ReadRecord, History, Kill, Outcome, Sent};
 use crate::demo::nodes::DemoNodes;
 use crate::demo::progress::Progress;
 use crate::demo::schedule::Schedule;
@@ -65,7 +65,7 @@ struct Trigger {
 }
 
 /// A record in flight.
-struct Waiting {
+struct InFlight {
     index: usize,
     sent_at: Instant,
     delivery: Delivery,
@@ -96,9 +96,9 @@ impl Workload {
 
         let (chosen, victim) = oneshot::channel();
         let send = self.send_all(&schedule, started, queue, chosen, &trigger);
-        let breaking = break_a_node(nodes, &schedule, started, victim, &trigger, &self.progress);
-        let thinning = group.kill_one(started, self.duration, &self.progress);
-        let ((), kill, ()) = tokio::try_join!(send, breaking, thinning)?;
+        let killing_node = kill_and_restart_node(nodes, &schedule, started, victim, &trigger, &self.progress);
+        let killing_member = group.kill_one(started, self.duration, &self.progress);
+        let ((), kill, ()) = tokio::try_join!(send, killing_node, killing_member)?;
         let outcomes = collecting.await.context("collecting panicked")?;
 
         let ends = ends_of(&self.client).await?;
@@ -121,7 +121,7 @@ impl Workload {
 
     async fn start_consumer(
         &self,
-        consumed: Arc<Mutex<Vec<Found>>>,
+        consumed: Arc<Mutex<Vec<ReadRecord>>>,
         ends: watch::Receiver<Option<BTreeMap<u32, u64>>>,
     ) -> anyhow::Result<tokio::task::JoinHandle<anyhow::Result<()>>> {
         let mut consumer = self.client.consumer(ConsumerConfig::default())?;
@@ -136,7 +136,7 @@ impl Workload {
         &self,
         schedule: &Schedule,
         started: Instant,
-        queue: mpsc::Sender<Waiting>,
+        queue: mpsc::Sender<InFlight>,
         chosen: oneshot::Sender<Victim>, trigger: &Trigger,
     ) -> anyhow::Result<()> {
         let producer: Producer = self.client.producer(ProducerConfig {
@@ -167,7 +167,7 @@ impl Workload {
             };
             let sent_at = Instant::now();
             let delivery = producer.send(record).await;
-            queue.send(Waiting { index, sent_at, delivery }).await.context("nobody collects")?;
+            queue.send(InFlight { index, sent_at, delivery }).await.context("nobody collects")?;
         }
         producer.flush().await;
         Ok(())
@@ -186,7 +186,7 @@ impl Workload {
 }
 
 /// Kills the victim in the middle of the burst, and starts it again after a while.
-async fn break_a_node(
+async fn kill_and_restart_node(
     nodes: &mut DemoNodes,
     schedule: &Schedule,
     started: Instant,
@@ -200,13 +200,13 @@ async fn break_a_node(
     nodes.kill(node)?;
     nodes.wait_killed(node).await?;
     let partitions: Vec<String> = led.iter().map(|(partition, _)| partition.to_string()).collect();
-    progress.say(&format!(
+    progress.log(&format!(
         "killed node {node} (SIGKILL), which led partition {}",
         partitions.join(", ")
     ));
     sleep_until(killed_at + schedule.down()).await;
     nodes.restart(node).await?;
-    progress.say(&format!("node {node} runs again"));
+    progress.log(&format!("node {node} runs again"));
     Ok(Kill { node, at: killed_at - started, led })
 }
 
@@ -219,7 +219,7 @@ struct Collector {
 }
 
 /// Awaits every delivery. Returns the outcomes in send order.
-async fn collect(mut queue: mpsc::Receiver<Waiting>, collector: Collector) -> Vec<Outcome> {
+async fn collect(mut queue: mpsc::Receiver<InFlight>, collector: Collector) -> Vec<Outcome> {
     let never = || Outcome::Unknown("the demo never heard of it again".to_owned());
     let mut outcomes: Vec<Outcome> = (0..collector.count).map(|_| never()).collect();
     let mut waiting = FuturesUnordered::new();
@@ -227,7 +227,7 @@ async fn collect(mut queue: mpsc::Receiver<Waiting>, collector: Collector) -> Ve
     while is_open || !waiting.is_empty() {
         tokio::select! {
             sent = queue.recv(), if is_open => match sent {
-                Some(Waiting { index, sent_at, delivery }) => {
+                Some(InFlight { index, sent_at, delivery }) => {
                     waiting.push(async move { (index, sent_at, delivery.await) });
                 }
                 None => is_open = false,
@@ -244,7 +244,7 @@ async fn collect(mut queue: mpsc::Receiver<Waiting>, collector: Collector) -> Ve
                         }
                     }
                     Err(error) if error.outcome() == quipu_client::Outcome::Definite => {
-                        Outcome::Refused(error.to_string())
+                        Outcome::Rejected(error.to_string())
                     }
                     Err(error) => Outcome::Unknown(error.to_string()),
                 };
@@ -267,7 +267,7 @@ impl Collector {
 /// Consumes until every partition is at its end, once the ends are known.
 async fn consume(
     mut consumer: Consumer,
-    consumed: Arc<Mutex<Vec<Found>>>,
+    consumed: Arc<Mutex<Vec<ReadRecord>>>,
     mut ends: watch::Receiver<Option<BTreeMap<u32, u64>>>,
     progress: Progress,
 ) -> anyhow::Result<()> {

@@ -5,7 +5,7 @@ use std::fmt;
 use serde::de::{Deserializer, Error as _, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-use crate::json_fault;
+use crate::json_error;
 
 /// The fields of a JSON object, with unique names.
 pub(crate) struct JsonFields<'a>(pub(crate) Vec<(String, &'a RawValue)>);
@@ -17,7 +17,7 @@ impl<'a> JsonFields<'a> {
     /// A message for the user if `text` is not an object or repeats a name.
     pub(crate) fn read(text: &'a [u8]) -> Result<JsonFields<'a>, String> {
         serde_json::from_slice(text)
-            .map_err(|error| format!("not a JSON object: {}", json_fault::text_in(&error, text)))
+            .map_err(|error| format!("not a JSON object: {}", json_error::text_in(&error, text)))
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&'a RawValue> {

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use serde::de::IgnoredAny;
 use tokio::io::AsyncBufRead;
 
-use super::source::{Reading, Source};
+use super::source::{InputKind, Source};
 use super::{InputError, Item};
-use crate::json_fault;
+use crate::json_error;
 
 /// Reads objects one by one.
 #[derive(Debug)]
@@ -18,13 +18,13 @@ pub(crate) struct JsonValues<R> {
     source: Source<R>,
     /// The line of the next byte, counted from 1.
     line: u64,
-    place: Place,
+    nesting: Nesting,
     limit_bytes: usize,
 }
 
 /// The parser's position in the top-level structure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum Nesting {
     /// Outside of any array.
     Top,
     /// In the array that began on this line.
@@ -40,36 +40,36 @@ enum Expected {
 
 impl<R: AsyncBufRead + Unpin> JsonValues<R> {
     pub(crate) fn new(input: R, limit_bytes: usize) -> JsonValues<R> {
-        let source = Source::new(input, Reading::Json);
-        JsonValues { source, line: 1, place: Place::Top, limit_bytes }
+        let source = Source::new(input, InputKind::Json);
+        JsonValues { source, line: 1, nesting: Nesting::Top, limit_bytes }
     }
 
     /// Returns the next item, which is not yet validated as an object, or `None` at the end. Must
     /// not be called again after an error.
     pub(crate) async fn next(&mut self) -> Result<Option<Item>, InputError> {
         loop {
-            let next = self.after_blanks(true).await?;
-            let (began, expected) = match (self.place, next) {
-                (Place::Top, None) => return Ok(None),
-                (Place::Top, Some(b'[')) => {
+            let next = self.skip_whitespace(true).await?;
+            let (began, expected) = match (self.nesting, next) {
+                (Nesting::Top, None) => return Ok(None),
+                (Nesting::Top, Some(b'[')) => {
                     self.source.consume(1);
-                    self.place = Place::Array(self.line, Expected::ValueOrEnd);
+                    self.nesting = Nesting::Array(self.line, Expected::ValueOrEnd);
                     continue;
                 }
-                (Place::Top, Some(_)) => return self.value().await.map(Some),
-                (Place::Array(began, _), None) => {
+                (Nesting::Top, Some(_)) => return self.value().await.map(Some),
+                (Nesting::Array(began, _), None) => {
                     return Err(InputError::new(began, "the array that begins here has no end"));
                 }
-                (Place::Array(began, expected), Some(_)) => (began, expected),
+                (Nesting::Array(began, expected), Some(_)) => (began, expected),
             };
             match (expected, next) {
                 (Expected::ValueOrEnd | Expected::CommaOrEnd, Some(b']')) => {
                     self.source.consume(1);
-                    self.place = Place::Top;
+                    self.nesting = Nesting::Top;
                 }
                 (Expected::CommaOrEnd, Some(b',')) => {
                     self.source.consume(1);
-                    self.place = Place::Array(began, Expected::Value);
+                    self.nesting = Nesting::Array(began, Expected::Value);
                 }
                 (Expected::CommaOrEnd, _) => {
                     let cause = "no comma between two values of an array";
@@ -80,7 +80,7 @@ impl<R: AsyncBufRead + Unpin> JsonValues<R> {
                     return Err(InputError::new(self.line, cause));
                 }
                 (Expected::ValueOrEnd | Expected::Value, _) => {
-                    self.place = Place::Array(began, Expected::CommaOrEnd);
+                    self.nesting = Nesting::Array(began, Expected::CommaOrEnd);
                     return self.value().await.map(Some);
                 }
             }
@@ -88,7 +88,7 @@ impl<R: AsyncBufRead + Unpin> JsonValues<R> {
     }
 
     /// Skips whitespace, including line feeds if `over_lines` is set, and peeks at the next byte.
-    async fn after_blanks(&mut self, over_lines: bool) -> Result<Option<u8>, InputError> {
+    async fn skip_whitespace(&mut self, over_lines: bool) -> Result<Option<u8>, InputError> {
         loop {
             let line = self.line;
             let available = self.source.available().await;
@@ -109,7 +109,7 @@ impl<R: AsyncBufRead + Unpin> JsonValues<R> {
         let mut scan = Scan::default();
         // An object that is not closed on its first line may be malformed. Validate it each time
         // its line count doubles, so that the error is reported before the whole input is buffered.
-        let mut look_at_line = line + 1;
+        let mut check_at_line = line + 1;
         while !scan.is_over {
             let available = self.source.available().await;
             let available = available.map_err(|cause| InputError::new(self.line, cause))?;
@@ -124,16 +124,16 @@ impl<R: AsyncBufRead + Unpin> JsonValues<R> {
             text.extend_from_slice(&available[..taken]);
             self.source.consume(taken);
             self.line = line + scan.line_feeds;
-            if self.line >= look_at_line && !scan.is_over {
+            if self.line >= check_at_line && !scan.is_over {
                 check(&text, line, false)?;
-                look_at_line = line + 2 * scan.line_feeds;
+                check_at_line = line + 2 * scan.line_feeds;
             }
         }
         if scan.line_feeds > 0 {
             check(&text, line, true)?;
             text = on_one_line(&text);
         }
-        if self.place == Place::Top {
+        if self.nesting == Nesting::Top {
             self.check_rest_of_line(&text).await?;
         }
         Ok(Item { line, bytes: Bytes::from(text) })
@@ -141,7 +141,7 @@ impl<R: AsyncBufRead + Unpin> JsonValues<R> {
 
     /// Rejects trailing garbage on an object's line BEFORE the object is returned.
     async fn check_rest_of_line(&mut self, text: &[u8]) -> Result<(), InputError> {
-        let next = self.after_blanks(false).await?;
+        let next = self.skip_whitespace(false).await?;
         let cause = match next {
             None | Some(b'\n' | b'{' | b'[') => return Ok(()),
             // The item is not an object at all; the caller reports that when it parses it.
@@ -165,7 +165,7 @@ fn check(text: &[u8], line: u64, is_complete: bool) -> Result<(), InputError> {
         }
         Err(error) => {
             let at = line + u64::try_from(error.line()).unwrap_or(1) - 1;
-            let fault = json_fault::text(&error);
+            let fault = json_error::text(&error);
             Err(InputError::new(line, format!("the object that begins here: {fault} of line {at}")))
         }
     }

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use tokio::io::AsyncBufRead;
 
-use super::source::{Reading, Source};
+use super::source::{InputKind, Source};
 use super::{InputError, Item};
 
 /// Reads lines one by one.
@@ -20,9 +20,9 @@ pub(crate) struct Lines<R> {
 
 impl<R: AsyncBufRead + Unpin> Lines<R> {
     /// Creates a line reader. With [`InputKind::Bytes`], every byte but the line feed is kept.
-    pub(crate) fn new(input: R, reading: Reading, limit_bytes: usize) -> Lines<R> {
-        let is_text = reading != Reading::Bytes;
-        Lines { source: Source::new(input, reading), number: 0, limit_bytes, is_text }
+    pub(crate) fn new(input: R, kind: InputKind, limit_bytes: usize) -> Lines<R> {
+        let is_text = kind != InputKind::Bytes;
+        Lines { source: Source::new(input, kind), number: 0, limit_bytes, is_text }
     }
 
     /// Returns the next line, or `None` at the end. Must not be called again after an error.
@@ -73,8 +73,8 @@ mod tests {
 
     use super::*;
 
-    async fn lines(input: &[u8], reading: Reading, limit: usize) -> Result<Vec<String>, String> {
-        let mut lines = Lines::new(BufReader::with_capacity(3, input), reading, limit);
+    async fn lines(input: &[u8], kind: InputKind, limit: usize) -> Result<Vec<String>, String> {
+        let mut lines = Lines::new(BufReader::with_capacity(3, input), kind, limit);
         let mut read = Vec::new();
         while let Some(item) = lines.next().await.map_err(|error| error.to_string())? {
             assert_eq!(item.line, u64::try_from(read.len()).unwrap() + 1);
@@ -85,29 +85,29 @@ mod tests {
 
     #[tokio::test]
     async fn a_line_is_a_text_without_its_end() {
-        let read = lines(b"one\n\n three \r\nlast", Reading::Text, 100).await.unwrap();
+        let read = lines(b"one\n\n three \r\nlast", InputKind::Text, 100).await.unwrap();
         assert_eq!(read, ["one", "", " three ", "last"]);
-        assert_eq!(lines(b"one\r\n", Reading::Text, 100).await.unwrap(), ["one"]);
-        assert_eq!(lines(b"", Reading::Text, 100).await.unwrap(), Vec::<String>::new());
+        assert_eq!(lines(b"one\r\n", InputKind::Text, 100).await.unwrap(), ["one"]);
+        assert_eq!(lines(b"", InputKind::Text, 100).await.unwrap(), Vec::<String>::new());
     }
 
     #[tokio::test]
     async fn raw_lines_keep_every_byte() {
-        let read = lines(b"\xef\xbb\xbfone\r\n\ntwo\rthree", Reading::Bytes, 100).await.unwrap();
+        let read = lines(b"\xef\xbb\xbfone\r\n\ntwo\rthree", InputKind::Bytes, 100).await.unwrap();
         assert_eq!(read, ["\u{feff}one\r", "", "two\rthree"]);
     }
 
     #[tokio::test]
     async fn lines_of_an_old_mac_are_refused_and_a_carriage_return_within_a_line_is_not() {
-        let error = lines(b"one\rtwo\r", Reading::Text, 100).await.unwrap_err();
+        let error = lines(b"one\rtwo\r", InputKind::Text, 100).await.unwrap_err();
         assert!(error.starts_with("line 1: the lines end in carriage returns"), "{error}");
-        assert_eq!(lines(b"1%\r2%\n", Reading::Text, 100).await.unwrap(), ["1%\r2%"]);
+        assert_eq!(lines(b"1%\r2%\n", InputKind::Text, 100).await.unwrap(), ["1%\r2%"]);
     }
 
     #[tokio::test]
     async fn a_line_over_the_limit_is_an_error_with_its_number() {
-        assert_eq!(lines(b"abcd\nabcd", Reading::Text, 4).await.unwrap(), ["abcd", "abcd"]);
-        let error = lines(b"abcd\nabcde\n", Reading::Text, 4).await.unwrap_err();
+        assert_eq!(lines(b"abcd\nabcd", InputKind::Text, 4).await.unwrap(), ["abcd", "abcd"]);
+        let error = lines(b"abcd\nabcde\n", InputKind::Text, 4).await.unwrap_err();
         assert_eq!(error, "line 2: longer than 4 bytes");
     }
 }

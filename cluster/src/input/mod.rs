@@ -11,7 +11,7 @@ pub(crate) mod json_values;
 mod lines;
 mod placement;
 mod printed;
-mod recipe;
+mod record;
 mod source;
 pub(crate) mod text_file;
 
@@ -24,11 +24,11 @@ use tokio::io::AsyncBufRead;
 
 use self::json_values::JsonValues;
 use self::lines::Lines;
-use self::source::{Reading, Source};
+use self::source::{InputKind, Source};
 use crate::args::{AppendArgs, InputArg};
 
 pub(crate) use self::placement::Placement;
-pub(crate) use self::recipe::record_of;
+pub(crate) use self::record::record_of;
 
 /// Upper bound of a record's size for any topic. The nodes enforce each topic's own limit.
 const RECORD_BYTES_MAX: usize = BATCH_BYTES_MAX;
@@ -89,15 +89,15 @@ impl<R: AsyncBufRead + Unpin> Input<R> {
     /// Selects the splitter that the flags call for.
     pub(crate) fn new(input: R, args: &AppendArgs) -> Input<R> {
         let has_path = args.key_path.is_some() || args.time_path.is_some();
-        let reading = match args.form() {
-            InputArg::Raw => Reading::Bytes,
-            InputArg::Lines if !has_path => Reading::Text,
+        let kind = match args.form() {
+            InputArg::Raw => InputKind::Bytes,
+            InputArg::Lines if !has_path => InputKind::Text,
             InputArg::Lines | InputArg::Json | InputArg::Cloudevents => {
                 return Input::Json(JsonValues::new(input, JSON_BYTES_MAX));
             }
-            InputArg::Whole => return Input::Whole(Some(Source::new(input, Reading::Bytes))),
+            InputArg::Whole => return Input::Whole(Some(Source::new(input, InputKind::Bytes))),
         };
-        let lines = Lines::new(input, reading, RECORD_BYTES_MAX);
+        let lines = Lines::new(input, kind, RECORD_BYTES_MAX);
         Input::Lines { lines, skips_blank: args.key_delimiter.is_some() }
     }
 

@@ -11,7 +11,7 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt as _};
 
 /// The expected content of an input, which decides how its encoding is detected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reading {
+pub(crate) enum InputKind {
     /// Raw bytes: no detection and no conversion.
     Bytes,
     /// Any text. UTF-16 needs a BOM.
@@ -21,7 +21,7 @@ pub(crate) enum Reading {
 }
 
 /// Magic numbers of compressed files, with the command that unpacks each. None has a line feed.
-const PACKED: [(&[u8], &str); 6] = [
+const COMPRESSED: [(&[u8], &str); 6] = [
     (b"\x1f\x8b", "gzip -dc"),
     (b"\x28\xb5\x2f\xfd", "zstd -dc"),
     (b"\xfd7zXZ\0", "xz -dc"),
@@ -30,15 +30,15 @@ const PACKED: [(&[u8], &str); 6] = [
     (b"PK\x03\x04", "unzip -p"),
 ];
 
-const MARK_UTF_8: &[u8] = b"\xef\xbb\xbf";
-const MARKS_UTF_32: [&[u8]; 2] = [b"\xff\xfe\0\0", b"\0\0\xfe\xff"];
+const BOM_UTF_8: &[u8] = b"\xef\xbb\xbf";
+const BOMS_UTF_32: [&[u8]; 2] = [b"\xff\xfe\0\0", b"\0\0\xfe\xff"];
 
-/// A buffered input that yields UTF-8, or raw bytes for [`Reading::Bytes`].
+/// A buffered input that yields UTF-8, or raw bytes for [`InputKind::Bytes`].
 #[derive(Debug)]
 pub(crate) struct Source<R> {
     input: R,
-    reading: Reading,
-    is_open: bool,
+    kind: InputKind,
+    is_detected: bool,
     utf16: Option<Utf16>,
     /// Bytes that were read for detection, or decoded. They are returned before any more input.
     ready: Vec<u8>,
@@ -47,22 +47,22 @@ pub(crate) struct Source<R> {
 
 /// The result of detecting the encoding from the first bytes.
 #[derive(Debug, PartialEq, Eq)]
-enum Opening {
+enum Detection {
     /// More bytes are needed.
     More,
     /// UTF-8 or binary data, passed through after a BOM of this length.
     Plain(usize),
     Utf16 {
         encoding: &'static Encoding,
-        mark_bytes: usize,
+        bom_bytes: usize,
     },
-    Refused(String),
+    Rejected(String),
 }
 
 impl<R: AsyncBufRead + Unpin> Source<R> {
-    pub(crate) fn new(input: R, reading: Reading) -> Source<R> {
-        let is_open = reading == Reading::Bytes;
-        Source { input, reading, is_open, utf16: None, ready: Vec::new(), ready_at: 0 }
+    pub(crate) fn new(input: R, kind: InputKind) -> Source<R> {
+        let is_detected = kind == InputKind::Bytes;
+        Source { input, kind, is_detected, utf16: None, ready: Vec::new(), ready_at: 0 }
     }
 
     /// Returns the next bytes without consuming them. The slice is empty only at the end.
@@ -70,9 +70,9 @@ impl<R: AsyncBufRead + Unpin> Source<R> {
     /// # Errors
     /// A message for the user if the input can't be read or decoded.
     pub(crate) async fn available(&mut self) -> Result<&[u8], String> {
-        if !self.is_open {
+        if !self.is_detected {
             self.open().await?;
-            self.is_open = true;
+            self.is_detected = true;
         }
         if self.utf16.is_some() {
             self.decode().await?;
@@ -98,19 +98,19 @@ impl<R: AsyncBufRead + Unpin> Source<R> {
     async fn open(&mut self) -> Result<(), String> {
         let mut is_end = false;
         loop {
-            match opening(&self.ready, is_end, self.reading) {
-                Opening::More => {}
-                Opening::Plain(mark_bytes) => {
-                    self.ready_at = mark_bytes;
+            match detect(&self.ready, is_end, self.kind) {
+                Detection::More => {}
+                Detection::Plain(bom_bytes) => {
+                    self.ready_at = bom_bytes;
                     return Ok(());
                 }
-                Opening::Utf16 { encoding, mark_bytes } => {
+                Detection::Utf16 { encoding, bom_bytes } => {
                     let head = std::mem::take(&mut self.ready);
                     let utf16 = self.utf16.insert(Utf16::new(encoding));
-                    utf16.decode_into(&head[mark_bytes..], &mut self.ready, false)?;
+                    utf16.decode_into(&head[bom_bytes..], &mut self.ready, false)?;
                     return Ok(());
                 }
-                Opening::Refused(why) => return Err(why),
+                Detection::Rejected(why) => return Err(why),
             }
             let next =
                 self.input.fill_buf().await.map_err(|error| format!("can't read: {error}"))?;
@@ -141,33 +141,33 @@ impl<R: AsyncBufRead + Unpin> Source<R> {
 }
 
 /// Detects the encoding from `head`. Requests more bytes only while `head` has no line feed.
-fn opening(head: &[u8], is_end: bool, reading: Reading) -> Opening {
-    if let Some((_, unpack)) = PACKED.iter().find(|(magic, _)| head.starts_with(magic)) {
-        return Opening::Refused(format!(
+fn detect(head: &[u8], is_end: bool, kind: InputKind) -> Detection {
+    if let Some((_, unpack)) = COMPRESSED.iter().find(|(magic, _)| head.starts_with(magic)) {
+        return Detection::Rejected(format!(
             "the input is compressed; `{unpack} FILE | quipu append …` appends what is in it"
         ));
     }
-    if MARKS_UTF_32.iter().any(|mark| head.starts_with(mark)) {
+    if BOMS_UTF_32.iter().any(|mark| head.starts_with(mark)) {
         let why = "the input is UTF-32; `iconv -f UTF-32 -t UTF-8 FILE` makes it UTF-8";
-        return Opening::Refused(why.to_owned());
+        return Detection::Rejected(why.to_owned());
     }
-    let magics = PACKED.iter().map(|(magic, _)| *magic).chain(MARKS_UTF_32).chain([MARK_UTF_8]);
+    let magics = COMPRESSED.iter().map(|(magic, _)| *magic).chain(BOMS_UTF_32).chain([BOM_UTF_8]);
     let may_become = |magic: &[u8]| head.len() < magic.len() && magic.starts_with(head);
     if !is_end && magics.into_iter().any(may_become) {
-        return Opening::More;
+        return Detection::More;
     }
     match Encoding::for_bom(head) {
-        Some((encoding, mark_bytes)) if encoding == UTF_8 => Opening::Plain(mark_bytes),
-        Some((encoding, mark_bytes)) => Opening::Utf16 { encoding, mark_bytes },
-        None if !is_end && matches!(head, [0xfe | 0xff]) => Opening::More,
-        None => without_mark(head, is_end, reading),
+        Some((encoding, bom_bytes)) if encoding == UTF_8 => Detection::Plain(bom_bytes),
+        Some((encoding, bom_bytes)) => Detection::Utf16 { encoding, bom_bytes },
+        None if !is_end && matches!(head, [0xfe | 0xff]) => Detection::More,
+        None => detect_without_bom(head, is_end, kind),
     }
 }
 
 /// Detects UTF-16 without a BOM: in Latin scripts, every other byte is zero.
-fn without_mark(head: &[u8], is_end: bool, reading: Reading) -> Opening {
+fn detect_without_bom(head: &[u8], is_end: bool, kind: InputKind) -> Detection {
     let is_text = |byte: &u8| (b' '..=b'~').contains(byte) || *byte == b'\t' || *byte == b'\r';
-    let wanted = if reading == Reading::Json { 2 } else { 4 };
+    let wanted = if kind == InputKind::Json { 2 } else { 4 };
     let of_order = |is_big_endian: bool| {
         (0..).zip(head).take(wanted).all(|(index, byte)| {
             let is_high_byte = (index % 2 == 0) == is_big_endian;
@@ -175,17 +175,17 @@ fn without_mark(head: &[u8], is_end: bool, reading: Reading) -> Opening {
         })
     };
     let Some(is_big_endian) = [false, true].into_iter().find(|order| of_order(*order)) else {
-        return Opening::Plain(0);
+        return Detection::Plain(0);
     };
     let encoding = if is_big_endian { UTF_16BE } else { UTF_16LE };
-    match (head.len() < wanted, reading) {
-        (true, _) if is_end => Opening::Plain(0),
-        (true, _) => Opening::More,
+    match (head.len() < wanted, kind) {
+        (true, _) if is_end => Detection::Plain(0),
+        (true, _) => Detection::More,
         // JSON in UTF-8 never contains a zero byte, so this is certain.
-        (false, Reading::Json) => Opening::Utf16 { encoding, mark_bytes: 0 },
+        (false, InputKind::Json) => Detection::Utf16 { encoding, bom_bytes: 0 },
         (false, _) => {
             let name = encoding.name();
-            Opening::Refused(format!(
+            Detection::Rejected(format!(
                 "the input looks like UTF-16 without a byte-order mark; `iconv -f {name} -t UTF-8 \
                  FILE` makes it UTF-8, and -i raw appends the bytes as they are"
             ))
@@ -236,10 +236,10 @@ mod tests {
 
     use super::*;
 
-    async fn read(input: &[u8], reading: Reading) -> Result<Vec<u8>, String> {
+    async fn read(input: &[u8], kind: InputKind) -> Result<Vec<u8>, String> {
         let mut whole = Vec::new();
         for piece in [1, 3, 1_000] {
-            let mut source = Source::new(BufReader::with_capacity(piece, input), reading);
+            let mut source = Source::new(BufReader::with_capacity(piece, input), kind);
             let mut read = Vec::new();
             loop {
                 let available = source.available().await?;
@@ -265,11 +265,11 @@ mod tests {
     #[tokio::test]
     async fn a_byte_order_mark_is_no_part_of_a_text() {
         let marked = b"\xef\xbb\xbfone\n";
-        assert_eq!(read(marked, Reading::Text).await.unwrap(), b"one\n");
-        assert_eq!(read(marked, Reading::Bytes).await.unwrap(), marked);
+        assert_eq!(read(marked, InputKind::Text).await.unwrap(), b"one\n");
+        assert_eq!(read(marked, InputKind::Bytes).await.unwrap(), marked);
         for text in ["", "a", "\n", "\u{feff}", "(\u{b5}", "BZ\n", "P"] {
             let text = text.trim_start_matches('\u{feff}').as_bytes();
-            assert_eq!(read(text, Reading::Text).await.unwrap(), text);
+            assert_eq!(read(text, InputKind::Text).await.unwrap(), text);
         }
     }
 
@@ -279,36 +279,36 @@ mod tests {
         let wanted = text.trim_start_matches('\u{feff}');
         for is_big_endian in [false, true] {
             let marked = utf16(text, is_big_endian);
-            assert_eq!(read(&marked, Reading::Text).await.unwrap(), wanted.as_bytes());
+            assert_eq!(read(&marked, InputKind::Text).await.unwrap(), wanted.as_bytes());
             let unmarked = utf16(wanted, is_big_endian);
-            assert_eq!(read(&unmarked, Reading::Json).await.unwrap(), wanted.as_bytes());
-            let refused = read(&unmarked, Reading::Text).await.unwrap_err();
+            assert_eq!(read(&unmarked, InputKind::Json).await.unwrap(), wanted.as_bytes());
+            let refused = read(&unmarked, InputKind::Text).await.unwrap_err();
             assert!(refused.contains("iconv -f UTF-16"), "{refused}");
-            assert!(read(&marked[..marked.len() - 1], Reading::Text).await.is_err());
+            assert!(read(&marked[..marked.len() - 1], InputKind::Text).await.is_err());
         }
     }
 
     #[tokio::test]
     async fn an_unpaired_surrogate_is_an_error() {
         for input in [&b"\xff\xfea\0\0\xd8"[..], b"\xff\xfe\0\xd8a\0", b"\xfe\xff\xdc\0"] {
-            assert_eq!(read(input, Reading::Text).await.unwrap_err(), NOT_UTF_16, "{input:?}");
+            assert_eq!(read(input, InputKind::Text).await.unwrap_err(), NOT_UTF_16, "{input:?}");
         }
     }
 
     #[tokio::test]
     async fn a_packed_input_is_refused_with_the_command_that_unpacks_it() {
         let packed = zstd::encode_all(&b"one\n"[..], 1).unwrap();
-        let refused = read(&packed, Reading::Text).await.unwrap_err();
+        let refused = read(&packed, InputKind::Text).await.unwrap_err();
         assert!(refused.contains("`zstd -dc FILE | quipu append"), "{refused}");
-        assert!(read(b"\x1f\x8b\x08\x00", Reading::Json).await.unwrap_err().contains("gzip -dc"));
-        assert_eq!(read(&packed, Reading::Bytes).await.unwrap(), packed);
+        assert!(read(b"\x1f\x8b\x08\x00", InputKind::Json).await.unwrap_err().contains("gzip -dc"));
+        assert_eq!(read(&packed, InputKind::Bytes).await.unwrap(), packed);
     }
 
     #[test]
     fn nothing_behind_a_line_feed_is_waited_for() {
         for head in [&b"a\n"[..], b"\n", b"{\n", b"B\n", b"(\n", b"\xef\n", b"\xff\n"] {
-            assert_ne!(opening(head, false, Reading::Text), Opening::More, "{head:?}");
-            assert_ne!(opening(head, false, Reading::Json), Opening::More, "{head:?}");
+            assert_ne!(detect(head, false, InputKind::Text), Detection::More, "{head:?}");
+            assert_ne!(detect(head, false, InputKind::Json), Detection::More, "{head:?}");
         }
     }
 }

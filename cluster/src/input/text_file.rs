@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 
-use super::source::{Reading, Source};
+use super::source::{InputKind, Source};
 
 const BYTES_MAX: usize = 1 << 20;
 
@@ -12,7 +12,7 @@ const BYTES_MAX: usize = 1 << 20;
 pub(crate) async fn read(path: &Path) -> anyhow::Result<String> {
     let read = async {
         let file = tokio::io::BufReader::new(tokio::fs::File::open(path).await?);
-        let mut source = Source::new(file, Reading::Text);
+        let mut source = Source::new(file, InputKind::Text);
         let mut bytes = Vec::new();
         while let more @ [_, ..] = source.available().await.map_err(anyhow::Error::msg)? {
             let count = more.len();

@@ -128,7 +128,7 @@ impl LocalCluster {
     }
 
     /// Bootstraps the cluster unless that is already done. All nodes must be reachable.
-    pub(crate) async fn form(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn bootstrap(&mut self) -> anyhow::Result<()> {
         if self.layout.formed {
             return Ok(());
         }

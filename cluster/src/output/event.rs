@@ -7,7 +7,7 @@ use serde::Serialize;
 
 /// The fields of an event that `trace`, `history` and `diff` show. Field names are JSON keys.
 #[derive(Debug, Clone, Serialize)]
-pub(crate) struct Brief {
+pub(crate) struct EventSummary {
     pub(crate) id: Option<String>,
     #[serde(rename = "type")]
     pub(crate) kind: Option<String>,
@@ -21,12 +21,12 @@ pub(crate) struct Brief {
     offset: u64,
 }
 
-impl Brief {
-    pub(crate) fn of(record: &ConsumedRecord) -> Brief {
+impl EventSummary {
+    pub(crate) fn of(record: &ConsumedRecord) -> EventSummary {
         let text = |bytes: Option<&[u8]>| bytes.map(|bytes| String::from_utf8_lossy(bytes).into_owned());
         let envelope = record.envelope();
         let time = Timestamp::from_millisecond(record.timestamp_ms);
-        Brief {
+        EventSummary {
             id: text(envelope.id),
             kind: text(record.header(names::TYPE)),
             source: text(record.header(names::SOURCE)),
@@ -40,7 +40,7 @@ impl Brief {
         }
     }
 
-    pub(crate) fn place(&self) -> String {
+    pub(crate) fn position(&self) -> String {
         format!("{}/{}:{}", self.topic, self.partition, self.offset)
     }
 }

@@ -7,7 +7,7 @@ pub(crate) mod event;
 pub(crate) mod live;
 pub(crate) mod reader;
 pub(crate) mod record;
-pub(crate) mod story;
+pub(crate) mod trace_tree;
 pub(crate) mod table;
 pub(crate) mod template;
 
@@ -19,22 +19,22 @@ use serde::Serialize;
 
 /// The reader of stdout closed the pipe. The command exits with code 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct PipeClosed;
+pub(crate) struct PipeClosedError;
 
-impl fmt::Display for PipeClosed {
+impl fmt::Display for PipeClosedError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("stdout was closed")
     }
 }
 
-impl std::error::Error for PipeClosed {}
+impl std::error::Error for PipeClosedError {}
 
 /// Writes to stdout and flushes it.
 pub(crate) fn print(bytes: &[u8]) -> anyhow::Result<()> {
     let mut stdout = io::stdout().lock();
     match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
         Ok(()) => Ok(()),
-        Err(error) if error.kind() == ErrorKind::BrokenPipe => Err(PipeClosed.into()),
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => Err(PipeClosedError.into()),
         Err(error) => Err(error).context("can't write to stdout"),
     }
 }
@@ -47,7 +47,7 @@ pub(crate) fn note(text: &str) {
 
 /// Prints an error message to stderr.
 #[allow(clippy::print_stderr, reason = "errors go to stderr")]
-pub(crate) fn tell_error(text: &str) {
+pub(crate) fn print_error(text: &str) {
     eprintln!("error: {text}");
 }
 

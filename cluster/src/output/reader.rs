@@ -12,10 +12,10 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::time::sleep;
 
-use super::PipeClosed;
+use super::PipeClosedError;
 
 /// Poll interval for the unread bytes in a pipe; the kernel has no notification for an empty pipe.
-const LOOK: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Watches the read end of a pipe. A file or terminal counts as always open and drained.
 #[derive(Debug)]
@@ -50,13 +50,13 @@ impl<F: AsRawFd + AsFd> PipeReader<F> {
     ///
     /// # Errors
     /// If the reader closes the pipe first.
-    pub(crate) async fn has_read_all(&self) -> Result<(), PipeClosed> {
+    pub(crate) async fn has_read_all(&self) -> Result<(), PipeClosedError> {
         let Some(pipe) = &self.0 else { return Ok(()) };
         while ioctl_fionread(pipe.get_ref()).is_ok_and(|unread| unread > 0) {
             tokio::select! {
                 biased;
-                () = self.gone() => return Err(PipeClosed),
-                () = sleep(LOOK) => {}
+                () = self.gone() => return Err(PipeClosedError),
+                () = sleep(POLL_INTERVAL) => {}
             }
         }
         Ok(())
@@ -93,7 +93,7 @@ mod tests {
         assert_eq!(watched.has_read_all().await, Ok(()));
         writer.write_all(b"c").unwrap();
         drop(reader);
-        assert_eq!(watched.has_read_all().await, Err(PipeClosed));
+        assert_eq!(watched.has_read_all().await, Err(PipeClosedError));
     }
 
     #[tokio::test]

@@ -8,7 +8,7 @@ use anyhow::{Context as _, bail};
 use serde::{Deserialize, Serialize};
 
 /// A program that takes longer to print its version is not `quipud`.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A `quipud` binary with its version and feature levels.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,7 +32,7 @@ struct Printed {
 impl Binary {
     /// Runs the binary to get its versions. One without `--print-versions` is release 0.1, which
     /// supports only feature level 1.
-    pub(crate) async fn ask(path: &Path) -> anyhow::Result<Binary> {
+    pub(crate) async fn query(path: &Path) -> anyhow::Result<Binary> {
         let path = path.canonicalize().with_context(|| format!("no file {}", path.display()))?;
         if let Ok(text) = output_of(&path, "--print-versions").await {
             return Binary::parse(path, &text);
@@ -51,7 +51,7 @@ impl Binary {
     }
 
     /// Whether the binary can run in a cluster at this feature level.
-    pub(crate) fn speaks(&self, level: u32) -> bool {
+    pub(crate) fn supports(&self, level: u32) -> bool {
         (self.level_min..=self.level_max).contains(&level)
     }
 }
@@ -59,7 +59,7 @@ impl Binary {
 async fn output_of(path: &Path, flag: &str) -> anyhow::Result<String> {
     let mut command = tokio::process::Command::new(path);
     command.arg(flag).stdin(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
-    let output = tokio::time::timeout(ANSWER_WITHIN, command.output()).await;
+    let output = tokio::time::timeout(VERSION_TIMEOUT, command.output()).await;
     let output = output.with_context(|| format!("{} does not end", path.display()))?;
     let output = output.with_context(|| format!("can't start {}", path.display()))?;
     if !output.status.success() {
@@ -84,25 +84,25 @@ mod tests {
     #[tokio::test]
     async fn a_binary_says_its_version_and_its_levels() {
         let folder = tempfile::tempdir().unwrap();
-        let said = r#"echo '{"version":"0.3.0","level_min":2,"level_max":3,"levels":[]}'"#;
-        let binary = Binary::ask(&script(folder.path(), said)).await.unwrap();
+        let script_text = r#"echo '{"version":"0.3.0","level_min":2,"level_max":3,"levels":[]}'"#;
+        let binary = Binary::query(&script(folder.path(), script_text)).await.unwrap();
         assert_eq!(binary.version, "0.3.0");
-        assert!(!binary.speaks(1) && binary.speaks(2) && binary.speaks(3) && !binary.speaks(4));
+        assert!(!binary.supports(1) && binary.supports(2) && binary.supports(3) && !binary.supports(4));
     }
 
     #[tokio::test]
     async fn a_binary_of_before_levels_speaks_the_first() {
         let folder = tempfile::tempdir().unwrap();
-        let said = r#"[ "$1" = --version ] && echo quipud 0.1.0"#;
-        let binary = Binary::ask(&script(folder.path(), said)).await.unwrap();
+        let script_text = r#"[ "$1" = --version ] && echo quipud 0.1.0"#;
+        let binary = Binary::query(&script(folder.path(), script_text)).await.unwrap();
         assert_eq!((binary.version.as_str(), binary.level_min, binary.level_max), ("0.1.0", 1, 1));
     }
 
     #[tokio::test]
     async fn what_is_no_node_is_refused() {
         let folder = tempfile::tempdir().unwrap();
-        assert!(Binary::ask(&script(folder.path(), "exit 1")).await.is_err());
-        assert!(Binary::ask(&script(folder.path(), "echo hello")).await.is_err());
-        assert!(Binary::ask(&folder.path().join("missing")).await.is_err());
+        assert!(Binary::query(&script(folder.path(), "exit 1")).await.is_err());
+        assert!(Binary::query(&script(folder.path(), "echo hello")).await.is_err());
+        assert!(Binary::query(&folder.path().join("missing")).await.is_err());
     }
 }

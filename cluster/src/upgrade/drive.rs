@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use tokio::time::Instant;
 
 use super::binary::Binary;
-use super::facts::Look;
+use super::snapshot::ClusterSnapshot;
 use super::progress::{NodeStep, Progress};
 use crate::failure;
 use crate::local::layout::ClusterDir;
@@ -19,14 +19,14 @@ use crate::local::start::LocalCluster;
 use crate::output::print_line;
 
 /// A graceful stop includes transferring the node's leaderships.
-const STOP_WITHIN: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Interval between snapshots of the cluster.
 const POLL: Duration = Duration::from_millis(250);
 
 /// How a node's binary is replaced.
 #[derive(Debug, Clone)]
-pub(crate) enum Means {
+pub(crate) enum InstallMethod {
     /// Restart the processes of the local cluster in this directory.
     Local(ClusterDir),
     /// Run this user-supplied shell command for each node.
@@ -41,13 +41,13 @@ pub(crate) struct Driver {
     pub(crate) login: quipu_client::ConnectOptions,
     /// The directory of the progress file.
     pub(crate) folder: PathBuf,
-    pub(crate) means: Means,
+    pub(crate) method: InstallMethod,
     /// How long each replaced node is observed before the next one.
     pub(crate) soak: Duration,
     /// How long a check may keep failing before the upgrade halts.
-    pub(crate) patience: Duration,
+    pub(crate) check_timeout: Duration,
     /// Whether each step is printed.
-    pub(crate) tells: bool,
+    pub(crate) is_verbose: bool,
     /// Maximum number of nodes to replace in this run.
     pub(crate) nodes_max: usize,
 }
@@ -62,7 +62,7 @@ impl Driver {
                 .goal()
                 .cloned()
                 .context("name the old quipud with --from; it could not be found")?;
-            if let Err(error) = self.exchange(progress, &step, &goal).await {
+            if let Err(error) = self.replace_node(progress, &step, &goal).await {
                 progress.halted = Some(failure::text(&error));
                 progress.save(&self.folder)?;
                 return Err(error.context(format!(
@@ -75,7 +75,7 @@ impl Driver {
         Ok(())
     }
 
-    async fn exchange(
+    async fn replace_node(
         &self,
         progress: &mut Progress,
         step: &NodeStep,
@@ -83,22 +83,22 @@ impl Driver {
     ) -> anyhow::Result<()> {
         let node_id = step.node_id;
         for note in self.wait_until_it_may_stop(node_id, goal).await? {
-            self.tell(&note)?;
+            self.log(&note)?;
         }
         progress.begin(node_id);
         progress.save(&self.folder)?;
-        self.tell(&format!("node {node_id}: replacing quipud by {}", goal.version))?;
+        self.log(&format!("node {node_id}: replacing quipud by {}", goal.version))?;
         let started = Instant::now();
-        match &self.means {
-            Means::Local(dir) => exchange_process(dir, node_id, goal).await?,
-            Means::Command(command) => run_command(command, progress, step, goal).await?,
+        match &self.method {
+            InstallMethod::Local(dir) => replace_process(dir, node_id, goal).await?,
+            InstallMethod::Command(command) => run_command(command, progress, step, goal).await?,
         }
         self.wait_until_settled(node_id, goal).await?;
         self.soak().await?;
         progress.finish(node_id);
         progress.save(&self.folder)?;
         let seconds = started.elapsed().as_secs_f64();
-        self.tell(&format!("node {node_id}: runs {} ({seconds:.1} s)", goal.version))
+        self.log(&format!("node {node_id}: runs {} ({seconds:.1} s)", goal.version))
     }
 
     /// Waits until the precheck passes. Returns notes on what is unavailable while the node is
@@ -108,10 +108,10 @@ impl Driver {
         node_id: u64,
         goal: &Binary,
     ) -> anyhow::Result<Vec<String>> {
-        self.wait_for(|look| {
-            let level = look.features.level;
-            let mut verdict = look.facts.may_stop(node_id);
-            if !goal.speaks(level) {
+        self.wait_for(|snapshot| {
+            let level = snapshot.features.level;
+            let mut verdict = snapshot.reports.may_stop(node_id);
+            if !goal.supports(level) {
                 verdict.reasons.push(format!(
                     "{} does not support feature level {level}, which is finalized",
                     goal.version
@@ -124,9 +124,9 @@ impl Driver {
     }
 
     async fn wait_until_settled(&self, node_id: u64, goal: &Binary) -> anyhow::Result<()> {
-        self.wait_for(|look| {
-            let mut reasons = look.facts.not_settled();
-            let runs = look.facts.nodes.get(&node_id).and_then(Option::as_ref);
+        self.wait_for(|snapshot| {
+            let mut reasons = snapshot.reports.not_settled();
+            let runs = snapshot.reports.nodes.get(&node_id).and_then(Option::as_ref);
             let runs = runs.map_or("nothing", |report| report.version.as_str());
             if runs != goal.version {
                 reasons.push(format!("node {node_id} runs {runs}, not {}", goal.version));
@@ -142,7 +142,7 @@ impl Driver {
         let until = Instant::now() + self.soak;
         while Instant::now() < until {
             tokio::time::sleep(POLL).await;
-            self.wait_for(|look| match look.facts.not_settled() {
+            self.wait_for(|snapshot| match snapshot.reports.not_settled() {
                 reasons if reasons.is_empty() => Ok(()),
                 reasons => Err(reasons),
             })
@@ -155,13 +155,13 @@ impl Driver {
     /// Polls the cluster until `check` passes. Fails with its last reasons after `check_timeout`.
     async fn wait_for<T>(
         &self,
-        judge: impl Fn(&Look) -> Result<T, Vec<String>>,
+        check: impl Fn(&ClusterSnapshot) -> Result<T, Vec<String>>,
     ) -> anyhow::Result<T> {
-        let deadline = Instant::now() + self.patience;
+        let deadline = Instant::now() + self.check_timeout;
         loop {
-            let reasons = match Look::at(&self.nodes, &self.login).await {
-                Ok(look) => match judge(&look) {
-                    Ok(answer) => return Ok(answer),
+            let reasons = match ClusterSnapshot::take(&self.nodes, &self.login).await {
+                Ok(snapshot) => match check(&snapshot) {
+                    Ok(response) => return Ok(response),
                     Err(reasons) => reasons,
                 },
                 Err(error) => vec![failure::text(&error)],
@@ -173,13 +173,13 @@ impl Driver {
         }
     }
 
-    fn tell(&self, what: &str) -> anyhow::Result<()> {
-        if self.tells { print_line(what) } else { Ok(()) }
+    fn log(&self, what: &str) -> anyhow::Result<()> {
+        if self.is_verbose { print_line(what) } else { Ok(()) }
     }
 }
 
 /// Stops the node's process gracefully, which transfers its leaderships, and starts `goal`.
-async fn exchange_process(dir: &ClusterDir, node_id: u64, goal: &Binary) -> anyhow::Result<()> {
+async fn replace_process(dir: &ClusterDir, node_id: u64, goal: &Binary) -> anyhow::Result<()> {
     let layout = dir.load_existing()?;
     let _lock = dir.lock()?;
     let mut cluster = LocalCluster::new(dir.clone(), layout, goal.path.clone());
@@ -200,7 +200,7 @@ async fn stop(process: &ProcessId) -> anyhow::Result<()> {
     if process.state() == ProcessState::Paused {
         process.signal(Signal::CONT)?;
     }
-    if process.wait_down(STOP_WITHIN).await { Ok(()) } else { bail!("it has not stopped after {} s", STOP_WITHIN.as_secs()) }
+    if process.wait_down(STOP_TIMEOUT).await { Ok(()) } else { bail!("it has not stopped after {} s", STOP_TIMEOUT.as_secs()) }
 }
 
 async fn run_command(
@@ -209,7 +209,7 @@ async fn run_command(
     step: &NodeStep,
     goal: &Binary,
 ) -> anyhow::Result<()> {
-    let text = filled(template, step, goal);
+    let text = expand_template(template, step, goal);
     let mut command = tokio::process::Command::new("sh");
     command.args(["-c", &text]).stdin(Stdio::null());
     let status = command.status().await.with_context(|| format!("can't run {text:?}"))?;
@@ -217,7 +217,7 @@ async fn run_command(
 }
 
 /// Substitutes `{host}`, `{node}`, `{address}`, `{binary}` and `{version}`.
-fn filled(template: &str, step: &NodeStep, goal: &Binary) -> String {
+fn expand_template(template: &str, step: &NodeStep, goal: &Binary) -> String {
     let host = step.address.rsplit_once(':').map_or(step.address.as_str(), |(host, _)| host);
     template
         .replace("{host}", host)
@@ -238,7 +238,7 @@ mod tests {
         let step = NodeStep { node_id: 2, address, state: NodeState::Old };
         let path = "/opt/new/quipud".into();
         let goal = Binary { path, version: "0.2.0".to_owned(), level_min: 1, level_max: 2 };
-        let filled = filled("ssh {host} 'upgrade {node} {binary} {version}'", &step, &goal);
-        assert_eq!(filled, "ssh node-2.example 'upgrade 2 /opt/new/quipud 0.2.0'");
+        let expand_template = expand_template("ssh {host} 'upgrade {node} {binary} {version}'", &step, &goal);
+        assert_eq!(expand_template, "ssh node-2.example 'upgrade 2 /opt/new/quipud 0.2.0'");
     }
 }

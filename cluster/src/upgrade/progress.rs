@@ -83,7 +83,7 @@ impl Progress {
 
     /// Why the old binary can't run in a cluster that has finalized `level`, if it can't.
     pub(crate) fn why_no_rollback(&self, level: u32) -> Option<String> {
-        let old = &self.from.as_ref().filter(|old| !old.speaks(level))?.version;
+        let old = &self.from.as_ref().filter(|old| !old.supports(level))?.version;
         Some(format!("feature level {level} is finalized, and {old} does not support it"))
     }
 
@@ -168,7 +168,7 @@ mod tests {
         Progress::new(Some(binary("0.1.0")), binary("0.2.0"), order.into())
     }
 
-    fn exchange(progress: &mut Progress) -> Option<u64> {
+    fn replace_node(progress: &mut Progress) -> Option<u64> {
         let node = progress.next()?.node_id;
         progress.begin(node);
         assert_eq!(progress.next().map(|next| next.node_id), Some(node), "what is begun is next");
@@ -179,26 +179,26 @@ mod tests {
     #[test]
     fn nodes_are_exchanged_in_order_and_taken_back_in_the_reverse() {
         let mut progress = upgrade();
-        assert_eq!(exchange(&mut progress), Some(3));
-        assert_eq!(exchange(&mut progress), Some(1));
+        assert_eq!(replace_node(&mut progress), Some(3));
+        assert_eq!(replace_node(&mut progress), Some(1));
         progress.turn(Direction::Back);
-        assert_eq!(exchange(&mut progress), Some(1));
-        assert_eq!(exchange(&mut progress), Some(3));
-        assert_eq!(exchange(&mut progress), None);
+        assert_eq!(replace_node(&mut progress), Some(1));
+        assert_eq!(replace_node(&mut progress), Some(3));
+        assert_eq!(replace_node(&mut progress), None);
         progress.turn(Direction::Forward);
-        let order: Vec<u64> = std::iter::from_fn(|| exchange(&mut progress)).collect();
+        let order: Vec<u64> = std::iter::from_fn(|| replace_node(&mut progress)).collect();
         assert_eq!((order, progress.done()), (vec![3, 1, 2], 3));
     }
 
     #[test]
     fn a_node_that_was_begun_is_the_first_to_be_taken_back() {
         let mut progress = upgrade();
-        exchange(&mut progress);
+        replace_node(&mut progress);
         progress.begin(1);
         progress.turn(Direction::Back);
         assert_eq!(progress.goal().unwrap().version, "0.1.0");
-        assert_eq!(exchange(&mut progress), Some(1));
-        assert_eq!(exchange(&mut progress), Some(3));
+        assert_eq!(replace_node(&mut progress), Some(1));
+        assert_eq!(replace_node(&mut progress), Some(3));
         assert_eq!(progress.done(), 0);
     }
 

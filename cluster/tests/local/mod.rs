@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
 /// A local cluster, stopped and deleted on drop.
-pub(crate) struct Local(PathBuf);
+pub(crate) struct LocalCluster(PathBuf);
 
-impl Local {
-    pub(crate) fn start(folder: &Path) -> Local {
-        let local = Local(folder.join("quipu"));
+impl LocalCluster {
+    pub(crate) fn start(folder: &Path) -> LocalCluster {
+        let local = LocalCluster(folder.join("quipu"));
         local.succeed(&["cluster", "up", "-n", "1", "--base-port", &free_port().to_string()], "");
         local
     }
@@ -48,7 +48,7 @@ pub(crate) fn free_port() -> u16 {
     local_nodes::ports::free(1).unwrap()[0]
 }
 
-impl Drop for Local {
+impl Drop for LocalCluster {
     fn drop(&mut self) {
         self.run(&["cluster", "down", "--delete-data"], "");
     }

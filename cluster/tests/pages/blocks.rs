@@ -18,7 +18,7 @@ pub(crate) fn root() -> PathBuf {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Block {
     /// Page and line, for messages.
-    pub(crate) place: String,
+    pub(crate) location: String,
     /// The first word after the fence.
     pub(crate) language: String,
     /// The second word after the fence, which is not rendered: the block's requirement.
@@ -64,7 +64,7 @@ pub(crate) fn blocks(page: &str, text: &str) -> Vec<Block> {
         let inside = inside.map(|line| line.get(indentation..).unwrap_or_default());
         let (language, needs) = words.trim().split_once(' ').unwrap_or((words.trim(), ""));
         blocks.push(Block {
-            place: format!("{page}:{number}"),
+            location: format!("{page}:{number}"),
             language: language.to_owned(),
             needs: needs.to_owned(),
             text: inside.collect::<Vec<&str>>().join("\n"),
@@ -136,7 +136,7 @@ fn blocks_have_their_words_and_lose_their_indentation() {
         "1. So:\n\n   ```console hosts\n   $ a \\\n     b\n   c\n   ```\n\n```json\n{}\n```\n";
     let found = blocks("p.md", page);
     assert_eq!((found[0].language.as_str(), found[0].needs.as_str()), ("console", "hosts"));
-    assert_eq!((found[1].place.as_str(), found[1].text.as_str()), ("p.md:9", "{}"));
+    assert_eq!((found[1].location.as_str(), found[1].text.as_str()), ("p.md:9", "{}"));
     let step = Step { command: "a \\\n  b".to_owned(), output: Some("\nc".to_owned()) };
     assert_eq!(found[0].steps(), [step]);
     assert_eq!(found[0].commands(), [["a", "b"]]);

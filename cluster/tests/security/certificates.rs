@@ -73,7 +73,7 @@ fn issued(
 }
 
 /// Does a TLS handshake, and returns the subject that the client sees or the client's error.
-async fn visit(node: &NodeKeyring, client: TlsFiles) -> Result<String, String> {
+async fn handshake(node: &NodeKeyring, client: TlsFiles) -> Result<String, String> {
     let (near, far) = tokio::io::duplex(1 << 16);
     let client = Keyring::open(client).unwrap();
     let (accepted, connected) =
@@ -96,7 +96,7 @@ fn a_refusal_names_the_file_the_cause_and_the_way_out() {
     fs::write(&old.0, VERSION_1).unwrap();
     fs::write(&old.1, fs::read_to_string(&key).unwrap().replace("PRIVATE", "ENCRYPTED PRIVATE"))
         .unwrap();
-    for (own, said) in [
+    for (own, expected) in [
         ((old.0, key.clone()), ["old.pem: ", "version 1", "-extfile"]),
         ((node.clone(), old.1), ["old.key: ", "has a password", "openssl pkey"]),
         ((node.clone(), node.clone()), ["node.pem: ", "no private key", "name the key's file"]),
@@ -110,8 +110,8 @@ fn a_refusal_names_the_file_the_cause_and_the_way_out() {
         (self_signed(&ours, "a", 2100), ["a.pem: ", "valid for clients", "tls-peer-certificate"]),
         (self_signed(&ours, "b", 2020), ["b.pem: ", "ended at 2020-01-01", "renew"]),
     ] {
-        let refusal = open(&ours, own, None).unwrap_err();
-        assert!(said.iter().all(|part| refusal.contains(part)), "{said:?}: {refusal}");
+        let error = open(&ours, own, None).unwrap_err();
+        assert!(expected.iter().all(|part| error.contains(part)), "{expected:?}: {error}");
     }
 }
 
@@ -141,7 +141,7 @@ async fn a_renewal_for_clients_is_refused_if_its_chain_is_broken() {
     let namesake = issued("good", 2020, None);
     let ended = issued("ended", 2020, Some(&root.1));
     let lower = issued("lower", 2100, Some(&ended.1));
-    for (issuer, chain, said) in [
+    for (issuer, chain, expected) in [
         (&ended, vec![&ended], Some("CN=ended, and it ended at 2020-01-01")),
         (&lower, vec![&lower, &ended], Some("CN=ended, and it ended at 2020-01-01")),
         (&good, vec![&other], Some("chain of its issuer CN=good")),
@@ -157,10 +157,10 @@ async fn a_renewal_for_clients_is_refused_if_its_chain_is_broken() {
         fs::write(&files.1, own.key().serialize_pem()).unwrap();
         tokio::time::advance(Duration::from_secs(1)).await;
         let fault = node.faults().pop().map(|error| error.to_string());
-        assert_eq!(fault.is_some(), said.is_some(), "{said:?}: {fault:?}");
-        assert_eq!(node.in_use() == before, said.is_some());
-        if let Some((fault, said)) = fault.zip(said) {
-            assert!(fault.contains("public.pem: ") && fault.contains(said), "{fault}");
+        assert_eq!(fault.is_some(), expected.is_some(), "{expected:?}: {fault:?}");
+        assert_eq!(node.in_use() == before, expected.is_some());
+        if let Some((fault, expected)) = fault.zip(expected) {
+            assert!(fault.contains("public.pem: ") && fault.contains(expected), "{fault}");
         }
     }
 }
@@ -169,7 +169,7 @@ async fn a_renewal_for_clients_is_refused_if_its_chain_is_broken() {
 async fn health_names_a_node_whose_new_certificate_another_does_not_trust() {
     let (cluster, owner) = Cluster::start(2, "closed", &[]).await;
     let (_folder, new) = authority();
-    let said = async || format!("{:?}", owner.admin().cluster_health().await.map(|health| health.findings));
+    let findings = async || format!("{:?}", owner.admin().cluster_health().await.map(|health| health.findings));
     let [ours, theirs] =
         [cluster.authority.file(), new.file()].map(|path| fs::read_to_string(path).unwrap());
     fs::write(cluster.authority.file(), format!("{ours}{theirs}")).unwrap();
@@ -177,11 +177,11 @@ async fn health_names_a_node_whose_new_certificate_another_does_not_trust() {
     let (from, to) = (new.files_of("node-2"), cluster.authority.files_of("node-2"));
     fs::copy(from.0, to.0).unwrap();
     fs::copy(from.1, to.1).unwrap();
-    until("the renewal", async || said().await.contains("ends within").then_some(())).await;
+    until("the renewal", async || findings().await.contains("ends within").then_some(())).await;
 
     // Node 2 rejects this CA file and keeps its current one; node 1 loads it.
     fs::write(cluster.authority.file(), ours).unwrap();
-    until("a finding", async || said().await.contains("no TLS to node 2").then_some(())).await;
+    until("a finding", async || findings().await.contains("no TLS to node 2").then_some(())).await;
 }
 
 #[test]
@@ -202,9 +202,9 @@ async fn clients_and_nodes_see_different_certificates_on_one_port() {
     let peer = authority.files_of("node");
     let node = open(&authority, public.clone(), Some(peer.clone())).unwrap();
     let trusting = |authority| TlsFiles { authority, own: None };
-    assert_eq!(visit(&node, trusting(public.0.clone())).await.unwrap(), "CN=public");
-    let refusal = visit(&node, trusting(authority.file())).await.unwrap_err();
-    assert!(refusal.contains("authority.pem: no trusted authority has signed it"), "{refusal}");
+    assert_eq!(handshake(&node, trusting(public.0.clone())).await.unwrap(), "CN=public");
+    let error = handshake(&node, trusting(authority.file())).await.unwrap_err();
+    assert!(error.contains("authority.pem: no trusted authority has signed it"), "{error}");
 
     let (near, far) = tokio::io::duplex(1 << 16);
     let (accepted, connected) =
@@ -212,8 +212,8 @@ async fn clients_and_nodes_see_different_certificates_on_one_port() {
     assert!(connected.is_ok() && node.is_of_node(&accepted.unwrap().certificate.unwrap()));
 
     let as_client = TlsFiles { authority: public.0.clone(), own: Some(public) };
-    let refusal = visit(&node, as_client).await.unwrap_err();
-    assert!(refusal.contains("public.pem") && refusal.contains("clientAuth"), "{refusal}");
+    let error = handshake(&node, as_client).await.unwrap_err();
+    assert!(error.contains("public.pem") && error.contains("clientAuth"), "{error}");
     let ended = open(&authority, self_signed(&authority, "old", 2020), Some(peer)).unwrap_err();
     assert!(ended.contains("ended at"), "{ended}");
 }
@@ -228,18 +228,18 @@ async fn health_says_why_a_renewal_is_not_in_use() {
     // This certificate lacks the node's host. Without a separate peer certificate, it would be
     // rejected earlier for not being valid for clients.
     self_signed(&cluster.authority, "node-1", 2100);
-    let said = async || format!("{:?}", owner.admin().cluster_health().await.map(|health| health.findings));
-    until("a finding", async || said().await.contains("not valid for 127.0.0.1").then_some(()))
+    let findings = async || format!("{:?}", owner.admin().cluster_health().await.map(|health| health.findings));
+    until("a finding", async || findings().await.contains("not valid for 127.0.0.1").then_some(()))
         .await;
 
-    let (code, said) = cluster
+    let (code, output) = cluster
         .quipu("topic ls --tls-authority tls/authority.pem --tls-certificate tls/node-1.pem");
-    assert!(code != 0 && said.contains("node-1.pem") && said.contains("clientAuth"), "{said}");
+    assert!(code != 0 && output.contains("node-1.pem") && output.contains("clientAuth"), "{output}");
 
     cluster.authority.issue("Doe, Jane", &[], 1).unwrap();
     let log_in = || admin_with(&cluster.nodes[0].grpc, cluster.authority.login_of("Doe, Jane"));
-    let refusal = format!("{:#}", log_in().await.unwrap_err());
-    assert!(refusal.contains("there is no user Doe, Jane"), "{refusal}");
+    let error = format!("{:#}", log_in().await.unwrap_err());
+    assert!(error.contains("there is no user Doe, Jane"), "{error}");
     add_user(&owner, "Doe, Jane", Vec::new()).await;
     log_in().await.unwrap();
 }

@@ -54,7 +54,7 @@ fn encoded(words: &mut std::str::SplitWhitespace<'_>) -> Vec<u8> {
     bytes
 }
 
-async fn ask(cluster: &Cluster, user: Option<&str>, path: &str, request: &str) -> String {
+async fn send(cluster: &Cluster, user: Option<&str>, path: &str, request: &str) -> String {
     cluster.grpc(user, path, encoded(&mut request.split_whitespace())).await
 }
 
@@ -71,15 +71,15 @@ async fn every_call_needs_what_was_decided_for_it() {
         {
             let path = &format!("/{}.{service}/{call}", file.package());
             if file.package() != "quipu.v1" {
-                let told = ask(&cluster, Some("root"), path, "").await;
-                assert_eq!(told, "this call needs the certificate of a node", "{path}");
+                let response = send(&cluster, Some("root"), path, "").await;
+                assert_eq!(response, "this call needs the certificate of a node", "{path}");
                 continue;
             }
             let row = TABLE.iter().find(|row| row.0.split(' ').any(|name| name == call));
             let (_, request, needs) = row.unwrap_or_else(|| panic!("nobody has decided on {path}"));
-            assert!(ask(&cluster, None, path, request).await.contains("needs a login"), "{path}");
+            assert!(send(&cluster, None, path, request).await.contains("needs a login"), "{path}");
             let is_denied =
-                async || ask(&cluster, Some("ann"), path, request).await.contains("ann may not");
+                async || send(&cluster, Some("ann"), path, request).await.contains("ann may not");
             check_needs(&owner, path, needs, is_denied).await;
         }
     }
@@ -112,25 +112,25 @@ async fn what_a_user_may_not_see_is_listed_by_neither_protocol() {
     for group in (0..20).map(|number| format!("hidden-{number}")).chain(["shown".to_owned()]) {
         let commit = format!("1={group} 2{{ 1=hidden }} 2{{ 1=shown }}");
         assert_eq!(
-            ask(&cluster, Some("root"), "/quipu.v1.Groups/CommitOffsets", &commit).await,
+            send(&cluster, Some("root"), "/quipu.v1.Groups/CommitOffsets", &commit).await,
             ""
         );
     }
-    let mut line = cluster.kafka(Some("ann")).await;
+    let mut connection = cluster.kafka(Some("ann")).await;
     let offsets =
         kafka::OffsetFetchRequest::default().with_group_id(kafka::GroupId("shown".into()));
     let lists = [
-        ask(&cluster, Some("ann"), "/quipu.v1.Admin/ListTopics", "").await,
-        ask(&cluster, Some("ann"), "/quipu.v1.Groups/ListGroups", "3=1").await,
-        ask(&cluster, Some("ann"), "/quipu.v1.Groups/FetchOffsets", "1=shown").await,
-        ask(&cluster, Some("ann"), "/quipu.v1.Groups/DescribeGroup", "1=shown 2=1").await,
-        format!("{:?}", line.call(4, &kafka::MetadataRequest::default().with_topics(None)).await),
-        format!("{:?}", line.call(4, &kafka::ListGroupsRequest::default()).await),
+        send(&cluster, Some("ann"), "/quipu.v1.Admin/ListTopics", "").await,
+        send(&cluster, Some("ann"), "/quipu.v1.Groups/ListGroups", "3=1").await,
+        send(&cluster, Some("ann"), "/quipu.v1.Groups/FetchOffsets", "1=shown").await,
+        send(&cluster, Some("ann"), "/quipu.v1.Groups/DescribeGroup", "1=shown 2=1").await,
+        format!("{:?}", connection.call(4, &kafka::MetadataRequest::default().with_topics(None)).await),
+        format!("{:?}", connection.call(4, &kafka::ListGroupsRequest::default()).await),
         format!(
             "{:?}",
-            line.call(4, &kafka::DescribeLogDirsRequest::default().with_topics(None)).await
+            connection.call(4, &kafka::DescribeLogDirsRequest::default().with_topics(None)).await
         ),
-        format!("{:?}", line.call(4, &offsets.with_topics(None)).await),
+        format!("{:?}", connection.call(4, &offsets.with_topics(None)).await),
     ];
     assert!(lists.iter().all(|list| list.contains("shown") && !list.contains("hidden")), "{lists:#?}");
 }

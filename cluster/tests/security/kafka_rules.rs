@@ -20,7 +20,7 @@ struct Table {
 }
 
 /// Pushes a default element and returns a reference to it.
-fn one<T: Default>(list: &mut Vec<T>) -> &mut T {
+fn push_default<T: Default>(list: &mut Vec<T>) -> &mut T {
     list.push_mut(T::default())
 }
 
@@ -35,8 +35,8 @@ fn group() -> GroupId {
 /// Names partition 0 of the topic, in fields whose names differ from request to request.
 macro_rules! partition {
     ($topics:expr, $name:ident) => {{
-        one(&mut $topics).$name = topic();
-        one(&mut $topics[0].partitions);
+        push_default(&mut $topics).$name = topic();
+        push_default(&mut $topics[0].partitions);
     }};
 }
 
@@ -48,12 +48,12 @@ impl Table {
         let name = std::any::type_name::<R>();
         let mut request = R::default();
         fill(&mut request);
-        let ask = async |user| self.cluster.kafka(user).await.call(version, &request).await;
-        assert!(Box::pin(ask(None)).await.is_err(), "{name} is served without a login");
+        let send = async |user| self.cluster.kafka(user).await.call(version, &request).await;
+        assert!(Box::pin(send(None)).await.is_err(), "{name} is served without a login");
         let is_denied = async || {
-            let answer = format!("{:?}", ask(Some("ann")).await.unwrap());
+            let response = format!("{:?}", send(Some("ann")).await.unwrap());
             // Codes 29 to 31: topic, group or cluster authorization failed.
-            (29..=31).any(|code| answer.contains(&format!(" error_code: {code}")))
+            (29..=31).any(|code| response.contains(&format!(" error_code: {code}")))
         };
         Box::pin(check_needs(&self.owner, name, needs, is_denied)).await;
         self.decided.insert(R::KEY);
@@ -61,10 +61,10 @@ impl Table {
 
     async fn records(&mut self) {
         self.row::<ProduceRequest>(9, "write topic:orders", |request| {
-            request.acks = -1; one(&mut request.topic_data).name = topic();
+            request.acks = -1; push_default(&mut request.topic_data).name = topic();
             let mut batch = quipu_batch::BatchBuilder::new(quipu_batch::Compression::None, 1_000);
             batch.push(&quipu_batch::Record::default()).unwrap();
-            one(&mut request.topic_data[0].partition_data).records = batch.build(None).ok();
+            push_default(&mut request.topic_data[0].partition_data).records = batch.build(None).ok();
         })
         .await;
         let describe = "describe topic:orders";
@@ -77,7 +77,7 @@ impl Table {
         self.row::<OffsetForLeaderEpochRequest>(4, describe, |request| partition!(request.topics, topic))
             .await;
         self.row::<MetadataRequest>(9, describe, |request| {
-            one(request.topics.insert(vec![])).name = Some(topic())
+            push_default(request.topics.insert(vec![])).name = Some(topic())
         })
         .await;
         self.row::<InitProducerIdRequest>(4, "", |request| request.transactional_id = None).await;
@@ -113,7 +113,7 @@ impl Table {
         self.row::<OffsetFetchRequest>(7, describe, |request| request.group_id = group()).await;
         self.row::<OffsetFetchRequest>(7, "describe group:g, describe topic:orders", |request| {
             request.group_id = group();
-            let named = one(request.topics.insert(vec![]));
+            let named = push_default(request.topics.insert(vec![]));
             named.name = topic(); named.partition_indexes = vec![0];
         })
         .await;
@@ -134,7 +134,7 @@ impl Table {
         macro_rules! settings {
             () => {
                 |request| {
-                    let of = one(&mut request.resources);
+                    let of = push_default(&mut request.resources);
                     of.resource_type = 2; of.resource_name = topic().0;
                 }
             };
@@ -145,14 +145,14 @@ impl Table {
         self.row::<AlterConfigsRequest>(2, alter, settings!()).await;
         self.row::<IncrementalAlterConfigsRequest>(1, alter, settings!()).await;
         self.row::<CreatePartitionsRequest>(3, "alter topic:orders", |request| {
-            let more = one(&mut request.topics);
+            let more = push_default(&mut request.topics);
             more.name = topic(); more.count = 4; more.assignments = None;
         })
         .await;
         self.row::<DeleteRecordsRequest>(2, delete, |request| partition!(request.topics, name)).await;
         self.row::<DeleteTopicsRequest>(5, delete, |request| request.topic_names.push(topic())).await;
         self.row::<CreateTopicsRequest>(7, "create topic:orders", |request| {
-            let new = one(&mut request.topics);
+            let new = push_default(&mut request.topics);
             new.name = topic(); new.num_partitions = 1; new.replication_factor = 1;
         })
         .await;
@@ -164,27 +164,27 @@ impl Table {
         self.row::<DescribeClusterRequest>(1, "", |_| {}).await;
         self.row::<DescribeLogDirsRequest>(4, describe, |_| {}).await;
         self.row::<DescribeClientQuotasRequest>(1, describe, |_| {}).await;
-        self.row::<AlterClientQuotasRequest>(1, alter, |request| _ = one(&mut request.entries)).await;
+        self.row::<AlterClientQuotasRequest>(1, alter, |request| _ = push_default(&mut request.entries)).await;
         self.row::<ElectLeadersRequest>(2, alter, |_| {}).await;
         self.row::<AlterPartitionReassignmentsRequest>(1, alter, |_| {}).await;
         self.row::<ListPartitionReassignmentsRequest>(0, describe, |_| {}).await;
         self.row::<DescribeQuorumRequest>(2, describe, |_| {}).await;
         self.row::<ListTransactionsRequest>(2, "", |_| {}).await;
         self.row::<DescribeProducersRequest>(0, "read topic:orders", |request| {
-            let of = one(&mut request.topics);
+            let of = push_default(&mut request.topics);
             of.name = topic(); of.partition_indexes = vec![0];
         })
         .await;
         self.row::<DescribeTopicPartitionsRequest>(0, "describe topic:orders", |request| {
-            one(&mut request.topics).name = topic();
+            push_default(&mut request.topics).name = topic();
         })
         .await;
         self.row::<ListConfigResourcesRequest>(1, "describe-configs cluster", |_| {}).await;
         self.row::<DescribeAclsRequest>(3, describe, |_| {}).await;
-        self.row::<CreateAclsRequest>(3, alter, |request| _ = one(&mut request.creations)).await;
-        self.row::<DeleteAclsRequest>(3, alter, |request| _ = one(&mut request.filters)).await;
+        self.row::<CreateAclsRequest>(3, alter, |request| _ = push_default(&mut request.creations)).await;
+        self.row::<DeleteAclsRequest>(3, alter, |request| _ = push_default(&mut request.filters)).await;
         self.row::<DescribeUserScramCredentialsRequest>(0, describe, |_| {}).await;
-        self.row::<AlterUserScramCredentialsRequest>(0, alter, |request| _ = one(&mut request.deletions))
+        self.row::<AlterUserScramCredentialsRequest>(0, alter, |request| _ = push_default(&mut request.deletions))
             .await;
     }
 }

@@ -24,7 +24,7 @@ async fn the_audit_has_what_people_did_and_no_output_has_a_secret() {
     add_user(&owner, "bob", Vec::new()).await;
     let (_, token) = owner.access().create_token("bob", Duration::from_hours(1)).await.unwrap();
     fs::write(file("token"), token.expose()).unwrap();
-    for (command, code, said) in [
+    for (command, code, expected) in [
         ("topic ls", 3, "TLS"),
         ("topic ls --tls-authority tls/authority.pem", 1, "needs a login"),
         ("context add o --tls-authority tls/authority.pem --tls-certificate tls/owner.pem", 0, ""),
@@ -46,13 +46,13 @@ async fn the_audit_has_what_people_did_and_no_output_has_a_secret() {
         ("--context o topic set _audit retention.ms=1", 1, "nobody may alter-configs"),
     ] {
         let ran = cluster.quipu(command);
-        assert!(ran.0 == code && ran.1.contains(said), "{command}: {ran:?}");
+        assert!(ran.0 == code && ran.1.contains(expected), "{command}: {ran:?}");
         shown += &ran.1;
     }
     for call in ["Log/Append", "Admin/TrimPartition", "Admin/AddPartitions"] {
-        let told =
+        let response =
             cluster.grpc(Some("ann"), &format!("/quipu.v1.{call}"), b"\n\x06_audit".into()).await;
-        assert!(told.starts_with("nobody may"), "{call}: {told}");
+        assert!(response.starts_with("nobody may"), "{call}: {response}");
     }
     assert!(
         cluster.kafka(Some("MARKED")).await.call(4, &MetadataRequest::default()).await.is_err()
@@ -133,8 +133,8 @@ async fn a_revoked_user_is_out_on_every_node_while_the_leader_changes() {
 
     let leader = owner.admin().describe_cluster().await.unwrap().metadata_leader.unwrap();
     cluster.nodes.swap(usize::try_from(leader - 1).unwrap(), 2);
-    let mut line = cluster.kafka(Some("ann")).await;
-    line.call(4, &MetadataRequest::default()).await.unwrap();
+    let mut connection = cluster.kafka(Some("ann")).await;
+    connection.call(4, &MetadataRequest::default()).await.unwrap();
     let remove_users = vec!["ann".into()];
     let remove_tokens = vec![token.id];
     owner
@@ -147,7 +147,7 @@ async fn a_revoked_user_is_out_on_every_node_while_the_leader_changes() {
     for admin in admins {
         assert!(admin.inspect().await.is_err());
     }
-    assert!(line.call(4, &MetadataRequest::default()).await.is_err());
+    assert!(connection.call(4, &MetadataRequest::default()).await.is_err());
     let log_in = async |login| admin_with(&cluster.nodes[0].grpc, login).await.ok();
     until("bob's password", async || log_in(cluster.tls().password("bob", PASSWORD)).await).await;
     assert!(log_in(cluster.tls().token(brief)).await.is_none());

@@ -31,10 +31,10 @@ pub(crate) struct Node {
 }
 
 /// Polls until `poll` returns a value. Panics with `what` after a minute.
-pub(crate) async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
+pub(crate) async fn until<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
     let found = async {
         loop {
-            match look().await {
+            match poll().await {
                 Some(found) => return found,
                 None => tokio::time::sleep(Duration::from_millis(100)).await,
             }
@@ -59,7 +59,7 @@ impl Cluster {
     /// Starts a cluster with a topic `orders` of three partitions. The client has all permissions.
     pub(crate) async fn start(
         count: u16,
-        step: &str,
+        mode: &str,
         variables: &[(&'static str, &'static str)],
     ) -> (Cluster, Client) {
         let folder = tempfile::tempdir().unwrap();
@@ -71,9 +71,9 @@ impl Cluster {
         let authority = Authority(folder.path().join("tls"));
         let mut cluster = Cluster { nodes, authority, variables: variables.into(), folder };
         cluster.certify("owner", 365);
-        for place in 0..count.into() {
-            cluster.certify(&format!("node-{}", place + 1), 365);
-            cluster.launch(place, step);
+        for index in 0..count.into() {
+            cluster.certify(&format!("node-{}", index + 1), 365);
+            cluster.launch(index, mode);
         }
         for node in &cluster.nodes {
             until("a start", async || admin_with(&node.grpc, cluster.owner_at(node)).await.ok())
@@ -91,12 +91,12 @@ impl Cluster {
         self.authority.issue(name, &["127.0.0.1".to_owned()], days).unwrap();
     }
 
-    pub(crate) fn quipud(&self, place: usize, step: &str) -> Command {
-        let Node { grpc, kafka, http, .. } = &self.nodes[place];
-        let id = place + 1;
+    pub(crate) fn quipud(&self, index: usize, mode: &str) -> Command {
+        let Node { grpc, kafka, http, .. } = &self.nodes[index];
+        let id = index + 1;
         let arguments = format!(
             "--node-id {id} --data-dir data-{id} --listen {grpc} --kafka-listen {kafka} \
-             --http-listen {http} --security {step} --tls-authority tls/authority.pem \
+             --http-listen {http} --security {mode} --tls-authority tls/authority.pem \
              --tls-certificate tls/node-{id}.pem --tls-key tls/node-{id}.key"
         );
         let mut command =
@@ -105,19 +105,19 @@ impl Cluster {
         command
     }
 
-    fn launch(&mut self, place: usize, step: &str) {
+    fn launch(&mut self, index: usize, mode: &str) {
         let log = File::options().append(true).create(true).open(self.folder.path().join("log"));
-        let process = self.quipud(place, step).stderr(log.unwrap()).spawn().unwrap();
-        let node = &mut self.nodes[place];
-        (node.process, node.has_tls) = (Some(process), step != "off");
+        let process = self.quipud(index, mode).stderr(log.unwrap()).spawn().unwrap();
+        let node = &mut self.nodes[index];
+        (node.process, node.has_tls) = (Some(process), mode != "off");
     }
 
     /// Stops a node gracefully, restarts it, and waits until the cluster is healthy.
-    pub(crate) async fn restart(&mut self, place: usize, step: &str) {
-        let process = self.nodes[place].process.as_mut().unwrap();
+    pub(crate) async fn restart(&mut self, index: usize, mode: &str) {
+        let process = self.nodes[index].process.as_mut().unwrap();
         kill_process(Pid::from_child(process), Signal::TERM).unwrap();
         until("a stop", async || process.try_wait().unwrap()).await;
-        self.launch(place, step);
+        self.launch(index, mode);
         self.healthy().await;
     }
 

@@ -13,7 +13,7 @@ use crate::nodes::{Cluster, PASSWORD, add_user, rules};
 
 /// Asserts that `work`, worth 4 s of quota, is throttled. The initial burst and the last responses
 /// are not delayed, hence the lower bound.
-async fn is_held_back(what: &str, work: impl Future) {
+async fn assert_throttled(what: &str, work: impl Future) {
     let begun = Instant::now();
     Box::pin(work).await;
     assert!(begun.elapsed().as_secs_f64() > 3.2, "{what}: {:?}", begun.elapsed());
@@ -60,12 +60,12 @@ async fn a_quota_holds_for_the_whole_cluster_without_errors() {
             bob.admin().at_address(&node.grpc).inspect().await.unwrap();
         }
     });
-    let mut line = cluster.kafka(Some("bob")).await;
+    let mut connection = cluster.kafka(Some("bob")).await;
     let requests = async {
         for _ in 0..100 {
-            line.call(4, &MetadataRequest::default()).await.unwrap();
+            connection.call(4, &MetadataRequest::default()).await.unwrap();
         }
     };
-    tokio::join!(is_held_back("appends", join_all(appends)), is_held_back("Kafka", requests));
-    tokio::join!(is_held_back("reads", join_all(reads)), is_held_back("calls", join_all(calls)));
+    tokio::join!(assert_throttled("appends", join_all(appends)), assert_throttled("Kafka", requests));
+    tokio::join!(assert_throttled("reads", join_all(reads)), assert_throttled("calls", join_all(calls)));
 }

@@ -36,9 +36,9 @@ async fn under_load(client: &Client, change: impl Future<Output = ()>) {
     member.close().await.unwrap();
 }
 
-async fn roll(cluster: &mut Cluster, step: &str) {
-    for place in 0..cluster.nodes.len() {
-        cluster.restart(place, step).await;
+async fn roll(cluster: &mut Cluster, mode: &str) {
+    for index in 0..cluster.nodes.len() {
+        cluster.restart(index, mode).await;
     }
 }
 
@@ -59,11 +59,11 @@ async fn a_loaded_cluster_is_closed_and_gets_new_certificates_with_no_failed_ope
     )
     .await;
     let shop = cluster.client(cluster.tls().password("shop", PASSWORD)).await;
-    for step in ["require", "closed"] {
-        under_load(&shop, roll(&mut cluster, step)).await;
+    for mode in ["require", "closed"] {
+        under_load(&shop, roll(&mut cluster, mode)).await;
         let refused =
             admin_with(&cluster.nodes[0].grpc, ConnectOptions::default()).await.unwrap_err();
-        assert_eq!(refused.to_string().contains("needs a login"), step == "require", "{refused}");
+        assert_eq!(refused.to_string().contains("needs a login"), mode == "require", "{refused}");
     }
     assert!(!findings(&owner).await.contains("anyone"));
 
@@ -122,8 +122,8 @@ async fn events_and_users_are_stored_only_when_no_older_node_can_come_back() {
         ]
     };
     cluster.variables.clear();
-    for place in 0..3 {
-        cluster.restart(place, "off").await;
+    for index in 0..3 {
+        cluster.restart(index, "off").await;
         assert_eq!(attempts().await, [Some(Code::Server(ErrorCode::NotSupported)); 3]);
         let on_new = FetchOptions { node: Some(1), ..FetchOptions::default() };
         let filtered =

@@ -13,25 +13,25 @@ use quipu_secure::scram::Hash;
 
 use crate::nodes::{Cluster, PASSWORD, add_user, rules};
 
-type Line = Connection<Box<dyn Stream>>;
+type KafkaConnection = Connection<Box<dyn Stream>>;
 
-async fn say(line: &mut Line, message: String) -> SaslAuthenticateResponse {
+async fn authenticate(connection: &mut KafkaConnection, message: String) -> SaslAuthenticateResponse {
     let request = SaslAuthenticateRequest::default().with_auth_bytes(message.into());
-    line.call(2, &request).await.unwrap()
+    connection.call(2, &request).await.unwrap()
 }
 
-async fn choose(line: &mut Line, mechanism: &'static str) -> i16 {
+async fn choose(connection: &mut KafkaConnection, mechanism: &'static str) -> i16 {
     let request = SaslHandshakeRequest::default().with_mechanism(mechanism.into());
-    line.call(1, &request).await.unwrap().error_code
+    connection.call(1, &request).await.unwrap().error_code
 }
 
-async fn bearer(line: &mut Line, acts_as: &str, token: &str) -> SaslAuthenticateResponse {
-    assert_eq!(choose(line, "OAUTHBEARER").await, 0);
-    say(line, format!("n,{acts_as},\x01auth=Bearer {token}\x01\x01")).await
+async fn bearer(connection: &mut KafkaConnection, acts_as: &str, token: &str) -> SaslAuthenticateResponse {
+    assert_eq!(choose(connection, "OAUTHBEARER").await, 0);
+    authenticate(connection, format!("n,{acts_as},\x01auth=Bearer {token}\x01\x01")).await
 }
 
-async fn is_served(line: &mut Line) -> bool {
-    line.call(4, &MetadataRequest::default()).await.is_ok()
+async fn is_served(connection: &mut KafkaConnection) -> bool {
+    connection.call(4, &MetadataRequest::default()).await.is_ok()
 }
 
 #[tokio::test]
@@ -52,34 +52,34 @@ async fn a_session_goes_on_with_a_new_token(cluster: &Cluster, owner: &Client) {
     let first = token("ann", 1).await;
     let second = token("ann", 2).await;
     let other = token("bob", 1).await;
-    let mut line = cluster.kafka(None).await;
-    let lifetime_ms = bearer(&mut line, "", first.1.expose()).await.session_lifetime_ms;
+    let mut connection = cluster.kafka(None).await;
+    let lifetime_ms = bearer(&mut connection, "", first.1.expose()).await.session_lifetime_ms;
     assert!((3_000_000..=3_600_000).contains(&lifetime_ms), "{lifetime_ms}");
-    assert_eq!(choose(&mut line, "PLAIN").await, ResponseError::IllegalSaslState.code());
-    assert!(bearer(&mut line, "a=ann", second.1.expose()).await.session_lifetime_ms > 3_600_000);
+    assert_eq!(choose(&mut connection, "PLAIN").await, ResponseError::IllegalSaslState.code());
+    assert!(bearer(&mut connection, "a=ann", second.1.expose()).await.session_lifetime_ms > 3_600_000);
     let remove_tokens = vec![first.0.id];
     owner.access().change(Changes { remove_tokens, ..Changes::default() }).await.unwrap();
-    assert!(is_served(&mut line).await);
-    assert_eq!(bearer(&mut line, "", other.1.expose()).await.error_code, failed);
-    assert!(!is_served(&mut line).await);
+    assert!(is_served(&mut connection).await);
+    assert_eq!(bearer(&mut connection, "", other.1.expose()).await.error_code, failed);
+    assert!(!is_served(&mut connection).await);
 
-    let mut line = cluster.kafka(None).await;
-    assert_eq!(bearer(&mut line, "a=ann", other.1.expose()).await.error_code, failed);
-    assert!(!is_served(&mut line).await);
+    let mut connection = cluster.kafka(None).await;
+    assert_eq!(bearer(&mut connection, "a=ann", other.1.expose()).await.error_code, failed);
+    assert!(!is_served(&mut connection).await);
 
-    let mut line = cluster.kafka(None).await;
-    let challenge = bearer(&mut line, "", first.1.expose()).await;
+    let mut connection = cluster.kafka(None).await;
+    let challenge = bearer(&mut connection, "", first.1.expose()).await;
     assert_eq!(challenge.error_code, 0);
     assert_eq!(challenge.auth_bytes, r#"{"status":"invalid_token"}"#);
-    assert_eq!(say(&mut line, "\x01".to_owned()).await.error_code, failed);
-    assert!(!is_served(&mut line).await);
+    assert_eq!(authenticate(&mut connection, "\x01".to_owned()).await.error_code, failed);
+    assert!(!is_served(&mut connection).await);
 }
 
 async fn a_changed_password_ends_for_every_mechanism(cluster: &Cluster) {
     let logs_in = async |password: &str| {
-        let mut line = cluster.kafka(None).await;
-        choose(&mut line, "PLAIN").await;
-        say(&mut line, format!("\0bob\0{password}")).await.error_code == 0
+        let mut connection = cluster.kafka(None).await;
+        choose(&mut connection, "PLAIN").await;
+        authenticate(&mut connection, format!("\0bob\0{password}")).await.error_code == 0
     };
     assert!(logs_in(PASSWORD).await && logs_in(&format!("{PASSWORD}\n")).await);
     let mut admin = cluster.kafka(Some("ann")).await;
@@ -103,8 +103,8 @@ async fn a_rule_that_never_applies_is_refused_or_named(owner: &Client) {
         let add_rules = vec![Rule { deny: true, ..allow(user, "read", "topic:orders") }];
         owner.access().change(Changes { add_rules, ..Changes::default() }).await
     };
-    let refusal = deny("CN=app,O=Acme").await.unwrap_err().to_string();
-    assert!(refusal.contains("tls-user-subject"), "{refusal}");
+    let error = deny("CN=app,O=Acme").await.unwrap_err().to_string();
+    assert!(error.contains("tls-user-subject"), "{error}");
     add_user(owner, "CN=app,O=Acme", Vec::new()).await;
     deny("CN=app,O=Acme").await.unwrap();
     deny("bbo").await.unwrap();

@@ -41,15 +41,15 @@ impl Cluster {
 
     /// Connects to the first node's Kafka port, and logs in with SASL PLAIN if `user` is given.
     pub(crate) async fn kafka(&self, user: Option<&str>) -> Connection<Box<dyn Stream>> {
-        let mut line = Connection::new(self.socket(&self.nodes[0].kafka).await, "test");
+        let mut connection = Connection::new(self.socket(&self.nodes[0].kafka).await, "test");
         if let Some(user) = user {
-            line.call(1, &SaslHandshakeRequest::default().with_mechanism("PLAIN".into()))
+            connection.call(1, &SaslHandshakeRequest::default().with_mechanism("PLAIN".into()))
                 .await
                 .unwrap();
             let login = format!("\0{user}\0{PASSWORD}").into();
-            line.call(2, &SaslAuthenticateRequest::default().with_auth_bytes(login)).await.unwrap();
+            connection.call(2, &SaslAuthenticateRequest::default().with_auth_bytes(login)).await.unwrap();
         }
-        line
+        connection
     }
 
     /// Calls the first node. Returns the first response message as text, or the error message.

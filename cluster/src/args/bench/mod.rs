@@ -42,12 +42,12 @@ pub(crate) struct EventsBenchArgs {
         value_parser = clap::value_parser!(u64).range(1_000..=1_000_000_000))]
     pub(crate) events: u64,
     #[command(flatten)]
-    pub(crate) stage: StageArgs,
+    pub(crate) target: TargetArgs,
 }
 
 /// Which cluster is measured, how often, and what is drawn.
 #[derive(Debug, Clone, clap::Args)]
-pub(crate) struct StageArgs {
+pub(crate) struct TargetArgs {
     /// Repeat N times and report the median and the range. Starts a new cluster each time unless
     /// you name one
     #[arg(long, value_name = "N", default_value_t = 1,
@@ -103,7 +103,7 @@ pub(crate) struct AppendBenchArgs {
     #[command(flatten)]
     pub(crate) time: TimeArgs,
     #[command(flatten)]
-    pub(crate) stage: StageArgs,
+    pub(crate) target: TargetArgs,
 }
 
 /// What a reader does.
@@ -149,7 +149,7 @@ pub(crate) struct ReadBenchArgs {
     #[command(flatten)]
     pub(crate) time: TimeArgs,
     #[command(flatten)]
-    pub(crate) stage: StageArgs,
+    pub(crate) target: TargetArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -161,7 +161,7 @@ pub(crate) struct LatencyBenchArgs {
     #[command(flatten)]
     pub(crate) time: TimeArgs,
     #[command(flatten)]
-    pub(crate) stage: StageArgs,
+    pub(crate) target: TargetArgs,
 }
 
 /// What is done to a leader.
@@ -191,7 +191,7 @@ pub(crate) struct FailoverBenchArgs {
         value_parser = clap::value_parser!(u64).range(1..=1_000), help_heading = "The load")]
     pub(crate) every_ms: u64,
     #[command(flatten)]
-    pub(crate) stage: StageArgs,
+    pub(crate) target: TargetArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -233,7 +233,7 @@ pub(crate) struct GroupsBenchArgs {
         value_parser = clap::value_parser!(u64).range(0..=3_600), help_heading = "The run")]
     pub(crate) settle: u64,
     #[command(flatten)]
-    pub(crate) stage: StageArgs,
+    pub(crate) target: TargetArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -259,7 +259,7 @@ pub(crate) struct OperateBenchArgs {
         help_heading = "The load")]
     pub(crate) data_bytes: u32,
     #[command(flatten)]
-    pub(crate) stage: StageArgs,
+    pub(crate) target: TargetArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -285,7 +285,7 @@ pub(crate) struct IdleBenchArgs {
         value_parser = clap::value_parser!(u32).range(0..=10_000), help_heading = "The load")]
     pub(crate) wake: u32,
     #[command(flatten)]
-    pub(crate) stage: StageArgs,
+    pub(crate) target: TargetArgs,
 }
 
 #[derive(Debug, clap::Args)]

@@ -14,10 +14,10 @@ use quipu_client::{Client, Events, Moment, NewTopic};
 use serde_json::json;
 use tokio::time::Instant;
 
-use self::orders::{Orders, STORY_EVENTS};
+use self::orders::{Orders, TRACE_EVENTS};
 use super::figure;
 use super::report::{Report, Run};
-use super::stage::Stage;
+use super::target::Target;
 use crate::args::{EventsBenchArgs, GlobalArgs};
 use crate::failure::usage;
 use crate::folded::Folded;
@@ -35,21 +35,21 @@ const WAITS_MAX: u32 = 100;
 
 pub(super) async fn run(global: &GlobalArgs, args: &EventsBenchArgs) -> anyhow::Result<()> {
     let mut runs = Vec::new();
-    for _ in 0..args.stage.repeat {
-        let stage = Stage::open(global, &args.stage).await?;
+    for _ in 0..args.target.repeat {
+        let target = Target::open(global, &args.target).await?;
         let mut run = Run::default();
-        if !stage.is_own() {
+        if !target.is_temporary() {
             return usage("`bench events` starts nodes of its own; leave out --nodes and --dir");
         }
-        let client = stage.client().await?;
+        let client = target.client().await?;
         Box::pin(states(&client, args.events / 100, &mut run)).await?;
         Box::pin(scans::measure(&client, args.events / 5, &mut run)).await?;
         Box::pin(appends(&client, args.events / 40, &mut run)).await?;
-        Box::pin(searches(&stage, args.events, &mut run)).await?;
+        Box::pin(searches(&target, args.events, &mut run)).await?;
         runs.push(run);
     }
     let settings = json!({ "events": args.events, "partitions": PARTITIONS });
-    Report { bench: "events", settings, runs }.finish(global, args.stage.svg.as_deref())
+    Report { bench: "events", settings, runs }.finish(global, args.target.svg.as_deref())
 }
 
 /// Measures loading the state of a key with many events, the last ten after its snapshot.
@@ -77,7 +77,7 @@ async fn appends(client: &Client, count: u64, run: &mut Run) -> anyhow::Result<(
             seconds[with] = orders.append(client, &topic).await?.as_secs_f64();
             if with == 1 {
                 let begun = Instant::now();
-                indexed(client, &topic).await?;
+                wait_until_indexed(client, &topic).await?;
                 behind = behind.max(begun.elapsed());
             }
             client.admin().delete_topic(&topic).await?;
@@ -91,26 +91,26 @@ async fn appends(client: &Client, count: u64, run: &mut Run) -> anyhow::Result<(
 }
 
 /// Enables the index on an existing topic, then measures indexing, `trace` and `get`.
-async fn searches(stage: &Stage, count: u64, run: &mut Run) -> anyhow::Result<()> {
-    let client = stage.client().await?;
+async fn searches(target: &Target, count: u64, run: &mut Run) -> anyhow::Result<()> {
+    let client = target.client().await?;
     create(&client, "orders", PARTITIONS, &[]).await?;
     Orders::new(count).append(&client, "orders").await?;
-    let before = stage.table_bytes()?;
+    let before = target.table_bytes()?;
     let begun = Instant::now();
     client.admin().alter_topic("orders", [(INDEXED.0.into(), INDEXED.1.into())]).await?;
-    let events = indexed(&client, "orders").await?;
+    let events = wait_until_indexed(&client, "orders").await?;
     run.set(figure::INDEXED_PER_S, count as f64 / begun.elapsed().as_secs_f64());
     let mut rng = fastrand::Rng::with_seed(1);
-    let mut any = || orders::id(rng.u64(..count - count % STORY_EVENTS));
+    let mut random_id = || orders::id(rng.u64(..count - count % TRACE_EVENTS));
     let trace =
-        async || Ok(events.trace(any(), 1_000).await?.records().len() as u64 == STORY_EVENTS);
+        async || Ok(events.trace(random_id(), 1_000).await?.records().len() as u64 == TRACE_EVENTS);
     run.set(
         figure::TRACE_P50_MS,
         timed(count.min(100_000) / 1_000, trace).await?.percentile_ms(0.5),
     );
-    let get = async || Ok(events.get(any()).await?.len() == 1);
+    let get = async || Ok(events.get(random_id()).await?.len() == 1);
     run.set_latencies(&timed(count.min(200_000) / 100, get).await?);
-    let bytes = stage.table_bytes()?.saturating_sub(before);
+    let bytes = target.table_bytes()?.saturating_sub(before);
     run.set(figure::INDEX_BYTES_PER_EVENT, bytes as f64 / count as f64);
     Ok(())
 }
@@ -129,16 +129,16 @@ async fn create(
 }
 
 /// Waits until the indexes of all replicas have reached the ends of their logs.
-async fn indexed(client: &Client, topic: &str) -> anyhow::Result<Events> {
+async fn wait_until_indexed(client: &Client, topic: &str) -> anyhow::Result<Events> {
     let events = client.events_in(&[topic]).await?;
     let nodes = client.admin().describe_cluster().await?.nodes;
     let replicas = events.partitions().iter().flat_map(|partition| nodes.iter().map(move |node| (partition, node)));
-    let waits = replicas.map(async |(place, node)| {
+    let waits = replicas.map(async |(partition, node)| {
         let node = Some(node.node_id);
         let max_wait = Duration::from_secs(10);
         let options = quipu_client::FindOptions { node, max_wait, ..Default::default() };
         for _ in 0..WAITS_MAX {
-            let found = client.find(place, &[], &options).await?;
+            let found = client.find(partition, &[], &options).await?;
             if found.next_offset >= found.high_watermark {
                 return Ok(());
             }

@@ -11,10 +11,10 @@ use quipu_batch::names;
 use quipu_client::{Client, Header, ProduceRecord, ProducerConfig};
 use tokio::time::Instant;
 
-pub(super) const STORY_EVENTS: u64 = 100;
+pub(super) const TRACE_EVENTS: u64 = 100;
 
 /// Limit of unacknowledged records. The producer's buffer normally fills up first.
-const UNANSWERED_MAX: usize = 100_000;
+const IN_FLIGHT_MAX: usize = 100_000;
 
 /// Parameters of the generated events.
 #[derive(Debug, Clone, Copy)]
@@ -34,19 +34,19 @@ impl Orders {
         let values = Vec::from_iter((0..100).map(|amount| self.data(amount)));
         let producer = client.producer(ProducerConfig::default())?;
         let begun = Instant::now();
-        let mut unanswered = VecDeque::new();
+        let mut in_flight = VecDeque::new();
         for (number, value) in (0..self.count).zip(values.iter().cycle()) {
             let key = (number % self.keys).to_string();
             let record = ProduceRecord::keyed(topic, key, value.clone());
             let record = ProduceRecord { headers: self.headers(number), ..record };
-            unanswered.push_back(producer.send(record).await);
-            if unanswered.len() > UNANSWERED_MAX
-                && let Some(delivery) = unanswered.pop_front()
+            in_flight.push_back(producer.send(record).await);
+            if in_flight.len() > IN_FLIGHT_MAX
+                && let Some(delivery) = in_flight.pop_front()
             {
                 delivery.await?;
             }
         }
-        for delivery in unanswered {
+        for delivery in in_flight {
             delivery.await?;
         }
         Ok(begun.elapsed())
@@ -54,7 +54,7 @@ impl Orders {
 
     /// The events of one trace are spread over the whole log, each in a different batch.
     fn headers(self, number: u64) -> Vec<Header> {
-        let stories = (self.count / STORY_EVENTS).max(1);
+        let traces = (self.count / TRACE_EVENTS).max(1);
         let mut headers = Vec::with_capacity(7);
         headers.extend([
             Header::new("ce_specversion", "1.0"),
@@ -66,9 +66,9 @@ impl Orders {
             ),
             Header::new("content-type", "application/json"),
         ]);
-        if number < stories * STORY_EVENTS {
-            headers.push(Header::new(names::CORRELATION, id(!(number % stories))));
-            headers.extend(number.checked_sub(stories).map(|cause| Header::new(names::CAUSE, id(cause))));
+        if number < traces * TRACE_EVENTS {
+            headers.push(Header::new(names::CORRELATION, id(!(number % traces))));
+            headers.extend(number.checked_sub(traces).map(|cause| Header::new(names::CAUSE, id(cause))));
         }
         headers
     }

@@ -15,8 +15,8 @@ const ROUNDS: usize = 3;
 
 /// Where the filter runs.
 #[derive(Clone, Copy)]
-enum By<'a> {
-    Nobody,
+enum FilterSite<'a> {
+    Unfiltered,
     Node(&'a Filter),
     Client(&'a Filter),
 }
@@ -26,17 +26,17 @@ pub(super) async fn measure(client: &Client, count: u64, run: &mut Run) -> anyho
     Orders::new(count).append(client, TOPIC).await?;
     let header = Filter::new("type == 'order.paid'")?;
     let data = Filter::new("data.amount > 98")?;
-    for (figure, by, wanted) in [
-        (figure::RECORDS_PER_S, By::Nobody, count),
-        (figure::HEADER_FILTER_PER_S, By::Node(&header), count / 100),
-        (figure::HEADER_FILTER_CLIENT_PER_S, By::Client(&header), count / 100),
-        (figure::DATA_FILTER_PER_S, By::Node(&data), count / 100),
-        (figure::DATA_FILTER_CLIENT_PER_S, By::Client(&data), count / 100),
+    for (figure, site, wanted) in [
+        (figure::RECORDS_PER_S, FilterSite::Unfiltered, count),
+        (figure::HEADER_FILTER_PER_S, FilterSite::Node(&header), count / 100),
+        (figure::HEADER_FILTER_CLIENT_PER_S, FilterSite::Client(&header), count / 100),
+        (figure::DATA_FILTER_PER_S, FilterSite::Node(&data), count / 100),
+        (figure::DATA_FILTER_CLIENT_PER_S, FilterSite::Client(&data), count / 100),
     ] {
         let mut took = Vec::new();
         for _ in 0..ROUNDS {
             let begun = Instant::now();
-            ensure!(scan(client, count, by).await? == wanted, "a filter's result is wrong");
+            ensure!(scan(client, count, site).await? == wanted, "a filter's result is wrong");
             took.push(begun.elapsed());
         }
         took.sort();
@@ -46,9 +46,9 @@ pub(super) async fn measure(client: &Client, count: u64, run: &mut Run) -> anyho
 }
 
 /// Returns the number of matching events.
-async fn scan(client: &Client, end: u64, by: By<'_>) -> anyhow::Result<u64> {
+async fn scan(client: &Client, end: u64, site: FilterSite<'_>) -> anyhow::Result<u64> {
     let is_wanted = |record: &&ConsumedRecord| {
-        let By::Client(filter) = by else { return true };
+        let FilterSite::Client(filter) = site else { return true };
         filter.judge(&Event { partition: 0, record: record.view() }).is_ok_and(|verdict| verdict.is_wanted)
     };
     let mut offset = 0;
@@ -56,9 +56,9 @@ async fn scan(client: &Client, end: u64, by: By<'_>) -> anyhow::Result<u64> {
     while offset < end {
         let options =
             FetchOptions { level: quipu_client::ReadLevel::Committed, ..Default::default() };
-        let fetched = match by {
-            By::Node(filter) => client.fetch_where((TOPIC, 0), offset, filter.text(), options).await?,
-            By::Nobody | By::Client(_) => client.fetch(TOPIC, 0, offset, options).await?,
+        let fetched = match site {
+            FilterSite::Node(filter) => client.fetch_where((TOPIC, 0), offset, filter.text(), options).await?,
+            FilterSite::Unfiltered | FilterSite::Client(_) => client.fetch(TOPIC, 0, offset, options).await?,
         };
         wanted += fetched.records.iter().filter(is_wanted).count() as u64;
         offset = fetched.next_offset;

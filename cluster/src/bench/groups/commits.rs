@@ -10,11 +10,11 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::args::GroupsBenchArgs;
-use crate::bench::cost_within;
+use crate::bench::measure_cost;
 use crate::bench::figure;
 use crate::bench::meter::Window;
 use crate::bench::report::Run;
-use crate::bench::stage::Stage;
+use crate::bench::target::Target;
 use crate::bench::topic::BenchTopic;
 use crate::latency::Latencies;
 
@@ -24,14 +24,14 @@ const WARMUP: Duration = Duration::from_secs(2);
 const CLIENTS: usize = 8;
 
 pub(super) async fn measure(
-    stage: &Stage,
+    target: &Target,
     args: &GroupsBenchArgs,
     topic: &BenchTopic,
     run: &mut Run,
 ) -> anyhow::Result<()> {
     let mut clients = Vec::new();
     for _ in 0..CLIENTS {
-        clients.push(stage.client().await?);
+        clients.push(target.client().await?);
     }
     let window = Window::after(WARMUP, Duration::from_secs(args.seconds));
     let mut committing = JoinSet::new();
@@ -44,7 +44,7 @@ pub(super) async fn measure(
         };
         committing.spawn(committer.run(window));
     }
-    let cost = cost_within(stage, window).await?;
+    let cost = measure_cost(target, window).await?;
     let mut latencies = Latencies::new();
     while let Some(ended) = committing.join_next().await {
         for took in ended.context("a committer panicked")?? {

@@ -8,11 +8,11 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::args::GroupsBenchArgs;
-use crate::bench::cost_within;
+use crate::bench::measure_cost;
 use crate::bench::figure;
 use crate::bench::meter::Window;
 use crate::bench::report::Run;
-use crate::bench::stage::Stage;
+use crate::bench::target::Target;
 use crate::bench::topic::BenchTopic;
 use crate::output::live::progress;
 
@@ -20,10 +20,10 @@ use crate::output::live::progress;
 const CLIENTS: usize = 8;
 
 /// The benchmark fails if a member has no assignment by then.
-const FORMED_WITHIN: Duration = Duration::from_secs(120);
+const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) async fn measure(
-    stage: &Stage,
+    target: &Target,
     args: &GroupsBenchArgs,
     run: &mut Run,
 ) -> anyhow::Result<()> {
@@ -33,16 +33,16 @@ pub(super) async fn measure(
     let bar = progress(None);
     let mut clients = Vec::new();
     for _ in 0..CLIENTS {
-        clients.push(stage.client().await?);
+        clients.push(target.client().await?);
     }
     let client = clients.first().context("there are some")?;
     let topic = BenchTopic::create(client, 1, 3).await?;
-    topic.wait_led(client).await?;
+    topic.wait_for_leaders(client).await?;
     let settle = Duration::from_secs(args.settle);
     let window = || Window::after(Duration::ZERO, Duration::from_secs(args.seconds));
     bar.set_message("looking at the nodes without groups");
     sleep(settle).await;
-    let before = cost_within(stage, window()).await?;
+    let before = measure_cost(target, window()).await?;
     bar.set_message("forming groups");
     let mut waiting = JoinSet::new();
     let mut members = Vec::new();
@@ -50,10 +50,10 @@ pub(super) async fn measure(
         let name = format!("{}-idle-{number}", topic.name);
         members.push(client.group_consumer(GroupConfig::new(name, [topic.name.as_str()]))?);
     }
-    let deadline = Instant::now() + FORMED_WITHIN;
+    let deadline = Instant::now() + ASSIGNMENT_TIMEOUT;
     for mut member in members {
         waiting.spawn(async move {
-            wait_for_nothing(&mut member, deadline).await?;
+            wait_for_assignment(&mut member, deadline).await?;
             anyhow::Ok(member)
         });
     }
@@ -63,16 +63,16 @@ pub(super) async fn measure(
     }
     bar.set_message("looking at the nodes with idle groups");
     sleep(settle).await;
-    let idle = cost_within(stage, window()).await?;
+    let idle = measure_cost(target, window()).await?;
     bar.finish_and_clear();
     run.set(figure::CPU_ALL_NODES_EMPTY, before.cpu_per_s());
     run.set(figure::CPU_ALL_NODES_IDLE_GROUPS, idle.cpu_per_s());
     drop(members);
-    topic.end(client, stage).await
+    topic.end(client, target).await
 }
 
 /// Polls the empty topic until the member has an assignment.
-async fn wait_for_nothing(member: &mut GroupConsumer, deadline: Instant) -> anyhow::Result<()> {
+async fn wait_for_assignment(member: &mut GroupConsumer, deadline: Instant) -> anyhow::Result<()> {
     while member.assignment().is_empty() {
         anyhow::ensure!(Instant::now() < deadline, "a group was not formed in time");
         if let Ok(Err(error)) =

@@ -10,22 +10,22 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::watch::Watch;
+use super::tracker::OwnerTracker;
 use crate::args::GroupsBenchArgs;
 use crate::bench::figure;
-use crate::bench::payload::due_of;
+use crate::bench::payload::stamped_due_time;
 use crate::bench::report::Run;
-use crate::bench::stage::Stage;
+use crate::bench::target::Target;
 use crate::bench::steady::SteadyLoad;
 use crate::bench::topic::BenchTopic;
 use crate::latency::Latencies;
 use crate::output::live::progress;
 
 /// The benchmark fails if the initial assignment is not complete by then.
-const FORMED_WITHIN: Duration = Duration::from_secs(60);
+const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Time allowed for partitions to move, in addition to the session timeout.
-const MOVED_WITHIN: Duration = Duration::from_secs(30);
+const MOVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Pause before and after each change. Records consumed in the pause after it count towards it.
 const QUIET: Duration = Duration::from_secs(2);
@@ -44,13 +44,13 @@ enum Change {
 const CHANGES: [Change; 4] = [Change::Leave, Change::Join, Change::Crash, Change::Join];
 
 pub(super) async fn measure(
-    stage: &Stage,
+    target: &Target,
     args: &GroupsBenchArgs,
     topic: &BenchTopic,
     run: &mut Run,
 ) -> anyhow::Result<()> {
     let origin = Instant::now();
-    let watch = Arc::new(Watch::new(usize::try_from(args.partitions)?));
+    let tracker = Arc::new(OwnerTracker::new(usize::try_from(args.partitions)?));
     let mut producing = JoinSet::new();
     let load = SteadyLoad {
         topic: topic.name.clone(),
@@ -59,8 +59,8 @@ pub(super) async fn measure(
         origin,
         delivery_timeout: ProducerConfig::default().delivery_timeout,
     };
-    let appended = Arc::clone(&watch);
-    producing.spawn(load.run(stage.client().await?, move |ended| {
+    let appended = Arc::clone(&tracker);
+    producing.spawn(load.run(target.client().await?, move |ended| {
         // Fail here, because no member would notice a record that was never appended.
         ended.result.context("a record was not appended")?;
         appended.appended(ended.partition, ended.waited);
@@ -70,26 +70,26 @@ pub(super) async fn measure(
         topic: topic.name.clone(),
         session_timeout: Duration::from_millis(args.session_timeout_ms),
         origin,
-        watch: Arc::clone(&watch),
+        tracker: Arc::clone(&tracker),
         members: BTreeMap::new(),
         running: JoinSet::new(),
         last: 0,
     };
     for _ in 0..args.members {
-        group.join(stage).await?;
+        group.join(target).await?;
     }
-    let has_formed = |watch: &Watch| {
-        watch.all_owned() && group.members.keys().all(|member| watch.owned_by(*member) > 0)
+    let has_formed = |tracker: &OwnerTracker| {
+        tracker.all_owned() && group.members.keys().all(|member| tracker.owned_by(*member) > 0)
     };
-    let formed = timeout(FORMED_WITHIN, watch.until(has_formed)).await;
+    let formed = timeout(ASSIGNMENT_TIMEOUT, tracker.until(has_formed)).await;
     formed.context("not every member was given records; are there as many partitions?")?;
 
-    let mut seen = Seen::default();
+    let mut delays = ChangeLatencies::default();
     let bar = progress(Some(u64::from(args.rounds) + 3));
     let changes = CHANGES.iter().cycle().take(args.rounds.into());
     for change in [Change::Nothing; 3].iter().chain(changes) {
         tokio::select! {
-            seen = seen.round(*change, &mut group, stage) => seen?,
+            delays = delays.round(*change, &mut group, target) => delays?,
             Some(ended) = producing.join_next() => {
                 ended.context("the producer panicked")??;
                 bail!("the producer ended early");
@@ -98,67 +98,67 @@ pub(super) async fn measure(
         bar.inc(1);
     }
     bar.finish_and_clear();
-    seen.tell(run);
+    delays.report(run);
     Ok(())
 }
 
 /// The longest delay of each partition in each round, by kind of change.
 #[derive(Debug)]
-struct Seen {
+struct ChangeLatencies {
     steady: Latencies,
     /// Like `steady`, but only until the producer got the acknowledgement.
     steady_append: Latencies,
     unmoved: Latencies,
     unmoved_append: Latencies,
     left: Latencies,
-    died: Latencies,
-    came: Latencies,
+    crashed: Latencies,
+    joined: Latencies,
     not_moved: u32,
 }
 
-impl Default for Seen {
-    fn default() -> Seen {
+impl Default for ChangeLatencies {
+    fn default() -> ChangeLatencies {
         let none = Latencies::new;
-        Seen {
+        ChangeLatencies {
             steady: none(),
             steady_append: none(),
             unmoved: none(),
             unmoved_append: none(),
             left: none(),
-            died: none(),
-            came: none(),
+            crashed: none(),
+            joined: none(),
             not_moved: 0,
         }
     }
 }
 
-impl Seen {
+impl ChangeLatencies {
     async fn round(
         &mut self,
         change: Change,
         group: &mut Group,
-        stage: &Stage,
+        target: &Target,
     ) -> anyhow::Result<()> {
-        let watch = Arc::clone(&group.watch);
+        let tracker = Arc::clone(&group.tracker);
         sleep(QUIET).await;
         let victim = group.members.keys().next().copied().context("a group has members")?;
-        let patience = group.session_timeout + MOVED_WITHIN;
+        let move_timeout = group.session_timeout + MOVE_TIMEOUT;
         let moved = match change {
             Change::Nothing => {
-                watch.begin();
+                tracker.begin();
                 Ok(())
             }
             Change::Join => {
                 // Connect before the measurement starts, as an application does before it joins.
-                let client = stage.client().await?;
-                watch.begin();
+                let client = target.client().await?;
+                tracker.begin();
                 let member = group.join_with(&client)?;
-                timeout(patience, watch.until(|watch| watch.owned_by(member) > 0)).await
+                timeout(move_timeout, tracker.until(|tracker| tracker.owned_by(member) > 0)).await
             }
             Change::Leave | Change::Crash => {
-                watch.begin();
+                tracker.begin();
                 group.end(victim, change == Change::Leave).await?;
-                timeout(patience, watch.until(|watch| watch.owned_by(victim) == 0)).await
+                timeout(move_timeout, tracker.until(|tracker| tracker.owned_by(victim) == 0)).await
             }
         };
         self.not_moved += u32::from(moved.is_err());
@@ -166,23 +166,23 @@ impl Seen {
         let latencies = match change {
             Change::Nothing => &mut self.steady,
             Change::Leave => &mut self.left,
-            Change::Crash => &mut self.died,
-            Change::Join => &mut self.came,
+            Change::Crash => &mut self.crashed,
+            Change::Join => &mut self.joined,
         };
-        for passage in watch.end() {
+        for delay in tracker.end() {
             if change == Change::Nothing {
-                self.steady_append.record(passage.appended);
-            } else if !passage.moved {
-                self.unmoved_append.record(passage.appended);
-                self.unmoved.record(passage.waited);
+                self.steady_append.record(delay.appended);
+            } else if !delay.moved {
+                self.unmoved_append.record(delay.appended);
+                self.unmoved.record(delay.waited);
                 continue;
             }
-            latencies.record(passage.waited);
+            latencies.record(delay.waited);
         }
         Ok(())
     }
 
-    fn tell(&self, run: &mut Run) {
+    fn report(&self, run: &mut Run) {
         let some = |latencies: &Latencies, part| {
             (latencies.count() > 0).then(|| latencies.percentile_ms(part))
         };
@@ -193,10 +193,10 @@ impl Seen {
         run.set(figure::STEADY_APPEND_P99_MS, some(&self.steady_append, 0.99));
         run.set(figure::LEAVE_PAUSE_P50_MS, some(&self.left, 0.5));
         run.set(figure::LEAVE_PAUSE_MAX_MS, some(&self.left, 1.0));
-        run.set(figure::JOIN_PAUSE_P50_MS, some(&self.came, 0.5));
-        run.set(figure::JOIN_PAUSE_MAX_MS, some(&self.came, 1.0));
-        run.set(figure::CRASH_PAUSE_P50_MS, some(&self.died, 0.5));
-        run.set(figure::CRASH_PAUSE_MAX_MS, some(&self.died, 1.0));
+        run.set(figure::JOIN_PAUSE_P50_MS, some(&self.joined, 0.5));
+        run.set(figure::JOIN_PAUSE_MAX_MS, some(&self.joined, 1.0));
+        run.set(figure::CRASH_PAUSE_P50_MS, some(&self.crashed, 0.5));
+        run.set(figure::CRASH_PAUSE_MAX_MS, some(&self.crashed, 1.0));
         run.set(figure::NOT_MOVED, f64::from(self.not_moved));
     }
 }
@@ -207,7 +207,7 @@ struct Group {
     session_timeout: Duration,
     /// The origin of the timestamps in the record values.
     origin: Instant,
-    watch: Arc<Watch>,
+    tracker: Arc<OwnerTracker>,
     /// Stop signal by member number: `true` leaves the group, `false` simulates a crash.
     members: BTreeMap<u64, oneshot::Sender<bool>>,
     running: JoinSet<anyhow::Result<()>>,
@@ -216,8 +216,8 @@ struct Group {
 
 impl Group {
     /// Starts a member with its own client.
-    async fn join(&mut self, stage: &Stage) -> anyhow::Result<u64> {
-        self.join_with(&stage.client().await?)
+    async fn join(&mut self, target: &Target) -> anyhow::Result<u64> {
+        self.join_with(&target.client().await?)
     }
 
     fn join_with(&mut self, client: &Client) -> anyhow::Result<u64> {
@@ -229,7 +229,7 @@ impl Group {
         self.last += 1;
         let (end, ends) = oneshot::channel();
         self.members.insert(self.last, end);
-        let member = Member { number: self.last, origin: self.origin, watch: self.watch.clone() };
+        let member = Member { number: self.last, origin: self.origin, tracker: self.tracker.clone() };
         self.running.spawn(member.run(consumer, ends));
         Ok(self.last)
     }
@@ -247,7 +247,7 @@ impl Group {
 struct Member {
     number: u64,
     origin: Instant,
-    watch: Arc<Watch>,
+    tracker: Arc<OwnerTracker>,
 }
 
 impl Member {
@@ -265,7 +265,7 @@ impl Member {
                     return Ok(());
                 }
                 batch = consumer.next_batch() => match batch {
-                    Ok(records) => records.iter().for_each(|record| self.given(record)),
+                    Ok(records) => records.iter().for_each(|record| self.on_delivered(record)),
                     Err(error) if error.retriable() => {}
                     Err(error) => return Err(error).context("a member has ended"),
                 }
@@ -273,10 +273,10 @@ impl Member {
         }
     }
 
-    fn given(&self, record: &ConsumedRecord) {
-        let due = record.value.as_ref().and_then(|value| due_of(value, self.origin));
+    fn on_delivered(&self, record: &ConsumedRecord) {
+        let due = record.value.as_ref().and_then(|value| stamped_due_time(value, self.origin));
         let waited = due.map_or(Duration::ZERO, |due| due.elapsed());
         let partition = usize::try_from(record.partition).unwrap_or(usize::MAX);
-        self.watch.given(self.number, partition, record.offset, waited);
+        self.tracker.on_delivered(self.number, partition, record.offset, waited);
     }
 }

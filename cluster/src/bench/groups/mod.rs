@@ -8,28 +8,28 @@
 mod commits;
 mod idle;
 mod members;
-mod watch;
+mod tracker;
 
 use serde_json::json;
 
 use super::report::{Report, Run};
-use super::stage::Stage;
+use super::target::Target;
 use super::topic::BenchTopic;
 use crate::args::{GlobalArgs, GroupsBenchArgs};
 
 /// Runs the three parts one after the other on one cluster.
 pub(super) async fn run(global: &GlobalArgs, args: &GroupsBenchArgs) -> anyhow::Result<()> {
     let mut runs = Vec::new();
-    for _ in 0..args.stage.repeat {
-        let stage = Stage::open(global, &args.stage).await?;
-        let client = stage.client().await?;
+    for _ in 0..args.target.repeat {
+        let target = Target::open(global, &args.target).await?;
+        let client = target.client().await?;
         let topic = BenchTopic::create(&client, args.partitions, 3).await?;
-        topic.wait_led(&client).await?;
+        topic.wait_for_leaders(&client).await?;
         let mut run = Run::default();
-        members::measure(&stage, args, &topic, &mut run).await?;
-        commits::measure(&stage, args, &topic, &mut run).await?;
-        topic.end(&client, &stage).await?;
-        idle::measure(&stage, args, &mut run).await?;
+        members::measure(&target, args, &topic, &mut run).await?;
+        commits::measure(&target, args, &topic, &mut run).await?;
+        topic.end(&client, &target).await?;
+        idle::measure(&target, args, &mut run).await?;
         runs.push(run);
     }
     let settings = json!({
@@ -43,5 +43,5 @@ pub(super) async fn run(global: &GlobalArgs, args: &GroupsBenchArgs) -> anyhow::
         "seconds": args.seconds,
         "idle_groups": args.idle_groups,
     });
-    Report { bench: "groups", settings, runs }.finish(global, args.stage.svg.as_deref())
+    Report { bench: "groups", settings, runs }.finish(global, args.target.svg.as_deref())
 }

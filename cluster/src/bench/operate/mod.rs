@@ -19,11 +19,11 @@ use super::figure::{self, Figure};
 use super::load::fill;
 use super::payload::Payload;
 use super::report::{Report, Run};
-use super::stage::Stage;
+use super::target::Target;
 use super::steady::SteadyLoad;
 use super::topic::BenchTopic;
 use crate::args::{GlobalArgs, OperateBenchArgs, PayloadArg, ValueArgs};
-use crate::changes::{even_out, wait_for_node};
+use crate::reconfigure::{rebalance, wait_for_node};
 use crate::latency::Latencies;
 use crate::output::live::progress;
 
@@ -31,27 +31,27 @@ use crate::output::live::progress;
 const QUIET: Duration = Duration::from_secs(2);
 
 /// The benchmark fails if a change takes longer.
-const CHANGED_WITHIN: Duration = Duration::from_secs(600);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Size of the records that fill the topic before the first change.
 const FILLED_RECORD_BYTES: u32 = 1_024;
 
 pub(super) async fn run(global: &GlobalArgs, args: &OperateBenchArgs) -> anyhow::Result<()> {
     let mut runs = Vec::new();
-    for _ in 0..args.stage.repeat {
-        let mut stage = Stage::open(global, &args.stage).await?;
-        stage.check_breakable("operate")?;
-        let client = stage.client().await?;
+    for _ in 0..args.target.repeat {
+        let mut target = Target::open(global, &args.target).await?;
+        target.check_local("operate")?;
+        let client = target.client().await?;
         let topic = BenchTopic::create(&client, args.partitions, 3).await?;
-        topic.wait_led(&client).await?;
+        topic.wait_for_leaders(&client).await?;
         let values = ValueArgs { record_bytes: FILLED_RECORD_BYTES, payload: PayloadArg::Random };
         let records = u64::from(args.data_bytes / FILLED_RECORD_BYTES);
         let bar = progress(None);
         bar.set_message("filling the topic");
         fill(&client, &topic.name, args.partitions, &Payload::new(&values)?, records).await?;
         bar.finish_and_clear();
-        runs.push(measure(&mut stage, args, &topic).await?);
-        topic.end(&client, &stage).await?;
+        runs.push(measure(&mut target, args, &topic).await?);
+        topic.end(&client, &target).await?;
     }
     let settings = json!({
         "partitions": args.partitions,
@@ -61,11 +61,11 @@ pub(super) async fn run(global: &GlobalArgs, args: &OperateBenchArgs) -> anyhow:
         "within_ms": args.within_ms,
         "data_bytes": args.data_bytes,
     });
-    Report { bench: "operate", settings, runs }.finish(global, args.stage.svg.as_deref())
+    Report { bench: "operate", settings, runs }.finish(global, args.target.svg.as_deref())
 }
 
 async fn measure(
-    stage: &mut Stage,
+    target: &mut Target,
     args: &OperateBenchArgs,
     topic: &BenchTopic,
 ) -> anyhow::Result<Run> {
@@ -78,15 +78,15 @@ async fn measure(
         delivery_timeout: Duration::from_millis(args.within_ms),
     };
     let mut producing = JoinSet::new();
-    let watched = Arc::clone(&stalls);
-    producing.spawn(load.run(stage.client().await?, move |ended| {
-        watched.ended(ended);
+    let load_stalls = Arc::clone(&stalls);
+    producing.spawn(load.run(target.client().await?, move |ended| {
+        load_stalls.ended(ended);
         Ok(())
     }));
     let mut run = Run::default();
-    let mut changing = Changing { stage, rate: args.rate, stalls: &stalls, run: &mut run };
+    let mut operations = Operations { target, rate: args.rate, stalls: &stalls, run: &mut run };
     tokio::select! {
-        changed = changing.all(args.rounds) => changed?,
+        changed = operations.all(args.rounds) => changed?,
         Some(ended) = producing.join_next() => {
             ended.context("the producer panicked")??;
             bail!("the producer ended early");
@@ -103,33 +103,33 @@ async fn measure(
 }
 
 /// Changes the cluster while the load runs.
-struct Changing<'a> {
-    stage: &'a mut Stage,
+struct Operations<'a> {
+    target: &'a mut Target,
     rate: u64,
     stalls: &'a Stalls,
     run: &'a mut Run,
 }
 
-impl Changing<'_> {
+impl Operations<'_> {
     async fn all(&mut self, rounds: u16) -> anyhow::Result<()> {
         sleep(QUIET).await;
         self.stalls.begin();
         sleep(2 * QUIET).await;
         let steady = self.stalls.end();
-        self.tell(&[steady], figure::STEADY_STALL_P99_MS, figure::STEADY_STALL_MAX_MS);
+        self.report_stalls(&[steady], figure::STEADY_STALL_P99_MS, figure::STEADY_STALL_MAX_MS);
         self.restart_each(rounds).await?;
         let (added, node_id) = self.add().await?;
         let removed = self.remove(node_id).await?;
         let rate_kept = [&added, &removed].map(|span| span.rate_kept(self.rate));
         self.run.set(figure::RATE_KEPT, rate_kept.into_iter().flatten().reduce(f64::min));
-        self.tell(&[added], figure::ADD_STALL_P99_MS, figure::ADD_STALL_MAX_MS);
-        self.tell(&[removed], figure::REMOVE_STALL_P99_MS, figure::REMOVE_STALL_MAX_MS);
+        self.report_stalls(&[added], figure::ADD_STALL_P99_MS, figure::ADD_STALL_MAX_MS);
+        self.report_stalls(&[removed], figure::REMOVE_STALL_P99_MS, figure::REMOVE_STALL_MAX_MS);
         Ok(())
     }
 
     /// Does a rolling restart: drains, stops, starts and resumes each node in turn.
     async fn restart_each(&mut self, rounds: u16) -> anyhow::Result<()> {
-        let nodes: Vec<u64> = self.stage.nodes().iter().map(|node| node.node_id).collect();
+        let nodes: Vec<u64> = self.target.nodes().iter().map(|node| node.node_id).collect();
         let mut spans = Vec::new();
         let mut took = Duration::ZERO;
         for node_id in nodes.iter().cycle().take(nodes.len() * usize::from(rounds)) {
@@ -138,12 +138,12 @@ impl Changing<'_> {
             let admin = self.admin().await?;
             let draining = admin.drain_node(*node_id).await?;
             let drained = |node: &NodeStatus| node.standing == Standing::Drained;
-            let deadline = begun + CHANGED_WITHIN;
+            let deadline = begun + CHANGE_TIMEOUT;
             let (_, done) = wait_for_node(&admin, draining, deadline, drained, |_| ()).await;
             ensure!(done, "node {node_id} was not drained in time");
-            self.stage.stop(*node_id).await?;
-            self.stage.restart(*node_id).await?;
-            self.stage.wait_healthy().await?;
+            self.target.stop(*node_id).await?;
+            self.target.restart(*node_id).await?;
+            self.target.wait_healthy().await?;
             self.admin().await?.resume_node(*node_id).await?;
             took += begun.elapsed();
             sleep(QUIET).await;
@@ -151,7 +151,7 @@ impl Changing<'_> {
         }
         let restarts = u32::try_from(spans.len())?.max(1);
         self.run.set(figure::RESTART_S, (took / restarts).as_secs_f64());
-        self.tell(&spans, figure::RESTART_STALL_P99_MS, figure::RESTART_STALL_MAX_MS);
+        self.report_stalls(&spans, figure::RESTART_STALL_P99_MS, figure::RESTART_STALL_MAX_MS);
         Ok(())
     }
 
@@ -159,15 +159,15 @@ impl Changing<'_> {
     async fn add(&mut self) -> anyhow::Result<(Span, u64)> {
         let begun = Instant::now();
         self.stalls.begin();
-        let node_id = self.stage.add_node().await?;
+        let node_id = self.target.add_node().await?;
         let admin = self.admin().await?;
-        let deadline = begun + CHANGED_WITHIN;
+        let deadline = begun + CHANGE_TIMEOUT;
         while !is_active(&admin, node_id).await {
             ensure!(Instant::now() < deadline, "node {node_id} did not join in time");
             sleep(Duration::from_millis(100)).await;
         }
-        let evened = even_out(&admin, 0, deadline, |_| ()).await?;
-        ensure!(evened.left.is_none(), "the cluster was not even in time");
+        let result = rebalance(&admin, 0, deadline, |_| ()).await?;
+        ensure!(result.left.is_none(), "the cluster was not even in time");
         self.run.set(figure::ADD_S, begun.elapsed().as_secs_f64());
         sleep(QUIET).await;
         Ok((self.stalls.end(), node_id))
@@ -179,10 +179,10 @@ impl Changing<'_> {
         self.stalls.begin();
         let admin = self.admin().await?;
         let removal = admin.remove_node(node_id, false).await?;
-        let deadline = begun + CHANGED_WITHIN;
+        let deadline = begun + CHANGE_TIMEOUT;
         let (_, done) = wait_for_node(&admin, removal.node, deadline, |_| false, |_| ()).await;
         ensure!(done, "node {node_id} was not removed in time");
-        self.stage.forget(node_id).await?;
+        self.target.forget(node_id).await?;
         self.run.set(figure::REMOVE_S, begun.elapsed().as_secs_f64());
         sleep(QUIET).await;
         Ok(self.stalls.end())
@@ -190,11 +190,11 @@ impl Changing<'_> {
 
     /// Connects a new client, because the set of nodes changes.
     async fn admin(&self) -> anyhow::Result<Admin> {
-        Ok(self.stage.client().await?.admin())
+        Ok(self.target.client().await?.admin())
     }
 
     /// Reports the p99 and maximum of the partitions' longest stalls over all `spans`.
-    fn tell(&mut self, spans: &[Span], p99: Figure, max: Figure) {
+    fn report_stalls(&mut self, spans: &[Span], p99: Figure, max: Figure) {
         let mut latencies = Latencies::new();
         let longest = spans.iter().flat_map(|span| &span.longest);
         longest.for_each(|waited| latencies.record(*waited));

@@ -6,7 +6,7 @@ use parking_lot::{Mutex, MutexGuard};
 use quipu_client::ProduceError;
 use tokio::time::Instant;
 
-use crate::bench::steady::Ended;
+use crate::bench::steady::Completion;
 
 /// Failures kept for the report. Further ones are only counted.
 const FAILURES_MAX: usize = 10;
@@ -67,13 +67,13 @@ impl Stalls {
     }
 
     /// Counts a record that was acknowledged or failed.
-    pub(super) fn ended(&self, ended: Ended) {
+    pub(super) fn completed(&self, completed: Completion) {
         let mut state = self.state();
         let State { tally, span, begun } = &mut *state;
-        if let Some(longest) = span.longest.get_mut(ended.partition) {
-            *longest = ended.waited.max(*longest);
+        if let Some(longest) = span.longest.get_mut(completed.partition) {
+            *longest = completed.waited.max(*longest);
         }
-        match ended.result {
+        match completed.result {
             Ok(()) => {
                 tally.acked += 1;
                 let second = usize::try_from(begun.elapsed().as_secs()).unwrap_or(usize::MAX);
@@ -123,18 +123,18 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    fn acked(partition: usize, waited: Duration) -> Ended {
-        Ended { partition, waited, result: Ok(()) }
+    fn acked(partition: usize, waited: Duration) -> Completion {
+        Completion { partition, waited, result: Ok(()) }
     }
 
     #[tokio::test(start_paused = true)]
     async fn each_partition_has_its_longest_wait_since_the_change_began() {
         let stalls = Stalls::new(2);
-        stalls.ended(acked(0, 900 * MS));
+        stalls.completed(acked(0, 900 * MS));
         stalls.begin();
-        stalls.ended(acked(0, 3 * MS));
-        stalls.ended(acked(1, 70 * MS));
-        stalls.ended(acked(1, 2 * MS));
+        stalls.completed(acked(0, 3 * MS));
+        stalls.completed(acked(1, 70 * MS));
+        stalls.completed(acked(1, 2 * MS));
         assert_eq!(stalls.end().longest, [3 * MS, 70 * MS]);
         assert_eq!(stalls.tally().acked, 4);
     }
@@ -145,14 +145,14 @@ mod tests {
         stalls.begin();
         assert_eq!(stalls.end().rate_kept(10), None);
         for count in [10, 4, 9, 1] {
-            (0..count).for_each(|_| stalls.ended(acked(0, MS)));
+            (0..count).for_each(|_| stalls.completed(acked(0, MS)));
             advance(999 * MS).await;
             advance(MS).await;
         }
         // The fourth second is complete, so it counts.
         assert_eq!(stalls.end().rate_kept(10), Some(0.1));
         stalls.begin();
-        stalls.ended(acked(0, MS));
+        stalls.completed(acked(0, MS));
         advance(2_500 * MS).await;
         assert_eq!(stalls.end().rate_kept(10), Some(0.0), "a second without any");
     }
@@ -162,7 +162,7 @@ mod tests {
         let stalls = Stalls::new(1);
         for _ in 0..20 {
             let error = ProduceError::Closed { outcome: Outcome::Unknown };
-            stalls.ended(Ended { partition: 0, waited: MS, result: Err(error) });
+            stalls.completed(Completion { partition: 0, waited: MS, result: Err(error) });
         }
         let tally = stalls.tally();
         assert_eq!((tally.acked, tally.failed, tally.failures.len()), (0, 20, FAILURES_MAX));

@@ -10,17 +10,17 @@ use serde_json::{Value, json};
 
 use crate::args::GlobalArgs;
 use crate::commands::{connect, is_json};
-use crate::failure::{self, Failure};
+use crate::failure::{self, CommandError};
 use crate::output::table::{Column, NONE, table};
 use crate::output::{print, print_json, print_line};
 
 /// Refresh interval of `--watch`.
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(global: &GlobalArgs, watch: bool) -> anyhow::Result<()> {
     let admin = connect(global).await?.admin();
     loop {
-        let health = ask(&admin).await;
+        let health = fetch_health(&admin).await;
         if watch {
             match health {
                 Ok(health) => report(global, &health)?,
@@ -29,16 +29,16 @@ pub(super) async fn run(global: &GlobalArgs, watch: bool) -> anyhow::Result<()> 
                 }
                 Err(error) => print_line(&format!("nobody answers: {}", failure::text(&error)))?,
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             continue;
         }
         let health = health?;
         report(global, &health)?;
-        return if health.healthy { Ok(()) } else { Err(Failure::Reported.into()) };
+        return if health.healthy { Ok(()) } else { Err(CommandError::Reported.into()) };
     }
 }
 
-async fn ask(admin: &Admin) -> anyhow::Result<Health> {
+async fn fetch_health(admin: &Admin) -> anyhow::Result<Health> {
     Ok(admin.cluster_health().await?)
 }
 

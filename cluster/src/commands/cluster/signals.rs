@@ -37,7 +37,7 @@ pub(super) async fn kill(global: &GlobalArgs, node_id: u64) -> anyhow::Result<()
     if !process.wait_down(KILL_TIMEOUT).await {
         bail!("node {node_id} (process {}) still runs after SIGKILL", process.pid);
     }
-    told(
+    print_state(
         global,
         node_id,
         process,
@@ -59,10 +59,10 @@ pub(super) fn send(
         ProcessState::Paused => "paused; continue it with `quipu cluster resume`",
         ProcessState::Running | ProcessState::Down => "runs again",
     };
-    told(global, node_id, process, state, what)
+    print_state(global, node_id, process, state, what)
 }
 
-fn told(
+fn print_state(
     global: &GlobalArgs,
     node_id: u64,
     process: &ProcessId,
@@ -87,7 +87,7 @@ pub(super) async fn restart(
     let _lock = dir.lock()?;
     let mut cluster = LocalCluster::new(dir, layout, quipud::find(quipud, &[])?);
     if let Ok(process) = process_of(&cluster.layout, node_id) {
-        ask_to_stop(process)?;
+        terminate(process)?;
         if !process.wait_down(STOP_TIMEOUT).await {
             let seconds = STOP_TIMEOUT.as_secs();
             bail!("node {node_id} has not stopped after {seconds} s; `quipu cluster kill` ends it");
@@ -99,11 +99,11 @@ pub(super) async fn restart(
     cluster.wait_reachable(node_id).await?;
     let node = cluster.layout.node(node_id)?;
     let process = node.process.as_ref().context("it was just started")?;
-    told(global, node_id, process, ProcessState::Running, "runs again")
+    print_state(global, node_id, process, ProcessState::Running, "runs again")
 }
 
 /// Sends SIGTERM, and resumes a paused process so that it can handle the signal.
-fn ask_to_stop(process: &ProcessId) -> anyhow::Result<()> {
+fn terminate(process: &ProcessId) -> anyhow::Result<()> {
     process.signal(Signal::TERM)?;
     if process.state() == ProcessState::Paused {
         process.signal(Signal::CONT)?;
@@ -123,7 +123,7 @@ pub(super) async fn down(global: &GlobalArgs, args: &DownArgs) -> anyhow::Result
         .collect();
     for (_, process) in &running {
         // This fails if the process has just exited, which is the goal anyway.
-        let _ = ask_to_stop(process);
+        let _ = terminate(process);
     }
     let mut killed = Vec::new();
     for (node_id, process) in &running {

@@ -48,7 +48,7 @@ pub(super) async fn run(global: &GlobalArgs, args: &UpArgs) -> anyhow::Result<()
     }
     spinner.set_message("waiting until the cluster is healthy");
     let is_new = !cluster.layout.formed;
-    cluster.form().await?;
+    cluster.bootstrap().await?;
     cluster.wait_healthy().await?;
     spinner.finish_and_clear();
     status::run(global).await?;

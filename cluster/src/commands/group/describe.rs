@@ -55,8 +55,8 @@ pub(super) async fn members(global: &GlobalArgs, group: &str) -> anyhow::Result<
 
 fn description_json(description: &GroupDescription) -> Value {
     let committed = |offset: &GroupOffset| {
-        let is_it = |lag: &&PartitionLag| is_of(lag, offset);
-        let lag = description.lags.iter().find(is_it);
+        let is_match = |lag: &&PartitionLag| is_of(lag, offset);
+        let lag = description.lags.iter().find(is_match);
         json!({
             "topic": offset.topic,
             "partition": offset.partition,
@@ -100,9 +100,9 @@ fn lag_json(group: &str, lag: &PartitionLag) -> Value {
 }
 
 fn member_json(member: &GroupMember) -> Value {
-    let places = |places: &[TopicPartition]| {
-        let place = |partition: &TopicPartition| json!({ "topic": partition.topic, "partition": partition.partition });
-        places.iter().map(place).collect::<Vec<_>>()
+    let partitions = |partitions: &[TopicPartition]| {
+        let entry = |partition: &TopicPartition| json!({ "topic": partition.topic, "partition": partition.partition });
+        partitions.iter().map(entry).collect::<Vec<_>>()
     };
     json!({
         "member_id": member.member_id,
@@ -114,9 +114,9 @@ fn member_json(member: &GroupMember) -> Value {
         "joined_at_ms": member.joined_at_ms,
         "away": member.away,
         "topics": member.topics,
-        "assigned": places(&member.assigned),
-        "giving_up": places(&member.giving_up),
-        "waiting_for": places(&member.waiting_for),
+        "assigned": partitions(&member.assigned),
+        "giving_up": partitions(&member.giving_up),
+        "waiting_for": partitions(&member.waiting_for),
     })
 }
 
@@ -234,34 +234,34 @@ fn members_text(members: &[GroupMember]) -> String {
             member.instance_id.clone().unwrap_or(NONE.to_owned()),
             if member.client.is_empty() { NONE.to_owned() } else { member.client.clone() },
             if member.away { format!("{joined}, away") } else { joined },
-            places_text(&member.assigned),
-            places_text(&member.giving_up),
-            places_text(&member.waiting_for),
+            partitions_text(&member.assigned),
+            partitions_text(&member.giving_up),
+            partitions_text(&member.waiting_for),
         ]
     });
     table(&columns, rows)
 }
 
 /// Formats partitions by topic, with consecutive numbers as ranges: `flights/0-2,5`.
-pub(crate) fn places_text(places: &[TopicPartition]) -> String {
-    let mut places = places.to_vec();
-    places.sort();
+pub(crate) fn partitions_text(partitions: &[TopicPartition]) -> String {
+    let mut partitions = partitions.to_vec();
+    partitions.sort();
     let mut text = String::new();
     let mut at = 0;
-    while let Some(first) = places.get(at) {
-        let is_run = |(index, place): (usize, &TopicPartition)| {
+    while let Some(first) = partitions.get(at) {
+        let is_run = |(index, entry): (usize, &TopicPartition)| {
             let count = u32::try_from(index).unwrap_or(u32::MAX);
-            place.topic == first.topic
-                && first.partition.checked_add(count) == Some(place.partition)
+            entry.topic == first.topic
+                && first.partition.checked_add(count) == Some(entry.partition)
         };
-        let length = places[at..].iter().enumerate().take_while(|entry| is_run(*entry)).count();
-        let is_same_topic = at > 0 && places[at - 1].topic == first.topic;
+        let length = partitions[at..].iter().enumerate().take_while(|entry| is_run(*entry)).count();
+        let is_same_topic = at > 0 && partitions[at - 1].topic == first.topic;
         match (is_same_topic, text.is_empty()) {
             (true, _) => text.push(','),
             (false, false) => text += &format!(" {}/", first.topic),
             (false, true) => text += &format!("{}/", first.topic),
         }
-        let last = &places[at + length - 1];
+        let last = &partitions[at + length - 1];
         match length {
             1 => text += &first.partition.to_string(),
             _ => text += &format!("{}-{}", first.partition, last.partition),
@@ -419,10 +419,10 @@ mod tests {
 
     #[test]
     fn runs_of_partitions_are_shown_as_ranges() {
-        let places = [("b", 1), ("a", 0), ("a", 2), ("a", 1), ("a", 9), ("a", 7)];
-        let places: Vec<TopicPartition> =
-            places.iter().map(|(topic, number)| TopicPartition::new(*topic, *number)).collect();
-        assert_eq!(places_text(&places), "a/0-2,7,9 b/1");
-        assert_eq!(places_text(&[]), "-");
+        let partitions = [("b", 1), ("a", 0), ("a", 2), ("a", 1), ("a", 9), ("a", 7)];
+        let partitions: Vec<TopicPartition> =
+            partitions.iter().map(|(topic, number)| TopicPartition::new(*topic, *number)).collect();
+        assert_eq!(partitions_text(&partitions), "a/0-2,7,9 b/1");
+        assert_eq!(partitions_text(&[]), "-");
     }
 }

@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use quipu_client::{GroupError, GroupOffset};
 use serde_json::json;
 
-pub(crate) use self::describe::places_text;
+pub(crate) use self::describe::partitions_text;
 use crate::args::{CommitArgs, GlobalArgs, GroupCommand};
 use crate::commands::{confirm, connect, is_json};
 use crate::output::table::{Column, table};

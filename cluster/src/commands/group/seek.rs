@@ -44,9 +44,9 @@ pub(super) async fn seek(global: &GlobalArgs, args: SeekArgs) -> anyhow::Result<
 
 async fn moves(client: &Client, args: &SeekArgs) -> anyhow::Result<Vec<Move>> {
     let partitions = offsets::partitions(client, &args.topic, &args.partitions).await?;
-    let asked: Vec<TopicPartition> =
+    let requested: Vec<TopicPartition> =
         partitions.iter().map(|partition| TopicPartition::new(&args.topic, *partition)).collect();
-    let committed = client.groups().fetch(&args.group, &asked).await?;
+    let committed = client.groups().fetch(&args.group, &requested).await?;
     let mut moves = Vec::with_capacity(partitions.len());
     for partition in partitions {
         let to = offsets::resolve(client, &args.topic, partition, args.to).await?.offset;

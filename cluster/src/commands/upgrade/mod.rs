@@ -12,12 +12,12 @@ use serde_json::json;
 
 use crate::args::{GlobalArgs, PaceArgs, RollbackArgs, RunArgs, UpgradeCommand};
 use crate::commands::{cluster_dir, connect, is_json, nodes};
-use crate::failure::{Failure, usage};
+use crate::failure::{CommandError, usage};
 use crate::login;
 use crate::output::{print_json, print_line};
 use crate::upgrade::binary::Binary;
-use crate::upgrade::drive::{Driver, Means};
-use crate::upgrade::facts::Look;
+use crate::upgrade::drive::{Driver, InstallMethod};
+use crate::upgrade::snapshot::ClusterSnapshot;
 use crate::upgrade::progress::{Direction, NodeState, Progress};
 
 pub(super) async fn run(global: &GlobalArgs, command: UpgradeCommand) -> anyhow::Result<()> {
@@ -32,23 +32,23 @@ pub(super) async fn run(global: &GlobalArgs, command: UpgradeCommand) -> anyhow:
 }
 
 async fn plan(global: &GlobalArgs, to: PathBuf) -> anyhow::Result<()> {
-    let to = Binary::ask(&to).await?;
-    let look = Look::at(&nodes(global)?, &login::options(global).await?).await?;
-    let order = order(&look);
-    show::plan(global, &to, &look, &order)?;
-    if to.speaks(look.features.level) { Ok(()) } else { Err(Failure::Reported.into()) }
+    let to = Binary::query(&to).await?;
+    let snapshot = ClusterSnapshot::take(&nodes(global)?, &login::options(global).await?).await?;
+    let order = order(&snapshot);
+    show::plan(global, &to, &snapshot, &order)?;
+    if to.supports(snapshot.features.level) { Ok(()) } else { Err(CommandError::Reported.into()) }
 }
 
 async fn check(global: &GlobalArgs) -> anyhow::Result<()> {
-    let look = Look::at(&nodes(global)?, &login::options(global).await?).await?;
-    let order = order(&look);
-    if show::check(global, &look, &order)? { Ok(()) } else { Err(Failure::Reported.into()) }
+    let snapshot = ClusterSnapshot::take(&nodes(global)?, &login::options(global).await?).await?;
+    let order = order(&snapshot);
+    if show::check(global, &snapshot, &order)? { Ok(()) } else { Err(CommandError::Reported.into()) }
 }
 
 async fn forward(global: &GlobalArgs, args: RunArgs) -> anyhow::Result<()> {
     let folder = cluster_dir(global).path().to_owned();
     let to = match &args.to {
-        Some(path) => Some(Binary::ask(path).await?),
+        Some(path) => Some(Binary::query(path).await?),
         None => None,
     };
     let mut progress = match (Progress::load(&folder)?, to) {
@@ -62,16 +62,16 @@ async fn forward(global: &GlobalArgs, args: RunArgs) -> anyhow::Result<()> {
             known.nodes.len()
         ),
         (_, Some(to)) => {
-            let look = Look::at(&nodes(global)?, &login::options(global).await?).await?;
+            let snapshot = ClusterSnapshot::take(&nodes(global)?, &login::options(global).await?).await?;
             let from = old_binary(global, &args).await?;
-            Progress::new(from, to, order(&look))
+            Progress::new(from, to, order(&snapshot))
         }
         (None, None) => {
             return usage("name the new quipud with --to; there is no upgrade to continue");
         }
     };
     if let Some(from) = &args.from {
-        progress.from = Some(Binary::ask(from).await?);
+        progress.from = Some(Binary::query(from).await?);
     }
     progress.turn(Direction::Forward);
     progress.save(&folder)?;
@@ -85,7 +85,7 @@ async fn back(global: &GlobalArgs, args: RollbackArgs) -> anyhow::Result<()> {
     let progress = Progress::load(&folder)?;
     let mut progress = progress.context("there is no upgrade to roll back")?;
     if let Some(from) = &args.from {
-        progress.from = Some(Binary::ask(from).await?);
+        progress.from = Some(Binary::query(from).await?);
     }
     if let Some(why) = finalized_level(global).await.and_then(|level| progress.why_no_rollback(level)) {
         bail!("can't roll back: {why}; nothing was changed");
@@ -121,14 +121,14 @@ async fn report(global: &GlobalArgs, progress: &Progress) -> anyhow::Result<()> 
 async fn finalized_level(global: &GlobalArgs) -> Option<u32> {
     let nodes = nodes(global).ok()?;
     let login = login::options(global).await.ok()?;
-    Some(Look::at(&nodes, &login).await.ok()?.features.level)
+    Some(ClusterSnapshot::take(&nodes, &login).await.ok()?.features.level)
 }
 
 async fn driver(global: &GlobalArgs, pace: &PaceArgs, nodes_max: usize) -> anyhow::Result<Driver> {
     let dir = cluster_dir(global);
-    let means = match &pace.exec {
-        Some(command) => Means::Command(command.clone()),
-        None if global.nodes.is_empty() && dir.load()?.is_some() => Means::Local(dir.clone()),
+    let method = match &pace.exec {
+        Some(command) => InstallMethod::Command(command.clone()),
+        None if global.nodes.is_empty() && dir.load()?.is_some() => InstallMethod::Local(dir.clone()),
         None => {
             return usage(
                 "these are not nodes of a local cluster; name a command that installs quipud on a \
@@ -140,10 +140,10 @@ async fn driver(global: &GlobalArgs, pace: &PaceArgs, nodes_max: usize) -> anyho
         nodes: nodes(global)?,
         login: login::options(global).await?,
         folder: dir.path().to_owned(),
-        means,
+        method,
         soak: Duration::from_secs(pace.soak),
-        patience: Duration::from_secs(pace.patience),
-        tells: !is_json(global),
+        check_timeout: Duration::from_secs(pace.patience),
+        is_verbose: !is_json(global),
         nodes_max,
     })
 }
@@ -151,7 +151,7 @@ async fn driver(global: &GlobalArgs, pace: &PaceArgs, nodes_max: usize) -> anyho
 /// Finds the binary for a rollback: `--from`, else the executable of a local node's process.
 async fn old_binary(global: &GlobalArgs, args: &RunArgs) -> anyhow::Result<Option<Binary>> {
     if let Some(from) = &args.from {
-        return Ok(Some(Binary::ask(from).await?));
+        return Ok(Some(Binary::query(from).await?));
     }
     if args.pace.exec.is_some() {
         return Ok(None);
@@ -160,18 +160,18 @@ async fn old_binary(global: &GlobalArgs, args: &RunArgs) -> anyhow::Result<Optio
     let process = layout.nodes.iter().find_map(|node| node.process.as_ref());
     let file = process.and_then(|process| process.file());
     match file {
-        Some(file) => Ok(Some(Binary::ask(&file).await?)),
+        Some(file) => Ok(Some(Binary::query(&file).await?)),
         None => Ok(None),
     }
 }
 
 /// Orders nodes by ascending leader count, with the metadata leader last, to minimize leadership
 /// transfers.
-fn order(look: &Look) -> Vec<(u64, String)> {
+fn order(snapshot: &ClusterSnapshot) -> Vec<(u64, String)> {
     let mut order: Vec<(u64, String)> =
-        look.addresses.iter().map(|(label, address)| (*label, address.clone())).collect();
-    order.sort_by_key(|(label, _)| {
-        (look.metadata_leader == Some(*label), look.facts.leads(*label), *label)
+        snapshot.addresses.iter().map(|(node_id, address)| (*node_id, address.clone())).collect();
+    order.sort_by_key(|(node_id, _)| {
+        (snapshot.metadata_leader == Some(*node_id), snapshot.reports.leads(*node_id), *node_id)
     });
     order
 }
@@ -196,7 +196,7 @@ mod tests {
 
     use super::*;
     use crate::commands::node::tests::node;
-    use crate::upgrade::gate::{Facts, Verdict};
+    use crate::upgrade::precheck::{ClusterReport, Verdict};
 
     fn report(node_id: u64, leads: usize) -> Option<NodeReport> {
         let group = LedGroup { name: "t/0".to_owned(), voters: Vec::new() };
@@ -214,19 +214,19 @@ mod tests {
     fn leaders_go_last_and_the_leader_of_the_metadata_after_them() {
         let nodes: BTreeMap<_, _> =
             [(1, report(1, 1)), (2, report(2, 5)), (3, report(3, 2))].into();
-        let look = Look {
-            facts: Facts { nodes, groups: 8, told: BTreeMap::new() },
+        let snapshot = ClusterSnapshot {
+            reports: ClusterReport { nodes, groups: 8, statuses: BTreeMap::new() },
             features: Features { level: 1, level_common: Some(1), nodes: Vec::new() },
-            addresses: [1, 2, 3].map(|label| (label, format!("h{label}:1"))).into(),
+            addresses: [1, 2, 3].map(|node_id| (node_id, format!("h{node_id}:1"))).into(),
             metadata_leader: Some(1),
         };
-        let labels: Vec<u64> = order(&look).into_iter().map(|(label, _)| label).collect();
-        assert_eq!(labels, [3, 2, 1]);
+        let node_ids: Vec<u64> = order(&snapshot).into_iter().map(|(node_id, _)| node_id).collect();
+        assert_eq!(node_ids, [3, 2, 1]);
     }
 
     #[test]
     fn the_nodes_say_which_groups_would_lose_their_majority() {
-        let told = NodeStatus {
+        let status = NodeStatus {
             critical: 7,
             critical_names: vec!["orders/0".to_owned()],
             only_copies: 1,
@@ -234,12 +234,12 @@ mod tests {
             ..node(3)
         };
         let nodes = [(1, report(1, 1)), (3, report(3, 0))].into();
-        let facts = Facts { nodes, groups: 1, told: [(1, node(1)), (3, told)].into() };
-        let verdict = facts.may_stop(3);
+        let reports = ClusterReport { nodes, groups: 1, statuses: [(1, node(1)), (3, status)].into() };
+        let verdict = reports.may_stop(3);
         let short = "there would be no majority that is up to date of orders/0 and 6 more";
         assert_eq!(verdict.reasons, [format!("without node 3 {short}")]);
         assert!(verdict.notes[0].ends_with("restarts: scratch/0"), "{verdict:?}");
-        assert_eq!(facts.may_stop(1), Verdict::default());
+        assert_eq!(reports.may_stop(1), Verdict::default());
     }
 
     #[test]

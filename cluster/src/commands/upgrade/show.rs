@@ -7,25 +7,25 @@ use crate::commands::is_json;
 use crate::output::table::{Column, table};
 use crate::output::{print, print_json, print_line};
 use crate::upgrade::binary::Binary;
-use crate::upgrade::facts::Look;
+use crate::upgrade::snapshot::ClusterSnapshot;
 use crate::upgrade::progress::{Direction, NodeState, Progress};
 
 /// Prints the feature levels of the new binary and the upgrade order.
 pub(super) fn plan(
     global: &GlobalArgs,
     to: &Binary,
-    look: &Look,
+    snapshot: &ClusterSnapshot,
     order: &[(u64, String)],
 ) -> anyhow::Result<()> {
-    let level = look.features.level;
+    let level = snapshot.features.level;
     if is_json(global) {
-        let order: Vec<u64> = order.iter().map(|(label, _)| *label).collect();
+        let order: Vec<u64> = order.iter().map(|(node_id, _)| *node_id).collect();
         return print_json(&json!({
             "version": to.version,
             "level_min": to.level_min,
             "level_max": to.level_max,
             "level": level,
-            "possible": to.speaks(level),
+            "possible": to.supports(level),
             "order": order,
         }));
     }
@@ -35,7 +35,7 @@ pub(super) fn plan(
         to.path.display(),
         to.version
     ))?;
-    if !to.speaks(level) {
+    if !to.supports(level) {
         return print_line(&format!(
             "it can't be used here: the cluster has finalized feature level {level}"
         ));
@@ -45,9 +45,9 @@ pub(super) fn plan(
         ) } else { "this version has no higher one".to_owned() };
     print_line(&format!("the cluster has feature level {level}; {what}\n"))?;
     print_line("order of the upgrade:")?;
-    for (label, address) in order {
-        let leads = look.facts.leads(*label);
-        print_line(&format!("  node {label} ({address}), leads {leads} groups"))?;
+    for (node_id, address) in order {
+        let leads = snapshot.reports.leads(*node_id);
+        print_line(&format!("  node {node_id} ({address}), leads {leads} groups"))?;
     }
     Ok(())
 }
@@ -55,17 +55,17 @@ pub(super) fn plan(
 /// Prints whether each node may be stopped now. Returns `true` if all may.
 pub(super) fn check(
     global: &GlobalArgs,
-    look: &Look,
+    snapshot: &ClusterSnapshot,
     order: &[(u64, String)],
 ) -> anyhow::Result<bool> {
     let mut all = true;
-    for (label, _) in order {
-        let verdict = look.facts.may_stop(*label);
+    for (node_id, _) in order {
+        let verdict = snapshot.reports.may_stop(*node_id);
         let may = verdict.reasons.is_empty();
         all &= may;
         if is_json(global) {
             print_json(&json!({
-                "node": label,
+                "node": node_id,
                 "may_stop": may,
                 "reasons": verdict.reasons,
                 "notes": verdict.notes,
@@ -73,7 +73,7 @@ pub(super) fn check(
             continue;
         }
         print_line(&format!(
-            "node {label} {}",
+            "node {node_id} {}",
             if may { "may be stopped" } else { "must stay up" }
         ))?;
         for line in verdict.reasons.iter().chain(&verdict.notes) {

@@ -8,17 +8,17 @@ use std::fmt::Write as _;
 
 /// Line numbers by error message.
 #[derive(Debug, Default)]
-pub(super) struct Faults(BTreeMap<String, BTreeSet<u64>>);
+pub(super) struct FailedLines(BTreeMap<String, BTreeSet<u64>>);
 
-impl Faults {
+impl FailedLines {
     pub(super) fn add(&mut self, line: u64, why: String) {
         self.0.entry(why).or_default().insert(line);
     }
 
     /// Drains the collected failures into one message per error.
     pub(super) fn take(&mut self) -> Vec<String> {
-        let told = std::mem::take(&mut self.0).into_iter();
-        told.map(|(why, lines)| format!("{}: {why}", spans(lines))).collect()
+        let by_error = std::mem::take(&mut self.0).into_iter();
+        by_error.map(|(why, lines)| format!("{}: {why}", spans(lines))).collect()
     }
 }
 
@@ -47,13 +47,13 @@ mod tests {
 
     #[test]
     fn each_line_is_told_and_each_reason_once() {
-        let mut faults = Faults::default();
+        let mut failed_lines = FailedLines::default();
         for line in [9, 3, 4, 5, 1] {
-            faults.add(line, "too large".to_owned());
+            failed_lines.add(line, "too large".to_owned());
         }
-        faults.add(2, "expired".to_owned());
-        assert_eq!(faults.take(), ["line 2: expired", "lines 1, 3 to 5, 9: too large"]);
-        assert_eq!(faults.take(), [""; 0]);
+        failed_lines.add(2, "expired".to_owned());
+        assert_eq!(failed_lines.take(), ["line 2: expired", "lines 1, 3 to 5, 9: too large"]);
+        assert_eq!(failed_lines.take(), [""; 0]);
     }
 
     #[test]

@@ -5,25 +5,25 @@ use std::fmt::Write as _;
 
 use quipu_client::ConsumedRecord;
 
-use super::event::{Brief, cell};
+use super::event::{EventSummary, cell};
 use super::table::{Column, table};
 
 /// Maximum indentation in characters. Deeper branches are not indented further.
 const INDENT_MAX: usize = 60;
 
 /// The events of a trace in depth-first order: each after its cause, siblings by time.
-pub(crate) struct Story(Vec<Line>);
+pub(crate) struct TraceTree(Vec<Row>);
 
-struct Line {
-    event: Brief,
+struct Row {
+    event: EventSummary,
     /// The row index of the event's cause.
     cause: Option<usize>,
     /// The tree-drawing prefix.
     branch: String,
 }
 
-impl Story {
-    pub(crate) fn of(records: &[ConsumedRecord]) -> Story {
+impl TraceTree {
+    pub(crate) fn of(records: &[ConsumedRecord]) -> TraceTree {
         let mut records = Vec::from_iter(records);
         records.sort_by_key(|record| (record.timestamp_ms, &record.topic, record.partition, record.offset));
         let ids = records.iter().enumerate().rev();
@@ -37,7 +37,7 @@ impl Story {
                 None => roots.push(at),
             }
         }
-        let mut lines = Vec::new();
+        let mut rows = Vec::new();
         let mut is_drawn = vec![false; records.len()];
         // Events in a causal cycle have no root, so afterwards try every event as one.
         for root in roots.into_iter().chain(0..records.len()) {
@@ -56,25 +56,25 @@ impl Story {
                     };
                     open.push((
                         *effect,
-                        Some(lines.len()),
+                        Some(rows.len()),
                         below.clone() + twig,
                         below.clone() + space,
                     ));
                 }
-                lines.push(Line { event: Brief::of(records[at]), cause, branch });
+                rows.push(Row { event: EventSummary::of(records[at]), cause, branch });
             }
         }
-        Story(lines)
+        TraceTree(rows)
     }
 
-    pub(crate) fn events(&self) -> impl Iterator<Item = &Brief> {
+    pub(crate) fn events(&self) -> impl Iterator<Item = &EventSummary> {
         self.0.iter().map(|line| &line.event)
     }
 
     /// Renders a table that marks the event `id`. `○` marks the root of a tree.
     pub(crate) fn tree(&self, id: &str) -> String {
         let columns = ["event", "source", "key", "time", "place", "id", ""].map(Column::Text);
-        let rows = self.0.iter().map(|Line { event, cause, branch }| {
+        let rows = self.0.iter().map(|Row { event, cause, branch }| {
             let mut row = cells(event);
             row[0] = format!("{branch}{} {}", if cause.is_some() { '●' } else { '○' }, row[0]);
             row.extend((event.id.as_deref() == Some(id)).then(|| "◀".to_owned()));
@@ -86,7 +86,7 @@ impl Story {
     pub(crate) fn mermaid(&self, id: &str) -> String {
         let plain = |c: char| if c.is_alphanumeric() || " ./-".contains(c) { c.to_string() } else { format!("#{};", u32::from(c)) };
         let mut text = "flowchart TD\n".to_owned();
-        for (at, Line { event, cause, .. }) in self.0.iter().enumerate() {
+        for (at, Row { event, cause, .. }) in self.0.iter().enumerate() {
             let label = cells(event).into_iter().map(|text| text.chars().map(plain).collect());
             let label = label.collect::<Vec<String>>().join("<br>");
             let arrow = cause.map(|cause| format!("e{cause} --> ")).unwrap_or_default();
@@ -100,8 +100,8 @@ impl Story {
 }
 
 /// Returns an event's table cells in column order.
-pub(crate) fn cells(event: &Brief) -> Vec<String> {
+pub(crate) fn cells(event: &EventSummary) -> Vec<String> {
     let [kind, source, key, id] =
         [&event.kind, &event.source, &event.key, &event.id].map(|text| cell(text.as_ref()));
-    vec![kind, source, key, event.time.clone(), event.place(), id]
+    vec![kind, source, key, event.time.clone(), event.position(), id]
 }

@@ -19,13 +19,13 @@ const NAMED_MAX: usize = 4;
 
 /// What is known of the cluster at one moment.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Facts {
+pub(crate) struct ClusterReport {
     /// Reports by node id; `None` for a member that did not respond.
     pub(crate) nodes: BTreeMap<u64, Option<NodeReport>>,
     /// Total number of Raft groups.
     pub(crate) groups: u32,
     /// The cluster-wide status of each node, by id. Empty while any node runs release 0.1.
-    pub(crate) told: BTreeMap<u64, NodeStatus>,
+    pub(crate) statuses: BTreeMap<u64, NodeStatus>,
 }
 
 /// The precheck's result for one node.
@@ -37,18 +37,18 @@ pub(crate) struct Verdict {
     pub(crate) notes: Vec<String>,
 }
 
-impl Facts {
+impl ClusterReport {
     /// Whether `node` may be stopped.
     pub(crate) fn may_stop(&self, node: u64) -> Verdict {
         let mut verdict = Verdict::default();
-        self.look_at_nodes(Some(node), &mut verdict.reasons);
+        self.check_nodes(Some(node), &mut verdict.reasons);
         let count = |count: u32| usize::try_from(count).unwrap_or(usize::MAX);
-        let (short, single) = match self.told.get(&node) {
+        let (short, single) = match self.statuses.get(&node) {
             Some(status) => (
-                some_named(&status.critical_names, count(status.critical)),
-                some_named(&status.only_copy_names, count(status.only_copies)),
+                abbreviated_list(&status.critical_names, count(status.critical)),
+                abbreviated_list(&status.only_copy_names, count(status.only_copies)),
             ),
-            None => self.counted(node),
+            None => self.groups_at_risk(node),
         };
         if let Some(short) = short {
             verdict.reasons.push(format!(
@@ -65,7 +65,7 @@ impl Facts {
 
     /// Computes from the leaders' reports which groups would lose their majority without `node`,
     /// and which have their only replica on it.
-    fn counted(&self, node: u64) -> (Option<String>, Option<String>) {
+    fn groups_at_risk(&self, node: u64) -> (Option<String>, Option<String>) {
         let mut short = Vec::new();
         let mut single = Vec::new();
         for group in self.led() {
@@ -76,16 +76,16 @@ impl Facts {
                 short.push(group.name.clone());
             }
         }
-        (some_named(&short, short.len()), some_named(&single, single.len()))
+        (abbreviated_list(&short, short.len()), abbreviated_list(&single, single.len()))
     }
 
     /// Returns why the cluster has not yet settled after a restart; empty once all have caught up.
     pub(crate) fn not_settled(&self) -> Vec<String> {
         let mut reasons = Vec::new();
-        self.look_at_nodes(None, &mut reasons);
-        let behind = self.led().filter(|group| group.voters.iter().any(|voter| !is_close(voter)));
+        self.check_nodes(None, &mut reasons);
+        let behind = self.led().filter(|group| group.voters.iter().any(|voter| !is_caught_up(voter)));
         let behind: Vec<String> = behind.map(|group| group.name.clone()).collect();
-        if let Some(behind) = some_named(&behind, behind.len()) {
+        if let Some(behind) = abbreviated_list(&behind, behind.len()) {
             reasons.push(format!("a replica is behind in {behind}"));
         }
         reasons
@@ -96,24 +96,24 @@ impl Facts {
         self.nodes.get(&node).and_then(Option::as_ref).map_or(0, |report| report.led.len())
     }
 
-    fn look_at_nodes(&self, stopping: Option<u64>, reasons: &mut Vec<String>) {
-        for (label, report) in &self.nodes {
+    fn check_nodes(&self, stopping: Option<u64>, reasons: &mut Vec<String>) {
+        for (node_id, report) in &self.nodes {
             let Some(report) = report else {
                 // The node to be replaced may be down already.
-                if stopping != Some(*label) {
-                    reasons.push(format!("node {label} does not answer"));
+                if stopping != Some(*node_id) {
+                    reasons.push(format!("node {node_id} does not answer"));
                 }
                 continue;
             };
-            let closed = some_named(&report.closed, report.closed.len());
-            if let Some(closed) = closed.filter(|_| stopping != Some(*label)) {
-                reasons.push(format!("node {label} has replicas that do not run: {closed}"));
+            let closed = abbreviated_list(&report.closed, report.closed.len());
+            if let Some(closed) = closed.filter(|_| stopping != Some(*node_id)) {
+                reasons.push(format!("node {node_id} has replicas that do not run: {closed}"));
             }
             if let Some(free) = report.disk_free_bytes
                 && free < report.disk_reserve_bytes.saturating_mul(DISK_RESERVES)
             {
                 reasons.push(format!(
-                    "the disk of node {label} has {} MiB left, less than {DISK_RESERVES} times \
+                    "the disk of node {node_id} has {} MiB left, less than {DISK_RESERVES} times \
                      its reserve",
                     free >> 20
                 ));
@@ -130,17 +130,17 @@ impl Facts {
     }
 }
 
-fn is_close(voter: &quipu_client::VoterLag) -> bool {
+fn is_caught_up(voter: &quipu_client::VoterLag) -> bool {
     voter.behind_entries.is_some_and(|behind| behind <= CAUGHT_UP_ENTRIES)
 }
 
 fn keeps_majority(group: &LedGroup, without: u64) -> bool {
-    let close = group.voters.iter().filter(|voter| voter.node_id != without && is_close(voter));
-    close.count() > group.voters.len() / 2
+    let caught_up = group.voters.iter().filter(|voter| voter.node_id != without && is_caught_up(voter));
+    caught_up.count() > group.voters.len() / 2
 }
 
 /// Lists the first few of `count` names, or returns `None` if `count` is 0.
-fn some_named(names: &[String], count: usize) -> Option<String> {
+fn abbreviated_list(names: &[String], count: usize) -> Option<String> {
     let mut text = names.iter().take(NAMED_MAX).cloned().collect::<Vec<_>>().join(", ");
     if let Some(more) = count.checked_sub(names.len().min(NAMED_MAX)).filter(|more| *more > 0) {
         text.push_str(&format!(" and {more} more"));
@@ -174,14 +174,14 @@ mod tests {
     }
 
     /// Node 1 leads the metadata, node 2 a topic; all have caught up.
-    fn healthy() -> Facts {
+    fn healthy() -> ClusterReport {
         let all = [(1, Some(0)), (2, Some(3)), (3, Some(0))];
         let nodes = [
             (1, report(1, vec![group("metadata", &all)])),
             (2, report(2, vec![group("orders/0", &all)])),
             (3, report(3, Vec::new())),
         ];
-        Facts { nodes: nodes.into(), groups: 2, told: BTreeMap::new() }
+        ClusterReport { nodes: nodes.into(), groups: 2, statuses: BTreeMap::new() }
     }
 
     #[test]
@@ -194,53 +194,53 @@ mod tests {
 
     #[test]
     fn no_node_is_stopped_while_another_is_down() {
-        let mut facts = healthy();
-        facts.nodes.insert(3, None);
-        assert_eq!(facts.may_stop(1).reasons, ["node 3 does not answer"]);
-        assert_eq!(facts.may_stop(3).reasons, [""; 0], "it is down, and may be started anew");
+        let mut reports = healthy();
+        reports.nodes.insert(3, None);
+        assert_eq!(reports.may_stop(1).reasons, ["node 3 does not answer"]);
+        assert_eq!(reports.may_stop(3).reasons, [""; 0], "it is down, and may be started anew");
     }
 
     #[test]
     fn a_group_must_keep_a_caught_up_majority_without_the_node() {
-        let mut facts = healthy();
+        let mut reports = healthy();
         let lags = [(1, Some(100_000)), (2, Some(0)), (3, Some(0))];
-        facts.nodes.insert(2, report(2, vec![group("orders/0", &lags)]));
-        assert_eq!(facts.may_stop(1).reasons, [""; 0], "it is the one behind");
+        reports.nodes.insert(2, report(2, vec![group("orders/0", &lags)]));
+        assert_eq!(reports.may_stop(1).reasons, [""; 0], "it is the one behind");
         let short = "without node 3 there would be no majority that is up to date of orders/0";
-        assert_eq!(facts.may_stop(3).reasons, [short]);
-        assert_eq!(facts.not_settled(), ["a replica is behind in orders/0"]);
+        assert_eq!(reports.may_stop(3).reasons, [short]);
+        assert_eq!(reports.not_settled(), ["a replica is behind in orders/0"]);
     }
 
     #[test]
     fn a_replica_of_which_nothing_is_known_is_not_caught_up() {
-        let mut facts = healthy();
+        let mut reports = healthy();
         let lags = [(1, None), (2, Some(0)), (3, Some(0))];
-        facts.nodes.insert(2, report(2, vec![group("orders/0", &lags)]));
-        assert_eq!(facts.may_stop(2).reasons.len(), 1);
+        reports.nodes.insert(2, report(2, vec![group("orders/0", &lags)]));
+        assert_eq!(reports.may_stop(2).reasons.len(), 1);
     }
 
     #[test]
     fn a_topic_with_one_replica_is_named_and_does_not_halt() {
-        let mut facts = healthy();
-        facts.nodes.insert(3, report(3, vec![group("scratch/0", &[(3, Some(0))])]));
-        facts.groups = 3;
-        let verdict = facts.may_stop(3);
+        let mut reports = healthy();
+        reports.nodes.insert(3, report(3, vec![group("scratch/0", &[(3, Some(0))])]));
+        reports.groups = 3;
+        let verdict = reports.may_stop(3);
         assert!(verdict.reasons.is_empty());
         assert!(verdict.notes[0].contains("scratch/0"), "{verdict:?}");
-        assert_eq!(facts.may_stop(1), Verdict::default());
+        assert_eq!(reports.may_stop(1), Verdict::default());
     }
 
     #[test]
     fn leaderless_groups_closed_replicas_and_full_disks_halt() {
-        let mut facts = healthy();
-        facts.groups = 5;
-        assert_eq!(facts.may_stop(1).reasons, ["3 of 5 groups have no leader"]);
+        let mut reports = healthy();
+        reports.groups = 5;
+        assert_eq!(reports.may_stop(1).reasons, ["3 of 5 groups have no leader"]);
 
-        let mut facts = healthy();
-        let node = facts.nodes.get_mut(&2).unwrap().as_mut().unwrap();
+        let mut reports = healthy();
+        let node = reports.nodes.get_mut(&2).unwrap().as_mut().unwrap();
         node.closed.push("orders/1".to_owned());
         node.disk_free_bytes = Some(600 << 20);
-        let reasons = facts.may_stop(1).reasons;
+        let reasons = reports.may_stop(1).reasons;
         assert_eq!(reasons[0], "node 2 has replicas that do not run: orders/1");
         assert!(reasons[1].starts_with("the disk of node 2 has 600 MiB left"), "{reasons:?}");
     }

@@ -10,15 +10,15 @@ use quipu_client::{
     VoterLag,
 };
 
-use super::gate::Facts;
+use super::precheck::ClusterReport;
 
 /// Timeout for the initial connection and for each request through it.
-const CONNECT_WITHIN: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The cluster at one moment.
 #[derive(Debug, Clone)]
-pub(crate) struct Look {
-    pub(crate) facts: Facts,
+pub(crate) struct ClusterSnapshot {
+    pub(crate) reports: ClusterReport,
     pub(crate) features: Features,
     /// "host:port" by node id.
     pub(crate) addresses: BTreeMap<u64, String>,
@@ -26,13 +26,13 @@ pub(crate) struct Look {
     pub(crate) metadata_leader: Option<u64>,
 }
 
-impl Look {
+impl ClusterSnapshot {
     /// Discovers the members through the bootstrap addresses `nodes`, then queries each directly.
-    pub(crate) async fn at(nodes: &[String], login: &ConnectOptions) -> anyhow::Result<Look> {
+    pub(crate) async fn take(nodes: &[String], login: &ConnectOptions) -> anyhow::Result<ClusterSnapshot> {
         let config = ClientConfig {
-            connect_timeout: CONNECT_WITHIN,
-            request_timeout: CONNECT_WITHIN,
-            retry_timeout: CONNECT_WITHIN,
+            connect_timeout: CONNECT_TIMEOUT,
+            request_timeout: CONNECT_TIMEOUT,
+            retry_timeout: CONNECT_TIMEOUT,
             ..ClientConfig::new(nodes)
         };
         let admin = Client::connect_with(config, login.clone())
@@ -43,34 +43,34 @@ impl Look {
         let health = admin.health().await?;
         let addresses: BTreeMap<u64, String> =
             cluster.nodes.iter().map(|node| (node.node_id, node.address.clone())).collect();
-        let asked =
-            addresses.iter().map(|(label, address)| async { (*label, ask(address, login).await) });
-        let answers = futures::future::join_all(asked).await;
+        let requests =
+            addresses.iter().map(|(node_id, address)| async { (*node_id, query(address, login).await) });
+        let responses = futures::future::join_all(requests).await;
         let mut nodes = BTreeMap::new();
-        let mut blind = Vec::new();
-        for (label, answer) in answers {
-            let known = cluster.nodes.iter().find(|node| node.node_id == label);
+        let mut legacy_nodes = Vec::new();
+        for (node_id, response) in responses {
+            let known = cluster.nodes.iter().find(|node| node.node_id == node_id);
             let version = known.map_or_else(String::new, |node| node.version.clone());
-            let report = match answer {
-                Answer::Report(report) => Some(report),
-                Answer::OfFirstRelease => {
-                    blind.push(label);
-                    Some(first_release(label, version))
+            let report = match response {
+                ReportResponse::Report(report) => Some(report),
+                ReportResponse::Unsupported => {
+                    legacy_nodes.push(node_id);
+                    Some(legacy_report(node_id, version))
                 }
-                Answer::Silence => None,
+                ReportResponse::NoResponse => None,
             };
-            nodes.insert(label, report);
+            nodes.insert(node_id, report);
         }
-        let (groups, told) = if blind.is_empty() { (health.groups, admin.describe_nodes(&[]).await?) } else { 
-                look_for(&admin, &blind, &mut nodes).await?;
+        let (groups, statuses) = if legacy_nodes.is_empty() { (health.groups, admin.describe_nodes(&[]).await?) } else { 
+                reconstruct_reports(&admin, &legacy_nodes, &mut nodes).await?;
                 let led: usize = nodes.values().flatten().map(|report| report.led.len()).sum();
                 let led = u32::try_from(led).unwrap_or(u32::MAX);
                 (led.saturating_add(health.leaderless_groups), Vec::new())
              };
-        let told = told.into_iter().map(|node| (node.node_id, node)).collect();
+        let statuses = statuses.into_iter().map(|node| (node.node_id, node)).collect();
         let features = features(&cluster.nodes, login).await?;
-        let facts = Facts { nodes, groups, told };
-        Ok(Look { facts, features, addresses, metadata_leader: cluster.metadata_leader })
+        let reports = ClusterReport { nodes, groups, statuses };
+        Ok(ClusterSnapshot { reports, features, addresses, metadata_leader: cluster.metadata_leader })
     }
 }
 
@@ -80,38 +80,38 @@ async fn features(
     nodes: &[quipu_client::Node],
     login: &ConnectOptions,
 ) -> anyhow::Result<Features> {
-    let mut is_first = false;
+    let mut has_legacy_node = false;
     for node in nodes {
         let Ok(admin) = admin_with(&node.address, login.clone()).await else { continue };
         match admin.describe_features().await {
             Ok(features) => return Ok(features),
-            Err(error) => is_first |= error.code() == Code::Server(ErrorCode::NotSupported),
+            Err(error) => has_legacy_node |= error.code() == Code::Server(ErrorCode::NotSupported),
         }
     }
-    if is_first { Ok(Features { level: 1, level_common: Some(1), nodes: Vec::new() }) } else { bail!("no node answers with the finalized feature level") }
+    if has_legacy_node { Ok(Features { level: 1, level_common: Some(1), nodes: Vec::new() }) } else { bail!("no node answers with the finalized feature level") }
 }
 
 /// The result of requesting a node report.
-enum Answer {
+enum ReportResponse {
     Report(NodeReport),
     /// The node runs release 0.1, which does not support the request.
-    OfFirstRelease,
-    Silence,
+    Unsupported,
+    NoResponse,
 }
 
-async fn ask(address: &str, login: &ConnectOptions) -> Answer {
-    let Ok(admin) = admin_with(address, login.clone()).await else { return Answer::Silence };
+async fn query(address: &str, login: &ConnectOptions) -> ReportResponse {
+    let Ok(admin) = admin_with(address, login.clone()).await else { return ReportResponse::NoResponse };
     match admin.inspect().await {
-        Ok(report) => Answer::Report(report),
+        Ok(report) => ReportResponse::Report(report),
         Err(error) if error.code() == Code::Server(ErrorCode::NotSupported) => {
-            Answer::OfFirstRelease
+            ReportResponse::Unsupported
         }
-        Err(_) => Answer::Silence,
+        Err(_) => ReportResponse::NoResponse,
     }
 }
 
 /// Returns an empty report for a node of release 0.1.
-fn first_release(node_id: u64, version: String) -> NodeReport {
+fn legacy_report(node_id: u64, version: String) -> NodeReport {
     NodeReport {
         node_id,
         version,
@@ -125,15 +125,15 @@ fn first_release(node_id: u64, version: String) -> NodeReport {
 /// Reconstructs the led partitions of `legacy_nodes`, which have no reports, by querying each
 /// replica. Lag in records stands in for lag in entries. For the metadata and coordinator groups,
 /// only the existence of a leader is known.
-async fn look_for(
+async fn reconstruct_reports(
     admin: &Admin,
-    blind: &[u64],
+    legacy_nodes: &[u64],
     nodes: &mut BTreeMap<u64, Option<NodeReport>>,
 ) -> anyhow::Result<()> {
     for topic in admin.list_topics().await? {
         let described = admin.describe_topic(&topic.name).await?;
         for partition in described.partitions {
-            let Some(leader) = partition.leader.filter(|leader| blind.contains(leader)) else {
+            let Some(leader) = partition.leader.filter(|leader| legacy_nodes.contains(leader)) else {
                 continue;
             };
             let number = partition.partition;

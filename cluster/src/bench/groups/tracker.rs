@@ -12,9 +12,9 @@ use tokio::sync::Notify;
 
 /// Partition owners and delays, shared by all members.
 #[derive(Debug)]
-pub(super) struct Watch {
+pub(super) struct OwnerTracker {
     state: Mutex<State>,
-    news: Notify,
+    owner_changed: Notify,
 }
 
 #[derive(Debug)]
@@ -30,7 +30,7 @@ struct Partition {
     /// All records below this offset have been delivered.
     next_offset: u64,
     /// The owner when the change began. `waited` is the longest delay since then.
-    before: Option<u64>,
+    owner_before: Option<u64>,
     waited: Duration,
     /// The longest append latency since the change began.
     appended: Duration,
@@ -38,7 +38,7 @@ struct Partition {
 
 /// The effect of one membership change on a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Passage {
+pub(super) struct PartitionDelay {
     /// The partition has a different owner than before.
     pub(super) moved: bool,
     /// The longest delay from scheduled append to delivery.
@@ -47,10 +47,10 @@ pub(super) struct Passage {
     pub(super) appended: Duration,
 }
 
-impl Watch {
-    pub(super) fn new(partitions: usize) -> Watch {
+impl OwnerTracker {
+    pub(super) fn new(partitions: usize) -> OwnerTracker {
         let partitions = vec![Partition::default(); partitions];
-        Watch { state: Mutex::new(State { partitions, changing: false }), news: Notify::new() }
+        OwnerTracker { state: Mutex::new(State { partitions, changing: false }), owner_changed: Notify::new() }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -58,19 +58,19 @@ impl Watch {
     }
 
     /// Records the delivery of a record to a member.
-    pub(super) fn given(&self, member: u64, partition: usize, offset: u64, waited: Duration) {
+    pub(super) fn on_delivered(&self, member: u64, partition: usize, offset: u64, waited: Duration) {
         let mut state = self.state();
         let changing = state.changing;
-        let Some(it) = state.partitions.get_mut(partition) else { return };
-        let is_new_owner = it.owner.replace(member) != Some(member);
-        if offset >= it.next_offset {
-            it.next_offset = offset + 1;
+        let Some(entry) = state.partitions.get_mut(partition) else { return };
+        let is_new_owner = entry.owner.replace(member) != Some(member);
+        if offset >= entry.next_offset {
+            entry.next_offset = offset + 1;
             if changing {
-                it.waited = it.waited.max(waited);
+                entry.waited = entry.waited.max(waited);
             }
         }
         if is_new_owner {
-            self.news.notify_waiters();
+            self.owner_changed.notify_waiters();
         }
     }
 
@@ -78,8 +78,8 @@ impl Watch {
     pub(super) fn appended(&self, partition: usize, waited: Duration) {
         let mut state = self.state();
         let changing = state.changing;
-        if let Some(it) = state.partitions.get_mut(partition).filter(|_| changing) {
-            it.appended = it.appended.max(waited);
+        if let Some(entry) = state.partitions.get_mut(partition).filter(|_| changing) {
+            entry.appended = entry.appended.max(waited);
         }
     }
 
@@ -87,8 +87,8 @@ impl Watch {
     pub(super) fn begin(&self) {
         let mut state = self.state();
         state.changing = true;
-        for it in &mut state.partitions {
-            it.before = it.owner; it.waited = Duration::ZERO; it.appended = Duration::ZERO;
+        for entry in &mut state.partitions {
+            entry.owner_before = entry.owner; entry.waited = Duration::ZERO; entry.appended = Duration::ZERO;
         }
     }
 
@@ -98,15 +98,15 @@ impl Watch {
     }
 
     /// Waits until `condition` holds, rechecking whenever a partition changes its owner.
-    pub(super) async fn until(&self, so: impl Fn(&Watch) -> bool) {
+    pub(super) async fn until(&self, condition: impl Fn(&OwnerTracker) -> bool) {
         loop {
-            let news = self.news.notified();
-            tokio::pin!(news);
-            news.as_mut().enable();
-            if so(self) {
+            let owner_changed = self.owner_changed.notified();
+            tokio::pin!(owner_changed);
+            owner_changed.as_mut().enable();
+            if condition(self) {
                 return;
             }
-            news.await;
+            owner_changed.await;
         }
     }
 
@@ -116,15 +116,15 @@ impl Watch {
     }
 
     /// Stops measuring, and returns the result for each partition.
-    pub(super) fn end(&self) -> Vec<Passage> {
+    pub(super) fn end(&self) -> Vec<PartitionDelay> {
         let mut state = self.state();
         state.changing = false;
-        let passage = |partition: &Partition| Passage {
-            moved: partition.owner != partition.before,
+        let delay = |partition: &Partition| PartitionDelay {
+            moved: partition.owner != partition.owner_before,
             waited: partition.waited,
             appended: partition.appended,
         };
-        state.partitions.iter().map(passage).collect()
+        state.partitions.iter().map(delay).collect()
     }
 }
 
@@ -136,42 +136,42 @@ mod tests {
 
     #[test]
     fn a_partition_has_moved_if_another_member_was_given_its_records() {
-        let watch = Watch::new(2);
-        watch.given(1, 0, 0, MS);
-        assert!(!watch.all_owned());
-        watch.given(2, 1, 0, MS);
-        assert!(watch.all_owned());
-        watch.begin();
-        watch.given(1, 0, 1, 7 * MS);
-        watch.given(1, 1, 1, 30 * MS);
-        watch.given(1, 1, 2, 20 * MS);
-        assert_eq!((watch.owned_by(1), watch.owned_by(2)), (2, 0));
-        let passages = watch.end();
+        let tracker = OwnerTracker::new(2);
+        tracker.on_delivered(1, 0, 0, MS);
+        assert!(!tracker.all_owned());
+        tracker.on_delivered(2, 1, 0, MS);
+        assert!(tracker.all_owned());
+        tracker.begin();
+        tracker.on_delivered(1, 0, 1, 7 * MS);
+        tracker.on_delivered(1, 1, 1, 30 * MS);
+        tracker.on_delivered(1, 1, 2, 20 * MS);
+        assert_eq!((tracker.owned_by(1), tracker.owned_by(2)), (2, 0));
+        let delays = tracker.end();
         let appended = Duration::ZERO;
-        assert_eq!(passages[0], Passage { moved: false, waited: 7 * MS, appended });
-        assert_eq!(passages[1], Passage { moved: true, waited: 30 * MS, appended });
+        assert_eq!(delays[0], PartitionDelay { moved: false, waited: 7 * MS, appended });
+        assert_eq!(delays[1], PartitionDelay { moved: true, waited: 30 * MS, appended });
     }
 
     #[test]
     fn a_record_that_is_given_again_has_not_waited() {
-        let watch = Watch::new(1);
-        watch.given(1, 0, 5, MS);
-        watch.begin();
-        watch.given(2, 0, 4, 900 * MS);
-        watch.given(2, 0, 5, 900 * MS);
-        watch.given(2, 0, 6, 3 * MS);
-        assert_eq!(watch.end()[0].waited, 3 * MS);
+        let tracker = OwnerTracker::new(1);
+        tracker.on_delivered(1, 0, 5, MS);
+        tracker.begin();
+        tracker.on_delivered(2, 0, 4, 900 * MS);
+        tracker.on_delivered(2, 0, 5, 900 * MS);
+        tracker.on_delivered(2, 0, 6, 3 * MS);
+        assert_eq!(tracker.end()[0].waited, 3 * MS);
     }
 
     #[test]
     fn what_waited_before_the_change_does_not_count() {
-        let watch = Watch::new(1);
-        watch.given(1, 0, 0, 500 * MS);
-        watch.appended(0, 400 * MS);
-        watch.begin();
-        watch.given(1, 0, 1, 3 * MS);
-        watch.appended(0, 2 * MS);
-        watch.appended(0, MS);
-        assert_eq!(watch.end()[0], Passage { moved: false, waited: 3 * MS, appended: 2 * MS });
+        let tracker = OwnerTracker::new(1);
+        tracker.on_delivered(1, 0, 0, 500 * MS);
+        tracker.appended(0, 400 * MS);
+        tracker.begin();
+        tracker.on_delivered(1, 0, 1, 3 * MS);
+        tracker.appended(0, 2 * MS);
+        tracker.appended(0, MS);
+        assert_eq!(tracker.end()[0], PartitionDelay { moved: false, waited: 3 * MS, appended: 2 * MS });
     }
 }

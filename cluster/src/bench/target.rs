@@ -15,7 +15,7 @@ use quipu_client::{Client, ClientConfig, ConnectOptions};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::args::{GlobalArgs, StageArgs};
+use crate::args::{GlobalArgs, TargetArgs};
 use crate::failure::usage;
 use crate::local::layout::{ClusterDir, Layout, LocalNode};
 use crate::local::ports;
@@ -32,7 +32,7 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
-pub(super) struct Stage {
+pub(super) struct Target {
     cluster: Cluster,
     login: ConnectOptions,
     /// Nodes that are currently paused by the benchmark.
@@ -47,18 +47,18 @@ pub(super) struct Stage {
 enum Cluster {
     Local(LocalCluster),
     /// Addresses of a remote cluster, whose processes are not accessible.
-    Elsewhere(Vec<String>),
+    Remote(Vec<String>),
 }
 
-impl Stage {
+impl Target {
     /// Opens the cluster of `--nodes`, else that of `--dir`, else starts a temporary one.
-    pub(super) async fn open(global: &GlobalArgs, args: &StageArgs) -> anyhow::Result<Stage> {
+    pub(super) async fn open(global: &GlobalArgs, args: &TargetArgs) -> anyhow::Result<Target> {
         if !global.nodes.is_empty() {
             if args.below.is_some() || args.quipud.is_some() {
                 return usage("--below and --quipud make sense only where the bench starts nodes");
             }
-            return Ok(Stage::of(
-                Cluster::Elsewhere(global.nodes.clone()),
+            return Ok(Target::of(
+                Cluster::Remote(global.nodes.clone()),
                 crate::login::options(global).await?,
                 None,
             ));
@@ -67,7 +67,7 @@ impl Stage {
         if let Some(dir) = &global.dir {
             let dir = ClusterDir::new(dir.clone());
             let layout = dir.load_existing()?;
-            return Ok(Stage::of(
+            return Ok(Target::of(
                 Cluster::Local(LocalCluster::new(dir, layout, quipud)),
                 crate::login::options(global).await?,
                 None,
@@ -78,13 +78,13 @@ impl Stage {
         let dir = ClusterDir::new(folder.path());
         let layout = Layout::new(&ports::free(NODES)?);
         let cluster = LocalCluster::new(dir, layout, quipud);
-        let mut stage = Stage::of(Cluster::Local(cluster), ConnectOptions::default(), Some(folder));
-        stage.start_all().await?;
-        Ok(stage)
+        let mut target = Target::of(Cluster::Local(cluster), ConnectOptions::default(), Some(folder));
+        target.start_all().await?;
+        Ok(target)
     }
 
-    fn of(cluster: Cluster, login: ConnectOptions, folder: Option<TempDir>) -> Stage {
-        Stage { cluster, login, paused: Vec::new(), children: Vec::new(), folder }
+    fn of(cluster: Cluster, login: ConnectOptions, folder: Option<TempDir>) -> Target {
+        Target { cluster, login, paused: Vec::new(), children: Vec::new(), folder }
     }
 
     async fn start_all(&mut self) -> anyhow::Result<()> {
@@ -96,7 +96,7 @@ impl Stage {
         for node_id in ids {
             cluster.wait_reachable(node_id).await?;
         }
-        cluster.form().await?;
+        cluster.bootstrap().await?;
         cluster.wait_healthy().await
     }
 
@@ -107,7 +107,7 @@ impl Stage {
     }
 
     /// Whether this is a temporary cluster, which nothing else uses.
-    pub(super) fn is_own(&self) -> bool {
+    pub(super) fn is_temporary(&self) -> bool {
         self.folder.is_some()
     }
 
@@ -115,7 +115,7 @@ impl Stage {
     pub(super) fn nodes(&self) -> &[LocalNode] {
         match &self.cluster {
             Cluster::Local(cluster) => &cluster.layout.nodes,
-            Cluster::Elsewhere(_) => &[],
+            Cluster::Remote(_) => &[],
         }
     }
 
@@ -135,7 +135,7 @@ impl Stage {
     pub(super) async fn client(&self) -> anyhow::Result<Client> {
         let addresses = match &self.cluster {
             Cluster::Local(cluster) => cluster.layout.addresses(),
-            Cluster::Elsewhere(addresses) => addresses.clone(),
+            Cluster::Remote(addresses) => addresses.clone(),
         };
         Client::connect_with(ClientConfig::new(addresses), self.login.clone())
             .await
@@ -144,10 +144,10 @@ impl Stage {
 
     /// Rejects a remote cluster, whose nodes can't be stopped. `bench` names the benchmark in the
     /// error.
-    pub(super) fn check_breakable(&self, bench: &str) -> anyhow::Result<()> {
+    pub(super) fn check_local(&self, bench: &str) -> anyhow::Result<()> {
         match &self.cluster {
             Cluster::Local(_) => Ok(()),
-            Cluster::Elsewhere(_) => usage(format!(
+            Cluster::Remote(_) => usage(format!(
                 "{bench} stops nodes, so it needs a local cluster: one of its own, or one that \
                  `quipu cluster up` started, named by --dir"
             )),
@@ -212,7 +212,7 @@ impl Stage {
     pub(super) async fn wait_healthy(&self) -> anyhow::Result<()> {
         match &self.cluster {
             Cluster::Local(cluster) => cluster.wait_healthy().await,
-            Cluster::Elsewhere(_) => Ok(()),
+            Cluster::Remote(_) => Ok(()),
         }
     }
 
@@ -224,7 +224,7 @@ impl Stage {
     fn local_mut(&mut self) -> anyhow::Result<&mut LocalCluster> {
         match &mut self.cluster {
             Cluster::Local(cluster) => Ok(cluster),
-            Cluster::Elsewhere(_) => bail!("the processes of this cluster can't be seen from here"),
+            Cluster::Remote(_) => bail!("the processes of this cluster can't be seen from here"),
         }
     }
 
@@ -241,7 +241,7 @@ fn temporary_folder(below: &Path) -> anyhow::Result<TempDir> {
         .with_context(|| format!("can't make a folder in {}", below.display()))
 }
 
-impl Drop for Stage {
+impl Drop for Target {
     fn drop(&mut self) {
         for node_id in std::mem::take(&mut self.paused) {
             // This fails only if the process has exited, and then there is nothing to resume.
@@ -281,8 +281,8 @@ mod tests {
         }
     }
 
-    fn args(below: Option<PathBuf>, quipud: Option<PathBuf>) -> StageArgs {
-        StageArgs { repeat: 1, svg: None, below, quipud }
+    fn args(below: Option<PathBuf>, quipud: Option<PathBuf>) -> TargetArgs {
+        TargetArgs { repeat: 1, svg: None, below, quipud }
     }
 
     #[tokio::test]
@@ -293,20 +293,20 @@ mod tests {
         fs::set_permissions(&quipud, fs::Permissions::from_mode(0o755)).unwrap();
         let below = folder.path().join("below");
         let args = args(Some(below.clone()), Some(quipud));
-        let error = Stage::open(&global(&[], None), &args).await.unwrap_err().to_string();
+        let error = Target::open(&global(&[], None), &args).await.unwrap_err().to_string();
         assert!(error.contains("did not start"), "{error}");
         assert_eq!(fs::read_dir(&below).unwrap().count(), 0);
     }
 
     #[tokio::test]
     async fn a_cluster_elsewhere_can_be_measured_and_not_broken() {
-        let stage = Stage::open(&global(&["127.0.0.1:1"], None), &args(None, None)).await.unwrap();
-        assert!(stage.nodes().is_empty());
-        assert!(!stage.is_own());
-        let error = stage.check_breakable("failover").unwrap_err().to_string();
+        let target = Target::open(&global(&["127.0.0.1:1"], None), &args(None, None)).await.unwrap();
+        assert!(target.nodes().is_empty());
+        assert!(!target.is_temporary());
+        let error = target.check_local("failover").unwrap_err().to_string();
         assert!(error.contains("needs a local cluster"), "{error}");
         let below = args(Some("x".into()), None);
-        assert!(Stage::open(&global(&["127.0.0.1:1"], None), &below).await.is_err());
+        assert!(Target::open(&global(&["127.0.0.1:1"], None), &below).await.is_err());
     }
 
     #[tokio::test]
@@ -315,7 +315,7 @@ mod tests {
         let quipud = folder.path().join("quipud");
         fs::write(&quipud, "").unwrap();
         let global = global(&[], Some(folder.path().join("none")));
-        let error = Stage::open(&global, &args(None, Some(quipud))).await.unwrap_err().to_string();
+        let error = Target::open(&global, &args(None, Some(quipud))).await.unwrap_err().to_string();
         assert!(error.starts_with("there is no local cluster in "), "{error}");
     }
 }

@@ -15,7 +15,7 @@ const BLOCK_SECONDS: &str = "60";
 const MARK: &str = "=== next command ===";
 
 /// A working directory with our binaries on `$PATH`. Its cluster is deleted on drop.
-pub(crate) struct Room {
+pub(crate) struct Sandbox {
     folder: tempfile::TempDir,
     /// The first port of the local cluster, in place of the 9400 of the pages.
     pub(crate) base_port: u16,
@@ -23,12 +23,12 @@ pub(crate) struct Room {
     is_used: bool,
 }
 
-impl Room {
+impl Sandbox {
     /// With `release`, the cluster's nodes emulate that older release.
-    pub(crate) fn new(release: Option<&str>) -> Room {
+    pub(crate) fn new(release: Option<&str>) -> Sandbox {
         let folder = tempfile::tempdir().unwrap();
-        let room = Room { base_port: free_ports(), is_used: false, folder };
-        let commands = room.folder.path().join("bin");
+        let sandbox = Sandbox { base_port: free_ports(), is_used: false, folder };
+        let commands = sandbox.folder.path().join("bin");
         fs::create_dir(&commands).unwrap();
         symlink(built("quipud"), commands.join("quipud")).unwrap();
         // This wrapper adds what the pages omit: free ports, and a short demo that runs only once
@@ -42,12 +42,12 @@ impl Room {
              *) exec -a quipu {quipu} \"$@\" ;;\n\
              esac\n",
             quipu = env!("CARGO_BIN_EXE_quipu"),
-            port = room.base_port,
+            port = sandbox.base_port,
         );
         write_program(&commands.join("quipu"), &script);
         let new = format!("#!/bin/sh\nexec '{}' \"$@\"\n", built("quipud").display());
-        write_program(&room.folder.path().join("quipud.new"), &new);
-        room
+        write_program(&sandbox.folder.path().join("quipud.new"), &new);
+        sandbox
     }
 
     /// Runs a script of bash.
@@ -81,13 +81,13 @@ impl Room {
         let printed = String::from_utf8_lossy(&ran.stdout);
         if !ran.status.success() {
             let errors = String::from_utf8_lossy(&ran.stderr);
-            return Err(format!("{}: {}\n{printed}{errors}", block.place, ran.status));
+            return Err(format!("{}: {}\n{printed}{errors}", block.location, ran.status));
         }
         for (step, printed) in steps.iter().zip(printed.split(MARK)) {
             if step.output.as_ref().is_some_and(|shown| !is_shown(shown, printed)) {
                 return Err(format!(
                     "{}: `{}` prints something else than the page shows:\n{printed}",
-                    block.place, step.command
+                    block.location, step.command
                 ));
             }
         }
@@ -105,7 +105,7 @@ impl Room {
     }
 }
 
-impl Drop for Room {
+impl Drop for Sandbox {
     fn drop(&mut self) {
         self.run("quipu cluster down --delete-data");
     }

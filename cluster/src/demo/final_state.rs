@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quipu_client::{Client, FetchOptions, Position};
 use tokio::time::Instant;
 
-use crate::demo::history::{Found, History, ReplicaAnswer};
+use crate::demo::history::{ReadRecord, History, ReplicaHash};
 use crate::demo::{PARTITIONS, TOPIC, content};
 
 /// Time allowed for the restarted node to catch up.
@@ -15,7 +15,7 @@ const CAUGHT_UP_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(50);
 
 /// Reads every partition from start to end with linearizable consistency.
-pub(super) async fn read_all(client: &Client) -> anyhow::Result<Vec<Found>> {
+pub(super) async fn read_all(client: &Client) -> anyhow::Result<Vec<ReadRecord>> {
     let mut found = Vec::new();
     for partition in 0..PARTITIONS {
         let ends = client.list_offsets(TOPIC, partition, Position::Latest).await?;
@@ -34,17 +34,17 @@ pub(super) async fn read_all(client: &Client) -> anyhow::Result<Vec<Found>> {
 pub(super) async fn replicas(
     client: &Client,
     history: &History,
-) -> anyhow::Result<Vec<ReplicaAnswer>> {
+) -> anyhow::Result<Vec<ReplicaHash>> {
     let deadline = Instant::now() + CAUGHT_UP_TIMEOUT;
-    let mut answers = Vec::new();
+    let mut hashes = Vec::new();
     for partition in 0..PARTITIONS {
         let in_partition = history.read.iter().filter(|found| found.partition == partition);
         let Some(end) = in_partition.map(|found| found.offset + 1).max() else { continue };
         for node in &history.nodes {
-            answers.push(replica(client, *node, partition, end, deadline).await);
+            hashes.push(replica(client, *node, partition, end, deadline).await);
         }
     }
-    Ok(answers)
+    Ok(hashes)
 }
 
 async fn replica(
@@ -52,13 +52,13 @@ async fn replica(
     node: u64, partition: u32,
     end: u64,
     deadline: Instant,
-) -> ReplicaAnswer {
+) -> ReplicaHash {
     loop {
-        let asked = client.admin().describe_replica(node, TOPIC, partition, Some(end)).await;
-        let hash = asked.ok().filter(|replica| replica.chain_hash_offset == end);
+        let response = client.admin().describe_replica(node, TOPIC, partition, Some(end)).await;
+        let hash = response.ok().filter(|replica| replica.chain_hash_offset == end);
         let chain_hash = hash.and_then(|replica| replica.chain_hash).unwrap_or_else(Bytes::new);
         if !chain_hash.is_empty() || Instant::now() >= deadline {
-            return ReplicaAnswer { node, partition, offset: end, chain_hash };
+            return ReplicaHash { node, partition, offset: end, chain_hash };
         }
         tokio::time::sleep(POLL).await;
     }

@@ -10,10 +10,10 @@ use quipu_client::{Admin, NodeStatus, PlannedChange, RebalancePlan, Standing};
 use tokio::time::Instant;
 
 /// Interval between progress checks.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Maximum number of Raft groups whose replicas move concurrently.
-const AT_ONCE: usize = 4;
+const CONCURRENT_MOVES_MAX: usize = 4;
 
 /// Waits until `done` holds, the node is removed, or the deadline passes. Returns the last status
 /// and `false` on timeout. `on_progress` gets each intermediate status.
@@ -22,7 +22,7 @@ pub(crate) async fn wait_for_node(
     begun: NodeStatus,
     deadline: Instant,
     done: impl Fn(&NodeStatus) -> bool,
-    tell: impl Fn(&NodeStatus),
+    on_progress: impl Fn(&NodeStatus),
 ) -> (NodeStatus, bool) {
     let node_id = begun.node_id;
     let mut last = begun;
@@ -33,8 +33,8 @@ pub(crate) async fn wait_for_node(
         if Instant::now() >= deadline {
             return (last, false);
         }
-        tell(&last);
-        tokio::time::sleep(LOOK).await;
+        on_progress(&last);
+        tokio::time::sleep(POLL_INTERVAL).await;
         // The node that serves the request may be leaving or starting, so retry after an error.
         let Ok(nodes) = admin.describe_nodes(&[]).await else { continue };
         match nodes.into_iter().find(|node| node.node_id == node_id) {
@@ -46,7 +46,7 @@ pub(crate) async fn wait_for_node(
 
 /// The moves that a rebalance started, and the work that remains.
 #[derive(Debug, Default)]
-pub(crate) struct Evened {
+pub(crate) struct RebalanceResult {
     pub(crate) replicas: u64,
     pub(crate) bytes: u64,
     pub(crate) leaders: u64,
@@ -56,33 +56,33 @@ pub(crate) struct Evened {
 
 /// Moves replicas and leaders until the cluster is balanced or the deadline passes. `on_progress`
 /// gets each plan.
-pub(crate) async fn even_out(
+pub(crate) async fn rebalance(
     admin: &Admin,
     replication: u32,
     deadline: Instant,
-    tell: impl Fn(&RebalancePlan),
-) -> anyhow::Result<Evened> {
-    let mut done = Evened::default();
+    on_progress: impl Fn(&RebalancePlan),
+) -> anyhow::Result<RebalanceResult> {
+    let mut done = RebalanceResult::default();
     loop {
         let plan = admin.plan_rebalance(replication).await?;
         if plan.changes.is_empty() && plan.leaders.is_empty() && plan.under_way == 0 {
             return Ok(done);
         }
         if Instant::now() >= deadline {
-            return Ok(Evened { left: Some(plan), ..done });
+            return Ok(RebalanceResult { left: Some(plan), ..done });
         }
-        tell(&plan);
+        on_progress(&plan);
         step(admin, &plan, &mut done).await;
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Starts the next few changes of a plan. Failed ones reappear in the next plan.
-async fn step(admin: &Admin, plan: &RebalancePlan, done: &mut Evened) {
-    let room = AT_ONCE.saturating_sub(usize::try_from(plan.under_way).unwrap_or(AT_ONCE));
-    let (orders, moves): (Vec<&PlannedChange>, Vec<&PlannedChange>) =
+async fn step(admin: &Admin, plan: &RebalancePlan, done: &mut RebalanceResult) {
+    let free_slots = CONCURRENT_MOVES_MAX.saturating_sub(usize::try_from(plan.under_way).unwrap_or(CONCURRENT_MOVES_MAX));
+    let (reorderings, moves): (Vec<&PlannedChange>, Vec<&PlannedChange>) =
         plan.changes.iter().partition(|change| change.replicas_made == 0);
-    for change in moves.into_iter().take(room).chain(orders) {
+    for change in moves.into_iter().take(free_slots).chain(reorderings) {
         if admin.place_replicas(change).await.is_ok() {
             done.replicas += u64::from(change.replicas_made);
             done.bytes += u64::from(change.replicas_made) * change.bytes;
