@@ -232,7 +232,9 @@ fn value_of_data(
 ) -> Result<(Bytes, Option<&'static str>), EventError> {
     let json = Bytes::copy_from_slice(raw.get().as_bytes());
     let is_string = json.first() == Some(&b'"');
-    let Some(content_type) = content_type.filter(|media_type| is_string && !is_json_type(media_type)) else {
+    let Some(content_type) =
+        content_type.filter(|media_type| is_string && !is_json_type(media_type))
+    else {
         return Ok((json, None));
     };
     let text = text_of("data", raw)?;
@@ -298,7 +300,8 @@ fn is_json_type(content_type: &str) -> bool {
 
 /// Rejects text whose declared charset would misread it, since text is stored as UTF-8.
 fn check_charset(content_type: &str, text: &str) -> Result<(), EventError> {
-    let parameters = content_type.split(';').skip(1).filter_map(|parameter| parameter.split_once('='));
+    let parameters =
+        content_type.split(';').skip(1).filter_map(|parameter| parameter.split_once('='));
     let charset =
         parameters.into_iter().find(|(name, _)| name.trim().eq_ignore_ascii_case("charset"));
     let Some((_, charset)) = charset else { return Ok(()) };

@@ -36,7 +36,9 @@ impl fmt::Display for CommandError {
         match self {
             CommandError::Usage(what) => f.write_str(what),
             CommandError::Interrupted => f.write_str("interrupted"),
-            CommandError::Reported | CommandError::ReportedUnknown => f.write_str("failed, as told above"),
+            CommandError::Reported | CommandError::ReportedUnknown => {
+                f.write_str("failed, as told above")
+            }
         }
     }
 }

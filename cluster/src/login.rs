@@ -25,7 +25,8 @@ pub(crate) async fn options(global: &GlobalArgs) -> anyhow::Result<ConnectOption
     let dir = ClusterDir::new(global.dir.clone().unwrap_or_else(|| DIR_DEFAULT.into()));
     let local = dir.authority().filter(|_| global.nodes.is_empty());
     let has_login = secret.is_some() || login.tls_certificate.is_some();
-    let system_bundle = SYSTEM_CA_BUNDLES.into_iter().find(|path| has_login && Path::new(path).exists());
+    let system_bundle =
+        SYSTEM_CA_BUNDLES.into_iter().find(|path| has_login && Path::new(path).exists());
     let mut options = match (&login.tls_authority, local, system_bundle) {
         (Some(file), ..) => ConnectOptions::default().tls(file),
         (_, Some(local), _) if has_login => ConnectOptions::default().tls(local.file()),
@@ -84,7 +85,10 @@ pub(crate) async fn new_password(file: Option<&Path>) -> anyhow::Result<Secret> 
 
 async fn given(file: Option<&Path>, variable: &str) -> anyhow::Result<Option<Secret>> {
     let Some(file) = file else {
-        return Ok(std::env::var(variable).ok().filter(|value| !value.is_empty()).map(Secret::from));
+        return Ok(std::env::var(variable)
+            .ok()
+            .filter(|value| !value.is_empty())
+            .map(Secret::from));
     };
     let text = text_file::read(file).await?;
     match Vec::from_iter(text.split(['\r', '\n']).filter(|line| !line.trim().is_empty()))[..] {

@@ -7,7 +7,6 @@
 
 mod args;
 mod bench;
-mod reconfigure;
 mod cloudevents;
 mod commands;
 mod deliveries;
@@ -24,6 +23,7 @@ mod local;
 mod login;
 mod output;
 mod position;
+mod reconfigure;
 mod rfc3339;
 mod upgrade;
 

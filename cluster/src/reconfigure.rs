@@ -79,7 +79,8 @@ pub(crate) async fn rebalance(
 
 /// Starts the next few changes of a plan. Failed ones reappear in the next plan.
 async fn step(admin: &Admin, plan: &RebalancePlan, done: &mut RebalanceResult) {
-    let free_slots = CONCURRENT_MOVES_MAX.saturating_sub(usize::try_from(plan.under_way).unwrap_or(CONCURRENT_MOVES_MAX));
+    let free_slots = CONCURRENT_MOVES_MAX
+        .saturating_sub(usize::try_from(plan.under_way).unwrap_or(CONCURRENT_MOVES_MAX));
     let (reorderings, moves): (Vec<&PlannedChange>, Vec<&PlannedChange>) =
         plan.changes.iter().partition(|change| change.replicas_made == 0);
     for change in moves.into_iter().take(free_slots).chain(reorderings) {

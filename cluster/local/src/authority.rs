@@ -99,7 +99,8 @@ fn write(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
     let temporary = path.with_added_extension(std::process::id().to_string());
     let written = || {
         path.parent().map_or(Ok(()), fs::create_dir_all)?;
-        let mut file = fs::File::options().write(true).create_new(true).mode(mode).open(&temporary)?;
+        let mut file =
+            fs::File::options().write(true).create_new(true).mode(mode).open(&temporary)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
         fs::rename(&temporary, path)

@@ -26,7 +26,8 @@ pub async fn admin_with(address: &str, login: ConnectOptions) -> anyhow::Result<
         retry_timeout: REQUEST_TIMEOUT,
         ..ClientConfig::new([address])
     };
-    let client = tokio::time::timeout(REQUEST_TIMEOUT, Client::connect_with(config, login)).await??;
+    let client =
+        tokio::time::timeout(REQUEST_TIMEOUT, Client::connect_with(config, login)).await??;
     Ok(client.admin().at_address(address))
 }
 

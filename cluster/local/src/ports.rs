@@ -11,8 +11,8 @@ use std::ops::Range;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixListener};
 
-use parking_lot::Mutex;
 use anyhow::Context as _;
+use parking_lot::Mutex;
 use tokio::net::TcpSocket;
 
 /// Offset of a node's HTTP port (metrics and health) from its gRPC port in `quipu cluster up`.

@@ -14,7 +14,11 @@ const NAME: &str = "quipud";
 /// If it is not found. The message lists the locations searched.
 pub fn find(named: Option<&Path>, builds: &[&str]) -> anyhow::Result<PathBuf> {
     if let Some(named) = named {
-        return if named.is_file() { Ok(named.to_owned()) } else { bail!("there is no file {}", named.display()) };
+        return if named.is_file() {
+            Ok(named.to_owned())
+        } else {
+            bail!("there is no file {}", named.display())
+        };
     }
     let beside = env::current_exe().ok().and_then(|exe| exe.parent().map(Path::to_owned));
     let named = env::var_os("QUIPUD").map(PathBuf::from);

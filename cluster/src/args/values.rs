@@ -61,7 +61,8 @@ pub(super) fn bytes(text: &str) -> Result<u32, String> {
 
 /// Parses a duration of at least a millisecond: `500ms`, `5s`, `2m`, `1h30m`.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    let time = text.parse::<SignedDuration>().ok().and_then(|signed| Duration::try_from(signed).ok());
+    let time =
+        text.parse::<SignedDuration>().ok().and_then(|signed| Duration::try_from(signed).ok());
     let time = time.filter(|time| *time >= Duration::from_millis(1));
     time.ok_or_else(|| "expected a time, for example 500ms, 5s or 2m".to_owned())
 }

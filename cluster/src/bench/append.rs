@@ -9,8 +9,8 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::chunk::Completion;
-use super::measure_cost;
 use super::load::{Amount, Load, producer_config};
+use super::measure_cost;
 use super::meter::{Meter, Window};
 use super::payload::Payload;
 use super::report::{Report, Run};

@@ -81,7 +81,12 @@ impl Future for Chunk {
             match Pin::new(&mut sent.delivery).poll(context) {
                 Poll::Ready(result) => {
                     let result = result.map(|_| ());
-                    chunk.completed.push(Completion { due: sent.due, at, bytes: sent.bytes, result });
+                    chunk.completed.push(Completion {
+                        due: sent.due,
+                        at,
+                        bytes: sent.bytes,
+                        result,
+                    });
                 }
                 Poll::Pending if chunk.is_ordered => {
                     chunk.waiting.push_front(sent);

@@ -58,7 +58,11 @@ fn measure(folder: &Path, syncs: u32, bytes: u32) -> anyhow::Result<Run> {
 }
 
 /// Syncs after each block. Returns the latencies and the total time in seconds.
-fn write_synced_blocks(file: &mut File, chunk: &[u8], syncs: u32) -> std::io::Result<(Latencies, f64)> {
+fn write_synced_blocks(
+    file: &mut File,
+    chunk: &[u8],
+    syncs: u32,
+) -> std::io::Result<(Latencies, f64)> {
     let mut latencies = Latencies::new();
     let begun = Instant::now();
     for block in chunk.chunks_exact(BLOCK_BYTES).cycle().take(syncs.try_into().unwrap_or(0)) {

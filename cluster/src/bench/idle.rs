@@ -12,7 +12,7 @@ use super::meter::Window;
 use super::report::{Report, Run};
 use super::target::Target;
 use super::topic::BenchTopic;
-use super::{measure_cost, figure};
+use super::{figure, measure_cost};
 use crate::args::{GlobalArgs, IdleBenchArgs};
 use crate::latency::Latencies;
 use crate::output::live::progress;

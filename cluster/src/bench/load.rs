@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use quipu_batch::{BatchBuilder, Record};
 use quipu_client::{Client, Compression, ProduceRecord, Producer, ProducerConfig};
 use tokio::sync::mpsc;
@@ -116,7 +116,8 @@ impl Load {
 /// Fills a topic with `records` records in preparation for a measurement.
 pub(super) async fn fill(
     client: &Client,
-    topic: &str, partitions: u32,
+    topic: &str,
+    partitions: u32,
     payload: &Payload,
     records: u64,
 ) -> anyhow::Result<()> {

@@ -24,8 +24,8 @@ mod plot;
 mod read;
 mod report;
 mod sample;
-mod target;
 mod steady;
+mod target;
 mod topic;
 
 use tokio::time::sleep_until;

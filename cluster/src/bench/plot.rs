@@ -133,7 +133,11 @@ fn nines(part: f64) -> f64 {
 
 fn draw_panel(area: &Area<'_>, panel: &Panel) -> Result<(), Box<dyn std::error::Error>> {
     let points = || panel.lines.iter().flat_map(|line| &line.points);
-    let x = if panel.is_percentiles { 0.0..NINES_MAX } else { 0.0..greatest(points().map(|point| point.0)) };
+    let x = if panel.is_percentiles {
+        0.0..NINES_MAX
+    } else {
+        0.0..greatest(points().map(|point| point.0))
+    };
     let y: Range<f64> = 0.0..greatest(points().map(|point| point.1)) * 1.05;
     let mut chart = ChartBuilder::on(area)
         .caption(&panel.title, (FONT, 20))

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_client::{
     Client, Consumer, ConsumerConfig, FetchOptions, Position, ProducerConfig, ReadLevel, StartAt,
 };
@@ -21,7 +21,7 @@ use super::payload::{Payload, STAMP_BYTES, stamped_due_time};
 use super::report::{Report, Run};
 use super::target::Target;
 use super::topic::BenchTopic;
-use super::{measure_cost, figure};
+use super::{figure, measure_cost};
 use crate::args::{GlobalArgs, LevelArg, PayloadArg, ReadBenchArgs, ReadMode};
 use crate::failure::usage;
 use crate::output::live::progress;
@@ -118,7 +118,8 @@ impl ReadRun<'_> {
             ..ConsumerConfig::default()
         };
         let mut consumer = client.consumer(config)?;
-        let join_readers = (0..partitions).map(|partition| (self.topic.name.clone(), partition, start));
+        let join_readers =
+            (0..partitions).map(|partition| (self.topic.name.clone(), partition, start));
         consumer.assign(join_readers.collect()).await?;
         Ok(consumer)
     }
@@ -154,7 +155,8 @@ impl ReadRun<'_> {
             let consumer = self.consumer(StartAt::Earliest).await?;
             readers.spawn(scan_repeatedly(consumer, count, Arc::clone(&meter)));
         }
-        let (cost, ()) = tokio::try_join!(measure_cost(self.target, window), join_readers(readers))?;
+        let (cost, ()) =
+            tokio::try_join!(measure_cost(self.target, window), join_readers(readers))?;
         let mut run = Run::default();
         let per_s = {
             let mut meter = meter.lock();
@@ -226,7 +228,8 @@ impl ReadRun<'_> {
                 polled.with_context(|| format!("reader {reader}"))
             });
         }
-        let (cost, ()) = tokio::try_join!(measure_cost(self.target, window), join_readers(readers))?;
+        let (cost, ()) =
+            tokio::try_join!(measure_cost(self.target, window), join_readers(readers))?;
         let mut run = Run::default();
         let mut meter = meter.lock();
         let per_s = meter.records as f64 / window.length().as_secs_f64();

@@ -189,7 +189,11 @@ impl Report {
         if self.runs.iter().any(|run| run.any_unknown) {
             return Err(CommandError::ReportedUnknown.into());
         }
-        if self.runs.iter().all(|run| run.failures.is_empty()) { Ok(()) } else { Err(CommandError::Reported.into()) }
+        if self.runs.iter().all(|run| run.failures.is_empty()) {
+            Ok(())
+        } else {
+            Err(CommandError::Reported.into())
+        }
     }
 
     fn figures(&self) -> impl Iterator<Item = (Figure, Option<Spread>)> + '_ {
@@ -217,7 +221,11 @@ impl Report {
     fn to_table(&self) -> String {
         let is_repeated = self.runs.len() > 1;
         let mut columns = vec![Column::Text("figure")];
-        if is_repeated { columns.extend(["median", "min", "max"].map(Column::Number)); } else { columns.push(Column::Number("value")); }
+        if is_repeated {
+            columns.extend(["median", "min", "max"].map(Column::Number));
+        } else {
+            columns.push(Column::Number("value"));
+        }
         let rows = self.figures().map(|(figure, spread)| {
             let shown = |of: fn(&Spread) -> f64| {
                 spread.as_ref().map_or_else(|| NONE.to_owned(), |spread| number(of(spread)))

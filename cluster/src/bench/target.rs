@@ -78,7 +78,8 @@ impl Target {
         let dir = ClusterDir::new(folder.path());
         let layout = Layout::new(&ports::free(NODES)?);
         let cluster = LocalCluster::new(dir, layout, quipud);
-        let mut target = Target::of(Cluster::Local(cluster), ConnectOptions::default(), Some(folder));
+        let mut target =
+            Target::of(Cluster::Local(cluster), ConnectOptions::default(), Some(folder));
         target.start_all().await?;
         Ok(target)
     }
@@ -125,7 +126,8 @@ impl Target {
         let mut most = 0;
         for node in self.nodes() {
             let files = std::fs::read_dir(ClusterDir::new(folder.path()).data_dir(node.node_id))?;
-            let tables = files.flatten().filter(|file| file.path().extension() == Some("sst".as_ref()));
+            let tables =
+                files.flatten().filter(|file| file.path().extension() == Some("sst".as_ref()));
             most = most.max(tables.filter_map(|file| Some(file.metadata().ok()?.len())).sum());
         }
         Ok(most)
@@ -186,7 +188,11 @@ impl Target {
     pub(super) async fn stop(&mut self, node_id: u64) -> anyhow::Result<()> {
         let process = self.process(node_id)?;
         process.signal(Signal::TERM)?;
-        if process.wait_down(STOP_TIMEOUT).await { Ok(()) } else { bail!("node {node_id} does not stop within {} s", STOP_TIMEOUT.as_secs()) }
+        if process.wait_down(STOP_TIMEOUT).await {
+            Ok(())
+        } else {
+            bail!("node {node_id} does not stop within {} s", STOP_TIMEOUT.as_secs())
+        }
     }
 
     /// Starts a new, empty node that joins the cluster.
@@ -300,7 +306,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_cluster_elsewhere_can_be_measured_and_not_broken() {
-        let target = Target::open(&global(&["127.0.0.1:1"], None), &args(None, None)).await.unwrap();
+        let target =
+            Target::open(&global(&["127.0.0.1:1"], None), &args(None, None)).await.unwrap();
         assert!(target.nodes().is_empty());
         assert!(!target.is_temporary());
         let error = target.check_local("failover").unwrap_err().to_string();

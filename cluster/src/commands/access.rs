@@ -91,7 +91,8 @@ pub(super) async fn acl(global: &GlobalArgs, command: AclCommand) -> anyhow::Res
     match command {
         AclCommand::Ls { name } => {
             shown = access.tables().await?.rules;
-            shown.retain(|rule| name.as_ref().is_none_or(|name| [name, "*"].contains(&&*rule.user)));
+            shown
+                .retain(|rule| name.as_ref().is_none_or(|name| [name, "*"].contains(&&*rule.user)));
         }
         AclCommand::Add(args) => {
             shown = rules(&args)?;
@@ -100,7 +101,9 @@ pub(super) async fn acl(global: &GlobalArgs, command: AclCommand) -> anyhow::Res
             // tables.
             let name = &args.name;
             let tables = access.tables().await;
-            if name != "*" && tables.is_ok_and(|tables| tables.users.iter().all(|user| user.name != *name)) {
+            if name != "*"
+                && tables.is_ok_and(|tables| tables.users.iter().all(|user| user.name != *name))
+            {
                 note(&format!("there is no user {name}; the rules apply only once it is added"));
             }
         }
@@ -131,8 +134,14 @@ pub(super) async fn acl(global: &GlobalArgs, command: AclCommand) -> anyhow::Res
         }
     }
     let row = |rule: &Rule| {
-        [if rule.deny { "deny" } else { "allow" }, &rule.user, &rule.operation, &rule.resource, &rule.host]
-            .map(Value::from)
+        [
+            if rule.deny { "deny" } else { "allow" },
+            &rule.user,
+            &rule.operation,
+            &rule.resource,
+            &rule.host,
+        ]
+        .map(Value::from)
     };
     list(global, ["effect", "user", "operation", "resource", "host"], shown.iter().map(row))
 }
@@ -144,7 +153,12 @@ pub(super) async fn quota(global: &GlobalArgs, command: QuotaCommand) -> anyhow:
         QuotaCommand::Ls => {
             let limit = |value: u64| json!((value > 0).then_some(value));
             let row = |quota: &Quota| {
-                [json!(quota.holder), limit(quota.bytes_in), limit(quota.bytes_out), limit(quota.requests)]
+                [
+                    json!(quota.holder),
+                    limit(quota.bytes_in),
+                    limit(quota.bytes_out),
+                    limit(quota.requests),
+                ]
             };
             return list(
                 global,
@@ -192,9 +206,12 @@ fn rules(args: &RuleArgs) -> anyhow::Result<Vec<Rule>> {
         (_, true) => return usage("name a resource, such as topic:orders or group:billing"),
         ("producer", _) => Role::Producer.rules(user, &resources),
         ("consumer", _) => Role::Consumer.rules(user, &resources),
-        (operation, _) => resources.iter().map(|resource| allow(user, operation, resource)).collect(),
+        (operation, _) => {
+            resources.iter().map(|resource| allow(user, operation, resource)).collect()
+        }
     };
-    let host = args.host.map_or_else(|| "*".to_owned(), |address| address.to_canonical().to_string());
+    let host =
+        args.host.map_or_else(|| "*".to_owned(), |address| address.to_canonical().to_string());
     Ok(rules.into_iter().map(|rule| Rule { deny: args.deny, host: host.clone(), ..rule }).collect())
 }
 

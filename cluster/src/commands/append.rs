@@ -17,14 +17,14 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::args::{AppendArgs, CompressionArg, GlobalArgs, InputArg};
 use crate::commands::{connect, is_json, offsets};
-use crate::deliveries::{Deliveries, OffsetSpan, Summary, STALL_REPORT_AFTER, Tally};
+use crate::deliveries::{Deliveries, OffsetSpan, STALL_REPORT_AFTER, Summary, Tally};
 use crate::failure::{self, CommandError, usage};
 use crate::input::{Input, InputError, Parsed, Placement, record_of};
-use crate::interrupts::{Interrupts, FINAL_REQUEST_TIMEOUT};
+use crate::interrupts::{FINAL_REQUEST_TIMEOUT, Interrupts};
 use crate::latency::{Latencies, per_second, seconds};
 use crate::output::live::progress;
 use crate::output::table::{Column, grouped, table};
-use crate::output::{note, print, print_json, print_error};
+use crate::output::{note, print, print_error, print_json};
 
 /// Size of the read buffer for the file or stdin.
 const READ_BYTES: usize = 256 << 10;
@@ -180,7 +180,9 @@ async fn append_all(
         Err(error) => {
             let from_here = match records.consumed {
                 0 => "nothing was appended".to_owned(),
-                consumed => format!("from here on nothing was appended; continue with --skip {consumed}"),
+                consumed => {
+                    format!("from here on nothing was appended; continue with --skip {consumed}")
+                }
             };
             bar.suspend(|| print_error(&format!("{error} ({from_here})")));
             End::Faulty

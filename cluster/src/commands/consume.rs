@@ -19,7 +19,7 @@ use crate::commands::group::partitions_text;
 use crate::commands::printer::{self, Printer};
 use crate::commands::read::MALFORMED_ADVICE;
 use crate::failure::CommandError;
-use crate::interrupts::{Interrupts, FINAL_REQUEST_TIMEOUT};
+use crate::interrupts::{FINAL_REQUEST_TIMEOUT, Interrupts};
 use crate::output::reader::PipeReader;
 use crate::output::{PipeClosedError, note};
 
@@ -53,7 +53,8 @@ pub(super) async fn run(global: &GlobalArgs, args: ConsumeArgs) -> anyhow::Resul
         () = reader.gone() => Err(PipeClosedError.into()),
     };
     let is_read = reader.has_read_all().now_or_never() == Some(Ok(()));
-    let is_after_output = |error: &anyhow::Error| error.is::<CommandError>() || error.is::<GroupConsumeError>();
+    let is_after_output =
+        |error: &anyhow::Error| error.is::<CommandError>() || error.is::<GroupConsumeError>();
     let is_printed = ended.as_ref().map_or_else(is_after_output, |()| true) && is_read;
     if !is_printed {
         // The last records may not have been read, so leave without committing them.

@@ -32,8 +32,9 @@ pub(super) async fn run(global: &GlobalArgs, command: ContextCommand) -> anyhow:
         }
         ContextCommand::Ls => {
             let files = fs::read_dir(folder()?).into_iter().flatten().flatten();
-            let names = files
-                .filter_map(|entry| Some(entry.file_name().to_str()?.strip_suffix(".json")?.to_owned()));
+            let names = files.filter_map(|entry| {
+                Some(entry.file_name().to_str()?.strip_suffix(".json")?.to_owned())
+            });
             let mut rows = Vec::new();
             for name in std::collections::BTreeSet::from_iter(names) {
                 let Stored { nodes, login } = load(&name).await?;
@@ -59,7 +60,8 @@ pub(super) async fn apply(global: &mut GlobalArgs) -> anyhow::Result<()> {
     if own.user.is_none() && own.token_file.is_none() && own.tls_certificate.is_none() {
         *own = login;
     }
-    own.tls_authority = tls_authority; global.nodes = nodes;
+    own.tls_authority = tls_authority;
+    global.nodes = nodes;
     Ok(())
 }
 

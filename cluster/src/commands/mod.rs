@@ -73,7 +73,9 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<()> {
 }
 
 /// Runs a command, but stops it when stdout's reader closes the pipe, even if it prints nothing.
-async fn until_pipe_closed(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+async fn until_pipe_closed(
+    command: impl Future<Output = anyhow::Result<()>>,
+) -> anyhow::Result<()> {
     let reader = PipeReader::of_stdout();
     tokio::select! {
         biased;
@@ -96,7 +98,9 @@ async fn connect(global: &GlobalArgs) -> anyhow::Result<Client> {
         return Ok(connected?);
     }
     if let Err(ConnectError::Unreachable { tried }) = &connected {
-        if let Some((_, error)) = tried.iter().find(|(_, error)| error.is(ErrorCode::Unauthenticated)) {
+        if let Some((_, error)) =
+            tried.iter().find(|(_, error)| error.is(ErrorCode::Unauthenticated))
+        {
             return Err(error.clone().into());
         }
         if tried.iter().any(|(_, error)| error.message.contains("certificate")) {

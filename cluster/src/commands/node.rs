@@ -7,12 +7,12 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::args::{GlobalArgs, NodeCommand, WaitArgs};
-use crate::reconfigure::wait_for_node;
 use crate::commands::{connect, is_json};
 use crate::failure::CommandError;
 use crate::output::live::progress;
 use crate::output::table::{Column, NONE, bytes, grouped, table};
 use crate::output::{print, print_json, print_line};
+use crate::reconfigure::wait_for_node;
 
 /// The output of `quipu node add`.
 const HOW_TO_ADD: &str = "Start the new node with the address of any other node:\n\n  \

@@ -93,8 +93,9 @@ mod tests {
 
     #[test]
     fn a_replica_s_bounds_place_everything_but_times() {
-        let at =
-            |position| known("t", 0, position, (65, 95)).map(|found| found.map(|offsets| offsets.offset));
+        let at = |position| {
+            known("t", 0, position, (65, 95)).map(|found| found.map(|offsets| offsets.offset))
+        };
         let placed = [
             (Position::Earliest, 65),
             (Position::Latest, 95),

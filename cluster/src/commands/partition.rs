@@ -94,7 +94,12 @@ async fn describe(global: &GlobalArgs, topic: &str, partition: u32) -> anyhow::R
 }
 
 /// Queries each node twice: for its high watermark, then for its chain hash at the lowest of those.
-async fn query_replicas(admin: &Admin, topic: &str, partition: u32, nodes: &[u64]) -> ReplicaStates {
+async fn query_replicas(
+    admin: &Admin,
+    topic: &str,
+    partition: u32,
+    nodes: &[u64],
+) -> ReplicaStates {
     let query_all = |at_offset| async move {
         let requests = nodes.iter().map(|node| async move {
             (*node, admin.describe_replica(*node, topic, partition, at_offset).await)

@@ -86,7 +86,9 @@ impl Printer {
         self.out.clear();
         match written {
             Ok(()) => Ok(()),
-            Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Err(PipeClosedError.into()),
+            Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => {
+                Err(PipeClosedError.into())
+            }
             Err(error) => Err(error).context("can't write to stdout"),
         }
     }

@@ -297,8 +297,8 @@ impl Reader {
     /// and otherwise fails.
     async fn skip_malformed_batch(&self, offset: u64, error: ReadError) -> anyhow::Result<u64> {
         let topic = &self.topic;
-let partition = self.partition;
-let options = self.options.clone();
+        let partition = self.partition;
+        let options = self.options.clone();
         let end = self.client.malformed_batch_end(topic, partition, offset, options).await?;
         let Some(end) = end else { bail!("{topic}/{partition}: {error}") };
         if !self.skip_malformed {

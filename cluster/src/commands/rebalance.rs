@@ -7,12 +7,12 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::args::{ApplyArgs, GlobalArgs, RebalanceCommand};
-use crate::reconfigure::{RebalanceResult, rebalance};
 use crate::commands::{connect, is_json};
 use crate::failure::CommandError;
 use crate::output::live::progress;
 use crate::output::table::{Column, bytes, table};
 use crate::output::{print, print_json, print_line};
+use crate::reconfigure::{RebalanceResult, rebalance};
 
 pub(super) async fn run(global: &GlobalArgs, command: RebalanceCommand) -> anyhow::Result<()> {
     let admin = connect(global).await?.admin();

@@ -62,7 +62,8 @@ pub(super) async fn diff(global: &GlobalArgs, args: SpanArgs) -> anyhow::Result<
         // The field's last change may be to an enclosing object, to the field, or to a nested
         // field.
         let around = (0..path.len()).filter_map(|depth| last_changes.get(&path[..depth]));
-        let within = last_changes.range(path.clone()..).take_while(|entry| entry.0.starts_with(path));
+        let within =
+            last_changes.range(path.clone()..).take_while(|entry| entry.0.starts_with(path));
         let last = around.chain(within.map(|entry| entry.1)).max_by_key(|(version, _)| *version);
         let (version, event) = last.context("a field has changed without an event")?;
         if is_json(global) {

@@ -59,20 +59,29 @@ async fn print_more(global: &GlobalArgs, trace: &mut Trace) -> anyhow::Result<()
     }
     TraceTree::of(&trace.records()[known..]).events().try_for_each(|event| {
         let cause = cell(event.causationid.as_ref());
-        if is_json(global) { print_json(event) } else { print_line(&format!("+ {}  caused by {cause}", cells(event).join("  "))) }
+        if is_json(global) {
+            print_json(event)
+        } else {
+            print_line(&format!("+ {}  caused by {cause}", cells(event).join("  ")))
+        }
     })
 }
 
 async fn events(global: &GlobalArgs, args: &SearchArgs) -> anyhow::Result<Events> {
     let client = connect(global).await?;
-    let events = if args.topics.is_empty() { client.events().await? } else { client.events_in(&args.topics).await? };
+    let events = if args.topics.is_empty() {
+        client.events().await?
+    } else {
+        client.events_in(&args.topics).await?
+    };
     let advice = "use `quipu topic set TOPIC events=indexed`";
     ensure!(!events.partitions().is_empty(), "no topic indexes its events; {advice}");
     Ok(events)
 }
 
 fn not_found(events: &Events, args: &SearchArgs) -> anyhow::Error {
-    let mut topics = Vec::from_iter(events.partitions().iter().map(|partition| partition.topic.as_str()));
+    let mut topics =
+        Vec::from_iter(events.partitions().iter().map(|partition| partition.topic.as_str()));
     topics.dedup();
     anyhow!("there is no event {:?} in {}", args.id, topics.join(", "))
 }

@@ -36,7 +36,8 @@ pub(super) fn spans(lines: impl IntoIterator<Item = u64>) -> String {
     let mut text = if is_one { "line" } else { "lines" }.to_owned();
     for (index, (first, last)) in spans.iter().enumerate() {
         text.push_str(if index == 0 { " " } else { ", " });
-        let _ = if first == last { write!(text, "{first}") } else { write!(text, "{first} to {last}") };
+        let _ =
+            if first == last { write!(text, "{first}") } else { write!(text, "{first} to {last}") };
     }
     text
 }

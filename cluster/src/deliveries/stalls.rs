@@ -55,7 +55,8 @@ impl StallReporter {
         self.report_at = self.since + STALL_REPORT_AFTER;
         self.pause = REPORT_AGAIN_AFTER;
         self.diagnosis = None;
-        std::mem::take(&mut self.is_reported).then(|| format!("continuing after {}", text_of(waited)))
+        std::mem::take(&mut self.is_reported)
+            .then(|| format!("continuing after {}", text_of(waited)))
     }
 
     /// Returns a stall message if one is due. `lines` describes the pending input lines.

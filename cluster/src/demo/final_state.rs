@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quipu_client::{Client, FetchOptions, Position};
 use tokio::time::Instant;
 
-use crate::demo::history::{ReadRecord, History, ReplicaHash};
+use crate::demo::history::{History, ReadRecord, ReplicaHash};
 use crate::demo::{PARTITIONS, TOPIC, content};
 
 /// Time allowed for the restarted node to catch up.
@@ -49,7 +49,8 @@ pub(super) async fn replicas(
 
 async fn replica(
     client: &Client,
-    node: u64, partition: u32,
+    node: u64,
+    partition: u32,
     end: u64,
     deadline: Instant,
 ) -> ReplicaHash {

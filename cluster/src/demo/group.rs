@@ -8,8 +8,8 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
 use anyhow::Context as _;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::sync::Notify;
@@ -79,7 +79,8 @@ impl DemoGroup {
     /// printed a record.
     pub(super) async fn kill_one(
         &mut self,
-        started: Instant, duration: Duration,
+        started: Instant,
+        duration: Duration,
         progress: &Progress,
     ) -> anyhow::Result<()> {
         sleep_until(started + duration * KILL_AT / 100).await;
@@ -93,7 +94,8 @@ impl DemoGroup {
         child.kill().await.context("can't kill a consumer")?;
         self.killed = Some(number);
         let partitions = self.partitions_of(number);
-        progress.log(&format!("killed consumer {number} (SIGKILL), which was reading {partitions}"));
+        progress
+            .log(&format!("killed consumer {number} (SIGKILL), which was reading {partitions}"));
         Ok(())
     }
 
@@ -104,7 +106,8 @@ impl DemoGroup {
             if reads.len() < count {
                 return false;
             }
-            let seen: BTreeSet<_> = reads.iter().map(|read| (read.partition, read.offset)).collect();
+            let seen: BTreeSet<_> =
+                reads.iter().map(|read| (read.partition, read.offset)).collect();
             let wanted = ends.iter().flat_map(|(at, end)| (0..*end).map(|offset| (*at, offset)));
             wanted.into_iter().all(|position| seen.contains(&position))
         };
@@ -123,8 +126,11 @@ impl DemoGroup {
         let reads = self.printed.reads();
         let last: BTreeMap<u32, usize> =
             reads.iter().map(|read| (read.partition, read.member)).collect();
-        let had: Vec<String> =
-            last.iter().filter(|entry| *entry.1 == member).map(|entry| entry.0.to_string()).collect();
+        let had: Vec<String> = last
+            .iter()
+            .filter(|entry| *entry.1 == member)
+            .map(|entry| entry.0.to_string())
+            .collect();
         if had.is_empty() {
             "no partition".to_owned()
         } else {

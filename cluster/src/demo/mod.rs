@@ -8,9 +8,9 @@
 //! - `final_state`: a fresh read and the replicas' hashes after the run;
 //! - `history` and `verdict`: the observations, and their checker.
 
-mod final_state;
 mod content;
 mod events;
+mod final_state;
 mod group;
 mod history;
 mod nodes;

@@ -2,12 +2,12 @@
 //! the verdict never uses these counts.
 
 use std::io::{IsTerminal as _, stderr};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
 use indicatif::ProgressBar;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::latency::Latencies;

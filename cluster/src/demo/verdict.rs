@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
-use crate::demo::history::{Content, ReadRecord, History, Outcome};
+use crate::demo::history::{Content, History, Outcome, ReadRecord};
 
 /// What is wrong with a history.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -121,7 +121,10 @@ pub(crate) fn check(history: &History) -> Verdict {
 }
 
 /// Indexes the records by position. A position that was read twice is a violation.
-fn by_position<'a>(found: &'a [ReadRecord], violations: &mut Vec<Violation>) -> BTreeMap<Position, &'a Content> {
+fn by_position<'a>(
+    found: &'a [ReadRecord],
+    violations: &mut Vec<Violation>,
+) -> BTreeMap<Position, &'a Content> {
     let mut by_position = BTreeMap::new();
     for record in found {
         let position = (record.partition, record.offset);
@@ -279,7 +282,8 @@ fn check_group(
     violations: &mut Vec<Violation>,
 ) {
     let reads = &history.group.reads;
-    let consumed: BTreeSet<Position> = reads.iter().map(|read| (read.partition, read.offset)).collect();
+    let consumed: BTreeSet<Position> =
+        reads.iter().map(|read| (read.partition, read.offset)).collect();
     for position in read.keys().filter(|position| !consumed.contains(*position)) {
         violations.push(Violation::Missing(format!("nobody got {}", at(*position))));
     }
@@ -306,7 +310,9 @@ fn check_replicas(
         let mut hashes = BTreeSet::new();
         for node in &history.nodes {
             let replica_hash = history.replicas.iter().find(|replica_hash| {
-                replica_hash.node == *node && replica_hash.partition == partition && replica_hash.offset == end
+                replica_hash.node == *node
+                    && replica_hash.partition == partition
+                    && replica_hash.offset == end
             });
             match replica_hash.filter(|replica_hash| !replica_hash.chain_hash.is_empty()) {
                 Some(replica_hash) => {

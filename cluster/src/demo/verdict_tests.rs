@@ -46,7 +46,8 @@ fn good() -> History {
         ("d", "z", (1, 0)),
         ("e", "z", (1, 1)),
     ];
-    let found: Vec<ReadRecord> = records.iter().map(|(id, key, position)| found(id, key, *position)).collect();
+    let found: Vec<ReadRecord> =
+        records.iter().map(|(id, key, position)| found(id, key, *position)).collect();
     History {
         sent: vec![
             sent("a", "x", (0, 0), 3, 500),
@@ -63,7 +64,9 @@ fn good() -> History {
         read: found,
         kill: Some(Kill { node: 1, at: Duration::from_millis(1_000), led: vec![(0, 3), (1, 5)] }),
         nodes: vec![1, 2, 3],
-        replicas: (1..=3).flat_map(|node| [replica_hash(node, 0, 3), replica_hash(node, 1, 2)]).collect(),
+        replicas: (1..=3)
+            .flat_map(|node| [replica_hash(node, 0, 3), replica_hash(node, 1, 2)])
+            .collect(),
     }
 }
 
@@ -229,7 +232,8 @@ fn a_record_that_was_consumed_and_then_vanished_is_lost() {
     let text = violations(|history| {
         history.sent.pop();
         history.read.pop();
-        history.replicas = (1..=3).flat_map(|n| [replica_hash(n, 0, 3), replica_hash(n, 1, 1)]).collect();
+        history.replicas =
+            (1..=3).flat_map(|n| [replica_hash(n, 0, 3), replica_hash(n, 1, 1)]).collect();
     });
     assert!(text.contains("lost: e was consumed at 1:1 and is not there"), "{text}");
 }
@@ -267,7 +271,8 @@ fn an_answer_of_the_dead_leader_is_no_failover() {
         history.sent.retain(|sent| !["c", "e"].contains(&sent.content.id.as_str()));
         remove(history, "c");
         remove(history, "e");
-        history.replicas = (1..=3).flat_map(|n| [replica_hash(n, 0, 2), replica_hash(n, 1, 1)]).collect();
+        history.replicas =
+            (1..=3).flat_map(|n| [replica_hash(n, 0, 2), replica_hash(n, 1, 1)]).collect();
     });
     let expected = "no failover: nothing was acknowledged by whoever took over from node 1\n";
     assert_eq!(text, expected);
@@ -278,7 +283,8 @@ fn a_led_partition_that_got_no_more_records_has_no_time_of_its_own() {
     let mut history = good();
     history.sent.pop();
     remove(&mut history, "e");
-    history.replicas = (1..=3).flat_map(|n| [replica_hash(n, 0, 3), replica_hash(n, 1, 1)]).collect();
+    history.replicas =
+        (1..=3).flat_map(|n| [replica_hash(n, 0, 3), replica_hash(n, 1, 1)]).collect();
     let verdict = check(&history);
     assert_eq!(verdict.failover, Some(Duration::from_millis(300)));
     assert!(verdict.is_good());

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use anyhow::Context as _;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use quipu_client::{
     Client, Compression, ConsumeError, Consumer, ConsumerConfig, Delivery, Position, ProduceRecord,
     Producer, ProducerConfig, StartAt,
@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::demo::events::Event;
 use crate::demo::group::DemoGroup;
-use crate::demo::history::{ReadRecord, History, Kill, Outcome, Sent};
+use crate::demo::history::{History, Kill, Outcome, ReadRecord, Sent};
 use crate::demo::nodes::DemoNodes;
 use crate::demo::progress::Progress;
 use crate::demo::schedule::Schedule;
@@ -96,7 +96,8 @@ impl Workload {
 
         let (chosen, victim) = oneshot::channel();
         let send = self.send_all(&schedule, started, queue, chosen, &trigger);
-        let killing_node = kill_and_restart_node(nodes, &schedule, started, victim, &trigger, &self.progress);
+        let killing_node =
+            kill_and_restart_node(nodes, &schedule, started, victim, &trigger, &self.progress);
         let killing_member = group.kill_one(started, self.duration, &self.progress);
         let ((), kill, ()) = tokio::try_join!(send, killing_node, killing_member)?;
         let outcomes = collecting.await.context("collecting panicked")?;
@@ -137,7 +138,8 @@ impl Workload {
         schedule: &Schedule,
         started: Instant,
         queue: mpsc::Sender<InFlight>,
-        chosen: oneshot::Sender<Victim>, trigger: &Trigger,
+        chosen: oneshot::Sender<Victim>,
+        trigger: &Trigger,
     ) -> anyhow::Result<()> {
         let producer: Producer = self.client.producer(ProducerConfig {
             batch_bytes: BATCH_BYTES,
@@ -190,7 +192,8 @@ async fn kill_and_restart_node(
     nodes: &mut DemoNodes,
     schedule: &Schedule,
     started: Instant,
-    victim: oneshot::Receiver<Victim>, trigger: &Trigger,
+    victim: oneshot::Receiver<Victim>,
+    trigger: &Trigger,
     progress: &Progress,
 ) -> anyhow::Result<Kill> {
     let Victim { node, led } = victim.await.context("no node was chosen")?;

@@ -249,7 +249,10 @@ mod tests {
 
     async fn texts(input: &str) -> Vec<String> {
         let read = values(input.as_bytes()).await;
-        read.unwrap_or_else(|error| panic!("{input}: {error}")).into_iter().map(|item| item.1).collect()
+        read.unwrap_or_else(|error| panic!("{input}: {error}"))
+            .into_iter()
+            .map(|item| item.1)
+            .collect()
     }
 
     async fn error_of(input: &str) -> String {

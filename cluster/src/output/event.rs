@@ -23,7 +23,8 @@ pub(crate) struct EventSummary {
 
 impl EventSummary {
     pub(crate) fn of(record: &ConsumedRecord) -> EventSummary {
-        let text = |bytes: Option<&[u8]>| bytes.map(|bytes| String::from_utf8_lossy(bytes).into_owned());
+        let text =
+            |bytes: Option<&[u8]>| bytes.map(|bytes| String::from_utf8_lossy(bytes).into_owned());
         let envelope = record.envelope();
         let time = Timestamp::from_millisecond(record.timestamp_ms);
         EventSummary {
@@ -47,7 +48,6 @@ impl EventSummary {
 
 /// Escapes control characters, so that text from a producer can't move the cursor or start a line.
 pub(crate) fn cell(text: Option<&String>) -> String {
-    let shown =
-        |c: char| if c.is_control() { c.escape_default().collect() } else { c.to_string() };
+    let shown = |c: char| if c.is_control() { c.escape_default().collect() } else { c.to_string() };
     text.map_or_else(|| "-".to_owned(), |text| text.chars().map(shown).collect())
 }

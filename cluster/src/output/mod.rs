@@ -7,9 +7,9 @@ pub(crate) mod event;
 pub(crate) mod live;
 pub(crate) mod reader;
 pub(crate) mod record;
-pub(crate) mod trace_tree;
 pub(crate) mod table;
 pub(crate) mod template;
+pub(crate) mod trace_tree;
 
 use std::fmt;
 use std::io::{self, ErrorKind, Write as _};

@@ -25,7 +25,9 @@ struct Row {
 impl TraceTree {
     pub(crate) fn of(records: &[ConsumedRecord]) -> TraceTree {
         let mut records = Vec::from_iter(records);
-        records.sort_by_key(|record| (record.timestamp_ms, &record.topic, record.partition, record.offset));
+        records.sort_by_key(|record| {
+            (record.timestamp_ms, &record.topic, record.partition, record.offset)
+        });
         let ids = records.iter().enumerate().rev();
         let ids: BTreeMap<_, _> =
             ids.filter_map(|(at, record)| Some((record.envelope().id?, at))).collect();
@@ -84,7 +86,13 @@ impl TraceTree {
     }
 
     pub(crate) fn mermaid(&self, id: &str) -> String {
-        let plain = |c: char| if c.is_alphanumeric() || " ./-".contains(c) { c.to_string() } else { format!("#{};", u32::from(c)) };
+        let plain = |c: char| {
+            if c.is_alphanumeric() || " ./-".contains(c) {
+                c.to_string()
+            } else {
+                format!("#{};", u32::from(c))
+            }
+        };
         let mut text = "flowchart TD\n".to_owned();
         for (at, Row { event, cause, .. }) in self.0.iter().enumerate() {
             let label = cells(event).into_iter().map(|text| text.chars().map(plain).collect());

@@ -87,7 +87,9 @@ mod tests {
         let script_text = r#"echo '{"version":"0.3.0","level_min":2,"level_max":3,"levels":[]}'"#;
         let binary = Binary::query(&script(folder.path(), script_text)).await.unwrap();
         assert_eq!(binary.version, "0.3.0");
-        assert!(!binary.supports(1) && binary.supports(2) && binary.supports(3) && !binary.supports(4));
+        assert!(
+            !binary.supports(1) && binary.supports(2) && binary.supports(3) && !binary.supports(4)
+        );
     }
 
     #[tokio::test]

@@ -9,8 +9,8 @@ use rustix::process::Signal;
 use tokio::time::Instant;
 
 use super::binary::Binary;
-use super::snapshot::ClusterSnapshot;
 use super::progress::{NodeStep, Progress};
+use super::snapshot::ClusterSnapshot;
 use crate::failure;
 use crate::local::layout::ClusterDir;
 use crate::local::ports;
@@ -200,7 +200,11 @@ async fn stop(process: &ProcessId) -> anyhow::Result<()> {
     if process.state() == ProcessState::Paused {
         process.signal(Signal::CONT)?;
     }
-    if process.wait_down(STOP_TIMEOUT).await { Ok(()) } else { bail!("it has not stopped after {} s", STOP_TIMEOUT.as_secs()) }
+    if process.wait_down(STOP_TIMEOUT).await {
+        Ok(())
+    } else {
+        bail!("it has not stopped after {} s", STOP_TIMEOUT.as_secs())
+    }
 }
 
 async fn run_command(
@@ -213,7 +217,11 @@ async fn run_command(
     let mut command = tokio::process::Command::new("sh");
     command.args(["-c", &text]).stdin(Stdio::null());
     let status = command.status().await.with_context(|| format!("can't run {text:?}"))?;
-    if status.success() { Ok(()) } else { bail!("{text:?} ({:?}) ended with {status}", progress.direction) }
+    if status.success() {
+        Ok(())
+    } else {
+        bail!("{text:?} ({:?}) ended with {status}", progress.direction)
+    }
 }
 
 /// Substitutes `{host}`, `{node}`, `{address}`, `{binary}` and `{version}`.
@@ -238,7 +246,8 @@ mod tests {
         let step = NodeStep { node_id: 2, address, state: NodeState::Old };
         let path = "/opt/new/quipud".into();
         let goal = Binary { path, version: "0.2.0".to_owned(), level_min: 1, level_max: 2 };
-        let expand_template = expand_template("ssh {host} 'upgrade {node} {binary} {version}'", &step, &goal);
+        let expand_template =
+            expand_template("ssh {host} 'upgrade {node} {binary} {version}'", &step, &goal);
         assert_eq!(expand_template, "ssh node-2.example 'upgrade 2 /opt/new/quipud 0.2.0'");
     }
 }

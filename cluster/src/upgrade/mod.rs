@@ -11,6 +11,6 @@
 
 pub(crate) mod binary;
 pub(crate) mod drive;
-pub(crate) mod snapshot;
 pub(crate) mod precheck;
 pub(crate) mod progress;
+pub(crate) mod snapshot;

@@ -83,7 +83,8 @@ impl ClusterReport {
     pub(crate) fn not_settled(&self) -> Vec<String> {
         let mut reasons = Vec::new();
         self.check_nodes(None, &mut reasons);
-        let behind = self.led().filter(|group| group.voters.iter().any(|voter| !is_caught_up(voter)));
+        let behind =
+            self.led().filter(|group| group.voters.iter().any(|voter| !is_caught_up(voter)));
         let behind: Vec<String> = behind.map(|group| group.name.clone()).collect();
         if let Some(behind) = abbreviated_list(&behind, behind.len()) {
             reasons.push(format!("a replica is behind in {behind}"));
@@ -135,7 +136,8 @@ fn is_caught_up(voter: &quipu_client::VoterLag) -> bool {
 }
 
 fn keeps_majority(group: &LedGroup, without: u64) -> bool {
-    let caught_up = group.voters.iter().filter(|voter| voter.node_id != without && is_caught_up(voter));
+    let caught_up =
+        group.voters.iter().filter(|voter| voter.node_id != without && is_caught_up(voter));
     caught_up.count() > group.voters.len() / 2
 }
 

@@ -28,7 +28,10 @@ pub(crate) struct ClusterSnapshot {
 
 impl ClusterSnapshot {
     /// Discovers the members through the bootstrap addresses `nodes`, then queries each directly.
-    pub(crate) async fn take(nodes: &[String], login: &ConnectOptions) -> anyhow::Result<ClusterSnapshot> {
+    pub(crate) async fn take(
+        nodes: &[String],
+        login: &ConnectOptions,
+    ) -> anyhow::Result<ClusterSnapshot> {
         let config = ClientConfig {
             connect_timeout: CONNECT_TIMEOUT,
             request_timeout: CONNECT_TIMEOUT,
@@ -43,8 +46,9 @@ impl ClusterSnapshot {
         let health = admin.health().await?;
         let addresses: BTreeMap<u64, String> =
             cluster.nodes.iter().map(|node| (node.node_id, node.address.clone())).collect();
-        let requests =
-            addresses.iter().map(|(node_id, address)| async { (*node_id, query(address, login).await) });
+        let requests = addresses
+            .iter()
+            .map(|(node_id, address)| async { (*node_id, query(address, login).await) });
         let responses = futures::future::join_all(requests).await;
         let mut nodes = BTreeMap::new();
         let mut legacy_nodes = Vec::new();
@@ -61,16 +65,23 @@ impl ClusterSnapshot {
             };
             nodes.insert(node_id, report);
         }
-        let (groups, statuses) = if legacy_nodes.is_empty() { (health.groups, admin.describe_nodes(&[]).await?) } else { 
-                reconstruct_reports(&admin, &legacy_nodes, &mut nodes).await?;
-                let led: usize = nodes.values().flatten().map(|report| report.led.len()).sum();
-                let led = u32::try_from(led).unwrap_or(u32::MAX);
-                (led.saturating_add(health.leaderless_groups), Vec::new())
-             };
+        let (groups, statuses) = if legacy_nodes.is_empty() {
+            (health.groups, admin.describe_nodes(&[]).await?)
+        } else {
+            reconstruct_reports(&admin, &legacy_nodes, &mut nodes).await?;
+            let led: usize = nodes.values().flatten().map(|report| report.led.len()).sum();
+            let led = u32::try_from(led).unwrap_or(u32::MAX);
+            (led.saturating_add(health.leaderless_groups), Vec::new())
+        };
         let statuses = statuses.into_iter().map(|node| (node.node_id, node)).collect();
         let features = features(&cluster.nodes, login).await?;
         let reports = ClusterReport { nodes, groups, statuses };
-        Ok(ClusterSnapshot { reports, features, addresses, metadata_leader: cluster.metadata_leader })
+        Ok(ClusterSnapshot {
+            reports,
+            features,
+            addresses,
+            metadata_leader: cluster.metadata_leader,
+        })
     }
 }
 
@@ -88,7 +99,11 @@ async fn features(
             Err(error) => has_legacy_node |= error.code() == Code::Server(ErrorCode::NotSupported),
         }
     }
-    if has_legacy_node { Ok(Features { level: 1, level_common: Some(1), nodes: Vec::new() }) } else { bail!("no node answers with the finalized feature level") }
+    if has_legacy_node {
+        Ok(Features { level: 1, level_common: Some(1), nodes: Vec::new() })
+    } else {
+        bail!("no node answers with the finalized feature level")
+    }
 }
 
 /// The result of requesting a node report.
@@ -100,7 +115,9 @@ enum ReportResponse {
 }
 
 async fn query(address: &str, login: &ConnectOptions) -> ReportResponse {
-    let Ok(admin) = admin_with(address, login.clone()).await else { return ReportResponse::NoResponse };
+    let Ok(admin) = admin_with(address, login.clone()).await else {
+        return ReportResponse::NoResponse;
+    };
     match admin.inspect().await {
         Ok(report) => ReportResponse::Report(report),
         Err(error) if error.code() == Code::Server(ErrorCode::NotSupported) => {
@@ -133,7 +150,8 @@ async fn reconstruct_reports(
     for topic in admin.list_topics().await? {
         let described = admin.describe_topic(&topic.name).await?;
         for partition in described.partitions {
-            let Some(leader) = partition.leader.filter(|leader| legacy_nodes.contains(leader)) else {
+            let Some(leader) = partition.leader.filter(|leader| legacy_nodes.contains(leader))
+            else {
                 continue;
             };
             let number = partition.partition;

@@ -132,7 +132,10 @@ async fn create(
 async fn wait_until_indexed(client: &Client, topic: &str) -> anyhow::Result<Events> {
     let events = client.events_in(&[topic]).await?;
     let nodes = client.admin().describe_cluster().await?.nodes;
-    let replicas = events.partitions().iter().flat_map(|partition| nodes.iter().map(move |node| (partition, node)));
+    let replicas = events
+        .partitions()
+        .iter()
+        .flat_map(|partition| nodes.iter().map(move |node| (partition, node)));
     let waits = replicas.map(async |(partition, node)| {
         let node = Some(node.node_id);
         let max_wait = Duration::from_secs(10);

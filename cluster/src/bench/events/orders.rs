@@ -68,7 +68,9 @@ impl Orders {
         ]);
         if number < traces * TRACE_EVENTS {
             headers.push(Header::new(names::CORRELATION, id(!(number % traces))));
-            headers.extend(number.checked_sub(traces).map(|cause| Header::new(names::CAUSE, id(cause))));
+            headers.extend(
+                number.checked_sub(traces).map(|cause| Header::new(names::CAUSE, id(cause))),
+            );
         }
         headers
     }

@@ -49,7 +49,9 @@ pub(super) async fn measure(client: &Client, count: u64, run: &mut Run) -> anyho
 async fn scan(client: &Client, end: u64, site: FilterSite<'_>) -> anyhow::Result<u64> {
     let is_wanted = |record: &&ConsumedRecord| {
         let FilterSite::Client(filter) = site else { return true };
-        filter.judge(&Event { partition: 0, record: record.view() }).is_ok_and(|verdict| verdict.is_wanted)
+        filter
+            .judge(&Event { partition: 0, record: record.view() })
+            .is_ok_and(|verdict| verdict.is_wanted)
     };
     let mut offset = 0;
     let mut wanted = 0;
@@ -57,8 +59,12 @@ async fn scan(client: &Client, end: u64, site: FilterSite<'_>) -> anyhow::Result
         let options =
             FetchOptions { level: quipu_client::ReadLevel::Committed, ..Default::default() };
         let fetched = match site {
-            FilterSite::Node(filter) => client.fetch_where((TOPIC, 0), offset, filter.text(), options).await?,
-            FilterSite::Unfiltered | FilterSite::Client(_) => client.fetch(TOPIC, 0, offset, options).await?,
+            FilterSite::Node(filter) => {
+                client.fetch_where((TOPIC, 0), offset, filter.text(), options).await?
+            }
+            FilterSite::Unfiltered | FilterSite::Client(_) => {
+                client.fetch(TOPIC, 0, offset, options).await?
+            }
         };
         wanted += fetched.records.iter().filter(is_wanted).count() as u64;
         offset = fetched.next_offset;

@@ -10,8 +10,8 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::args::GroupsBenchArgs;
-use crate::bench::measure_cost;
 use crate::bench::figure;
+use crate::bench::measure_cost;
 use crate::bench::meter::Window;
 use crate::bench::report::Run;
 use crate::bench::target::Target;

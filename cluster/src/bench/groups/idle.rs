@@ -8,8 +8,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::args::GroupsBenchArgs;
-use crate::bench::measure_cost;
 use crate::bench::figure;
+use crate::bench::measure_cost;
 use crate::bench::meter::Window;
 use crate::bench::report::Run;
 use crate::bench::target::Target;

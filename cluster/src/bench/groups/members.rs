@@ -15,8 +15,8 @@ use crate::args::GroupsBenchArgs;
 use crate::bench::figure;
 use crate::bench::payload::stamped_due_time;
 use crate::bench::report::Run;
-use crate::bench::target::Target;
 use crate::bench::steady::SteadyLoad;
+use crate::bench::target::Target;
 use crate::bench::topic::BenchTopic;
 use crate::latency::Latencies;
 use crate::output::live::progress;
@@ -229,7 +229,8 @@ impl Group {
         self.last += 1;
         let (end, ends) = oneshot::channel();
         self.members.insert(self.last, end);
-        let member = Member { number: self.last, origin: self.origin, tracker: self.tracker.clone() };
+        let member =
+            Member { number: self.last, origin: self.origin, tracker: self.tracker.clone() };
         self.running.spawn(member.run(consumer, ends));
         Ok(self.last)
     }

@@ -50,7 +50,10 @@ pub(super) struct PartitionDelay {
 impl OwnerTracker {
     pub(super) fn new(partitions: usize) -> OwnerTracker {
         let partitions = vec![Partition::default(); partitions];
-        OwnerTracker { state: Mutex::new(State { partitions, changing: false }), owner_changed: Notify::new() }
+        OwnerTracker {
+            state: Mutex::new(State { partitions, changing: false }),
+            owner_changed: Notify::new(),
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -58,7 +61,13 @@ impl OwnerTracker {
     }
 
     /// Records the delivery of a record to a member.
-    pub(super) fn on_delivered(&self, member: u64, partition: usize, offset: u64, waited: Duration) {
+    pub(super) fn on_delivered(
+        &self,
+        member: u64,
+        partition: usize,
+        offset: u64,
+        waited: Duration,
+    ) {
         let mut state = self.state();
         let changing = state.changing;
         let Some(entry) = state.partitions.get_mut(partition) else { return };
@@ -88,7 +97,9 @@ impl OwnerTracker {
         let mut state = self.state();
         state.changing = true;
         for entry in &mut state.partitions {
-            entry.owner_before = entry.owner; entry.waited = Duration::ZERO; entry.appended = Duration::ZERO;
+            entry.owner_before = entry.owner;
+            entry.waited = Duration::ZERO;
+            entry.appended = Duration::ZERO;
         }
     }
 
@@ -172,6 +183,9 @@ mod tests {
         tracker.on_delivered(1, 0, 1, 3 * MS);
         tracker.appended(0, 2 * MS);
         tracker.appended(0, MS);
-        assert_eq!(tracker.end()[0], PartitionDelay { moved: false, waited: 3 * MS, appended: 2 * MS });
+        assert_eq!(
+            tracker.end()[0],
+            PartitionDelay { moved: false, waited: 3 * MS, appended: 2 * MS }
+        );
     }
 }

@@ -19,13 +19,13 @@ use super::figure::{self, Figure};
 use super::load::fill;
 use super::payload::Payload;
 use super::report::{Report, Run};
-use super::target::Target;
 use super::steady::SteadyLoad;
+use super::target::Target;
 use super::topic::BenchTopic;
 use crate::args::{GlobalArgs, OperateBenchArgs, PayloadArg, ValueArgs};
-use crate::reconfigure::{rebalance, wait_for_node};
 use crate::latency::Latencies;
 use crate::output::live::progress;
+use crate::reconfigure::{rebalance, wait_for_node};
 
 /// The measurement of a change continues for this long after it completes.
 const QUIET: Duration = Duration::from_secs(2);

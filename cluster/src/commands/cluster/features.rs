@@ -10,7 +10,11 @@ use crate::output::{print, print_json};
 
 pub(super) async fn run(global: &GlobalArgs) -> anyhow::Result<()> {
     let features = connect(global).await?.admin().describe_features().await?;
-    if is_json(global) { print_json(&to_json(&features)) } else { print(to_text(&features).as_bytes()) }
+    if is_json(global) {
+        print_json(&to_json(&features))
+    } else {
+        print(to_text(&features).as_bytes())
+    }
 }
 
 fn to_json(features: &Features) -> serde_json::Value {
@@ -33,7 +37,11 @@ fn to_text(features: &Features) -> String {
     let columns =
         [Column::Number("node"), Column::Text("version"), Column::Text("supports levels")];
     let rows = features.nodes.iter().map(|node| {
-        let levels = if node.level_min == node.level_max { node.level_min.to_string() } else { format!("{} to {}", node.level_min, node.level_max) };
+        let levels = if node.level_min == node.level_max {
+            node.level_min.to_string()
+        } else {
+            format!("{} to {}", node.level_min, node.level_max)
+        };
         vec![node.node_id.to_string(), node.version.clone(), levels]
     });
     let next = match features.level_common {

@@ -22,7 +22,8 @@ pub(super) async fn begin(global: &GlobalArgs, args: MoveArgs) -> anyhow::Result
     let continues = "the move continues; see `quipu partition moves`";
     let is_done = loop {
         let moves = admin.list_moves().await.context(continues)?;
-        let is_done = !moves.iter().any(|moving| moving.topic == topic && moving.partition == partition);
+        let is_done =
+            !moves.iter().any(|moving| moving.topic == topic && moving.partition == partition);
         if is_done || no_wait {
             break is_done;
         }

@@ -17,8 +17,8 @@ use crate::login;
 use crate::output::{print_json, print_line};
 use crate::upgrade::binary::Binary;
 use crate::upgrade::drive::{Driver, InstallMethod};
-use crate::upgrade::snapshot::ClusterSnapshot;
 use crate::upgrade::progress::{Direction, NodeState, Progress};
+use crate::upgrade::snapshot::ClusterSnapshot;
 
 pub(super) async fn run(global: &GlobalArgs, command: UpgradeCommand) -> anyhow::Result<()> {
     match command {
@@ -42,7 +42,11 @@ async fn plan(global: &GlobalArgs, to: PathBuf) -> anyhow::Result<()> {
 async fn check(global: &GlobalArgs) -> anyhow::Result<()> {
     let snapshot = ClusterSnapshot::take(&nodes(global)?, &login::options(global).await?).await?;
     let order = order(&snapshot);
-    if show::check(global, &snapshot, &order)? { Ok(()) } else { Err(CommandError::Reported.into()) }
+    if show::check(global, &snapshot, &order)? {
+        Ok(())
+    } else {
+        Err(CommandError::Reported.into())
+    }
 }
 
 async fn forward(global: &GlobalArgs, args: RunArgs) -> anyhow::Result<()> {
@@ -62,7 +66,8 @@ async fn forward(global: &GlobalArgs, args: RunArgs) -> anyhow::Result<()> {
             known.nodes.len()
         ),
         (_, Some(to)) => {
-            let snapshot = ClusterSnapshot::take(&nodes(global)?, &login::options(global).await?).await?;
+            let snapshot =
+                ClusterSnapshot::take(&nodes(global)?, &login::options(global).await?).await?;
             let from = old_binary(global, &args).await?;
             Progress::new(from, to, order(&snapshot))
         }
@@ -87,7 +92,9 @@ async fn back(global: &GlobalArgs, args: RollbackArgs) -> anyhow::Result<()> {
     if let Some(from) = &args.from {
         progress.from = Some(Binary::query(from).await?);
     }
-    if let Some(why) = finalized_level(global).await.and_then(|level| progress.why_no_rollback(level)) {
+    if let Some(why) =
+        finalized_level(global).await.and_then(|level| progress.why_no_rollback(level))
+    {
         bail!("can't roll back: {why}; nothing was changed");
     }
     progress.turn(Direction::Back);
@@ -128,7 +135,9 @@ async fn driver(global: &GlobalArgs, pace: &PaceArgs, nodes_max: usize) -> anyho
     let dir = cluster_dir(global);
     let method = match &pace.exec {
         Some(command) => InstallMethod::Command(command.clone()),
-        None if global.nodes.is_empty() && dir.load()?.is_some() => InstallMethod::Local(dir.clone()),
+        None if global.nodes.is_empty() && dir.load()?.is_some() => {
+            InstallMethod::Local(dir.clone())
+        }
         None => {
             return usage(
                 "these are not nodes of a local cluster; name a command that installs quipud on a \
@@ -183,9 +192,13 @@ async fn finalize(global: &GlobalArgs, level: Option<u32>) -> anyhow::Result<()>
     if is_json(global) {
         return print_json(&json!({ "level": level, "level_before": before }));
     }
-    if level == before { print_line(&format!("feature level {level} is finalized already")) } else { print_line(&format!(
+    if level == before {
+        print_line(&format!("feature level {level} is finalized already"))
+    } else {
+        print_line(&format!(
             "feature level {level} is finalized; the cluster refuses nodes that don't support it"
-        )) }
+        ))
+    }
 }
 
 #[cfg(test)]
@@ -234,7 +247,8 @@ mod tests {
             ..node(3)
         };
         let nodes = [(1, report(1, 1)), (3, report(3, 0))].into();
-        let reports = ClusterReport { nodes, groups: 1, statuses: [(1, node(1)), (3, status)].into() };
+        let reports =
+            ClusterReport { nodes, groups: 1, statuses: [(1, node(1)), (3, status)].into() };
         let verdict = reports.may_stop(3);
         let short = "there would be no majority that is up to date of orders/0 and 6 more";
         assert_eq!(verdict.reasons, [format!("without node 3 {short}")]);

@@ -7,8 +7,8 @@ use crate::commands::is_json;
 use crate::output::table::{Column, table};
 use crate::output::{print, print_json, print_line};
 use crate::upgrade::binary::Binary;
-use crate::upgrade::snapshot::ClusterSnapshot;
 use crate::upgrade::progress::{Direction, NodeState, Progress};
+use crate::upgrade::snapshot::ClusterSnapshot;
 
 /// Prints the feature levels of the new binary and the upgrade order.
 pub(super) fn plan(
@@ -40,9 +40,13 @@ pub(super) fn plan(
             "it can't be used here: the cluster has finalized feature level {level}"
         ));
     }
-    let what = if max > level { format!(
+    let what = if max > level {
+        format!(
             "level {max} can be finalized when all nodes run this version; this can't be undone"
-        ) } else { "this version has no higher one".to_owned() };
+        )
+    } else {
+        "this version has no higher one".to_owned()
+    };
     print_line(&format!("the cluster has feature level {level}; {what}\n"))?;
     print_line("order of the upgrade:")?;
     for (node_id, address) in order {

@@ -2,19 +2,16 @@
 //! records, or an error with line and cause. Open pipes must report errors promptly and end
 //! cleanly.
 
-#![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
-
-mod local;
-
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::process::Child;
 
-use local::{LocalCluster, free_port};
 use rustix::process::{Pid, Signal, kill_process};
+
+use crate::local::{LocalCluster, free_port};
 
 /// Returns the first flight events verbatim.
 fn flights() -> Vec<String> {
-    let flights = include_bytes!("../data/flights.ndjson.zst");
+    let flights = include_bytes!("../../data/flights.ndjson.zst");
     let lines = String::from_utf8(zstd::decode_all(&flights[..]).unwrap()).unwrap();
     lines.lines().take(12).map(str::to_owned).collect()
 }

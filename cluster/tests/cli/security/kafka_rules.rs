@@ -6,8 +6,8 @@ use kafka_protocol::messages::*;
 use kafka_protocol::protocol::Request;
 use quipu_client::Client;
 
-use crate::nodes::Cluster;
-use crate::wire::check_needs;
+use super::nodes::Cluster;
+use super::wire::check_needs;
 
 const BEFORE_LOGIN: [ApiKey; 3] =
     [ApiKey::ApiVersions, ApiKey::SaslHandshake, ApiKey::SaslAuthenticate];
@@ -61,21 +61,28 @@ impl Table {
 
     async fn records(&mut self) {
         self.row::<ProduceRequest>(9, "write topic:orders", |request| {
-            request.acks = -1; push_default(&mut request.topic_data).name = topic();
+            request.acks = -1;
+            push_default(&mut request.topic_data).name = topic();
             let mut batch = quipu_batch::BatchBuilder::new(quipu_batch::Compression::None, 1_000);
             batch.push(&quipu_batch::Record::default()).unwrap();
-            push_default(&mut request.topic_data[0].partition_data).records = batch.build(None).ok();
+            push_default(&mut request.topic_data[0].partition_data).records =
+                batch.build(None).ok();
         })
         .await;
         let describe = "describe topic:orders";
-        self.row::<FetchRequest>(11, "read topic:orders", |request| partition!(request.topics, topic)).await;
+        self.row::<FetchRequest>(11, "read topic:orders", |request| {
+            partition!(request.topics, topic)
+        })
+        .await;
         self.row::<ListOffsetsRequest>(7, describe, |request| {
             partition!(request.topics, name);
             request.topics[0].partitions[0].timestamp = -1;
         })
         .await;
-        self.row::<OffsetForLeaderEpochRequest>(4, describe, |request| partition!(request.topics, topic))
-            .await;
+        self.row::<OffsetForLeaderEpochRequest>(4, describe, |request| {
+            partition!(request.topics, topic)
+        })
+        .await;
         self.row::<MetadataRequest>(9, describe, |request| {
             push_default(request.topics.insert(vec![])).name = Some(topic())
         })
@@ -89,15 +96,18 @@ impl Table {
         self.row::<FindCoordinatorRequest>(3, describe, |request| request.key = "g".into()).await;
         self.row::<JoinGroupRequest>(5, read, |request| request.group_id = group()).await;
         self.row::<SyncGroupRequest>(3, read, |request| {
-            request.group_id = group(); request.member_id = "m".into();
+            request.group_id = group();
+            request.member_id = "m".into();
         })
         .await;
         self.row::<HeartbeatRequest>(3, read, |request| {
-            request.group_id = group(); request.member_id = "m".into();
+            request.group_id = group();
+            request.member_id = "m".into();
         })
         .await;
         self.row::<LeaveGroupRequest>(2, read, |request| {
-            request.group_id = group(); request.member_id = "m".into();
+            request.group_id = group();
+            request.member_id = "m".into();
         })
         .await;
         self.row::<OffsetCommitRequest>(7, MEMBER, |request| {
@@ -114,20 +124,29 @@ impl Table {
         self.row::<OffsetFetchRequest>(7, "describe group:g, describe topic:orders", |request| {
             request.group_id = group();
             let named = push_default(request.topics.insert(vec![]));
-            named.name = topic(); named.partition_indexes = vec![0];
+            named.name = topic();
+            named.partition_indexes = vec![0];
         })
         .await;
         self.row::<ConsumerGroupHeartbeatRequest>(1, MEMBER, |request| {
-            request.group_id = group(); request.member_id = "m".into(); request.rebalance_timeout_ms = 60_000;
-            request.subscribed_topic_names = Some(vec![topic()]); request.topic_partitions = Some(vec![]);
+            request.group_id = group();
+            request.member_id = "m".into();
+            request.rebalance_timeout_ms = 60_000;
+            request.subscribed_topic_names = Some(vec![topic()]);
+            request.topic_partitions = Some(vec![]);
         })
         .await;
-        self.row::<ConsumerGroupDescribeRequest>(1, describe, |request| request.group_ids.push(group()))
+        self.row::<ConsumerGroupDescribeRequest>(1, describe, |request| {
+            request.group_ids.push(group())
+        })
+        .await;
+        self.row::<DescribeGroupsRequest>(5, describe, |request| request.groups.push(group()))
             .await;
-        self.row::<DescribeGroupsRequest>(5, describe, |request| request.groups.push(group())).await;
         self.row::<ListGroupsRequest>(5, "", |_| {}).await;
-        self.row::<DeleteGroupsRequest>(2, "delete group:g", |request| request.groups_names.push(group()))
-            .await;
+        self.row::<DeleteGroupsRequest>(2, "delete group:g", |request| {
+            request.groups_names.push(group())
+        })
+        .await;
     }
 
     async fn topics(&mut self) {
@@ -135,7 +154,8 @@ impl Table {
             () => {
                 |request| {
                     let of = push_default(&mut request.resources);
-                    of.resource_type = 2; of.resource_name = topic().0;
+                    of.resource_type = 2;
+                    of.resource_name = topic().0;
                 }
             };
         }
@@ -146,14 +166,20 @@ impl Table {
         self.row::<IncrementalAlterConfigsRequest>(1, alter, settings!()).await;
         self.row::<CreatePartitionsRequest>(3, "alter topic:orders", |request| {
             let more = push_default(&mut request.topics);
-            more.name = topic(); more.count = 4; more.assignments = None;
+            more.name = topic();
+            more.count = 4;
+            more.assignments = None;
         })
         .await;
-        self.row::<DeleteRecordsRequest>(2, delete, |request| partition!(request.topics, name)).await;
-        self.row::<DeleteTopicsRequest>(5, delete, |request| request.topic_names.push(topic())).await;
+        self.row::<DeleteRecordsRequest>(2, delete, |request| partition!(request.topics, name))
+            .await;
+        self.row::<DeleteTopicsRequest>(5, delete, |request| request.topic_names.push(topic()))
+            .await;
         self.row::<CreateTopicsRequest>(7, "create topic:orders", |request| {
             let new = push_default(&mut request.topics);
-            new.name = topic(); new.num_partitions = 1; new.replication_factor = 1;
+            new.name = topic();
+            new.num_partitions = 1;
+            new.replication_factor = 1;
         })
         .await;
     }
@@ -164,7 +190,10 @@ impl Table {
         self.row::<DescribeClusterRequest>(1, "", |_| {}).await;
         self.row::<DescribeLogDirsRequest>(4, describe, |_| {}).await;
         self.row::<DescribeClientQuotasRequest>(1, describe, |_| {}).await;
-        self.row::<AlterClientQuotasRequest>(1, alter, |request| _ = push_default(&mut request.entries)).await;
+        self.row::<AlterClientQuotasRequest>(1, alter, |request| {
+            _ = push_default(&mut request.entries)
+        })
+        .await;
         self.row::<ElectLeadersRequest>(2, alter, |_| {}).await;
         self.row::<AlterPartitionReassignmentsRequest>(1, alter, |_| {}).await;
         self.row::<ListPartitionReassignmentsRequest>(0, describe, |_| {}).await;
@@ -172,7 +201,8 @@ impl Table {
         self.row::<ListTransactionsRequest>(2, "", |_| {}).await;
         self.row::<DescribeProducersRequest>(0, "read topic:orders", |request| {
             let of = push_default(&mut request.topics);
-            of.name = topic(); of.partition_indexes = vec![0];
+            of.name = topic();
+            of.partition_indexes = vec![0];
         })
         .await;
         self.row::<DescribeTopicPartitionsRequest>(0, "describe topic:orders", |request| {
@@ -181,11 +211,15 @@ impl Table {
         .await;
         self.row::<ListConfigResourcesRequest>(1, "describe-configs cluster", |_| {}).await;
         self.row::<DescribeAclsRequest>(3, describe, |_| {}).await;
-        self.row::<CreateAclsRequest>(3, alter, |request| _ = push_default(&mut request.creations)).await;
-        self.row::<DeleteAclsRequest>(3, alter, |request| _ = push_default(&mut request.filters)).await;
-        self.row::<DescribeUserScramCredentialsRequest>(0, describe, |_| {}).await;
-        self.row::<AlterUserScramCredentialsRequest>(0, alter, |request| _ = push_default(&mut request.deletions))
+        self.row::<CreateAclsRequest>(3, alter, |request| _ = push_default(&mut request.creations))
             .await;
+        self.row::<DeleteAclsRequest>(3, alter, |request| _ = push_default(&mut request.filters))
+            .await;
+        self.row::<DescribeUserScramCredentialsRequest>(0, describe, |_| {}).await;
+        self.row::<AlterUserScramCredentialsRequest>(0, alter, |request| {
+            _ = push_default(&mut request.deletions)
+        })
+        .await;
     }
 }
 

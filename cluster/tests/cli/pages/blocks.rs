@@ -41,7 +41,11 @@ pub(crate) fn pages() -> Vec<String> {
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(root().join(&folder)).expect("a folder of pages").flatten() {
             let path = format!("{folder}/{}", entry.file_name().to_string_lossy());
-            if entry.path().is_dir() { folders.push(path); } else if path.ends_with(".md") { pages.push(path); }
+            if entry.path().is_dir() {
+                folders.push(path);
+            } else if path.ends_with(".md") {
+                pages.push(path);
+            }
         }
     }
     pages[2..].sort();
@@ -109,7 +113,13 @@ impl Block {
     pub(crate) fn commands(&self) -> Vec<Vec<String>> {
         let scripts = self.steps().into_iter().map(|step| step.command.replace("\\\n", " "));
         // A quote may span lines; then the script is parsed as a whole.
-        let lines = scripts.flat_map(|script| if script.lines().all(is_whole) { script.lines().map(str::to_owned).collect() } else { vec![script] });
+        let lines = scripts.flat_map(|script| {
+            if script.lines().all(is_whole) {
+                script.lines().map(str::to_owned).collect()
+            } else {
+                vec![script]
+            }
+        });
         lines.flat_map(|line| commands(&line)).collect()
     }
 }

@@ -1,12 +1,9 @@
 //! Tests `quipu append --expect-version` and `quipu read --key` against a real `quipud`, as an
 //! event-sourced shell script would use them.
 
-#![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
-
-mod local;
-
-use local::LocalCluster;
 use serde_json::Value;
+
+use crate::local::LocalCluster;
 
 #[test]
 fn an_aggregate_is_changed_and_read_by_its_key() {

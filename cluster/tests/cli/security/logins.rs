@@ -9,7 +9,7 @@ use local_nodes::http;
 use quipu_client::access::Changes;
 use quipu_secure::Credentials;
 
-use crate::nodes::{Cluster, PASSWORD, add_user, rules, until};
+use super::nodes::{Cluster, PASSWORD, add_user, rules, until};
 
 #[tokio::test]
 async fn the_audit_has_what_people_did_and_no_output_has_a_secret() {
@@ -58,9 +58,10 @@ async fn the_audit_has_what_people_did_and_no_output_has_a_secret() {
         cluster.kafka(Some("MARKED")).await.call(4, &MetadataRequest::default()).await.is_err()
     );
     let read = async || Some(cluster.quipu("--context a read _audit -o cloudevents").1);
-    let audit =
-        until("the audit", async || read().await.filter(|text| text.contains("alter topic:_audit")))
-            .await;
+    let audit = until("the audit", async || {
+        read().await.filter(|text| text.contains("alter topic:_audit"))
+    })
+    .await;
     for expected in [
         ["audit.act", "user:ann", r#""topic:orders: delete","outcome":"ok""#],
         ["audit.act", "CN=owner", "add user ann"],

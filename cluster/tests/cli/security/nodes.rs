@@ -45,7 +45,10 @@ pub(crate) async fn until<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T
 
 /// Parses allow rules such as "read topic:a, write topic:b".
 pub(crate) fn rules(user: &str, text: &str) -> Vec<Rule> {
-    text.split(", ").filter_map(|rule| rule.split_once(' ')).map(|rule| allow(user, rule.0, rule.1)).collect()
+    text.split(", ")
+        .filter_map(|rule| rule.split_once(' '))
+        .map(|rule| allow(user, rule.0, rule.1))
+        .collect()
 }
 
 pub(crate) async fn add_user(owner: &Client, name: &str, add_rules: Vec<Rule>) {

@@ -11,14 +11,9 @@
 //! `text` blocks are not checked. `hex` blocks are tested next to their formats (`node/core`,
 //! `proto/batch`, `node/storage/src/keys.rs`).
 
-#![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
-
-#[path = "pages/blocks.rs"]
 mod blocks;
-#[path = "pages/sandbox.rs"]
-mod sandbox;
-#[path = "pages/rust.rs"]
 mod rust;
+mod sandbox;
 
 use std::fs;
 use std::process::{Command, Output};
@@ -83,7 +78,8 @@ fn run_marked(mut sandbox: Sandbox, mark: &str) {
     let blocks = all_blocks();
     let run: Vec<&Block> = blocks.iter().filter(|block| block.needs == mark).collect();
     assert!(!run.is_empty());
-    let wrong: Vec<String> = run.iter().filter_map(|block| sandbox.try_block(block).err()).collect();
+    let wrong: Vec<String> =
+        run.iter().filter_map(|block| sandbox.try_block(block).err()).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 

@@ -33,7 +33,8 @@ impl Sandbox {
         symlink(built("quipud"), commands.join("quipud")).unwrap();
         // This wrapper adds what the pages omit: free ports, and a short demo that runs only once
         // for all pages.
-        let acting = release.map(|version| format!("export QUIPU_ACT_AS={version};")).unwrap_or_default();
+        let acting =
+            release.map(|version| format!("export QUIPU_ACT_AS={version};")).unwrap_or_default();
         let script = format!(
             "#!/bin/bash\n\
              case \"$1 $2\" in\n\
@@ -160,7 +161,11 @@ fn without_figures(text: &str) -> String {
         }
         let mut figureless = String::new();
         for c in word.chars() {
-            if !c.is_ascii_digit() { figureless.push(c); } else if !figureless.ends_with('0') { figureless.push('0'); }
+            if !c.is_ascii_digit() {
+                figureless.push(c);
+            } else if !figureless.ends_with('0') {
+                figureless.push('0');
+            }
         }
         figureless
     });

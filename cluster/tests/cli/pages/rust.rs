@@ -5,8 +5,10 @@ use std::sync::OnceLock;
 use super::blocks::Block;
 
 /// Tested source files that must contain every Rust block of the pages.
-const SOURCES: [&str; 2] =
-    [include_str!("rust.rs"), include_str!("../../../client/tests/fake_cluster/worked_example.rs")];
+const SOURCES: [&str; 2] = [
+    include_str!("rust.rs"),
+    include_str!("../../../../client/tests/fake_cluster/worked_example.rs"),
+];
 
 /// The address in the pages, and its replacement here, where ports are allocated dynamically.
 const ADDRESS: (&str, &str) = ("[\"127.0.0.1:9400\"]", "[address()]");

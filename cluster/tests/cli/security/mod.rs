@@ -5,8 +5,6 @@
 //! - `logins`: secrets, revocation and the audit log; `rolling`: changes under load; `quotas`;
 //! - `certificates`: validation and renewal; `sessions`: SASL and Kafka's admin tools.
 
-#![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
-
 mod certificates;
 mod grpc_rules;
 mod kafka_rules;

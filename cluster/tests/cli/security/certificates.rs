@@ -11,7 +11,7 @@ use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair}
 use tempfile::TempDir;
 use tokio::io::AsyncReadExt as _;
 
-use crate::nodes::{Cluster, add_user, until};
+use super::nodes::{Cluster, add_user, until};
 
 /// Made by `openssl x509 -req` of OpenSSL 3.0, without extensions.
 const VERSION_1: &str = "-----BEGIN CERTIFICATE-----
@@ -39,7 +39,8 @@ fn open(authority: &Authority, own: Files, peer: Option<Files>) -> Result<NodeKe
     let files = TlsFiles { authority: authority.file(), own: Some(own) };
     let hosts = HOSTS.map(String::from).into();
     let node_subject = "OU=quipu-nodes".to_owned();
-    NodeKeyring::open(NodeTls { files, peer, hosts, node_subject }).map_err(|error| error.to_string())
+    NodeKeyring::open(NodeTls { files, peer, hosts, node_subject })
+        .map_err(|error| error.to_string())
 }
 
 /// Writes a self-signed certificate that is valid for servers only.
@@ -169,7 +170,9 @@ async fn a_renewal_for_clients_is_refused_if_its_chain_is_broken() {
 async fn health_names_a_node_whose_new_certificate_another_does_not_trust() {
     let (cluster, owner) = Cluster::start(2, "closed", &[]).await;
     let (_folder, new) = authority();
-    let findings = async || format!("{:?}", owner.admin().cluster_health().await.map(|health| health.findings));
+    let findings = async || {
+        format!("{:?}", owner.admin().cluster_health().await.map(|health| health.findings))
+    };
     let [ours, theirs] =
         [cluster.authority.file(), new.file()].map(|path| fs::read_to_string(path).unwrap());
     fs::write(cluster.authority.file(), format!("{ours}{theirs}")).unwrap();
@@ -228,13 +231,18 @@ async fn health_says_why_a_renewal_is_not_in_use() {
     // This certificate lacks the node's host. Without a separate peer certificate, it would be
     // rejected earlier for not being valid for clients.
     self_signed(&cluster.authority, "node-1", 2100);
-    let findings = async || format!("{:?}", owner.admin().cluster_health().await.map(|health| health.findings));
+    let findings = async || {
+        format!("{:?}", owner.admin().cluster_health().await.map(|health| health.findings))
+    };
     until("a finding", async || findings().await.contains("not valid for 127.0.0.1").then_some(()))
         .await;
 
     let (code, output) = cluster
         .quipu("topic ls --tls-authority tls/authority.pem --tls-certificate tls/node-1.pem");
-    assert!(code != 0 && output.contains("node-1.pem") && output.contains("clientAuth"), "{output}");
+    assert!(
+        code != 0 && output.contains("node-1.pem") && output.contains("clientAuth"),
+        "{output}"
+    );
 
     cluster.authority.issue("Doe, Jane", &[], 1).unwrap();
     let log_in = || admin_with(&cluster.nodes[0].grpc, cluster.authority.login_of("Doe, Jane"));

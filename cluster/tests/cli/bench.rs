@@ -1,8 +1,6 @@
 //! Smoke tests of `quipu bench` against real `quipud` processes: the shape of the output, and that
 //! nothing is left behind.
 
-#![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
-
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};

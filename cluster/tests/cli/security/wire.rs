@@ -10,7 +10,7 @@ use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::Endpoint;
 
-use crate::nodes::{Cluster, PASSWORD, add_user, rules};
+use super::nodes::{Cluster, PASSWORD, add_user, rules};
 
 /// Asserts that a request by `ann` is denied if any one of `needs` is denied, whatever else she may
 /// do, and is allowed with `needs` alone.
@@ -43,11 +43,15 @@ impl Cluster {
     pub(crate) async fn kafka(&self, user: Option<&str>) -> Connection<Box<dyn Stream>> {
         let mut connection = Connection::new(self.socket(&self.nodes[0].kafka).await, "test");
         if let Some(user) = user {
-            connection.call(1, &SaslHandshakeRequest::default().with_mechanism("PLAIN".into()))
+            connection
+                .call(1, &SaslHandshakeRequest::default().with_mechanism("PLAIN".into()))
                 .await
                 .unwrap();
             let login = format!("\0{user}\0{PASSWORD}").into();
-            connection.call(2, &SaslAuthenticateRequest::default().with_auth_bytes(login)).await.unwrap();
+            connection
+                .call(2, &SaslAuthenticateRequest::default().with_auth_bytes(login))
+                .await
+                .unwrap();
         }
         connection
     }

@@ -1,14 +1,11 @@
 //! Tests the event commands on the flights, against results computed here from the JSON alone.
 
-#![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
-
-mod local;
-
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use local::LocalCluster;
 use serde_json::{Value, json};
+
+use crate::local::LocalCluster;
 
 const AIRCRAFT: &str = "N730MQ";
 const MOMENT: &str = "2013-01-04T00:00:00Z";
@@ -84,7 +81,8 @@ fn filters(local: &LocalCluster, flights: &[Value]) {
 
 fn states(local: &LocalCluster, events: &[&Value]) {
     let merged = |count| -> Value {
-        let fields = events[..count].iter().flat_map(|event| event["data"].as_object().unwrap().clone());
+        let fields =
+            events[..count].iter().flat_map(|event| event["data"].as_object().unwrap().clone());
         Value::Object(fields.collect())
     };
     let version = events.partition_point(|event| event["time"].as_str() <= Some(MOMENT));
@@ -114,7 +112,8 @@ fn states(local: &LocalCluster, events: &[&Value]) {
 /// Checks `--fold` with rule files in the encodings and line endings that editors produce.
 fn folds(local: &LocalCluster, events: &[&Value], file: &Path) {
     let rules = "# Köln\nevents += 1\n\ndelay += data.dep_delay_min\n";
-    let delay: i64 = events.iter().filter_map(|event| event["data"]["dep_delay_min"].as_i64()).sum();
+    let delay: i64 =
+        events.iter().filter_map(|event| event["data"]["dep_delay_min"].as_i64()).sum();
     let marked = format!("\u{feff}{}", rules.replace('\n', "\r\n"));
     let wide = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
     let state = format!("state flights -k {AIRCRAFT} -o json --fold {}", file.display());

@@ -9,7 +9,7 @@ use quipu_client::access::{Changes, Quota};
 use quipu_client::{FetchOptions, ProduceRecord, ProducerConfig};
 use tokio::time::Instant;
 
-use crate::nodes::{Cluster, PASSWORD, add_user, rules};
+use super::nodes::{Cluster, PASSWORD, add_user, rules};
 
 /// Asserts that `work`, worth 4 s of quota, is throttled. The initial burst and the last responses
 /// are not delayed, hence the lower bound.
@@ -45,10 +45,10 @@ async fn a_quota_holds_for_the_whole_cluster_without_errors() {
     });
     let reads = (0..3).map(async |partition| {
         let options = FetchOptions {
-                node: Some(u64::from(partition) + 1),
-                max_bytes: 1,
-                ..Default::default()
-            };
+            node: Some(u64::from(partition) + 1),
+            max_bytes: 1,
+            ..Default::default()
+        };
         let mut offset = 0;
         while offset < 400 {
             offset =
@@ -66,6 +66,12 @@ async fn a_quota_holds_for_the_whole_cluster_without_errors() {
             connection.call(4, &MetadataRequest::default()).await.unwrap();
         }
     };
-    tokio::join!(assert_throttled("appends", join_all(appends)), assert_throttled("Kafka", requests));
-    tokio::join!(assert_throttled("reads", join_all(reads)), assert_throttled("calls", join_all(calls)));
+    tokio::join!(
+        assert_throttled("appends", join_all(appends)),
+        assert_throttled("Kafka", requests)
+    );
+    tokio::join!(
+        assert_throttled("reads", join_all(reads)),
+        assert_throttled("calls", join_all(calls))
+    );
 }

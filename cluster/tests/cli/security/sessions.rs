@@ -11,11 +11,14 @@ use quipu_client::access::{Changes, Rule, allow};
 use quipu_secure::Stream;
 use quipu_secure::scram::Hash;
 
-use crate::nodes::{Cluster, PASSWORD, add_user, rules};
+use super::nodes::{Cluster, PASSWORD, add_user, rules};
 
 type KafkaConnection = Connection<Box<dyn Stream>>;
 
-async fn authenticate(connection: &mut KafkaConnection, message: String) -> SaslAuthenticateResponse {
+async fn authenticate(
+    connection: &mut KafkaConnection,
+    message: String,
+) -> SaslAuthenticateResponse {
     let request = SaslAuthenticateRequest::default().with_auth_bytes(message.into());
     connection.call(2, &request).await.unwrap()
 }
@@ -25,7 +28,11 @@ async fn choose(connection: &mut KafkaConnection, mechanism: &'static str) -> i1
     connection.call(1, &request).await.unwrap().error_code
 }
 
-async fn bearer(connection: &mut KafkaConnection, acts_as: &str, token: &str) -> SaslAuthenticateResponse {
+async fn bearer(
+    connection: &mut KafkaConnection,
+    acts_as: &str,
+    token: &str,
+) -> SaslAuthenticateResponse {
     assert_eq!(choose(connection, "OAUTHBEARER").await, 0);
     authenticate(connection, format!("n,{acts_as},\x01auth=Bearer {token}\x01\x01")).await
 }
@@ -56,7 +63,9 @@ async fn a_session_goes_on_with_a_new_token(cluster: &Cluster, owner: &Client) {
     let lifetime_ms = bearer(&mut connection, "", first.1.expose()).await.session_lifetime_ms;
     assert!((3_000_000..=3_600_000).contains(&lifetime_ms), "{lifetime_ms}");
     assert_eq!(choose(&mut connection, "PLAIN").await, ResponseError::IllegalSaslState.code());
-    assert!(bearer(&mut connection, "a=ann", second.1.expose()).await.session_lifetime_ms > 3_600_000);
+    assert!(
+        bearer(&mut connection, "a=ann", second.1.expose()).await.session_lifetime_ms > 3_600_000
+    );
     let remove_tokens = vec![first.0.id];
     owner.access().change(Changes { remove_tokens, ..Changes::default() }).await.unwrap();
     assert!(is_served(&mut connection).await);

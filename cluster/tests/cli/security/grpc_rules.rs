@@ -3,8 +3,8 @@
 use prost::Message as _;
 use quipu_client::NewTopic;
 
-use crate::nodes::{Cluster, PASSWORD, add_user, rules};
-use crate::wire::check_needs;
+use super::nodes::{Cluster, PASSWORD, add_user, rules};
+use super::wire::check_needs;
 
 /// Rows of method names, a valid request in the syntax of [`encoded`], and the required
 /// permissions.
@@ -124,7 +124,10 @@ async fn what_a_user_may_not_see_is_listed_by_neither_protocol() {
         send(&cluster, Some("ann"), "/quipu.v1.Groups/ListGroups", "3=1").await,
         send(&cluster, Some("ann"), "/quipu.v1.Groups/FetchOffsets", "1=shown").await,
         send(&cluster, Some("ann"), "/quipu.v1.Groups/DescribeGroup", "1=shown 2=1").await,
-        format!("{:?}", connection.call(4, &kafka::MetadataRequest::default().with_topics(None)).await),
+        format!(
+            "{:?}",
+            connection.call(4, &kafka::MetadataRequest::default().with_topics(None)).await
+        ),
         format!("{:?}", connection.call(4, &kafka::ListGroupsRequest::default()).await),
         format!(
             "{:?}",
@@ -132,5 +135,8 @@ async fn what_a_user_may_not_see_is_listed_by_neither_protocol() {
         ),
         format!("{:?}", connection.call(4, &offsets.with_topics(None)).await),
     ];
-    assert!(lists.iter().all(|list| list.contains("shown") && !list.contains("hidden")), "{lists:#?}");
+    assert!(
+        lists.iter().all(|list| list.contains("shown") && !list.contains("hidden")),
+        "{lists:#?}"
+    );
 }

@@ -12,7 +12,7 @@ use quipu_client::{
 };
 use tokio::time::{sleep, timeout};
 
-use crate::nodes::{Cluster, PASSWORD, add_user, rules, until};
+use super::nodes::{Cluster, PASSWORD, add_user, rules, until};
 
 /// Runs `change` while a client appends records and a group consumes each one; no operation may
 /// fail.
@@ -130,8 +130,10 @@ async fn events_and_users_are_stored_only_when_no_older_node_can_come_back() {
             client.fetch_where(("orders", sent.partition), 0, "id == 'e-1'", on_new).await;
         assert_eq!(filtered.unwrap().records.len(), 1);
     }
-    until("the new level", async || admin.finalize_level(None).await.ok().filter(|level| *level >= 4))
-        .await;
+    until("the new level", async || {
+        admin.finalize_level(None).await.ok().filter(|level| *level >= 4)
+    })
+    .await;
     assert_eq!(attempts().await, [None; 3]);
     assert_eq!(client.events().await.unwrap().get("e-1").await.unwrap().len(), 1);
 }

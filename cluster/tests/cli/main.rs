@@ -1,0 +1,14 @@
+//! Integration tests of the `quipu` command, in one binary so that they are linked only once.
+//!
+//! They run the `quipud` next to the binary under test; `make test` builds both first. Each test
+//! has its own directory and takes its ports from `local_nodes::ports`.
+
+#![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
+
+mod bench;
+mod events;
+mod files;
+mod keys;
+mod local;
+mod pages;
+mod security;
