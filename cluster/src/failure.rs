@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cause_is_told_once() {
+    fn a_cause_is_printed_once() {
         let closed = call_error(Code::Closed, Outcome::Definite);
         let read = ConsumeError::Read {
             topic: "t".to_owned(),

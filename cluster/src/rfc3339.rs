@@ -45,7 +45,7 @@ fn fraction(rest: &[u8]) -> Option<(i64, &[u8])> {
     let Some(digits) = rest.strip_prefix(b".") else { return Some((0, rest)) };
     let count = digits.iter().take_while(|digit| digit.is_ascii_digit()).count();
     let digit =
-        |place: usize| digits[..count].get(place).map_or(0, |digit| i64::from(digit - b'0'));
+        |index: usize| digits[..count].get(index).map_or(0, |digit| i64::from(digit - b'0'));
     (count > 0).then(|| (digit(0) * 100 + digit(1) * 10 + digit(2), &digits[count..]))
 }
 

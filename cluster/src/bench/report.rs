@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_is_told_after_the_report_and_unknown_ones_have_their_exit_code() {
+    fn failures_follow_the_report_and_unknown_outcomes_have_their_exit_code() {
         let mut failing = run(1.0, None);
         failing.failed("no".to_owned(), Outcome::Definite);
         let error = report(vec![failing]).report_failures().unwrap_err();
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn costs_are_told_per_million_and_per_byte() {
+    fn costs_are_reported_per_million_and_per_byte() {
         let node = NodeCost {
             node: 1,
             cpu_per_s: 0.5,

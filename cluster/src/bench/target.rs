@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_cluster_elsewhere_can_be_measured_and_not_broken() {
+    async fn a_remote_cluster_can_be_measured_but_gets_no_faults() {
         let target =
             Target::open(&global(&["127.0.0.1:1"], None), &args(None, None)).await.unwrap();
         assert!(target.nodes().is_empty());

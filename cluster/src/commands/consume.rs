@@ -53,9 +53,9 @@ pub(super) async fn run(global: &GlobalArgs, args: ConsumeArgs) -> anyhow::Resul
         () = reader.gone() => Err(PipeClosedError.into()),
     };
     let is_read = reader.has_read_all().now_or_never() == Some(Ok(()));
-    let is_after_output =
+    let output_succeeded =
         |error: &anyhow::Error| error.is::<CommandError>() || error.is::<GroupConsumeError>();
-    let is_printed = ended.as_ref().map_or_else(is_after_output, |()| true) && is_read;
+    let is_printed = ended.as_ref().map_or_else(output_succeeded, |()| true) && is_read;
     if !is_printed {
         // The last records may not have been read, so leave without committing them.
         let _ = timeout(FINAL_REQUEST_TIMEOUT, consumer.leave()).await;

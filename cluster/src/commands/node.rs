@@ -289,7 +289,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_removal_tells_what_is_left_and_why_it_waits() {
+    fn a_removal_shows_what_is_left_and_why_it_waits() {
         let removing = NodeStatus {
             standing: Standing::Removing,
             critical: 1,

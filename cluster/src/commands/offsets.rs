@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replica_s_bounds_place_everything_but_times() {
+    fn replica_bounds_resolve_every_position_but_times() {
         let at = |position| {
             known("t", 0, position, (65, 95)).map(|found| found.map(|offsets| offsets.offset))
         };

@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_line_is_told_and_each_reason_once() {
+    fn each_error_is_reported_once_with_all_its_lines() {
         let mut failed_lines = FailedLines::default();
         for line in [9, 3, 4, 5, 1] {
             failed_lines.add(line, "too large".to_owned());
@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_told_as_spans() {
+    fn lines_are_formatted_as_ranges() {
         assert_eq!(spans([7]), "line 7");
         assert_eq!(spans([7, 7]), "line 7");
         assert_eq!(spans([7, 8]), "lines 7 to 8");

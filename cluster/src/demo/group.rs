@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_tells_a_place_or_nothing() {
+    fn only_a_complete_line_parses_as_a_position() {
         assert_eq!(parse_position("3 17"), Some((3, 17)));
         for line in ["", "3", "3 ", " 17", "3 17 4", "a b"] {
             assert_eq!(parse_position(line), None, "{line}");

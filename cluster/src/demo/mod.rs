@@ -30,7 +30,7 @@ use crate::args::{DemoArgs, GlobalArgs, OutputForm};
 use crate::demo::group::DemoGroup;
 use crate::demo::nodes::DemoNodes;
 use crate::demo::progress::Progress;
-use crate::demo::verdict::{Verdict, check};
+use crate::demo::verdict::{Verdict, check_history};
 use crate::demo::workload::Workload;
 use crate::failure::{self, CommandError};
 use crate::first_steps;
@@ -94,7 +94,7 @@ async fn run_to_verdict(global: &GlobalArgs, args: DemoArgs) -> anyhow::Result<(
     history.replicas = final_state::replicas(&reader, &history).await?;
     progress.end();
     drop(nodes);
-    report(global, &check(&history))
+    report(global, &check_history(&history))
 }
 
 async fn connect(nodes: &DemoNodes) -> anyhow::Result<Client> {

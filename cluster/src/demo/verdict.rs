@@ -104,7 +104,7 @@ impl fmt::Display for Violation {
 /// A partition and an offset.
 type Position = (u32, u64);
 
-pub(crate) fn check(history: &History) -> Verdict {
+pub(crate) fn check_history(history: &History) -> Verdict {
     let mut violations = Vec::new();
     let read = by_position(&history.read, &mut violations);
     check_acked(history, &read, &mut violations);

@@ -74,7 +74,7 @@ fn good() -> History {
 fn violations(corrupt: impl FnOnce(&mut History)) -> String {
     let mut history = good();
     corrupt(&mut history);
-    let verdict = check(&history);
+    let verdict = check_history(&history);
     assert!(!verdict.is_good(), "not caught: {verdict}");
     verdict.violations.iter().map(|violation| format!("{violation}\n")).collect()
 }
@@ -89,8 +89,8 @@ fn remove(history: &mut History, id: &str) {
 }
 
 #[test]
-fn a_good_history_gets_the_settled_line() {
-    let verdict = check(&good());
+fn a_good_history_gets_the_expected_verdict_line() {
+    let verdict = check_history(&good());
     assert_eq!(
         verdict.to_string(),
         "verdict: acked 5, read 5, lost 0, duplicated 0, reordered 0, failover 412 ms, \
@@ -133,7 +133,7 @@ fn a_record_acknowledged_without_its_offset_has_to_be_somewhere() {
     };
     let mut history = good();
     forget(&mut history);
-    assert!(check(&history).is_good());
+    assert!(check_history(&history).is_good());
     let text = violations(|history| {
         forget(history);
         remove(history, "e");
@@ -142,7 +142,7 @@ fn a_record_acknowledged_without_its_offset_has_to_be_somewhere() {
 }
 
 #[test]
-fn a_record_at_two_places_is_duplicated() {
+fn a_record_at_two_offsets_is_duplicated() {
     let text = violations(|history| {
         history.read.push(found("e", "z", (1, 2)));
         history.consumed.push(found("e", "z", (1, 2)));
@@ -152,7 +152,7 @@ fn a_record_at_two_places_is_duplicated() {
 }
 
 #[test]
-fn a_place_read_twice_is_duplicated() {
+fn an_offset_read_twice_is_duplicated() {
     let text = violations(|history| history.read.push(found("e", "z", (1, 1))));
     assert!(text.contains("duplicated: 1:1 was read twice"), "{text}");
 }
@@ -261,7 +261,7 @@ fn replicas_with_different_missing_or_uncommon_hashes_disagree() {
     }
     let mut history = good();
     history.replicas.clear();
-    assert!(check(&history).to_string().contains("replicas disagree, "));
+    assert!(check_history(&history).to_string().contains("replicas disagree, "));
 }
 
 #[test]
@@ -285,7 +285,7 @@ fn a_led_partition_that_got_no_more_records_has_no_time_of_its_own() {
     remove(&mut history, "e");
     history.replicas =
         (1..=3).flat_map(|n| [replica_hash(n, 0, 3), replica_hash(n, 1, 1)]).collect();
-    let verdict = check(&history);
+    let verdict = check_history(&history);
     assert_eq!(verdict.failover, Some(Duration::from_millis(300)));
     assert!(verdict.is_good());
 }
@@ -305,34 +305,34 @@ fn a_run_without_a_kill_of_a_leader_is_no_proof() {
 fn a_record_that_no_member_of_the_group_got_is_missing() {
     let mut history = good();
     history.group.reads.retain(|read| (read.partition, read.offset) != (0, 1));
-    let verdict = check(&history);
+    let verdict = check_history(&history);
     assert_eq!((verdict.missing(), verdict.lost()), (1, 0));
     assert_eq!(verdict.violations, [Violation::Missing("nobody got 0:1".to_owned())]);
     assert!(verdict.to_string().ends_with("by the group: missing 1"), "{verdict}");
 }
 
 #[test]
-fn a_record_that_the_group_got_twice_is_none_too_many() {
+fn redelivery_to_the_group_is_no_violation() {
     let mut history = good();
     let again = history.group.reads.clone();
     history.group.reads.extend(again);
-    assert!(check(&history).is_good());
+    assert!(check_history(&history).is_good());
 }
 
 #[test]
-fn what_the_group_got_and_is_not_there_is_told() {
+fn a_record_that_the_group_got_but_the_log_lacks_is_reported() {
     let mut history = good();
     history.group.reads[0].offset = 99;
-    let verdict = check(&history);
+    let verdict = check_history(&history);
     let unexpected = Violation::Unexpected("the group got 0:99, where nothing is".to_owned());
     assert!(verdict.violations.contains(&unexpected), "{verdict:?}");
     assert_eq!(verdict.missing(), 1);
 }
 
 #[test]
-fn a_group_that_lost_nobody_was_not_put_to_the_test() {
+fn a_run_without_a_killed_member_is_a_violation() {
     let mut history = good();
     history.group.killed = None;
     let nobody = Violation::Missing("no consumer was killed".to_owned());
-    assert_eq!(check(&history).violations, [nobody]);
+    assert_eq!(check_history(&history).violations, [nobody]);
 }

@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_object_on_one_line_keeps_its_bytes_and_tells_its_line() {
+    async fn an_object_on_one_line_keeps_its_bytes_and_line_number() {
         let read = values(b"\n {\"a\" : 1.50 } \n[\n{\"b\": 2},\n{\n\"c\":3}]").await.unwrap();
         let read: Vec<_> = read.iter().map(|(line, text)| (*line, text.as_str())).collect();
         assert_eq!(read, [(2, "{\"a\" : 1.50 }"), (4, "{\"b\": 2}"), (5, "{\"c\":3}")]);

@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_packed_input_is_refused_with_the_command_that_unpacks_it() {
+    async fn compressed_input_is_rejected_with_the_command_that_unpacks_it() {
         let packed = zstd::encode_all(&b"one\n"[..], 1).unwrap();
         let refused = read(&packed, InputKind::Text).await.unwrap_err();
         assert!(refused.contains("`zstd -dc FILE | quipu append"), "{refused}");

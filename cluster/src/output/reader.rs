@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_reader_that_goes_is_noticed_though_nothing_is_written() {
+    async fn a_closed_pipe_is_noticed_without_a_write() {
         let (reader, writer) = std::io::pipe().unwrap();
         let watched = PipeReader::of(writer);
         assert!(watched.gone().now_or_never().is_none());

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_that_was_read_by_key_tells_its_version() {
+    fn a_record_that_was_read_by_key_shows_its_version() {
         let mut out = Vec::new();
         RecordFormat::Json.print(&record(), Some(7), &mut out).unwrap();
         let line: serde_json::Value = serde_json::from_slice(&out).unwrap();

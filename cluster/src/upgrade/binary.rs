@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_binary_says_its_version_and_its_levels() {
+    async fn a_binary_reports_its_version_and_its_levels() {
         let folder = tempfile::tempdir().unwrap();
         let script_text = r#"echo '{"version":"0.3.0","level_min":2,"level_max":3,"levels":[]}'"#;
         let binary = Binary::query(&script(folder.path(), script_text)).await.unwrap();
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_binary_of_before_levels_speaks_the_first() {
+    async fn a_binary_that_predates_feature_levels_supports_level_1() {
         let folder = tempfile::tempdir().unwrap();
         let script_text = r#"[ "$1" = --version ] && echo quipud 0.1.0"#;
         let binary = Binary::query(&script(folder.path(), script_text)).await.unwrap();

@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_are_exchanged_in_order_and_taken_back_in_the_reverse() {
+    fn nodes_are_upgraded_in_order_and_rolled_back_in_reverse() {
         let mut progress = upgrade();
         assert_eq!(replace_node(&mut progress), Some(3));
         assert_eq!(replace_node(&mut progress), Some(1));

@@ -85,7 +85,7 @@ fn a_log_is_read_from_the_start_again_and_again() {
 }
 
 #[test]
-fn a_killed_leader_is_replaced_and_the_time_is_told() {
+fn a_killed_leader_is_replaced_and_the_time_is_reported() {
     let folder = tempfile::tempdir().unwrap();
     let run = "failover --rounds 1 --partitions 3";
     let failover = object(&bench(folder.path(), run).output().unwrap());
@@ -158,7 +158,7 @@ fn node_pids(below: &Path) -> Vec<u64> {
 }
 
 #[test]
-fn what_makes_no_sense_is_refused_before_anything_starts() {
+fn invalid_arguments_are_rejected_before_anything_starts() {
     for arguments in [
         "append --record-bytes 300KiB",
         "append --payload flights --batch-records 3",

@@ -127,7 +127,7 @@ fn folds(local: &LocalCluster, events: &[&Value], file: &Path) {
 }
 
 #[test]
-fn a_story_over_two_topics_is_drawn_and_followed() {
+fn a_trace_over_two_topics_is_drawn_and_followed() {
     let folder = tempfile::tempdir().unwrap();
     let local = LocalCluster::start(folder.path());
     for topic in ["a", "b"] {
@@ -153,7 +153,8 @@ fn a_story_over_two_topics_is_drawn_and_followed() {
     }
     let tree = local.succeed(&["trace", "placed"], "");
     let drawn = Vec::from_iter(tree.lines().skip(1).map(|line| line.split("  ").next().unwrap()));
-    assert_eq!(drawn, ["○ cart", "● placed", "├─● billed", "│ ● paid", "└─● packed"]);
+    let rows = ["○ cart", "● placed", "├─● billed", "│ ● paid", "└─● packed"];
+    assert_eq!(drawn, rows);
     let diagram = local.succeed(&["trace", "placed", "--mermaid"], "");
     assert!(diagram.contains("e1 --> e4[\"packed<br>#34;#93;") && !tree.contains('\u{1b}'));
     assert_eq!(ids(&json_lines(&local, "trace egg -o json")), ["hen", "egg"]);

@@ -143,7 +143,7 @@ fn lines_have_keys_headers_times_and_nulls_where_they_are_asked_for() {
 }
 
 #[test]
-fn an_open_pipe_tells_what_was_refused_and_ends_at_an_interrupt() {
+fn an_open_pipe_reports_rejected_records_and_ends_at_an_interrupt() {
     let folder = tempfile::tempdir().unwrap();
     let local = LocalCluster::start(folder.path());
     local.succeed(&["topic", "create", "t", "--set", "max.batch.bytes=1000"], "");
@@ -165,7 +165,7 @@ fn an_open_pipe_tells_what_was_refused_and_ends_at_an_interrupt() {
 }
 
 #[test]
-fn a_reader_who_goes_ends_the_command_and_commits_nothing_unread() {
+fn a_closed_pipe_ends_the_command_and_commits_nothing_unread() {
     let folder = tempfile::tempdir().unwrap();
     let local = LocalCluster::start(folder.path());
     local.succeed(&["topic", "create", "t"], "");

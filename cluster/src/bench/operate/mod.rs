@@ -79,8 +79,8 @@ async fn measure(
     };
     let mut producing = JoinSet::new();
     let load_stalls = Arc::clone(&stalls);
-    producing.spawn(load.run(target.client().await?, move |ended| {
-        load_stalls.ended(ended);
+    producing.spawn(load.run(target.client().await?, move |completion| {
+        load_stalls.completed(completion);
         Ok(())
     }));
     let mut run = Run::default();

@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_worst_whole_second_tells_what_was_left_of_the_rate() {
+    async fn the_kept_rate_is_that_of_the_worst_complete_second() {
         let stalls = Stalls::new(1);
         stalls.begin();
         assert_eq!(stalls.end().rate_kept(10), None);

@@ -101,7 +101,7 @@ fn lag_json(group: &str, lag: &PartitionLag) -> Value {
 
 fn member_json(member: &GroupMember) -> Value {
     let partitions = |partitions: &[TopicPartition]| {
-        let entry = |partition: &TopicPartition| json!({ "topic": partition.topic, "partition": partition.partition });
+        let entry = |TopicPartition { topic, partition }: &TopicPartition| json!({ "topic": topic, "partition": partition });
         partitions.iter().map(entry).collect::<Vec<_>>()
     };
     json!({
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lag_is_told_in_records_and_in_time() {
+    fn lag_is_shown_in_records_and_in_time() {
         let mut lags = description().lags;
         lags[1].lag_time = Some(Duration::from_secs(600));
         expect![[r#"

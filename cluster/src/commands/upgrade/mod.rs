@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn the_nodes_say_which_groups_would_lose_their_majority() {
+    fn node_statuses_decide_which_groups_would_lose_their_majority() {
         let status = NodeStatus {
             critical: 7,
             critical_names: vec!["orders/0".to_owned()],

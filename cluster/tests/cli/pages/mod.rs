@@ -84,7 +84,7 @@ fn run_marked(mut sandbox: Sandbox, mark: &str) {
 }
 
 #[test]
-fn commands_that_need_more_than_this_machine_are_taken_by_our_programs() {
+fn commands_that_cannot_run_here_have_valid_arguments() {
     let blocks = all_blocks();
     let runs = |block: &Block| ["", OLD, SECURE].contains(&block.needs.as_str());
     let marked = blocks.iter().filter(|block| block.is_shell() && !runs(block));

@@ -87,7 +87,7 @@ async fn handshake(node: &NodeKeyring, client: TlsFiles) -> Result<String, Strin
 }
 
 #[test]
-fn a_refusal_names_the_file_the_cause_and_the_way_out() {
+fn a_certificate_error_names_the_file_the_cause_and_the_remedy() {
     let (_folder, ours) = authority();
     let (_other, theirs) = authority();
     ours.issue("ann", &[], 90).unwrap();
