@@ -101,7 +101,7 @@ fn lag_json(group: &str, lag: &PartitionLag) -> Value {
 
 fn member_json(member: &GroupMember) -> Value {
     let partitions = |partitions: &[TopicPartition]| {
-        let entry = |TopicPartition { topic, partition }: &TopicPartition| json!({ "topic": topic, "partition": partition });
+        let entry = |id: &TopicPartition| json!({ "topic": id.topic, "partition": id.partition });
         partitions.iter().map(entry).collect::<Vec<_>>()
     };
     json!({
