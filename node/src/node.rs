@@ -244,8 +244,9 @@ impl Node {
 fn serve(ctx: &Arc<RequestContext>, grpc: Vec<Listener>, kafka: Vec<Listener>) {
     let stop = ctx.node_ctx.stop.clone();
     let audit_ctx = ctx.clone();
-    let refused: RejectionCallback =
-        Arc::new(move |connection, reason| audit_ctx.record_rejected_connection(connection, reason));
+    let refused: RejectionCallback = Arc::new(move |connection, reason| {
+        audit_ctx.record_rejected_connection(connection, reason)
+    });
     if !kafka.is_empty() {
         let guard = |listener| ctx.acceptor.guard(listener, Protocol::Other, refused.clone());
         node_kafka::serve(kafka.into_iter().map(guard).collect(), ctx.clone());

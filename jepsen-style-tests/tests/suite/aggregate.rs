@@ -11,8 +11,8 @@ mod read_model;
 
 use std::time::Duration;
 
-use event_sourced_aggregate::Stock;
 use crate::one_node::OneNode;
+use event_sourced_aggregate::Stock;
 use quipu_client::{
     AppendOptions, AppendRecord, Client, ClientConfig, CommitMode, FetchOptions, GroupConfig,
     Header, Moment, NewEvent, NewTopic, Repository, Snapshots,

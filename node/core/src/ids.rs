@@ -320,7 +320,11 @@ name_traits!(NodeAddress, NODE_ADDRESS_BYTES_MAX);
 name_traits!(NodeVersion, NODE_VERSION_BYTES_MAX);
 name_traits!(RackName, RACK_NAME_BYTES_MAX);
 
-fn check_length(what: &'static str, name: &str, limit_bytes: usize) -> Result<(), InvalidNameError> {
+fn check_length(
+    what: &'static str,
+    name: &str,
+    limit_bytes: usize,
+) -> Result<(), InvalidNameError> {
     if (1..=limit_bytes).contains(&name.len()) {
         Ok(())
     } else {

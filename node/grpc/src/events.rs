@@ -96,8 +96,11 @@ async fn select(
 }
 
 fn search(request: v1::FindRequest) -> ApiResult<Find> {
-    let roles =
-        [(Role::Id, request.ids), (Role::Cause, request.causes), (Role::Correlation, request.stories)];
+    let roles = [
+        (Role::Id, request.ids),
+        (Role::Cause, request.causes),
+        (Role::Correlation, request.stories),
+    ];
     let terms =
         roles.into_iter().flat_map(|(role, all)| all.into_iter().map(move |value| (role, value)));
     Ok(Find {

@@ -10,7 +10,7 @@ use super::status::answer;
 use crate::status::IntoGrpc as _;
 use node_replica::member::Member;
 use node_service::RequestContext;
-use node_service::access::{findings, background};
+use node_service::access::{background, findings};
 use node_service::error::ApiError;
 
 /// quipu.peer.v1.Warden.

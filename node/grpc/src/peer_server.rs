@@ -17,7 +17,7 @@ use uuid::Uuid;
 use node_raft::peer::{LABEL_HELD, NOT_LEADER, PURGED, UNREADABLE, cluster_report};
 use node_raft::{RaftGroupError, ServeError};
 use node_replica::bootstrap::{BootstrapError, ClusterBootstrap};
-use node_replica::member::{Member, Replica, encode_positions, decode_position_queries};
+use node_replica::member::{Member, Replica, decode_position_queries, encode_positions};
 use node_runtime::env::in_place;
 use node_runtime::limits;
 
@@ -224,7 +224,11 @@ impl pb::raft_server::Raft for RaftServer {
                 replica.is_ok_and(|replica| replica.raft().confirms_leader(confirm))
             };
             let more = request.more.iter().map(confirms_leader).collect();
-            Ok(pb::ConfirmLeaderResponse { confirmed: confirms_leader(&request), more, takes_more: true })
+            Ok(pb::ConfirmLeaderResponse {
+                confirmed: confirms_leader(&request),
+                more,
+                takes_more: true,
+            })
         });
         Ok(Response::new(Box::pin(responses)))
     }

@@ -13,7 +13,7 @@ use kafka_protocol::messages::{
     describe_client_quotas_response as described,
 };
 use kafka_protocol::protocol::StrBytes;
-use node_core::access::{AccessChange, AccessChanges, SecretBytes, Holder, Quota};
+use node_core::access::{AccessChange, AccessChanges, Holder, Quota, SecretBytes};
 
 use super::errors::code_and_message;
 use node_service::access::tables;

@@ -239,7 +239,8 @@ impl<'a> Change<'a> {
             let why = "the request does not allow another replication factor";
             return Err(failure(ResponseError::InvalidReplicationFactor, why));
         }
-        let labels = brokers.iter().take(limits::PLACEMENT_NODES_MAX).map(|broker| u64::try_from(broker.0));
+        let labels =
+            brokers.iter().take(limits::PLACEMENT_NODES_MAX).map(|broker| u64::try_from(broker.0));
         let labels: Vec<u64> = labels.collect::<Result<_, _>>().map_err(|_| {
             failure(ResponseError::InvalidReplicaAssignment, "a broker id is negative")
         })?;

@@ -14,7 +14,7 @@ use kafka_protocol::messages::{
     DescribeUserScramCredentialsRequest as DescribeRequest,
     DescribeUserScramCredentialsResponse as DescribeResponse,
 };
-use node_core::access::{Access, AccessChange, SecretBytes, Mechanism, Verifier};
+use node_core::access::{Access, AccessChange, Mechanism, SecretBytes, Verifier};
 use node_core::limits::ACCESS_CHANGES_MAX;
 
 use super::errors::code_and_message;

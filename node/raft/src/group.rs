@@ -259,7 +259,15 @@ impl RaftGroup {
             let metrics = self.raft.metrics();
             metrics.borrow_watched().membership_config.nodes().next().is_some()
         };
-        has_members || self.raft.is_initialized().await.unwrap_or(true)
+        if has_members {
+            return true;
+        }
+        // Not `Raft::is_initialized`: it logs an error if its caller is cancelled, as a vote can be.
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        let request = self.raft.external_request(|state| {
+            sender.send(state.log_ids.last().is_some() || state.vote_ref().leader_id.term > 0).ok();
+        });
+        request.await.is_err() || receiver.await.unwrap_or(true)
     }
 
     /// Submits a command without waiting for its commit. On a replica that is not the leader, the

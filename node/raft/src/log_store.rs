@@ -39,7 +39,7 @@ use tokio::sync::oneshot;
 use super::tail::{NewestTerm, Tail, payload_bytes};
 use super::types::{Entry, LogId, Vote, term_of};
 use super::wire;
-use node_runtime::env::{WorkClass, run_blocking, in_place};
+use node_runtime::env::{WorkClass, in_place, run_blocking};
 use node_runtime::limits;
 use node_runtime::metrics::Metrics;
 use node_storage::entry::{self, StoredEntry};

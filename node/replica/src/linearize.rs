@@ -60,7 +60,8 @@ impl Linearizer {
         raft: &RaftGroup,
         deadline: Instant,
     ) -> Result<RaftPosition, RaftGroupError> {
-        let left = deadline.saturating_duration_since(Instant::now()).min(limits::READ_INDEX_TIMEOUT);
+        let left =
+            deadline.saturating_duration_since(Instant::now()).min(limits::READ_INDEX_TIMEOUT);
         if raft.summary().role == Role::Leader {
             self.metrics.raft.read_index_given.inc();
             let pending = tokio::time::timeout(left, raft.read_index());

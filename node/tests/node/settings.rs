@@ -24,7 +24,7 @@ const TESTED_ELSEWHERE: [&str; 7] = [
     "replaces",
     // grpc_limits: a_full_node_returns_overloaded_within_the_timeout
     "max-append-in-flight-bytes",
-    // node/raft/src/open.rs: the_times_that_are_set_are_those_of_openraft
+    // node/raft/src/open.rs: the_configured_timeouts_reach_openraft
     "election-timeout-ms",
     "heartbeat-ms",
     // kafka: every_advertised_api_works_in_every_advertised_version
@@ -32,7 +32,7 @@ const TESTED_ELSEWHERE: [&str; 7] = [
     "kafka-advertise",
 ];
 
-/// Settings that the tests in cluster/tests/security check.
+/// Settings that the tests in cluster/tests/cli/security check.
 const SECURITY_SETTINGS: [&str; 10] = [
     "security",
     "tls-authority",

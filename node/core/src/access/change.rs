@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::{ANY, Access, SecretBytes, Holder, Mechanism, Quota, Rule, TokenRecord, Verifier};
+use super::{ANY, Access, Holder, Mechanism, Quota, Rule, SecretBytes, TokenRecord, Verifier};
 use crate::limits::{ACCESS_CHANGES_MAX, ACCESS_NAME_BYTES_MAX, ACCESS_ROWS_MAX, SALT_BYTES_MAX};
 use crate::metadata::MetadataOutcome;
 

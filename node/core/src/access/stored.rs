@@ -1,7 +1,7 @@
 //! The encoding of access changes; see docs/formats/access.md.
 
 use super::{
-    AccessChange, AccessChanges, SecretBytes, Mechanism, Operation, Pattern, ResourceKind, Rule,
+    AccessChange, AccessChanges, Mechanism, Operation, Pattern, ResourceKind, Rule, SecretBytes,
     TokenRecord, Verifier,
 };
 use crate::codec::{DecodeError, Reader, Writer};

@@ -387,7 +387,9 @@ impl ConsumerGroup {
                 owner.revoked_in = is_revoked.then(|| owner.revoked_in.unwrap_or(generation));
             }
         }
-        self.assignments.retain(|_, assignments| assignments.iter().any(|assignment| assignment.owner.is_some()));
+        self.assignments.retain(|_, assignments| {
+            assignments.iter().any(|assignment| assignment.owner.is_some())
+        });
         let mut changed: BTreeSet<Generation> = BTreeSet::new();
         let none = BTreeMap::new();
         let before = before.map_or(&none, |before| &before.assignments);

@@ -246,7 +246,9 @@ impl GroupTable {
         let consumer_groups = self.groups.values().map(|group| &group.consumer_group);
         let used = consumer_groups.flat_map(|consumer_group| {
             let members = consumer_group.members.values();
-            members.flat_map(|member| &member.profile.topics).chain(consumer_group.assignments.keys())
+            members
+                .flat_map(|member| &member.profile.topics)
+                .chain(consumer_group.assignments.keys())
         });
         let read = self.groups.values().filter(|_| with_offsets);
         let read = read.flat_map(Group::topics_with_offsets);
@@ -355,8 +357,10 @@ impl GroupTable {
 
     /// Handles a re-created topic: deletes the old offsets of the groups that it is assigned in.
     fn forget_recreated_topic(&mut self, topic: &TopicName) {
-        for group in
-            self.groups.values_mut().filter(|group| group.consumer_group.assignments.contains_key(topic))
+        for group in self
+            .groups
+            .values_mut()
+            .filter(|group| group.consumer_group.assignments.contains_key(topic))
         {
             group.offsets.retain(|key, offset| {
                 let keep = key.0 != *topic;

@@ -133,8 +133,12 @@ impl GroupTable {
             GroupCommand::Leave(leave) => self.leave(leave),
             GroupCommand::Expire(expire) => self.expire(expire),
             GroupCommand::ExpireOffsets(expire) => self.expire_offsets(expire),
-            GroupCommand::TopicsChanged { topic_update, .. } => self.topics_changed(topic_update, false),
-            GroupCommand::TopicsRead { topic_update, .. } => self.topics_changed(topic_update, true),
+            GroupCommand::TopicsChanged { topic_update, .. } => {
+                self.topics_changed(topic_update, false)
+            }
+            GroupCommand::TopicsRead { topic_update, .. } => {
+                self.topics_changed(topic_update, true)
+            }
             GroupCommand::Classic(classic) => self.apply_classic(classic),
         }
     }

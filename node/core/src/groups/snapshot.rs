@@ -230,7 +230,8 @@ impl ConsumerGroup {
         for _ in 0..reader.count(GROUP_TABLE_ROWS_MAX, 4 + 1 + 4)? {
             let topic = TopicName::read(reader)?;
             let limit = usize::try_from(TOPIC_PARTITIONS_MAX).unwrap_or(usize::MAX);
-            let assignments = reader.list(limit, 1 + 1, |reader| read_assignment(reader, version))?;
+            let assignments =
+                reader.list(limit, 1 + 1, |reader| read_assignment(reader, version))?;
             let has_unknown_member = |assignment: &PartitionAssignment| {
                 let holders = [assignment.target, assignment.owner.map(|owner| owner.member)];
                 holders

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::placement::{NodeLoad, Placement, replication_factor};
 use super::{
-    Bootstrap, InvalidBootstrapError, GroupKind, GroupRecord, MetadataOutcome, MetadataState,
+    Bootstrap, GroupKind, GroupRecord, InvalidBootstrapError, MetadataOutcome, MetadataState,
     MoreAddresses, NodeRecord, NodeSpec, NodeState, RegisterNode, Replica,
 };
 use crate::features::{FeatureLevel, FeatureRange};

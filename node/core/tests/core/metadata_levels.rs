@@ -7,7 +7,7 @@ use node_core::ids::{
     TopicId, TopicName,
 };
 use node_core::metadata::{
-    Bootstrap, InvalidBootstrapError, CreateTopic, MetadataCommand, MetadataOutcome, MetadataState,
+    Bootstrap, CreateTopic, InvalidBootstrapError, MetadataCommand, MetadataOutcome, MetadataState,
     MoreAddresses, NodeSpec, NodeState, PlaceGroup, RegisterNode,
 };
 use node_core::position::RaftPosition;

@@ -7,7 +7,7 @@ use node_core::ids::{
     TopicName,
 };
 use node_core::metadata::{
-    Bootstrap, InvalidBootstrapError, CreateTopic, GroupKind, GroupRecord, MetadataCommand,
+    Bootstrap, CreateTopic, GroupKind, GroupRecord, InvalidBootstrapError, MetadataCommand,
     MetadataOutcome, MetadataState, NodeSpec, RegisterNode, Replica,
 };
 use node_core::position::RaftPosition;

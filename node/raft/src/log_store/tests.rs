@@ -357,7 +357,9 @@ async fn an_append_never_waits_for_the_disk_because_votes_would_wait_behind_it()
     };
     assert!(tokio::time::timeout(Duration::from_secs(60), appends).await.is_ok());
     // Back-pressure applies to the callers that submit entries instead.
-    assert!(tokio::time::timeout(Duration::from_millis(100), log.wait_for_capacity()).await.is_err());
+    assert!(
+        tokio::time::timeout(Duration::from_millis(100), log.wait_for_capacity()).await.is_err()
+    );
 }
 
 #[tokio::test]

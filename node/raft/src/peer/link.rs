@@ -435,8 +435,9 @@ mod tests {
         let link = PeerLink::new(network.clone(), "gone:1".to_owned(), None);
         let (rounds, groups) = (20, 50);
         for _ in 0..rounds {
-            let calls = (0..groups)
-                .map(|_| link.read_index(pb::ReadIndexRequest::default(), limits::READ_INDEX_TIMEOUT));
+            let calls = (0..groups).map(|_| {
+                link.read_index(pb::ReadIndexRequest::default(), limits::READ_INDEX_TIMEOUT)
+            });
             for reply in join_all(calls).await {
                 assert!(matches!(reply, Err(PeerError::Unreachable { .. })), "{reply:?}");
             }

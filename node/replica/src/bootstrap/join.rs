@@ -133,7 +133,8 @@ impl ClusterBootstrap {
             if member.awaits_first_metadata() {
                 // This node was admitted but never contacted since. Its address may have been
                 // wrong, so register it again.
-                let joined = link.join(self.join_request(hello.cluster_id), limits::PROPOSAL_TIMEOUT);
+                let joined =
+                    link.join(self.join_request(hello.cluster_id), limits::PROPOSAL_TIMEOUT);
                 if let Err(failure) = joined.await {
                     tracing::debug!(%failure, "the cluster was not told where this node is");
                 }

@@ -137,7 +137,8 @@ impl Member {
         self.metadata().removed_nodes().contains(&node)
             && self.registry.replica(GroupId::METADATA).is_some_and(|replica| {
                 let status = replica.raft().status();
-                status.membership_committed && !status.members.values().any(|member| *member == node)
+                status.membership_committed
+                    && !status.members.values().any(|member| *member == node)
             })
     }
 

@@ -43,7 +43,7 @@ pub use coordinators::{
 };
 pub use local_replica::{LocalReplica, ReplicaKind};
 pub use metadata::node_spec;
-pub use positions::{MeasuredPosition, PositionQuery, encode_positions, decode_position_queries};
+pub use positions::{MeasuredPosition, PositionQuery, decode_position_queries, encode_positions};
 pub use registry::Registry;
 pub use replica::{OpenError, Replica};
 

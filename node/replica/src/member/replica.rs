@@ -14,7 +14,8 @@ use crate::liveness::{GroupActivity, Liveness};
 use crate::partition::{Partition, PartitionContext, PartitionMachine, PartitionParts};
 use crate::tables::{Shared, TableMachine, TableRules};
 use node_raft::{
-    GroupContext, GroupLog, OpenLog, RaftGroup, RaftGroupError, UnrepairedError, open_group, open_log,
+    GroupContext, GroupLog, OpenLog, RaftGroup, RaftGroupError, UnrepairedError, open_group,
+    open_log,
 };
 use node_runtime::env::{WorkClass, run_blocking};
 use node_storage::StorageError;

@@ -14,7 +14,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{sleep, timeout};
 
 use node_runtime::limits;
-use node_runtime::metrics::{InFlight, GaugeMetric};
+use node_runtime::metrics::{GaugeMetric, InFlight};
 
 /// One connection's access to the node's budget.
 #[derive(Debug, Clone)]

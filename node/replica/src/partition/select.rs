@@ -98,8 +98,7 @@ impl Partition {
         let mut is_validated = fetched.is_validated;
         while !batches.is_empty() {
             // After some progress, return the partial result; the next read gets the error.
-            match run_in_place(WorkClass::Filter, || scan.scan_batches(batches, is_validated))
-                .await
+            match run_in_place(WorkClass::Filter, || scan.scan_batches(batches, is_validated)).await
             {
                 Ok(true) => {}
                 Err(failure) if scan.next_offset == query.offset => return Err(failure),

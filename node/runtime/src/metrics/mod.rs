@@ -16,7 +16,7 @@ use std::sync::Arc;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Registry, Unit};
 
-pub use kinds::{ByCode, ByLevel, CounterMetric, InFlight, Level, GaugeMetric, Seconds};
+pub use kinds::{ByCode, ByLevel, CounterMetric, GaugeMetric, InFlight, Level, Seconds};
 pub use process::Exposition;
 
 use crate::version;

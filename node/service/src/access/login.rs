@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use node_core::access::{Access, SecretBytes, Mechanism, Verifier};
+use node_core::access::{Access, Mechanism, SecretBytes, Verifier};
 use node_core::limits::ACCESS_NAME_BYTES_MAX;
 use quipu_proto::v1::ErrorCode;
 use quipu_secure::scram::{Exchange, Hash, Stored};
@@ -14,7 +14,7 @@ use quipu_secure::{Certificate, Credentials, Secret, Token};
 use super::{Caller, Principal, Proof};
 use crate::RequestContext;
 use crate::error::ApiError;
-use node_runtime::env::{Certified, ConnectionInfo, WorkClass, run_in_place, random_uuid};
+use node_runtime::env::{Certified, ConnectionInfo, WorkClass, random_uuid, run_in_place};
 use node_runtime::limits;
 
 /// The state of a SCRAM exchange between its two steps.

@@ -11,17 +11,17 @@
 //! node.
 
 mod audit;
+pub mod background;
 pub mod findings;
 pub mod login;
 mod login_throttle;
 mod quotas;
 pub mod tables;
-pub mod background;
 
 use std::fmt;
 use std::sync::Arc;
 
-use node_core::access::{Access, SecretBytes, ResourceKind};
+use node_core::access::{Access, ResourceKind, SecretBytes};
 pub use node_core::access::{Operation, Resource};
 use node_core::ids::{GroupName, TopicName};
 use node_core::metadata::MetadataState;
@@ -139,7 +139,10 @@ impl RequestContext {
         if !is_needed || connection.is_of_node() {
             return Ok(());
         }
-        self.record_rejected_connection(connection, "a call between nodes without a node's certificate");
+        self.record_rejected_connection(
+            connection,
+            "a call between nodes without a node's certificate",
+        );
         Err(ApiError::new(ErrorCode::Unauthenticated, "this call needs the certificate of a node"))
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use node_core::access::{
-    AccessChange, AccessChanges, SecretBytes, Mechanism, Rule, TokenRecord, Verifier,
+    AccessChange, AccessChanges, Mechanism, Rule, SecretBytes, TokenRecord, Verifier,
 };
 use node_core::metadata::{MetadataCommand, MetadataOutcome, MetadataState};
 use quipu_secure::{Secret, Token};
@@ -16,7 +16,7 @@ use super::{Operation, Resource, findings, random_bytes};
 use crate::error::ApiError;
 use crate::topics::{Repeat, propose};
 use crate::{ApiResult, RequestContext, route};
-use node_runtime::env::{WorkClass, run_in_place, random_u64};
+use node_runtime::env::{WorkClass, random_u64, run_in_place};
 use node_runtime::limits;
 
 /// Checks that the caller may see the access tables, and returns up-to-date metadata.

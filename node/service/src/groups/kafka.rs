@@ -46,8 +46,11 @@ pub async fn check_kafka_heartbeat(
         let group = &heartbeat.group;
         let outcome = member.check_kafka_heartbeat(&heartbeat, deadline).boxed().await;
         let outcome = outcome.map_err(|failure| group_error(&member, group, failure, deadline))?;
-        let GroupOutcome::HeartbeatAccepted { .. } = outcome else { return Err(of_outcome(group, &outcome)) };
-        let assignment = member.member_assignment(group, (&heartbeat.member, heartbeat.instance.as_ref()));
+        let GroupOutcome::HeartbeatAccepted { .. } = outcome else {
+            return Err(of_outcome(group, &outcome));
+        };
+        let assignment =
+            member.member_assignment(group, (&heartbeat.member, heartbeat.instance.as_ref()));
         let assignment =
             assignment.map_err(|failure| group_error(&member, group, failure, deadline))?;
         let mut assignment = assignment.map_err(|removed| of_outcome(group, &removed))?;

@@ -1,5 +1,5 @@
 //! Kafka classic groups on whole nodes: members join at the coordinator's leader and survive its
-//! failover. The rules of join rounds are tested in `node/core/tests/classic_groups`.
+//! failover. The rules of join rounds are tested in `node/core/tests/core/classic_groups`.
 
 use bytes::Bytes;
 use node_core::features::FeatureLevel;

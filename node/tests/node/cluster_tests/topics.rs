@@ -85,8 +85,7 @@ async fn stale_metadata_does_not_recreate_a_deleted_replica() {
         MetadataCommand::DeleteTopic { name: topic("t"), id: before.topics()[&topic("t")].id };
     let outcome = nodes[0].member().propose(delete, deadline_in(10)).await;
     assert_eq!(outcome, Ok(MetadataOutcome::TopicDeleted));
-    until("its end", async || member.registry().local_replica(group).is_none().then_some(()))
-        .await;
+    until("its end", async || member.registry().local_replica(group).is_none().then_some(())).await;
 
     assert!(member.open_assigned_replicas(&before, &mut None).await, "the newest can be had");
     assert_eq!(member.registry().local_replica(group), None);

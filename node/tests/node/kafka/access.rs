@@ -1,5 +1,5 @@
 //! The SASL, ACL and SCRAM requests in each version, on a node without security.
-//! cluster/tests/security tests them with security enabled.
+//! cluster/tests/cli/security tests them with security enabled.
 
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::*;

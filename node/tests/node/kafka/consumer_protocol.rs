@@ -1,5 +1,5 @@
 //! KIP-848 consumers (`group.protocol=consumer`), whose partitions the coordinator assigns. The
-//! rules are tested in `node/core/tests/group_members/kafka.rs`.
+//! rules are tested in `node/core/tests/core/group_members/kafka.rs`.
 
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::consumer_group_heartbeat_request::TopicPartitions;

@@ -1,5 +1,5 @@
 //! Classic consumer groups through the Kafka protocol. The rules of join rounds are tested in
-//! `node/core/tests/classic_groups`.
+//! `node/core/tests/core/classic_groups`.
 
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError;

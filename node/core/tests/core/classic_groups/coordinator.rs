@@ -157,7 +157,8 @@ impl Coordinator {
     pub(crate) fn handle_request(&mut self, request: Request) -> Ticket {
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
-        let effects = self.join_rounds.handle_request(&self.table, &group(), (ticket, request), self.now_ms);
+        let effects =
+            self.join_rounds.handle_request(&self.table, &group(), (ticket, request), self.now_ms);
         self.take(effects);
         ticket
     }

@@ -229,8 +229,8 @@ fn without_members_anybody_commits_and_with_them_nobody_else() {
     let delete = GroupCommand::Delete { group: group() };
     assert_eq!(coordinator.apply(&delete), GroupOutcome::NotEmpty { members: 1 });
     coordinator.commit_ms = 100;
-    let ticket =
-        coordinator.handle_request(Request::Leave(vec![Leaver { member: Some(member("a")), instance: None }]));
+    let ticket = coordinator
+        .handle_request(Request::Leave(vec![Leaver { member: Some(member("a")), instance: None }]));
     assert_eq!(
         coordinator.reply(ticket),
         None,

@@ -219,7 +219,8 @@ impl World {
                 process.state = ClientState::Ended;
                 if let Some(member) = process.id.take() {
                     let leaver = Leaver { member: Some(member), instance: None };
-                    let _answer_lost = self.coordinator.handle_request(Request::Leave(vec![leaver]));
+                    let _answer_lost =
+                        self.coordinator.handle_request(Request::Leave(vec![leaver]));
                 }
             }
             (4, Some(index)) => {

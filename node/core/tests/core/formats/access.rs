@@ -2,7 +2,8 @@
 
 use node_core::access::AccessChange::*;
 use node_core::access::{
-    AccessChange, AccessChanges, SecretBytes, Holder, Mechanism, Resource, Rule, TokenRecord, Verifier,
+    AccessChange, AccessChanges, Holder, Mechanism, Resource, Rule, SecretBytes, TokenRecord,
+    Verifier,
 };
 
 use super::events::{before_and_at_level_4, is_golden};

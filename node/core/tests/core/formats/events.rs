@@ -30,7 +30,8 @@ fn unique_ids_have_their_golden_bytes() {
 
 #[test]
 fn an_event_index_has_its_golden_bytes() {
-    let postings = [Role::Id, Role::Cause, Role::Correlation].map(|role| Posting::of(role, b"e-1").at(5));
+    let postings =
+        [Role::Id, Role::Cause, Role::Correlation].map(|role| Posting::of(role, b"e-1").at(5));
     is_golden("event-page", &Page { first: Posting(0), postings: postings.into() }.encode());
     let runs = vec![Run { number: 7, offsets: 16..32, postings: 3 }];
     is_golden("event-catalog", &Catalog { end: 32, runs }.encode());

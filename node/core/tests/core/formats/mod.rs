@@ -30,7 +30,7 @@ use node_core::ids::{
     NodeUuid, NodeVersion, RackName, ReplicaId, TopicId, TopicName,
 };
 use node_core::metadata::{
-    AddPartitions, Bootstrap, InvalidBootstrapError, CreateTopic, MetadataCommand, MetadataOutcome,
+    AddPartitions, Bootstrap, CreateTopic, InvalidBootstrapError, MetadataCommand, MetadataOutcome,
     MetadataState, NodeSpec, NodeState, PlaceGroup, PlacementError, RegisterNode,
 };
 use node_core::partition::{

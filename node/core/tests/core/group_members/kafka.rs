@@ -156,7 +156,9 @@ fn targets(coordinator: &Coordinator) -> Vec<String> {
         |joined| consumer_group.members()[&joined].profile.instance.clone().unwrap().to_string();
     let topics = consumer_group.assignments().values();
     topics
-        .map(|assignments| assignments.iter().map(|assignment| instance(assignment.target.unwrap())).collect())
+        .map(|assignments| {
+            assignments.iter().map(|assignment| instance(assignment.target.unwrap())).collect()
+        })
         .collect()
 }
 

@@ -301,7 +301,10 @@ fn each_member_gets_of_what_it_subscribes_to() {
     coordinator
         .send_heartbeat(&coordinator.heartbeat("b", generation, profile(&["later"]), none))
         .unwrap();
-    assert_eq!(coordinator.consumer_group().assignments().keys().collect::<Vec<_>>(), [&topic("orders")]);
+    assert_eq!(
+        coordinator.consumer_group().assignments().keys().collect::<Vec<_>>(),
+        [&topic("orders")]
+    );
 }
 
 #[test]
@@ -323,7 +326,8 @@ fn a_stale_topic_update_changes_nothing() {
     let old = coordinator.topic_update([topic("orders")]);
     coordinator.make_topic("orders", 2);
     coordinator.join("a", profile(&["orders"]));
-    let topic_update = GroupCommand::TopicsChanged { topic_update: old, time: EntryTime::default() };
+    let topic_update =
+        GroupCommand::TopicsChanged { topic_update: old, time: EntryTime::default() };
     assert_eq!(coordinator.apply(topic_update), GroupOutcome::TopicsLearned { groups: 0 });
     assert_eq!(coordinator.response("a").1, partitions("orders", &[0, 1]));
 }

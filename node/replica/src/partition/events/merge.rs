@@ -73,8 +73,9 @@ impl Source {
         let read = store.pages(self.run.number, from, limits::EVENT_PAGES_MERGED_AT_ONCE)?;
         self.next = read.next();
         let own_start = if zoo::is(Bug::MergeKeepsPlaces) { start } else { self.run.offsets.start };
-        let moved =
-            |posting: Posting| Some(posting.at((own_start + posting.relative_offset()).checked_sub(start)?));
+        let moved = |posting: Posting| {
+            Some(posting.at((own_start + posting.relative_offset()).checked_sub(start)?))
+        };
         self.postings = read.page.postings.into_iter().filter_map(moved).collect();
         Ok(())
     }

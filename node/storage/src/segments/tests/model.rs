@@ -19,7 +19,7 @@ pub(super) fn with_seeds(count: u64, mut test: impl FnMut(Rng)) {
         let run = std::panic::AssertUnwindSafe(|| test(Rng::with_seed(seed)));
         assert!(
             std::panic::catch_unwind(run).is_ok(),
-            "REPRODUCE WITH: SEEDS={seed}..{} cargo test -p quipud --lib segments",
+            "REPRODUCE WITH: SEEDS={seed}..{} cargo test -p node-storage segments",
             seed + 1
         );
     }
