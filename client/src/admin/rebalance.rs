@@ -1,4 +1,6 @@
 //! Rebalancing of replicas and leaders: computing a plan and executing its steps.
+//!
+//! A group here is a Raft group, such as a partition, and not a consumer group.
 
 use quipu_proto::v1;
 
@@ -67,7 +69,7 @@ impl Admin {
         })
     }
 
-    /// Starts moving a group's replicas as planned, and returns immediately.
+    /// Stores the planned placement of a group's replicas. It does not wait for them to move.
     ///
     /// # Errors
     /// `STALE_REPLICA` if the replicas are no longer on the change's `from_nodes`.

@@ -48,7 +48,8 @@ pub(crate) struct Slot {
 pub(crate) struct PrefetchLimits {
     share_bytes: AtomicU32,
     fetch_bytes: AtomicU32,
-    /// Set by the application, for all partitions.
+    /// Whether fetchers skip malformed batches instead of stopping there. Set by the application,
+    /// for all partitions.
     pub(crate) skips_malformed: AtomicBool,
 }
 
@@ -102,7 +103,8 @@ impl Slot {
         self.seeked.notified().await;
     }
 
-    /// Buffers a fetch response and wakes the consumer.
+    /// Buffers a fetch response and wakes the consumer. A response that does not start where the
+    /// previous one ended stops the partition with an error.
     pub(crate) fn put(&self, next_fetch: NextFetch, fetched: Fetched) {
         let mut buffer = self.buffer();
         if let Err(gap) = buffer.on_fetched(next_fetch, fetched) {
@@ -112,13 +114,13 @@ impl Slot {
         self.ready.notify_one();
     }
 
-    /// Records a fetch error and wakes the consumer.
+    /// Records a fetch error and wakes the consumer. Fetching continues unless `stop` is set.
     pub(crate) fn put_error(&self, next_fetch: NextFetch, error: ReadError, stop: bool) {
         self.buffer().on_error(next_fetch, error, stop);
         self.ready.notify_one();
     }
 
-    /// Records a gap and wakes the consumer.
+    /// Skips offsets that are out of range or malformed, and wakes the consumer to report them.
     pub(crate) fn put_missed(&self, next_fetch: NextFetch, missed: Missed) {
         self.buffer().on_missed(next_fetch, missed);
         self.ready.notify_one();

@@ -18,7 +18,7 @@ use crate::record::{ConsumedRecord, TopicPartition};
 /// Number of partitions that are queried concurrently.
 pub(super) const CONCURRENCY_MAX: usize = 32;
 
-/// Limit on the copies of one id that [`Events::get`] collects from a partition.
+/// [`Events::get`] reads no further page of a partition once it has more copies of an id than this.
 const COPIES_MAX: usize = 1_000;
 
 /// A search term for the event index.
@@ -51,7 +51,8 @@ pub struct FindOptions {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Found {
-    /// All retained matches below `next_offset`, in order.
+    /// The retained matches from [`FindOptions::offset`] up to `next_offset` (exclusive), in order,
+    /// without those in [`FindOptions::except`].
     pub records: Vec<ConsumedRecord>,
     /// Where the search stopped. If below `high_watermark`, the index lags or the page is full.
     pub next_offset: u64,
@@ -202,7 +203,8 @@ impl Events {
         &self.partitions
     }
 
-    /// Returns the events with this id: none, one, or several if it was appended more than once.
+    /// Returns the events with this id: none, one, or several if it was appended more than once. If
+    /// a partition has more than 1,000 of them, later ones may be left out without an error.
     ///
     /// # Errors
     /// Fails if a partition cannot be searched; `STALE_REPLICA` if its index lags too far.

@@ -48,7 +48,8 @@ impl PartitionStart {
 pub(super) enum TaskResult {
     /// The start offsets of these partitions were looked up.
     Resolved(Vec<TopicPartition>, Result<Vec<PartitionStart>, GroupConsumeError>),
-    /// These partitions were released to other members.
+    /// These partitions were released, even if their last commit failed. The next heartbeat tells
+    /// the coordinator.
     GivenUp(Vec<TopicPartition>),
     /// A commit of all partitions has finished.
     Committed(Result<(), CallError>),

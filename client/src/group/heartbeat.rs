@@ -75,6 +75,7 @@ impl HeartbeatState {
                     client.shared.backoff().max
                 }
                 Err(error) => {
+                    // A rejected member that may rejoin does so under a new member id.
                     let id = format!("{:032x}", rng.u128(..));
                     let code = match error.code() {
                         Code::Server(code) => Some(code),
@@ -99,7 +100,7 @@ impl HeartbeatState {
         }
     }
 
-    /// Sends one heartbeat to the coordinator's leader.
+    /// Sends one heartbeat to the leader of the coordinator, which is a Raft group.
     pub(super) async fn send(
         &self,
         shared: &Shared,

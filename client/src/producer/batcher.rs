@@ -1,8 +1,8 @@
 //! Accumulates records into batches, one open batch for each partition.
 //!
-//! No I/O: time and randomness are arguments. A batch is due after its linger time, but it is taken
-//! only when its partition can send another one. Until then it keeps growing, so batches get larger
-//! exactly when a partition is slow.
+//! No I/O: time and randomness are arguments. A full batch is taken at once. An open batch is due
+//! after its linger time, but it is taken only when its partition can send another one, or when it
+//! expires. Until then it keeps growing, so batches get larger exactly when a partition is slow.
 //!
 //! Records without a partition use sticky partitioning: they fill a batch of one partition, and
 //! then move on to the next. The caller chooses the partition of a keyed record.
@@ -16,8 +16,9 @@ use tokio::time::Instant;
 
 use crate::producer::completion::{Notifier, RecordFuture};
 
-/// The step between batch numbers. It leaves one number for each record, so that each part of a
-/// split batch can use the number of its first record.
+/// The step between batch numbers, which tell a flush what to wait for and are not sequence
+/// numbers. It leaves one number for each record, so that each part of a split batch can use the
+/// number of its first record.
 const NUMBER_STEP: u64 = RECORDS_MAX as u64;
 
 /// The producer settings that affect batching.
@@ -50,7 +51,7 @@ struct TopicLanes {
     name: Arc<str>,
     /// Maps a partition to its lane.
     lanes: BTreeMap<u32, usize>,
-    /// The partition that currently receives the records without a key.
+    /// The partition that currently receives the records for which the caller chose none.
     sticky: u32,
 }
 

@@ -33,8 +33,8 @@ enum BatchResult {
 #[derive(Debug, Default)]
 struct Completion {
     result: OnceLock<BatchResult>,
-    /// One entry for each waiting future. All are registered BEFORE the result is set; none is
-    /// added AFTER.
+    /// One entry for each waiting future. No wakeup is lost: they are taken AFTER the result is
+    /// set, and a future checks for the result under this lock BEFORE it adds its own.
     wakers: Mutex<Vec<Waker>>,
 }
 
@@ -119,6 +119,8 @@ impl RecordFuture {
             BatchResult::Split(_) => unreachable!("followed above, and told once"),
         };
         let response = &appended.response;
+        // `offsets` and `repeats` are set only if a topic with `ids=unique` already had some of the
+        // event ids. A retry so old that its offset is forgotten gets no offset at all.
         let own = usize::try_from(self.index).ok().and_then(|index| response.offsets.get(index));
         Some(Ok(RecordMetadata {
             topic: appended.topic.to_string(),

@@ -3,6 +3,8 @@
 //!
 //! The task only drives the state machines: `batcher` forms batches, `queue` decides what to send
 //! and retry, `timers` schedules the partitions, and `routing` caches the leaders.
+//!
+//! A lane is the batcher's index for a partition. Marking a lane makes it due immediately.
 
 mod events;
 mod parts;
@@ -53,6 +55,7 @@ pub(crate) struct Sender {
     /// Indexed by the batcher's lane.
     partitions: Vec<Partition>,
     timers: TimerQueue,
+    /// One stream for each node, by address.
     streams: BTreeMap<String, AppendStream>,
     streams_opened: u64,
     requests_sent: u64,
@@ -165,8 +168,8 @@ impl Sender {
         });
     }
 
-    /// Closes stuck streams, and refreshes the metadata for those whose node may be partitioned
-    /// away.
+    /// Closes streams with a request that has timed out. A stream that has only been silent for a
+    /// while is suspected: its node may be cut off, so the metadata of its topics is refreshed.
     fn check_streams(&mut self, now: Instant) {
         let timeout = self.response_timeout();
         let mut suspicious: BTreeSet<Arc<str>> = BTreeSet::new();

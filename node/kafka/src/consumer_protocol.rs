@@ -35,8 +35,9 @@ use node_service::groups::{
 };
 use node_service::{ApiResult, RequestContext, names};
 
-/// The member epochs that mean leaving, permanently or temporarily.
+/// The member epoch with which a member leaves permanently.
 const LEAVES: i32 = -1;
+/// The member epoch with which a static member leaves temporarily and keeps its partitions.
 const LEAVES_TO_RETURN: i32 = -2;
 /// The values of `group.remote.assignor`.
 const UNIFORM: &str = "uniform";

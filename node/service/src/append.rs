@@ -41,13 +41,15 @@ pub struct Append {
     pub within: Duration,
 }
 
-/// State shared by the appends of one request: its protocol and its validation budget.
+/// State shared by the appends of one request: its protocol, and the budget of bytes that it may
+/// still have validated.
 pub struct AppendRequest {
     protocol: Protocol,
     budget: Mutex<Budget>,
 }
 
-/// A batch of an idempotent Kafka producer, tracked until it is acknowledged.
+/// A batch of an idempotent Kafka producer, tracked until it is acknowledged so that a later batch
+/// of a producer that the partition does not know cannot overtake it. See `unacknowledged`.
 struct TrackedBatch {
     arrival: Arrival,
     record_count: u32,
@@ -159,11 +161,12 @@ impl AppendRequest {
         check_codec(&target.member, header.compression)?;
         let size = Size { records: header.record_count, bytes: batch.len() };
         let log_append_time = rules.config.timestamps.log_append_time;
+        // Every batch is validated, but only from this level on can its log entry say so.
         let validated = rules.level >= FeatureLevel::FORGOTTEN_PRODUCERS;
         let busy = |_| ApiError::overloaded("too many batches wait to be validated on this node");
-        // The lock is held until the batch is queued. So a request has at most one batch waiting
-        // for the decoding threads, and one batch's key hashes that the limit of appends does not
-        // count.
+        // The lock is held until the batch is queued, which is when its key hashes start to count
+        // against the limit on append bytes in flight. So a request has at most one batch waiting
+        // for the decoding threads, and at most one whose key hashes are not counted.
         let mut budget = timeout_at(deadline, self.budget.lock()).await.map_err(busy)?;
         let checked = timeout_at(deadline, budget.validate(batch, &header, rules).boxed()).await;
         let Validated { batch, keys, ids } = checked.map_err(busy)??;
@@ -217,12 +220,14 @@ impl TrackedBatch {
 fn map_error(tracked: Option<&TrackedBatch>, error: ApiError) -> ApiError {
     let Some(TrackedBatch { arrival, record_count }) = tracked else { return error };
     let will_be_resent = match error.code {
+        // Reported as a timeout, so that the producer resends its batches in order.
         ErrorCode::UnknownProducer => {
             let message =
                 "an earlier batch of this producer may be missing; send them again in order";
             return ApiError::new(ErrorCode::TimedOut, message);
         }
         ErrorCode::UnknownTopic | ErrorCode::UnknownPartition => true,
+        // Without a detail, the batch may have been damaged in transit, and is retried.
         ErrorCode::BatchCorrupt => error.detail == Detail::None,
         // The producer splits the batch and sends the parts.
         ErrorCode::BatchTooLarge => *record_count > 1,
@@ -271,7 +276,7 @@ impl AppendTarget {
         let record = metadata.topics().get(topic);
         let count = record.and_then(|record| u32::try_from(record.partitions.len()).ok());
         // A replica opens with the settings it was created with and learns of changes later, so the
-        // metadata's settings are preferred.
+        // metadata's settings are preferred, unless they are those of another topic of this name.
         let is_own =
             metadata.partition_group(topic, self.name.number) == Some(self.partition.group());
         let config = record.filter(|_| is_own).map(|record| record.config.clone());
@@ -287,13 +292,15 @@ impl AppendTarget {
         })
     }
 
-    /// Returns whether an unknown producer may start at any sequence number, which is safe only if
-    /// none of its earlier batches can still be in flight.
+    /// Returns whether a producer that the partition does not know may start at any sequence
+    /// number. That is safe only if none of its earlier batches can still arrive.
     fn takes_any_sequence(&self, turn: Turn) -> bool {
         match turn {
+            // Producers retry in order, so no earlier batch is outstanding.
             Turn::Retry => true,
-            // An earlier batch may have gone to an earlier leader; even a partition with a single
-            // replica has one after a move. The producer then sends that batch again first.
+            // An earlier batch may have gone to a previous leader, unseen by this node. Even a
+            // partition with a single replica has had another leader if it was moved. If this batch
+            // is rejected, the producer resends the earlier one first.
             Turn::First => {
                 let is_only_node = self.member.metadata().members().count() == 1;
                 is_only_node || self.partition.raft().summary().term <= 1

@@ -1,8 +1,10 @@
 //! Reassigns the replicas and transfers the leadership of Raft groups.
 //!
-//! For changes, the listener checks the permission and writes the audit event, because gRPC and
-//! Kafka require different operations. The metadata only stores the desired placement;
-//! `member::reconcile` moves the replicas.
+//! The functions that make changes neither check permissions nor write audit events. The gRPC and
+//! Kafka listeners do that, because they require different operations. The metadata only stores the
+//! desired placement; `member::reconcile` moves the replicas.
+//!
+//! A node's label is its `--node-id`. It is only a name: the node's identity is its UUID.
 
 use futures::FutureExt as _;
 use node_core::cluster_report::ClusterReport;
@@ -61,13 +63,14 @@ pub async fn reassignments(ctx: &RequestContext) -> Result<Vec<Reassignment>, Ap
     Ok(found)
 }
 
-/// Returns whether a group's voters differ from its desired placement.
+/// Returns whether a group has replicas that must still leave it or get their intended role.
 pub fn is_moving(cluster_report: &ClusterReport, id: GroupId, group: &GroupRecord) -> bool {
     !group.is_deleted()
         && (!group.retiring.is_empty() || !adding(cluster_report, id, group).is_empty())
 }
 
-/// Returns the replicas to which the group's leader has not given their intended role yet.
+/// Returns the replicas to which the group's leader has not given their intended role (voter or
+/// learner) yet. Returns none if the report has no leader for the group.
 fn adding(cluster_report: &ClusterReport, id: GroupId, group: &GroupRecord) -> Vec<Replica> {
     let Some((_, lead)) = cluster_report.lead(id) else { return Vec::new() };
     let is_new = |replica: &&Replica| {

@@ -1,4 +1,8 @@
 //! Decides whether a failed attempt leads to a retry, to renumbering or to a permanent failure.
+//!
+//! An idempotent producer's batches are numbered: they carry a producer id and a sequence number.
+//! An index is a position in the partition's queue, where 0 is the oldest batch. A `Definite`
+//! outcome means that the batch was not appended.
 
 use quipu_batch::{ProducerIdentity, SEQUENCE_MAX};
 
@@ -24,8 +28,8 @@ impl<P> Queue<P> {
             return self.judge_gap(index, error);
         }
         if is_numbered && definite && error.is(ErrorCode::UnknownProducer) {
-            // Only for the first batch does this mean that the partition has forgotten the
-            // producer. For a later batch it means that the first has not arrived.
+            // Only for the queue's oldest batch does this mean that the partition has forgotten the
+            // producer. For a later batch it means that the oldest has not arrived.
             return match (index, self.batches[index].outcome()) {
                 (0, Outcome::Definite) => self.judge_numbering(0),
                 // An earlier attempt may have been appended before the producer was forgotten.

@@ -35,8 +35,8 @@ struct Progress {
 }
 
 impl InSync {
-    /// Starts tracking on a leader that was just elected or woken. `previous` is the last list that
-    /// any leader sent; an empty list means all voters.
+    /// Starts tracking on a leader that was just elected or is no longer quiesced. `previous` is
+    /// the last in-sync list that any leader of the group sent; an empty list means all voters.
     pub(super) fn new(status: &GroupStatus, previous: &[u64], now: Instant) -> Self {
         let kept =
             status.voters.iter().filter(|voter| previous.is_empty() || previous.contains(&voter.0));
@@ -45,7 +45,8 @@ impl InSync {
         Self { term: status.term, members: kept.map(|replica| (*replica, progress)).collect() }
     }
 
-    /// Records the members' progress, and returns the ids of those that are in sync.
+    /// Records the members' progress, and returns the ids of those that are in sync, always
+    /// including the leader. `lead` is this leader's report for the next node heartbeat.
     pub(super) fn update(
         &mut self,
         status: &GroupStatus,
@@ -61,6 +62,8 @@ impl InSync {
             let progress =
                 self.members.entry(*id).or_insert(Progress { until: now, target: current });
             let matched = status.matched.get(id).copied().flatten();
+            // A replica that reaches a commit index stays in sync for the allowed lag, counted from
+            // when the leader had that index. Under load it may only ever reach the older one.
             let reached =
                 [current, progress.target].into_iter().find(|target| matched >= Some(target.0));
             if let Some((_, at)) = reached {

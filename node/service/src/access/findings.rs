@@ -19,9 +19,11 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 /// The most rules that one finding names; the rest are only counted.
 const RULES_NAMED_MAX: usize = 5;
 
+/// The advice for certificate files that could not be reloaded.
 const REFUSED_FILES: &str =
     "the certificates from before stay in use; correct the files before the node restarts";
 
+/// The advice for a node with which a new TLS handshake fails.
 const NO_TLS: &str = "give that node a certificate that every node's tls-authority trusts, before \
     open connections end; restart it only if it runs without TLS";
 
@@ -46,7 +48,8 @@ pub async fn of_all(ctx: &RequestContext, member: &Member) -> Vec<(pb::Concern, 
     all.into_values().collect()
 }
 
-/// Refreshes this node's access tables, and returns its findings.
+/// Refreshes this node's access tables, tries a new TLS handshake with each live node, and returns
+/// this node's findings. All are warnings, except `open`: a security mode other than `closed`.
 pub async fn of_node(ctx: &RequestContext, member: &Member) -> pb::InspectAccessResponse {
     futures::join!(background::confirm(ctx, member), ctx.acceptor.probe(live_addresses(member)));
     let mut concerns = Vec::new();

@@ -1,4 +1,7 @@
 //! Heartbeats, assignments and leaving, for the members of groups that use the native protocol.
+//! KIP-848 consumers also leave through [`leave`].
+//!
+//! The type [`Member`] is this node, as a member of the cluster. A consumer is a [`MemberId`].
 
 use std::time::Duration;
 
@@ -88,7 +91,8 @@ async fn handle_heartbeat(
     let assignment = await_assignment(member, &heartbeat, Instant::now() + wait).await?;
     let is_new_generation = assignment.generation != heartbeat.generation;
     // A member that long-polls sends its next heartbeat at once, so the coordinator always has one
-    // to respond to.
+    // to respond to. The exception is a member that does not report all partitions of its current
+    // generation: its heartbeats return without waiting, so it could spin.
     let pause =
         if wait.is_zero() || (!is_new_generation && has_new_partitions(&heartbeat, &assignment)) {
             (session / 3).min(limits::GROUP_HEARTBEAT_INTERVAL_MAX)

@@ -3,11 +3,13 @@
 /// The settings of a store. They may change between restarts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SegmentOptions {
-    /// A segment ends with the frame that reaches this size.
+    /// A segment ends with the frame (one write batch) that reaches this size.
     pub segment_bytes: u64,
-    /// Smaller entries are stored inline in their row, where a pointer would save little.
+    /// For an entry of at least this size, the row store holds only a pointer into a segment. It
+    /// holds smaller entries inline, since a pointer would save little.
     pub separated_bytes_min: usize,
-    /// Below this much free space, no spare file is kept and segments are rewritten sooner.
+    /// Below this much free disk space, garbage collection keeps no spare files and rewrites
+    /// segments sooner. 0 turns that off.
     pub free_bytes_wanted: u64,
     pub gc_mode: GcMode,
     /// The random store id, used when the first segment is created. Clients don't know it, so they
@@ -25,7 +27,7 @@ pub enum GcMode {
 }
 
 impl SegmentOptions {
-    /// The settings of a real node.
+    /// The defaults for a real node, which then sets `free_bytes_wanted` from its disk reserve.
     pub const fn new(id_if_new: u64) -> Self {
         Self {
             segment_bytes: 64 << 20,
