@@ -7,8 +7,8 @@ SHELL := bash
 
 TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 
-.PHONY: help deps build dist package demo test test-package test-upgrade test-clients test-kafka sim \
-  zoo bench bench-peers microbench fmt lint verify
+.PHONY: help deps build dist package demo test test-package test-upgrade test-clients test-kafka \
+  sim zoo bench bench-peers microbench fmt lint verify
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-12s %s\n", $$1, $$2 }' Makefile

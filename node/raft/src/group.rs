@@ -262,7 +262,7 @@ impl RaftGroup {
         if has_members {
             return true;
         }
-        // Not `Raft::is_initialized`: it logs an error if its caller is cancelled, as a vote can be.
+        // Not `Raft::is_initialized`: it logs an error if it is cancelled, as a vote can be.
         let (sender, receiver) = oneshot::channel();
         let request = self.raft.external_request(|state| {
             sender.send(state.log_ids.last().is_some() || state.vote_ref().leader_id.term > 0).ok();

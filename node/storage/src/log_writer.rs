@@ -134,8 +134,8 @@ impl LogWriter {
     /// Queues a request without blocking. If the writer has stopped, `done` gets
     /// [`StorageError::Stopped`].
     ///
-    /// To keep the queue bounded, callers await [`LogWriter::wait_for_capacity`] before they submit work that
-    /// can wait. Votes and truncations are small and rare, and need not.
+    /// To keep the queue bounded, callers await [`LogWriter::wait_for_capacity`] before they submit
+    /// work that can wait. Votes and truncations are small and rare, and need not.
     pub fn submit(&self, request: WriteRequest) {
         let shared = &self.handle.shared;
         let mut queue = shared.queue();

@@ -171,9 +171,9 @@ fn known_paths(files: &[String]) -> BTreeSet<String> {
 
 #[test]
 fn a_stale_path_is_reported_with_its_line() {
-    let known = known_paths(&["node/raft/src/lib.rs", "docs/errors.md"].map(str::to_owned));
-    let page = "Text `raft/mod.rs`, `node/src/`, `and/or`.\n`node/raft/src/{mod,old}.rs`\n";
-    let report = "a.md:2: `node/raft/src/old.rs` does not exist";
+    let known = known_paths(&["node/src/raft/mod.rs", "docs/errors.md"].map(str::to_owned));
+    let page = "Text `raft/mod.rs`, `node/src/`, `and/or`.\n`node/src/raft/{mod,old}.rs`\n";
+    let report = "a.md:2: `node/src/raft/old.rs` does not exist";
     assert_eq!(missing_paths("a.md", page, &known), [report]);
     let others = "`target/sim/17/`, `golden/RELEASE/`, `.cargo/rocksdb.toml`";
     assert_eq!(missing_paths("a.md", others, &known), [""; 0]);

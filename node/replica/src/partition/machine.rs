@@ -1,7 +1,7 @@
 //! A partition's Raft state machine: applies entries to the pure state in `node_core`, and turns
 //! the changes into rows that are written atomically with the applied position.
 //!
-//! Not here: Raft itself. `raft/machine.rs` passes in the entries in order, and writes the rows
+//! Not here: Raft itself. `node-raft` passes in the entries in order, and writes the rows
 //! that `take_rows` returns.
 
 use std::collections::BTreeSet;
