@@ -70,12 +70,17 @@ fn refused(keys: &Keys) -> String {
 impl<S: Stream> Explained<S> {
     /// Explains a write error. A write can fail on the closed socket before the alert is read.
     fn written<T>(&mut self, cx: &mut Context<'_>, result: io::Result<T>) -> Poll<io::Result<T>> {
-        Poll::Ready(result.map_err(|error| {
-            match Pin::new(&mut self.stream).poll_read(cx, &mut ReadBuf::new(&mut [0])) {
-                Poll::Ready(Err(alert)) if of_tls(&alert).is_some() => explain(&self.keys, alert),
-                _ => error,
+        let Err(error) = result else { return Poll::Ready(result) };
+        let is_closed =
+            matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset);
+        match Pin::new(&mut self.stream).poll_read(cx, &mut ReadBuf::new(&mut [0])) {
+            Poll::Ready(Err(alert)) if of_tls(&alert).is_some() => {
+                Poll::Ready(Err(explain(&self.keys, alert)))
             }
-        }))
+            // A closed socket is readable, but the runtime may not have noticed that yet.
+            Poll::Pending if is_closed => Poll::Pending,
+            _ => Poll::Ready(Err(error)),
+        }
     }
 }
 
