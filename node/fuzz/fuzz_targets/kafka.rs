@@ -8,6 +8,9 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
+// The included files take their limits from `node_runtime`.
+extern crate self as node_runtime;
+
 mod limits {
     include!(concat!(env!("OUT_DIR"), "/limits.rs"));
 }
