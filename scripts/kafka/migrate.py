@@ -63,11 +63,18 @@ def migrate(kafka: str, binaries: Path, folder: Path) -> str:
         config, log = folder / "mirror.properties", folder / "mirror.log"
         config.write_text(properties(kafka, cluster.kafka))
         java = apache.java(mirror_maker_jars())
+
+        # MirrorMaker translates an offset the more coarsely the further it lags, down to the
+        # start of the partition. So the group keeps up, as it does before a real switch.
+        def consumes_until_translated() -> bool:
+            consumed.extend(source.consume(GROUP, "orders", lambda values: len(values) >= 500))
+            return target.committed(GROUP) > OLD
+
         with running([*java, "org.apache.kafka.connect.mirror.MirrorMaker", config], log):
             with source.producing("orders"):
                 wait("new records", lambda: sum(target.ends("orders")) > OLD + 1500, log)
                 consumed += source.consume(GROUP, "orders", lambda values: len(values) >= 1500)
-                wait("the group's offsets", lambda: target.committed(GROUP) > OLD, log)
+                wait("the group's offsets", consumes_until_translated, log)
             wait("the records", lambda: target.has_caught_up(source, TOPICS), log)
         for topic, settings in TOPICS.items():
             expect_equal(f"the settings of {topic}", target.settings(topic, settings), settings)
